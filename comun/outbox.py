@@ -15,6 +15,7 @@ from comun import entries, store
 from comun.errors import MalformedMessage, StoreUnavailable
 from comun.ids import parse_id, requested_at
 from comun.language import _
+from comun.script import Script
 from comun.store import IS_NEW, RUN, UNNUMBERED, Command, Write
 
 REPLICATING = 500  # milliseconds that replicas have to say that they have it
@@ -90,9 +91,9 @@ class Outbox:
         """`replicas`: how many must have an id before it counts as put in."""
         self._client = client
         self._replicas = replicas
-        self._add = client.register_script(_ADD)
-        self._finish = client.register_script(_FINISH)
-        self._postpone = client.register_script(_POSTPONE)
+        self._add = Script(client, _ADD)
+        self._finish = Script(client, _FINISH)
+        self._postpone = Script(client, _POSTPONE)
 
     def add(
         self, ids: Sequence[str], grace: int, *, write: Write = UNNUMBERED, counting: Sequence[Command] = ()
@@ -107,7 +108,7 @@ class Outbox:
         with store.translated():
             args: list[str | int] = [*keys, write.number, start, grace, len(ids), *ids, json.dumps(counting)]
             if not self._replicas:
-                return cast(int, self._add(args=args))
+                return cast(int, self._add(*args))
             pipe = self._client.pipeline(transaction=False)
             pipe.eval(_ADD, 0, *args)
             return int(self._confirmed(pipe)[0])
@@ -189,14 +190,14 @@ class Outbox:
         """Keep when the next attempt of each is due and how often it was sent; ids that have left stay out."""
         with store.translated():
             parts = [word for each in checks for word in (each.id, each.due, each.attempts)]
-            self._postpone(args=[store.OUTBOX, store.ATTEMPTS, *parts])
+            self._postpone(store.OUTBOX, store.ATTEMPTS, *parts)
 
     def finish(self, ids: Sequence[str]) -> None:
         """Take ended checks out, if this store knows their ends, and remember when the last of all was accepted."""
         with store.translated():
             for first in range(0, len(ids), _CHUNK):
                 keys = (store.OUTBOX, store.ATTEMPTS, store.LATEST_ENDED, store.RESULTS)
-                self._finish(args=[*keys, *ids[first : first + _CHUNK]])
+                self._finish(*keys, *ids[first : first + _CHUNK])
 
     def latest_ended(self) -> int:
         """Return when the first attempt was due of the check accepted last among those that ended, 0 if none has.

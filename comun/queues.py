@@ -8,6 +8,7 @@ import redis
 from comun import entries, store
 from comun.addresses import is_rabbitmq
 from comun.messages import QUEUES
+from comun.script import Script
 
 Put = tuple[str, str | bytes]  # a queue, and the entry for it as `envelope.wrap` writes it
 
@@ -42,12 +43,12 @@ class Lists:
 
     def __init__(self, client: redis.Redis) -> None:
         self._client = client
-        self._put = client.register_script(_PUT)
+        self._put = Script(client, _PUT)
 
     def put(self, messages: Sequence[Put]) -> None:
         """Push messages onto their queues, all in one round trip."""
         with store.translated():
-            self._put(args=[word for message in messages for word in message])
+            self._put(*[word for message in messages for word in message])
 
     def waiting(self) -> dict[str, int]:
         return {queue: length or 0 for queue, length in self._ask("llen").items()}

@@ -9,7 +9,7 @@ import ssl
 import time
 import uuid
 from contextlib import suppress
-from functools import lru_cache
+from functools import cached_property
 from queue import Empty
 from typing import Any
 
@@ -24,6 +24,7 @@ from comun.errors import MalformedMessage
 from comun.language import _
 from comun.messages import QUEUES
 from comun.remote import only_ping
+from comun.script import Script
 from comun.sentinel import way_to
 
 log = logging.getLogger(__name__)
@@ -86,6 +87,9 @@ end
 return strange
 """
 
+# Arguments: the keys of what was taken and of its index, the tag.
+_ACK = "redis.call('HDEL', ARGV[1], ARGV[3]) redis.call('ZREM', ARGV[2], ARGV[3])"
+
 
 class QoS(redis.QoS):
     """What a worker has taken and not acknowledged."""
@@ -94,6 +98,15 @@ class QoS(redis.QoS):
         """Keep a message in memory; the store has had it since it was taken, unless kombu popped it."""
         way = virtual.QoS if message.content_type == AS_IT_IS["content-type"] else redis.QoS
         way.append(self, message, delivery_tag)
+
+    def ack(self, delivery_tag: Any) -> None:
+        """Forget a message whose work is done, with one command instead of kombu's four."""
+        self._ack(self.unacked_key, self.unacked_index_key, delivery_tag)
+        virtual.QoS.ack(self, delivery_tag)
+
+    @cached_property
+    def _ack(self) -> Script:
+        return Script(self.channel._create_client(), _ACK)
 
     def restore_visible(self, *_: Any, **__: Any) -> None:
         """Put back what has been taken for too long: its worker is gone. What makes no sense becomes a refused one."""
@@ -170,13 +183,6 @@ class Channel(redis.Channel):
                 log.warning("broadcast=refused reason=%s", exc)
                 heard["data"] = b""
         return heard
-
-    def _get_client(self) -> Any:
-        """Return what makes one Redis client for each pool, instead of one for each command.
-
-        Making a client copies a table of 170 names (decision 0007).
-        """
-        return lru_cache(maxsize=4)(super()._get_client())
 
     def _brpop_start(self, timeout: float | None = None) -> None:
         """Ask to be woken by the next message, and then for it: both are sent together, so there is one way back.

@@ -10,6 +10,7 @@ import redis
 from comun import entries, store
 from comun.ids import requested_at
 from comun.messages import WAY, Check, Status, encode
+from comun.script import Script
 from comun.store import RUN, SET_ASIDE, UNNUMBERED, Command, Write
 
 
@@ -100,8 +101,8 @@ class Results:
     def __init__(self, client: redis.Redis, counting: Counting) -> None:
         self._client = client
         self._counting = counting
-        self._settle = client.register_script(_SETTLE)
-        self._trim = client.register_script(_TRIM)
+        self._settle = Script(client, _SETTLE)
+        self._trim = Script(client, _TRIM)
 
     def settle(self, checks: Sequence[Check]) -> tuple[list[Check], list[bool]]:
         """Keep and count how these checks ended unless it is known already; one round trip, two for duplicates.
@@ -155,7 +156,7 @@ class Results:
         kept: Command = ("INCRBY", store.RESULTS_COUNT, len(checks))
         args.append(json.dumps([*index, kept, *self._counting.ended(checks, duplicates)]))
         with store.translated():
-            answer = cast("list[str]", self._settle(args=args))
+            answer = cast("list[str]", self._settle(*args))
         return {ids[int(place)]: packed for place, packed in zip(answer[::2], answer[1::2], strict=True)}
 
     def get(self, check_id: str) -> Check | None:
@@ -171,7 +172,7 @@ class Results:
         pinned = 0
         with store.translated():
             for _ in range(_LOOKED_AT):
-                found = cast(str, self._trim(args=[*keys, kept, pinned]))
+                found = cast(str, self._trim(*keys, kept, pinned))
                 if found == "enough":
                     return
                 pinned += found == "pinned"

@@ -14,6 +14,7 @@ from redis.client import NEVER_DECODE, Pipeline
 from comun import entries, store
 from comun.ids import parse_id, requested_at
 from comun.messages import LEGS, Check, Status, encode
+from comun.script import Script
 from comun.store import IS_NEW, RUN, UNNUMBERED, Command, Write
 from monitor.results import read_end
 from monitor.watching.batch_counters import aggregate
@@ -45,7 +46,7 @@ class CounterStore:
 
     def __init__(self, client: redis.Redis) -> None:
         self._client = client
-        self._count = client.register_script(_COUNT)
+        self._count = Script(client, _COUNT)
 
     def count(
         self,
@@ -60,7 +61,7 @@ class CounterStore:
         """
         counting = (*_chunk_commands(store.BUCKETS, placed(increments)), *_total_commands(totals), *besides)
         with store.translated():
-            self._count(args=[store.WRITERS + write.writer, write.number, json.dumps(counting)])
+            self._count(store.WRITERS + write.writer, write.number, json.dumps(counting))
 
     def chunks(self, wanted: Sequence[Chunk]) -> dict[Chunk, Sequence[int]]:
         """Read whole chunks in one round trip. Raises StoreUnavailable."""

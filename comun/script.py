@@ -1,0 +1,48 @@
+"""A Lua script in the store, over connections that it keeps: redis-py's pool costs more than the round trip."""
+
+import hashlib
+import os
+from contextlib import suppress
+from typing import Any
+
+import redis
+from redis.exceptions import NoScriptError
+
+
+class Script:
+    """Runs one script for any thread, with the address and the patience of a client (decision 0033)."""
+
+    def __init__(self, client: redis.Redis, text: str) -> None:
+        self._pool = client.connection_pool
+        self._text = text
+        self._digest = hashlib.sha1(text.encode(), usedforsecurity=False).hexdigest()
+        self._idle: list[Any] = []  # connections
+
+    def __call__(self, *args: str | bytes | int, within: float | None = None) -> Any:
+        """Run it with these arguments (ARGV) and return its answer. Raises redis.RedisError.
+
+        As the client's commands, it is tried once more if a connection fails. Not so `within` some seconds: that is
+        for who may not wait, and makes no connection either. The script may have run although this raises.
+        """
+        with suppress(IndexError, redis.ConnectionError, redis.TimeoutError):
+            if (kept := self._idle.pop()).pid == os.getpid():  # a fork leaves its parent's alone
+                return self._run(kept, args, within or kept.socket_timeout)
+        if within:
+            raise redis.TimeoutError
+        fresh: Any = self._pool.connection_class(**self._pool.connection_kwargs)
+        return self._run(fresh, args, fresh.socket_timeout)
+
+    def _run(self, connection: Any, args: tuple[str | bytes | int, ...], timeout: float | None) -> Any:
+        """Keep a connection only once its answer was read: the next caller would take a late one for its own."""
+        try:
+            try:
+                connection.send_command(b"EVALSHA", self._digest, 0, *args)
+                answer = connection.read_response(timeout=timeout)
+            except NoScriptError:
+                connection.send_command(b"EVAL", self._text, 0, *args)
+                answer = connection.read_response(timeout=timeout)
+        except BaseException:
+            connection.disconnect()
+            raise
+        self._idle.append(connection)
+        return answer
