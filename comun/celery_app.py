@@ -3,12 +3,16 @@
 import logging
 import os
 import threading
+from collections.abc import Callable
 from functools import partial
 from typing import Any, ClassVar
 
 from billiard import pool as prefork
 from celery import Celery, Task, signals
+from celery.app.task import Context
+from celery.concurrency import solo
 from celery.utils.nodenames import NODENAME_DEFAULT, default_nodename, nodename, nodesplit
+from celery.worker import state
 from celery.worker.consumer import Consumer
 from celery.worker.control import Panel
 from kombu.asynchronous import get_event_loop
@@ -95,6 +99,30 @@ class SuiteTask(Task):
 
     abstract = True
 
+    def start_strategy(self, app: Celery, consumer: Consumer, **named: Any) -> Any:
+        """Return what takes a message: with no pool and nothing to say of it, that needs no request and no tracer."""
+        if consumer.controller.quiet and isinstance(consumer.pool, solo.TaskPool):
+            return partial(self._work, consumer)
+        return super().start_strategy(app, consumer, **named)
+
+    def _work(self, consumer: Consumer, message: Any, _body: None, ack: Callable[..., object], *_: Any) -> None:
+        """Run the task, then acknowledge. A worker that ends meanwhile does not, and the message comes back."""
+        args, kwargs, _embedded = message.payload
+        about = {"properties": message.properties, "delivery_info": message.delivery_info, "body": message.payload}
+        request = Context(message.headers, args=args, kwargs=kwargs, message=message, **about)
+        self.request_stack.push(request)
+        state.task_reserved(request)  # heartbeat and keeper read there what is in hand, and how much was done
+        state.total_count[self.name] += 1
+        try:
+            self.run(*args, **kwargs)
+        except Exception as exc:
+            log.exception("task=%s id=%s failed", self.name, request.id)
+            self.on_failure(exc, request.id, args, kwargs, None)
+        finally:
+            state.task_ready(request)
+            self.request_stack.pop()
+        ack(log, consumer.connection_errors)
+
     def on_failure(self, exc: Exception, task_id: str, args: Any, kwargs: Any, einfo: Any) -> None:
         """Keep the message, with the reason."""
         entry = insist(lambda: self.app.queues.taken(self.request))
@@ -121,12 +149,8 @@ class SuiteCelery(Celery):
     def Worker(self, *, hostname: str | None = None, **options: Any) -> Any:
         """Make a worker as Celery does, but called by its role and process unless it is given a name.
 
-        Celery calls all of them by the machine alone, and warns of each whenever it asks who is there. With `--quiet`,
-        as `up` starts it, Celery says nothing of each message (decision 0026).
+        Celery calls all of them by the machine alone, and warns of each whenever it asks who is there.
         """
-        if options.get("quiet"):
-            for of_each_message in ("celery.worker.strategy", "celery.app.trace"):
-                logging.getLogger(of_each_message).setLevel(logging.WARNING)
         name, host = nodesplit(default_nodename(hostname))
         name = f"{self.main}-{os.getpid()}" if name == NODENAME_DEFAULT else name
         return self.subclass_with_self("celery.apps.worker:Worker")(hostname=nodename(name, host), **options)
