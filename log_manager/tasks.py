@@ -4,7 +4,7 @@ import logging
 import math
 import threading
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from typing import Any
 
@@ -20,7 +20,7 @@ from log_manager.lines import plain_line
 log = logging.getLogger(__name__)
 TRAIL_LENGTH = {**{hop: int(hop) for hop in Hop}, Hop.ABANDONED: 2}  # requested and abandoned
 PAUSE = 1.0  # seconds between two looks, unless there is more to do
-HELD = 0.02  # seconds that a hop waits for the check's end
+HELD = 0.1  # seconds that a hop waits for the check's end; twice as long at the most
 
 
 class Retention:
@@ -54,7 +54,7 @@ class OnTheWay:
         self._latest: dict[str, tuple[Hop, Check]] = {}
         self._lock = threading.Lock()
         self._writing = threading.Lock()
-        self._loop = Loop("hops", self._wait_and_write, lambda: None)
+        self._loop = Loop("hops", self._wait_and_write, lambda: 0.0 if self._latest else None)
 
     def told(self, hop: Hop, checks: Sequence[Check]) -> None:
         """Hold what a batch tells of, if it is news."""
@@ -69,14 +69,15 @@ class OnTheWay:
             for check in checks:
                 self._latest.pop(check.id, None)
 
-    def write(self) -> None:
-        """Write all that is held; what another thread is writing is written too when this returns."""
+    def write(self, only: Iterable[str] | None = None) -> None:
+        """Write what is held of some checks, or of all; what another thread is writing is written too by then."""
         insist(self._take_turn)
         try:
             with self._lock:
-                latest, self._latest = self._latest, {}
+                ids = list(self._latest) if only is None else only
+                latest = [self._latest.pop(check_id) for check_id in ids if check_id in self._latest]
             by_hop: dict[Hop, list[Check]] = {}
-            for hop, check in latest.values():
+            for hop, check in latest:
                 by_hop.setdefault(hop, []).append(check)
             for hop in sorted(by_hop):
                 self._write(hop, by_hop[hop])
@@ -88,8 +89,9 @@ class OnTheWay:
             raise FilesUnavailable("las líneas de antes no se han podido escribir aún")
 
     def _wait_and_write(self) -> None:
+        waiting = list(self._latest)  # who comes meanwhile has the next turn, and most have ended by then
         time.sleep(self._held)
-        self.write()
+        self.write(waiting)
 
 
 def register(bus: Bus, ledger: Ledger, outbox: Outbox, retention: Retention) -> None:

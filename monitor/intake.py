@@ -27,6 +27,7 @@ RETRY_PAUSE = 0.05  # seconds between two tries of a write
 BATCH = 1_000  # checks in one message at the most
 LINGER = 0.25  # seconds a check waits for others at the most while any queue is not empty
 LOOK_AGAIN = 0.005  # seconds between two looks at queues that are not empty
+REST, LONGEST_REST = 0.003, 0.06  # seconds from one message to the next: for each check that it had, and at the most
 NOBODY = Check(new_id(0, 0), None, (0,))  # stands for a request that came while the clock was absurd
 
 
@@ -97,6 +98,8 @@ class Publisher(Loop):
                 time.sleep(LOOK_AGAIN)
         checks = [self.pending.popleft() for _ in range(min(BATCH, len(self.pending)))]
         self._bus.send(checks, Hop.REQUESTED, Route.PLATFORM_REQUEST)
+        if len(self.pending) < BATCH:  # a message costs the workers as much as a hundred checks in it (decision 0033)
+            time.sleep(min(len(checks) * REST, LONGEST_REST))
 
 
 @dataclass(eq=False, slots=True)
