@@ -59,7 +59,8 @@ class Loop:
 
     def wake(self) -> None:
         """Have the next turn begin now. The first call starts the thread: nothing runs before there is work."""
-        self._wake.set()
+        if not self._wake.is_set():
+            self._wake.set()
         if self._thread is None:
             self.start()
 

@@ -96,19 +96,25 @@ class Outbox:
         self._postpone = Script(client, _POSTPONE)
 
     def add(
-        self, ids: Sequence[str], grace: int, *, write: Write = UNNUMBERED, counting: Sequence[Command] = ()
+        self,
+        ids: Sequence[str],
+        grace: int,
+        *,
+        write: Write = UNNUMBERED,
+        counting: Sequence[Command] = (),
+        within: float | None = None,
     ) -> int:
         """Put ids in, first attempt after `grace` (microseconds), and count them; return how many are pending now.
 
         One round trip. Safe to repeat with the same `write`, also when the ids have ended since; without one only
-        the adding is. Raises StoreUnavailable.
+        the adding is. `within`: see `Script`; replicas are waited for all the same. Raises StoreUnavailable.
         """
         keys = (store.CLOCK, store.OUTBOX, store.WRITERS + write.writer)
         start = requested_at(ids[0])
         with store.translated():
             args: list[str | int] = [*keys, write.number, start, grace, len(ids), *ids, json.dumps(counting)]
             if not self._replicas:
-                return cast(int, self._add(*args))
+                return cast(int, self._add(*args, within=within))
             pipe = self._client.pipeline(transaction=False)
             pipe.eval(_ADD, 0, *args)
             return int(self._confirmed(pipe)[0])

@@ -16,7 +16,7 @@ from comun.loop import Loop, insist
 from comun.messages import Check, Hop, Route
 from comun.outbox import Outbox
 from comun.settings import Settings
-from comun.store import UNNUMBERED, Writer
+from comun.store import UNNUMBERED, Write, Writer
 from monitor.results import Counting
 
 log = logging.getLogger(__name__)
@@ -28,6 +28,7 @@ BATCH = 1_000  # checks in one message at the most
 LINGER = 0.25  # seconds a check waits for others at the most while any queue is not empty
 LOOK_AGAIN = 0.005  # seconds between two looks at queues that are not empty
 REST, LONGEST_REST = 0.003, 0.06  # seconds from one message to the next: for each check that it had, and at the most
+QUICK = 0.01  # seconds for which the event loop may stand still for the write of a request that is alone
 NOBODY = Check(new_id(0, 0), None, (0,))  # stands for a request that came while the clock was absurd
 
 
@@ -108,12 +109,11 @@ class _Group:
 
     checks: list[Check] = field(default_factory=list)
     deadline: float = 0.0  # monotonic seconds: that of the request that came last
+    write: Write = UNNUMBERED  # from the first try on
     done: threading.Event = field(default_factory=threading.Event)
     # On an event loop they wait for this: it is done then, or when the first of them has waited for long enough.
     told: asyncio.Future[None] | None = None
-    error: BaseException | None = field(  # until the write has succeeded
-        default_factory=lambda: StoreUnavailable("la escritura se interrumpió")
-    )
+    error: BaseException | None = None  # once it is done
 
 
 class Intake:
@@ -131,8 +131,10 @@ class Intake:
         self._writer = Writer()
         self._publisher = Publisher(bus, self._in_flight)
         self._open = _Group()
-        self._joining = threading.Lock()
-        self._loop = Loop("intake", self._write, lambda: 0.0 if self._open.checks else None)
+        self._closed: _Group | None = None  # what the event loop began to write: the store takes writes in order
+        self._is_calm = False  # the last write had one check, and was quick
+        self._joining, self._writing = threading.Lock(), threading.Lock()
+        self._loop = Loop("intake", self._write_next, lambda: 0.0 if self._open.checks else None)
 
     def accept(self) -> str:
         """Accept one check and return its id; the outbox has it. It takes no longer than the request budget.
@@ -141,20 +143,32 @@ class Intake:
         AcceptanceUncertain if the broker stayed away for the request budget.
         """
         group, check, deadline = self._join()
+        self._loop.wake()
         group.done.wait(max(0.0, deadline - time.monotonic()))
         self._publisher.wake()  # only now: it would have the interpreter while the request waits for it
         return self._outcome(group, check)
 
     async def accept_async(self) -> str:
         """Do the same on the process's event loop, which goes on meanwhile."""
-        group, check, deadline = self._join(asyncio.get_running_loop())
-        if group.told:
-            await group.told
+        loop = asyncio.get_running_loop()
+        group, check, deadline = self._join()
+        if self._is_calm:
+            await asyncio.sleep(0)  # whoever came with it joins
+            if self._write_alone(group):
+                loop.call_soon(self._publisher.wake)
+                return check.id
+        if group.told is None:
+            group.told = loop.create_future()
+            loop.call_later(self._budget, _end, group.told)
+            self._loop.wake()
+        if group.done.is_set():  # before there was anybody to tell
+            self._tell(group.told)
+        await group.told
         while not group.done.is_set() and time.monotonic() < deadline:  # it joined later than the first
             await asyncio.sleep(RETRY_PAUSE)
         return self._outcome(group, check)
 
-    def _join(self, loop: asyncio.AbstractEventLoop | None = None) -> tuple[_Group, Check, float]:
+    def _join(self) -> tuple[_Group, Check, float]:
         """Put a new check into the group that is written next; return both, and until when its request waits."""
         deadline = time.monotonic() + self._budget
         check = NOBODY
@@ -170,11 +184,6 @@ class Intake:
             group = self._open
             group.checks.append(check)
             group.deadline = deadline
-            if loop and group.told is None:
-                group.told = loop.create_future()
-                loop.call_later(self._budget, _end, group.told)
-            if len(group.checks) == 1:
-                self._loop.wake()
         return group, check, deadline
 
     def _outcome(self, group: _Group, check: Check) -> str:
@@ -198,40 +207,71 @@ class Intake:
         if withdrawn:
             self._counting.refused([check.id], why)
 
-    def _write(self) -> None:
-        """Write a whole group with one round trip, trying again until the budget of its last request is used up.
+    def _write_alone(self, group: _Group) -> bool:
+        """Write a request that is alone right here, which saves waking the thread and being woken by it.
 
-        1. Wait for a crowded system to catch up; meanwhile the group fills. 2. Close the group, so that the next
-        request opens another. 3. Refuse it if there is no room. 4. Write. 5. Wake the requests, and they the publisher.
+        Tells whether that was done; if not, the thread goes on with the same write, and says what is wrong.
         """
-        if self._in_flight.count > CROWDED:
-            self._in_flight.wait_while_crowded()
-        with self._joining:
-            group, self._open = self._open, _Group()
+        if len(group.checks) > 1 or not self._writing.acquire(blocking=False):
+            return False
+        try:
+            with suppress(Exception):
+                if self._is_calm and group is self._open and len(self._close().checks) == 1:
+                    self._try(group, within=QUICK)
+                    self._closed = None
+                    return True
+            self._is_calm = False
+            return False
+        finally:
+            self._writing.release()
+
+    def _close(self) -> _Group:
+        """Return the group that is to be written; the next request opens another."""
+        if self._closed is None:
+            with self._joining:
+                self._closed, self._open = self._open, _Group()
+        return self._closed
+
+    def _try(self, group: _Group, within: float | None = None) -> None:
+        """Write a group with one round trip, and leave its checks to the publisher. Raises StoreUnavailable."""
+        self._is_calm, began = False, time.monotonic()
+        if not group.write.number:
+            group.write = self._writer.next()
         ids = [check.id for check in group.checks]
-        if not ids:  # all were withdrawn
-            return
-        write = UNNUMBERED
+        count = self._outbox.add(
+            ids, self._grace, write=group.write, counting=self._counting.accepted(ids), within=within
+        )
+        self._in_flight.count, self._in_flight.heard_at = count, time.monotonic()
+        self._publisher.pending += group.checks
+        if len(ids) == 1 and count < min(CROWDED, self._in_flight.limit) and not self._has_replicas:
+            self._is_calm = self._in_flight.heard_at - began < QUICK
+
+    def _write_next(self) -> None:
+        """Wait for a crowded system to catch up, while the group fills; then close and write it."""
+        with self._writing:
+            if self._in_flight.count > CROWDED:
+                self._in_flight.wait_while_crowded()
+            group, self._closed = self._close(), None
+            if group.checks:  # unless all were withdrawn
+                self._write(group)
+
+    def _write(self, group: _Group) -> None:
+        """Refuse a group if there is no room, or else try until the budget of its last request is used up.
+
+        Then wake the requests, and they the publisher.
+        """
         try:
             if self._in_flight.count >= self._in_flight.limit:
                 self._in_flight.refuse(look_until=group.deadline)
-            write, counting = self._writer.next(), self._counting.accepted(ids)
-            count = insist(
-                lambda: self._outbox.add(ids, self._grace, write=write, counting=counting),
-                until=group.deadline,
-                longest=RETRY_PAUSE,
-            )
-            self._in_flight.count, self._in_flight.heard_at = count, time.monotonic()
-            group.error = None
+            insist(lambda: self._try(group), until=group.deadline, longest=RETRY_PAUSE)
         except (StoreUnavailable, Overloaded) as exc:
             group.error = exc
         except BaseException as exc:
             group.error = exc
             raise  # the loop says it, and goes on
         finally:
-            if group.error is None:
-                self._publisher.pending += group.checks
-            else:
+            if group.error is not None:
+                ids, write = [check.id for check in group.checks], group.write
                 self._counting.refused(ids, group.error, unless=UNNUMBERED if self._has_replicas else write)
                 if write.number:  # it may still be done: its writer's number goes on telling
                     self._writer = Writer()

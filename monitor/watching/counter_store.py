@@ -5,8 +5,9 @@ whatever the load: see docs/operations.md.
 """
 
 import json
-from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import lru_cache
+from itertools import groupby
 
 import redis
 from redis.client import NEVER_DECODE, Pipeline
@@ -113,9 +114,16 @@ def ended(checks: Sequence[Check], duplicates: int, deadline: float) -> list[Com
 
 
 def accepted(ids: Iterable[str]) -> list[Command]:
-    seconds = Counter(requested_at(check_id) // 1_000_000 for check_id in ids)
-    increments: Increments = {second: {Count.ACCEPTED: count} for second, count in seconds.items()}
-    return [*_chunk_commands(store.BUCKETS, placed(increments)), *_total_commands({"accepted": seconds.total()})]
+    """Return the commands that count checks taken in; counting their ends says when these chunks expire."""
+    seconds = groupby([requested_at(check_id) // 1_000_000 for check_id in ids])
+    return [command for second, same in seconds for command in _accepted(second, len(list(same)))]
+
+
+@lru_cache(maxsize=256)
+def _accepted(second: int, count: int) -> list[Command]:
+    chunks = placed({second: {Count.ACCEPTED: count}}).items()
+    grown = [command for chunk, places in chunks for command in _grow(_key(store.BUCKETS, chunk), places)]
+    return [*grown, *_total_commands({"accepted": count})]
 
 
 def ask_chunk(pipe: Pipeline, chunk: Chunk) -> None:
