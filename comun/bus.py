@@ -1,7 +1,7 @@
 """The bus: what a role speaks through. Checks arrive at a task by the map, and go on by it."""
 
 import logging
-import uuid
+import os
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Any
@@ -15,12 +15,14 @@ from comun.clock import Clock
 from comun.envelope import wrap
 from comun.loop import Loop, insist, retries
 from comun.messages import Check, Hop, Role, Route, decode, encode, stamp
+from comun.outbox import Outbox
 from comun.queues import Queues
 from comun.settings import Settings
+from comun.under_way import UnderWay
 
 log = logging.getLogger(__name__)
 Work = Callable[[list[Check]], tuple[Sequence[Check], str]]
-SMALL = 16  # checks; a batch up to this size tells the log of every hop as it happens
+SMALL = 16  # checks; a batch up to this size tells the log of every hop
 KEPT = 20.0  # seconds between two words on what is in work: a third of the visibility time-out
 LATER = (Hop.REQUESTED, Hop.ANSWERED, Hop.RETURNED)  # hops a larger batch tells of with the next one
 
@@ -35,6 +37,7 @@ class Bus:
         self.clock = clock or Clock()
         self.takes_time: Callable[[], bool] = lambda: False  # whether the role's batches have to be waited for
         self._role = role
+        self._under_way = UnderWay(self.send, Outbox(self.store).in_flight)
         self._answered = 0
         self._heart: Loop | None = None  # once it consumes
         self._keeper = Loop("keeper", lambda: keep_in_work(self.queues), lambda: KEPT)
@@ -76,24 +79,20 @@ class Bus:
         return register
 
     def send(self, checks: Sequence[Check], hop: Hop, to: Route | None = None, portion: int | None = None) -> None:
-        """Tell the log that checks have made a hop, and send them to the next task, if any, in one round trip.
+        """Send checks that have made a hop to the next task, or else to the log; waits while the broker is away.
 
-        `portion` is how many a message to that task holds at the most.
-
-        Waits for the broker for as long as it is away. A large batch tells the log of three hops less: their events
-        are in the trail, and the log manager writes them with the next that is told (decision 0007: 35 % of the CPU of
-        a check).
+        `portion` is how many a message holds at the most. Of a hop on the way the log hears if the check does not end
+        at once, and of a large batch only of one such hop: the rest is in the trail (decisions 0007 and 0033).
         """
-        wire = encode(checks)
-        size = portion or max(len(wire), 1)
-        messages: list[tuple[Route, tuple[object, ...]]] = []
-        if to:
-            messages += [(to, (wire[at : at + size],)) for at in range(0, len(wire), size)]
-        if not to or len(checks) <= SMALL or hop not in LATER:
-            messages.append((Route.WRITE_LOG, (int(hop), wire)))
-        if checks:
-            put = [(route.queue, wrap(route, str(uuid.uuid4()), *args)) for route, args in messages]
-            insist(lambda: self.queues.put(put))
+        if not checks:
+            return
+        wire, size = encode(checks), portion or len(checks)
+        route, first = (to, ()) if to else (Route.WRITE_LOG, (int(hop),))
+        parts = [wire[at : at + size] for at in range(0, len(wire), size)]
+        put = [(route.queue, wrap(route, os.urandom(16).hex(), *first, part)) for part in parts]
+        insist(lambda: self.queues.put(put))
+        if to and (len(checks) <= SMALL or hop not in LATER):
+            self._under_way.made(checks, hop)
 
     def when_ready(self, action: Callable[[], object]) -> None:
         """Have `action` called once in the worker's main process when it starts consuming."""
