@@ -8,6 +8,8 @@ import base64
 import json
 from typing import Any
 
+import orjson
+
 from comun.errors import MalformedMessage
 from comun.language import N_, _
 from comun.messages import Route
@@ -75,13 +77,18 @@ ENVELOPE: Fields = {
     "headers": {dict: HEADERS},
 }
 DEEPEST = 16  # levels of a body; those of a batch are 4. At some 600 Celery cannot hand it to its pool, and ends
+_NESTING = frozenset((dict, list))
 EMBEDDED: Fields = dict.fromkeys(("callbacks", "chain", "chord", "errbacks"), NOTHING)
 
 
-def wrap(route: Route, message_id: str, /, *args: object, **named: object) -> str:
+def wrap(route: Route, message_id: str, *args: object) -> bytes:
     """Write the message that calls a task, as Celery's publisher leaves it in the task's queue."""
-    body = json.dumps([args, named, {}], separators=(",", ":")).encode()
-    return json.dumps(
+    return enclose(route, message_id, orjson.dumps([args, {}, {}]))
+
+
+def enclose(route: Route, message_id: str, body: bytes) -> bytes:
+    """Write the same of a body that is JSON already: arguments, named arguments and options."""
+    return orjson.dumps(
         {
             "body": base64.b64encode(body).decode(),
             "content-type": "application/json",
@@ -148,9 +155,10 @@ def _check_body(body: object) -> None:
         raise MalformedMessage(_("el cuerpo no es [argumentos, argumentos con nombre, opciones] como lo envía Celery"))
     level: list[Any] = [body]
     for _down in range(DEEPEST + 1):
-        contents = [each.values() if isinstance(each, dict) else each for each in level]
-        level = [each for content in contents for each in content if isinstance(each, dict | list)]
-    if level:
+        contents = [each.values() if type(each) is dict else each for each in level]
+        if not (level := [each for content in contents for each in content if type(each) in _NESTING]):
+            break
+    else:
         raise MalformedMessage(_("el cuerpo anida más de {n} niveles", n=DEEPEST))
     _check(OPTIONS, body[2] or {}, EMBEDDED)
     if body[2] and not body[2].keys() <= EMBEDDED.keys():

@@ -27,14 +27,15 @@ Event = tuple[int, Hop, Status | None]  # its time in microseconds; the status c
 
 def event_lines(events: Iterable[Event]) -> str:
     """Format events as lines of `logs.txt`, in local time."""
-    seconds: dict[int, str] = {}  # a batch spans few seconds: format each once
+    seconds: dict[str, str] = {}  # a batch spans few seconds: format each once
     lines = []
     for time, hop, status in events:
-        second, micro = divmod(time, 1_000_000)
+        digits = str(time).zfill(7)
+        second = digits[:-6]
         clock = seconds.get(second)
         if clock is None:
-            clock = seconds[second] = f"{datetime.fromtimestamp(second):%Y-%m-%d %H:%M:%S}"  # noqa: DTZ006 local time is the format
-        lines.append(f"[{clock}.{micro:06d}] - {TEXTS[hop, status if hop is Hop.RECEIVED else None]}\n")
+            clock = seconds[second] = f"{datetime.fromtimestamp(int(second)):%Y-%m-%d %H:%M:%S}"  # noqa: DTZ006 local time is the format
+        lines.append(f"[{clock}.{digits[-6:]}] - {TEXTS.get((hop, None)) or TEXTS[hop, status]}\n")
     return "".join(lines)
 
 

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Iterable, Sequence
 from enum import Enum, IntEnum
+from functools import partial
 from typing import NamedTuple
 
 from comun.errors import MalformedMessage
@@ -132,6 +133,7 @@ class Check(NamedTuple):
         return list(zip(hops, self.trail, strict=False))
 
 
+_check: Callable[[tuple[object, ...]], Check] = partial(tuple.__new__, Check)  # `Check(…)` in half the time
 Wire = list[list[str | int | None]]  # a batch as JSON: [[id, status, time of hop 2, time of hop 3, …], …]
 
 
@@ -144,7 +146,8 @@ def stamp(checks: Sequence[Check], take: Callable[[int], Iterable[int]]) -> list
     """Return the checks with one more time on each trail, of as many as `take` gives at once (`Clock.take`)."""
     times = take(len(checks))
     return [
-        Check(check_id, status, (*trail, time)) for (check_id, status, trail), time in zip(checks, times, strict=True)
+        _check((check_id, status, (*trail, time)))
+        for (check_id, status, trail), time in zip(checks, times, strict=True)
     ]
 
 
@@ -161,7 +164,7 @@ def decode(batch: object, hops: int) -> list[Check]:
     """
     if not isinstance(batch, list) or not 1 <= len(batch) <= MAX_BATCH:
         raise MalformedMessage(_("se esperaba una lista de 1 a {n} consultas", n=MAX_BATCH))
-    checks = []
+    checks, is_answered = [], hops >= Hop.ANSWERED
     for entry in batch:
         if not isinstance(entry, list) or len(entry) != hops + 1:
             raise _wrong_length(entry, hops)
@@ -170,11 +173,11 @@ def decode(batch: object, hops: int) -> list[Check]:
         for time in trail:
             if type(time) is not int or not EARLIEST <= time < LATEST:
                 raise MalformedMessage(_("hora absurda: {time!r}", time=str(time)[:64]))
-        if hops >= Hop.ANSWERED and type(status) is int and 0 <= status <= 1:
+        if is_answered and type(status) is int and 0 <= status <= 1:
             status = _ANSWERS[status]
-        elif hops >= Hop.ANSWERED or status is not None:
+        elif is_answered or status is not None:
             raise _wrong_status(status, hops)
-        checks.append(Check(check_id, status, trail))
+        checks.append(_check((check_id, status, trail)))
     return checks
 
 

@@ -4,10 +4,10 @@ Its scores are times of a clock of its own, in the store: the leader of the re-s
 passed for it. It stands while there is no leader or no broker, and no machine's wall clock moves it (decision 0011).
 """
 
-import json
 from collections.abc import Sequence
 from typing import Any, NamedTuple, cast
 
+import orjson
 import redis
 from redis.client import Pipeline
 
@@ -25,19 +25,19 @@ _CHUNK = 1_000  # words in one command of a script; Lua's stack holds 8,000
 # the grace period, how many ids, the ids, then the commands that count them. Answers how many are pending.
 _ADD = f"""{RUN}{IS_NEW}
 local clock, outbox, writer, number, start, grace, count = unpack(ARGV, 1, 7)
-redis.call('GET', clock)  -- a key of the wrong type fails here, before the write is noted as done
-redis.call('ZCARD', outbox)
+local now = redis.call('GET', clock)  -- a key of the wrong type fails here, before the write is noted as done
+local pending = redis.call('ZCARD', outbox)
 if number == '0' or is_new(writer, number) then
-  redis.call('SET', clock, start, 'NX')
-  local due = string.format('%.0f', (tonumber(redis.call('GET', clock)) or tonumber(start)) + grace)
+  if not now then redis.call('SET', clock, start) end
+  local due = string.format('%.0f', (tonumber(now) or tonumber(start)) + grace)
   for place = 8, 7 + count do
-    redis.call('ZADD', outbox, 'NX', due, ARGV[place])
+    pending = pending + redis.call('ZADD', outbox, 'NX', due, ARGV[place])
   end
   run(ARGV[8 + count])
 else
   redis.call('EXPIRE', writer, 86400)  -- writes, or nobody could wait until replicas have what was written before
 end
-return redis.call('ZCARD', outbox)
+return pending
 """
 
 # Arguments: the keys of outbox, attempts and latest ended, how the keys of the ends begin, then up to 1,000 ids.
@@ -112,7 +112,7 @@ class Outbox:
         keys = (store.CLOCK, store.OUTBOX, store.WRITERS + write.writer)
         start = requested_at(ids[0])
         with store.translated():
-            args: list[str | int] = [*keys, write.number, start, grace, len(ids), *ids, json.dumps(counting)]
+            args: list[str | bytes | int] = [*keys, write.number, start, grace, len(ids), *ids, orjson.dumps(counting)]
             if not self._replicas:
                 return cast(int, self._add(*args, within=within))
             pipe = self._client.pipeline(transaction=False)

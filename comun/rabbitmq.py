@@ -24,7 +24,7 @@ from kombu.message import Message as KombuMessage
 from kombu.transport import TRANSPORT_ALIASES, pyamqp
 
 from comun.dead_letters import ENTRY_KEPT
-from comun.envelope import refused, unwrap, wrap
+from comun.envelope import enclose, refused, unwrap
 from comun.errors import StoreUnavailable
 from comun.language import _
 from comun.loop import insist
@@ -163,7 +163,7 @@ class Exchanged:
     def taken(self, request: Any) -> bytes:
         """Write the entry again: what a task is called with was understood, and its request has it."""
         route = next(route for route in Route if route.task == request.task)
-        return wrap(route, request.id, *request.args, **request.kwargs).encode()
+        return enclose(route, request.id, json.dumps([request.args, request.kwargs, {}]).encode())
 
     def keep(self, tags: Sequence[str]) -> None:
         """Do nothing: the server knows by the connection whose messages they are."""

@@ -6,6 +6,7 @@ from contextlib import suppress
 from typing import Any
 
 import redis
+from hiredis import pack_command
 from redis.exceptions import NoScriptError
 
 
@@ -26,21 +27,20 @@ class Script:
         """
         with suppress(IndexError, redis.ConnectionError, redis.TimeoutError):
             if (kept := self._idle.pop()).pid == os.getpid():  # a fork leaves its parent's alone
-                return self._run(kept, args, within or kept.socket_timeout)
+                return self._run(kept, args, timeout=within) if within else self._run(kept, args)
         if within:
             raise redis.TimeoutError
-        fresh: Any = self._pool.connection_class(**self._pool.connection_kwargs)
-        return self._run(fresh, args, fresh.socket_timeout)
+        return self._run(self._pool.connection_class(**self._pool.connection_kwargs), args)
 
-    def _run(self, connection: Any, args: tuple[str | bytes | int, ...], timeout: float | None) -> Any:
+    def _run(self, connection: Any, args: tuple[str | bytes | int, ...], **patience: float) -> Any:
         """Keep a connection only once its answer was read: the next caller would take a late one for its own."""
         try:
             try:
-                connection.send_command(b"EVALSHA", self._digest, 0, *args)
-                answer = connection.read_response(timeout=timeout)
+                connection.send_packed_command([pack_command(("EVALSHA", self._digest, 0, *args))], check_health=False)
+                answer = connection.read_response(**patience)
             except NoScriptError:
                 connection.send_command(b"EVAL", self._text, 0, *args)
-                answer = connection.read_response(timeout=timeout)
+                answer = connection.read_response(**patience)
         except BaseException:
             connection.disconnect()
             raise

@@ -5,9 +5,9 @@ put it back by kombu's rules, or end at it.
 """
 
 import logging
+import os
 import ssl
 import time
-import uuid
 from contextlib import suppress
 from functools import cached_property
 from queue import Empty
@@ -196,7 +196,7 @@ class Channel(redis.Channel):
             super()._brpop_start(timeout)
         elif queues:
             first, *others = self._queue_cycle.consume(len(QUEUES))
-            self._next_tag = str(uuid.uuid4())
+            self._next_tag = os.urandom(16).hex()
             keys = (self.unacked_key, self.unacked_index_key, first, *others)
             wait = ("BLMOVE", first, first, "RIGHT", "RIGHT", timeout or self.brpop_timeout or 0)
             take = ("EVAL", _TAKE, len(keys), *keys, self._next_tag, LARGEST, ENTRY_KEPT)

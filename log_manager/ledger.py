@@ -104,7 +104,7 @@ class Ledger:
             ]
             db.executemany(UPSERT, rows)
             # 3. Append the lines; the clocks may have changed between the first and the last.
-            for second in (at // 1_000_000 for at, *_ in news.events[:1] + news.events[-1:]):
+            for second in dict.fromkeys(at // 1_000_000 for at, *_ in news.events[:1] + news.events[-1:]):
                 offset, quarter = time.localtime(second).tm_gmtoff, second - second % 900
                 since = quarter if time.localtime(quarter - 1).tm_gmtoff != offset else second
                 db.execute(NOTE_ZONE, {"second": second, "offset": offset, "since": since})

@@ -110,7 +110,7 @@ class _Group:
     checks: list[Check] = field(default_factory=list)
     deadline: float = 0.0  # monotonic seconds: that of the request that came last
     write: Write = UNNUMBERED  # from the first try on
-    done: threading.Event = field(default_factory=threading.Event)
+    is_done: bool = False
     # On an event loop they wait for this: it is done then, or when the first of them has waited for long enough.
     told: asyncio.Future[None] | None = None
     error: BaseException | None = None  # once it is done
@@ -134,6 +134,7 @@ class Intake:
         self._closed: _Group | None = None  # what the event loop began to write: the store takes writes in order
         self._is_calm = False  # the last write had one check, and was quick
         self._joining, self._writing = threading.Lock(), threading.Lock()
+        self._written = threading.Condition()
         self._loop = Loop("intake", self._write_next, lambda: 0.0 if self._open.checks else None)
 
     def accept(self) -> str:
@@ -144,7 +145,8 @@ class Intake:
         """
         group, check, deadline = self._join()
         self._loop.wake()
-        group.done.wait(max(0.0, deadline - time.monotonic()))
+        with self._written:
+            self._written.wait_for(lambda: group.is_done, deadline - time.monotonic())
         self._publisher.wake()  # only now: it would have the interpreter while the request waits for it
         return self._outcome(group, check)
 
@@ -161,10 +163,10 @@ class Intake:
             group.told = loop.create_future()
             loop.call_later(self._budget, _end, group.told)
             self._loop.wake()
-        if group.done.is_set():  # before there was anybody to tell
+        if group.is_done:  # before there was anybody to tell
             self._tell(group.told)
         await group.told
-        while not group.done.is_set() and time.monotonic() < deadline:  # it joined later than the first
+        while not group.is_done and time.monotonic() < deadline:  # it joined later than the first
             await asyncio.sleep(RETRY_PAUSE)
         return self._outcome(group, check)
 
@@ -188,7 +190,7 @@ class Intake:
 
     def _outcome(self, group: _Group, check: Check) -> str:
         """Return the id of a check that was accepted, or raise why it was not."""
-        if not group.done.is_set():
+        if not group.is_done:
             late = AcceptanceUncertain("el broker no confirmó la escritura a tiempo", check.id)
             self._withdraw(group, check, late)
             raise late
@@ -275,7 +277,9 @@ class Intake:
                 self._counting.refused(ids, group.error, unless=UNNUMBERED if self._has_replicas else write)
                 if write.number:  # it may still be done: its writer's number goes on telling
                     self._writer = Writer()
-            group.done.set()
+            with self._written:
+                group.is_done = True
+                self._written.notify_all()
             if time.monotonic() >= group.deadline:  # nobody waits any more
                 self._publisher.wake()
             if group.told:

@@ -1,15 +1,15 @@
 """Results: how each check ended, first one wins, kept in the store for the last `MONITOR_RESULTS_KEPT` checks."""
 
-import json
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from typing import Protocol, cast
 
+import orjson
 import redis
 
 from comun import entries, store
 from comun.ids import requested_at
-from comun.messages import WAY, Check, Status, encode
+from comun.messages import WAY, Check, Status
 from comun.script import Script
 from comun.store import RUN, SET_ASIDE, UNNUMBERED, Command, Write
 
@@ -140,21 +140,21 @@ class Results:
         """
         batch = f"{store.WRITERS}{first.id}:{first.trail[-1]}" if duplicates else ""
         buckets: dict[int, list[tuple[str, str]]] = defaultdict(list)
-        for check, (_, *end) in zip(checks, encode(checks), strict=True):
-            buckets[check.trail[0] // 1_000_000].append((check.id, ",".join(map(str, end))))
+        for check in checks:
+            buckets[check.trail[0] // 1_000_000].append((check.id, write_end(check)))
         parts = [
             (f"{store.RESULTS}{second}", each[n : n + _PART])
             for second, each in buckets.items()
             for n in range(0, len(each), _PART)
         ]
-        args: list[str | int] = [store.OUTBOX, batch, len(parts)]
+        args: list[str | bytes | int] = [store.OUTBOX, batch, len(parts)]
         for key, part in parts:
             names, ends = zip(*part, strict=True)
             args += (key, len(part), *names, *ends)
         ids = [check_id for _, part in parts for check_id, _ in part]
         index: list[Command] = [("ZADD", store.RESULTS_INDEX, second, second) for second in buckets]
         kept: Command = ("INCRBY", store.RESULTS_COUNT, len(checks))
-        args.append(json.dumps([*index, kept, *self._counting.ended(checks, duplicates)]))
+        args.append(orjson.dumps([*index, kept, *self._counting.ended(checks, duplicates)]))
         with store.translated():
             answer = cast("list[str]", self._settle(*args))
         return {ids[int(place)]: packed for place, packed in zip(answer[::2], answer[1::2], strict=True)}
@@ -185,6 +185,11 @@ def _bucket(check_id: str) -> str:
 def _kept(check_id: str, packed: str) -> Check | None:
     """Decode an end that is kept; None if it is none."""
     return entries.first(store.RESULTS, packed, lambda packed: read_end(check_id, packed))
+
+
+def write_end(check: Check) -> str:
+    """Write what is kept of a check besides its id: its status and the times after the first, with commas between."""
+    return orjson.dumps((check.status, *check.trail[1:]))[1:-1].decode()
 
 
 def read_end(check_id: str, packed: str) -> Check:

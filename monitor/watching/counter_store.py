@@ -4,20 +4,20 @@
 whatever the load: see docs/operations.md.
 """
 
-import json
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import lru_cache
 from itertools import groupby
 
+import orjson
 import redis
 from redis.client import NEVER_DECODE, Pipeline
 
 from comun import entries, store
 from comun.ids import parse_id, requested_at
-from comun.messages import LEGS, Check, Status, encode
+from comun.messages import LEGS, Check, Status
 from comun.script import Script
 from comun.store import IS_NEW, RUN, UNNUMBERED, Command, Write
-from monitor.results import read_end
+from monitor.results import read_end, write_end
 from monitor.watching.batch_counters import aggregate
 from monitor.watching.latency_sketch import BUCKETS
 from monitor.watching.time_buckets import (
@@ -62,7 +62,7 @@ class CounterStore:
         """
         counting = (*_chunk_commands(store.BUCKETS, placed(increments)), *_total_commands(totals), *besides)
         with store.translated():
-            self._count(store.WRITERS + write.writer, write.number, json.dumps(counting))
+            self._count(store.WRITERS + write.writer, write.number, orjson.dumps(counting))
 
     def chunks(self, wanted: Sequence[Chunk]) -> dict[Chunk, Sequence[int]]:
         """Read whole chunks in one round trip. Raises StoreUnavailable."""
@@ -202,7 +202,7 @@ def _recent_commands(checks: Sequence[Check]) -> Iterable[Command]:
         lists[f"{store.RECENT}:{status}"] = [check for check in newest if check.status is status][-RECENT:]
     for key, newcomers in lists.items():
         if newcomers:
-            yield "LPUSH", key, *(",".join(map(str, entry)) for entry in encode(newcomers))
+            yield "LPUSH", key, *(f"{check.id},{write_end(check)}" for check in newcomers)
             yield "LTRIM", key, 0, RECENT - 1
 
 
