@@ -109,7 +109,7 @@ class SuiteTask(Task):
         """Run the task, then acknowledge. A worker that ends meanwhile does not, and the message comes back."""
         args, kwargs, _embedded = message.payload
         about = {"properties": message.properties, "delivery_info": message.delivery_info, "body": message.payload}
-        request = Context(message.headers, args=args, kwargs=kwargs, message=message, **about)
+        request = Context(message.headers, args=args, kwargs=kwargs, message=message, headers={}, **about)
         self.request_stack.push(request)
         state.task_reserved(request)  # heartbeat and keeper read there what is in hand, and how much was done
         state.total_count[self.name] += 1

@@ -2,7 +2,6 @@
 
 import hashlib
 import os
-from contextlib import suppress
 from typing import Any
 
 import redis
@@ -25,9 +24,11 @@ class Script:
         As the client's commands, it is tried once more if a connection fails. Not so `within` some seconds: that is
         for who may not wait, and makes no connection either. The script may have run although this raises.
         """
-        with suppress(IndexError, redis.ConnectionError, redis.TimeoutError):
+        try:
             if (kept := self._idle.pop()).pid == os.getpid():  # a fork leaves its parent's alone
                 return self._run(kept, args, timeout=within) if within else self._run(kept, args)
+        except (IndexError, redis.ConnectionError, redis.TimeoutError):
+            pass  # there was none, or the broker has closed it
         if within:
             raise redis.TimeoutError
         return self._run(self._pool.connection_class(**self._pool.connection_kwargs), args)

@@ -27,8 +27,9 @@ RETRY_PAUSE = 0.05  # seconds between two tries of a write
 BATCH = 1_000  # checks in one message at the most
 LINGER = 0.25  # seconds a check waits for others at the most while any queue is not empty
 LOOK_AGAIN = 0.005  # seconds between two looks at queues that are not empty
-REST, LONGEST_REST = 0.003, 0.06  # seconds from one message to the next: for each check that it had, and at the most
+REST, LONGEST_REST = 0.003, 0.1  # seconds from one message to the next: for each check that it had, and at the most
 QUICK = 0.01  # seconds for which the event loop may stand still for the write of a request that is alone
+HEAD_START = 0.0003  # seconds for the answer to reach its client, before the workers want the processors
 NOBODY = Check(new_id(0, 0), None, (0,))  # stands for a request that came while the clock was absurd
 
 
@@ -90,6 +91,7 @@ class Publisher(Loop):
     def _publish(self) -> None:
         if not self.pending:  # several woke it
             return
+        time.sleep(HEAD_START)
         until = time.monotonic() + self._linger
         with suppress(StoreUnavailable):  # sending has its own patience
             # Whoever is alone waits for nobody.
@@ -133,6 +135,7 @@ class Intake:
         self._open = _Group()
         self._closed: _Group | None = None  # what the event loop began to write: the store takes writes in order
         self._is_calm = False  # the last write had one check, and was quick
+        self._is_answering = False
         self._joining, self._writing = threading.Lock(), threading.Lock()
         self._written = threading.Condition()
         self._loop = Loop("intake", self._write_next, lambda: 0.0 if self._open.checks else None)
@@ -154,11 +157,10 @@ class Intake:
         """Do the same on the process's event loop, which goes on meanwhile."""
         loop = asyncio.get_running_loop()
         group, check, deadline = self._join()
-        if self._is_calm:
-            await asyncio.sleep(0)  # whoever came with it joins
-            if self._write_alone(group):
-                loop.call_soon(self._publisher.wake)
-                return check.id
+        if self._is_calm and not self._is_answering and self._write_alone(group):
+            self._is_answering = True  # whoever comes in this turn of the loop is not alone
+            loop.call_soon(self._answered)
+            return check.id
         if group.told is None:
             group.told = loop.create_future()
             loop.call_later(self._budget, _end, group.told)
@@ -217,15 +219,19 @@ class Intake:
         if len(group.checks) > 1 or not self._writing.acquire(blocking=False):
             return False
         try:
-            with suppress(Exception):
-                if self._is_calm and group is self._open and len(self._close().checks) == 1:
-                    self._try(group, within=QUICK)
-                    self._closed = None
-                    return True
-            self._is_calm = False
-            return False
+            if self._is_calm and group is self._open and len(self._close().checks) == 1:
+                self._try(group, within=QUICK)
+                self._closed = None
+                return True
+        except Exception:
+            log.debug("write=left to the thread", exc_info=True)
         finally:
             self._writing.release()
+        return False
+
+    def _answered(self) -> None:
+        self._is_answering = False
+        self._publisher.wake()
 
     def _close(self) -> _Group:
         """Return the group that is to be written; the next request opens another."""
@@ -239,10 +245,8 @@ class Intake:
         self._is_calm, began = False, time.monotonic()
         if not group.write.number:
             group.write = self._writer.next()
-        ids = [check.id for check in group.checks]
-        count = self._outbox.add(
-            ids, self._grace, write=group.write, counting=self._counting.accepted(ids), within=within
-        )
+        ids, counting = [check.id for check in group.checks], self._counting.accepted(group.checks)
+        count = self._outbox.add(ids, self._grace, write=group.write, counting=counting, within=within)
         self._in_flight.count, self._in_flight.heard_at = count, time.monotonic()
         self._publisher.pending += group.checks
         if len(ids) == 1 and count < min(CROWDED, self._in_flight.limit) and not self._has_replicas:

@@ -17,7 +17,7 @@ from comun.store import RUN, SET_ASIDE, UNNUMBERED, Command, Write
 class Counting(Protocol):
     """What those on the way tell those who watch: all that they know of figures."""
 
-    def accepted(self, ids: Iterable[str]) -> list[Command]:
+    def accepted(self, checks: Iterable[Check]) -> list[Command]:
         """Return the commands that count checks taken in; they run in the step that writes them."""
 
     def ended(self, checks: Sequence[Check], duplicates: int) -> list[Command]:

@@ -13,7 +13,7 @@ import redis
 from redis.client import NEVER_DECODE, Pipeline
 
 from comun import entries, store
-from comun.ids import parse_id, requested_at
+from comun.ids import parse_id
 from comun.messages import LEGS, Check, Status
 from comun.script import Script
 from comun.store import IS_NEW, RUN, UNNUMBERED, Command, Write
@@ -113,9 +113,9 @@ def ended(checks: Sequence[Check], duplicates: int, deadline: float) -> list[Com
     ]
 
 
-def accepted(ids: Iterable[str]) -> list[Command]:
+def accepted(checks: Iterable[Check]) -> list[Command]:
     """Return the commands that count checks taken in; counting their ends says when these chunks expire."""
-    seconds = groupby([requested_at(check_id) // 1_000_000 for check_id in ids])
+    seconds = groupby([check.trail[0] // 1_000_000 for check in checks])
     return [command for second, same in seconds for command in _accepted(second, len(list(same)))]
 
 
@@ -192,7 +192,7 @@ def _leg_commands(legs: Mapping[int, Mapping[int, int]]) -> Iterable[Command]:
 
 def _total_commands(totals: Mapping[str, int]) -> Iterable[Command]:
     for name, count in totals.items():
-        yield "HINCRBY", store.TOTALS, name, count
+        yield "HINCRBY", store.TOTALS, name, str(count)
 
 
 def _recent_commands(checks: Sequence[Check]) -> Iterable[Command]:
@@ -211,5 +211,5 @@ def _grow(key: str, places: Mapping[int, int]) -> Iterable[Command]:
     for first in range(0, len(items), GROWN_AT_ONCE):
         grown: list[str | int] = []
         for place, count in items[first : first + GROWN_AT_ONCE]:
-            grown += ("INCRBY", "u32", f"#{place}", count)
+            grown += ("INCRBY", "u32", f"#{place}", str(count))
         yield "BITFIELD", key, "OVERFLOW", "SAT", *grown
