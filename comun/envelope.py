@@ -173,9 +173,11 @@ def _check(name: str, found: object, fields: Fields) -> dict[str, Any]:
     for field, allowed in fields.items():
         value = found.get(field)
         values = allowed.get(type(value), ())
+        if values is ...:
+            continue
         if isinstance(values, dict):
             _check(field, value, values)
-        elif values is not ... and value not in values:
+        elif value not in values:
             raise _invalid(name, field, value)
     return found
 
