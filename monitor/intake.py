@@ -164,7 +164,7 @@ class Intake:
         if group.told is None:
             group.told = loop.create_future()
             loop.call_later(self._budget, _end, group.told)
-            self._loop.wake()
+        self._loop.wake()
         if group.is_done:  # before there was anybody to tell
             self._tell(group.told)
         await group.told
