@@ -7,6 +7,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, ClassVar
 
+import celery
+import kombu
 from billiard import pool as prefork
 from celery import Celery, Task, signals
 from celery.app.task import Context
@@ -32,6 +34,7 @@ log = logging.getLogger(__name__)
 # is told to stop reads none any more: it would be 30 s.
 prefork.GUARANTEE_MESSAGE_CONSUMPTION_RETRY_LIMIT = 10
 
+SERIES = "5.7."  # of Celery and kombu: consumer, strategy and transport build on what these do inside
 CELERY_OPTIONS: dict[str, Any] = {
     # JSON only: a pickle is never opened, it goes to the dead letters.
     "task_serializer": "json",
@@ -134,7 +137,11 @@ class SuiteCelery(Celery):
     """Celery's application with the suite's configuration; it keeps what its workers cannot handle."""
 
     def __init__(self, settings: Settings, name: str) -> None:
-        """Nothing connects yet."""
+        """Nothing connects yet. With another series of Celery or kombu, ends the process with a sentence."""
+        for library in (celery, kombu):
+            if not library.__version__.startswith(SERIES):
+                text = _("Hace falta {name} {series}x y hay {found}. Se arregla con: pip install -r requirements.txt")
+                raise SystemExit(text.format(name=library.__name__, series=SERIES, found=library.__version__))
         shut_out_others()
         keep_clean()
         super().__init__(name, task_cls=SuiteTask, set_as_current=False)
