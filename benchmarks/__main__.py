@@ -22,7 +22,7 @@ IDLE_SAMPLES, STARTS = 50, 5
 
 
 @click.command(context_settings={"help_option_names": ["-h", "--help"], "show_default": True})
-@click.option("--rounds", default=3, type=click.IntRange(1, 100), help="Rondas; en cada una corren todos, por turno.")
+@click.option("--rounds", default=5, type=click.IntRange(1, 100), help="Rondas; en cada una corren todos, por turno.")
 @click.option("--seconds", default=8, type=click.IntRange(1, 3600), help="Segundos de carga.")
 @click.option(
     "--connections",
