@@ -14,7 +14,7 @@ from comun.celery_app import SuiteCelery
 from comun.clock import Clock
 from comun.envelope import wrap
 from comun.loop import Loop, insist, retries
-from comun.messages import Check, Hop, Role, Route, decode, encode, stamp
+from comun.messages import MAX_BATCH, Check, Hop, Role, Route, decode, encode, stamp
 from comun.outbox import Outbox
 from comun.queues import Queues
 from comun.settings import Settings
@@ -86,7 +86,7 @@ class Bus:
         """
         if not checks:
             return
-        wire, size = encode(checks), portion or len(checks)
+        wire, size = encode(checks), portion or MAX_BATCH
         route, first = (to, ()) if to else (Route.WRITE_LOG, (int(hop),))
         parts = [wire[at : at + size] for at in range(0, len(wire), size)]
         put = [(route.queue, wrap(route, os.urandom(16).hex(), *first, part)) for part in parts]

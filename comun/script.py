@@ -37,7 +37,8 @@ class Script:
         """Keep a connection only once its answer was read: the next caller would take a late one for its own."""
         try:
             try:
-                connection.send_packed_command([pack_command(("EVALSHA", self._digest, 0, *args))], check_health=False)
+                command: Any = ("EVALSHA", self._digest, 0, *args)
+                connection.send_packed_command([pack_command(command)], check_health=False)
                 answer = connection.read_response(**patience)
             except NoScriptError:
                 connection.send_command(b"EVAL", self._text, 0, *args)

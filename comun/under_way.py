@@ -30,10 +30,13 @@ class UnderWay:
         self._loop.wake()
 
     def _turn(self) -> None:
-        batches = [self._held.popleft() for _ in range(len(self._held))]  # who comes meanwhile has the next turn
+        by_hop: dict[Hop, list[Check]] = {}
+        for _ in range(len(self._held)):  # who comes meanwhile has the next turn
+            checks, hop = self._held.popleft()
+            by_hop.setdefault(hop, []).extend(checks)
         self._wait(HELD)
-        ids = [check.id for checks, _ in batches for check in checks]
+        ids = [check.id for checks in by_hop.values() for check in checks]
         open_ = set(insist(lambda: self._in_flight(ids)))
-        for checks, hop in batches:
+        for hop, checks in by_hop.items():
             if slow := [check for check in checks if check.id in open_]:
                 self._tell(slow, hop)
