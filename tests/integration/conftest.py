@@ -83,8 +83,10 @@ def rabbitmq_url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
         yield server.url
 
 
-@pytest.fixture(scope="module")
-def four_workers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Settings, BrokerProcess]]:
+@pytest.fixture(scope="module", params=["quiet", pytest.param("in terminals", marks=pytest.mark.elsewhere)])
+def four_workers(
+    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[tuple[Settings, BrokerProcess]]:
     """The four real workers and their broker, for all tests of a module; their files are in the logs' directory."""
     directory = tmp_path_factory.mktemp("suite")
     try:
@@ -95,7 +97,7 @@ def four_workers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Set
     settings = Settings(broker_url=process.url, logs_dir=directory)
     try:
         process.start()
-        with workers(settings, *APPS, output=directory):
+        with workers(settings, *APPS, output=directory, quiet=request.param == "quiet"):
             yield settings, process
     finally:
         process.kill()

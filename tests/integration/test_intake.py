@@ -3,9 +3,11 @@
 import asyncio
 import threading
 import time
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -19,7 +21,7 @@ from comun.outbox import Outbox
 from comun.queues import Lists
 from comun.settings import Settings
 from comun.store import UNNUMBERED, Write
-from monitor.intake import CROWDED, InFlight, Intake, Publisher
+from monitor.intake import CROWDED, HEAD_START, InFlight, Intake, Publisher
 from monitor.watching.count_buffer import Tally
 from monitor.watching.counter_store import CounterStore
 from tests.support.broker_process import BrokerProcess
@@ -47,6 +49,7 @@ class WatchedOutbox(EndingOutbox):
     def __init__(self, bus: Bus) -> None:
         super().__init__(bus.store)
         self.writes: list[int] = []
+        self.writers: list[str] = []  # the thread of each write
         self.taken: list[str] = []
         self.gate = threading.Event()
         self.gate.set()
@@ -54,6 +57,9 @@ class WatchedOutbox(EndingOutbox):
 
     def add(self, ids: Sequence[str], grace: int, **named: Any) -> int:
         self.writes.append(len(ids))
+        self.writers.append(threading.current_thread().name)
+        if named.get("within") and not self.gate.is_set():
+            raise StoreUnavailable("sin respuesta a tiempo")
         assert self.gate.wait(30)
         if self.breaks_with is not None:
             raise self.breaks_with
@@ -167,9 +173,58 @@ def test_a_write_is_tried_for_as_long_as_the_last_of_its_requests_has(stand: Acc
 
 def test_a_request_alone_waits_for_nobody(stand: Accepts) -> None:
     here = stand()
-    for _ in range(3):
+    ids = [here.intake.accept() for _ in range(3)]
+    assert here.outbox.taken == ids
+    assert set(here.outbox.writes) == {1}
+
+
+on_the_event_loop = pytest.mark.parametrize("stand", ["event loop"], indirect=True)
+
+
+def calm(here: Stand) -> Stand:
+    """Ask until a request was written without the thread, and the next one would be, too."""
+    wait_until(
+        lambda: here.intake.accept() and here.outbox.writers[-1] != "intake" and here.intake._is_calm, timeout=60
+    )
+    return here
+
+
+@on_the_event_loop
+def test_a_write_that_the_event_loop_gave_up_on_is_finished_by_the_thread_and_counts_once(stand: Accepts) -> None:
+    here = calm(stand(accept_timeout=60.0))
+    before = len(here.outbox.writers)
+    here.broker.freeze()
+    try:
+        waiting = [here.accept_soon()]
+        wait_until(lambda: "intake" in here.outbox.writers[before:], timeout=20)
+        waiting.append(here.accept_soon())
+        wait_until(lambda: here.intake._open.checks, timeout=20)  # the event loop goes on
+    finally:
+        here.broker.thaw()
+    assert here.outbox.writers[before] != "intake"
+    assert {each.result(60) for each in waiting} <= set(here.outbox.all_ids())
+    assert CounterStore(here.bus.store).totals()["accepted"] == here.outbox.size()
+
+
+@on_the_event_loop
+def test_of_requests_that_come_together_only_the_first_holds_up_the_event_loop(stand: Accepts) -> None:
+    here = calm(stand(accept_timeout=60.0))
+    before = len(here.outbox.writers)
+
+    async def together() -> list[str]:
+        return await asyncio.gather(*(here.intake.accept_async() for _ in range(20)))
+
+    assert set(asyncio.run(together())) <= set(here.outbox.all_ids())
+    assert set(here.outbox.writers[before + 1 :]) == {"intake"}
+
+
+def test_a_request_is_written_although_all_before_it_in_its_group_gave_up(stand: Accepts) -> None:
+    here = stand(accept_timeout=0.1)
+    with pytest.MonkeyPatch.context() as patch, pytest.raises(AcceptanceUncertain):
+        patch.setattr(here.intake._loop, "wake", lambda: None)  # as if the thread was woken once for two groups
         here.intake.accept()
-    assert here.outbox.writes == [1, 1, 1]
+    here.intake._budget = 20.0
+    assert [here.intake.accept()] == here.outbox.all_ids()
 
 
 def test_a_broker_that_is_away_for_less_than_the_budget_costs_time_and_nothing_else(stand: Accepts) -> None:
@@ -336,6 +391,19 @@ def test_who_is_alone_is_not_held_back_at_all(bus: Bus, broker_process: BrokerPr
     publisher._in_flight.count = 1
     put(publisher, made(1))
     wait_until(lambda: broker_process.sent("platform"), timeout=20)
+
+
+@pytest.mark.parametrize(("checks", "rests"), [(1, [0.003]), (10, [0.03]), (500, [0.1]), (2_000, [])])
+def test_a_message_is_followed_by_a_rest_by_its_size_unless_the_next_is_full(
+    bus: Bus, monkeypatch: pytest.MonkeyPatch, checks: int, rests: list[float]
+) -> None:
+    slept = defaultdict[int, list[float]](list)
+    clock = SimpleNamespace(monotonic=time.monotonic, sleep=lambda s: slept[threading.get_ident()].append(s))  # noqa: PLW0108 by the thread that calls
+    monkeypatch.setattr("monitor.intake.time", clock)
+    publisher = publisher_among_others(bus, linger=0.0)
+    publisher.pending += made(checks)
+    publisher._publish()
+    assert slept[threading.get_ident()] == pytest.approx([HEAD_START, *rests])
 
 
 def test_nothing_is_held_back_for_long(bus: Bus, broker_process: BrokerProcess) -> None:

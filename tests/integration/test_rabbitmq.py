@@ -169,7 +169,7 @@ def test_the_same_four_workers_outlive_any_message_and_keep_it(
     settings = Settings(broker_url=server_url, store_url=broker_url, logs_dir=tmp_path)
     letters = DeadLetters(store.connect(broker_url))
     rng = random.Random(5)
-    with workers(settings, *APPS, output=tmp_path):
+    with workers(settings, *APPS, output=tmp_path, quiet=True):
         before = alive(settings)
         strange = [(queue, raw(queue, rng)) for queue in QUEUES for _ in range(100)]
         for queue, each in strange:

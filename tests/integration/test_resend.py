@@ -1,6 +1,7 @@
 """Re-sending over a real broker: looks at the outbox, one after the other, at times that the test chooses."""
 
 from types import SimpleNamespace
+from typing import Any
 
 import pytest
 
@@ -89,7 +90,7 @@ def test_a_lost_check_is_sent_again_once_it_has_been_overtaken(stand: Stand) -> 
     assert stand.look_after(GRACE + 500_000) == []  # nothing has overtaken it
     stand.end_one_accepted_now()
     assert stand.look_after(500_000) == [lost]
-    assert stand.broker.sent("logs")[-1] == [Hop.REQUESTED, [[lost, None]]]
+    wait_until(lambda: [Hop.REQUESTED, [[lost, None]]] in stand.broker.sent("logs"), timeout=20)
     wait_until(lambda: stand.totals().get("resent") == 1, timeout=20)
 
 
@@ -136,13 +137,18 @@ def test_queues_that_empty_now_and_then_are_not_idle(stand: Stand) -> None:
     assert stand.broker.sent("platform") == []
 
 
+def ends_told(stand: Stand) -> list[list[Any]]:
+    """What waits for the log manager, except hops on the way: those come by a clock that no test sets."""
+    return [args for args in stand.broker.sent("logs") if args[0] >= Hop.RECEIVED]
+
+
 def test_after_the_limit_it_is_given_up_once_and_told_to_the_log(stand: Stand) -> None:
     lost = stand.accept()
     sent: list[str] = []
     while not stand.results.get(lost):
         sent += stand.look_after(500_000)
         stand.broker.client.delete(*set(QUEUES) - {"logs"})
-        told = stand.broker.sent("logs")
+        told = ends_told(stand)
         stand.broker.client.delete("logs")
     assert sent == [lost] * LIMIT
     ended = stand.results.get(lost)
@@ -151,7 +157,7 @@ def test_after_the_limit_it_is_given_up_once_and_told_to_the_log(stand: Stand) -
     assert told == [[Hop.ABANDONED, [[lost, None, ended.trail[1]]]]]
     assert stand.outbox.holds(lost)  # until the log manager has committed it
     assert stand.look_after(60_000_000 - 500_000) == []
-    assert stand.broker.sent("logs") == []
+    assert ends_told(stand) == []
 
 
 def test_if_the_message_that_it_was_given_up_is_lost_too_it_is_told_again_with_the_same_time(stand: Stand) -> None:
@@ -159,7 +165,7 @@ def test_if_the_message_that_it_was_given_up_is_lost_too_it_is_told_again_with_t
     tellings = []
     for _ in range(600):
         stand.look_after(500_000)
-        tellings += [args for args in stand.broker.sent("logs") if args[0] == Hop.ABANDONED]
+        tellings += ends_told(stand)
         stand.take_all_messages()
     assert len(tellings) >= 2
     assert [args for args in tellings if args != tellings[0]] == []

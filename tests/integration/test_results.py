@@ -166,9 +166,9 @@ def test_a_mixed_batch_whose_second_step_fails_is_counted_in_full_when_it_is_tri
     with monkeypatch.context() as patch:
         script, calls = results._settle, iter([True])
 
-        def fails_the_second_time(args: list[str | int]) -> object:
+        def fails_the_second_time(*args: str | bytes | int) -> object:
             if next(calls, False):
-                return script(args=args)
+                return script(*args)
             raise redis.ConnectionError("gone")
 
         patch.setattr(results, "_settle", fails_the_second_time)

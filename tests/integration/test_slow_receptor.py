@@ -100,7 +100,7 @@ def test_a_check_that_one_receptor_takes_long_for_is_not_sent_again_when_others_
             receptor_concurrency=1,
             resend_grace=2.0,  # a beat has to come within it, also on a starved machine
         )
-        with workers(stand.settings, *APPS, "callcenter", output=tmp_path):
+        with workers(stand.settings, *APPS, "callcenter", output=tmp_path, quiet=True):
             ids = []
             for _ in range(20):
                 ids += stand.ask(2)

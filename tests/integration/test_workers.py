@@ -3,12 +3,13 @@
 import dataclasses
 import os
 import re
+import signal
 import socket
 import threading
 from collections import Counter
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -80,8 +81,9 @@ def suite(broker_process: BrokerProcess, tmp_path: Path) -> Iterator[Suite]:
     assert letters.peek() == []
 
 
-def test_one_check_leaves_five_lines_and_one_answer_and_is_shown(suite: Suite) -> None:
-    with workers(suite.settings, *APPS, output=suite.directory):
+@pytest.mark.parametrize("quiet", [False, True])
+def test_one_check_leaves_five_lines_and_one_answer_and_is_shown(suite: Suite, quiet: bool) -> None:
+    with workers(suite.settings, *APPS, output=suite.directory, quiet=quiet):
         body = suite.get("/status?wait=30")
         wait_until(lambda: suite.outbox.size() == 0, timeout=30)
         assert suite.get(f"/status/{body['id']}") == body
@@ -106,6 +108,32 @@ def test_one_check_leaves_five_lines_and_one_answer_and_is_shown(suite: Suite) -
     assert times == sorted(times)
     console = (suite.directory / "monitor-0.txt").read_text()
     assert f"{body['id']} Respuesta recibida desde la plataforma de mensajes, Status - {body['text']}" in console
+    assert ("succeeded in" in console) != quiet  # Celery's own line
+
+
+def test_the_log_has_each_hop_of_a_check_that_gets_no_further(suite: Suite) -> None:
+    suite.get("/status")
+    with ExitStack() as running:
+        for queue, lines in (("logs", 1), ("platform", 2), ("callcenter", 4), ("monitor", 5)):
+            running.enter_context(workers(suite.settings, queue, output=suite.directory, quiet=True))
+            wait_until(lambda lines=lines: len(suite.lines(LOGS)) == lines, timeout=30)
+
+
+@pytest.mark.parametrize("ended_by", [signal.SIGKILL, signal.SIGTERM])
+def test_what_a_quiet_worker_has_in_hand_as_it_ends_is_delivered_again(suite: Suite, ended_by: int) -> None:
+    client, console = suite.bus.store, suite.directory / "logs-0.txt"
+    stuck = dataclasses.replace(suite.settings, logs_dir=suite.directory / "nowhere")
+    with workers(stuck, "logs", output=suite.directory, quiet=True):
+        stranger(suite.settings.broker_url).send_task("write_log", args=["Otro", "algo", "ayer"], queue="logs")
+        wait_until(lambda: "no se puede escribir" in console.read_text(), timeout=30)
+        (tag,) = client.hkeys(store.UNACKED)
+        (pid,) = alive(stuck)
+        if ended_by == signal.SIGKILL:  # the other comes at the end of this block
+            os.kill(pid, ended_by)
+    client.zadd(store.UNACKED_INDEX, {tag: 0}, xx=True)  # the visibility time-out has passed
+    with workers(suite.settings, "logs", output=suite.directory, quiet=True):
+        wait_until(lambda: not client.exists("logs", store.UNACKED, store.UNACKED_INDEX), timeout=30)
+    assert suite.lines(LOGS) == ["[ayer] - Otro - algo"]
 
 
 def test_many_at_once_with_two_log_managers_leave_each_line_once_and_whole(suite: Suite) -> None:

@@ -37,14 +37,19 @@ def workers(
     apps: Mapping[str, str] = APPS,
     path: Path = ROOT,
     pool: str = "solo",
+    quiet: bool = False,
 ) -> Iterator[None]:
     """Run a worker for each queue, all of them ready; afterwards they are ended, and waited for.
 
     What they print goes to `output`/<queue>-<n>.txt. `path` is where an app is found that is not of the project.
+    `quiet` is how `up` runs them.
     """
     environment = settings.environment() | {"PYTHONPATH": str(path)}
     with ExitStack() as stack:
-        processes = [stack.enter_context(_worker(queue, apps[queue], environment, output, pool)) for queue in queues]
+        processes = [
+            stack.enter_context(_worker(queue, apps[queue], environment, output, pool=pool, quiet=quiet))
+            for queue in queues
+        ]
         wait_until(lambda: {process.pid for process in processes} <= alive(settings), timeout=60)
         yield
         for process in processes:
@@ -59,11 +64,15 @@ def alive(settings: Settings) -> set[int]:
 
 
 @contextmanager
-def _worker(queue: str, app: str, environment: Mapping[str, str], output: Path, pool: str) -> Iterator[BaseProcess]:
+def _worker(
+    queue: str, app: str, environment: Mapping[str, str], output: Path, *, pool: str, quiet: bool
+) -> Iterator[BaseProcess]:
     name = f"{queue}-{len(list(output.glob(f'{queue}-*.txt')))}"
     (output / f"{name}.txt").touch()  # the next one has another name
     words = ["-A", app, "worker", "-n", f"{name}@%h", "--loglevel=info", f"--pool={pool}", "-Q", queue]
-    process = _FORKS.Process(target=_work, args=(words, dict(environment), output / f"{name}.txt"))
+    process = _FORKS.Process(
+        target=_work, args=(["--quiet"] * quiet + words, dict(environment), output / f"{name}.txt")
+    )
     process.start()
     try:
         yield process

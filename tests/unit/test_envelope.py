@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from comun.envelope import REFUSED, refused, unwrap, wrap
+from comun.envelope import REFUSED, enclose, refused, unwrap, wrap
 from comun.errors import MalformedMessage
 from comun.messages import Route, decode
 from tests.support.hostile_publisher import IN_THE_TASK, LAYERS, Broken, broken, message, packed
@@ -29,7 +29,7 @@ def test_what_celery_sends_is_let_in_with_its_body_decoded(task: str) -> None:
 
 
 def test_what_the_suite_sends_is_read_as_it_was_meant() -> None:
-    payload = unwrap(wrap(Route.WRITE_LOG, "m-1", 5, [["ñ", None]]).encode(), "logs", "tag")
+    payload = unwrap(wrap(Route.WRITE_LOG, "m-1", 5, [["ñ", None]]), "logs", "tag")
     assert payload["body"] == [[5, [["ñ", None]]], {}, {}]
     assert (payload["headers"]["task"], payload["headers"]["id"]) == ("write_log", "m-1")
 
@@ -133,4 +133,6 @@ def test_an_id_that_is_empty_is_refused() -> None:
 
 def test_a_message_may_have_arguments_of_any_name() -> None:
     """What somebody else named so was lost where Celery fails with it: no dead letter could be written."""
-    assert json.loads(wrap(Route.WRITE_LOG, "x", message_id="y", route="z"))["headers"]["id"] == "x"
+    assert unwrap(enclose(Route.WRITE_LOG, "x", b'[[],{"message_id":"y"},{}]'), "logs", "tag")["body"][1] == {
+        "message_id": "y"
+    }
