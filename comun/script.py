@@ -21,7 +21,7 @@ class Script:
     def __call__(self, *args: str | bytes | int, within: float | None = None) -> Any:
         """Run it with these arguments (ARGV) and return its answer. Raises redis.RedisError.
 
-        As the client's commands, it is tried once more if a connection fails. Not so `within` some seconds: that is
+        If a connection that was kept fails, it is tried over a new one. Not so `within` some seconds: that is
         for who may not wait, and makes no connection either. The script may have run although this raises.
         """
         try:
@@ -33,6 +33,11 @@ class Script:
             raise redis.TimeoutError
         return self._run(self._pool.connection_class(**self._pool.connection_kwargs), args)
 
+    def close(self) -> None:
+        """Close the connections that nobody uses."""
+        while self._idle:
+            self._idle.pop().disconnect()
+
     def _run(self, connection: Any, args: tuple[str | bytes | int, ...], **patience: float) -> Any:
         """Keep a connection only once its answer was read: the next caller would take a late one for its own."""
         try:
@@ -43,8 +48,11 @@ class Script:
             except NoScriptError:
                 connection.send_command(b"EVAL", self._text, 0, *args)
                 answer = connection.read_response(**patience)
-        except BaseException:
-            connection.disconnect()
+        except BaseException as exc:
+            if isinstance(exc, redis.ResponseError) and not isinstance(exc, redis.ReadOnlyError):
+                self._idle.append(connection)  # a refusal is an answer; but a replica's address may lead elsewhere soon
+            else:
+                connection.disconnect()
             raise
         self._idle.append(connection)
         return answer

@@ -101,12 +101,8 @@ class QoS(redis.QoS):
 
     def ack(self, delivery_tag: Any) -> None:
         """Forget a message whose work is done, with one command instead of kombu's four."""
-        self._ack(self.unacked_key, self.unacked_index_key, delivery_tag)
+        self.channel.acknowledge(self.unacked_key, self.unacked_index_key, delivery_tag)
         virtual.QoS.ack(self, delivery_tag)
-
-    @cached_property
-    def _ack(self) -> Script:
-        return Script(self.channel._create_client(), _ACK)
 
     def restore_visible(self, *_: Any, **__: Any) -> None:
         """Put back what has been taken for too long: its worker is gone. What makes no sense becomes a refused one."""
@@ -135,6 +131,15 @@ class Channel(redis.Channel):
     _brpop_sent_at: Any
     _is_waiting = False  # for one of the suite's queues
     _next_tag = ""  # of the message that is waited for
+
+    @cached_property
+    def acknowledge(self) -> Script:
+        return Script(self._create_client(), _ACK)
+
+    def _disconnect_pools(self) -> None:
+        if script := vars(self).pop("acknowledge", None):
+            script.close()
+        super()._disconnect_pools()
 
     def restore(self, tag: Any, age: float) -> list[tuple[bytes, bytes]]:
         """Put back one tag, or all older than `age` seconds; return what cannot be."""

@@ -47,3 +47,11 @@ def test_who_may_not_wait_makes_no_connection_and_a_fork_has_none(echo: Script) 
     echo._idle[0].pid = os.getppid()
     with pytest.raises(redis.TimeoutError):
         echo("the parent's", within=20)
+
+
+@pytest.mark.parametrize(("code", "kept"), [("OOM", 1), ("READONLY", 0)])
+def test_a_refusal_costs_no_connection_unless_it_is_a_replicas(broker_url: str, code: str, kept: int) -> None:
+    script = Script(store.connect(broker_url, timeout=20), "return redis.error_reply(ARGV[1])")
+    with pytest.raises(redis.ResponseError):
+        script(f"{code} not now")
+    assert len(script._idle) == kept

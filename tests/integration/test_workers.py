@@ -388,6 +388,13 @@ def waiting_channel(suite: Suite) -> Iterator[Any]:
         channel.close()
 
 
+def test_a_channel_that_closes_closes_the_connection_of_its_acknowledgements(suite: Suite) -> None:
+    with suite.bus.celery.connection_for_read() as connection:
+        connection.default_channel.qos.ack("a tag")
+        (kept,) = connection.default_channel.acknowledge._idle
+    assert kept._sock is None
+
+
 def test_a_channel_that_waits_for_a_message_is_closed_without_waiting_for_it(suite: Suite) -> None:
     with waiting_channel(suite):
         pass
