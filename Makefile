@@ -25,11 +25,11 @@ run: venv/.requirements ## Arranca toda la suite (make run PORT=8080 elige otro 
 # Thousands of processes start: each would compile the program anew where Python may keep nothing.
 test test-unit: export PYTHONDONTWRITEBYTECODE :=
 
-test: venv/.requirements-dev ## Ejecuta las pruebas de la suite: unos ocho minutos en dos núcleos (ALL=1, también con otros brokers, máquinas, aplicaciones y herramientas)| Runs the tests of the suite: some eight minutes on two cores (ALL=1: also with other brokers, hosts, applications and tools)
+test: venv/.requirements-dev ## Ejecuta las pruebas de la suite: unos cinco minutos en dos núcleos (ALL=1, también con otros brokers, máquinas, aplicaciones y herramientas)| Runs the tests of the suite: some five minutes on two cores (ALL=1: also with other brokers, hosts, applications and tools)
 	@exec $(BIN)/python -m pytest -m "not slow$(if $(ALL),, and not elsewhere)" -n $(JOBS) --dist worksteal --durations=15
 
-test-unit: venv/.requirements-dev ## Ejecuta solo las pruebas unitarias: menos de medio minuto, sin broker| Runs the unit tests only: less than half a minute, no broker
-	@exec $(BIN)/python -m pytest tests/unit -n auto
+test-unit: venv/.requirements-dev ## Ejecuta solo las pruebas unitarias: uno o dos segundos, sin broker| Runs the unit tests only: a second or two, no broker
+	@exec $(BIN)/python -m pytest tests/unit --disable-plugin-autoload -p timeout
 
 coverage: venv/.requirements-dev ## Ejecuta todas esas pruebas y dice qué líneas no pasa ninguna| Runs all those tests and says which lines none of them passes
 	@$(BIN)/python -m coverage erase

@@ -35,8 +35,8 @@ def front(
 ) -> Asgi:
     """Return the application that a server calls; `wsgi` answers whatever is no plain check, or is refused.
 
-    A plain check is answered as Flask's route would do it, byte for byte (`tests/unit/test_front.py`), without Flask
-    and without a thread for each (decision 0027).
+    A plain check is answered as Flask's route would do it, byte for byte (`tests/component/test_front.py`), without
+    Flask and without a thread for each (decision 0027).
     """
 
     def whole(environ: Environ, start_response: Start) -> Iterable[bytes]:

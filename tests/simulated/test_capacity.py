@@ -13,8 +13,8 @@ from experimento.workload.capacity import MAX_PROBES, Capacity, search
 from experimento.workload.load import Fared
 from experimento.workload.probing import Prober
 from experimento.workload.run import Done
+from tests.component.test_capacity import limited_at
 from tests.support.made_run import make_run, write_run
-from tests.unit.test_capacity import limited_at
 
 
 def test_limits_up_to_three_thousand_are_found() -> None:

@@ -7,8 +7,8 @@ from scipy.stats import binom, chi2, poisson
 from experimento.judgement.downtime import expected, judge_time
 from experimento.judgement.intervals import binomial_quantile, exact
 from experimento.judgement.verdict import judge
-from tests.unit.test_downtime import SECOND, outages
-from tests.unit.test_verdict import outcomes, spread
+from tests.component.test_downtime import SECOND, outages
+from tests.component.test_verdict import outcomes, spread
 
 
 @pytest.mark.parametrize(("good", "total"), [(990, 1000), (3, 7), (99_990, 100_000)])

@@ -2,7 +2,7 @@ import pytest
 
 from experimento.judgement.planning import Aim
 from experimento.judgement.verdict import Verdict, judge
-from tests.unit.test_verdict import spread
+from tests.component.test_verdict import spread
 
 NINETY_NINE = Aim(0.99, alpha=0.025)
 
