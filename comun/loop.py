@@ -80,7 +80,7 @@ class Loop:
             except BaseException as exc:  # noqa: BLE001 this is the edge: what passes here ends the loop for ever
                 with suppress(BaseException):
                     self._failed(exc)
-                _rest(min(self._longest_rest, 0.1 * self._failures))
+                rest(min(self._longest_rest, 0.1 * self._failures))
             else:
                 self._failures = 0
                 _troubles.pop(self._name, None)
@@ -115,7 +115,8 @@ def troubles() -> dict[str, str]:
     return dict(_troubles)
 
 
-def _rest(seconds: float) -> None:
+def rest(seconds: float) -> None:
+    """Sleep, in the thread of a loop; never raises."""
     try:
         time.sleep(seconds)
     except BaseException:  # noqa: BLE001 a sleep that fails (seen under a preloaded clock) must not make the loop spin

@@ -1,10 +1,9 @@
 """Hops of checks under way: told to the log a moment later, unless the check's end has told of them by then."""
 
-import time
 from collections import deque
 from collections.abc import Callable, Sequence
 
-from comun.loop import Loop, insist
+from comun.loop import Loop, insist, rest
 from comun.messages import Check, Hop
 
 HELD = 0.1  # seconds that a hop waits for the check's end; twice as long at the most
@@ -17,7 +16,7 @@ class UnderWay:
         self,
         tell: Callable[[Sequence[Check], Hop], object],
         in_flight: Callable[[Sequence[str]], Sequence[str]],
-        wait: Callable[[float], object] = time.sleep,
+        wait: Callable[[float], object] = rest,
     ) -> None:
         """`in_flight` returns which of some ids have not ended; it may raise StoreUnavailable."""
         self._tell, self._in_flight, self._wait = tell, in_flight, wait

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from comun.bus import Bus
 from comun.errors import AcceptanceUncertain, Overloaded, StoreUnavailable, SuiteError
 from comun.ids import new_id
-from comun.loop import Loop, insist
+from comun.loop import Loop, insist, rest
 from comun.messages import Check, Hop, Route
 from comun.outbox import Outbox
 from comun.settings import Settings
@@ -20,7 +20,7 @@ from comun.store import UNNUMBERED, Write, Writer
 from monitor.results import Counting
 
 log = logging.getLogger(__name__)
-CROWDED = 2_000  # checks in flight beyond which newcomers are slowed down: a third of a second at full speed
+CROWDED = 2_000  # checks in flight beyond which newcomers are slowed down: a fifth of a second at full speed
 SLOWED = 0.25  # seconds a group is slowed down at the most, and no longer than half of a request's budget
 FRESH = 0.05  # seconds for which the last known number of checks in flight refuses newcomers
 RETRY_PAUSE = 0.05  # seconds between two tries of a write
@@ -91,7 +91,7 @@ class Publisher(Loop):
     def _publish(self) -> None:
         if not self.pending:  # several woke it
             return
-        time.sleep(HEAD_START)
+        rest(HEAD_START)
         until = time.monotonic() + self._linger
         with suppress(StoreUnavailable):  # sending has its own patience
             # Whoever is alone waits for nobody.
@@ -101,8 +101,8 @@ class Publisher(Loop):
                 time.sleep(LOOK_AGAIN)
         checks = [self.pending.popleft() for _ in range(min(BATCH, len(self.pending)))]
         self._bus.send(checks, Hop.REQUESTED, Route.PLATFORM_REQUEST)
-        if len(self.pending) < BATCH:  # a message costs the workers as much as a hundred checks in it (decision 0033)
-            time.sleep(min(len(checks) * REST, LONGEST_REST))
+        if len(self.pending) < BATCH:  # a message costs the workers far more than one more check in it (decision 0033)
+            rest(min(len(checks) * REST, LONGEST_REST))
 
 
 @dataclass(eq=False, slots=True)

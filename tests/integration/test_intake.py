@@ -3,11 +3,9 @@
 import asyncio
 import threading
 import time
-from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -397,13 +395,12 @@ def test_who_is_alone_is_not_held_back_at_all(bus: Bus, broker_process: BrokerPr
 def test_a_message_is_followed_by_a_rest_by_its_size_unless_the_next_is_full(
     bus: Bus, monkeypatch: pytest.MonkeyPatch, checks: int, rests: list[float]
 ) -> None:
-    slept = defaultdict[int, list[float]](list)
-    clock = SimpleNamespace(monotonic=time.monotonic, sleep=lambda s: slept[threading.get_ident()].append(s))  # noqa: PLW0108 by the thread that calls
-    monkeypatch.setattr("monitor.intake.time", clock)
+    slept: list[tuple[int, float]] = []
+    monkeypatch.setattr("monitor.intake.rest", lambda seconds: slept.append((threading.get_ident(), seconds)))
     publisher = publisher_among_others(bus, linger=0.0)
     publisher.pending += made(checks)
     publisher._publish()
-    assert slept[threading.get_ident()] == pytest.approx([HEAD_START, *rests])
+    assert [seconds for who, seconds in slept if who == threading.get_ident()] == pytest.approx([HEAD_START, *rests])
 
 
 def test_nothing_is_held_back_for_long(bus: Bus, broker_process: BrokerProcess) -> None:
