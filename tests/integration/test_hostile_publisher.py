@@ -213,9 +213,12 @@ def test_a_message_of_forty_megabytes_is_kept_cut_and_says_how_long_it_was(suite
     message_id = "y" * 1_000_000
     long_id = packed(valid("write_log", message_id, ["Otro", "algo", "ayer"]))
     suite.client.lpush("logs", '{"body": "' + body + '"}')
+    suite.wait_until_empty(timeout=100)
+    suite.assert_answers()
+    assert suite.memory("logs") - before < 5_000_000  # nothing of it stays
+    # Only now: this one is read whole, and malloc keeps of freed blocks of its size as many as it pleases.
     suite.client.lpush("logs", long_id)
     wait_until(lambda: suite.client.llen(store.DEAD_LETTERS) == 2, timeout=100)
-    # A starved worker gives up reading the longer one and takes it again later: either may be buried first.
     second, first = sorted(suite.letters.peek(), key=lambda letter: int(letter["bytes"]))
     assert first["bytes"] == len(body) + len('{"body": ""}')
     assert first["reason"] == f"MalformedMessage: mensaje de {first['bytes']} bytes: se guarda recortado"
@@ -225,4 +228,3 @@ def test_a_message_of_forty_megabytes_is_kept_cut_and_says_how_long_it_was(suite
     assert second["bytes"] == len(long_id)
     suite.wait_until_empty(timeout=60)
     suite.assert_answers()
-    assert suite.memory("logs") - before < 5_000_000  # nothing of it stays
