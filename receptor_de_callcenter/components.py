@@ -20,14 +20,14 @@ Ask = Callable[[str], bool]
 LARGEST = 65_536  # bytes of an answer's body that are read; nothing in them counts
 
 
-def connect(component: Component, timeout: float, headers: Mapping[str, str], at_once: int) -> Ask:
-    """Return what asks a component; a call takes about `timeout` seconds at the most, and `at_once` come together.
+def connect(component: Component, timeout: float, headers: Mapping[str, str]) -> Ask:
+    """Return what asks a component; a call takes about `timeout` seconds at the most.
 
     Raises ConfigurationError for a function that is not there.
     """
     timeout = component.timeout or timeout
     if component.kind in WEB:
-        return _web(component, timeout, headers, at_once)
+        return _web(component, timeout, headers)
     if component.kind == "tcp":
         return _tcp(component.target, timeout)
     if component.kind == "python":
@@ -35,21 +35,21 @@ def connect(component: Component, timeout: float, headers: Mapping[str, str], at
     return _redis(component.target, timeout)
 
 
-def _web(component: Component, timeout: float, headers: Mapping[str, str], at_once: int) -> Ask:
+def _web(component: Component, timeout: float, headers: Mapping[str, str]) -> Ask:
     import requests  # noqa: PLC0415 a tenth of a second, for who asks over HTTP only
     import urllib3  # noqa: PLC0415
 
-    session = requests.Session()
-    session.trust_env = False  # neither a proxy nor a .netrc is meant for the component
-    # A kept connection may be closed by the component at the moment of the next call: that is no failure of it.
-    session.headers.update({"User-Agent": "availability-experiment", "Connection": "close", **headers})
-    for scheme in WEB:
-        session.mount(f"{scheme}://", requests.adapters.HTTPAdapter(pool_maxsize=at_once))
+    sent = {"User-Agent": "availability-experiment", "Connection": "close", **headers}
 
     def ask(check_id: str) -> bool:
+        # A session for each call: one that is kept uses a connection again unless the answer says that it closes, and
+        # the component may close it at that moment, which is no failure of it.
+        session = requests.Session()
+        session.trust_env = False  # neither a proxy nor a .netrc is meant for the component
+        session.headers.update(sent)
         try:
             until, left = time.monotonic() + timeout, LARGEST
-            with session.get(component.target, timeout=timeout, allow_redirects=False, stream=True) as answer:
+            with session, session.get(component.target, timeout=timeout, allow_redirects=False, stream=True) as answer:
                 while left > 0 and time.monotonic() < until and (part := answer.raw.read1(left)):
                     left -= len(part)
             if time.monotonic() >= until:  # the time-out is that of each part

@@ -49,9 +49,8 @@ class Receptor:
     def _connected(self, model: Model | Component) -> Asker | None:
         if isinstance(model, Model):
             return None
-        at_once, headers = self._settings.receptor_concurrency, self._settings.receptor_headers
         timeout = model.timeout or self._settings.receptor_timeout
-        return self._asker(connect(model, timeout, headers, at_once), timeout)
+        return self._asker(connect(model, timeout, self._settings.receptor_headers), timeout)
 
     def _asker(self, ask: Ask, timeout: float | None = None) -> Asker:
         return Asker(

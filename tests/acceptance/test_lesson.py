@@ -99,7 +99,7 @@ def test_each_variable_is_a_setting_and_its_value_is_allowed() -> None:
         assert set(variables) <= known
         model = Settings.load(variables).receptor
         if isinstance(model, Component):
-            assert connect(model, 2.0, {}, 1)("an id") in (True, False)
+            assert connect(model, 2.0, {})("an id") in (True, False)
 
 
 @pytest.mark.slow

@@ -45,7 +45,7 @@ def asked(text: str, header: str = "", timeout: float = 1.0) -> asking.Answer:
     """Ask a component once."""
     found = component(text)
     settings = Settings(receptor_header=header)
-    ask = connect(found, found.timeout or timeout, settings.receptor_headers, 1)
+    ask = connect(found, found.timeout or timeout, settings.receptor_headers)
     return Asker(ask, timeout=found.timeout or timeout, at_once=1).all(["an id"])[0]
 
 
@@ -134,7 +134,7 @@ def test_a_service_over_http_is_available_when_it_answers_what_is_expected_in_ti
 def test_a_service_that_sends_its_answer_byte_by_byte_keeps_no_thread() -> None:
     with attacking("drip:10") as server:
         with pytest.raises(TimeoutError):
-            connect(component(f"{server.url}?timeout=1s"), 1, {}, 1)("id")
+            connect(component(f"{server.url}?timeout=1s"), 1, {})("id")
         server.released.set()
 
 
@@ -274,12 +274,11 @@ def test_a_component_that_closes_its_connections_when_it_likes_is_no_less_availa
                 while True:
                     connection, _ = server.accept()
                     with connection:
-                        asked = connection.recv(4096)
+                        connection.recv(4096)
                         connection.sendall(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n")
-                        if b"Connection: close" not in asked:
-                            connection.recv(4096)  # the next call on it has no answer
+                        connection.recv(4096)  # the next call on it has no answer
 
         threading.Thread(target=serve, daemon=True).start()
         found = component(f"http://127.0.0.1:{server.getsockname()[1]}/")
-        ask = connect(found, 5, {}, 1)
+        ask = connect(found, 5, {})
         assert [ask("an id") for _ in range(3)] == [True] * 3
