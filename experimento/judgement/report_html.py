@@ -137,7 +137,10 @@ def _inlined(name: str) -> Markup:
 
 def _moment(microseconds: int) -> str:
     """Write a time in UTC; the page's script turns it into the reader's own."""
-    return f"{datetime.fromtimestamp(microseconds / 1e6, UTC):%Y-%m-%d %H:%M:%S.%f}"
+    try:
+        return f"{datetime.fromtimestamp(microseconds / 1e6, UTC):%Y-%m-%d %H:%M:%S.%f}"
+    except (ValueError, OverflowError, OSError):  # another system's clock may say anything
+        return "—"
 
 
 def _load(run: Mapping[str, Any]) -> str:
