@@ -53,7 +53,7 @@ def judge_all(
         else _judge_one(run, measures, requirement, against)
         for requirement in requirements
     ]
-    if unknown := (accounting or {}).get("cut", 0) + undecided(run, measures):
+    if unknown := undecided(run, measures):
         best = with_served(measures, unknown)
         items = [
             _doubted(item, _judge_one(run, best, requirement, against), unknown)

@@ -101,12 +101,13 @@ def measure(run: Run) -> Measures:
 def undecided(run: Run, measures: Measures) -> int:
     """Return of how many accepted requests nobody knows how they ended.
 
-    They have no id, or were under way, with time left, when that was looked up.
+    They have no id, have left the ledger, or were under way, with time left, when that was looked up.
     """
     had_time = measures.intended + run.deadline * 1e6 > run.plan.get("joined", np.inf)
     unanswered = int((measures.accepted & ~measures.answered & had_time).sum())
     nameless = sum(not record.id for record in run.counted if record.outcome is Outcome.ACCEPTED)
-    return min(unanswered, (run.reconciliation or {}).get("in_flight") or 0) + nameless * run.reconciled
+    found = run.reconciliation or {}
+    return min(unanswered, found.get("in_flight") or 0) + (found.get("cut") or 0) + nameless * run.reconciled
 
 
 def with_served(measures: Measures, number: int) -> Measures:

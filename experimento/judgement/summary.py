@@ -49,6 +49,7 @@ def summarize(run: Run, requirements: Sequence[Requirement]) -> dict[str, Any]:
     source = run.plan.get("events_from")
     outages = find_outages(measures.clock, measures.served)
     broken = accounting is not None and not accounting["clean"]
+    has_gaps = undecided(run, measures) or run.plan.get("abandoned")  # an outage may hide in one, or be made of it
     return {
         "version": VERSION,
         "name": clean(run.name),
@@ -63,7 +64,7 @@ def summarize(run: Run, requirements: Sequence[Requirement]) -> dict[str, Any]:
             **_share(service),
             "by_time": share_of_time(measures.clock, measures.served),
         },
-        "downtime": _downtime(run, outages, service.worth, [] if undecided(run, measures) else requirements),
+        "downtime": _downtime(run, outages, service.worth, [] if has_gaps else requirements),
         "reported": _reported(run, measures),
         "accounting": accounting,
         "latency": {  # when something ended, only who knows its hops can say

@@ -30,10 +30,12 @@ SCHEMA = Draft202012Validator(json.loads(_SCHEMA.read_text(encoding="utf-8")))
 
 
 def judged(run: Run, *texts: str) -> dict[str, Any]:
-    """Summarize, through JSON and past the schema, as a reader of the file gets it."""
+    """Summarize, through JSON and past the schema, as a reader of the file gets it; each report can be made of it."""
     summary = summarize(run, [parse(text) for text in texts or DEFAULT])
     document: dict[str, Any] = json.loads(json.dumps(summary, allow_nan=False))
     SCHEMA.validate(document)
+    for form in report.FORMATS:
+        assert report.render(document, form)
     return document
 
 
@@ -70,6 +72,7 @@ def test_requests_of_which_nobody_knows_how_they_ended_refute_nothing() -> None:
     )
     assert set(verdicts(summary).values()) == {"inconclusive"}
     assert "de 250 no se sabe cómo terminaron" in summary["requirements"][0]["reason"]
+    assert summary["downtime"]["proven"]["verdict"] is None
     bad = make_run(1000, fails=lambda number: number % 10 == 0)
     trails = {check: trail for number, (check, trail) in enumerate(bad.trails.items()) if number % 9}
     found = {**reconcile(trails), "accepted": 900, "cut": 100}
@@ -80,6 +83,7 @@ def test_a_load_that_was_broken_off_proves_nothing() -> None:
     summary = judged(make_run(1000, abandoned=True, interrupted=True))
     assert summary["verdict"] == "inconclusive"
     assert "faltan las peticiones en curso" in summary["requirements"][0]["reason"]
+    assert summary["downtime"]["proven"]["verdict"] is None
 
 
 def test_records_that_came_after_the_reconciliation_are_judged_by_what_the_client_saw(tmp_path: Path) -> None:
