@@ -67,7 +67,7 @@ class Stand:
         """Return the environment of a process: every default of the suite's, and the project on the import path."""
         settings = {item.metadata["variable"] for item in fields(Settings)}
         mine = {name: value for name, value in os.environ.items() if name not in settings}
-        return {**mine, "PYTHONPATH": str(ROOT), **more}
+        return {**mine, "PYTHONPATH": str(ROOT), "TMPDIR": str(self.directory), **more}  # the killed clean nothing up
 
     def python(self, name: str, *args: str, env: Mapping[str, str] | None = None) -> None:
         """Start a Python module (`args` as after `python -m`) with the interpreter of the benchmark."""
