@@ -6,11 +6,14 @@ the standard library of an old Python, because the first sentences come before t
 
 import gettext
 import os
+import sys
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from contextvars import ContextVar
 from functools import lru_cache
 from pathlib import Path
+
+from comun.installation import MODULE_COMMAND, invoked_command
 
 LANGUAGES = ("es", "en")
 LOCALE = Path(__file__).resolve().parent / "locale"
@@ -19,6 +22,7 @@ OURS, PAGES, CLICKS = "suite", "pages", "click"
 OPTION = "--lang"
 # As gettext looks them up: a list of languages first, then the locale.
 VARIABLES = ("LANGUAGE", "LC_ALL", "LC_MESSAGES", "LANG")
+COMMAND_VARIABLE = "EXPERIMENTO_COMMAND"  # the command as the user typed it, inherited by child processes
 
 _of_process = [LANGUAGES[0]]
 _here: "ContextVar[str | None]" = ContextVar("language", default=None)
@@ -32,6 +36,13 @@ def current() -> str:
 def start(words: "list[str]") -> None:
     """Use the language that a command's words, or the environment, ask for; the words lose what asked for it."""
     use(choose(words, os.environ))
+    interpreter = getattr(sys, "orig_argv", [sys.executable])[0]
+    os.environ.setdefault(COMMAND_VARIABLE, invoked_command(words[0], interpreter))
+
+
+def command() -> str:
+    """Return the suite's command as the user typed it, such as `experimento` or `python3 -m experimento`."""
+    return os.environ.get(COMMAND_VARIABLE) or MODULE_COMMAND
 
 
 def use(language: str) -> None:
@@ -71,14 +82,18 @@ def choose(words: "list[str]", environment: "Mapping[str, str]") -> str:
 
 def _(text: str, **values: object) -> str:
     """Say a text in the language in use, with its values in their places."""
-    said = _catalogue(current()).gettext(text)
-    return said.format(**values) if values else said
+    return _fill(_catalogue(current()).gettext(text), values)
 
 
 def ngettext(one: str, many: str, number: float, **values: object) -> str:
     """Say a text for one thing or for many, with its values in their places."""
-    said = _catalogue(current()).ngettext(one, many, int(number) if number == int(number) else 2)
-    return said.format(**values) if values else said
+    return _fill(_catalogue(current()).ngettext(one, many, int(number) if number == int(number) else 2), values)
+
+
+def _fill(text: str, values: "dict[str, object]") -> str:
+    """Insert the values, and spell the suite's command as the user typed it. The values themselves stay unchanged."""
+    parts = [part.format(**values) if values else part for part in text.split(MODULE_COMMAND)]
+    return command().join(parts) if len(parts) > 1 else parts[0]
 
 
 def N_(text: str) -> str:

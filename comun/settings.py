@@ -11,11 +11,12 @@ from urllib.parse import urlsplit
 
 from comun import addresses, parsers
 from comun.errors import ConfigurationError
-from comun.language import _
+from comun.installation import ROOT as ROOT  # noqa: PLC0414 a public name of this module
+from comun.installation import WORK_DIR
+from comun.language import COMMAND_VARIABLE, _
 from comun.messages import DEADLINE
 from comun.receptor_model import TIMEOUTS, Component, Model, parse
 
-ROOT = Path(__file__).resolve().parent.parent
 LOOPBACK = ("localhost", "127.0.0.1", "127.0.0.0/8", "::1")
 T = TypeVar("T")
 _shut_out: dict[str, str] = {}  # what `shut_out_others` has taken out of the environment
@@ -66,10 +67,11 @@ class Settings:
     store_replicas: int = setting("STORE_REPLICAS", 0, parsers.between(int, 0, 16))
     broker_port: int = setting("BROKER_PORT", 0, parsers.between(int, 0, 65_535))
     broker_fsync: str = setting("BROKER_FSYNC", "no", parsers.one_of("no", "always"))
-    var_dir: Path = setting("VAR_DIR", ROOT / "var", Path)
+    worker_control: bool = setting("WORKER_CONTROL", False, parsers.yes_or_no)
+    var_dir: Path = setting("VAR_DIR", WORK_DIR / "var", Path)
     logs_dir: Path = setting("LOGS_DIR", Path(), Path)
     log_format: str = setting("LOG_FORMAT", "text", parsers.one_of("text", "json"))
-    runs_dir: Path = setting("RUNS_DIR", ROOT / "runs", Path)
+    runs_dir: Path = setting("RUNS_DIR", WORK_DIR / "runs", Path)
     ledger_kept: float = setting("LEDGER_KEPT", 0.0, parsers.duration(3_600, 31_536_000))
     monitor_host: str = setting("MONITOR_HOST", "127.0.0.1")
     monitor_hosts: str = setting("MONITOR_HOSTS", "", parsers.names)
@@ -235,4 +237,4 @@ def _is_set(variable: str, environ: Mapping[str, str]) -> bool:
 
 def bare_environment(environ: Mapping[str, str] = os.environ) -> dict[str, str]:
     """Return what a foreign program needs of the environment, and none of its secrets."""
-    return {name: environ[name] for name in ("PATH", "HOME", "LANG") if name in environ}
+    return {name: environ[name] for name in ("PATH", "HOME", "LANG", COMMAND_VARIABLE) if name in environ}

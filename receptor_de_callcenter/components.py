@@ -6,6 +6,7 @@ answer that does not come in time and anything else for one that is none; both c
 
 import importlib
 import socket
+import sys
 import time
 from collections.abc import Callable, Mapping
 from urllib.parse import urlsplit
@@ -13,6 +14,7 @@ from urllib.parse import urlsplit
 import redis
 
 from comun.errors import ConfigurationError
+from comun.installation import WORK_DIR
 from comun.language import _
 from comun.receptor_model import WEB, Component
 
@@ -95,6 +97,8 @@ def _redis(target: str, timeout: float) -> Ask:
 
 def _function(target: str) -> Ask:
     module, name = target.split(":")
+    if str(WORK_DIR) not in sys.path:  # last, so that a folder of the user's cannot shadow a package
+        sys.path.append(str(WORK_DIR))
     try:
         function = getattr(importlib.import_module(module), name)
     except (ImportError, AttributeError) as exc:

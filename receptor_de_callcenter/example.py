@@ -8,7 +8,7 @@ import shutil
 import time
 from collections.abc import Callable
 
-from comun.settings import ROOT
+from comun.installation import WORK_DIR
 from receptor_de_callcenter.availability import bernoulli
 
 ENOUGH = 100_000_000  # bytes
@@ -20,7 +20,7 @@ Line = Callable[[str, int], bool]
 
 def has_room(check_id: str) -> bool:
     """Tell whether the disk that the project is on has room left."""
-    return shutil.disk_usage(ROOT).free > ENOUGH
+    return shutil.disk_usage(WORK_DIR).free > ENOUGH
 
 
 def simulated_line(check_id: str, number: int) -> bool:

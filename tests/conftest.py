@@ -10,6 +10,7 @@ from multiprocessing import current_process
 import pytest
 
 os.environ["LANGUAGE"] = "es"  # in which the tests read what the program says, whatever the machine's language
+os.environ["EXPERIMENTO_COMMAND"] = "python -m experimento"  # in hints, wherever the interpreter is
 os.environ["BROKER_URL"] = "redis://127.0.0.1:1/0"  # where the default leads, another test may have a broker
 
 

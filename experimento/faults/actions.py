@@ -8,7 +8,6 @@ import os
 import signal
 import socket
 import subprocess
-import sys
 import time
 from collections.abc import Callable
 from contextlib import suppress
@@ -21,11 +20,12 @@ import requests
 from comun import files, receptor_choice, store
 from comun.clock import Clock
 from comun.errors import StoreUnavailable, SuiteError
+from comun.installation import WORK_DIR, python_command
 from comun.language import _
 from comun.messages import QUEUES
 from comun.outbox import Outbox
 from comun.receptor_model import Model, parse
-from comun.settings import ROOT, Settings, variable
+from comun.settings import Settings, variable
 from comun.signals import ending_with
 from experimento.exits import Exit
 from experimento.faults import marks
@@ -135,14 +135,14 @@ def _has_records(folder: Path) -> bool:
 
 
 def _experiment(*words: object) -> list[str]:
-    return [sys.executable, "-m", "experimento", *map(str, words)]
+    return list(python_command("experimento", *map(str, words)))
 
 
 def _started(argv: list[str]) -> subprocess.Popen[bytes]:
     """Start a load that ends when this process is killed."""
     return subprocess.Popen(
         argv,
-        cwd=ROOT,
+        cwd=WORK_DIR,
         stdin=subprocess.DEVNULL,
         preexec_fn=ending_with(os.getpid(), signal.SIGKILL),  # noqa: PLW1509 - it only calls the kernel
     )

@@ -18,8 +18,9 @@ from pathlib import Path
 
 from comun import files
 from comun.errors import SuiteError
+from comun.installation import WORK_DIR, python_command
 from comun.language import _
-from comun.settings import ROOT, Settings
+from comun.settings import Settings
 from comun.signals import ending_with
 from experimento.faults import marks
 from experimento.faults.catalogue import Place
@@ -101,7 +102,7 @@ def sandbox(place: Place, settings: Settings, folder: Path, program: Sequence[st
 @contextmanager
 def _running(made: Sandbox, program: Sequence[str]) -> Iterator[None]:
     output = made.var_dir / "up.txt"
-    argv = [*made.prefix, sys.executable, "-m", *program]
+    argv = [*made.prefix, *python_command(*program)]
     with output.open("wb") as file:
         process = start(argv, made.environment | made.bent, file.fileno())
     try:
@@ -130,7 +131,7 @@ def _relay(made: Sandbox) -> Iterator[None]:
     control = made.var_dir / undo.FOLDER / CONTROL
     files.replace(control, json.dumps({"mode": "pass"}))
     relayed = free_port()
-    argv = [sys.executable, "-m", "experimento.faults.link", str(relayed), str(port), str(control)]
+    argv = python_command("experimento.faults.link", str(relayed), str(port), str(control))
     with _started(made, broker.argv, port), _started(made, argv, relayed):
         made.variables["BROKER_URL"] = f"redis://:{broker.password}@127.0.0.1:{relayed}/0"
         yield
@@ -226,7 +227,7 @@ def start(
     """Start a program that gets no Ctrl-C, which is ours to pass on, and `orphaned` when this process is killed."""
     return subprocess.Popen(
         argv,
-        cwd=ROOT,
+        cwd=WORK_DIR,
         env=environment,
         stdin=subprocess.DEVNULL,
         stdout=output,

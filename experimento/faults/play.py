@@ -15,6 +15,7 @@ import click
 
 from comun import files
 from comun.errors import SuiteError
+from comun.installation import python_command
 from comun.language import _
 from experimento.faults import marks
 from experimento.faults.catalogue import Fault
@@ -67,7 +68,7 @@ def play(fault: Fault, load: Load, sandbox: Sandbox, folder: Path) -> Played:
     folder.mkdir(files.OWN_DIRECTORY, parents=True, exist_ok=True)
     document, journal = folder / "experiment.json", folder / "journal.json"
     records.write_document(document, experiment(fault, load, str(folder)))
-    argv = [*sandbox.prefix, sys.executable, "-m", "experimento.faults.engine", str(document), str(journal)]
+    argv = [*sandbox.prefix, *python_command("experimento.faults.engine", str(document), str(journal))]
     with (folder / "output.txt").open("wb") as output:
         # Without Ctrl-C, at which it would roll back only after its load has ended.
         engine = start(argv, sandbox.environment, output.fileno(), signal.SIGKILL)

@@ -21,6 +21,7 @@ from flask import Flask, Response, jsonify
 import celery_accounting
 from comun.clock import Clock
 from comun.ids import new_id
+from comun.installation import python_command
 from comun.messages import QUEUES
 from comun.settings import Settings
 from experimento.exits import Exit
@@ -96,14 +97,14 @@ def main(*, late: bool) -> Exit:
     kind = _LATE if late else "early"
     specs = [broker_spec(broker, probes), *(_worker(queue, kind, app) for queue in QUEUES)]
     flask = ("flask", "--app", f"{_MODULE}:create_app", "run", "--port", str(settings.monitor_port))
-    specs.append(ChildSpec("api", (sys.executable, "-m", *flask), API, probes.api_is_ready))
+    specs.append(ChildSpec("api", python_command(*flask), API, probes.api_is_ready))
     return supervise(specs, settings, probes, lock=lock, welcome=lambda took: welcome(settings, took), verbose=True)
 
 
 def _worker(queue: str, kind: str, app: Celery) -> ChildSpec:
     name = f"{queue}@{socket.gethostname()}"
     words = ("worker", "--loglevel=warning", "-Q", queue, "-n", name, "--concurrency=2")
-    argv = (sys.executable, "-m", "celery", "-A", f"{_MODULE}:{kind}", *words)
+    argv = python_command("celery", "-A", f"{_MODULE}:{kind}", *words)
     return ChildSpec(queue, argv, WORKERS, _answers(app, name))
 
 

@@ -19,7 +19,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from importlib import import_module
 
-from comun.settings import ROOT
+from comun.installation import WORK_DIR, python_command
 from comun.signals import ending_with
 
 _LONGEST = 65_536  # bytes of an order
@@ -64,7 +64,7 @@ class Nursery:
         except (AttributeError, OSError):  # no Linux, one before 5.3, or a Python without it: `_look_after` needs it
             return
         ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)  # which keeps messages apart
-        argv = (sys.executable, "-m", "experimento.supervision.nursery", str(theirs.fileno()), *modules)
+        argv = python_command("experimento.supervision.nursery", str(theirs.fileno()), *modules)
         try:
             with theirs:
                 self._process = await self._launch(argv, DEVNULL, theirs.fileno(), signal.SIGKILL)
@@ -91,7 +91,7 @@ class Nursery:
             stdin=DEVNULL,
             stdout=output,
             stderr=output,
-            cwd=ROOT,
+            cwd=WORK_DIR,
             env=self._environment,
             start_new_session=True,
             umask=0o077,

@@ -1,10 +1,10 @@
 """The table of processes: which command each one is, how one knows that it is ready, and who goes before whom."""
 
 import signal
-import sys
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
 
+from comun.installation import python_command
 from comun.messages import Role
 from comun.settings import Settings
 from comun.signals import PATIENCE
@@ -70,7 +70,7 @@ def broker_spec(broker: Broker, probes: Probes) -> ChildSpec:
 def _worker(role: Role, probes: Probes, number: int) -> ChildSpec:
     """Return a worker's row: each is named like the queue it works on, from the second on with its number."""
     name = f"{role.id}-{number + 1}" if number else role.id
-    argv = (sys.executable, "-m", "experimento.supervision.worker", f"{role.module}.celery", role.id, name)
+    argv = python_command("experimento.supervision.worker", f"{role.module}.celery", role.id, name)
     stage = LOGS if role is Role.LOGS else WORKERS
     return ChildSpec(name, argv, stage, probes.worker_beats, queue=role.id, loads=_WORKER)
 
@@ -97,4 +97,4 @@ def _api(settings: Settings, sockets: int) -> tuple[str, ...]:
     keep_alive = "--http1-keep-alive" if sockets >= SCARCE else "--no-http1-keep-alive"
     flags = ("--no-ws", "--respawn-failed-workers", keep_alive)
     flat = [str(word) for pair in options.items() for word in pair]
-    return (sys.executable, "-m", "granian", f"{Role.API.module}:server", *flags, *flat)
+    return python_command("granian", f"{Role.API.module}:server", *flags, *flat)

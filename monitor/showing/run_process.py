@@ -17,8 +17,9 @@ from typing import Any, NamedTuple
 
 from comun import files
 from comun.errors import SuiteError
+from comun.installation import WORK_DIR, python_command
 from comun.language import N_, _, current
-from comun.settings import ROOT, Settings, bare_environment
+from comun.settings import Settings, bare_environment
 from comun.text import clean
 from monitor.showing.runs import FOLDER, SUMMARY
 
@@ -108,7 +109,7 @@ class RunProcess:
         try:
             done = subprocess.run(
                 _experiment("compare", *flags, str(one), str(other)),
-                cwd=ROOT,
+                cwd=WORK_DIR,
                 env={**bare_environment(), **_language()},
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.PIPE,
@@ -131,7 +132,7 @@ class RunProcess:
         with files.open_bytes(self._output, "wb") as output:
             process = subprocess.Popen(
                 _experiment("load", *words),
-                cwd=ROOT,
+                cwd=WORK_DIR,
                 env={**self._settings.environment(bare_environment()), **_language()},
                 stdin=subprocess.DEVNULL,
                 stdout=output,
@@ -169,7 +170,7 @@ class RunProcess:
 
 
 def _experiment(*words: str) -> list[str]:
-    return [sys.executable, "-m", "experimento", *words]
+    return list(python_command("experimento", *words))
 
 
 def _language() -> dict[str, str]:

@@ -1,0 +1,63 @@
+"""How the suite is installed: its folders, the command that starts it, and the commands that add packages to it.
+
+Imports only the standard library and runs on old Pythons, because it is used before the dependencies are checked.
+"""
+
+import os
+import shlex
+import shutil
+import subprocess
+import sys
+from importlib.util import find_spec
+from pathlib import Path
+
+DISTRIBUTION = "experimento-de-disponibilidad"
+MODULE_COMMAND = "python -m experimento"  # the spelling in messages; `language` replaces it with the user's own
+
+ROOT = Path(__file__).resolve().parent.parent  # the code: a checkout, or site-packages
+IS_INSTALLED = any(ROOT.glob(DISTRIBUTION.replace("-", "_") + "-*.dist-info"))
+WORK_DIR = Path.cwd() if IS_INSTALLED else ROOT  # holds var/ and runs/; the working directory of child processes
+
+
+def python_command(module: str, *arguments: str) -> "tuple[str, ...]":
+    """Return the command that runs a module with this interpreter, for a child process that starts in WORK_DIR.
+
+    Installed, WORK_DIR is the user's folder: -P keeps a `monitor/` or `celery.py` there from shadowing ours.
+    """
+    return (sys.executable, "-Pm" if IS_INSTALLED else "-m", module, *arguments)
+
+
+def invoked_command(script: str, interpreter: str) -> str:
+    """Return the command as the user typed it, from `sys.argv[0]` and the interpreter's own `argv[0]`."""
+    if Path(script).stem == "experimento":
+        return _shortest(script)
+    return f"{_shortest(interpreter)} -m experimento"
+
+
+def install_command(package: str) -> str:
+    """Return the shell command that adds a package to the suite's own environment."""
+    if (Path(sys.prefix) / "pipx_metadata.json").exists():
+        return shell_join("pipx", "inject", Path(sys.prefix).name, package)
+    if find_spec("pip") is None:  # uv creates environments without pip
+        return shell_join("uv", "pip", "install", "--python", sys.executable, package)
+    return shell_join(sys.executable, "-m", "pip", "install", package)
+
+
+def accounting_install_command() -> str:
+    """Return the shell command that installs `celery_accounting`, to be run in the application's environment."""
+    return shell_join("pip", "install", str(ROOT / "celery_accounting"))
+
+
+def shell_join(*words: str) -> str:
+    """Quote a command for this platform's shell."""
+    return subprocess.list2cmdline(words) if os.name == "nt" else " ".join(map(shlex.quote, words))
+
+
+def _shortest(program: str) -> str:
+    """Return a program's bare name if PATH leads to it, else its path. A venv's Python is a link: do not resolve."""
+    path = Path(program)
+    for name in (path.stem, path.name):
+        found = shutil.which(name)
+        if found and Path(found).parent == path.parent and Path(found).stem == path.stem:
+            return name
+    return shell_join(program)
