@@ -5,6 +5,7 @@ from collections.abc import Callable, Collection, Container, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from enum import Enum
 
+from experimento.account.evidence import Doubt, Source, State
 from experimento.account.journals import Gap
 from experimento.account.tasks import Stage, Task, settle
 
@@ -36,6 +37,10 @@ class Cause(Enum):
     TOO_MANY = "too many"  # it has more tasks of one name than every request has
     EXPIRED = "expired"  # nobody took it before its limit, and the broker drops such a message without a word
     SOME_WAIT = "some wait"  # the broker only counts: some of these messages wait in the queue, the others are lost
+    BROKER_DOUBTED = "broker doubted"  # it would be lost, but the wrong broker may have been read
+    WITNESS_DOUBTED = "witness doubted"  # it has no effect, but the witness could not be read properly
+    CONTRADICTED = "contradicted"  # one source says that it failed, another that it succeeded
+    REDELIVERED = "redelivered"  # the broker delivered one message twice, and both runs finished
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,6 +60,7 @@ class Held:
     ids: Mapping[str, Stage] = field(default_factory=dict)
     counts: Mapping[str, int] = field(default_factory=dict)
     dropped: float = 0.0  # what expired before (seconds since the epoch), it may have dropped; 0: it drops nothing
+    doubts: Sequence[Doubt] = ()  # reasons to think that the application's messages are elsewhere
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,6 +70,13 @@ class Account:
     endings: Mapping[str, Ending]
     tasks: Mapping[str, Task]
     strangers: int  # requests that only the witness knows
+    doubts: Sequence[Doubt] = ()  # of the broker and the witnesses
+    is_partial: bool = False  # the journals lack lines that could hide a request or a run: there is no all-clear
+
+    @property
+    def contradictions(self) -> dict[str, Ending]:
+        """The requests on which the sources disagree."""
+        return {request: ending for request, ending in self.endings.items() if ending.cause is Cause.CONTRADICTED}
 
     def of(self, *fates: Fate) -> dict[str, Ending]:
         """Return the requests that ended in one of these ways."""
@@ -78,6 +91,9 @@ def account(
     lives: Callable[[Task], bool],
     effects: Mapping[str, int] | None = None,
     accepted: Collection[str] | None = None,
+    states: Mapping[str, State] | None = None,
+    doubts: Sequence[Doubt] = (),
+    counts_effects: bool = True,
 ) -> Account:
     """Join what the journals say with the broker and the witness.
 
@@ -89,7 +105,7 @@ def account(
     went_on = {task.parent for task in tasks.values() if task.parent}
     for task_id, task in tasks.items():
         task.stage = settle(task_id, task, held.ids, went_on, lives)
-    doubts = _doubts(tasks, went_on, held.counts)
+    unsure = _doubts(tasks, went_on, held.counts)
     # 2. Of each request the task that speaks for it: one that is pending, else one that is lost, else a failed one.
     speakers: dict[str, tuple[int, str]] = {}
     for task_id, task in tasks.items():
@@ -106,7 +122,7 @@ def account(
             endings[request] = Ending(Fate.EFFECT_TWICE, Cause.EFFECTS, speakers.get(request, (0, ""))[1])
         elif request in speakers:
             speaker = speakers[request][1]
-            ending = _ending(speaker, tasks[speaker], doubts, gaps, held.dropped)
+            ending = _ending(speaker, tasks[speaker], unsure, gaps, held.dropped)
             if effects is not None:
                 ending = _witnessed(ending, tasks[speaker], gaps, there=seen[request] > 0)
             endings[request] = ending
@@ -119,7 +135,11 @@ def account(
         if request in endings and endings[request].fate in (Fate.LOST, Fate.INCOMPLETE):
             endings[request] = Ending(Fate.UNDER_WAY, stage, task_id)
     _place(endings, tasks)
-    return Account(endings, tasks, sum(request not in speakers for request in seen))
+    doubts = (*held.doubts, *doubts)
+    for request in [request for request, ending in endings.items() if ending.fate is Fate.LOST and doubts]:
+        cause = Cause.BROKER_DOUBTED if doubts[0].source is Source.BROKER else Cause.WITNESS_DOUBTED
+        endings[request] = replace(endings[request], fate=Fate.INCOMPLETE, cause=cause)
+    return Account(endings, tasks, sum(request not in speakers for request in seen), doubts)
 
 
 def confirmed(account: Account, before: Collection[str]) -> Account:

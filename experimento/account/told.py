@@ -51,6 +51,10 @@ _WHERE: Mapping[Stage | Cause, str] = {
         "su plazo venció sin que nadie la tomara, o se perdió antes: este broker descarta las vencidas sin decirlo"
     ),
     Cause.SOME_WAIT: N_("o espera en la cola «{queue}», o se perdió: este broker solo dice cuántas esperan"),
+    Cause.BROKER_DOUBTED: N_("no se encontró, pero no consta que se haya leído el broker de la aplicación"),
+    Cause.WITNESS_DOUBTED: N_("no se encontró su efecto, pero el testigo no se pudo leer bien"),
+    Cause.CONTRADICTED: N_("las fuentes se contradicen: una dice que falló ({why}) y otra que terminó bien"),
+    Cause.REDELIVERED: N_("duplicada por reentrega: el broker entregó un mismo mensaje más de una vez"),
 }
 _UNSENT = N_("terminó bien, pero no envió «{missing}», que es lo que sigue")
 
@@ -76,9 +80,9 @@ def headline(account: Account) -> str:
     return _("Aún no se sabe todo") if exit_of(account) is Exit.INCONCLUSIVE else _("No se perdió nada")
 
 
-def notes(account: Account, gaps: Sequence[Gap], unreadable: int) -> list[str]:
+def notes(account: Account, gaps: Sequence[Gap] = (), unreadable: int = 0) -> list[str]:
     """Say what a reader has to know beside the account itself."""
-    found = []
+    found = [doubt.reason for doubt in account.doubts]
     if lines := sum(gap.last - gap.first + 1 for gap in gaps if gap.first):
         hosts = ", ".join(sorted({gap.host for gap in gaps}))
         found.append(
@@ -128,9 +132,10 @@ def notes(account: Account, gaps: Sequence[Gap], unreadable: int) -> list[str]:
 
 def exit_of(account: Account) -> Exit:
     """Return what the command ends with: broken for what is lost or done twice, inconclusive for what is not known."""
-    if account.of(Fate.LOST, Fate.EFFECT_TWICE):
+    if account.of(Fate.LOST, Fate.EFFECT_TWICE) or account.contradictions:
         return Exit.BROKEN
-    return Exit.INCONCLUSIVE if account.of(Fate.UNDER_WAY, Fate.INCOMPLETE) else Exit.MET
+    is_open = account.is_partial or not account.endings or account.of(Fate.UNDER_WAY, Fate.INCOMPLETE)
+    return Exit.INCONCLUSIVE if is_open else Exit.MET
 
 
 def where(ending: Ending, task: Task | None) -> str:
