@@ -56,6 +56,8 @@ _RECORD = {
     "intended": int,
     **dict.fromkeys(("sent", "done", "code", "user"), int | None),
     "reason": str | None,
+    "client_limit": bool | None,
+    "lag": int | None,
 }
 
 
@@ -83,6 +85,8 @@ class Record(NamedTuple):
     code: int | None  # HTTP status, None without an answer
     reason: str | None = None  # why it was not accepted, for a person to read
     user: int | None = None  # of a closed load: which of its users asked
+    client_limit: bool = False  # a limit of the load generator ended it: it is no evidence for or against the service
+    lag: int = 0  # microseconds of its latency that the load generator caused; 0 if negligible
 
     @property
     def lateness(self) -> int:
@@ -95,10 +99,10 @@ class Record(NamedTuple):
         return None if self.done is None else self.done - self.intended
 
     def to_line(self) -> str:
-        """Return the record as a line of JSON; `reason` and `user` are left out when there is none."""
+        """Return the record as a line of JSON; optional fields are left out when they have their default."""
         fields = self._asdict()
-        for name in ("reason", "user"):
-            if fields[name] is None:
+        for name, default in self._field_defaults.items():
+            if fields[name] == default:
                 del fields[name]
         return json.dumps(fields, ensure_ascii=False) + "\n"
 
