@@ -6,7 +6,6 @@ experiment is gone.
 
 import json
 import os
-import signal
 import subprocess
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -14,6 +13,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
+import psutil
 import redis
 
 from comun import files, store
@@ -23,6 +23,7 @@ from comun.reasons import reason
 from comun.settings import users_environment
 
 FOLDER = "faults"  # of VAR_DIR
+EXPERIMENTS = "experiments"  # of FOLDER: one history folder for each experiment file
 _PATTERN = "undo-*.json"
 _PATIENCE = 10.0  # seconds for a program, a process that ends or the broker
 Step = Mapping[str, Any]
@@ -72,11 +73,12 @@ def keep(var_dir: Path, name: str, steps: Sequence[Step]) -> Path:
     return path
 
 
-def replay(var_dir: Path, own: str = "", *, last: bool = False) -> list[str]:
+def replay(var_dir: Path, own: str = "", *, last: bool = False, experiments: bool = True) -> list[str]:
     """Undo what experiments left that are gone, and this process's fault `own`; return a sentence for each fault.
 
     What cannot be undone is gone with what it was done to: its file goes too. But a broker that does not answer may
     come back with what it keeps on disk, so its commands are left for another time, unless this is the `last`.
+    With `experiments=False`, the records of experiment files are left alone.
     """
     folder = var_dir / FOLDER
     try:
@@ -86,6 +88,8 @@ def replay(var_dir: Path, own: str = "", *, last: bool = False) -> list[str]:
     except OSError as exc:
         return [f"{files.in_words(exc)}."]
     found = sorted(folder.rglob(_PATTERN))
+    if not experiments:
+        found = [path for path in found if not path.is_relative_to(folder / EXPERIMENTS)]
     return [sentence for path in found for sentence in _replay_file(path, own, last=last)]
 
 
@@ -123,14 +127,15 @@ def _play(step: Step) -> str:
     """Do one step; return what was in the way."""
     try:
         _DOING[step["do"]](step)
-    except (OSError, StoreUnavailable, redis.RedisError, subprocess.SubprocessError, LookupError) as exc:
+    except (OSError, StoreUnavailable, redis.RedisError, subprocess.SubprocessError, psutil.Error, LookupError) as exc:
         return reason(exc) if isinstance(exc, OSError) else str(exc)
     return ""
 
 
 def _resume(step: Step) -> None:
     if born(step["pid"]) == step["born"]:  # not another one with its number
-        os.kill(step["pid"], signal.SIGCONT)
+        with suppress(psutil.NoSuchProcess):
+            psutil.Process(step["pid"]).resume()
 
 
 def _wait(step: Step) -> None:
@@ -169,16 +174,19 @@ _DOING: Mapping[str, Callable[[Step], None]] = {
 
 
 def born(pid: int) -> str | None:
-    """Return what tells a process from a later one with its number (proc(5), field 22); None if it is gone.
+    """Return a token that distinguishes a process from a later one with its PID; None if it is gone or a zombie.
 
-    One that was killed and that nobody has asked for is gone too. Where there is no /proc, the number has to do.
+    The token is the start time in clock ticks since boot (proc(5), field 22). Undo records and journals store it, and
+    unlike psutil's `create_time` it does not move when the clock is set. Without /proc it is empty.
     """
-    with suppress(FileNotFoundError, ProcessLookupError):
-        state, *fields = Path(f"/proc/{pid}/stat").read_text("utf-8", errors="replace").rpartition(")")[2].split()
-        return None if state in "ZX" else fields[18]
-    if Path("/proc/self/stat").exists():
+    try:
+        if psutil.Process(pid).status() in (psutil.STATUS_ZOMBIE, psutil.STATUS_DEAD):
+            return None
+    except psutil.AccessDenied:
+        pass  # it exists, and belongs to another user
+    except (psutil.NoSuchProcess, ValueError, OverflowError):
         return None
-    with suppress(ProcessLookupError, PermissionError):
-        os.kill(pid, 0)
-        return ""
-    return None
+    try:
+        return Path(f"/proc/{pid}/stat").read_text("utf-8", errors="replace").rpartition(")")[2].split()[19]
+    except OSError:
+        return "" if psutil.pid_exists(pid) else None
