@@ -2,6 +2,7 @@
 PYTHON ?= python3
 PORT ?=
 JOBS ?= 6# tests at once: most of them wait for processes
+UV ?= $(shell command -v uv)# installs in seconds; `make UV=` uses pip
 BIN := venv/bin
 LOCK = $(BIN)/uv pip compile --quiet --universal --python-version 3.11 --generate-hashes --annotation-style line \
 	--custom-compile-command 'make lock' $(UPGRADE)
@@ -51,8 +52,8 @@ bench: venv/.requirements-dev ## Mide el rendimiento: las cifras del README| Mea
 assets: venv/.requirements-dev ## Hace de nuevo las imágenes del README con el programa de verdad| Makes the pictures of the README anew with the real program
 	@exec $(BIN)/python -m assets.make_assets
 
-tour: venv/.requirements-dev ## Sigue una consulta de verdad, función por función, y escribe docs/tour.md| Follows a real check, function by function, and writes docs/tour.md
-	@exec $(BIN)/python -m tests.support.tour
+tour: ## Dice dónde se describe el camino de una consulta| Names the page that describes the path of a check
+	@echo docs/architecture.md
 
 catalogues: venv/.requirements-dev ## Recoge los textos del programa, para traducirlos en comun/locale, y compila lo traducido| Gathers the texts of the program, to be translated in comun/locale, and compiles them
 	@exec $(BIN)/python -m tests.support.catalogues
@@ -61,33 +62,39 @@ faults: venv/.requirements-dev ## Ejecuta las pruebas largas (matar procesos una
 	@exec $(BIN)/python -m pytest -m slow -rP tests/acceptance
 
 lock: venv/.requirements-dev ## Fija de nuevo cada paquete con sus sumas (make lock UPGRADE=--upgrade toma lo más nuevo)| Pins every package with its hashes anew (make lock UPGRADE=--upgrade takes the newest)
-	$(LOCK) -o requirements.txt requirements.in
-	$(LOCK) -c requirements.txt --no-strip-extras -o requirements-dev.txt requirements-dev.in
+	$(LOCK) -o requirements.txt pyproject.toml
+	$(LOCK) -c requirements.txt --no-strip-extras --extra chaos --group dev -o requirements-dev.txt pyproject.toml
 
 sbom: | venv/bin/python ## Escribe sbom.cdx.json: qué paquetes y archivos ajenos se distribuyen (CycloneDX)| Writes sbom.cdx.json: which packages and files of others are distributed (CycloneDX)
 	$(BIN)/python deploy/sbom.py > sbom.cdx.json
 
 clean: ## Borra venv/ y lo que dejan las herramientas; los datos (var/, runs/, logs.txt) se quedan| Removes venv/ and what the tools leave; the data (var/, runs/, logs.txt) stays
-	rm -rf venv .mypy_cache .pytest_cache .ruff_cache .hypothesis .coverage*
+	rm -rf venv dist .mypy_cache .pytest_cache .ruff_cache .hypothesis .coverage*
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +
 
-# The stamps say which requirements venv/ has; pip runs again only when a file has changed.
+# Installs a lock file. pip takes over if uv fails, because uv does not read pip.conf (a mirror, a certificate).
+# Neither compiles bytecode: most of numpy and scipy is never imported.
+define install
+@echo "$(call say,Instalando $(1) en venv/ con,Installing $(1) into venv/ with) $(if $(UV),uv,pip)…"
+@$(if $(UV),"$(UV)" pip install --quiet --python $(BIN)/python --require-hashes -r $(1) ||) \
+	$(BIN)/python -m pip install --quiet --disable-pip-version-check --no-compile --require-hashes -r $(1)
+endef
+
+# The stamps record which lock files venv/ has; the installer runs again only when one has changed.
 venv/.requirements: requirements.txt | venv/bin/python
-	@echo "$(call say,Instalando requirements.txt en venv/ con pip; la primera vez tarda cerca de un minuto…,Installing requirements.txt into venv/ with pip; the first time it takes about a minute…)"
-	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --require-hashes -r requirements.txt
+	$(call install,$<)
 	@touch $@
 
 venv/.requirements-dev: requirements-dev.txt venv/.requirements
-	@echo "$(call say,Instalando requirements-dev.txt en venv/ con pip…,Installing requirements-dev.txt into venv/ with pip…)"
-	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --require-hashes -r requirements-dev.txt
+	$(call install,$<)
 	@touch $@
 
 venv/bin/python:
-	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null || { \
+	@$(PYTHON) -c 'import sys; sys.exit(not (3, 11) <= sys.version_info < (3, 15))' 2>/dev/null || { \
 		found=$$($(PYTHON) -c 'import platform; print("$(call say,es la,is)", platform.python_version())' 2>/dev/null); \
-		echo "$(call say,Hace falta Python 3.11 o posterior$(,) y,Python 3.11 or later is needed$(,) and)" \
+		echo "$(call say,Hace falta Python 3.11 a 3.14$(,) y,Python 3.11 to 3.14 is needed$(,) and)" \
 			"$(PYTHON) $${found:-$(call say,no está,is not there)}. $(call say,Con otro,With another one):" \
-			"make PYTHON=python3.12 …" >&2; exit 1; }
+			"make PYTHON=python3.13 …" >&2; exit 1; }
 	@echo "$(call say,Creando,Creating) venv/…"
 	@$(PYTHON) -m venv --clear venv || { rm -rf venv; \
 		echo "$(call say,No se pudo crear venv/. En Debian y Ubuntu falta el paquete:,venv/ cannot be created. On Debian and Ubuntu a package is missing:)" \

@@ -1,4 +1,5 @@
 # The suite in containers, a part in each: `docker compose up`, and http://127.0.0.1:5000/ shows it.
+# `PORT=8080 docker compose up` publishes it on another port.
 # `docker compose run --rm load` puts load on it and accounts for every request; its report is on the panel.
 # `docker compose --profile metrics up` has Prometheus beside, and Grafana at http://127.0.0.1:3000/.
 # `export MESSAGES_URL=amqp://suite:suite@rabbitmq:5672//` and `docker compose --profile rabbitmq up` have RabbitMQ carry
@@ -6,8 +7,8 @@
 name: experimento
 
 x-part: &part
-  build: .
   image: experimento-de-disponibilidad
+  pull_policy: never # `api` builds it: parallel builds of one tag can collide
   environment: &environment
     BROKER_URL: ${MESSAGES_URL:-redis://broker:6379/0}
     STORE_URL: redis://broker:6379/0
@@ -30,12 +31,13 @@ services:
 
   api:
     <<: *part
+    build: .
     command: [up, api, --host, 0.0.0.0]
     environment:
       <<: *environment
       MONITOR_ALLOW_PUBLIC: "sí" # of the outside only this machine gets in, see `ports`; else set MONITOR_TOKEN
       MONITOR_HOSTS: api # as Prometheus asks for it
-    ports: ["127.0.0.1:5000:5000"]
+    ports: ["127.0.0.1:${PORT:-5000}:5000"]
     volumes: ["runs:/runs"]
 
   monitor:

@@ -34,13 +34,13 @@ def invoked_command(script: str, interpreter: str) -> str:
     return f"{_shortest(interpreter)} -m experimento"
 
 
-def install_command(package: str) -> str:
-    """Return the shell command that adds a package to the suite's own environment."""
+def install_command(*requirements: str) -> str:
+    """Return the shell command that adds packages to the suite's own environment."""
     if (Path(sys.prefix) / "pipx_metadata.json").exists():
-        return shell_join("pipx", "inject", Path(sys.prefix).name, package)
+        return shell_join("pipx", "runpip", Path(sys.prefix).name, "install", *requirements)
     if find_spec("pip") is None:  # uv creates environments without pip
-        return shell_join("uv", "pip", "install", "--python", sys.executable, package)
-    return shell_join(sys.executable, "-m", "pip", "install", package)
+        return shell_join("uv", "pip", "install", "--python", sys.executable, *requirements)
+    return shell_join(sys.executable, "-m", "pip", "install", *requirements)
 
 
 def accounting_install_command() -> str:

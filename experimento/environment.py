@@ -11,15 +11,15 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
-from comun import language
+from comun import dependencies, language
+from comun.dependencies import UNAVAILABLE
+from comun.installation import IS_INSTALLED, ROOT
 from comun.language import _
 
-ROOT = Path(__file__).resolve().parent.parent
 VENV = ROOT / "venv"
 PYTHON = VENV / ("Scripts/python.exe" if os.name == "nt" else "bin/python")
-OLDEST = (3, 11)
+OLDEST, NEWEST = (3, 11), (3, 14)  # `requires-python` in pyproject.toml
 NEEDED = ("celery", "click", "granian")  # of all packages: a machine's own Python may well have one of them
-UNAVAILABLE = 69  # experimento.exits needs a newer Python than this module
 
 
 def enter(make: bool = False) -> None:
@@ -27,15 +27,17 @@ def enter(make: bool = False) -> None:
 
     First of all the program gets the streams that it was started without, and the language in which the rest is said.
     Without `venv/` it is made first, as `make run` does, if `make` says so; else the program ends with a sentence.
+    A stale environment ends it with the command that reinstalls the packages.
     """
     if signal.getsignal(signal.SIGINT) is signal.default_int_handler:
         signal.signal(signal.SIGINT, signal.SIG_DFL)  # Ctrl-C among the imports ends without a traceback, until `run`
     _open_streams()
     language.start(sys.argv)
-    if sys.version_info >= OLDEST and all(map(find_spec, NEEDED)):
+    if IS_INSTALLED or Path(sys.prefix) == VENV or _is_usable():
+        if sys.version_info < OLDEST:
+            _refuse_python()
+        dependencies.require()
         return
-    if Path(sys.prefix) == VENV:
-        _end(_("A venv/ le faltan paquetes. Borre esa carpeta, y después: make run (o python -m experimento up)."))
     if not PYTHON.exists():
         if not make:
             _end(_("Faltan los paquetes del proyecto. Antes, una vez: make run (o python -m experimento up)."))
@@ -68,17 +70,37 @@ def _likest(exc: Any) -> tuple[str, int]:
     return likest.encode("ascii", "replace").decode(), exc.end
 
 
+def _is_usable() -> bool:
+    """Tell whether to stay in this interpreter, which is not that of `venv/`."""
+    if sys.version_info < OLDEST or not all(map(find_spec, NEEDED)):
+        return False
+    return not (PYTHON.exists() and dependencies.stale_packages())
+
+
+def _refuse_python() -> None:
+    _end(_("Hace falta Python 3.11 a 3.14, y este es {version}.", version="{}.{}".format(*sys.version_info[:2])))
+
+
 def _make() -> None:
-    if sys.version_info < OLDEST:
-        version = "{}.{}".format(*sys.version_info[:2])
-        _end(_("Hace falta Python 3.11 o posterior, y este es {version}.", version=version))
+    if not OLDEST <= sys.version_info[:2] <= NEWEST:
+        _refuse_python()
     print(_("Se crea venv/ y se instalan los paquetes; puede tardar un par de minutos…"), file=sys.stderr)
-    install = ("pip", "install", "--quiet", "--disable-pip-version-check", "--require-hashes", "-r", "requirements.txt")
-    for python, words in ((sys.executable, ("venv", "--clear", "venv")), (str(PYTHON), install)):
-        if subprocess.run([python, "-m", *words], cwd=ROOT, check=False).returncode:
-            shutil.rmtree(VENV, ignore_errors=True)  # else it would pass for one that is whole
-            _end(_("No se pudo crear venv/; la causa está en las líneas de arriba."))
+    if not (_run(sys.executable, "-m", "venv", "--clear", "venv") and _install()):
+        shutil.rmtree(VENV, ignore_errors=True)  # else it would pass for one that is whole
+        _end(_("No se pudo crear venv/; la causa está en las líneas de arriba."))
     (VENV / ".requirements").touch()  # so that make does not install again
+
+
+def _install() -> bool:
+    """Install the lock as the Makefile does: with uv if it is present and works, else with pip."""
+    lock = ("--quiet", "--require-hashes", "-r", "requirements.txt")
+    if shutil.which("uv") and _run("uv", "pip", "install", "--python", str(PYTHON), *lock):
+        return True
+    return _run(str(PYTHON), "-m", "pip", "install", "--disable-pip-version-check", "--no-compile", *lock)
+
+
+def _run(*command: str) -> bool:
+    return subprocess.run(command, cwd=ROOT, check=False).returncode == 0
 
 
 def _end(text: str) -> None:

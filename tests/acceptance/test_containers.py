@@ -48,6 +48,17 @@ def test_compose_starts_each_part_and_lets_only_this_machine_in() -> None:
     assert {port["host_ip"] for port in published} == {"127.0.0.1"}
 
 
+def test_compose_builds_the_image_once_and_never_pulls_it():
+    parts = [service for service in composed("--profile", "*").values() if service["image"].startswith("experimento")]
+    assert len([part for part in parts if "build" in part]) == 1
+    assert {part["pull_policy"] for part in parts} == {"never"}
+
+
+@pytest.mark.parametrize(("port", "published"), [("", "5000"), ("8080", "8080")])
+def test_compose_publishes_the_api_on_the_chosen_port(port, published):
+    assert [(each["published"], each["target"]) for each in composed(PORT=port)["api"]["ports"]] == [(published, 5000)]
+
+
 def test_compose_has_rabbitmq_carry_the_messages_of_each_part() -> None:
     url = "amqp://suite:suite@rabbitmq:5672//"
     services = composed("--profile", "rabbitmq", MESSAGES_URL=url)

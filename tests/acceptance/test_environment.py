@@ -2,6 +2,7 @@
 
 import ast
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -21,7 +22,9 @@ def project(tmp_path: Path) -> Path:
     (tmp_path / "experimento").mkdir()
     shutil.copy(ROOT / "experimento" / "environment.py", tmp_path / "experimento")
     (tmp_path / "comun").mkdir()
-    shutil.copy(ROOT / "comun" / "language.py", tmp_path / "comun")
+    for name in ("language.py", "installation.py", "dependencies.py"):
+        shutil.copy(ROOT / "comun" / name, tmp_path / "comun")
+    shutil.copy(ROOT / "pyproject.toml", tmp_path)
     shutil.copytree(ROOT / "comun" / "locale", tmp_path / "comun" / "locale")
     (tmp_path / "experimento" / "__main__.py").write_text(ENTER.format("make=True"))
     (tmp_path / "prueba.py").write_text(ENTER.format(""))
@@ -71,7 +74,9 @@ def test_the_program_makes_its_environment_once_and_says_what_is_wrong_with_one_
     assert "Se crea venv/" in done.stderr
     assert (project / "venv" / ".requirements").exists()
     assert done.returncode == 69  # the list of packages is empty here
-    assert "A venv/ le faltan paquetes" in done.stderr
+    assert re.search(
+        r"Faltan paquetes, .*: celery, .* Reinstálelos con: .*pip install -r .*requirements.txt", done.stderr
+    )
     assert "Se crea" not in bare(project, "-m", "experimento", "up").stderr
 
 
@@ -85,5 +90,6 @@ def test_an_environment_that_could_not_be_made_is_not_left_half_done(project: Pa
 
 
 def test_an_older_python_can_read_what_tells_it_so() -> None:
-    for name in ("experimento/environment.py", "test_monitor.py", "experimento/__main__.py", "comun/language.py"):
+    first = ("experimento/environment.py", "test_monitor.py", "experimento/__main__.py", "comun/language.py")
+    for name in (*first, "comun/installation.py", "comun/dependencies.py"):
         ast.parse((ROOT / name).read_text(), feature_version=(3, 9))

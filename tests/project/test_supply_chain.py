@@ -5,6 +5,7 @@ import importlib.util
 import json
 import re
 import sys
+import tomllib
 from functools import cache
 from importlib.metadata import PackageNotFoundError, packages_distributions, requires
 from pathlib import Path
@@ -60,8 +61,11 @@ def needs(package: str, with_extras: set[str]) -> list[Requirement]:
 
 
 def asked_for(name: str) -> list[Requirement]:
-    lines = [line.partition("#")[0].strip() for line in (ROOT / f"{name}.in").read_text().splitlines()]
-    return [Requirement(line) for line in lines if line and not line.startswith("-r")]
+    declared = tomllib.loads((ROOT / "pyproject.toml").read_text())
+    lines = declared["project"]["dependencies"]
+    if name == "requirements-dev":
+        lines += declared["dependency-groups"]["dev"] + declared["project"]["optional-dependencies"]["chaos"]
+    return [Requirement(line) for line in lines]
 
 
 def imported() -> set[str]:
@@ -81,9 +85,8 @@ def test_every_line_of_a_lock_is_one_version_with_its_hashes(name: str) -> None:
 
 @pytest.mark.parametrize("name", LOCKS)
 def test_a_lock_holds_what_was_asked_for_in_that_version(name: str) -> None:
-    asked = {canonicalize_name(each.name): str(each.specifier) for each in asked_for(name)}
     pins = locked(name)
-    assert asked == {package: f"=={pins.get(package)}" for package in asked}
+    assert [each for each in asked_for(name) if pins[canonicalize_name(each.name)] not in each.specifier] == []
 
 
 @pytest.mark.parametrize("name", LOCKS)
@@ -104,9 +107,9 @@ def test_what_runs_and_what_tests_have_the_same_versions() -> None:
     assert {name: tests.get(name) for name in runtime} == runtime
 
 
-def test_every_imported_distribution_is_locked() -> None:
-    known, pins = packages_distributions(), locked("requirements").keys()
-    names = imported() - NEEDED_BY_HAND
+def test_every_imported_distribution_is_declared() -> None:
+    known, pins = packages_distributions(), {canonicalize_name(each.name) for each in asked_for("requirements")}
+    names = imported() - NEEDED_BY_HAND - {"pydantic_core"}  # pydantic pins its own core
     assert names
     assert {name for name in names if not {canonicalize_name(each) for each in known.get(name, [])} & pins} == set()
 

@@ -1,0 +1,64 @@
+"""Detect a stale environment before an import fails: compare the installed packages with the declared ones."""
+
+import re
+import sys
+from functools import lru_cache
+from importlib import metadata
+
+from comun.installation import DISTRIBUTION, IS_INSTALLED, ROOT, install_command
+from comun.language import _
+
+UNAVAILABLE = 69  # exit code, as in `experimento.exits`
+
+
+def require() -> None:
+    """Exit with the command that reinstalls the dependencies, if one is missing or too old."""
+    stale = stale_packages()
+    if not stale:
+        return
+    wanted = stale.values() if IS_INSTALLED else ("-r", str(ROOT / "requirements.txt"))
+    text = _(
+        "Faltan paquetes, o son demasiado antiguos: {packages}. Reinstálelos con: {remedy}",
+        packages=", ".join(stale),
+        remedy=install_command(*wanted),
+    )
+    sys.stderr.write(text + "\n")
+    sys.exit(UNAVAILABLE)
+
+
+@lru_cache
+def stale_packages() -> "dict[str, str]":
+    """Return the declared requirements that are missing or below their lower bound, by package name.
+
+    Requirements with a marker are skipped: they are extras, or optional on some platform.
+    """
+    stale = {}
+    for requirement in _declared():
+        parts = re.fullmatch(r"([\w.-]+)[^;]*>=([\d.]+)[^;]*", requirement)
+        if parts and _installed(parts[1]) < _release(parts[2]):
+            stale[parts[1]] = requirement
+    return stale
+
+
+def _declared() -> "list[str]":
+    if IS_INSTALLED:
+        return metadata.requires(DISTRIBUTION) or []
+    import tomllib  # noqa: PLC0415 an old Python imports this module before it is refused
+
+    try:
+        project = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]
+    except (OSError, KeyError, ValueError):  # the packages were copied into another project
+        return []
+    return list(project["dependencies"]) if project.get("name") == DISTRIBUTION else []
+
+
+def _installed(package: str) -> "tuple[int, ...]":
+    try:
+        return _release(metadata.version(package))
+    except metadata.PackageNotFoundError:
+        return ()
+
+
+def _release(version: str) -> "tuple[int, ...]":
+    """Return major, minor and patch. `packaging` would do this, but it may be the missing package."""
+    return (*map(int, re.findall(r"\d+", version)), 0, 0)[:3]
