@@ -83,6 +83,7 @@ endef
 # The stamps record which lock files venv/ has; the installer runs again only when one has changed.
 venv/.requirements: requirements.txt | venv/bin/python
 	$(call install,$<)
+	@$(BIN)/python -m experimento.environment
 	@touch $@
 
 venv/.requirements-dev: requirements-dev.txt venv/.requirements

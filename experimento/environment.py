@@ -6,6 +6,7 @@ import shutil
 import signal
 import subprocess
 import sys
+import sysconfig
 import unicodedata
 from importlib.util import find_spec
 from pathlib import Path
@@ -88,6 +89,7 @@ def _make() -> None:
     if not (_run(sys.executable, "-m", "venv", "--clear", "venv") and _install()):
         shutil.rmtree(VENV, ignore_errors=True)  # else it would pass for one that is whole
         _end(_("No se pudo crear venv/; la causa está en las líneas de arriba."))
+    _run(str(PYTHON), "-m", __name__)
     (VENV / ".requirements").touch()  # so that make does not install again
 
 
@@ -106,3 +108,13 @@ def _run(*command: str) -> bool:
 def _end(text: str) -> None:
     print(text, file=sys.stderr)
     sys.exit(UNAVAILABLE)
+
+
+def link_checkout() -> None:
+    """Make the checkout importable by this interpreter from any folder, as `chaos run` needs it."""
+    site_packages = Path(sysconfig.get_path("purelib"))
+    (site_packages / "experimento.pth").write_text(os.path.relpath(ROOT, site_packages) + "\n")
+
+
+if __name__ == "__main__":  # run with the Python of venv/, once it is made
+    link_checkout()

@@ -73,6 +73,8 @@ def test_the_program_makes_its_environment_once_and_says_what_is_wrong_with_one_
     done = bare(project, "-m", "experimento", "up")
     assert "Se crea venv/" in done.stderr
     assert (project / "venv" / ".requirements").exists()
+    elsewhere = [project / "venv" / "bin" / "python", "-I", "-c", "import experimento.environment"]
+    assert subprocess.run(elsewhere, cwd=project.parent, check=False).returncode == 0
     assert done.returncode == 69  # the list of packages is empty here
     assert re.search(
         r"Faltan paquetes, .*: celery, .* Reinstálelos con: .*pip install -r .*requirements.txt", done.stderr
