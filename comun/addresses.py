@@ -7,8 +7,9 @@ from comun.errors import ConfigurationError
 from comun.language import _
 
 _HOST = r"(?:[\w.-]+|\[[\da-fA-F:]+\])(?::\d{1,5})?"
-# Login, hosts, number of the database and name of the primary; https://valkey.io/topics/sentinel/
-SENTINELS = re.compile(rf"sentinel://([^/?#@]*@)?({_HOST}(?:,{_HOST})*)(/\d*)?(?:\?primary=([\w.-]+))?")
+_OPTION = r"(?:primary=[\w.-]+|sentinel_(?:username|password)=[^&#@\s]+)"
+# Login, hosts, number of the database and options; https://valkey.io/topics/sentinel/
+SENTINELS = re.compile(rf"sentinel://([^/?#@]*@)?({_HOST}(?:,{_HOST})*)(/\d*)?(?:\?({_OPTION}(?:&{_OPTION})*))?")
 
 
 def is_rabbitmq(broker_url: str) -> bool:
@@ -88,12 +89,13 @@ def _socket_url(text: str) -> str:
 
 
 def _sentinels(text: str) -> str:
-    ports = re.findall(r":(\d+)(?=[,/?]|$)", text.rpartition("@")[2])
+    ports = re.findall(r":(\d+)(?=[,/?]|$)", text.partition("?")[0].rpartition("@")[2])
     if not SENTINELS.fullmatch(text) or any(int(port) > 65_535 for port in ports):
         raise ValueError(
             _(
-                "una dirección sentinel://usuario:contraseña@servidor:puerto,otro:puerto/número?primary=nombre; en la "
-                "contraseña, los signos % / # ? @ se escriben %25 %2F %23 %3F %40"
+                "una dirección sentinel://usuario:contraseña@servidor:puerto,otro:puerto/número?primary=nombre, y "
+                "&sentinel_password=… si los Sentinel tienen otra contraseña; en las contraseñas, los signos "
+                "% / # ? @ & se escriben %25 %2F %23 %3F %40 %26"
             )
         )
     return text

@@ -3,10 +3,9 @@
 How a client asks: https://valkey.io/topics/sentinel-clients/.
 """
 
-from contextlib import suppress
 from functools import lru_cache
 from typing import Any, cast
-from urllib.parse import urlsplit
+from urllib.parse import unquote, urlsplit
 
 import redis
 from redis.backoff import NoBackoff
@@ -17,14 +16,30 @@ from comun.addresses import SENTINELS
 PORT = 26_379
 PATIENCE = 0.5  # seconds for a sentinel: the others know the primary, too
 
+_Login = tuple[str | None, str | None]  # user name and password
+
+
+class SentinelLoginRefused(redis.AuthenticationError):
+    """Raised when no sentinel names the primary and at least one refuses the login."""
+
 
 def way_to(url: str) -> tuple[str, dict[str, Any]]:
     """Return an address as redis-py reads it, and what a pool has to be told to find the primary, if one is needed."""
     if (found := SENTINELS.fullmatch(url)) is None:
         return url, {}
-    login, hosts, database, name = found.groups("")
+    login, hosts, database, query = found.groups("")
+    options = {name: unquote(value) for name, _, value in (option.partition("=") for option in query.split("&"))}
     first = hosts.partition(",")[0]  # only its place: whoever connects asks the sentinels
-    return f"redis://{login}{first}{database}", {"connection_class": _to_primary(hosts, name or "mymaster")}
+    connection_class = _to_primary(hosts, options.get("primary", "mymaster"), _logins(login, options))
+    return f"redis://{login}{first}{database}", {"connection_class": connection_class}
+
+
+def _logins(primary_login: str, options: dict[str, str]) -> tuple[_Login, ...]:
+    """Return the logins to try at a sentinel: its own if the address has one; else none, then the primary's."""
+    if "sentinel_password" in options:
+        return ((options.get("sentinel_username"), options["sentinel_password"]),)
+    username, _, password = map(unquote, primary_login.removesuffix("@").partition(":"))
+    return ((None, None), (username or None, password)) if password else ((None, None),)
 
 
 class _Sentinels:
@@ -34,18 +49,23 @@ class _Sentinels:
     some time after the new one was chosen: whoever finds that restarted works for a server that will forget it all.
     """
 
-    def __init__(self, hosts: str, name: str) -> None:
+    def __init__(self, hosts: str, name: str, logins: tuple[_Login, ...]) -> None:
         addresses = [urlsplit(f"//{host}") for host in hosts.split(",")]
         once = Retry(NoBackoff(), 0)  # whoever connects tries again; by default each of three would, for seconds
         self._clients = [
-            redis.Redis(
-                address.hostname or "",
-                address.port or PORT,
-                socket_timeout=PATIENCE,
-                socket_connect_timeout=PATIENCE,
-                retry=once,
-                decode_responses=True,
-            )
+            [
+                redis.Redis(
+                    address.hostname or "",
+                    address.port or PORT,
+                    username=username,
+                    password=password,
+                    socket_timeout=PATIENCE,
+                    socket_connect_timeout=PATIENCE,
+                    retry=once,
+                    decode_responses=True,
+                )
+                for username, password in logins
+            ]
             for address in addresses
         ]
         self._name = name
@@ -53,23 +73,39 @@ class _Sentinels:
 
     def primary(self) -> tuple[str, int]:
         """Return its host and port. Raises redis.ConnectionError."""
+        failure: type[redis.ConnectionError] = redis.ConnectionError
         for place in range(self._heard, self._heard + len(self._clients)):
-            client = self._clients[place % len(self._clients)]
-            with suppress(redis.RedisError):  # also what a server says that is no sentinel
-                if found := client.execute_command("SENTINEL GET-MASTER-ADDR-BY-NAME", self._name):  # type: ignore[no-untyped-call]
+            try:
+                found = self._ask(self._clients[place % len(self._clients)])
+            except redis.AuthenticationError:
+                failure = SentinelLoginRefused
+            except redis.RedisError:  # also the answer of a server that is no sentinel
+                continue
+            else:
+                if found:
                     self._heard = place % len(self._clients)
                     return cast(tuple[str, int], found)
-        raise redis.ConnectionError(f"no sentinel names a primary {self._name!r}")
+        raise failure(f"no sentinel names a primary {self._name!r}")
+
+    def _ask(self, clients: list[redis.Redis]) -> Any:
+        """Ask one sentinel, with each login in turn while it refuses them."""
+        try:
+            return clients[0].execute_command("SENTINEL GET-MASTER-ADDR-BY-NAME", self._name)  # type: ignore[no-untyped-call]
+        except redis.AuthenticationError:
+            if len(clients) == 1:
+                raise
+            return self._ask(clients[1:])
 
 
 @lru_cache
-def _to_primary(hosts: str, name: str) -> type[redis.Connection]:
-    sentinels = _Sentinels(hosts, name)
+def _to_primary(hosts: str, name: str, logins: tuple[_Login, ...]) -> type[redis.Connection]:
+    sentinels = _Sentinels(hosts, name, logins)
 
     class ToPrimary(redis.Connection):
         """A connection to whoever is the primary when it is made."""
 
         def _connect(self) -> Any:
+            # Private, but the only hook that every reconnection passes; tests/component/test_sentinel.py holds it.
             self.host, self.port = sentinels.primary()
             return super()._connect()  # type: ignore[no-untyped-call]
 

@@ -15,7 +15,7 @@ from redis.retry import Retry
 from comun.errors import StoreUnavailable
 from comun.language import _
 from comun.reasons import reason
-from comun.sentinel import way_to
+from comun.sentinel import SentinelLoginRefused, way_to
 
 OUTBOX = "suite:outbox"  # sorted set: id → time of the next attempt by CLOCK, microseconds
 CLOCK = "suite:clock"  # string: microseconds; goes on only while a leader looks, see comun/outbox.py
@@ -113,6 +113,8 @@ def masked(url: str) -> str:
 
 def _why(exc: redis.RedisError) -> str:
     """Say what the operating system, or else the client, has against it; the client's own words quote addresses."""
+    if isinstance(exc, SentinelLoginRefused):
+        return _("los Sentinel rechazan el usuario o la contraseña; se dan con sentinel_password en la dirección")
     if isinstance(exc, redis.AuthenticationError):
         return _("rechaza el usuario o la contraseña")
     if isinstance(exc, redis.TimeoutError):

@@ -1,0 +1,26 @@
+"""A plain Redis or Valkey with options of the test's choice."""
+
+import socket
+import subprocess
+from contextlib import contextmanager
+
+from experimento.supervision.broker import find_binary
+from tests.support.waiting import free_port, wait_until
+
+
+@contextmanager
+def redis_server(folder, *options):
+    """Run a server without persistence on loopback, and yield its port."""
+    port = free_port()
+    argv = [find_binary(), *options, "--port", str(port), "--bind", "127.0.0.1", "--dir", folder]
+    with subprocess.Popen(argv, stdout=subprocess.DEVNULL) as process:
+        try:
+            wait_until(lambda: _listens(port), timeout=10)
+            yield port
+        finally:
+            process.kill()
+
+
+def _listens(port):
+    with socket.socket() as probe:
+        return probe.connect_ex(("127.0.0.1", port)) == 0
