@@ -42,9 +42,9 @@ def ending_with(parent: int, sent: signal.Signals) -> Callable[[], None] | None:
 
     The parent is the thread that started it: that must be the main one.
     """
-    if sys.platform != "linux":
+    prctl = getattr(ctypes.CDLL(None), "prctl", None) if sys.platform == "linux" else None
+    if prctl is None:
         return None
-    prctl = ctypes.CDLL(None).prctl
 
     def arrange() -> None:
         prctl(PR_SET_PDEATHSIG, int(sent))

@@ -11,6 +11,7 @@ from experimento.supervision.console import Console
 from experimento.supervision.nursery import Forked, Nursery
 from experimento.supervision.plan import ChildSpec
 from experimento.supervision.policy import Progress
+from experimento.supervision.running import created
 
 CHUNK = 65_536  # bytes read at once, what a pipe holds on Linux
 
@@ -30,6 +31,9 @@ class Child:
         self.ever_ready = False
         self.given_up = False  # it is in a crash loop
         self.stopping = asyncio.Event()  # it is not to be started again
+        self.retry = asyncio.Event()  # cuts short the pause before its next start
+        self.created: float | None = None  # psutil's creation time of the current process
+        self.failure = ""  # the end of its output, if its last start ended before it was ready
         self.progress: Progress | None = None
         self._voice = console.voice(spec.name)
         self._lock = lock
@@ -54,6 +58,8 @@ class Child:
         self.restarts += 1
         self.born, self.ready_at = time.monotonic(), None
         self.ready.clear()
+        self.retry.clear()
+        self._voice.last.clear()
         self._output_ended.clear()
         output, write_end = os.pipe()
         try:
@@ -68,6 +74,7 @@ class Child:
         finally:
             os.close(write_end)
             self._listen(output)
+        self.created = created(self._process.pid)
         self.enter("starting")
 
     async def ended(self) -> int:
@@ -81,6 +88,11 @@ class Child:
         self.ready.clear()
         self.enter("stopped")
         return code
+
+    def stop(self) -> None:
+        """Mark the process as not to be started again."""
+        self.stopping.set()
+        self.retry.set()
 
     def terminate(self) -> None:
         if self._process:

@@ -15,10 +15,12 @@ from comun.errors import SuiteError
 from comun.language import _
 from comun.reasons import reason
 from comun.settings import Settings
+from experimento.supervision import orphans
 from experimento.supervision.broker import port_is_free
-from experimento.supervision.running import supervised, take_lock
+from experimento.supervision.running import LOCK, left_behind, supervised, take_lock
 
 LEFTOVERS = 30.0  # seconds that the processes of a killed supervisor have to end: granian may wait 10 for its own
+AIRPLAY_PORT = 5000  # macOS 12 and later listen on it by default
 
 
 def settled(settings: Settings, port: int | None = None, host: str | None = None, *, logs: bool = True) -> Settings:
@@ -36,11 +38,8 @@ def settled(settings: Settings, port: int | None = None, host: str | None = None
     ).checked()
 
 
-def claim(settings: Settings) -> int:
-    """Take the lock of VAR_DIR and return its descriptor, waiting for what a killed supervisor left to end.
-
-    Raises SuiteError naming the suite that has it.
-    """
+def require_posix() -> None:
+    """Raise SuiteError on Windows, which lacks the sessions, signals and locks that the supervisor needs."""
     if sys.platform == "win32":
         raise SuiteError(
             _(
@@ -48,6 +47,15 @@ def claim(settings: Settings) -> int:
                 "sin WSL, en seis terminales, como dice el README."
             )
         )
+
+
+def claim(settings: Settings, *, patience: float = LEFTOVERS) -> int:
+    """Take the lock of VAR_DIR and return its descriptor, after stopping the orphans of a killed supervisor.
+
+    Raises SuiteError naming the suite that has it, or the processes that still hold it after `patience` seconds.
+    """
+    require_posix()
+    orphans.stop(settings.var_dir, left_behind(settings.var_dir), click.echo)
     began, said = time.monotonic(), False
     while (lock := _lock(settings.var_dir)) is None:
         if running := supervised(settings.var_dir):
@@ -62,9 +70,14 @@ def claim(settings: Settings) -> int:
                 )
             )
         waited = time.monotonic() - began
-        if waited > LEFTOVERS:
+        if waited > patience:
             raise SuiteError(
-                _("Quedan procesos de una suite anterior que usan {var_dir} y no terminan.", var_dir=settings.var_dir)
+                _(
+                    "Quedan procesos de una suite anterior que usan {var_dir} y no terminan: {names}. "
+                    "Deténgalos con kill.",
+                    var_dir=settings.var_dir,
+                    names=", ".join(orphans.lock_holders(settings.var_dir)) or _("de otro usuario o contenedor"),
+                )
             )
         if waited > 1 and not said:
             said = True
@@ -82,9 +95,7 @@ def _lock(var_dir: Path) -> int | None:
     try:
         return take_lock(var_dir)
     except OSError as exc:
-        raise SuiteError(
-            _("No se puede abrir {path}: {reason}.", path=var_dir / "up.lock", reason=reason(exc))
-        ) from exc
+        raise SuiteError(_("No se puede abrir {path}: {reason}.", path=var_dir / LOCK, reason=reason(exc))) from exc
 
 
 def claim_port(settings: Settings) -> None:
@@ -97,14 +108,23 @@ def claim_port(settings: Settings) -> None:
             _("No se puede escuchar en {host}:{port}: {reason}.", host=host, port=port, reason=reason(exc))
         ) from exc
     if not free:
-        raise SuiteError(
-            _(
-                "El puerto {port} de {host} ya está ocupado. Otro: python -m experimento up --port {other}",
-                port=port,
-                host=host,
-                other=port % 65_535 + 1,
-            )
+        raise SuiteError(busy_port(host, port))
+
+
+def busy_port(host: str, port: int) -> str:
+    """Return the error message for a port that is in use."""
+    message = _(
+        "El puerto {port} de {host} ya está ocupado. Otro: python -m experimento up --port {other}",
+        port=port,
+        host=host,
+        other=port % 65_535 + 1,
+    )
+    if sys.platform == "darwin" and port == AIRPLAY_PORT:
+        message += "\n" + _(
+            "En macOS suele ocuparlo el Receptor AirPlay (AirPlay Receiver): se desactiva en Ajustes del Sistema > "
+            "General > AirDrop y Handoff."
         )
+    return message
 
 
 def _writable(directory: Path, variable: str) -> Path:

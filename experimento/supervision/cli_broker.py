@@ -8,7 +8,7 @@ from comun.language import _
 from comun.settings import Settings
 from experimento.exits import Exit
 from experimento.supervision import broker as embedded
-from experimento.supervision.claims import claim, settled
+from experimento.supervision.claims import claim, require_posix, settled
 from experimento.supervision.cli_up import supervise
 from experimento.supervision.plan import broker_spec
 from experimento.supervision.probes import Probes
@@ -25,6 +25,7 @@ from experimento.supervision.running import url_of
     help=_("Puerto TCP, además del socket (BROKER_PORT; ninguno)."),
 )
 def command(port: int | None) -> Exit:
+    require_posix()
     settings = settled(Settings.load())
     lock = claim(settings)
     broker = embedded.prepare(settings.var_dir, port or settings.broker_port, fsync=settings.broker_fsync)

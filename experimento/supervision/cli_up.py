@@ -10,17 +10,19 @@ from typing import Any
 
 import click
 
+from comun import language
 from comun.errors import ConfigurationError
 from comun.figures import decimal
+from comun.installation import IS_INSTALLED, ROOT, shell_join
 from comun.language import _
 from comun.ledger_format import ANSWERS, LOGS
 from comun.messages import Role
-from comun.settings import ROOT, Settings, is_configured
+from comun.settings import Settings, is_configured
 from experimento.exits import Exit
 from experimento.screen import shown_path
 from experimento.supervision import broker as embedded
 from experimento.supervision import storage, surroundings, undo
-from experimento.supervision.claims import claim, claim_port, settled
+from experimento.supervision.claims import claim, claim_port, require_posix, settled
 from experimento.supervision.console import Console
 from experimento.supervision.descriptors import sockets_allowed
 from experimento.supervision.plan import API, ChildSpec, plan
@@ -60,6 +62,7 @@ LOG_DIRECTORY = "logs"  # of VAR_DIR: each process's lines
 )
 @click.option("-v", "--verbose", is_flag=True, help=_("Mostrar todas las líneas de cada proceso."))
 def command(parts: tuple[str, ...], port: int | None, host: str | None, receptors: int, verbose: bool) -> Exit:
+    require_posix()
     roles = [role for role in Role if not parts or role.id in parts]
     if parts and not is_configured("BROKER_URL"):
         raise ConfigurationError(_("una parte de la suite necesita el broker de las demás: defina BROKER_URL"))
@@ -177,9 +180,6 @@ def _besides(settings: Settings, logs: Path, *, has_panel: bool) -> dict[str, st
 def welcome(settings: Settings, seconds: float) -> str:
     """Say where to go, once all is ready."""
     url, logs = url_of(settings), settings.logs_dir
-    test = f"{_python()} test_monitor.py"
-    if url != url_of(Settings()):
-        test += f" --url {url}/status"
     return _(
         "Todo listo en {seconds} s. Ctrl-C detiene la suite en orden.\n"
         "  Panel      {url}/\n"
@@ -192,7 +192,7 @@ def welcome(settings: Settings, seconds: float) -> str:
         url=url,
         lines=logs / LOGS,
         answers=logs / ANSWERS,
-        test=test,
+        test=_load_command(url),
     )
 
 
@@ -200,6 +200,14 @@ def _ready(parts: Sequence[str], seconds: float) -> str:
     """Say that a part of the suite is, which has no page of its own."""
     told = {"parts": ", ".join(parts), "seconds": decimal(seconds, 1)}
     return _("Listo en {seconds} s: {parts}. Ctrl-C lo detiene en orden.", **told)
+
+
+def _load_command(url: str) -> str:
+    """Return the command to try next: the load script, or `load` where there is no checkout to hold the script."""
+    if IS_INSTALLED or not (ROOT / "test_monitor.py").exists():
+        return f"{language.command()} load"
+    script = f"{_python()} {shell_join(str(shown_path(ROOT / 'test_monitor.py')))}"
+    return script if url == url_of(Settings()) else f"{script} --url {url}/status"
 
 
 def _python() -> str:

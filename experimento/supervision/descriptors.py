@@ -1,5 +1,7 @@
 """How many sockets this process may have open at once."""
 
+from contextlib import suppress
+
 _RESERVED = 48  # descriptors for the records, the terminal, the ledger, the broker and the interpreter itself
 _WITHOUT_LIMIT = 2_000  # Windows has no such limit
 
@@ -13,7 +15,11 @@ def sockets_allowed() -> int:
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft == resource.RLIM_INFINITY:
         return _WITHOUT_LIMIT
-    wanted = _WITHOUT_LIMIT + _RESERVED if hard == resource.RLIM_INFINITY else hard
-    if soft < wanted:
-        resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
-    return max(4, max(soft, wanted) - _RESERVED)
+    usual = _WITHOUT_LIMIT + _RESERVED
+    # macOS refuses values above kern.maxfilesperproc, even below the hard limit: a modest value is tried next.
+    for wanted in (usual,) if hard == resource.RLIM_INFINITY else (hard, min(hard, usual)):
+        if soft < wanted:
+            with suppress(ValueError, OSError):
+                resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
+                soft = wanted
+    return max(4, soft - _RESERVED)

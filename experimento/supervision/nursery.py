@@ -1,4 +1,4 @@
-"""One process that has loaded what the suite's others are made of, and forks them (decision 0032). Linux only.
+"""The fork server: preloads third-party libraries and forks the suite's processes (decision 0032). Linux only.
 
 `python -m experimento.supervision.nursery DESCRIPTOR MODULES…` is that process. An order comes with two descriptors,
 that of the new process's output and one that it keeps; the answers are its number and, once it has ended, its code.
@@ -17,7 +17,7 @@ from asyncio.subprocess import DEVNULL, Process
 from collections import deque
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
-from importlib import import_module
+from importlib import import_module, invalidate_caches
 
 from comun.installation import WORK_DIR, python_command
 from comun.signals import ending_with
@@ -26,6 +26,7 @@ _LONGEST = 65_536  # bytes of an order
 _NOBODY = -1  # instead of the number of a process that could not be forked
 _PATIENCE = 10.0  # seconds for a fork, with what it loads before the first; a little less than the supervisor's GRACE
 _SILENT = 3.0  # seconds after the end of a process in which its code has to come
+_PROJECT = ("comun", "experimento")  # the packages that the fork server imports for itself
 
 
 class Forked:
@@ -218,6 +219,10 @@ def _be(order: Sequence[str | int], output: int, nursery: int) -> None:
         os.dup2(output, descriptor)
     os.close(output)
     atexit.register(gc.freeze)  # else Python looks through all there is before it ends: 0.2 s
+    # The program imports the project from disk, as it is now.
+    for name in [name for name in sys.modules if name.partition(".")[0] in _PROJECT]:
+        del sys.modules[name]
+    invalidate_caches()
     module, *sys.argv[1:] = map(str, words)
     runpy.run_module(module, run_name="__main__", alter_sys=True)
     sys.exit()

@@ -4,7 +4,7 @@ import signal
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
 
-from comun.installation import python_command
+from comun.installation import IS_INSTALLED, ROOT, python_command
 from comun.messages import Role
 from comun.settings import Settings
 from comun.signals import PATIENCE
@@ -15,8 +15,10 @@ BROKER, LOGS, WORKERS, API = range(4)  # stages: the broker starts first, the re
 SPARE = 80  # descriptors an API process needs besides its clients: a store connection for each of 64 threads, and a few
 SCARCE = 1024  # descriptors below which a connection serves one request only
 BACKLOG = 4096  # connections the kernel holds for us; above Linux's own limit it counts as that limit
-_WORKER = ("celery.apps.worker", "celery.concurrency.solo", "comun.bus", "comun.transport")
-_API = ("granian.cli", "monitor.front", *(f"monitor.showing.{name}" for name in ("api", "metrics", "runs_api")))
+# Libraries for the fork server to preload. Never a project module: a restart has to load the edited code.
+_STORE = ("redis", "hiredis", "orjson", "kombu.transport.redis", "sqlite3")
+_WORKER = ("celery.apps.worker", "celery.concurrency.solo", "celery.worker.consumer", "celery.worker.loops", *_STORE)
+_API = ("granian.cli", "flask", "a2wsgi", "babel", "prometheus_client", "prometheus_client.core", *_WORKER)
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,7 +30,7 @@ class ChildSpec:
     stage: int
     ready: Callable[[int], bool]  # asked with the process's pid until it says yes
     queue: str | None = None  # the queue it works on: it is watched for hanging
-    # Modules that a Python program needs, and that do nothing else: the nursery loads them, and forks the program.
+    # Libraries that a Python program needs: the fork server preloads them, and forks the program.
     loads: tuple[str, ...] = ()
     # What the kernel sends it if the supervisor is killed (Linux). Workers are made for SIGKILL, and a polite one
     # could wait for the broker for ever; so could granian for its own, which end by themselves without it
@@ -97,4 +99,15 @@ def _api(settings: Settings, sockets: int) -> tuple[str, ...]:
     keep_alive = "--http1-keep-alive" if sockets >= SCARCE else "--no-http1-keep-alive"
     flags = ("--no-ws", "--respawn-failed-workers", keep_alive)
     flat = [str(word) for pair in options.items() for word in pair]
-    return python_command("granian", f"{Role.API.module}:server", *flags, *flat)
+    return python_command("granian", *_application(), *flags, *flat)
+
+
+def _application() -> tuple[str, ...]:
+    """Return granian's arguments that name the API.
+
+    Given a module name, granian puts the working directory first on the path. Installed, that is the user's folder,
+    which may hold a `monitor/` or a `celery.py`; given a file, it puts the package's parent there instead.
+    """
+    if not IS_INSTALLED:
+        return (f"{Role.API.module}:server",)
+    return f"{ROOT.joinpath(*Role.API.module.split('.'))}.py:server", "--working-dir", str(ROOT)

@@ -73,11 +73,12 @@ class Probes:
         return False
 
     def api_is_ready(self, _pid: int = 0) -> bool:
-        """Tell whether `GET /health/live` answers 200: who else is missing is not the API's fault."""
+        """Return whether the API answers `GET /health/live`. A user's hook may refuse the request: that counts too."""
         connection = http.client.HTTPConnection(self._address.hostname or "", self._address.port, timeout=2)
         try:
             connection.request("GET", "/health/live")
-            return connection.getresponse().status == http.HTTPStatus.OK
+            # Until the API listens, macOS's AirPlay Receiver may answer on port 5000.
+            return not connection.getresponse().getheader("Server", "").startswith("AirTunes")
         except (OSError, http.client.HTTPException):
             return False
         finally:

@@ -2,6 +2,7 @@
 
 import json
 import os
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass, field, replace
@@ -12,9 +13,12 @@ import psutil
 
 from comun import files, store
 from comun.addresses import store_of
+from comun.discovery import STATE_FILE, SUPERVISOR_LOCK, supervisor_is_running
 from comun.errors import StoreUnavailable, SuiteError
 from comun.language import _
 from comun.settings import Settings, is_configured
+
+LOCK = "up.lock"
 
 
 class Process(NamedTuple):
@@ -24,6 +28,8 @@ class Process(NamedTuple):
     state: str  # starting, ready, stopped or given up
     since: float  # epoch seconds at which the state began
     restarts: int
+    created: float | None = None  # psutil's creation time: tells the process from a later one with its PID
+    failure: str = ""  # the end of its output, if its last start ended before it was ready
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,6 +88,8 @@ def supervised(var_dir: Path) -> Running | None:
     """
     try:
         text = files.read_bytes(_board(var_dir)).decode(errors="replace")
+        if supervisor_is_running(var_dir) is False:
+            return None
         lock = take_lock(var_dir)
     except FileNotFoundError:
         return None
@@ -92,6 +100,17 @@ def supervised(var_dir: Path) -> Running | None:
         return None
     running = _decode(_board(var_dir), text)
     return running if is_alive(running.pid or 0) else None
+
+
+def left_behind(var_dir: Path) -> dict[str, Process]:
+    """Return the processes that a killed supervisor had recorded; none if it is running, or if that is unknown."""
+    with suppress(OSError, SuiteError):
+        # The file is read first: a supervisor that starts meanwhile takes its lock before it records any PID.
+        recorded = _decode(_board(var_dir), files.read_bytes(_board(var_dir)).decode(errors="replace"))
+        is_running = supervisor_is_running(var_dir)
+        if not (is_alive(recorded.pid or 0) if is_running is None else is_running):
+            return recorded.processes
+    return {}
 
 
 def _decode(path: Path, text: str) -> Running:
@@ -115,6 +134,14 @@ def is_alive(pid: int) -> bool:
         return True  # somebody else's, but there
 
 
+def created(pid: int) -> float | None:
+    """Return a process's creation time in epoch seconds; None if it is gone or hidden."""
+    try:
+        return psutil.Process(pid).create_time()
+    except psutil.Error:
+        return None
+
+
 def publish(var_dir: Path, running: Running) -> None:
     """Write the file in one step, for its owner only: the broker's address has the password in it."""
     values = asdict(running) | {"logs_dir": str(running.logs_dir)}
@@ -134,7 +161,20 @@ def take_lock(var_dir: Path) -> int | None:
     Every child inherits the descriptor, so the lock is free only when the supervisor *and* all it started are gone:
     two brokers on one data directory would ruin it.
     """
-    return files.take_lock(var_dir / "up.lock")
+    return files.take_lock(var_dir / LOCK)
+
+
+def take_supervisor_lock(var_dir: Path) -> int | None:
+    """Take the lock that no child inherits and return its descriptor; None if it cannot be had (a full disk).
+
+    The caller holds the directory's lock, so only a command that is testing this one can be in the way, briefly.
+    """
+    with suppress(OSError):
+        for _attempt in range(500):
+            if (lock := files.take_lock(var_dir / SUPERVISOR_LOCK)) is not None:
+                return lock
+            time.sleep(0.01)
+    return None
 
 
 def url_of(settings: Settings) -> str:
@@ -144,4 +184,4 @@ def url_of(settings: Settings) -> str:
 
 
 def _board(var_dir: Path) -> Path:
-    return var_dir / "up.json"
+    return var_dir / STATE_FILE

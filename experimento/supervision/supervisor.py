@@ -23,7 +23,7 @@ from experimento.supervision.event_log import EventLog
 from experimento.supervision.nursery import Nursery
 from experimento.supervision.plan import API, BROKER, LOGS, WORKERS, ChildSpec
 from experimento.supervision.probes import End, Work
-from experimento.supervision.running import Process, Running, publish, withdraw
+from experimento.supervision.running import Process, Running, publish, take_supervisor_lock, withdraw
 
 T = TypeVar("T")
 LOOK = 0.05  # seconds between two questions whether a process is ready
@@ -80,7 +80,9 @@ class Supervisor:
     async def run(self) -> Exit:
         """Run everything until it is over and leave no process."""
         self._listen_to_signals()
+        withdraw(self._var_dir)  # a killed supervisor's file must not pass for ours if the disk is full
         self._publish()
+        own_lock = take_supervisor_lock(self._var_dir)
         work = self._task(self._bring_up())
         try:
             await self._stop.wait()
@@ -92,11 +94,13 @@ class Supervisor:
             killing.cancel()
         finally:
             for child in self._children:
-                child.stopping.set()
+                child.stop()
                 child.kill()
             await self._nursery.close()
             await asyncio.gather(*self._keepers.values(), return_exceptions=True)
             withdraw(self._var_dir)
+            if own_lock is not None:
+                os.close(own_lock)
         if self._defect:
             raise self._defect
         if self._hopeless:
@@ -184,13 +188,14 @@ class Supervisor:
                 if past.pause
                 else _("«{name}» ha terminado ({how}). Se reinicia.", name=name, how=how)
             )
-            await _wait(child.stopping, past.pause)
+            await _wait(child.retry, past.pause)
 
     async def _run_once(self, child: Child) -> int:
         try:
             await child.start()
         except OSError as exc:  # too many processes, no memory, no such program
-            self._console.say(_("«{name}» no se puede arrancar: {reason}.", name=child.spec.name, reason=reason(exc)))
+            child.failure = _("«{name}» no se puede arrancar: {reason}.", name=child.spec.name, reason=reason(exc))
+            self._console.say(child.failure)
             return CANNOT_START
         self._publish()
         self._events.note(Kind.STARTED, child.spec.name)
@@ -199,13 +204,14 @@ class Supervisor:
         looking = self._task(self._look_until_ready(child))
         pid, code = child.pid or 0, await child.ended()
         looking.cancel()
+        child.failure = self._console.cause(child.spec.name) if child.ready_at is None else ""
         self._ends.note(child.spec, pid, since=child.since, code=code, asked=child.stopping.is_set())
         return code
 
     async def _look_until_ready(self, child: Child) -> None:
         while (pid := child.pid) and not await self._ask(partial(child.spec.ready, pid), False):
             await asyncio.sleep(LOOK)
-        child.ready_at = time.monotonic()
+        child.ready_at, child.failure = time.monotonic(), ""
         child.enter("ready")
         child.ready.set()
         child.ever_ready = True
@@ -269,7 +275,7 @@ class Supervisor:
                 await self._drain()
 
     async def _end(self, child: Child) -> None:
-        child.stopping.set()
+        child.stop()
         if child.spec.stage == BROKER:
             await self._ask(self._observer.tell_broker_stops, None)
         child.terminate()
@@ -302,7 +308,12 @@ class Supervisor:
     def _publish(self) -> None:
         processes = {
             child.spec.name: Process(
-                child.pid, "given up" if child.missing else child.state, child.since, max(child.restarts, 0)
+                child.pid,
+                "given up" if child.missing else child.state,
+                child.since,
+                max(child.restarts, 0),
+                child.created,
+                child.failure,
             )
             for child in self._children
         }
@@ -321,6 +332,13 @@ class Supervisor:
             if number is not signal.SIGHUP or signal.getsignal(number) is not signal.SIG_IGN:  # nohup
                 loop.add_signal_handler(number, self._interrupted)
         loop.add_signal_handler(signal.SIGCONT, self._console.resume)
+        loop.add_signal_handler(signal.SIGUSR1, self._retry_now)
+
+    def _retry_now(self) -> None:
+        """Start the processes that are waiting out a backoff; `restart` asks for that."""
+        for child in self._children:
+            if child.pid is None:
+                child.retry.set()
 
     def _interrupted(self) -> None:
         (self._kill if self._stop.is_set() else self._stop).set()

@@ -10,6 +10,7 @@ from importlib.metadata import PackageNotFoundError, version
 from pathlib import Path
 from typing import Any
 
+import psutil
 import redis
 
 from comun import store
@@ -106,8 +107,8 @@ def _cpu() -> str | None:
 
 def _memory() -> int | None:
     try:
-        return os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
-    except (ValueError, OSError, AttributeError):
+        return psutil.virtual_memory().total
+    except OSError:
         return None
 
 

@@ -5,10 +5,12 @@ from pathlib import Path
 import pytest
 
 from comun.errors import SuiteError
+from comun.installation import ROOT
 from comun.messages import QUEUES, Role
 from comun.settings import Settings, is_configured
 from experimento.supervision import claims
 from experimento.supervision.broker import Broker
+from experimento.supervision.descriptors import sockets_allowed
 from experimento.supervision.plan import BROKER, ChildSpec, plan
 from experimento.supervision.policy import ending_order
 from experimento.supervision.probes import Probes
@@ -137,3 +139,27 @@ def test_on_windows_it_says_how_the_suite_is_started_there(monkeypatch: pytest.M
     with pytest.raises(SuiteError, match="dentro de WSL con «make run»"):
         claims.claim(Settings(var_dir=tmp_path))
     assert list(tmp_path.iterdir()) == []
+
+
+@pytest.mark.parametrize(
+    ("platform", "port", "mentioned"), [("darwin", 5000, True), ("darwin", 80, False), ("linux", 5000, False)]
+)
+def test_a_busy_port_5000_on_macos_mentions_airplay(
+    monkeypatch: pytest.MonkeyPatch, platform: str, port: int, mentioned: bool
+) -> None:
+    monkeypatch.setattr(sys, "platform", platform)
+    assert ("AirPlay Receiver" in claims.busy_port("127.0.0.1", port)) is mentioned
+
+
+def test_a_refused_descriptor_limit_falls_back_to_a_lower_one(monkeypatch: pytest.MonkeyPatch) -> None:
+    def set_limit(_resource: int, limits: tuple[int, int]) -> None:
+        if limits[0] > 10_240:  # macOS
+            raise ValueError("current limit exceeds maximum limit")
+
+    monkeypatch.setattr("resource.getrlimit", lambda _resource: (256, 1_000_000))
+    monkeypatch.setattr("resource.setrlimit", set_limit)
+    assert sockets_allowed() == 2_000
+
+
+def test_the_fork_server_preloads_no_project_module() -> None:
+    assert [module for spec in make_plan() for module in spec.loads if (ROOT / module.partition(".")[0]).exists()] == []

@@ -1,0 +1,50 @@
+"""Find the broker of the suite that `up` or `broker` supervises, from the files in VAR_DIR."""
+
+import json
+import os
+import sys
+from pathlib import Path
+from typing import NamedTuple
+
+from comun import addresses, files
+
+STATE_FILE = "up.json"
+# Held by the supervisor alone, and only after it has written STATE_FILE. Unlike a PID, a lock is never reused.
+SUPERVISOR_LOCK = "supervisor.lock"
+
+
+class Addresses(NamedTuple):
+    """The values of BROKER_URL and STORE_URL that join a running suite."""
+
+    broker_url: str
+    store_url: str  # empty: the broker is also the store
+
+
+def supervisor_is_running(var_dir: Path) -> bool | None:
+    """Return whether a supervisor holds its lock; None if there is no lock file. Raises OSError."""
+    if sys.platform == "win32":  # no supervisor runs there, and there is no flock
+        return False
+    path = var_dir / SUPERVISOR_LOCK
+    if not path.exists():
+        return None
+    lock = files.take_lock(path, shared=True)
+    if lock is not None:
+        os.close(lock)
+    return lock is None
+
+
+def running_addresses(var_dir: Path) -> Addresses | None:
+    """Return the addresses of the suite that is running in `var_dir`, or None.
+
+    Stale or unreadable files count as no suite. So does a directory that other users can write to: they could
+    redirect this process to a broker of their own.
+    """
+    try:
+        files.check_directory(var_dir)
+        if not supervisor_is_running(var_dir):
+            return None
+        state = json.loads(files.read_text(var_dir / STATE_FILE))
+        broker_url, store_url = addresses.broker(state["broker_url"]), state["store_url"]
+        return Addresses(broker_url, "" if store_url in ("", broker_url) else addresses.store(store_url))
+    except (OSError, ValueError, LookupError, TypeError, AttributeError, RecursionError):
+        return None

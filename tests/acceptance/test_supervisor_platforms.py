@@ -1,0 +1,90 @@
+"""The supervisor's commands on a simulated macOS and Windows: Linux with their missing features taken away."""
+
+import os
+import subprocess
+import sys
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+import requests
+
+from experimento.exits import Exit
+from tests.acceptance.conftest import ROOT, Suite
+from tests.support.waiting import free_port, is_gone
+
+NO_PRCTL = """
+import ctypes
+find = ctypes.CDLL.__getattr__
+def without_prctl(self, name):
+    if name == "prctl":
+        raise AttributeError(name)
+    return find(self, name)
+ctypes.CDLL.__getattr__ = without_prctl
+"""
+NO_FORK_SERVER = """
+import multiprocessing, os
+vars(os).pop("pidfd_open", None)
+multiprocessing.set_start_method("spawn")
+"""
+# The libraries are imported first: they would look for Windows' own extension modules.
+WINDOWS = """
+import asyncio, ctypes, multiprocessing, os, runpy, signal, socket, subprocess, sys, uuid
+import aiohttp, click, psutil, pydantic, redis, requests, rich.console
+sys.platform = "win32"
+sys.modules.update(dict.fromkeys(("fcntl", "resource", "termios", "pwd", "grp")))
+for module, names in (
+    (os, "fork getuid getsid setsid killpg O_NOFOLLOW O_NONBLOCK sysconf sched_getaffinity pidfd_open"),
+    (signal, "SIGKILL SIGHUP SIGCONT SIGSTOP SIGUSR1 SIGCHLD pthread_sigmask"),
+    (socket, "AF_UNIX"),
+):
+    for name in names.split():
+        vars(module).pop(name, None)
+runpy.run_module("experimento", run_name="__main__", alter_sys=True)
+"""
+
+
+@pytest.mark.elsewhere
+@pytest.mark.parametrize("simulation", [NO_PRCTL, NO_PRCTL + NO_FORK_SERVER], ids=["fork server", "no fork server"])
+def test_without_prctl_up_stops_the_orphans_of_a_killed_supervisor(
+    launch_suite: Callable[..., Suite], tmp_path: Path, simulation: str
+) -> None:
+    (tmp_path / "site").mkdir()
+    (tmp_path / "site" / "sitecustomize.py").write_text(simulation)
+    variables = {"VAR_DIR": str(tmp_path / "var"), "LOGS_DIR": str(tmp_path), "MONITOR_PORT": str(free_port())}
+    variables["PYTHONPATH"] = str(tmp_path / "site")
+    first = launch_suite(**variables).wait_ready()
+    recorded = {name: process.pid for name, process in first.board().processes.items()}
+    everybody = first.processes()
+    first.process.kill()
+    first.process.wait()
+    assert not any(map(is_gone, recorded.values()))
+
+    second = launch_suite(**variables).wait_ready()
+    assert [name for name, pid in recorded.items() if f"{name} (PID {pid})" not in second.output()] == []
+    assert [pid for pid in everybody if not is_gone(pid)] == []
+    assert requests.get(f"{second.board().url}/status?wait=20", timeout=60).status_code == 200
+
+
+def on_windows(*words: str, **variables: str) -> subprocess.CompletedProcess[str]:
+    command = [sys.executable, "-c", WINDOWS, *words]
+    return subprocess.run(command, cwd=ROOT, env=os.environ | variables, capture_output=True, text=True, check=False)
+
+
+@pytest.mark.elsewhere
+@pytest.mark.parametrize(
+    ("words", "message"),
+    [
+        ("up", "dentro de WSL"),
+        ("broker", "dentro de WSL"),
+        ("status", "No hay ninguna suite en marcha"),
+        ("restart api", "No hay ninguna suite en marcha"),
+        ("receptor", "No hay ninguna suite en marcha"),
+    ],
+)
+def test_on_windows_the_commands_end_with_one_sentence(tmp_path: Path, words: str, message: str) -> None:
+    (tmp_path / "up.json").write_text("{}")  # as `make run` in WSL leaves it in a shared folder
+    nobody = f"redis://127.0.0.1:{free_port()}/0"
+    ended = on_windows(*words.split(), VAR_DIR=str(tmp_path), LOGS_DIR=str(tmp_path), BROKER_URL=nobody)
+    assert (ended.returncode, ended.stderr.count("\n")) == (Exit.UNAVAILABLE, 1), ended.stderr
+    assert message in ended.stderr
