@@ -34,8 +34,20 @@ def account_for_checks(run: Run) -> dict[str, Any] | None:
     accepted = int(found.get("accepted") or 0)
     findings = {name: _findings(run, found.get(name) or {}) for name in FINDINGS}
     balanced = accepted == sum(counts.values())
+    findings["lost"]["count"] = max(findings["lost"]["count"], counts["lost_checks"])
     clean = balanced and not any(finding["count"] for finding in findings.values())
-    return {"accepted": accepted, **counts, **findings, "balanced": balanced, "clean": clean}
+    unknown = counts["cut"] + sum(record.outcome is Outcome.ACCEPTED and not record.id for record in run.records)
+    partial = bool(found.get("partial"))
+    return {
+        "accepted": accepted,
+        **counts,
+        **findings,
+        "balanced": balanced,
+        "clean": clean,
+        "unknown": unknown,
+        "partial": partial,
+        "complete": not (unknown or partial or counts["in_flight"]),
+    }
 
 
 def _findings(run: Run, found: dict[str, Any]) -> dict[str, Any]:

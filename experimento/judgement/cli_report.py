@@ -46,7 +46,7 @@ def command(
 ) -> Exit:
     folder = records.find_folder(run or runs / "latest")
     plan = records.read_plan(folder)
-    wanted = requirements(texts or tuple(plan.get("requirements") or ()), plan.get("hops", HOPS))
+    wanted = requirements(texts, (*plan.get("hops", HOPS), *plan.get("declared_hops", ())))
     summary = judge(folder, wanted, outage)
     if out is not None:
         report.write_report(out, report.render(summary, form))

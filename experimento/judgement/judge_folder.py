@@ -15,6 +15,7 @@ from experimento.judgement.outage import Outage, requests_of
 from experimento.judgement.requirements import DEFAULT, Kind, Requirement, parse
 from experimento.judgement.summary import summarize
 from experimento.runs import records, run_folder
+from experimento.runs.run_folder import Run
 
 
 def usual() -> tuple[Requirement, ...]:
@@ -22,11 +23,21 @@ def usual() -> tuple[Requirement, ...]:
     return tuple(parse(text) for text in DEFAULT)
 
 
+def requirements_of(run: Run) -> tuple[Requirement, ...]:
+    """Return the requirements that a run was made with. Raises ConfigurationError.
+
+    The default ones leave out `lost==0` for a system that has no evidence besides the client's view.
+    """
+    if texts := run.plan.get("requirements"):
+        return tuple(parse(text, (*run.hops, *run.plan.get("declared_hops", ()))) for text in texts)
+    return tuple(each for each in usual() if run.expects_reconciliation or each.kind is not Kind.COUNT)
+
+
 def judge(folder: Path, requirements: Sequence[Requirement], outage: Outage | None = None) -> dict[str, Any]:
     """Judge what the folder holds, and write the summary and the report into it.
 
     Without another outage the one that its `run.json` declares counts.
-    The usual requirements, if none are given, leave out how many checks were lost where that cannot be known.
+    Without other requirements the run's own count.
     Raises UnreadableRun, AccessDenied or ReportUnwritable.
     """
     run = run_folder.read(folder)
@@ -36,8 +47,7 @@ def judge(folder: Path, requirements: Sequence[Requirement], outage: Outage | No
         if plan.get("rate"):  # at which requests come only on average, if the load had a shape
             plan["outage_requests"] = requests_of(outage, np.array([record.intended for record in run.counted]))
         run = replace(run, plan=plan)
-    wanted = requirements or [r for r in usual() if run.reconciled or r.kind is not Kind.COUNT]
-    summary = summarize(run, wanted)
+    summary = summarize(run, requirements or requirements_of(run))
     page = report.render(summary, "html")
     try:
         records.write_document(folder / report.SUMMARY, summary)

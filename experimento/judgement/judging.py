@@ -1,7 +1,8 @@
 """Each requirement against the evidence of a run, with the sentence that says why. Pure; called by the summary."""
 
 from collections.abc import Mapping, Sequence
-from math import ceil
+from dataclasses import replace
+from math import ceil, inf
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -9,8 +10,8 @@ import numpy as np
 from comun.durations import spoken
 from comun.figures import count, percent
 from comun.language import _, ngettext
-from experimento.judgement.intervals import Flags, longest_failure_run
-from experimento.judgement.measures import Measures, share_of_time, undecided, with_served
+from experimento.judgement.intervals import Flags, Floats, longest_failure_run
+from experimento.judgement.measures import Measures, share_of_time, undecided, untimed, with_served
 from experimento.judgement.outage import declared, requests_of
 from experimento.judgement.requirements import Kind, Requirement
 from experimento.judgement.sequential import in_order, outage_of
@@ -63,6 +64,10 @@ def judge_all(
         ]
     if run.plan.get("abandoned"):
         items = [_unfinished(item) for item in items]
+    if run.missing_records:
+        items = [_unproven(item, _("faltan registros de peticiones")) for item in items]
+    elif run.expects_reconciliation and not run.reconciled:
+        items = [item if item["subject"] == GET else _unproven(item, _UNRECONCILED) for item in items]
     for item in items:
         item["groups_time"] = item["groups"] and round(item["groups"] * pace)
     return tell_refuting(items)
@@ -84,13 +89,20 @@ def _unfinished(item: Item) -> Item:
     return {**item, "verdict": Verdict.INCONCLUSIVE.value, "reason": told, "groups": None}
 
 
+def _unproven(item: Item, why: str) -> Item:
+    """Turn a MET into INCONCLUSIVE, because evidence that could refute it is missing."""
+    if item["verdict"] != Verdict.MET:
+        return item
+    return {**item, "verdict": Verdict.INCONCLUSIVE.value, "reason": f"{item['reason']}; {why}", "groups": None}
+
+
 def _judge_one(run: Run, measures: Measures, requirement: Requirement, against: Against) -> Item:
     if not run.reconciled and requirement.subject not in ("service", GET):
         return _item(requirement, Verdict.INCONCLUSIVE, _UNRECONCILED)
     if requirement.kind is Kind.TIME and requirement.subject != GET and not run.timed_hops:
         return _item(requirement, Verdict.INCONCLUSIVE, _UNTIMED)
     if requirement.kind is Kind.TIME:
-        return _per_request(_judge_time(requirement, measures, against), run.plan)
+        return _per_request(_judge_latency(requirement, measures, against), run.plan)
     if requirement.subject == "reported":
         return _judge_share(requirement, measures.available[measures.answered], against)
     item = _judge_share(requirement, measures.served, against)
@@ -129,10 +141,43 @@ def _judge_count(requirement: Requirement, accounting: Mapping[str, Any] | None)
         return _item(requirement, Verdict.INCONCLUSIVE, _UNRECONCILED)
     name = requirement.subject
     found = accounting[name]["count"] if name in FINDINGS else accounting[name]
-    complies = _COMPLIES[requirement.operator](found, requirement.value)
-    verdict = Verdict.MET if complies else Verdict.NOT_MET
+    # A request with an unknown end may add to any count; one in flight may still be lost or go unanswered.
+    undetermined = accounting["unknown"] + (accounting["in_flight"] if name in ("lost", "unanswered") else 0)
+    most = inf if accounting["partial"] else found + undetermined
+    complies = _COMPLIES[requirement.operator]
+    may_comply = complies(found, requirement.value) or found < requirement.value <= most
+    if may_comply and not (complies(found, requirement.value) and complies(most, requirement.value)):
+        reason = (
+            _("{n} comprobadas; de {open} no se sabe cómo terminan", n=count(found), open=count(undetermined))
+            if undetermined
+            else _("{n} comprobadas, pero las pruebas están incompletas", n=count(found))
+        )
+        return _item(requirement, Verdict.INCONCLUSIVE, reason, observed=found)
     reason = _("{n}, comprobado id por id", n=count(found)) if found else _("ninguna, comprobado id por id")
-    return _item(requirement, verdict, reason, observed=found)
+    return _item(requirement, Verdict.MET if may_comply else Verdict.NOT_MET, reason, observed=found)
+
+
+def _judge_latency(requirement: Requirement, measures: Measures, against: Against) -> Item:
+    """Judge a percentile. Requests that finished at an unknown time count as slow for MET and as fast for NOT_MET."""
+    item = _judge_time(requirement, measures, against)
+    unknown = untimed(measures, requirement.subject)
+    if not unknown.any():
+        return item
+    if unknown.all():
+        return _item(requirement, Verdict.INCONCLUSIVE, _UNTIMED)
+    times = measures.stages[requirement.subject]
+    if item["verdict"] != Verdict.MET:
+        best = replace(measures, stages={requirement.subject: np.where(unknown, 0.0, times)})
+        if _judge_time(requirement, best, against)["verdict"] != Verdict.NOT_MET:
+            item |= {"verdict": Verdict.INCONCLUSIVE.value, "groups": None, "more": None, "chance": 1.0}
+    reason = _("{reason}; de {n} no se sabe cuándo terminaron", reason=item["reason"], n=count(int(unknown.sum())))
+    return {**item, "reason": reason, "observed": _percentile(times[~unknown], requirement.share)}
+
+
+def _percentile(times: Floats, share: float) -> float | None:
+    """Return a percentile of latencies; None if it falls on a request without an answer."""
+    value = float(np.quantile(np.nan_to_num(times, nan=np.inf, posinf=np.inf), share, method="inverted_cdf"))
+    return value if np.isfinite(value) else None
 
 
 def _judge_time(requirement: Requirement, measures: Measures, against: Against) -> Item:
@@ -147,8 +192,7 @@ def _judge_time(requirement: Requirement, measures: Measures, against: Against) 
     item = _judged(requirement, judgement, told, against)
     item["by_time"] = share_of_time(measures.clock, within)
     if len(times):
-        observed = float(np.quantile(times, requirement.share, method="inverted_cdf"))
-        item["observed"] = observed if np.isfinite(observed) else None
+        item["observed"] = _percentile(times, requirement.share)
     return item
 
 

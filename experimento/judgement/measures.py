@@ -98,6 +98,11 @@ def measure(run: Run) -> Measures:
     )
 
 
+def untimed(measures: Measures, stage: str) -> Flags:
+    """Flag the requests that finished but have no time for this stage. Their latency is unknown, not infinite."""
+    return np.asarray(measures.answered & np.isnan(measures.stages[stage]))
+
+
 def undecided(run: Run, measures: Measures) -> int:
     """Return of how many accepted requests nobody knows how they ended.
 

@@ -17,6 +17,7 @@ from jinja2.bccache import Bucket
 from markupsafe import Markup
 
 from comun.figures import count, decimal, percent
+from comun.installation import IS_INSTALLED
 from comun.language import _, current, ngettext
 from comun.settings import ROOT
 from experimento.exits import Exit
@@ -24,7 +25,7 @@ from experimento.judgement import wording
 from experimento.judgement.faults import clock, tell
 from experimento.judgement.judging import is_closed
 from experimento.judgement.made_with import MODELS, rows
-from experimento.judgement.report_text import error_budget, headline, required_service
+from experimento.judgement.report_text import error_budget, gaps_of, headline, required_service
 from experimento.reconciliation.findings import FINDING_TITLES
 from experimento.runs.events import Kind
 from experimento.runs.latency import END_TO_END, GET, PERCENTILES
@@ -56,7 +57,7 @@ def make_environment() -> Environment:
     """Return what renders pages: their templates extend page.html."""
     environment = Environment(
         loader=FileSystemLoader(_TEMPLATES),
-        bytecode_cache=_Compiled(),
+        bytecode_cache=None if IS_INSTALLED else _Compiled(),  # an installed package is never written to
         autoescape=True,
         undefined=StrictUndefined,
         trim_blocks=True,
@@ -86,6 +87,7 @@ def render_html(summary: Mapping[str, Any]) -> str:
     return environment.get_template("report.html").render(
         summary,
         headline=headline(summary),
+        gaps=gaps_of(summary),
         stages=stages,
         stage_names={
             stage: stage if summary["run"]["plan"].get("request") else wording.STAGE_NAMES.get(stage, stage)

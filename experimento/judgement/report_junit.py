@@ -35,7 +35,7 @@ def render_junit(summary: Mapping[str, Any]) -> str:
             ET.SubElement(case, "system-out").text = told
         else:
             ET.SubElement(case, "failure" if requirement["refutes"] else "skipped", message=told)
-    _add_accounting(suite, summary["accounting"])
+    _add_accounting(suite, summary)
     return written(suite)
 
 
@@ -48,15 +48,18 @@ def written(suite: ET.Element) -> str:
     return '<?xml version="1.0" encoding="UTF-8"?>\n' + ET.tostring(suite, encoding="unicode") + "\n"
 
 
-def _add_accounting(suite: ET.Element, accounting: Mapping[str, Any] | None) -> None:
+def _add_accounting(suite: ET.Element, summary: Mapping[str, Any]) -> None:
+    accounting = summary["accounting"]
     case = ET.SubElement(suite, "testcase", classname=_CLASS, name="contabilidad")
-    if accounting is None:
-        ET.SubElement(case, "skipped", message=_("la ejecución no se pudo conciliar"))
-    elif not accounting["clean"]:
+    if accounting is not None and not accounting["clean"]:
         counts = ", ".join(f"{_(FINDING_TITLES[name]).lower()}: {accounting[name]['count']}" for name in FINDINGS)
         error = ET.SubElement(case, "error", message=_("los testigos no concuerdan ({counts})", counts=counts))
         samples = (sample for name in FINDINGS for sample in accounting[name]["samples"])
         error.text = _clean("\n".join(f"{sample['id']} {sample['witness']}: {sample['detail']}" for sample in samples))
+    elif gaps := summary.get("gaps"):
+        ET.SubElement(case, "skipped", message=_clean("; ".join([*gaps, *summary["run"]["warnings"]])))
+    elif accounting is None:
+        ET.SubElement(case, "skipped", message=_("la ejecución no se pudo conciliar"))
 
 
 def _clean(text: str) -> str:

@@ -52,6 +52,7 @@ def render_text(summary: Summary, paint: Paint = plain) -> str:
         verdict = Verdict(item["verdict"])
         said = paint(f"{_SIGNS[verdict]} {item['text']}: {wording.verdict_of(item)}", _COLOURS[verdict])
         lines.append(f"  {said} ({item['reason']})")
+    lines += [f"  {paint(f'{_SIGNS[Verdict.INCONCLUSIVE]} {gap}', 'yellow')}" for gap in gaps_of(summary)]
     return "\n".join(lines) + "\n"
 
 
@@ -62,6 +63,9 @@ def render_markdown(summary: Summary) -> str:
     for item in summary["requirements"]:
         verdict = Verdict(item["verdict"])
         lines.append(f"| {_SIGNS[verdict]} | `{item['text']}` | **{wording.verdict_of(item)}** | {item['reason']} |")
+    lines += [
+        f"| {_SIGNS[Verdict.INCONCLUSIVE]} | | **{Verdict.INCONCLUSIVE.text}** | {gap} |" for gap in gaps_of(summary)
+    ]
     lines += ["", *(f"- {line}" for line in (*_accounting_lines(summary), *_share_lines(summary)))]
     lines += [f"- {markdown(fault.sentence, LONGEST)}" for fault in tell(summary)]
     lines += [f"- {markdown(reason, LONGEST)}" for reason in _reasons(summary)]
@@ -120,6 +124,11 @@ def headline(summary: Summary) -> str:
     return wording.HEADLINES[Exit(summary["exit"])]
 
 
+def gaps_of(summary: Summary) -> list[str]:
+    """Return the gaps in a run's evidence; a stored summary may lack the key."""
+    return list(summary.get("gaps", ()))
+
+
 def _rows(section: str, subject: str, figures: Mapping[str, Any]) -> Iterable[tuple[str, str, str, Any]]:
     return ((section, csv_cell(subject), name, value) for name, value in figures.items() if value is not None)
 
@@ -154,6 +163,8 @@ def _accounting_lines(summary: Summary) -> list[str]:
     else:
         lines.append(_("Consultas aceptadas: {total} = {parts}", **told))
     found = [f"{_(FINDING_TITLES[name]).lower()} {count(accounting[name]['count'])}" for name in FINDINGS]
+    if accounting["clean"] and not accounting.get("complete", True):
+        return [*lines, _("Conciliación incompleta: {parts}", parts=", ".join(found))]
     return [*lines, _("Conciliación: {parts}", parts=", ".join(found))]
 
 

@@ -13,9 +13,10 @@ from comun.text import clean
 from experimento.exits import Exit
 from experimento.judgement.accounting import account_for_checks, account_for_requests, sample_trails
 from experimento.judgement.downtime import Outages, find_outages, judge_time, list_outages
-from experimento.judgement.intervals import LEAST_WORTH, Floats, exact, lower_bounds, upper_bounds
+from experimento.judgement.gaps import find_gaps
+from experimento.judgement.intervals import LEAST_WORTH, Flags, Floats, exact, lower_bounds, upper_bounds
 from experimento.judgement.judging import is_closed, judge_all
-from experimento.judgement.measures import Measures, measure, share_of_time, undecided
+from experimento.judgement.measures import Measures, measure, share_of_time, undecided, untimed
 from experimento.judgement.outage import declared, requests_of
 from experimento.judgement.requirements import Requirement
 from experimento.judgement.several import judge_together
@@ -45,17 +46,22 @@ def summarize(run: Run, requirements: Sequence[Requirement]) -> dict[str, Any]:
     accounting = account_for_checks(run)
     judged = judge_all(run, measures, accounting, requirements)
     verdict = judge_together(judged)
+    gaps = find_gaps(run, accounting)
+    if gaps and verdict is Verdict.MET:
+        verdict = Verdict.INCONCLUSIVE
     service = estimate(measures.served, requests_of(declared(run.plan), measures.clock))
     source = run.plan.get("events_from")
     outages = find_outages(measures.clock, measures.served)
     broken = accounting is not None and not accounting["clean"]
-    has_gaps = undecided(run, measures) or run.plan.get("abandoned")  # an outage may hide in one, or be made of it
+    # An outage may hide in a gap, or be made of it.
+    has_gaps = gaps or undecided(run, measures) or run.plan.get("abandoned")
     return {
         "version": VERSION,
         "name": clean(run.name),
         "verdict": verdict.value,
         "exit": int(Exit.BROKEN if broken else _EXITS[verdict]),
         "requirements": judged,
+        "gaps": gaps,
         "run": _run(run, measures),
         "requests": account_for_requests(run),
         "service": {
@@ -68,7 +74,7 @@ def summarize(run: Run, requirements: Sequence[Requirement]) -> dict[str, Any]:
         "reported": _reported(run, measures),
         "accounting": accounting,
         "latency": {  # when something ended, only who knows its hops can say
-            name: _latency(values, name == GET or (run.reconciled and bool(run.timed_hops)))
+            name: _latency(values[~untimed(measures, name)], name == GET or (run.reconciled and bool(run.timed_hops)))
             for name, values in measures.stages.items()
         },
         "timeline": _timeline(measures, service.effect),
@@ -91,6 +97,7 @@ def _run(run: Run, measures: Measures) -> dict[str, Any]:
     stood = measures.intended - measures.clock  # the maintenance until each of them
     counted = seconds - (int(np.ptp(stood)) / 1e6 if len(stood) else 0)
     plan: Mapping[str, Any] = run.plan
+    warnings = [*(plan.get("warnings") or ()), *((run.reconciliation or {}).get("notes") or ())]
     return {
         "started": started,
         "ended": ended,
@@ -100,7 +107,7 @@ def _run(run: Run, measures: Measures) -> dict[str, Any]:
         "sequential": bool(plan.get("sequential")),
         "interrupted": bool(plan.get("interrupted")),
         "made_with": _clean(plan.get("made_with") or {}),
-        "warnings": [clean(retold(warning), LONGEST) for warning in plan.get("warnings") or ()],
+        "warnings": [clean(retold(warning), LONGEST) for warning in warnings],
     }
 
 
@@ -187,15 +194,16 @@ def _timeline(measures: Measures, effect: float) -> dict[str, Any]:
     low = np.where(known, lower_bounds(served / effect, so_far / effect), 0.0)
     high = np.where(known, upper_bounds(served / effect, so_far / effect), 1.0)
     columns = zip(names, (total, good, served / so_far, low, high), strict=True)
-    latency = {stage: _over_time(measures.stages[stage], slot) for stage in (GET, END_TO_END)}
+    latency = {stage: _over_time(measures.stages[stage], slot, untimed(measures, stage)) for stage in (GET, END_TO_END)}
     return {"start": start, "step": step, **{name: column.tolist() for name, column in columns}, "latency": latency}
 
 
-def _over_time(values: Floats, slot: NDArray[np.int64]) -> dict[str, list[int | None]]:
+def _over_time(values: Floats, slot: NDArray[np.int64], left_out: Flags) -> dict[str, list[int | None]]:
     """Give percentiles of the requests of each step: null without any, or where one falls on an unanswered one."""
     if np.isnan(values).all():
         return {}
-    each = np.split(np.nan_to_num(values, nan=_NEVER), np.searchsorted(slot, np.arange(1, slot[-1] + 1)))
+    borders = np.searchsorted(slot[~left_out], np.arange(1, slot[-1] + 1))
+    each = np.split(np.nan_to_num(values[~left_out], nan=_NEVER), borders)
     ordered = [np.sort(step) for step in each]
     return {rank: [_ranked(step, PERCENTILES[rank]) for step in ordered] for rank in _RANKS_OVER_TIME}
 

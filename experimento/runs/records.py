@@ -39,14 +39,16 @@ _PLAN = {
     **dict.fromkeys(
         ("model", "url", "arrivals", "events_from", "outage", "experiment", "request", "shape"), str | None
     ),
-    **dict.fromkeys(("threads", "requests", "planned", "outage_requests"), int | None),
+    **dict.fromkeys(("threads", "requests", "planned", "outage_requests", "recorded"), int | None),
     **dict.fromkeys(("pause", "rate", "duration", "timeout", "receptor_availability"), NUMBER | None),
     "lockstep": bool | None,
+    "evidence": bool,  # the system has evidence besides the client's view, whether or not it could be read
     "seed": int | None,
     **dict.fromkeys(("deadline", "joined"), NUMBER),
     "generator": {"stepped": bool},
     "requirements": [str],
     "hops": [str],
+    "declared_hops": [str],  # those of the experiment file, if the evidence has no times for them
     "maintenance": [[NUMBER]],
     "warnings": [str],
     "made_with": _MADE_WITH,

@@ -24,6 +24,8 @@ _SAMPLE = {"id": str | None, "hop": int | None}
 _FOUND = {
     **dict.fromkeys(("accepted", *ENDS), int | None),
     **{kind: {"count": int | None, "samples": [_SAMPLE]} for kind in FINDINGS},
+    "partial": bool,  # a source is incomplete in a way that cannot be tied to single requests
+    "notes": [str],  # causes of doubt, as sentences
 }
 
 
@@ -77,6 +79,18 @@ class Run:
         """Tell whether the fate of the accepted checks is known."""
         return self.reconciliation is not None or bool(self.trails)
 
+    @property
+    def expects_reconciliation(self) -> bool:
+        """Whether the system has evidence besides the client's view, so that a missing reconciliation is a gap."""
+        # Without the key: "joined" is written unless reading another system's evidence failed.
+        failed = "experiment" in self.plan and "ended" in self.plan and "joined" not in self.plan
+        return self.reconciled or bool(self.plan.get("evidence", failed))
+
+    @property
+    def missing_records(self) -> int:
+        """The number of requests that the load recorded and that the record files no longer hold."""
+        return max(0, int(self.plan.get("recorded") or 0) - len(self.records))
+
 
 def read(path: Path) -> Run:
     """Read a run's folder, all its record files merged. Raises UnreadableRun."""
@@ -86,7 +100,9 @@ def read(path: Path) -> Run:
     ways, made = trails.read(folder, len(plan.get("hops", HOPS))), records.read(folder)
     if reconciliation is not None and not _is_of(reconciliation, made, ways):
         told = _("lo conciliado no es de estas peticiones: se juzga solo lo que vio el cliente")
-        reconciliation, ways, plan = None, {}, {**plan, "warnings": [*plan.get("warnings", ()), told]}
+        is_merged = len(list(folder.glob("records*.jsonl"))) > 1 and _is_clean(reconciliation)
+        reconciliation, ways = None, {}
+        plan = {**plan, "evidence": not is_merged, "warnings": [*plan.get("warnings", ()), told]}
     return Run(folder.name, made, ways, reconciliation, plan, events.read(folder))
 
 
@@ -94,7 +110,15 @@ def _is_of(found: Mapping[str, Any], made: Sequence[Record], ways: Mapping[str, 
     """Tell whether a reconciliation is that of these requests: records of another machine may have come since."""
     accepted = [record.id for record in made if record.id and record.outcome is records.Outcome.ACCEPTED]
     ended = (found.get("available") or 0) + (found.get("unavailable") or 0)
-    return found.get("accepted") in (None, len(accepted), len(set(accepted))) and (bool(ways) or not ended)
+    repeated = len(accepted) - len(set(accepted))
+    return (found.get("accepted") or 0) in (len(accepted), len(set(accepted))) and len(ways) + repeated >= ended
+
+
+def _is_clean(found: Mapping[str, Any]) -> bool:
+    """Tell whether a reconciliation holds nothing that the client's view alone would hide."""
+    ended = (found.get("available") or 0) + (found.get("unavailable") or 0)
+    findings = any((found.get(kind) or {}).get("count") for kind in FINDINGS)
+    return found.get("accepted") == ended and not findings and not found.get("partial")
 
 
 def with_repeated(found: dict[str, Any], ids: Sequence[str]) -> dict[str, Any]:

@@ -27,6 +27,7 @@ from experimento.judgement.wording import number
 from experimento.progress import make_console
 from experimento.runs import events, records
 from experimento.runs.records import Outcome
+from experimento.runs.run_folder import RECONCILIATION
 from experimento.runs.trails import LedgerUnreadable
 from experimento.screen import painter
 from experimento.system.evidence import Evidence, evidence_of
@@ -113,8 +114,10 @@ def conclude(
     Waits at most `longest` seconds for the run's requests to end. Any generator's records will do. Raises AccessDenied.
     """
     plan |= evidence.told()
-    records.write_document(folder / records.PLAN, plan)
+    # If the process dies while it gathers the evidence, `report` must not judge the client's view alone.
+    records.write_document(folder / records.PLAN, {**plan, "evidence": True})
     made = records.read(folder)
+    plan["recorded"] = len(made)
     records.check_allowed(made)
     accepted = [record.id for record in made if record.outcome is Outcome.ACCEPTED]
     ids = [each for each in accepted if each]
@@ -126,8 +129,12 @@ def conclude(
         if len(ids) < len(accepted):
             plan["warnings"].append(told)
         more = evidence.gather(folder, ids, longest=longest, console=console)
+        if declared := [hop for hop in plan.get("hops", ()) if hop not in more.get("hops", plan["hops"])]:
+            plan["declared_hops"] = declared
         plan |= more | {"joined": Clock().now(), "interrupted": plan["interrupted"] or more.get("interrupted", False)}
+        plan["evidence"] = (folder / RECONCILIATION).exists()
     except (ConfigurationError, Elsewhere, LedgerUnreadable, StoreUnavailable) as exc:
+        plan["evidence"] = not isinstance(exc, Elsewhere)
         plan["warnings"].append(_("no se concilia, se juzga solo lo que vio el cliente: {why}", why=exc))
     start = min([plan["started"], *(record.intended for record in made)])
     plan["events_from"], happened = evidence.happened(start, Clock().now())  # until its last request has ended
