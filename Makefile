@@ -1,6 +1,7 @@
 # Each target says what it does in `make help`. Everything happens in venv/, which is made when it is missing.
 PYTHON ?= python3
 PORT ?=
+ARGS ?=# more options for `up`, such as --reload
 JOBS ?= 6# tests at once: most of them wait for processes
 UV ?= $(shell command -v uv)# installs in seconds; `make UV=` uses pip
 BIN := venv/bin
@@ -21,7 +22,7 @@ help: ## Muestra esta lista | Shows this list
 		printf '  make %-10s %s\n' "$$name" "$${$(SPOKEN)# }"; done
 
 run: venv/.requirements ## Arranca toda la suite (make run PORT=8080 elige otro puerto); Ctrl-C la detiene en orden| Starts the whole suite (make run PORT=8080 chooses another port); Ctrl-C stops it in order
-	@exec $(BIN)/python -m experimento up $(if $(PORT),--port $(PORT))
+	@exec $(BIN)/python -m experimento up $(if $(PORT),--port $(PORT)) $(ARGS)
 
 # Thousands of processes start: each would compile the program anew where Python may keep nothing.
 test test-unit: export PYTHONDONTWRITEBYTECODE :=

@@ -3,13 +3,13 @@
 import ipaddress
 import os
 from collections.abc import Callable, Mapping, MutableMapping
-from dataclasses import dataclass, field, fields
+from dataclasses import dataclass, field, fields, replace
 from decimal import Decimal
 from pathlib import Path
 from typing import Any, TypeVar
 from urllib.parse import urlsplit
 
-from comun import addresses, parsers
+from comun import addresses, discovery, parsers
 from comun.errors import ConfigurationError
 from comun.installation import ROOT as ROOT  # noqa: PLC0414 a public name of this module
 from comun.installation import WORK_DIR
@@ -161,11 +161,19 @@ class Settings:
     def load_or_exit(cls) -> "Settings":
         """Read every setting; on a bad one end the process with the sentence that says what is allowed."""
         try:
-            settings = cls.load()
+            settings = cls.load().with_running_broker()
             settings.store  # noqa: B018 raises if there is none
             return settings
         except ConfigurationError as exc:
             raise SystemExit(_("Configuración: {why}", why=exc)) from None
+
+    def with_running_broker(self) -> "Settings":
+        """Return these settings with the running suite's broker and store, where the environment names none."""
+        is_given = is_configured("BROKER_URL")
+        found = None if is_given and self.has_store else discovery.running_addresses(self.var_dir)
+        if found is None or (is_given and found.broker_url != self.broker_url):
+            return self
+        return replace(self, broker_url=found.broker_url, store_url=self.store_url or found.store_url)
 
     def shown(self) -> dict[str, str]:
         """Return each setting that is not its default, by its variable, with what may be secret in it masked."""
