@@ -5,9 +5,9 @@ answer that does not come in time and anything else for one that is none; both c
 """
 
 import importlib
+import logging
 import socket
 import sys
-import time
 from collections.abc import Callable, Mapping
 from urllib.parse import urlsplit
 
@@ -20,12 +20,14 @@ from comun.receptor_model import WEB, Component
 
 Ask = Callable[[str], bool]
 LARGEST = 65_536  # bytes of an answer's body that are read; nothing in them counts
+_MOST_LOGGED = 20  # different reasons, each logged once
+log = logging.getLogger(__name__)
 
 
 def connect(component: Component, timeout: float, headers: Mapping[str, str]) -> Ask:
     """Return what asks a component; a call takes about `timeout` seconds at the most.
 
-    Raises ConfigurationError for a function that is not there.
+    Raises ConfigurationError for a function that is not there, or a bad proxy or certificate variable.
     """
     timeout = component.timeout or timeout
     if component.kind in WEB:
@@ -38,29 +40,27 @@ def connect(component: Component, timeout: float, headers: Mapping[str, str]) ->
 
 
 def _web(component: Component, timeout: float, headers: Mapping[str, str]) -> Ask:
-    import requests  # noqa: PLC0415 a tenth of a second, for who asks over HTTP only
-    import urllib3  # noqa: PLC0415
+    from comun import http_client  # noqa: PLC0415 aiohttp takes a fifth of a second to import
+    from comun.http_connection import Route  # noqa: PLC0415
 
-    sent = {"User-Agent": "availability-experiment", "Connection": "close", **headers}
+    Route(http_client.parse_url(component.target))  # a bad proxy or certificate variable stops the worker's start
+    sent = {"User-Agent": "availability-experiment", "Accept": "*/*", "Connection": "close", **headers}
+    follow = component.expect not in http_client.REDIRECTS
+    logged: set[str] = set()
 
     def ask(check_id: str) -> bool:
-        # A session for each call: one that is kept uses a connection again unless the answer says that it closes, and
-        # the component may close it at that moment, which is no failure of it.
-        session = requests.Session()
-        session.trust_env = False  # neither a proxy nor a .netrc is meant for the component
-        session.headers.update(sent)
         try:
-            until, left = time.monotonic() + timeout, LARGEST
-            with session, session.get(component.target, timeout=timeout, allow_redirects=False, stream=True) as answer:
-                while left > 0 and time.monotonic() < until and (part := answer.raw.read1(left)):
-                    left -= len(part)
-            if time.monotonic() >= until:  # the time-out is that of each part
-                raise TimeoutError
-            return bool(answer.status_code == component.expect)
-        except (requests.Timeout, urllib3.exceptions.TimeoutError) as exc:  # the latter: in the middle of the body
-            raise TimeoutError from exc
-        except requests.ConnectionError:
+            response = http_client.fetch(component.target, timeout=timeout, headers=sent, follow=follow, limit=LARGEST)
+            if response.diverted and response.status == component.expect:  # a login page answers 200, too
+                raise http_client.ClientLimit(_("no juzga la página a la que se redirige ({to})", to=response.diverted))
+        except http_client.HttpError as exc:
+            if str(exc) not in logged and len(logged) < _MOST_LOGGED:
+                logged.add(str(exc))
+                log.warning("El componente cuenta como no disponible: %s", exc)
+            if isinstance(exc, http_client.ClientLimit):
+                raise
             return False
+        return response.status == component.expect
 
     return ask
 

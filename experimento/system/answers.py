@@ -22,16 +22,21 @@ class Answer(NamedTuple):
     code: int | None
     body: bytes = b""
     headers: Mapping[str, str] = {}
+    unread: str = ""  # why the body is incomplete: it is beyond the client's limits
+    diverted: str = ""  # the redirect that led to what may be another resource, such as a login page
 
 
 def read_answer(answer: Answer, asked: Request, made: str = "") -> tuple[Outcome, str | None, str | None]:
     """Judge an answer: its outcome, the id of the request, and why it was refused.
 
     `made` is the id that we gave the request; else it is in the answer, also in that of one that was refused.
+    UNKNOWN means that a limit of the client keeps it from judging.
     """
     code, document = answer.code, _json(answer.body)
     request_id = made or _id(asked.id, answer, document) or None
     is_good = code is None or code in (asked.status or _USUAL)
+    if is_good and (doubt := _doubt(answer, asked, request_id)):
+        return Outcome.UNKNOWN, request_id, client_limit(doubt)
     if is_good and stands(asked.where, document):
         if request_id or code == ACCEPTED:
             return Outcome.ACCEPTED, request_id, None
@@ -39,6 +44,21 @@ def read_answer(answer: Answer, asked: Request, made: str = "") -> tuple[Outcome
     detail = next((found for key in ("detail", "title") if (found := at(document, f"/{key}"))), None)
     why = clean(f"{code}: {detail}", REASON_KEPT) if detail else _("respuesta {code}", code=code)
     return Outcome.REFUSED, request_id, why
+
+
+def client_limit(why: object) -> str:
+    """Return the reason of a request that says nothing about the service."""
+    return clean(_("límite del cliente: {why}", why=why), REASON_KEPT)
+
+
+def _doubt(answer: Answer, asked: Request, request_id: str | None) -> str:
+    """Return why a good status is no evidence either way; empty if the answer can be judged."""
+    lacks_id = asked.id is not None and not asked.id.header and not request_id and answer.code != ACCEPTED
+    if answer.unread and (asked.where or lacks_id):
+        return answer.unread
+    if answer.diverted and not asked.where and (asked.id is None or (answer.code == ACCEPTED and not request_id)):
+        return _("no juzga la página a la que se redirige ({to}) sin status o where en [request]", to=answer.diverted)
+    return ""
 
 
 def stands(where: Mapping[str, Scalar], answer: Any) -> bool:
@@ -62,7 +82,10 @@ def at(document: Any, pointer: str) -> Any:
 
 def _json(body: bytes) -> Any:
     with suppress(ValueError, RecursionError):
-        return json.loads(body)
+        try:
+            return json.loads(body)
+        except UnicodeDecodeError:  # browsers replace the bytes that are not UTF-8
+            return json.loads(body.decode(errors="replace"))
     return None
 
 

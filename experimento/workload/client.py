@@ -1,31 +1,24 @@
 """One request to a system, and how what came back (or did not) becomes a record."""
 
 import asyncio
-import errno
 import uuid
 from collections.abc import Callable
 from types import TracebackType
 from typing import Protocol, Self, cast
 
-import aiohttp
-
 from comun.clock import Clock
-from comun.language import N_, _
-from comun.reasons import UNKNOWN_HOST, reason
+from comun.http_errors import ClientLimit, HttpError, describe, is_exhausted
+from comun.language import _
 from comun.text import clean
 from experimento.judgement.wording import duration
 from experimento.runs.records import Outcome, Record
-from experimento.system.answers import REASON_KEPT, Answer, read_answer
+from experimento.system.answers import REASON_KEPT, Answer, client_limit, read_answer
 from experimento.system.reading import System
 from experimento.workload.http_line import HttpLines
+from experimento.workload.stalls import Stalls
 
-_ERRORS = (aiohttp.ClientError, OSError, ValueError)  # ValueError: a name or an answer that cannot be decoded
-_CLOSED = N_("el servicio la cerró")
-_OF_A_CLIENT = {
-    errno.ECONNRESET: _CLOSED,
-    errno.EPIPE: _CLOSED,
-    errno.EADDRNOTAVAIL: N_("no quedan puertos libres en este equipo"),
-}
+LATE = 50_000  # microseconds after its intended time from which a start counts as late
+_ERRORS = (HttpError, OSError, ValueError)  # ValueError: an answer that cannot be decoded
 
 
 class Line(Protocol):
@@ -61,16 +54,19 @@ class Client:
         self._count = count
         self._all: list[Line] = []
         self.latest = Answer(None)
+        self.proxy = self._make_line.proxy if isinstance(self._make_line, HttpLines) else ""
 
     async def __aenter__(self) -> Self:
         self._all = [self._make_line() for _ in range(self._count)]
         for line in self._all:
             self._free.put_nowait(line)
+        self._stalls = Stalls()
         return self
 
     async def __aexit__(
         self, kind: type[BaseException] | None, exc: BaseException | None, tb: TracebackType | None
     ) -> None:
+        self._stalls.close()
         for line in self._all:
             await line.close()
 
@@ -84,18 +80,23 @@ class Client:
         try:
             if is_stopped():
                 return None
-            sent = now()
+            sent, stalled = now(), self._stalls.total()
             try:
                 async with asyncio.timeout(self._timeout):
                     answer = self.latest = await line.ask(made)
             except _ERRORS as exc:
-                outcome, reason = read_error(exc, self._timeout, reached=line.reached)
-                return Record(made or None, intended, sent if line.reached else None, now(), outcome, None, reason)
+                stalled = self._stalls.total() - stalled
+                error = _as_stall(exc, stalled, self._timeout)
+                outcome, reason = read_error(error, self._timeout, reached=line.reached)
+                record = Record(made or None, intended, sent if line.reached else None, now(), outcome, None, reason)
+                return record._replace(client_limit=_is_client_limit(error))
         finally:
             self._free.put_nowait(line)
         done = now()
-        outcome, request_id, answer_reason = read_answer(answer, self._asked, made)
-        return Record(request_id, intended, sent, done, outcome, answer.code, answer_reason)
+        lag = sent - intended + round((self._stalls.total() - stalled) * 1e6)
+        outcome, request_id, why = read_answer(answer, self._asked, made)
+        limited, lag = outcome is Outcome.UNKNOWN, lag if lag > LATE else 0
+        return Record(request_id, intended, sent, done, outcome, answer.code, why, client_limit=limited, lag=lag)
 
 
 def ask_once(system: System, timeout: float = 10.0) -> tuple[Record, bytes]:
@@ -112,7 +113,7 @@ def ask_once(system: System, timeout: float = 10.0) -> tuple[Record, bytes]:
 def line_maker(system: System) -> Callable[[], Line]:
     """Return what makes lines to a system, as its file says it is asked. Raises ConfigurationError."""
     if system.tables.put.url:
-        return HttpLines(system.tables.put)
+        return HttpLines(system.tables.put, system.tables.request.status)
     from experimento.workload.other_lines import CommandLines, TaskLines  # noqa: PLC0415 Celery takes a tenth of a second
 
     return CommandLines(system) if system.tables.put.command else TaskLines(system)
@@ -124,22 +125,22 @@ def read_error(exc: Exception, timeout: float, *, reached: bool) -> tuple[Outcom
         if reached:
             return Outcome.UNKNOWN, _("sin respuesta en {time}", time=duration(timeout * 1e6))
         return Outcome.FAILED, _("no se pudo conectar en {time}", time=duration(timeout * 1e6))
-    why = _why(exc)
+    why = describe(exc)
+    if _is_client_limit(exc):
+        return Outcome.UNKNOWN if reached else Outcome.FAILED, client_limit(why)
     said = _("conexión cortada: {why}", why=why) if reached else _("no se pudo conectar: {why}", why=why)
     return Outcome.FAILED, clean(said, REASON_KEPT)
 
 
-def _why(exc: BaseException) -> str:
-    if isinstance(exc, aiohttp.ClientConnectorDNSError):
-        return UNKNOWN_HOST
-    if isinstance(exc, aiohttp.ServerDisconnectedError | aiohttp.ClientPayloadError):
-        return _(_CLOSED)
-    if isinstance(exc, aiohttp.ClientResponseError):
-        return _("la respuesta no es HTTP ({why})", why=exc.message)
-    if isinstance(exc, OSError):
-        own = _OF_A_CLIENT.get(exc.errno or 0)
-        return _(own) if own else reason(exc) or type(exc).__name__
-    return str(exc) or type(exc).__name__
+def _as_stall(exc: Exception, stalled: float, timeout: float) -> Exception:
+    """Blame a timeout on the generator if its event loop stood still for most of it."""
+    if isinstance(exc, TimeoutError) and stalled > timeout / 2:
+        return ClientLimit(_("el generador estuvo parado la mayor parte de la espera"))
+    return exc
+
+
+def _is_client_limit(exc: Exception) -> bool:
+    return isinstance(exc, ClientLimit) or is_exhausted(exc)
 
 
 def in_turn() -> "asyncio.Queue[Line]":

@@ -4,10 +4,10 @@ import asyncio
 import random
 import threading
 import time
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cache
 from pathlib import Path
 
@@ -18,12 +18,13 @@ from experimento.runs import records
 from experimento.runs.records import Record
 from experimento.supervision.descriptors import sockets_allowed
 from experimento.system.reading import System
+from experimento.workload import client
 from experimento.workload.arrivals import Arrivals, Part, offsets, parse_shape
 from experimento.workload.client import Client, in_turn, warmest_first
 
 TICK = 0.1  # seconds between two looks at what has come in
 BREAKING_OFF = 2.0  # seconds that what is under way has to end when nobody waits for it any more
-LATE = 50_000  # microseconds after its intended time from which a start counts as late
+LATE = client.LATE
 JITTER = 0.5  # a pause is this share shorter or longer at most: a span of one whole pause, so no phase is left out
 _BUSY = 0.85  # share of one core from which the event loop, not the service, sets the pace
 _LATE_SHARE = 0.01
@@ -133,6 +134,9 @@ class Fared:
     tardy: bool  # more starts were late than can be neglected
     stepped: bool = False  # the wall clock was set meanwhile: what others say of the time cannot be held against ours
     unsent: int = 0  # were due, still waited for a connection when the load was stopped, and were not made
+    unjudged: int = 0  # were ended by a limit of the client
+    unjudged_reason: str = ""  # the most frequent one
+    proxy: str = ""  # that the requests went through
 
     @property
     def limited(self) -> bool:
@@ -197,7 +201,8 @@ class Generator:
             raise self._defect
         seconds = time.monotonic() - started
         cpu = (time.process_time() - cpu_before) / seconds
-        return tally.result(seconds, cpu, self._connections, unsent=self._unsent, stepped=self._clock.is_off())
+        fared = tally.result(seconds, cpu, self._connections, unsent=self._unsent, stepped=self._clock.is_off())
+        return replace(fared, proxy=self._client.proxy)
 
     def _take(self, thread: threading.Thread, tally: "Tally", collect: Callable[[list[Record]], None]) -> bool:
         """Hand over what has come in; tell whether more may come."""
@@ -303,12 +308,15 @@ class Generator:
 class Tally:
     def __init__(self) -> None:
         self._total = self._late = self._worst = 0
+        self._unjudged = Counter[str]()
 
     def add(self, records: Iterable[Record]) -> None:
         for record in records:
             self._total += 1
             self._late += record.lateness > LATE
             self._worst = max(self._worst, record.lateness)
+            if record.client_limit:
+                self._unjudged[record.reason or ""] += 1
 
     def result(self, seconds: float, cpu: float, connections: int, *, unsent: int = 0, stepped: bool = False) -> Fared:
         """Judge the generator by what it counted and by its share of one core."""
@@ -323,4 +331,6 @@ class Tally:
             tardy=tardy,
             stepped=stepped,
             unsent=unsent,
+            unjudged=self._unjudged.total(),
+            unjudged_reason=max(self._unjudged, key=self._unjudged.__getitem__, default=""),
         )

@@ -1,11 +1,13 @@
 """Whether a system can be asked at all."""
 
 import socket
-from urllib.parse import urlsplit
+import ssl
 
 from comun.errors import SuiteError
+from comun.http_client import parse_url
+from comun.http_connection import Route
+from comun.http_errors import describe
 from comun.language import _
-from comun.reasons import reason
 from experimento.judgement.wording import duration
 from experimento.system.reading import System
 
@@ -15,19 +17,24 @@ class Unreachable(SuiteError):
 
 
 def check_reachable(system: System, timeout: float) -> None:
-    """Open a connection and close it: no request is made. Raises Unreachable."""
-    url = system.tables.put.url
-    if not url:
+    """Open a connection and close it: no request is made. Raises Unreachable or ConfigurationError."""
+    if not system.tables.put.url:
         return  # the first request of a task or a command will tell
-    parts = urlsplit(url)
-    address = parts.hostname or "", parts.port or (443 if parts.scheme == "https" else 80)
+    url = parse_url(system.tables.put.url)
+    route = Route(url)
+    first_hop = route.proxy or url
+    host = first_hop.raw_host or ""
     try:
-        socket.create_connection(address, timeout).close()
+        with socket.create_connection((host, first_hop.port), timeout) as connection:
+            if first_hop.scheme == "https" and route.tls is not None:
+                _check_certificate(connection, route.tls, host)
     except OSError as exc:
-        why = reason(exc)
+        why = describe(exc)
         if isinstance(exc, TimeoutError):
             why = _("sin respuesta en {time}", time=duration(timeout * 1e6))
-        if system.is_suite:
+        if route.proxy is not None:
+            why = _("no se llega al proxy: {why}", why=why)
+        if system.is_suite and route.proxy is None and not isinstance(exc, ssl.SSLError):
             told = _(
                 "No se puede conectar con {url}: {why}. "
                 "¿Está en marcha el monitor? Se arranca con: python -m experimento up",
@@ -37,3 +44,13 @@ def check_reachable(system: System, timeout: float) -> None:
         else:
             told = _("No se puede conectar con {url}: {why}.", url=system.shown_url, why=why)
         raise Unreachable(told) from exc
+
+
+def _check_certificate(connection: socket.socket, context: ssl.SSLContext, host: str) -> None:
+    """Raise the error of an untrusted certificate, which would fail every request whatever the service does."""
+    try:
+        context.wrap_socket(connection, server_hostname=host.rstrip(".")).close()
+    except ssl.SSLCertVerificationError:
+        raise
+    except OSError:
+        pass  # a handshake that hangs or breaks is a failure for the load to measure

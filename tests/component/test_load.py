@@ -50,7 +50,7 @@ def record(outcome: Outcome = Outcome.ACCEPTED, *, late: int = 0, took: int = 1_
         (503, {"detail": "demasiadas"}, Outcome.REFUSED, None, "503: demasiadas"),
         (500, {"title": "Error"}, Outcome.REFUSED, None, "500: Error"),
         (404, {}, Outcome.REFUSED, None, "respuesta 404"),
-        (302, {}, Outcome.REFUSED, None, "respuesta 302"),  # redirects are not followed
+        (302, {}, Outcome.REFUSED, None, "respuesta 302"),  # a redirect that leads nowhere
     ],
 )
 def test_every_answer_has_one_outcome(

@@ -1,15 +1,16 @@
 import asyncio
 import resource
 import sys
+import time
 from collections import Counter
 from pathlib import Path
-from select import select
 
 import click
 import pytest
 
 import test_monitor
 from comun.figures import THIN
+from comun.keep_alive import SHORTEST
 from experimento.exits import Exit
 from experimento.runs.records import Outcome, Record
 from experimento.workload import cli_load, http_line
@@ -34,11 +35,11 @@ def put_on(url: str, *, timeout: float = 10.0, threads: int = 2) -> list[Record]
         ("surrogate_id", {Outcome.REFUSED}),
         ("escapes", {Outcome.REFUSED}),
         ("huge_number", {Outcome.REFUSED}),
-        ("huge", {Outcome.REFUSED}),
-        ("endless", {Outcome.REFUSED}),
-        ("gzip_bomb", {Outcome.REFUSED}),
-        ("endless_headers", {Outcome.FAILED}),
-        ("endless_line", {Outcome.FAILED}),
+        ("huge", {Outcome.UNKNOWN}),  # beyond the limit of a body
+        ("endless", {Outcome.UNKNOWN}),  # beyond the limit of a body
+        ("gzip_bomb", {Outcome.UNKNOWN}),  # beyond the limit of a body
+        ("endless_headers", {Outcome.UNKNOWN}),  # beyond the limits of the headers
+        ("endless_line", {Outcome.UNKNOWN}),  # beyond the limits of the headers
         ("garbage", {Outcome.FAILED}),
         ("drip:60", {Outcome.UNKNOWN}),
         ("drip_headers:60", {Outcome.UNKNOWN}),
@@ -63,17 +64,12 @@ def test_no_answer_is_compressed_that_a_load_could_not_read() -> None:
         assert {record.outcome for record in put_on(server.url)} == {Outcome.ACCEPTED}
 
 
-def test_a_connection_that_the_service_closed_while_the_loop_was_busy_is_not_used_again(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(http_line, "_RESTED", 0.0)
-
+def test_a_connection_that_the_service_closed_while_the_loop_was_busy_is_not_used_again() -> None:
     async def ask_twice(server: Stub) -> None:
         line = http_line.HttpLines(monitor_at(server.url).tables.put)()
         await line.ask("")
-        ((kept, _since),) = next(iter(line._connector._conns.values()))
-        connection = kept.transport.get_extra_info("socket").fileno()
-        wait_until(lambda: select([connection], [], [], 0)[0], timeout=10)  # the event loop stands still meanwhile
+        rested = time.monotonic() + SHORTEST
+        wait_until(lambda: time.monotonic() > rested and not server._open, timeout=10)  # the event loop stands still
         assert (await line.ask("")).code == 200
         await line.close()
 

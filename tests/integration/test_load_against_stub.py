@@ -46,7 +46,6 @@ def put_on(url: str, model: Closed | Open, *, timeout: float = 10.0) -> tuple[li
         ("error:500", Outcome.REFUSED, 500, True),
         ("error:404", Outcome.REFUSED, 404, True),
         ("overloaded", Outcome.REFUSED, 503, True),
-        ("redirect", Outcome.REFUSED, 302, True),
         ("wrong", Outcome.REFUSED, 200, True),
         ("html", Outcome.REFUSED, 200, True),
         ("reset", Outcome.FAILED, None, True),
@@ -73,7 +72,8 @@ def test_a_connection_that_is_refused_sent_nothing() -> None:
     assert records[0].reason == "no se pudo conectar: nadie escucha en esa dirección"
 
 
-def test_a_name_that_nobody_knows_sent_nothing() -> None:
+def test_a_name_that_nobody_knows_sent_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
+    look_up(monkeypatch, lambda number: False)
     records, _ = put_on("http://equipo.invalid/status", Closed(1, 1, 0))
     assert [(r.outcome, r.sent) for r in records] == [(Outcome.FAILED, None)]
 

@@ -1,0 +1,47 @@
+"""How long an idle HTTP connection may be reused. Pure; times are seconds.
+
+A server may close an idle connection while a request is travelling to it (RFC 9112, section 9.5). Browsers retry then.
+A measurement must not retry, so it avoids the race instead.
+"""
+
+from math import inf
+
+SHORTEST = 0.1  # no server has a shorter keep-alive timeout
+ASSUMED = 0.5  # safe without evidence: keep-alive timeouts start at one second
+LONGEST = 2.0
+_SLACK = 0.1  # for jitter of the network and of the server's timer
+
+
+class KeepAlive:
+    """Estimates a server's keep-alive timeout from all connections to it."""
+
+    def __init__(self) -> None:
+        self._longest_open = 0.0
+        self._fastest = inf  # an upper bound of the round trip
+        self._ceiling = LONGEST
+
+    @property
+    def limit(self) -> float:
+        """The longest idle time after which a request still arrives well before the server's timeout."""
+        return min(self._ceiling, max(ASSUMED, self._longest_open - self._margin))
+
+    @property
+    def _margin(self) -> float:
+        return 2 * self._fastest + _SLACK
+
+    def record_response(self, elapsed: float) -> None:
+        self._fastest = min(self._fastest, elapsed)
+
+    def record_open(self, idle: float) -> None:
+        """Note that the server had not closed a connection after this idle time."""
+        self._longest_open = max(self._longest_open, idle)
+
+    def record_close(self, idle: float, elapsed: float) -> bool:
+        """Note that a reused connection closed `elapsed` after a request; return whether that may be the race.
+
+        The limit is then halved, so a server that really drops requests soon does so on new connections, which counts.
+        """
+        if idle <= SHORTEST or elapsed > self._margin:
+            return False
+        self._ceiling = min(self._ceiling, max(SHORTEST, idle / 2))
+        return True
