@@ -32,6 +32,8 @@ class Child:
         self.given_up = False  # it is in a crash loop
         self.stopping = asyncio.Event()  # it is not to be started again
         self.retry = asyncio.Event()  # cuts short the pause before its next start
+        self.reloading = False  # it was told to end because the code changed
+        self.said_ready = False  # its output had the `ready_text`
         self.created: float | None = None  # psutil's creation time of the current process
         self.failure = ""  # the end of its output, if its last start ended before it was ready
         self.progress: Progress | None = None
@@ -50,6 +52,11 @@ class Child:
         """Whether it was given up on and has not come back."""
         return self.given_up and not self.ready.is_set()
 
+    @property
+    def is_ending(self) -> bool:
+        """Whether the supervisor has told it to end."""
+        return self.stopping.is_set() or self.reloading
+
     def enter(self, state: str) -> None:
         self.state, self.since = state, time.time()
 
@@ -58,6 +65,7 @@ class Child:
         self.restarts += 1
         self.born, self.ready_at = time.monotonic(), None
         self.ready.clear()
+        self.reloading, self.said_ready = False, not self.spec.ready_text
         self.retry.clear()
         self._voice.last.clear()
         self._output_ended.clear()
@@ -70,6 +78,8 @@ class Child:
                 output=write_end,
                 kept=self._lock,
                 orphaned=self.spec.orphaned,
+                directory=self.spec.directory,
+                environment=self.spec.environment,
             )
         finally:
             os.close(write_end)
@@ -94,6 +104,20 @@ class Child:
         self.stopping.set()
         self.retry.set()
 
+    def reload(self, grace: float) -> None:
+        """Have the process replaced without backoff; it is killed if it takes over `grace` seconds to end."""
+        process = self._process
+
+        def kill_if_still_running() -> None:
+            if self._process is process:
+                self.kill()
+
+        self.retry.set()
+        self.reloading = True
+        if process:
+            self.terminate()
+            asyncio.get_running_loop().call_later(grace, kill_if_still_running)
+
     def terminate(self) -> None:
         if self._process:
             with suppress(ProcessLookupError):
@@ -106,9 +130,14 @@ class Child:
 
     def _listen(self, output: int) -> None:
         loop = asyncio.get_running_loop()
+        awaited, recent = self.spec.ready_text.encode(), b""
 
         def move() -> None:
+            nonlocal recent
             if chunk := os.read(output, CHUNK):
+                if not self.said_ready:
+                    recent = recent[-len(awaited) :] + chunk  # the text may span two chunks
+                    self.said_ready = awaited in recent
                 self._voice.feed(chunk)
                 return
             self._voice.end()

@@ -4,16 +4,17 @@ import asyncio
 import shutil
 import sys
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 import click
 
-from comun import language
-from comun.errors import ConfigurationError
+from comun import language, store_requirements
+from comun.errors import ConfigurationError, StoreUnavailable
 from comun.figures import decimal
-from comun.installation import IS_INSTALLED, ROOT, shell_join
+from comun.installation import IS_INSTALLED, ROOT, WORK_DIR, shell_join
 from comun.language import _
 from comun.ledger_format import ANSWERS, LOGS
 from comun.messages import Role
@@ -21,14 +22,14 @@ from comun.settings import Settings, is_configured
 from experimento.exits import Exit
 from experimento.screen import shown_path
 from experimento.supervision import broker as embedded
-from experimento.supervision import storage, surroundings, undo
+from experimento.supervision import services, storage, surroundings, undo
 from experimento.supervision.claims import claim, claim_port, require_posix, settled
 from experimento.supervision.console import Console
 from experimento.supervision.descriptors import sockets_allowed
 from experimento.supervision.plan import API, ChildSpec, plan
 from experimento.supervision.probes import Probes
 from experimento.supervision.running import Running, url_of
-from experimento.supervision.supervisor import Supervisor
+from experimento.supervision.supervisor import Supervisor, Watcher
 
 LOG_DIRECTORY = "logs"  # of VAR_DIR: each process's lines
 
@@ -44,6 +45,7 @@ LOG_DIRECTORY = "logs"  # of VAR_DIR: each process's lines
     Ejemplos:
       python -m experimento up --port 8080
       python -m experimento up --callcenter 4
+      python -m experimento up --reload --services services.toml
       BROKER_URL=redis://10.0.0.5:6379/0 python -m experimento up platform callcenter
     """)
 )
@@ -60,15 +62,34 @@ LOG_DIRECTORY = "logs"  # of VAR_DIR: each process's lines
     default=1,
     help=_("Receptores que contestan a la vez, cada uno un proceso."),
 )
+@click.option(
+    "--services",
+    "services_file",
+    type=click.Path(path_type=Path),
+    metavar=_("ARCHIVO"),
+    help=_("Supervisar también los trabajadores y servicios propios que declara este archivo TOML."),
+)
+@click.option("--reload", is_flag=True, help=_("Reiniciar los procesos al guardar un archivo de código."))
 @click.option("-v", "--verbose", is_flag=True, help=_("Mostrar todas las líneas de cada proceso."))
-def command(parts: tuple[str, ...], port: int | None, host: str | None, receptors: int, verbose: bool) -> Exit:
+def command(
+    parts: tuple[str, ...],
+    port: int | None,
+    host: str | None,
+    receptors: int,
+    verbose: bool,
+    *,
+    services_file: Path | None = None,
+    reload: bool = False,
+) -> Exit:
     require_posix()
     roles = [role for role in Role if not parts or role.id in parts]
     if parts and not is_configured("BROKER_URL"):
         raise ConfigurationError(_("una parte de la suite necesita el broker de las demás: defina BROKER_URL"))
     if receptors > 1 and Role.CALLCENTER not in roles:
         raise click.UsageError(_("--callcenter solo va con la parte callcenter."))
-    settings = settled(Settings.load(), port, host, logs=Role.LOGS in roles)
+    settings = Settings.load()
+    declared = services.read(services_file, services.base_environment(settings)) if services_file else []
+    settings = settled(settings, port, host, logs=Role.LOGS in roles)
     for sentence in undo.replay(settings.var_dir):
         click.echo(sentence)
     lock = claim(settings)
@@ -84,8 +105,12 @@ def command(parts: tuple[str, ...], port: int | None, host: str | None, receptor
         broker = embedded.prepare(settings.var_dir, settings.broker_port, fsync=settings.broker_fsync)
         at = broker.url
         settings = replace(settings, broker_url=at) if settings.has_store else replace(settings, store_url=at)
+    if broker is None or settings.store != broker.url:
+        with suppress(StoreUnavailable):  # it is waited for, and each worker repeats the check when it connects
+            store_requirements.check(settings)
     probes = Probes(settings.store, url_of(settings), settings.broker_url)
     specs = plan(settings, probes, sockets=sockets_allowed(), broker=broker, roles=roles, receptors=receptors)
+    specs += [services.spec(service, services.base_environment(settings)) for service in declared]
 
     def welcomed(seconds: float) -> str:
         late = undo.replay(settings.var_dir, last=True)  # what the broker has to undo, which answers only now
@@ -99,7 +124,15 @@ def command(parts: tuple[str, ...], port: int | None, host: str | None, receptor
         welcome=welcomed,
         verbose=verbose,
         made_with=made_with,
+        watcher=_watcher(settings, declared) if reload else None,
     )
+
+
+def _watcher(settings: Settings, declared: Sequence[services.Service]) -> Watcher:
+    from experimento.supervision.reloader import Reloader  # noqa: PLC0415 only --reload pays for watchfiles
+
+    roots = [WORK_DIR, *(service.directory for service in declared if service.reload)]
+    return Reloader(roots, ignored=(settings.var_dir, settings.runs_dir)).run
 
 
 def supervise(
@@ -111,6 +144,7 @@ def supervise(
     welcome: Callable[[float], str],
     verbose: bool,
     made_with: Mapping[str, Any] | None = None,
+    watcher: Watcher | None = None,
 ) -> Exit:
     """Keep processes running until Ctrl-C, and return what `up` ends with."""
     logs = settings.var_dir / LOG_DIRECTORY
@@ -141,6 +175,7 @@ def supervise(
         environment=settings.environment(),
         lock=lock,
         welcome=welcome,
+        watcher=watcher,
     )
     try:
         return asyncio.run(supervisor.run())

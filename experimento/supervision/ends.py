@@ -29,7 +29,7 @@ class Ends:
     def note(self, spec: ChildSpec, pid: int, *, since: float, code: int, asked: bool) -> None:
         """Note that a process has ended at `since` (epoch seconds); `asked` if it was told to."""
         self._events.note(Kind.STOPPED if asked else Kind.ENDED, spec.name, code=code)
-        if spec.stage != BROKER:
+        if spec.stage != BROKER and not spec.is_service:
             self._untold.append(End(spec.role, pid, since, None if asked else _as_stored(code)))
 
     def note_servers(self, main: int | None, seen: Collection[int]) -> None:

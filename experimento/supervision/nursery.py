@@ -18,6 +18,7 @@ from collections import deque
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from importlib import import_module, invalidate_caches
+from pathlib import Path
 
 from comun.installation import WORK_DIR, python_command
 from comun.signals import ending_with
@@ -77,23 +78,41 @@ class Nursery:
         self._channel = ours
 
     async def start(
-        self, argv: Sequence[str], *, is_loaded: bool, output: int, kept: int, orphaned: signal.Signals
+        self,
+        argv: Sequence[str],
+        *,
+        is_loaded: bool,
+        output: int,
+        kept: int,
+        orphaned: signal.Signals,
+        directory: Path | None = None,
+        environment: Mapping[str, str] | None = None,
     ) -> "Process | Forked":
         """Start a program in a session of its own. Raises OSError.
 
         `output` and `kept` are descriptors; `orphaned` is what the kernel sends it if the supervisor is killed (Linux).
+        A program that is not loaded may have its own `directory` and `environment`.
         """
         forked = await self._fork(argv, output, kept, orphaned) if is_loaded else None
-        return forked or await self._launch(argv, output, kept, orphaned)
+        return forked or await self._launch(argv, output, kept, orphaned, directory=directory, environment=environment)
 
-    async def _launch(self, argv: Sequence[str], output: int, kept: int, orphaned: signal.Signals) -> Process:
+    async def _launch(
+        self,
+        argv: Sequence[str],
+        output: int,
+        kept: int,
+        orphaned: signal.Signals,
+        *,
+        directory: Path | None = None,
+        environment: Mapping[str, str] | None = None,
+    ) -> Process:
         return await asyncio.create_subprocess_exec(
             *argv,
             stdin=DEVNULL,
             stdout=output,
             stderr=output,
-            cwd=WORK_DIR,
-            env=self._environment,
+            cwd=directory or WORK_DIR,
+            env=environment or self._environment,
             start_new_session=True,
             umask=0o077,
             pass_fds=(kept,),

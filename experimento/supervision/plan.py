@@ -1,8 +1,9 @@
 """The table of processes: which command each one is, how one knows that it is ready, and who goes before whom."""
 
 import signal
-from collections.abc import Callable, Collection
-from dataclasses import dataclass
+from collections.abc import Callable, Collection, Mapping
+from dataclasses import dataclass, field
+from pathlib import Path
 
 from comun.installation import IS_INSTALLED, ROOT, python_command
 from comun.messages import Role
@@ -17,7 +18,8 @@ SCARCE = 1024  # descriptors below which a connection serves one request only
 BACKLOG = 4096  # connections the kernel holds for us; above Linux's own limit it counts as that limit
 # Libraries for the fork server to preload. Never a project module: a restart has to load the edited code.
 _STORE = ("redis", "hiredis", "orjson", "kombu.transport.redis", "sqlite3")
-_WORKER = ("celery.apps.worker", "celery.concurrency.solo", "celery.worker.consumer", "celery.worker.loops", *_STORE)
+_POOLS = ("celery.concurrency.solo", "celery.concurrency.prefork")
+_WORKER = ("celery.apps.worker", *_POOLS, "celery.worker.consumer", "celery.worker.loops", *_STORE)
 _API = ("granian.cli", "flask", "a2wsgi", "babel", "prometheus_client", "prometheus_client.core", *_WORKER)
 
 
@@ -36,6 +38,11 @@ class ChildSpec:
     # could wait for the broker for ever; so could granian for its own, which end by themselves without it
     # (`comun.signals`). Who has data to close must get SIGTERM.
     orphaned: signal.Signals = getattr(signal, "SIGKILL", signal.SIGTERM)  # Windows: never used
+    is_service: bool = False  # declared by the user; it has no heartbeat
+    directory: Path | None = None  # its working directory; None: the suite's
+    environment: Mapping[str, str] | None = field(default=None, repr=False, hash=False)  # None: the suite's
+    ready_text: str = ""  # it is not ready before its output has this text
+    reloads: bool = True  # whether `up --reload` restarts it
 
     @property
     def role(self) -> str:
@@ -66,13 +73,15 @@ def plan(
 
 def broker_spec(broker: Broker, probes: Probes) -> ChildSpec:
     """Return the broker's row."""
-    return ChildSpec("broker", broker.argv, BROKER, probes.broker_answers, orphaned=signal.SIGTERM)
+    return ChildSpec("broker", broker.argv, BROKER, probes.broker_answers, orphaned=signal.SIGTERM, reloads=False)
 
 
 def _worker(role: Role, probes: Probes, number: int) -> ChildSpec:
     """Return a worker's row: each is named like the queue it works on, from the second on with its number."""
     name = f"{role.id}-{number + 1}" if number else role.id
-    argv = python_command("experimento.supervision.worker", f"{role.module}.celery", role.id, name)
+    # The monitor's worker loads monitor/app.py, as the README's command does: a user's tasks are defined there.
+    module = Role.API.module if role is Role.MONITOR else role.module
+    argv = python_command("experimento.supervision.worker", f"{module}.celery", role.id, name)
     stage = LOGS if role is Role.LOGS else WORKERS
     return ChildSpec(name, argv, stage, probes.worker_beats, queue=role.id, loads=_WORKER)
 

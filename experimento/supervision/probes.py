@@ -11,9 +11,11 @@ from urllib.parse import urlsplit
 import redis
 
 from comun import entries, heartbeat, queues, store
+from comun.dead_letters import DeadLetters
 from comun.errors import StoreUnavailable
 from comun.messages import Role, Status
 from comun.outbox import Outbox
+from experimento.supervision.dead_letter_notices import Newest
 from experimento.supervision.running import is_alive
 
 
@@ -26,6 +28,7 @@ class Work(NamedTuple):
     in_flight: int | None = None  # checks that have not ended
     ended: int | None = None  # checks that have, since the store exists
     heard: bool = True  # whether heartbeats can come: none does while the store refuses writes
+    dead_letter: Newest | None = None
 
 
 class End(NamedTuple):
@@ -111,6 +114,7 @@ class Probes:
                 in_flight=in_flight,
                 ended=sum(map(_count, totals or ())),
                 heard=self._takes_writes(),
+                dead_letter=self._newest_dead_letter(),
             )
         return None
 
@@ -137,6 +141,12 @@ class Probes:
         """Say in the store that the broker is told to end: its next run is a start, and not a restart."""
         with suppress(StoreUnavailable), store.translated():
             self._store.delete(store.BROKER_RUN)
+
+    def _newest_dead_letter(self) -> Newest | None:
+        letters = DeadLetters(self._store)
+        for letter in letters.peek(1):
+            return Newest(letter["at"], letter["queue"], letter["task"], letter["reason"], letters.count())
+        return None
 
     def _takes_writes(self) -> bool:
         with suppress(StoreUnavailable):

@@ -18,6 +18,7 @@ from experimento.runs.events import Kind, how_it_ended
 from experimento.supervision import policy
 from experimento.supervision.child import Child
 from experimento.supervision.console import Console
+from experimento.supervision.dead_letter_notices import Notices
 from experimento.supervision.ends import Ends
 from experimento.supervision.event_log import EventLog
 from experimento.supervision.nursery import Nursery
@@ -33,6 +34,9 @@ SILENT = 5.0  # seconds without a word of the broker after which that is not wai
 DRAIN = 15.0  # seconds that checks in flight have to end before the workers do
 CANNOT_START = 127  # what a shell ends with then
 GRACE = 12.0  # seconds a process has to end; granian gives its own processes 10
+
+# Runs until cancelled; it is given a function that restarts the processes, and one that prints a message.
+Watcher = Callable[[Callable[[], None], Callable[[str], None]], Coroutine[Any, Any, None]]
 
 
 class Observer(Protocol):
@@ -60,6 +64,7 @@ class Supervisor:
         environment: Mapping[str, str],
         lock: int,
         welcome: Callable[[float], str],
+        watcher: Watcher | None = None,
     ) -> None:
         """`welcome` makes the text for when all is ready, from the seconds that it took; `lock` is inherited."""
         self._nursery = Nursery(environment)
@@ -69,6 +74,7 @@ class Supervisor:
         self._board = replace(board, pid=os.getpid(), started=time.time())
         self._var_dir = var_dir
         self._welcome = welcome
+        self._watcher = watcher
         self._keepers: dict[str, asyncio.Task[None]] = {}
         self._stop, self._kill = asyncio.Event(), asyncio.Event()
         self._defect: BaseException | None = None
@@ -83,11 +89,14 @@ class Supervisor:
         withdraw(self._var_dir)  # a killed supervisor's file must not pass for ours if the disk is full
         self._publish()
         own_lock = take_supervisor_lock(self._var_dir)
-        work = self._task(self._bring_up())
+        work = [self._task(self._bring_up())]
+        if self._watcher:
+            work.append(self._task(self._watcher(self._reload, self._console.say)))
         try:
             await self._stop.wait()
             missing = self._missing()  # before they end
-            work.cancel()
+            for task in work:
+                task.cancel()
             ending, killing = self._task(self._end_in_order()), self._task(self._kill.wait())
             await asyncio.wait({ending, killing}, return_when=asyncio.FIRST_COMPLETED)
             ending.cancel()
@@ -126,14 +135,17 @@ class Supervisor:
 
     async def _watch(self) -> None:
         told: list[str] = []
+        dead_letters = Notices(self._board.started)
         while not self._stop.is_set():
             await _wait(self._stop, WATCH)
             asked = time.time()
             work = await self._ask(self._observer.work, None)
             self._events.note_broker(answers=work is not None, asked=asked)
             self._console.count(work)
+            if work and (notice := dead_letters.poll(work.dead_letter, time.monotonic())):
+                self._console.say(notice)
             self._restart_who_hangs(work)
-            serving = (child for child in self._children if child.spec.stage == API and not child.stopping.is_set())
+            serving = (child for child in self._children if child.spec.stage == API and not child.is_ending)
             main = next((child.pid for child in serving), None)  # who was told to end meanwhile ends with its own
             self._ends.note_servers(main, work.servers if work else ())
             await self._ends.tell()
@@ -165,19 +177,24 @@ class Supervisor:
     async def _keep(self, child: Child, group: Sequence[Child]) -> None:
         past = policy.Restarts()
         while not child.stopping.is_set():
+            if child.reloading:  # new code: earlier failures no longer count
+                past, child.given_up = policy.Restarts(), False
             code = await self._run_once(child)
             self._publish()
             telling = self._task(self._ends.tell())
             if child.stopping.is_set():
                 await telling
                 return
+            if child.reloading:
+                continue
             past = past.after(ready=None if child.ready_at is None else time.monotonic() - child.ready_at, code=code)
             if past.given_up and not child.given_up:
                 self._console.say(_given_up(child.spec.name, past, code, self._console.cause(child.spec.name)))
                 self._events.note(Kind.GIVEN_UP, child.spec.name, code=code)
             child.given_up = past.given_up
             self._publish()
-            if policy.hopeless(policy.Outlook(each.given_up, each.ever_ready) for each in group):
+            can_be_edited = self._watcher is not None and child.spec.reloads
+            if not can_be_edited and policy.hopeless(policy.Outlook(each.given_up, each.ever_ready) for each in group):
                 self._console.say(_("¡SE DETIENE TODO! Nada de lo que debía arrancar ha llegado nunca a estar listo."))
                 self._hopeless = True
                 self._stop.set()
@@ -201,15 +218,17 @@ class Supervisor:
         self._events.note(Kind.STARTED, child.spec.name)
         if child.stopping.is_set():
             child.terminate()
+        elif child.reloading:  # the code changed while it was being started
+            child.reload(GRACE)
         looking = self._task(self._look_until_ready(child))
         pid, code = child.pid or 0, await child.ended()
         looking.cancel()
-        child.failure = self._console.cause(child.spec.name) if child.ready_at is None else ""
-        self._ends.note(child.spec, pid, since=child.since, code=code, asked=child.stopping.is_set())
+        child.failure = self._console.cause(child.spec.name) if child.ready_at is None and not child.reloading else ""
+        self._ends.note(child.spec, pid, since=child.since, code=code, asked=child.is_ending)
         return code
 
     async def _look_until_ready(self, child: Child) -> None:
-        while (pid := child.pid) and not await self._ask(partial(child.spec.ready, pid), False):
+        while (pid := child.pid) and not (await self._ask(partial(child.spec.ready, pid), False) and child.said_ready):
             await asyncio.sleep(LOOK)
         child.ready_at, child.failure = time.monotonic(), ""
         child.enter("ready")
@@ -219,6 +238,11 @@ class Supervisor:
         self._events.note(Kind.READY, child.spec.name)
         if child.restarts:
             self._console.say(_("«{name}» vuelve a estar listo.", name=child.spec.name))
+
+    def _reload(self) -> None:
+        for child in self._children:
+            if child.spec.reloads:
+                child.reload(GRACE)
 
     def _restart_who_hangs(self, work: Work | None) -> None:
         for child in self._children:

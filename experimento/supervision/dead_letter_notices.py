@@ -1,0 +1,56 @@
+"""Decide when the terminal of `up` announces dead letters, and with which text (pure)."""
+
+import math
+from typing import NamedTuple
+
+from comun.language import _
+from comun.text import clean
+
+INTERVAL = 10.0  # seconds between two notices, at least
+_SHOWN = 200  # characters of a letter's field
+
+
+class Newest(NamedTuple):
+    """The newest dead letter, and how many there are."""
+
+    at: float  # epoch seconds, by the clock of the worker that stored it
+    queue: str
+    task: str
+    reason: str
+    total: int
+
+
+class Notices:
+    """Turns polls of the dead letter list into rate-limited notices. A letter that is held back is announced later."""
+
+    def __init__(self, started: float, interval: float = INTERVAL) -> None:
+        """Letters from before `started` (epoch seconds) are not announced."""
+        self._started = started
+        self._interval = interval
+        self._polled = False
+        self._previous: Newest | None = None
+        self._pending = False
+        self._announced = -math.inf
+
+    def poll(self, newest: Newest | None, now: float) -> str:
+        """Return the notice that is due at `now` (monotonic seconds), or nothing. `newest` is None if there is none."""
+        self._pending = newest is not None and (self._pending or self._is_new(newest))
+        self._polled, self._previous = True, newest
+        if newest is None or not self._pending or now - self._announced < self._interval:
+            return ""
+        self._pending, self._announced = False, now
+        return _(
+            "Mensaje inválido o tarea fallida (cola {queue}, tarea {task}): {reason}\n"
+            "En total hay {total}. Para verlos: python -m experimento dead-letters",
+            queue=clean(newest.queue, _SHOWN) or "—",
+            task=clean(newest.task, _SHOWN) or "—",
+            reason=clean(newest.reason, _SHOWN),
+            total=newest.total,
+        )
+
+    def _is_new(self, newest: Newest) -> bool:
+        if self._previous is None:
+            return self._polled or newest.at >= self._started
+        # The count alone is not enough, since the list is capped; nor is the time, since workers' clocks may differ.
+        is_other = newest.at != self._previous.at
+        return newest.at > self._previous.at or (is_other and newest.total >= self._previous.total)

@@ -1,0 +1,118 @@
+"""`up --reload`: watch the source files, and ask for a restart when one is saved."""
+
+import asyncio
+import os
+import traceback
+import warnings
+from collections.abc import AsyncGenerator, Callable, Collection, Iterable
+from contextlib import aclosing, suppress
+from importlib.util import cache_from_source
+from pathlib import Path
+
+from watchfiles import Change, awatch
+
+from comun.language import _
+from comun.text import clean
+from experimento.screen import shown_path
+
+_SKIPPED = {"__pycache__", "node_modules", "site-packages"}
+_NAMED = 3  # changed files that a message names
+
+
+class Reloader:
+    """Watches Python files and templates below some directories.
+
+    Each directory is watched by itself. A recursive watch would cover virtual environments, which can exhaust the
+    system's limit, and the broker's data, which change with every request.
+    """
+
+    def __init__(self, roots: Iterable[Path], ignored: Iterable[Path] = ()) -> None:
+        self._roots = {root.resolve() for root in roots}
+        self._ignored = {path.resolve() for path in ignored}
+
+    async def run(self, restart: Callable[[], None], say: Callable[[str], None]) -> None:
+        """Call `restart` after each save, until cancelled. While a saved file does not compile, report that instead."""
+        pending: set[Path] = set()
+        try:
+            async with aclosing(self._changes()) as changes:
+                async for changed in changes:
+                    pending |= changed
+                    if errors := "".join(map(_syntax_error, sorted(pending))):
+                        say(_("No se recarga: sigue en marcha el código anterior.\n{errors}", errors=errors))
+                        continue
+                    for path in pending:
+                        _remove_bytecode(path)
+                    say(_("Cambios en {files}: se recarga.", files=_names(pending)))
+                    pending.clear()
+                    restart()
+        except (OSError, RuntimeError) as exc:  # the limit of inotify watches, or a file name that is not UTF-8
+            say(_("No se pueden vigilar los archivos; se sigue sin --reload: {why}", why=clean(exc)))
+
+    async def _changes(self) -> AsyncGenerator[set[Path], None]:
+        """Yield each group of changed source files. Raises OSError and RuntimeError as watchfiles does."""
+        known: set[Path] | None = None
+        while True:
+            directories = await asyncio.to_thread(self._directories)
+            if known is not None and (moved_in := _sources(directories - known)):
+                yield moved_in
+            known = directories
+            try:
+                watcher = awatch(*directories, watch_filter=None, recursive=False, ignore_permission_denied=True)
+                async with aclosing(watcher):
+                    async for events in watcher:
+                        if changed := {Path(path) for _change, path in events if _is_source(Path(path))}:
+                            yield changed
+                        if any(change is Change.added and self._is_watched(Path(path)) for change, path in events):
+                            break
+            except FileNotFoundError:
+                if all(map(os.path.isdir, directories)):  # else one was removed since it was listed
+                    raise
+
+    def _directories(self) -> set[Path]:
+        found = set()
+        for root in self._roots:
+            for folder, children, _files in os.walk(root):
+                found.add(Path(folder))
+                children[:] = [name for name in children if self._is_watched(Path(folder, name))]
+        return found
+
+    def _is_watched(self, path: Path) -> bool:
+        if path.name.startswith(".") or path.name in _SKIPPED or path in self._ignored:
+            return False
+        try:
+            return path.is_dir() and not path.is_symlink() and not (path / "pyvenv.cfg").exists()
+        except OSError:
+            return False
+
+
+def _is_source(path: Path) -> bool:
+    """Return whether a process would keep this file in memory. Editors' lock and backup files are not."""
+    is_template = path.suffix == ".html" and "templates" in path.parts
+    return not path.name.startswith(".") and (path.suffix == ".py" or is_template)
+
+
+def _sources(directories: Iterable[Path]) -> set[Path]:
+    return {path for directory in directories for path in directory.glob("*") if _is_source(path)}
+
+
+def _syntax_error(path: Path) -> str:
+    """Return the syntax error of a Python file as Python prints it; empty if it compiles or is gone."""
+    if path.suffix != ".py":
+        return ""
+    try:
+        with warnings.catch_warnings(action="ignore"), suppress(OSError):
+            compile(path.read_bytes(), str(shown_path(path)), "exec", dont_inherit=True)
+    except (SyntaxError, ValueError, RecursionError, MemoryError) as exc:
+        return "".join(traceback.format_exception_only(exc))
+    return ""
+
+
+def _remove_bytecode(path: Path) -> None:
+    """Python validates bytecode by size and whole seconds, so it would miss a second save within one second."""
+    with suppress(OSError):
+        Path(cache_from_source(str(path))).unlink()
+
+
+def _names(paths: Collection[Path]) -> str:
+    names = [clean(shown_path(path)) for path in sorted(paths)[:_NAMED]]
+    return ", ".join(names) + (f" (+{len(paths) - _NAMED})" if len(paths) > _NAMED else "")
