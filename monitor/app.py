@@ -13,8 +13,9 @@ signals.of_a_server()  # importing what follows may take a second
 from comun import heartbeat, queues, store
 from comun.log_lines import speak
 from comun.messages import Role
-from monitor.door import door, guard
-from monitor.front import front
+from monitor.door import guard, protect
+from monitor.front import flask_cli_app, front
+from monitor.serving.shortcut import LateBound
 from monitor.showing import metrics, snapshot
 from monitor.showing.api import Sources, make_api
 from monitor.showing.panel import Panel
@@ -24,7 +25,7 @@ from monitor.showing.runs_api import RunSources, make_runs_api
 from monitor.web import create_app
 from monitor.worker import bus, celery, figures, intake, journal, outbox, results, settings
 
-__all__ = ["app", "celery", "server"]
+__all__ = ["app", "application", "celery", "server"]
 
 speak(settings.log_format, Role.API.id)  # a worker's log is Celery's, which takes this one's place
 client = store.connect(settings.store, timeout=0.5)  # the panel gives up after 2.5 s
@@ -54,5 +55,9 @@ refusal = guard(
     hosts=(settings.monitor_host, *settings.monitor_hosts.split(",")),
 )
 beat = heartbeat.of_server(bus.store, Role.API.id)
-app.wsgi_app = door(app.wsgi_app, refusal=refusal, beat=beat)  # type: ignore[method-assign, assignment]
-server = front(app.wsgi_app, refusal=refusal, accept=intake.accept_async, beat=beat)
+protect(app, refusal=refusal, beat=beat)
+# Both look up `app` for each request, so that `app = Middleware(app)` takes effect.
+server = front(LateBound(lambda: app), refusal=refusal, accept=intake.accept_async, beat=beat)
+application = flask_cli_app(LateBound(lambda: app))  # `flask run` takes it if `app` is no longer a Flask object
+
+# Add your own routes, hooks, middleware and tasks here.

@@ -1,18 +1,19 @@
-"""The door: what every request passes, in order, before Flask sees it, and how it is answered there."""
+"""What surrounds the routes: the language, the response headers, the access guard and the error responses."""
 
 import hmac
 import ipaddress
 import json
 import logging
+import re
 from collections.abc import Callable, Container, Iterable
 from contextlib import nullcontext
 from functools import lru_cache
 from typing import Any
 from urllib.parse import urlsplit
 
-from flask import Response
+from flask import Flask, Response, request
 from werkzeug.datastructures import Authorization, WWWAuthenticate
-from werkzeug.exceptions import Forbidden, HTTPException, Unauthorized
+from werkzeug.exceptions import Forbidden, HTTPException, InternalServerError, Unauthorized
 from werkzeug.wrappers import Request
 
 from comun.errors import AcceptanceUncertain, SuiteError
@@ -32,6 +33,13 @@ OPEN = "/health/"  # probes have no token
 CACHED = ("/static/", "/badge/")  # what a cache may keep, while it is not an error
 REPORTS = "/runs/"  # what may have a narrower policy of its own
 ALIKE = ("/static/", "/metrics", REPORTS)  # what is the same for every reader, while it is not an error
+PROBLEM = "application/problem+json"
+# The monitor's own routes and static files. Those that a user adds get none of our headers.
+OWN_PATHS = re.compile(
+    r"/*(|docs|metrics|openapi\.json|status(/[^/]+)?|health/(live|ready)|badge/availability\.(svg|json)"
+    r"|api/(state|history|budget|checks|comparison|runs(/[^/]+/stop)?)|runs/[^/]+/report\.html"
+    r"|static/((base|docs|panel)\.css|(budget|chart|common|panel|runs|trail)\.js|favicon\.svg|vendor/uPlot\.[^/]+))"
+)
 HEADERS = [
     (
         "Content-Security-Policy",
@@ -48,36 +56,67 @@ _DETAILS = {
     404: N_("No existe esa dirección."),
     405: N_("Esa dirección no admite ese método."),
 }  # instead of Werkzeug's English
+_UNEXPECTED = N_("Error inesperado; consta en el registro del servidor.")
 
 
-def door(flask: Wsgi, *, refusal: Guard, beat: Callable[[object], object]) -> Wsgi:
-    """Return the WSGI application that a server calls.
+def protect(app: Flask, *, refusal: Guard, beat: Callable[[object], object]) -> None:
+    """Install the guard and the middleware on an application.
 
-    1. All but checks are answered in the reader's language. 2. Every answer gets the headers. 3. Who may not ask is
-    refused. 4. The first request starts this process's heartbeat, not before a server has forked. 5. The rest is
-    Flask's.
+    The guard is the first `before_request` hook: no other hook can answer in its place, and error handlers,
+    `after_request` hooks and signals see a refused request as they see any other.
+    """
+
+    def refuse() -> None:
+        if refused := refusal(request.environ):
+            raise refused
+
+    app.before_request_funcs.setdefault(None, []).insert(0, refuse)
+    app.wsgi_app = door(app.wsgi_app, beat=beat, restrict_html=False)  # type: ignore[method-assign, assignment]
+
+
+def door(
+    flask: Wsgi, *, refusal: Guard | None = None, beat: Callable[[object], object], restrict_html: bool = True
+) -> Wsgi:
+    """Return WSGI middleware that selects the language and adds our headers to the responses of our routes.
+
+    The first request starts this process's heartbeat, not before a server has forked. With `refusal`, refused requests
+    never reach `flask`. Without `restrict_html`, HTML gets no `HEADERS` here: our pages set them themselves, and any
+    other page, such as the login form of a user's hook, is not ours to restrict.
     """
 
     def answer(environ: Environ, start_response: Start) -> Iterable[bytes]:
-        path, language = environ["PATH_INFO"], language_of(environ)
+        language = language_of(environ)
 
         def start(status: str, headers: list[tuple[str, str]], exc_info: Any = None) -> Any:
-            fine = status[0] in "23"
-            added = HEADERS if fine and path.startswith(CACHED) else NO_STORE
-            if path.startswith(REPORTS):
-                own = {name for name, _ in headers}
-                added = [each for each in added if each[0] not in own]
-            if language and not (fine and path.startswith(ALIKE)):
-                headers = [("Content-Language", language), ("Vary", "Accept-Language"), *headers]
-            return start_response(status, headers + added, exc_info)
+            completed = with_our_headers(environ["PATH_INFO"], status, headers, language, restrict_html=restrict_html)
+            # As Flask does, omit the optional argument: a user's middleware may not accept it.
+            return start_response(status, completed, exc_info) if exc_info else start_response(status, completed)
 
         with speaking(language) if language else nullcontext():  # nothing is worded any more while it is sent
-            if refused := refusal(environ):
+            if refusal and (refused := refusal(environ)):
                 return problem(refused)(environ, start)
             beat(environ.get("SERVER_PORT"))
             return flask(environ, start)
 
     return answer
+
+
+def with_our_headers(
+    path: str, status: str, headers: list[tuple[str, str]], language: str | None, *, restrict_html: bool = True
+) -> list[tuple[str, str]]:
+    """Complete the headers of one of our responses; a header that a view or a hook has set takes precedence."""
+    present = {name.lower(): value for name, value in headers}
+    content_type = present.get("content-type", "")
+    if content_type != PROBLEM and not OWN_PATHS.fullmatch(path):
+        return headers
+    fine = status[0] in "23"
+    added = HEADERS if fine and path.startswith(CACHED) else NO_STORE
+    if not restrict_html and content_type.startswith("text/html"):
+        added = [header for header in added if header not in HEADERS]
+    if language and not (fine and path.startswith(ALIKE)):
+        headers = [("Vary", "Accept-Language"), *headers]
+        added = [("Content-Language", language), *added]
+    return [*headers, *(header for header in added if header[0].lower() not in present)]
 
 
 def accepted(check_id: str) -> tuple[bytes, list[tuple[str, str]]]:
@@ -87,21 +126,35 @@ def accepted(check_id: str) -> tuple[bytes, list[tuple[str, str]]]:
     return body, [("Content-Type", "application/json"), ("Content-Length", length), ("Location", location)]
 
 
+def handle_error(error: Exception) -> Response:
+    """Answer an error as the application's handler of last resort.
+
+    An unexpected exception is raised again, so that Flask logs it, sends `got_request_exception` and looks for a
+    handler for 500, which is this one again unless a user has registered another.
+    """
+    if isinstance(error, HTTPException) or (isinstance(error, SuiteError) and error.retry_after is not None):
+        return problem(error)
+    raise error
+
+
 def problem(error: Exception) -> Response:
     """Map any error to problem+json (RFC 9457) with the code it deserves; never a stack trace."""
     retry_after = None
-    if isinstance(error, HTTPException):
+    detail: str | None
+    if isinstance(error, InternalServerError) and error.original_exception:  # Flask has logged it
+        code, title, detail = 500, error.name, _(_UNEXPECTED)
+    elif isinstance(error, HTTPException):
         code, title = error.code or 500, error.name
         detail = error.description if error.description != type(error).description else _(_DETAILS.get(code, title))
     elif isinstance(error, SuiteError) and error.retry_after is not None:
         code, title, detail, retry_after = 503, "Service Unavailable", str(error), error.retry_after
     else:
         log.error("unexpected error", exc_info=error)
-        code, title, detail = 500, "Internal Server Error", _("Error inesperado; consta en el registro del servidor.")
+        code, title, detail = 500, "Internal Server Error", _(_UNEXPECTED)
     body = {"type": "about:blank", "title": title, "status": code, "detail": detail}
     if isinstance(error, AcceptanceUncertain):
         body["id"] = error.check_id  # ask for it later: the check is there once or not at all
-    response = Response(json.dumps(body, ensure_ascii=False), code, mimetype="application/problem+json")
+    response = Response(json.dumps(body, ensure_ascii=False), code, mimetype=PROBLEM)
     if isinstance(error, HTTPException):
         response.headers.extend(h for h in error.get_headers() if h[0] not in ("Content-Type", "Content-Length"))
     if retry_after is not None:

@@ -1,77 +1,60 @@
-"""The front: what `up` serves. A plain check is accepted on the event loop; all other requests are Flask's, in threads.
+"""The ASGI entry point that `up` serves: every request goes to Flask, except for the `GET /status` shortcut.
 
-An ASGI application, https://asgi.readthedocs.io/en/stable/specs/www.html.
+See decision 0027 and https://asgi.readthedocs.io/en/stable/specs/www.html.
 """
 
-from collections.abc import Awaitable, Callable, Iterable
-from functools import partial
-from string import punctuation
-from typing import Any
-from urllib.parse import quote
+from collections.abc import Awaitable, Callable
+from functools import cache
 
-from a2wsgi import WSGIMiddleware
+from flask import Flask
 
-from monitor.door import CHECKS, NO_STORE, Environ, Guard, Start, Wsgi, accepted, problem
+from monitor.door import CHECKS, Guard, Wsgi, accepted, problem, with_our_headers
+from monitor.serving.bridge import Asgi, Message, Receive, Send, bridge, encode_headers, environ_of
+from monitor.serving.shortcut import Shortcut
+from monitor.serving.threads import THREADS
 
-THREADS = 64  # of each process, for requests that wait for an answer and for all that is not a check
+__all__ = ["PLAIN", "THREADS", "Asgi", "flask_cli_app", "front"]
+
 PLAIN = (CHECKS, "GET", b"")
-# Headers that the guard looks at, as WSGI names them.
-_LOOKED_AT = {
-    name.lower().encode(): f"HTTP_{name.upper().replace('-', '_')}"
-    for name in ("Host", "Authorization", "Purpose", "Sec-Purpose", "Sec-Fetch-Site", "Upgrade")
-}
-Asgi = Callable[[dict[str, Any], Any, Any], Awaitable[None]]
-
-
-def _encoded(headers: Iterable[tuple[str, str]]) -> list[tuple[bytes, bytes]]:
-    return [(name.lower().encode("latin-1"), value.encode("latin-1")) for name, value in headers]
-
-
-_ALWAYS = _encoded(NO_STORE)
 
 
 def front(
     wsgi: Wsgi, *, refusal: Guard, accept: Callable[[], Awaitable[str]], beat: Callable[[object], object]
 ) -> Asgi:
-    """Return the application that a server calls; `wsgi` answers whatever is no plain check, or is refused.
+    """Return the ASGI application that serves `wsgi` in threads.
 
-    A plain check is answered as Flask's route would do it, byte for byte (`tests/component/test_front.py`), without
-    Flask and without a thread for each (decision 0027).
+    While `wsgi` is a `LateBound` of the unmodified application, a `GET /status` without a query is answered on the
+    event loop instead: with the view's own functions, and byte for byte as the view would.
     """
+    through_flask = bridge(wsgi)
+    shortcut = Shortcut(wsgi, accept, refusal)
 
-    def whole(environ: Environ, start_response: Start) -> Iterable[bytes]:
-        return wsgi({**environ, "wsgi.input_terminated": True}, start_response)  # or Werkzeug reads no chunked body
+    @cache
+    def our_headers() -> list[tuple[bytes, bytes]]:
+        return encode_headers(with_our_headers(CHECKS, "200 OK", [], None))
 
-    threads = WSGIMiddleware(whole, workers=THREADS)  # type: ignore[arg-type]
-
-    async def answer(scope: dict[str, Any], receive: Any, send: Any) -> None:
-        if (scope["path"], scope["method"], scope["query_string"]) != PLAIN or refusal(_looked_at(scope)):
-            query = quote(scope["query_string"], safe=punctuation).encode()  # a2wsgi takes for granted that it is ASCII
-            await threads({**scope, "query_string": query}, partial(_heard, receive), send)  # type: ignore[arg-type]
+    async def answer(scope: Message, receive: Receive, send: Send) -> None:
+        beat(scope["server"][1])  # also if a user's middleware answers every request
+        is_plain = (scope["path"], scope["method"], scope["query_string"]) == PLAIN
+        if not is_plain or not shortcut(environ := environ_of(scope)) or refusal(environ):
+            await through_flask(scope, receive, send)
             return
-        beat(scope["server"][1])
         status = 200
         try:
             body, headers = accepted(await accept())
         except Exception as exc:  # noqa: BLE001 what Flask's error handler is for its routes
             response = problem(exc)
             status, body, headers = response.status_code, response.data, list(response.headers)
-        await send({"type": "http.response.start", "status": status, "headers": _encoded(headers) + _ALWAYS})
+        await send(
+            {"type": "http.response.start", "status": status, "headers": encode_headers(headers) + our_headers()}
+        )
         await send({"type": "http.response.body", "body": body})
 
     return answer
 
 
-async def _heard(receive: Any) -> Any:
-    """Receive as a coroutine, which a2wsgi takes for granted and granian's `receive` does not return."""
-    return await receive()
-
-
-def _looked_at(scope: dict[str, Any]) -> Environ:
-    """Return of a request what the guard looks at."""
-    environ = {"PATH_INFO": scope["path"], "REMOTE_ADDR": scope["client"][0]}
-    for name, value in scope["headers"]:
-        if key := _LOOKED_AT.get(name):
-            text = value.decode("latin-1")
-            environ[key] = f"{environ[key]},{text}" if key in environ else text
-    return environ
+def flask_cli_app(wsgi: Wsgi) -> Flask:
+    """Wrap a WSGI application in a Flask object: `flask run` serves nothing else."""
+    wrapper = Flask(__name__, static_folder=None)
+    wrapper.wsgi_app = wsgi  # type: ignore[method-assign, assignment]
+    return wrapper

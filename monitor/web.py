@@ -15,9 +15,11 @@ from comun.ids import parse_id
 from comun.language import _
 from comun.messages import Check, Status
 from comun.outbox import Outbox
-from monitor.door import accepted, problem
+from monitor.door import accepted, handle_error, problem
 from monitor.intake import Intake
 from monitor.results import Results
+
+__all__ = ["LONGEST_WAIT", "WAITERS", "create_app", "only", "problem", "wait_for"]
 
 LONGEST_WAIT = 30.0  # seconds
 WAITERS = 16  # requests of one process that may wait for a result; each holds one of its 64 threads
@@ -32,6 +34,7 @@ def create_app(*, intake: Intake, outbox: Outbox, results: Results, given_up: Ca
     app.json.ensure_ascii = False  # type: ignore[attr-defined]
     app.json.sort_keys = False  # type: ignore[attr-defined]  # hops keep the order of the way
     app.url_map.merge_slashes = False  # a doubled slash would be redirected to wherever Host says
+    app.register_error_handler(Exception, handle_error)
     seats = threading.Semaphore(WAITERS)
 
     @app.get("/status")
@@ -84,7 +87,6 @@ def create_app(*, intake: Intake, outbox: Outbox, results: Results, given_up: Ca
         response.status_code = 503 if missing else 200
         return response
 
-    app.register_error_handler(Exception, problem)
     return app
 
 

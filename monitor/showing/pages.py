@@ -2,10 +2,11 @@
 
 from typing import Any
 
-from flask import render_template
+from flask import Response, after_this_request, render_template
 
 from comun.figures import percent
 from comun.language import LANGUAGES, _, current, entries
+from monitor.door import HEADERS
 from monitor.showing.openapi import allowed, document, kind
 from monitor.showing.panel_state import STATIONS
 
@@ -22,4 +23,11 @@ def docs() -> str:
 
 def _page(template: str, **values: Any) -> str:
     others = [(each, NAMES[each]) for each in LANGUAGES if each != current()]
-    return render_template(template, _=_, language=current(), others=others, **values)
+    page = render_template(template, _=_, language=current(), others=others, **values)
+    after_this_request(_restrict)
+    return page
+
+
+def _restrict(response: Response) -> Response:
+    response.headers.update(HEADERS)
+    return response

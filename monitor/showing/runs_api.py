@@ -9,7 +9,7 @@ from werkzeug.exceptions import BadRequest, Conflict, Forbidden, NotFound, Reque
 
 from comun.figures import count
 from comun.language import N_, _
-from monitor.door import is_unasked, why_not_act
+from monitor.door import HEADERS, is_unasked, why_not_act
 from monitor.showing import query
 from monitor.showing.run_process import BUSY, REQUESTS, THREADS, Order, RunProcess, RunRefused
 from monitor.showing.runs import Runs
@@ -81,7 +81,9 @@ def make_runs_api(sources: RunSources) -> Blueprint:
         report = runs.report(name)
         if report is None:
             raise NotFound(_("No se conoce esa ejecución, o no tiene informe."))
-        return Response(report, mimetype="text/html", headers={"Content-Security-Policy": REPORT_POLICY})
+        return Response(
+            report, mimetype="text/html", headers=dict(HEADERS) | {"Content-Security-Policy": REPORT_POLICY}
+        )
 
     def _asked() -> dict[str, Any]:
         """Return the JSON object of a request that changes something. Raises an HTTPException unless it is ours."""

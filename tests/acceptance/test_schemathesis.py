@@ -30,3 +30,4 @@ def test_schemathesis_finds_nothing(start_suite: Callable[..., Suite], tmp_path:
     )
     assert found.returncode == 0, found.stdout[-5_000:] + found.stderr[-1_000:]
     assert "unexpected error" not in suite.output() + suite.log("api")
+    assert "Exception on " not in suite.output() + suite.log("api")  # as Flask logs it

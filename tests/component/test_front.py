@@ -1,18 +1,18 @@
 """What a plain `GET /status` gets on the event loop is what Flask's route would answer, byte for byte."""
 
-import asyncio
-from typing import Any, NamedTuple, cast
+import re
+from typing import Any
+from unittest.mock import Mock
 
 import pytest
-from flask import Flask
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from comun.errors import AcceptanceUncertain, Overloaded, WrongClock
 from comun.ids import new_id
-from monitor.door import NO_STORE, door, guard
+from monitor.door import NO_STORE
 from monitor.front import front
-from monitor.web import create_app
+from tests.support.served import Answer, Served
 
 ID = new_id(1_790_000_000_000_000, 1)
 TOKEN = "0123456789abcdef"  # noqa: S105 the tests' own
@@ -25,55 +25,24 @@ OUTCOMES: list[Exception | None] = [
 ]
 
 
-class Answer(NamedTuple):
-    status: int
-    headers: list[tuple[bytes, bytes]]
-    body: bytes
-
-
-class Intake:
-    """Accepts, or raises what a test says."""
-
-    outcome: Exception | None = None
-    asked = 0
-
-    def accept(self) -> str:
-        self.asked += 1
-        if self.outcome is not None:
-            raise self.outcome
-        return ID
-
-    async def accept_async(self) -> str:
-        return self.accept()
-
-
-INTAKE = Intake()
-APP: Flask = create_app(intake=cast(Any, INTAKE), outbox=cast(Any, None), results=cast(Any, None))
+SERVED = {token: Served(token) for token in ("", TOKEN)}
 
 
 def answer(token: str = "", **changed: Any) -> Answer:
-    """What a server would send for a request."""
-    refusal = guard(token=token, allow_public=False)
-    wsgi = door(APP.wsgi_app, refusal=refusal, beat=lambda _: None)
-    app = front(wsgi, refusal=refusal, accept=INTAKE.accept_async, beat=lambda _: None)
-    scope = {"type": "http", "http_version": "1.1", "method": "GET", "path": "/status", "query_string": b""}
-    scope |= {"headers": [], "client": ("127.0.0.1", 4), "server": ("127.0.0.1", 5000), **changed}
-    told: list[dict[str, Any]] = []
+    """What a server would send for a request, with ID in place of the check's own id."""
+    status, headers, body = SERVED[token].get(**changed)
 
-    async def receive() -> dict[str, Any]:
-        return {"type": "http.request", "body": b"", "more_body": False}
+    def same_id(text: bytes) -> bytes:
+        return re.sub(rb"[0-9a-f-]{36}", ID.encode(), text)
 
-    async def send(event: dict[str, Any]) -> None:
-        told.append(event)
-
-    asyncio.run(cast(Any, app(scope, receive, send)))
-    return Answer(told[0]["status"], told[0]["headers"], b"".join(event["body"] for event in told[1:]))
+    return Answer(status, [(name, same_id(value)) for name, value in headers], same_id(body))
 
 
 HEADERS = st.lists(
     st.sampled_from(
         [
             *((b"host", name) for name in (b"localhost:5000", b"127.0.0.1", b"otro.ejemplo.org", b"[::1]:80", b"")),
+            *((b"host", name) for name in (b"localhost:x", b"localhost:99999", b"localhost:\xf1", b"[::1")),
             *(
                 (b"authorization", f"{word}".encode())
                 for word in (f"Bearer {TOKEN}", "Bearer otra", "Basic eDp5", "Basic ñ")
@@ -94,7 +63,7 @@ HEADERS = st.lists(
 )
 
 
-@settings(deadline=None)  # no test asserts how long something took
+@settings(deadline=None, derandomize=True)  # no test asserts how long something took
 @given(
     headers=HEADERS,
     client=st.sampled_from(["127.0.0.1", "203.0.113.9", "::ffff:127.0.0.1"]),
@@ -104,10 +73,11 @@ HEADERS = st.lists(
 def test_every_check_gets_the_same_with_the_short_way_and_without(
     headers: list[tuple[bytes, bytes]], client: str, token: str, outcome: Exception | None
 ) -> None:
-    INTAKE.outcome = outcome
+    SERVED[token].outcome = outcome
     short = answer(token, headers=headers, client=(client, 4))
     whole = answer(token, headers=headers, client=(client, 4), query_string=b"&")  # which says nothing, to Flask
     assert short == whole
+    assert short.status != 200 or SERVED[token].ways[-2:] == ["shortcut", "flask"]
     assert short.headers[-1] == (NO_STORE[-1][0].lower().encode(), NO_STORE[-1][1].encode())
 
 
@@ -128,6 +98,13 @@ def test_what_is_not_ascii_in_a_query_is_read_as_if_it_were_escaped() -> None:
     ],
 )
 def test_nothing_but_a_check_that_is_not_refused_asks_for_one(changed: dict[str, Any], is_check: bool) -> None:
-    INTAKE.outcome, INTAKE.asked = None, 0
-    assert (answer(**changed).status == 200) == is_check
-    assert INTAKE.asked == is_check
+    served = Served()
+    assert (served.get(**changed).status == 200) == is_check
+    assert served.ways == ["shortcut"] * is_check
+
+
+def test_a_wsgi_application_that_is_given_directly_gets_every_request() -> None:
+    served = Served()
+    served.server = front(served.app.wsgi_app, refusal=served.refusal, accept=served.intake.accept_async, beat=Mock())
+    assert served.get().status == 200
+    assert served.ways == ["flask"]

@@ -14,7 +14,7 @@ from comun.messages import Check, Role, Status
 from comun.outbox import Outbox
 from comun.queues import Lists
 from comun.settings import Settings
-from monitor.door import door, guard
+from monitor.door import guard, protect
 from monitor.intake import Intake
 from monitor.showing import metrics, snapshot
 from monitor.showing.api import Sources, make_api
@@ -63,8 +63,8 @@ class Monitor:
         app.register_blueprint(
             make_runs_api(RunSources(Runs(settings.runs_dir), RunProcess(settings), has_token=has_token))
         )
-        app.wsgi_app = door(  # type: ignore[method-assign, assignment]
-            app.wsgi_app,
+        protect(
+            app,
             refusal=guard(token=settings.monitor_token, allow_public=False),
             beat=heartbeat.of_server(self.store, Role.API.id),
         )

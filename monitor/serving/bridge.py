@@ -1,0 +1,227 @@
+"""Serve a WSGI application (PEP 3333) from an ASGI server, with a thread for each request in progress.
+
+A response of known length in one chunk, which is almost every Flask response, crosses from its thread to the event
+loop once. Request bodies and all other responses are streamed.
+"""
+
+import asyncio
+import io
+import logging
+import sys
+from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import suppress
+from functools import lru_cache
+from string import punctuation
+from typing import Any, TypeVar
+from urllib.parse import quote
+
+from monitor.door import Environ, Wsgi
+from monitor.serving.threads import ThreadPool
+
+log = logging.getLogger(__name__)
+T = TypeVar("T")
+Message = dict[str, Any]
+Receive = Callable[[], Awaitable[Message]]
+Send = Callable[[Message], Awaitable[None]]
+Asgi = Callable[[Message, Receive, Send], Awaitable[None]]
+
+
+class ClientGone(ConnectionError):
+    """Raised in a request's thread when the client has closed the connection."""
+
+
+def bridge(wsgi: Wsgi, pool: ThreadPool | None = None) -> Asgi:
+    """Return an ASGI application that calls `wsgi` in the threads of a pool."""
+    submit = (pool or ThreadPool()).submit
+
+    async def serve(scope: Message, receive: Receive, send: Send) -> None:
+        exchange = _Exchange(wsgi, scope, receive, send)
+        submit(exchange.run)
+        try:
+            for message in await exchange.remaining:
+                await send(message)
+        finally:
+            exchange.abandon()
+
+    return serve
+
+
+def environ_of(scope: Message) -> Environ:
+    """Return the WSGI environment of an ASGI request, without `wsgi.input`."""
+    path, query = scope["path"], scope["query_string"]
+    server, client = scope["server"], scope["client"]
+    environ = {
+        "REQUEST_METHOD": scope["method"],
+        "SCRIPT_NAME": "",
+        "PATH_INFO": path if path.isascii() else path.encode().decode("latin-1"),
+        "QUERY_STRING": query.decode() if query.isascii() else quote(query, safe=punctuation),
+        "SERVER_PROTOCOL": f"HTTP/{scope['http_version']}",
+        "SERVER_NAME": server[0],
+        "SERVER_PORT": str(server[1]),
+        "REMOTE_ADDR": client[0],
+        "REMOTE_PORT": str(client[1]),
+        "wsgi.version": (1, 0),
+        "wsgi.url_scheme": scope.get("scheme", "http"),
+        "wsgi.errors": sys.stderr,
+        "wsgi.multithread": True,
+        "wsgi.multiprocess": True,
+        "wsgi.run_once": False,
+    }
+    for name, value in scope["headers"]:
+        if key := _environ_key(name):
+            text = value.decode("latin-1")
+            separator = "; " if key == "HTTP_COOKIE" else ","
+            environ[key] = f"{environ[key]}{separator}{text}" if key in environ else text
+    return environ
+
+
+def encode_headers(headers: list[tuple[str, str]]) -> list[tuple[bytes, bytes]]:
+    """Convert response headers from WSGI to ASGI."""
+    return [(name.lower().encode("latin-1"), value.strip().encode("latin-1")) for name, value in headers]
+
+
+@lru_cache(256)
+def _environ_key(header: bytes) -> str | None:
+    if b"_" in header:  # X_User could pose as X-User; Werkzeug's server drops such headers too
+        return None
+    key = header.decode("latin-1").upper().replace("-", "_")
+    return key if key in ("CONTENT_TYPE", "CONTENT_LENGTH") else f"HTTP_{key}"
+
+
+class _Body(io.RawIOBase):
+    """A request body, read from `next_chunk`, which returns no bytes at the end."""
+
+    def __init__(self, next_chunk: Callable[[], bytes]) -> None:
+        self._next_chunk = next_chunk
+        self._unread = memoryview(b"")
+
+    def readable(self) -> bool:
+        return True
+
+    def readinto(self, buffer: Any) -> int:
+        unread = self._unread or memoryview(self._next_chunk())
+        size = min(len(buffer), len(unread))
+        buffer[:size], self._unread = unread[:size], unread[size:]
+        return size
+
+
+class _Exchange:
+    """One request and its response. Created on the event loop; `run` is called in a thread."""
+
+    def __init__(self, wsgi: Wsgi, scope: Message, receive: Receive, send: Send) -> None:
+        self._wsgi, self._scope, self._receive, self._send = wsgi, scope, receive, send
+        self._loop = asyncio.get_running_loop()
+        # The last messages of the response, which the thread does not wait for.
+        self.remaining: asyncio.Future[list[Message]] = self._loop.create_future()
+        self._start: Message | None = None
+        self._length: bytes | None = None  # the response's Content-Length
+        self._has_more_body = self._is_streaming = self._is_finished = self._is_gone = False
+        self._watcher: asyncio.Task[None] | None = None
+
+    def abandon(self) -> None:
+        """Stop using the connection: the response is complete, or the server has cancelled the request."""
+        self._is_gone = True
+        if self._watcher:
+            self._watcher.cancel()
+
+    def run(self) -> None:
+        """Call the application and pass on its response or its exception."""
+        try:
+            self._respond()
+        except ClientGone:
+            self._finish([])
+        except BaseException as exc:
+            if self._is_finished:
+                log.exception("closing a response failed")
+            else:  # the server logs it, and answers 500 or closes the connection
+                self._finish(exc if isinstance(exc, Exception) else RuntimeError(repr(exc)))
+
+    def _respond(self) -> None:
+        chunks = self._wsgi(self._environ(), self._start_response)
+        try:
+            last = b""
+            for chunk in chunks:
+                if not self._is_streaming and b"%d" % len(chunk) == self._length:
+                    last = chunk
+                    break
+                self._write(chunk)
+            self._finish(self._messages(last, more=False))
+        finally:
+            if hasattr(chunks, "close"):  # after `_finish`: the client does not wait for `call_on_close` callbacks
+                chunks.close()
+
+    def _environ(self) -> Environ:
+        environ = environ_of(self._scope)
+        if "HTTP_TRANSFER_ENCODING" in environ:
+            environ["wsgi.input_terminated"] = True  # or Werkzeug reads no chunked body
+        self._has_more_body = "HTTP_TRANSFER_ENCODING" in environ or environ.get("CONTENT_LENGTH", "0") != "0"
+        environ["wsgi.input"] = io.BufferedReader(_Body(self._read)) if self._has_more_body else io.BytesIO()
+        return environ
+
+    def _read(self) -> bytes:
+        while self._has_more_body:
+            message = self._on_loop(self._next_message())
+            if message["type"] == "http.disconnect":
+                raise ClientGone
+            self._has_more_body = message.get("more_body", False)
+            if chunk := message.get("body"):
+                return bytes(chunk)
+        return b""
+
+    def _start_response(
+        self, status: str, headers: list[tuple[str, str]], exc_info: Any = None
+    ) -> Callable[[bytes], None]:
+        if exc_info and self._is_streaming:  # too late to replace the headers
+            raise exc_info[1].with_traceback(exc_info[2])
+        encoded = encode_headers(headers)
+        self._start = {"type": "http.response.start", "status": int(status[:3]), "headers": encoded}
+        self._length = dict(encoded).get(b"content-length")
+        return self._write
+
+    def _write(self, chunk: bytes) -> None:
+        if self._is_gone:
+            raise ClientGone
+        if chunk:
+            self._on_loop(self._stream(self._messages(chunk, more=True)))
+
+    def _messages(self, chunk: bytes, *, more: bool) -> list[Message]:
+        body = {"type": "http.response.body", "body": chunk, "more_body": more}
+        if self._is_streaming:
+            return [body]
+        if self._start is None:
+            raise RuntimeError("the WSGI application did not call start_response")
+        self._is_streaming = True
+        return [self._start, body]
+
+    def _on_loop(self, coroutine: Coroutine[Any, Any, T]) -> T:
+        return asyncio.run_coroutine_threadsafe(coroutine, self._loop).result()
+
+    def _finish(self, outcome: list[Message] | Exception) -> None:
+        self._is_finished = True
+        with suppress(RuntimeError):  # the event loop is closed
+            self._loop.call_soon_threadsafe(self._resolve, outcome)
+
+    # The remaining methods run on the event loop.
+
+    def _resolve(self, outcome: list[Message] | Exception) -> None:
+        if self.remaining.done():
+            return
+        if isinstance(outcome, Exception):
+            self.remaining.set_exception(outcome)
+        else:
+            self.remaining.set_result(outcome)
+
+    async def _next_message(self) -> Message:
+        return await self._receive()  # granian's `receive` returns an awaitable that is no coroutine
+
+    async def _stream(self, messages: list[Message]) -> None:
+        # Without the watcher an endless response would keep its thread after the client has left.
+        if self._watcher is None and not self._has_more_body:
+            self._watcher = self._loop.create_task(self._watch_for_disconnect())
+        for message in messages:
+            await self._send(message)
+
+    async def _watch_for_disconnect(self) -> None:
+        while (await self._receive())["type"] != "http.disconnect":
+            pass
+        self._is_gone = True
