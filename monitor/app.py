@@ -6,11 +6,12 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
-from comun import signals
+from comun import dependencies, signals
 
 signals.of_a_server()  # importing what follows may take a second
+dependencies.require()
 
-from comun import heartbeat, queues, store
+from comun import heartbeat, queues, store, store_requirements
 from comun.log_lines import speak
 from comun.messages import Role
 from monitor.door import guard, protect
@@ -30,7 +31,13 @@ __all__ = ["app", "application", "celery", "server"]
 speak(settings.log_format, Role.API.id)  # a worker's log is Celery's, which takes this one's place
 client = store.connect(settings.store, timeout=0.5)  # the panel gives up after 2.5 s
 read = partial(snapshot.read, client, queues.connect(settings.broker_url, client, patience=1.0))
-app = create_app(intake=intake, outbox=outbox, results=results, given_up=partial(heartbeat.given_up, bus.store))
+app = create_app(
+    intake=intake,
+    outbox=outbox,
+    results=results,
+    given_up=partial(heartbeat.given_up, bus.store),
+    check_store=partial(store_requirements.check, settings),
+)
 app.register_blueprint(
     make_api(
         Sources(

@@ -5,12 +5,13 @@ import threading
 import time
 from collections.abc import Callable
 from datetime import UTC, datetime
+from functools import cache
 from typing import Any
 
 from flask import Flask, Response, jsonify, request
 from werkzeug.exceptions import BadRequest, MethodNotAllowed, NotFound
 
-from comun.errors import MalformedMessage, StoreUnavailable
+from comun.errors import ConfigurationError, MalformedMessage, StoreUnavailable
 from comun.ids import parse_id
 from comun.language import _
 from comun.messages import Check, Status
@@ -25,16 +26,25 @@ LONGEST_WAIT = 30.0  # seconds
 WAITERS = 16  # requests of one process that may wait for a result; each holds one of its 64 threads
 
 
-def create_app(*, intake: Intake, outbox: Outbox, results: Results, given_up: Callable[[], list[str]] = list) -> Flask:
+def create_app(
+    *,
+    intake: Intake,
+    outbox: Outbox,
+    results: Results,
+    given_up: Callable[[], list[str]] = list,
+    check_store: Callable[[], None] = lambda: None,
+) -> Flask:
     """Assemble the Flask application from its collaborators; nothing connects yet.
 
-    `given_up` names the processes that the supervisor gave up on.
+    `given_up` names the processes that the supervisor gave up on. `check_store` raises ConfigurationError if the
+    store lacks something that the suite needs; once it has passed, it is not called again.
     """
     app = Flask(__name__)
     app.json.ensure_ascii = False  # type: ignore[attr-defined]
     app.json.sort_keys = False  # type: ignore[attr-defined]  # hops keep the order of the way
     app.url_map.merge_slashes = False  # a doubled slash would be redirected to wherever Host says
     app.register_error_handler(Exception, handle_error)
+    check_store_once = cache(check_store)  # an exception is not cached
     seats = threading.Semaphore(WAITERS)
 
     @app.get("/status")
@@ -75,9 +85,10 @@ def create_app(*, intake: Intake, outbox: Outbox, results: Results, given_up: Ca
     def ready() -> Response:
         only()
         try:
+            check_store_once()
             outbox.check()  # every check needs a write
             missing = given_up()
-        except StoreUnavailable as exc:
+        except (ConfigurationError, StoreUnavailable) as exc:
             response = jsonify(ok=[_("proceso")], failing={"broker": str(exc)})
             response.status_code = 503
             return response

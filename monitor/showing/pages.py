@@ -5,7 +5,7 @@ from typing import Any
 from flask import Response, after_this_request, render_template
 
 from comun.figures import percent
-from comun.language import LANGUAGES, _, current, entries
+from comun.language import LANGUAGES, _, command, current, entries
 from monitor.door import HEADERS
 from monitor.showing.openapi import allowed, document, kind
 from monitor.showing.panel_state import STATIONS
@@ -14,7 +14,7 @@ NAMES = {"es": "Español", "en": "English"}  # as each calls itself
 
 
 def panel() -> str:
-    return _page("panel.html", stations=STATIONS, percent=percent, catalogue=entries(current()))
+    return _page("panel.html", stations=STATIONS, percent=percent, catalogue=entries(current()), command=command())
 
 
 def docs() -> str:

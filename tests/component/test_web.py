@@ -3,12 +3,13 @@ import logging
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, cast
+from unittest.mock import Mock
 
 import pytest
 from flask.testing import FlaskClient
 from werkzeug.test import TestResponse
 
-from comun.errors import AcceptanceUncertain, Overloaded, StoreUnavailable
+from comun.errors import AcceptanceUncertain, ConfigurationError, Overloaded, StoreUnavailable
 from comun.ids import new_id
 from comun.messages import Check, Status
 from monitor.intake import Intake
@@ -244,6 +245,16 @@ def test_ready_means_that_the_broker_answers(fakes: Fakes) -> None:
     response = fakes.client.get("/health/ready")
     assert response.status_code == 503
     assert response.json == {"ok": ["proceso"], "failing": {"broker": "el broker no responde: ConnectionError"}}
+
+
+def test_ready_names_a_missing_store_feature_until_the_check_passes_once() -> None:
+    fakes = Fakes()
+    check = Mock(side_effect=[ConfigurationError("está en modo clúster"), None])
+    client = create_app(intake=fakes, outbox=fakes, results=fakes, check_store=check).test_client()
+    response = client.get("/health/ready")
+    assert (response.status_code, response.json["failing"]) == (503, {"broker": "está en modo clúster"})
+    assert [client.get("/health/ready").status_code for _ in range(2)] == [200, 200]
+    assert check.call_count == 2
 
 
 def test_ready_names_whom_the_supervisor_gave_up_on() -> None:
