@@ -3,6 +3,7 @@
 import json
 import os
 import sys
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import NamedTuple
 
@@ -11,13 +12,23 @@ from comun import addresses, files
 STATE_FILE = "up.json"
 # Held by the supervisor alone, and only after it has written STATE_FILE. Unlike a PID, a lock is never reused.
 SUPERVISOR_LOCK = "supervisor.lock"
+_MODEL = ("RECEPTOR_MODEL", "RECEPTOR_AVAILABILITY", "RECEPTOR_SEED")  # together they describe one receptor
 
 
 class Addresses(NamedTuple):
-    """The values of BROKER_URL and STORE_URL that join a running suite."""
+    """The values of BROKER_URL and STORE_URL that join a running suite, and that suite's RECEPTOR_… variables."""
 
     broker_url: str
     store_url: str  # empty: the broker is also the store
+    receptor: Mapping[str, str]
+
+    def inherited(self, is_set: Callable[[str], bool]) -> dict[str, str]:
+        """Return the receptor's variables that a joining process takes over: those that it does not set itself.
+
+        With the defaults instead, an extra receptor worker would replace the running experiment's model.
+        """
+        own = _MODEL if any(map(is_set, _MODEL)) else ()
+        return {name: value for name, value in self.receptor.items() if name not in own and not is_set(name)}
 
 
 def supervisor_is_running(var_dir: Path) -> bool | None:
@@ -45,6 +56,7 @@ def running_addresses(var_dir: Path) -> Addresses | None:
             return None
         state = json.loads(files.read_text(var_dir / STATE_FILE))
         broker_url, store_url = addresses.broker(state["broker_url"]), state["store_url"]
-        return Addresses(broker_url, "" if store_url in ("", broker_url) else addresses.store(store_url))
+        receptor = {name: str(value) for name, value in state.get("receptor", {}).items()}
+        return Addresses(broker_url, "" if store_url in ("", broker_url) else addresses.store(store_url), receptor)
     except (OSError, ValueError, LookupError, TypeError, AttributeError, RecursionError):
         return None

@@ -170,6 +170,7 @@ def supervise(
             settings.logs_dir,
             made_with=dict(made_with or {}),
             store_url=settings.store,
+            receptor={name: value for name, value in settings.environment({}).items() if name.startswith("RECEPTOR_")},
         ),
         var_dir=settings.var_dir,
         environment=settings.environment(),

@@ -26,6 +26,7 @@ OWN = "suite"  # whose the supervisor's sentences are
 NAME_WIDTH = 10
 COLOURS = (36, 33, 32, 35, 34, 91)  # of the names: cyan, yellow, green, magenta, blue, light red
 LAST_LINES = 8  # of a process, which are shown when it is given up
+KEPT_LINES = 24  # shown after a failed `restart`: the tracebacks of several API processes may be interleaved
 
 
 class Console:
@@ -75,9 +76,10 @@ class Console:
         self._voices[name] = Voice(self, name, prefix.encode(), as_json=self._as_json)
         return self._voices[name]
 
-    def cause(self, name: str) -> str:
+    def cause(self, name: str, lines: int = LAST_LINES) -> str:
         """Return the last lines of a process, and where all of them are."""
-        last = "".join(f"\n  {clean(line)}" for line in self._voices[name].last) or "\n" + _("  (ninguna)")
+        kept = list(self._voices[name].last)[-lines:]
+        last = "".join(f"\n  {clean(line)}" for line in kept) or "\n" + _("  (ninguna)")
         return _(
             "Sus últimas líneas (todas, en {path}):{last}",
             path=shown_path(self._voices[name].file.path),
@@ -175,7 +177,7 @@ class Voice:
 
     def __init__(self, console: Console, name: str, prefix: bytes, *, as_json: bool) -> None:
         self.file = console.file(name)
-        self.last: deque[str] = deque(maxlen=LAST_LINES)
+        self.last: deque[str] = deque(maxlen=KEPT_LINES)
         self._console = console
         self._name = name
         self._prefix = prefix
@@ -191,7 +193,7 @@ class Voice:
     def _tell(self, lines: bytes) -> None:
         if not lines:
             return
-        self.last.extend(line.decode() for line in lines.rsplit(b"\n", LAST_LINES + 1)[-LAST_LINES - 1 : -1])
+        self.last.extend(line.decode() for line in lines.rsplit(b"\n", KEPT_LINES + 1)[-KEPT_LINES - 1 : -1])
         if self._as_json:
             lines = objects(lines, self._name, iso(time.time()))
         self.file.write(lines)

@@ -17,7 +17,7 @@ from experimento.exits import Exit
 from experimento.runs.events import Kind, how_it_ended
 from experimento.supervision import policy
 from experimento.supervision.child import Child
-from experimento.supervision.console import Console
+from experimento.supervision.console import KEPT_LINES, Console
 from experimento.supervision.dead_letter_notices import Notices
 from experimento.supervision.ends import Ends
 from experimento.supervision.event_log import EventLog
@@ -223,7 +223,8 @@ class Supervisor:
         looking = self._task(self._look_until_ready(child))
         pid, code = child.pid or 0, await child.ended()
         looking.cancel()
-        child.failure = self._console.cause(child.spec.name) if child.ready_at is None and not child.reloading else ""
+        failed = child.ready_at is None and not child.reloading
+        child.failure = self._console.cause(child.spec.name, KEPT_LINES) if failed else ""
         self._ends.note(child.spec, pid, since=child.since, code=code, asked=child.is_ending)
         return code
 
