@@ -1,108 +1,212 @@
-"""What an experiment does: the probes and actions that its JSON names, about whatever `target` says.
+"""The probes, actions and controls that a fault's Chaos Toolkit document names.
 
-Chaos Toolkit calls them, ours or a plain `chaos run`. Each keeps on disk what undoes it before it does anything.
+`faults run` and a plain `chaos run` call the same functions. Chaos Toolkit passes the document's `configuration`.
 """
 
-import json
-import os
-import signal
-import socket
-import subprocess
+# ruff: noqa: E402 - under `chaos run` this is the entry point: it chooses the language before the other imports
+
+from comun import language
+from comun.settings import Settings, shut_out_others, users_environment
+
+language.use(language.choose([], users_environment()))
+
 import time
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any
 
+import click
 import requests
+from chaoslib.exceptions import InterruptExecution
 
-from comun import files, receptor_choice, store
+from comun import files, store
 from comun.clock import Clock
 from comun.errors import StoreUnavailable, SuiteError
-from comun.installation import WORK_DIR, python_command
 from comun.language import _
 from comun.messages import QUEUES
 from comun.outbox import Outbox
-from comun.receptor_model import Model, parse
-from comun.settings import Settings, variable
-from comun.signals import ending_with
 from experimento.exits import Exit
-from experimento.faults import marks
-from experimento.faults.link import taken
-from experimento.faults.places import CABLE, CLOCK, CONTROL, SLOW, is_in_time
-from experimento.faults.target import Described, Target, described, faults_for, is_there, running_suite
-from experimento.runs import records
+from experimento.faults import marks, table
+from experimento.faults.catalogue import Fault
+from experimento.faults.injections import FULL, INJECTIONS, QUIET, has_records, let_go, start_load
+from experimento.faults.places import is_in_time
+from experimento.faults.play import measure_fault
+from experimento.faults.target import Scope, is_there, running_suite
+from experimento.faults.trial import Trial
+from experimento.runs import run_folder
 from experimento.runs.events import Kind
 from experimento.runs.records import Outcome
 from experimento.supervision import undo
-from experimento.supervision.descriptors import sockets_allowed
 from experimento.supervision.running import Running
 from experimento.system.reading import System
 from experimento.workload.client import ask_once
 
-QUIET = 5.0  # seconds that a steady state is waited for
-FULL = 256 * 1024 * 1024  # bytes: a disk that takes more is not one that was made small for this
+__all__ = ["FULL", "QUIET", "after_method_control", "before_experiment_control", "end", "inject", "load", "loading",
+           "steady", "verdict"]  # fmt: skip
+
+Configuration = Mapping[str, Any] | None  # None: the caller is not Chaos Toolkit
+
 _JUDGED = (Exit.MET, Exit.NOT_MET, Exit.INCONCLUSIVE, Exit.BROKEN)  # what a load that was put on ends with
-_held: list[socket.socket] = []
-_bursts: list[subprocess.Popen[bytes]] = []
+_STARTS = 30.0  # seconds for the load's first record
 _going_on: set[str] = set()  # faults that have begun and not ended
+_trials: list[Trial] = []  # the current one, if any
 
 
-def steady() -> bool:
+def steady(configuration: Configuration = None, judge: bool = True) -> bool:
     """Tell whether every process is ready, a check is answered and none stays behind; waits QUIET seconds for it.
 
     Of another system: whether every process that its file names is there, and a request is accepted.
+    Before the method it raises SuiteError instead of returning False, which Chaos Toolkit would call "completed".
+    With `judge`, for documents that have no `verdict` probe, the verdict must be "met" too.
     """
-    settings = Settings.load()
-    if system := described(settings):
-        return is_in_time(partial(_is_up, system), QUIET)
-    suite = running_suite(settings)
-    return is_in_time(lambda: _is_steady(suite, settings), QUIET)
+    trial = _trial(configuration)
+    if judge and trial.failure:
+        verdict(configuration)
+    scope = Scope.of(configuration)
+    if scope.system:
+        trial.steady = is_in_time(partial(_is_up, scope.system), QUIET)
+    else:
+        suite = running_suite(scope.settings)
+        trial.steady = is_in_time(lambda: _is_steady(suite, scope.settings), QUIET)
+    if configuration is not None and not trial.steady and not trial.has_begun:
+        what = _("todos los procesos listos, y nada en curso")
+        raise SuiteError(_("antes de empezar no se cumplía: {what}", what=what))
+    if not judge and not trial.steady and trial.is_over:
+        verdict(configuration)  # Chaos Toolkit skips the probes after a failed one, and the verdict is to be printed
+    return (not judge or verdict(configuration) == Exit.MET) and trial.steady
 
 
-def loading(seconds: float, told: str) -> None:
+def verdict(configuration: Configuration = None) -> int:
+    """Print the fault's verdict and return its exit code; 0 until the method is over.
+
+    Raises SuiteError if a step failed.
+    """
+    trial = _trial(configuration)
+    if not trial.is_over:
+        return int(Exit.MET)
+    _trials.clear()
+    if trial.failure or trial.pointer is None:
+        raise SuiteError(_("no se pudo hacer: {why}", why=trial.failure))
+    scope = Scope.of(configuration)
+    run = run_folder.read(Path(files.read_text(trial.pointer)))
+    played = measure_fault(
+        scope.fault(trial.fault), run, scope, (trial.injected, trial.undone), back=trial.back, steady=trial.steady
+    )
+    click.echo(f"{trial.fault}: {table.line(played)}")
+    return int(played.exit)
+
+
+def loading(seconds: float, told: str, configuration: Configuration = None) -> None:
     """Wait until the load that writes its folder into the file `told` has run for so many seconds."""
-    if not is_in_time(lambda: Path(told).exists() and _has_records(Path(files.read_text(Path(told)))), 30):
-        raise SuiteError(_("La carga no ha empezado."))
+    trial, pointer = _trial(configuration), Path(told)
+
+    def has_started() -> bool:
+        is_current = configuration is None or trial.load is not None  # until then, `told` may be of an earlier run
+        return is_current and pointer.exists() and has_records(Path(files.read_text(pointer)))
+
+    with trial.step():
+        if not is_in_time(lambda: bool(trial.failure) or has_started(), _STARTS) or trial.failure:
+            raise SuiteError(trial.failure or _("La carga no ha empezado."))
     time.sleep(seconds)
 
 
-def load(threads: int, requests_each: int, pause: float, out: str, told: str) -> int:
-    """Put a load on from start to end, and return its exit code. Raises SuiteError if there was none."""
-    words = ["--threads", threads, "--requests", requests_each, "--pause", pause, "--out", out, "--folder-in", told]
-    words += ["--name", "faults"]
-    if variable("EXPERIMENT") is None:
-        words += ["--url", f"{running_suite(Settings.load()).url}/status"]
-    with _started(_experiment("load", *words)) as process:
-        code = process.wait()
-    if code not in _JUDGED:
-        raise SuiteError(_("La carga ha terminado con el código {code}.", code=code))
-    return code
+def load(  # noqa: PLR0917 - the first five are positional in released versions
+    threads: int | None = None,
+    requests_each: int | None = None,
+    pause: float | None = None,
+    out: str = "",
+    told: str = "",
+    options: Sequence[str] = (),
+    configuration: Configuration = None,
+) -> int:
+    """Run the command `load` with these options to its end, and return its exit code. Raises SuiteError."""
+    trial = _trial(configuration)
+    with trial.step():
+        scope = Scope.of(configuration)
+        trial.pointer = Path(told).resolve()
+        closed = {"--threads": threads, "--requests": requests_each, "--pause": pause}
+        words = [word for name, value in closed.items() if value is not None for word in (name, str(value))]
+        words += [*options, "--out", str(Path(out).resolve()), "--folder-in", str(trial.pointer), "--name", "faults"]
+        if scope.system is None:
+            words += ["--url", f"{running_suite(scope.settings).url}/status"]
+        trial.pointer.unlink(missing_ok=True)
+        with start_load(words, scope.environment) as trial.load:
+            code = trial.load.wait()
+        if trial.failure:
+            return int(Exit.INTERRUPTED)  # the step that failed has killed it
+        if code not in _JUDGED:
+            raise SuiteError(_("La carga ha terminado con el código {code}.", code=code))
+        return code
 
 
-def inject(fault: str) -> dict[str, int]:
+def inject(fault: str, configuration: Configuration = None) -> dict[str, int]:
     """Do a fault and return when, in microseconds since the epoch. Raises SuiteError."""
-    system = described(Settings.load())
-    row, target = faults_for(system)[fault], Target(fault) if system is None else Described(fault, system)
-    _going_on.add(fault)
-    marks.tell(target.broker_url if system is None else "", target.settings.var_dir, fault, Kind.INJECTED)
-    at = Clock().now()
-    _ACTIONS[row.action](target, **row.arguments)
-    return {"at": at}
+    trial = _trial(configuration)
+    with trial.step():
+        if trial.failure:
+            raise SuiteError(trial.failure)
+        trial.fault = fault
+        scope = Scope.of(configuration)
+        row, target = scope.fault(fault), scope.target(fault)
+        _going_on.add(fault)
+        marks.tell("" if scope.system else target.broker_url, target.history, fault, Kind.INJECTED)
+        trial.injected = Clock().now()
+        INJECTIONS[row.action](target, **row.arguments)
+    return {"at": trial.injected}
 
 
-def end(fault: str) -> dict[str, int]:
-    """Undo a fault and return when, in microseconds since the epoch; as a rollback it comes a second time."""
-    settings = Settings.load()
-    undo.replay(settings.var_dir, fault)
-    _let_go()
-    at = Clock().now()
-    if fault in _going_on:
-        _going_on.remove(fault)
-        url = "" if described(settings) else running_suite(settings).store
-        marks.tell(url, settings.var_dir, fault, Kind.UNDONE)
-    return {"at": at}
+def end(fault: str, configuration: Configuration = None) -> dict[str, int | None]:
+    """Undo a fault; as a rollback it comes a second time.
+
+    Returns microseconds since the epoch: "at", when it was undone, and "back", as `Trial.back` describes it.
+    """
+    trial = _trial(configuration if fault in _going_on else None)
+    with trial.step():
+        scope = Scope.of(configuration)
+        undo.replay(scope.history, fault, experiments=False)
+        let_go()
+        at = Clock().now()
+        if fault in _going_on:
+            _going_on.remove(fault)
+            url = "" if scope.system else running_suite(scope.settings).store
+            marks.tell(url, scope.history, fault, Kind.UNDONE)
+            trial.back, trial.undone = _wait_for_process(scope, scope.fault(fault), trial), at
+    return {"at": at, "back": trial.back}
+
+
+def before_experiment_control(context: object, **_others: object) -> None:
+    """Forget an earlier experiment of this process."""
+    _trials.clear()
+
+
+def after_method_control(context: object, state: object, **_others: object) -> None:
+    """End the experiment as interrupted if a step failed, even if the hypothesis is skipped."""
+    for trial in _trials:
+        if trial.failure:
+            raise InterruptExecution(_("no se pudo hacer: {why}", why=trial.failure))
+
+
+def _trial(configuration: Configuration) -> Trial:
+    """Return the current experiment's state; a direct call has none to share."""
+    if configuration is None:
+        return Trial()
+    if not _trials:
+        shut_out_others()
+        _trials.append(Trial())
+    return _trials[0]
+
+
+def _wait_for_process(scope: Scope, fault: Fault, trial: Trial) -> int | None:
+    """Wait for a killed or restarted process while the load runs, and at least for the fault's recovery time."""
+    if fault.action not in ("kill", "restart") or trial.load is None or trial.failure:
+        return 0
+    target, limit = scope.target(fault.name), time.monotonic() + fault.recovers
+    while not target.is_running(fault.arguments["process"]):
+        if not trial.is_loading and time.monotonic() > limit:
+            return None
+        time.sleep(0.05)
+    return Clock().now()
 
 
 def _is_up(system: System) -> bool:
@@ -127,159 +231,3 @@ def _is_steady(suite: Running, settings: Settings) -> bool:
 
 def _bearer(settings: Settings) -> dict[str, str]:
     return {"Authorization": f"Bearer {settings.monitor_token}"} if settings.monitor_token else {}
-
-
-def _has_records(folder: Path) -> bool:
-    path = folder / records.RECORDS
-    return path.exists() and path.stat().st_size > 0
-
-
-def _experiment(*words: object) -> list[str]:
-    return list(python_command("experimento", *map(str, words)))
-
-
-def _started(argv: list[str]) -> subprocess.Popen[bytes]:
-    """Start a load that ends when this process is killed."""
-    return subprocess.Popen(
-        argv,
-        cwd=WORK_DIR,
-        stdin=subprocess.DEVNULL,
-        preexec_fn=ending_with(os.getpid(), signal.SIGKILL),  # noqa: PLW1509 - it only calls the kernel
-    )
-
-
-def _nothing(_target: Target) -> None:
-    pass
-
-
-def _kill(target: Target, process: str) -> None:
-    pids = target.pids(process)
-    for pid in pids:
-        with suppress(ProcessLookupError):
-            os.kill(pid, 0)  # who may not kill it starts no second one beside it
-    target.started_again(process)
-    for pid in pids:
-        with suppress(ProcessLookupError):  # a child that went with its parent
-            os.kill(pid, signal.SIGKILL)
-
-
-def _pause(target: Target, process: str) -> None:
-    pids = target.pids(process)
-    target.undone_by(*map(undo.resume, pids))
-    for pid in pids:
-        os.kill(pid, signal.SIGSTOP)
-
-
-def _restart(target: Target, process: str) -> None:
-    target.restart(process)
-
-
-def _drop_connections(target: Target) -> None:
-    target.store("CLIENT", "KILL", "TYPE", "normal", "SKIPME", "yes")
-
-
-def _freeze_writes(target: Target) -> None:
-    target.undone_by_command("CLIENT", "UNPAUSE")
-    target.store("CLIENT", "PAUSE", "60000", "WRITE")
-
-
-def _configure(target: Target, option: str, value: str) -> None:
-    def configured(name: str) -> str:
-        found = target.store("CONFIG", "GET", name)
-        return str(found[name] if isinstance(found, dict) else found[1])  # as the protocol's version has it
-
-    if option == "maxmemory" and configured("maxmemory-policy") != "noeviction":
-        raise SuiteError(
-            _("Este broker borraría datos en vez de rechazar escrituras: maxmemory-policy no es noeviction.")
-        )
-    before = configured(option)
-    target.undone_by_command("CONFIG", "SET", option, before)
-    target.store("CONFIG", "SET", option, value)
-
-
-def _bend_link(target: Target, **mode: Any) -> None:
-    control = target.place(CONTROL)
-    before = files.read_text(control)
-    target.undone_by(undo.write(control, before))
-    files.replace(control, json.dumps(mode))
-    if not is_in_time(lambda: taken(control).exists() and json.loads(files.read_text(taken(control))) == mode, QUIET):
-        raise SuiteError(_("El relé no contesta."))
-
-
-def _cut_cable(target: Target) -> None:
-    cable = files.read_text(target.place(CABLE)).split()
-    target.undone_by(undo.run(*cable, "up"))
-    subprocess.run([*cable, "down"], check=True, capture_output=True, timeout=10)
-
-
-def _set_receptor(target: Target, model: str) -> None:
-    chosen = parse(model)
-    if not isinstance(chosen, Model):
-        raise SuiteError(_("«{model}» no es un receptor simulado.", model=model))
-    client = store.connect(target.suite.store)
-    before = receptor_choice.read(client)
-    with store.translated():
-        kept = client.get(store.RECEPTOR_MODEL)
-    target.undone_by_command("SET", store.RECEPTOR_MODEL, str(kept or ""))
-    receptor_choice.choose(client, chosen, configured=before.configured if before else "")
-
-
-def _delete_file(target: Target, name: str) -> None:
-    (target.suite.logs_dir / name).unlink(missing_ok=True)
-
-
-def _fill_disk(target: Target) -> None:
-    filler = target.suite.logs_dir / "filler"
-    room = os.statvfs(target.suite.logs_dir)
-    if room.f_bavail * room.f_frsize > FULL:
-        raise SuiteError(_("El disco de {path} no es uno pequeño que se pueda llenar.", path=target.suite.logs_dir))
-    target.undone_by(undo.remove(filler))
-    with suppress(OSError), filler.open("xb", buffering=0) as file:
-        while True:
-            file.write(bytes(4_096))
-
-
-def _slow_disk(target: Target) -> None:
-    delay = target.place(SLOW)
-    target.undone_by(undo.write(delay, "0"))
-    files.replace(delay, "1000")
-
-
-def _set_clock(target: Target, hours: int) -> None:
-    offset = target.place(CLOCK)
-    target.undone_by(undo.write(offset, "0"))
-    files.replace(offset, str(hours * 3_600))
-
-
-def _overload(target: Target, rate: int) -> None:
-    out = target.settings.var_dir / undo.FOLDER / "burst"
-    words = ("--rate", f"{rate}/s", "--duration", "60s", "--out", out, "--name", "burst", "--settle", "0s")
-    url = f"{target.suite.url}/status"
-    _bursts.append(_started(_experiment("load", *words, "--url", url)))
-
-
-def _hold_connections(target: Target, count: int) -> None:
-    host, port = target.suite.url.removeprefix("http://").rsplit(":", 1)
-    for _number in range(min(count, sockets_allowed() - 64)):
-        held = socket.create_connection((host.strip("[]"), int(port)), timeout=5)
-        held.sendall(b"GET /status HTTP/1.1\r\n")  # and never the rest
-        _held.append(held)
-
-
-def _let_go() -> None:
-    """End what lives in this process: it needs no file, since it ends with it."""
-    while _held:
-        _held.pop().close()
-    while _bursts:
-        burst = _bursts.pop()
-        burst.send_signal(signal.SIGTERM)
-        burst.wait(30)
-
-
-_ACTIONS: dict[str, Callable[..., None]] = {  # by the names that the catalogue has for them
-    action.__name__.removeprefix("_"): action
-    for action in (
-        *(_nothing, _kill, _pause, _restart, _drop_connections, _freeze_writes, _configure, _bend_link, _cut_cable),
-        *(_set_receptor, _delete_file, _fill_disk, _slow_disk, _set_clock, _overload, _hold_connections),
-    )
-}

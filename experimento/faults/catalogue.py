@@ -1,7 +1,7 @@
 """The table of faults: what is done to whom, for how long, in which surroundings, and what has to hold anyway. Pure."""
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from typing import Any
 
@@ -40,7 +40,7 @@ class Fault:
     lasts: float = LASTS  # seconds until it is undone; 0: it is over at once
     place: Place = Place.PLAIN
     recovers: float = WORKER  # seconds from its end in which everything has to be as before
-    excuse: str = ""  # why the service may fall below its requirement meanwhile; empty: it may not
+    excuse: str = ""  # why requests do not count towards the default requirements until it has recovered
 
     @property
     def of_any(self) -> bool:
@@ -145,4 +145,4 @@ def faults_of(processes: Collection[str], *, has_redis: bool) -> dict[str, Fault
         for fault in _of_the_broker()
         if (has_redis and "process" not in fault.arguments) or ("broker" in processes and "process" in fault.arguments)
     ]
-    return {fault.name: fault for fault in found}
+    return {fault.name: replace(fault, excuse="") for fault in found}  # the excuses describe the suite's own design

@@ -15,27 +15,32 @@ from typing import Any
 import click
 from rich.table import Table
 
-from comun import files
+from comun import files, language
+from comun.durations import spoken
 from comun.figures import decimal
+from comun.installation import shell_join
 from comun.language import _
-from comun.settings import Settings, users_environment
+from comun.settings import Settings
 from experimento.exits import Exit
 from experimento.faults import places, table
 from experimento.faults.catalogue import FAULTS, Fault, Place
 from experimento.faults.experiment import STOCK_PAUSE, Load, experiment
+from experimento.faults.load_plan import OTHER_PAUSE, plan_load
 from experimento.faults.places import Sandbox, sandbox
 from experimento.faults.play import Played, interruptible, needs, play
-from experimento.faults.target import STOCK, faults_for
+from experimento.faults.target import STOCK, Scope, faults_for
 from experimento.quantities import Seconds
 from experimento.runs import records
 from experimento.screen import make_screen
-from experimento.supervision import undo
+from experimento.supervision import fault_history, undo
 from experimento.supervision.cli_status import supervised_or_fail
 from experimento.supervision.running import is_alive, supervised
 from experimento.system import option
 from experimento.system.reading import System
 from experimento.workload import options
+from experimento.workload.load_options import load_options
 
+_LONG = 60  # seconds of load from which its length is announced
 PLACES = {
     Place.PLAIN: _("como la arranca «up»"),
     Place.LINKED: _("un relé entre la suite y su broker"),
@@ -64,16 +69,20 @@ def command() -> None:
 
 
 def _load_options(function: Callable[..., Any]) -> Callable[..., Any]:
-    usual = Load()
-    seconds = click.option("--seconds", type=Seconds(10, 3_600), default=f"{usual.seconds:g}s",
-                           show_default=True, help=_("Lo que dura la carga de cada fallo."))  # fmt: skip
-    shown = {"pause": decimal(usual.pause, 2), "stock": decimal(STOCK_PAUSE, 0)}
     told = _(
-        "Pausa media entre dos peticiones de un hilo; por omisión, {pause}\u202fs, y con --stock {stock}\u202fs.",
+        "Lo que dura la carga de cada fallo. Si ni esto, ni --requests, ni --duration, ni el archivo lo dicen: lo "
+        "bastante para decidir los requisitos, y al menos {least}\u202fs.",
+        least=decimal(Load().seconds, 0),
+    )
+    seconds = click.option("--seconds", type=Seconds(10, 3_600), help=told)
+    shown = {"pause": decimal(Load().pause, 2), "stock": decimal(STOCK_PAUSE, 0), "other": decimal(OTHER_PAUSE, 0)}
+    told = _(
+        "Pausa media entre dos peticiones de un hilo; por omisión, {pause}\u202fs, con --stock {stock}\u202fs y con "
+        "otro sistema {other}\u202fs.",
         **shown,
     )
-    pause = click.option("--pause", type=Seconds(0.01, 60), help=told)
-    for each in (options.out, seconds, pause, options.threads(default=usual.threads), option.experiment):
+    pause = click.option("--pause", type=Seconds(0, 3_600), help=told)
+    for each in (click.pass_context, options.out, seconds, load_options(requests=None, duration=None, pause=pause)):
         function = each(function)
     return function
 
@@ -106,41 +115,43 @@ def list_command(described: System | None) -> Exit:
                  help=_("Escribe un fallo como experimento de Chaos Toolkit, para «chaos run»."))  # fmt: skip
 @click.argument("name", metavar=_("NOMBRE"))
 @_load_options
-def show_command(
-    *, name: str, described: System | None, threads: int, pause: float | None, seconds: float, out: Path
-) -> Exit:
-    folder = (out / f"faults-{name}").resolve()
-    document = experiment(_known(name, _other(described)), _load(threads, pause, seconds), str(folder))
+def show_command(ctx: click.Context, *, name: str, described: System | None, out: Path, **_load: Any) -> Exit:
+    system = _other(described)
+    (fault,), load = plan_load(ctx, [_known(name, system)], system)
+    file = system.file.resolve() if system else None
+    folder = out / (f"faults-{name}-{fault_history.key(file)}" if file else f"faults-{name}")
+    document = experiment(fault, load, str(folder.resolve()), file=file, var_dir=Settings.load().var_dir.resolve())
     click.echo(json.dumps(document, ensure_ascii=False, indent=1))
     return Exit.MET
 
 
 @command.command("run", options_metavar=_("[OPCIONES]"), help=_("""Hace uno o varios fallos y escribe la tabla.
 
-    Termina con 0 si todo cumple, 1 si algo no, 2 si nadie sabe qué fue de lo aceptado, 3 si la contabilidad no cuadra,
-    69 si un fallo no se pudo hacer y 130 si se interrumpe: entonces se deshace antes.
+    La carga y los requisitos son los de «load», con sus opciones y su archivo; además, el sistema debe recuperarse.
+    Termina con 0 si todo cumple, 1 si algo no, 2 si no es concluyente, 3 si la contabilidad no cuadra, 69 si un fallo
+    no se pudo hacer y 130 si se interrumpe: entonces se deshace antes.
     """))  # fmt: skip
 @click.argument("names", metavar=_("NOMBRE..."), nargs=-1, required=True)
 @click.option("--here", is_flag=True, help=_("Sobre la suite que está en marcha, a la vista en su panel."))
 @_stock_options
 @_load_options
 def run_command(
+    ctx: click.Context,
     *,
     names: Sequence[str],
     here: bool,
     stock: bool,
     late: bool,
     described: System | None,
-    threads: int,
-    pause: float | None,
-    seconds: float,
     out: Path,
+    **_load: Any,
 ) -> Exit:
-    chosen = [_known(name, _other(described)) for name in names]
-    if (described := _other(described)) is not None:
+    program, system = _program(stock=stock, late=late), _other(described)
+    chosen = [_known(name, system) for name in names]
+    if system is not None:
         if here or stock:
             raise click.UsageError(_("--experiment no va con --here ni con --stock."))
-        return _do(chosen, _load(threads, pause, seconds), out, system=described)
+        return _do(*plan_load(ctx, chosen, system), out, system=system)
     for fault in chosen:
         if here and not fault.here:
             raise click.UsageError(_("«{name}» pide una suite propia: sin --here.", name=fault.name))
@@ -150,9 +161,7 @@ def run_command(
             raise needs(fault, why)
     if here and stock:
         raise click.UsageError(_("--here y --stock no van juntas."))
-    return _do(
-        chosen, _load(threads, pause, seconds, stock=stock), out, here=here, program=_program(stock=stock, late=late)
-    )
+    return _do(*plan_load(ctx, chosen, None, stock=stock), out, here=here, program=program)
 
 
 @command.command("suite", options_metavar=_("[OPCIONES]"),
@@ -160,34 +169,25 @@ def run_command(
 @_stock_options
 @_load_options
 def suite_command(
-    *,
-    stock: bool,
-    late: bool,
-    described: System | None,
-    threads: int,
-    pause: float | None,
-    seconds: float,
-    out: Path,
+    ctx: click.Context, *, stock: bool, late: bool, described: System | None, out: Path, **_load: Any
 ) -> Exit:
-    if (described := _other(described)) is not None:
-        return _do(list(faults_for(described).values()), _load(threads, pause, seconds), out, system=described)
+    program = _program(stock=stock, late=late)
+    if (system := _other(described)) is not None:
+        if stock:
+            raise click.UsageError(_("--experiment no va con --here ni con --stock."))
+        return _do(*plan_load(ctx, list(faults_for(system).values()), system), out, system=system)
     lacking = {place: places.missing(place) for place in Place}
     wanted = [fault for fault in FAULTS.values() if fault.of_any or not stock]
     for fault in wanted:
         if lacking[fault.place]:
             click.echo(_("Se omite «{name}»: {why}.", name=fault.name, why=lacking[fault.place]))
     chosen = [fault for fault in wanted if not lacking[fault.place]]
-    return _do(chosen, _load(threads, pause, seconds, stock=stock), out, program=_program(stock=stock, late=late))
+    return _do(*plan_load(ctx, chosen, None, stock=stock), out, program=program)
 
 
 def _other(described: System | None) -> System | None:
     """Return the system of a file, None if it is the suite's own."""
     return None if described is None or described.is_suite else described
-
-
-def _load(threads: int, pause: float | None, seconds: float, *, stock: bool = False) -> Load:
-    usual = STOCK_PAUSE if stock else Load().pause
-    return Load(threads, usual if pause is None else pause, seconds)
 
 
 def _program(*, stock: bool, late: bool) -> tuple[str, ...]:
@@ -213,9 +213,14 @@ def _do(
     system: System | None = None,
 ) -> Exit:
     settings = Settings.load()
-    for sentence in undo.replay(settings.var_dir):
-        click.echo(sentence)
+    settings = replace(settings, var_dir=settings.var_dir.resolve())  # child processes start in another folder
+    own = fault_history.folder(settings.var_dir, system.file if system else None)
+    for history in dict.fromkeys((settings.var_dir, own)):
+        for sentence in undo.replay(history, experiments=False):
+            click.echo(sentence)
     folder = records.make_folder(out.resolve(), _("fallos"), datetime.now().astimezone(), is_run=False)
+    if load.seconds > _LONG:
+        click.echo(_("La carga de cada fallo dura unos {time}.", time=spoken(load.seconds)))
     done: list[Played] = []
     with interruptible():
         for place, group in groupby(chosen, key=lambda fault: fault.place):
@@ -225,8 +230,8 @@ def _do(
                     times = 1 + sum(before.fault.name == fault.name for before in done)
                     played = play(fault, load, made, folder / (fault.name if times == 1 else f"{fault.name}-{times}"))
                     done.append(played)
-                    _tell(played)
-                    _keep(done, load, folder)
+                    click.echo(f"  {table.line(played)}")
+                    _keep(done, load, folder, system)
     click.echo(_("Tabla: {path}", path=folder / "faults.html"))
     return table.exit_code(done)
 
@@ -236,10 +241,9 @@ def _suite(
     place: Place, settings: Settings, *, here: bool, program: Sequence[str], system: System | None
 ) -> Iterator[Sandbox]:
     if system:  # it is up, in the environment of whoever started it
-        settings.var_dir.mkdir(files.OWN_DIRECTORY, parents=True, exist_ok=True)
-        place_of_ours = {"VAR_DIR": str(settings.var_dir.resolve()), "EXPERIMENT": str(system.file.resolve())}
-        with places.alone(settings.var_dir):
-            yield Sandbox(settings.var_dir, settings, variables=users_environment() | place_of_ours)
+        history = fault_history.create(settings.var_dir, system.file)
+        with places.alone(history):
+            yield Sandbox(history, settings, variables=Scope(settings, system.file.resolve()).environment)
         return
     if here:
         suite = supervised_or_fail(settings)
@@ -268,25 +272,12 @@ def _sweep(settings: Settings) -> None:
             shutil.rmtree(folder, ignore_errors=True)
 
 
-def _tell(played: Played) -> None:
-    found = played.result
-    if found is None:
-        click.echo(f"  {table.verdict(played)}")
-        return
-    click.echo(
-        _(
-            "  {verdict} · servicio {service} · perdidas {lost} · duplicadas {duplicated} · recuperación {recovery}",
-            verdict=table.verdict(played),
-            service=table.phase(found.whole),
-            lost=table.known(found.lost),
-            duplicated=table.known(found.duplicated),
-            recovery="—" if found.recovery is None else decimal(found.recovery / 1e6, 1) + " s",
-        )
-    )
-
-
-def _keep(done: Sequence[Played], load: Load, folder: Path) -> None:
-    made = " ".join(("python -m experimento", *sys.argv[1:]))
+def _keep(done: Sequence[Played], load: Load, folder: Path, system: System | None) -> None:
+    made = f"{language.command()} {shell_join(*sys.argv[1:])}"
+    source = {"name": system.tables.name, "file": str(system.file.resolve())} if system else None
     files.replace(folder / "faults.md", table.as_markdown(done))
-    files.replace(folder / "faults.html", table.as_page(done, load, made))
-    records.write_document(folder / "faults.json", {"faults": [table.as_document(played) for played in done]})
+    files.replace(folder / "faults.html", table.as_page(done, load, made, system.tables.name if system else ""))
+    rows = [table.as_document(played) for played in done]
+    records.write_document(
+        folder / "faults.json", {"experiment": source, "exit": table.exit_code(done), "faults": rows}
+    )

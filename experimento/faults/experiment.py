@@ -6,6 +6,7 @@ The format: https://chaostoolkit.org/reference/api/experiment/. `chaos run` play
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any
 
 from comun.language import _
@@ -14,6 +15,7 @@ from experimento.faults.catalogue import Fault
 ACTIONS = "experimento.faults.actions"
 _CLASS = re.compile(r"^[\w.]+: ")  # what Python puts before an error's own words
 INJECT, END = "inject", "undo"  # names of activities whose output says when
+_UNDER_WAY = 1.0  # seconds before a fault from which requests may still be waiting for their answer
 
 
 STOCK_PAUSE = 2.0  # seconds: Celery as it comes takes some 80 checks a second, which 100 users ask for with this
@@ -26,6 +28,8 @@ class Load:
     threads: int = 100
     pause: float = 0.25  # seconds, on average
     seconds: float = 24.0  # from its start to its end, if every request is answered at once
+    options: tuple[str, ...] = ()  # of the command `load`; empty: the closed model of the three fields above
+    rate: float | None = None  # requests a second of an open model
 
     @property
     def before(self) -> float:
@@ -37,34 +41,61 @@ class Load:
         return max(1, round(self.seconds / self.pause))
 
 
-def experiment(fault: Fault, load: Load, out: str) -> dict[str, Any]:
-    """Return the document; the load's run goes below the folder `out`."""
+def excused_window(fault: Fault, load: Load) -> tuple[float, float]:
+    """Return the maintenance window of a fault with an excuse, in seconds from the first request."""
+    return max(0.0, load.before - _UNDER_WAY), load.before + fault.lasts + fault.recovers
+
+
+def experiment(
+    fault: Fault, load: Load, out: str, *, file: Path | None = None, var_dir: Path | None = None
+) -> dict[str, Any]:
+    """Return the document; the load's run goes below the folder `out`.
+
+    With `var_dir`, the document names its target and runs from any folder: the system of the experiment `file`, or the
+    suite. Without it, the variables VAR_DIR and EXPERIMENT name the target.
+    """
     told = f"{out}/folder"
-    steady = _activity("probe", _("todos los procesos listos, y nada en curso"), "steady")
+    steady = _activity("probe", _("todos los procesos listos, y nada en curso"), "steady", judge=False)
+    verdict = _activity("probe", _("el código de salida del veredicto es 0"), "verdict")
     inject = _activity("action", INJECT, "inject", fault=fault.name)
     undo = _activity("action", END, "end", fault=fault.name)
+    options = list(load.options or ("--threads", str(load.threads), "--requests", str(load.requests),
+                                    "--pause", f"{load.pause:f}"))  # fmt: skip
+    if fault.excuse:
+        options += ["--maintenance", "{:.1f}s-{:.1f}s".format(*excused_window(fault, load))]
+    if hours := fault.arguments.get("hours"):
+        options += ["--clock-step", f"{abs(hours)}h"]
+    target = {"var_dir": {"type": "env", "key": "VAR_DIR", "default": str(var_dir)}, "experiment": str(file or "")}
     return {
         "title": fault.name,
         "description": fault.title,
-        "steady-state-hypothesis": {"title": _("la suite está como debe"), "probes": [{**steady, "tolerance": True}]},
+        "configuration": {} if var_dir is None else target,
+        "controls": [{"name": "experimento", "provider": {"type": "python", "module": ACTIONS}}],
+        "runtime": {"rollbacks": {"strategy": "always"}},  # by default an interrupted experiment is not rolled back
+        "steady-state-hypothesis": {
+            "title": _("la suite está como debe"),
+            "probes": [{**steady, "tolerance": True}, {**verdict, "tolerance": 0}],
+        },
         "method": [
-            {
-                **_activity("action", _("la carga"), "load", threads=load.threads, requests_each=load.requests,
-                            pause=load.pause, out=out, told=told),
-                "background": True,
-            },
+            {**_activity("action", _("la carga"), "load", options=options, out=out, told=told), "background": True},
             _activity("probe", _("la carga ha empezado"), "loading", seconds=load.before, told=told),
             {**inject, "pauses": {"after": fault.lasts}},
             undo,
         ],
         "rollbacks": [undo],
-    }  # fmt: skip
+    }
 
 
 def moments(journal: Mapping[str, Any]) -> tuple[int, int]:
     """Return when the fault began and ended (microseconds). Raises LookupError or TypeError if it did not."""
-    outputs = {run["activity"]["name"]: run["output"] for run in journal["run"] if run["status"] == "succeeded"}
+    outputs = _outputs(journal)
     return int(outputs[INJECT]["at"]), int(outputs[END]["at"])
+
+
+def process_back(journal: Mapping[str, Any]) -> int | None:
+    """Return when the killed or restarted process ran again (microseconds); None: never; 0: no such process."""
+    back: int | None = _outputs(journal)[END].get("back", 0)
+    return back
 
 
 def failed(journal: Mapping[str, Any]) -> list[str]:
@@ -74,9 +105,11 @@ def failed(journal: Mapping[str, Any]) -> list[str]:
     state was out of tolerance, and goes on after an action that failed.
     """
     runs = journal.get("run") or []
-    troubles = [
-        f"{run['activity']['name']}: {_last_line(run.get('exception'))}" for run in runs if run["status"] != "succeeded"
-    ]
+    errors: dict[str, str] = {}  # a step after a failed one repeats its error
+    for run in runs:
+        if run.get("status") != "succeeded":
+            errors.setdefault(_last_line(run.get("exception")), run["activity"]["name"])
+    troubles = [f"{name}: {error}" for error, name in errors.items()]
     if not runs:
         before = (journal.get("steady_states") or {}).get("before") or {}
         troubles += [
@@ -89,7 +122,12 @@ def failed(journal: Mapping[str, Any]) -> list[str]:
 
 def is_steady_after(journal: Mapping[str, Any]) -> bool:
     after = (journal.get("steady_states") or {}).get("after") or {}
-    return bool(after.get("steady_state_met"))
+    probes = after.get("probes")  # the first is the steady state, the second the verdict
+    return bool(probes[0].get("tolerance_met") if probes else after.get("steady_state_met"))
+
+
+def _outputs(journal: Mapping[str, Any]) -> dict[str, Any]:
+    return {run["activity"]["name"]: run["output"] for run in journal["run"] if run["status"] == "succeeded"}
 
 
 def _activity(kind: str, name: str, function: str, **arguments: Any) -> dict[str, Any]:

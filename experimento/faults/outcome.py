@@ -1,16 +1,18 @@
 """What a fault did to a run, read from its records and the ways of its checks. Pure."""
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from itertools import groupby
 from typing import Any
 
 import numpy as np
 
-from experimento.faults.catalogue import Fault
-from experimento.judgement.intervals import Flags
-from experimento.judgement.measures import Measures, measure, share_of_time
-from experimento.judgement.requirements import parse
+from experimento.exits import Exit
+from experimento.faults.catalogue import NOTHING, Fault
+from experimento.judgement.intervals import Flags, Floats
+from experimento.judgement.judge_folder import requirements_of
+from experimento.judgement.measures import Measures, measure, share_of_time, undecided
+from experimento.judgement.summary import summarize
 from experimento.judgement.verdict import Estimate, estimate
 from experimento.runs.latency import END_TO_END
 from experimento.runs.records import Outcome, Record
@@ -20,7 +22,7 @@ SERVICE = 0.99  # the share of requests that has to be served, overall and again
 WINDOW = 5_000_000  # microseconds after a fault that is over at once that count as "during"
 SPAN = 1_000_000  # microseconds of requests over which it is judged whether the service is back
 STEP = 100_000
-BEGINS = 2_000_000
+BEGINS = 2_000_000  # microseconds of normal service after which a failure or a backlog is no longer the fault's
 _LEAST = 10  # checks in flight that are never called a backlog
 
 
@@ -45,58 +47,120 @@ class Result:
     lost: int | None  # None: nobody accounted for the requests
     duplicated: int | None
     held: int  # accepted, and still in flight when no more answers came
-    unknown: int  # checks that were made for requests whose client never learned of it
+    unknown: int | None  # checks that were made for requests whose client never learned of it
     outage: int  # the longest time that one client waited from a first request to one that was accepted
     recovery: int | None  # from the end of the fault until the service is back and the backlog gone; None: it was not
     steady: bool  # every process ready and nothing in flight at the end
     required: float  # the share of the requests that has to be served
+    summary: Mapping[str, Any] = field(default_factory=dict)  # the judge's, as `load` and `report` give it
+    watched: int | None = None  # how long requests went on after the fault's end; negative: they stopped before it
+    undecided: int = 0  # accepted requests whose end is unknown
 
     @property
     def broken(self) -> bool:
         return bool(self.lost or self.duplicated)
 
 
-def result(fault: Fault, run: Run, injected: int, undone: int, *, unknown: int, steady: bool) -> Result:
-    """Measure what a fault did, from `injected` to `undone` (microseconds)."""
+def result(
+    fault: Fault,
+    run: Run,
+    injected: int,
+    undone: int,
+    *,
+    unknown: int | None,
+    steady: bool,
+    back: int | None = 0,
+    ended: Mapping[str, int] | None = None,
+) -> Result:
+    """Judge a run and measure what a fault did to it, from `injected` to `undone` (microseconds).
+
+    `back`: when the process that the fault ended worked again; None if it never did, 0 if there is no such process.
+    `ended`: when requests that were not answered came to their end, by id, where that is known.
+    """
+    wanted = requirements_of(run)
+    summary = summarize(run, wanted)
+    if fault.excuse:  # the table shows the requests that the excuse keeps from the judge
+        run = replace(run, plan={**run.plan, "maintenance": ()})
     measures = measure(run)
-    over = max(undone, injected + WINDOW)
-    intended, done = measures.intended, measures.done
-    found: Mapping[str, Any] = run.reconciliation or {}
-    known = run.reconciliation is not None
-    asked = (parse(text, run.hops) for text in run.plan.get("requirements") or ())
-    required = next((each.share for each in asked if each.subject == "service"), SERVICE)
+    over = max(undone, injected + WINDOW, back or 0)
+    before = _ends(run, measures, ended or {}) < injected
+    after = measures.intended >= over
+    accounting = summary["accounting"]
+    required = next((each.share for each in wanted if each.subject == "service"), SERVICE)
+    recovered = recovery(measures, injected, undone, required)
     return Result(
         name=fault.name,
         injected=injected,
         undone=undone,
-        before=_phase(measures, done < injected),
-        during=_phase(measures, (done >= injected) & (intended < over)),
-        after=_phase(measures, intended >= over),
-        whole=_phase(measures, np.ones(len(intended), bool)),
+        before=_phase(measures, before & ~after),
+        during=_phase(measures, ~before & ~after),
+        after=_phase(measures, after),
+        whole=_phase(measures, np.ones(len(after), bool)),
         accepted=int(measures.accepted.sum()),
-        lost=max(_found(found, "lost"), int(found.get("lost_checks") or 0)) if known else None,
-        duplicated=_found(found, "duplicated") if known else None,
-        held=int(found.get("in_flight") or 0),
+        lost=_finding(accounting, "lost"),
+        duplicated=_finding(accounting, "duplicated"),
+        held=accounting["in_flight"] if accounting else 0,
         unknown=unknown,
         outage=longest_outage(run.records),
-        recovery=recovery(measures, injected, undone, required),
+        recovery=None if recovered is None or back is None else max(recovered, back - undone),
         steady=steady,
         required=required,
+        summary=summary,
+        watched=max((record.intended for record in run.records), default=0) - undone,
+        undecided=undecided(run, measures),
     )
 
 
 def shortfalls(fault: Fault, found: Result) -> list[str]:
-    """Name what a fault was not allowed to do and did: `accounting`, `held`, `service`, `recovery`, `steady`."""
-    slow = found.recovery is None or found.recovery > fault.recovers * 1e6
+    """Name what was observed and should not have been: `accounting`, `held`, `service`, `recovery`, `steady`.
+
+    `service` and `held` describe the run; `exit_of` leaves it to the judge what they prove.
+    """
     served = found.whole.service.ratio or 0.0
     wrong = {
         "accounting": found.broken,
         "held": bool(found.held),
         "service": served < found.required and not fault.excuse,
-        "recovery": slow,
+        "recovery": _is_recovered(fault, found) is False,
         "steady": not found.steady,
     }
     return [name for name, is_wrong in wrong.items() if is_wrong]
+
+
+def is_unobserved(fault: Fault, found: Result) -> bool:
+    """Tell whether the evidence is too short or too incomplete to show if the system recovered in time."""
+    return _is_recovered(fault, found) is None
+
+
+def exit_of(fault: Fault, found: Result) -> Exit:
+    """Return the judge's exit code for the run, made stricter by the fault's own conditions: recovery, steady state."""
+    judged, wrong = Exit(found.summary.get("exit", Exit.MET)), shortfalls(fault, found)
+    if judged is Exit.BROKEN or found.broken:
+        return Exit.BROKEN
+    if judged is Exit.NOT_MET or "recovery" in wrong or "steady" in wrong:
+        return Exit.NOT_MET
+    return Exit.INCONCLUSIVE if found.held or is_unobserved(fault, found) else judged
+
+
+def _is_recovered(fault: Fault, found: Result) -> bool | None:
+    """Tell whether the system recovered within the fault's limit; None if the evidence does not say."""
+    limit = fault.recovers * 1e6
+    if fault.name == NOTHING or (found.recovery is not None and found.recovery <= limit):
+        return True
+    if found.undecided or found.summary.get("gaps"):  # requests with an unknown end look like failures
+        return None
+    return None if found.recovery is None and found.watched is not None and found.watched < limit else False
+
+
+def _ends(run: Run, measures: Measures, ended: Mapping[str, int]) -> Floats:
+    """Return when each request ended (microseconds); infinity for one that was accepted and has no known end.
+
+    A task that was running when its worker was killed never ends: it belongs to the fault, whenever it was accepted.
+    """
+    known = np.array([ended.get(record.id or "", np.inf) for record in run.counted], float)
+    finished = measures.intended + measures.stages[END_TO_END]
+    is_open = measures.accepted & ~measures.answered & run.reconciled
+    return np.where(is_open, known, np.fmax(finished, measures.done))
 
 
 def longest_outage(records: Sequence[Record]) -> int:
@@ -118,12 +182,14 @@ def longest_outage(records: Sequence[Record]) -> int:
 
 def recovery(measures: Measures, injected: int, undone: int, required: float) -> int | None:
     """Return how long after its end a fault was felt: in what was served, or in what was in flight."""
+    if not len(measures.intended):
+        return None
     back, drained = _served_again(measures, undone, required), _drained(measures, injected, undone)
     return None if back is None or drained is None else max(back, drained) - undone
 
 
 def _served_again(measures: Measures, undone: int, required: float) -> int | None:
-    """Return the moment from which every span of requests is served well enough; None if the last one is not."""
+    """Return the moment from which requests are served well enough for BEGINS, or to the end; None if there is none."""
     later = measures.intended >= undone
     times, good = measures.intended[later], measures.served[later]
     if not len(times):
@@ -134,6 +200,8 @@ def _served_again(measures: Measures, undone: int, required: float) -> int | Non
         if last > first and good[first:last].mean() < required:
             failed = times[first:last][~good[first:last]]
             bad_until = max(bad_until, int(failed[-1]))
+        elif last > first and start + SPAN >= bad_until + BEGINS:
+            return bad_until
     tail = good[times > bad_until]
     return bad_until if len(tail) and tail.mean() >= required else None
 
@@ -163,5 +231,9 @@ def _phase(measures: Measures, chosen: Flags) -> Phase:
     return Phase(estimate(served), share_of_time(measures.intended[chosen], served))
 
 
-def _found(reconciliation: Mapping[str, Any], kind: str) -> int:
-    return int((reconciliation.get(kind) or {}).get("count") or 0)
+def _finding(accounting: Mapping[str, Any] | None, kind: str) -> int | None:
+    """Return the count of a finding; None in place of a 0 that the evidence does not support."""
+    if accounting is None:
+        return None
+    number: int = accounting[kind]["count"]
+    return None if not number and (accounting["unknown"] or accounting["partial"]) else number

@@ -49,7 +49,7 @@ _MINE = (
 class Sandbox:
     """A suite of its own: what its processes and its commands are started with."""
 
-    var_dir: Path
+    var_dir: Path  # holds its events and undo records; for another system, the experiment file's history folder
     settings: Settings
     prefix: tuple[str, ...] = ()  # of each command: on which host it runs
     variables: dict[str, str] = field(default_factory=dict)  # of its processes and of commands

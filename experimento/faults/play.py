@@ -6,8 +6,8 @@ import shutil
 import signal
 import sys
 from collections.abc import Collection, Iterator, Mapping
-from contextlib import contextmanager
-from dataclasses import dataclass, replace
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
@@ -17,15 +17,21 @@ from comun import files
 from comun.errors import SuiteError
 from comun.installation import python_command
 from comun.language import _
+from comun.settings import Settings
+from experimento.exits import Exit
 from experimento.faults import marks
 from experimento.faults.catalogue import Fault
-from experimento.faults.experiment import Load, experiment, failed, is_steady_after, moments
-from experimento.faults.outcome import Result, result, shortfalls
+from experimento.faults.experiment import Load, experiment, failed, is_steady_after, moments, process_back
+from experimento.faults.injections import BURST
+from experimento.faults.journal_times import ended_at, events_since, replacement_ready
+from experimento.faults.outcome import Result, exit_of, result, shortfalls
 from experimento.faults.places import Sandbox, start
+from experimento.faults.target import STOCK, Scope
 from experimento.runs import records, run_folder, trails
 from experimento.runs.records import Outcome
 from experimento.runs.run_folder import Run
 from experimento.supervision import undo
+from experimento.supervision.running import find
 from experimento.system.application import Evidence
 from experimento.system.reading import read
 from experimento.system.suite import variables
@@ -45,6 +51,11 @@ class Played:
     @property
     def shortfalls(self) -> list[str]:
         return shortfalls(self.fault, self.result) if self.result else []
+
+    @property
+    def exit(self) -> Exit:
+        """The verdict, as an exit code."""
+        return exit_of(self.fault, self.result) if self.result else Exit.UNAVAILABLE
 
 
 @contextmanager
@@ -67,7 +78,8 @@ def play(fault: Fault, load: Load, sandbox: Sandbox, folder: Path) -> Played:
     """Play one fault; all that is known of it goes into `folder`. Interrupted, the fault is undone first."""
     folder.mkdir(files.OWN_DIRECTORY, parents=True, exist_ok=True)
     document, journal = folder / "experiment.json", folder / "journal.json"
-    records.write_document(document, experiment(fault, load, str(folder)))
+    file = Path(path) if (path := sandbox.variables.get("EXPERIMENT")) else None
+    records.write_document(document, experiment(fault, load, str(folder), file=file, var_dir=sandbox.settings.var_dir))
     argv = [*sandbox.prefix, *python_command("experimento.faults.engine", str(document), str(journal))]
     with (folder / "output.txt").open("wb") as output:
         # Without Ctrl-C, at which it would roll back only after its load has ended.
@@ -79,7 +91,7 @@ def play(fault: Fault, load: Load, sandbox: Sandbox, folder: Path) -> Played:
         engine.wait()
         raise
     finally:
-        said = undo.replay(sandbox.var_dir)
+        said = undo.replay(sandbox.var_dir, experiments=False)
         marks.tell_ends(sandbox.var_dir)  # before what a closed terminal refuses
         for sentence in said:
             click.echo(sentence)
@@ -89,51 +101,50 @@ def play(fault: Fault, load: Load, sandbox: Sandbox, folder: Path) -> Played:
         return Played(fault, failed=(_("el motor terminó con el código {code}", code=engine.returncode),))
     if troubles := failed(played):
         return Played(fault, failed=tuple(troubles))
-    return _measured(fault, played, sandbox, folder)
+    try:
+        run = run_folder.read(Path(files.read_text(folder / "folder")))
+        scope = Scope.of_file(sandbox.settings, path)
+        return measure_fault(
+            fault, run, scope, moments(played), back=process_back(played), steady=is_steady_after(played)
+        )
+    finally:
+        shutil.rmtree(sandbox.var_dir / undo.FOLDER / BURST, ignore_errors=True)
 
 
-def _measured(fault: Fault, journal: Mapping[str, Any], sandbox: Sandbox, folder: Path) -> Played:
-    injected, undone = moments(journal)
-    run = run_folder.read(Path(files.read_text(folder / "folder")))
+def measure_fault(
+    fault: Fault, run: Run, scope: Scope, times: tuple[int, int], *, back: int | None, steady: bool
+) -> Played:
+    """Judge the run of a fault that was injected and undone at these `times` (microseconds)."""
+    if not run.records:
+        return Played(fault, failed=(_("La carga no ha empezado."),))
     start, end = run.records[0].intended, max(each.done or each.intended for each in run.records)
     accepted = {each.id for each in run.records if each.outcome is Outcome.ACCEPTED and each.id}
-    if path := sandbox.variables.get("EXPERIMENT"):
-        system = read(Path(path), variables(sandbox.settings))
-        unknown = Evidence(system, sandbox.settings).unknown(accepted, start, end)
-    else:
-        run = _put_right(run)
-        unknown = _unknown(accepted, sandbox, start, end) if run.reconciled else 0
-    steady = is_steady_after(journal)
-    return Played(fault, run, result(fault, run, injected, undone, unknown=unknown, steady=steady))
+    unknown: int | None = None
+    ended: dict[str, int] = {}
+    # The load has read the same sources, and its summary reports one that cannot be read.
+    with suppress(SuiteError, OSError):
+        if scope.system or scope.file == STOCK:
+            evidence = Evidence(scope.system or read(STOCK, variables(scope.settings)), scope.settings)
+            journals, _asked = evidence.question(None, 0)
+            if back:
+                back = max(back, replacement_ready(events_since(journals, start), *times))
+            journals.read()
+            ended = ended_at(evidence, journals, list(accepted))
+            unknown = evidence.unknown(accepted, start, end)
+        elif run.reconciled:
+            unknown = _unknown(accepted, scope.settings, start, end)
+    return Played(fault, run, result(fault, run, *times, unknown=unknown, steady=steady, back=back, ended=ended))
 
 
-def _put_right(run: Run) -> Run:
-    """Take whole hours out of the times of checks: a clock that was set is no wait, and no check takes that long."""
-    intended = {each.id: each.intended for each in run.records}
-
-    def nearest(time: int | None, start: int) -> int | None:
-        return None if time is None else time - round((time - start) / HOUR) * HOUR
-
-    return replace(
-        run,
-        trails={
-            check_id: trail._replace(times=tuple(nearest(time, intended[check_id]) for time in trail.times))
-            for check_id, trail in run.trails.items()
-            if check_id in intended
-        },
-    )
-
-
-def _unknown(accepted: Collection[str], sandbox: Sandbox, start: int, end: int) -> int:
+def _unknown(accepted: Collection[str], settings: Settings, start: int, end: int) -> int:
     """Count the checks made meanwhile that no client had accepted, those of a burst left out."""
     known = set(accepted)
-    burst = sandbox.var_dir / undo.FOLDER / "burst"
+    burst = settings.var_dir / undo.FOLDER / BURST
     for path in burst.glob("*/"):
         if not path.is_symlink():
             known |= {each.id for each in records.read(path) if each.id}
-    shutil.rmtree(burst, ignore_errors=True)
     shifts = (-HOUR, 0, HOUR)  # ids bear the time of the clock that they were made by
-    between = [trails.requested_between(sandbox.settings.logs_dir, start + by, end + by) for by in shifts]
+    between = [trails.requested_between(find(settings).logs_dir, start + by, end + by) for by in shifts]
     return len(set().union(*between) - known)
 
 

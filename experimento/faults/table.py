@@ -1,23 +1,32 @@
 """The table of faults for a terminal, as Markdown and as a page. Pure."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
 from typing import Any
 
 import numpy as np
 
-from comun.figures import THIN, count, percent
+from comun.figures import THIN, count, decimal, percent
 from comun.language import _
 from comun.text import clean
 from experimento.exits import Exit
 from experimento.faults.experiment import Load
-from experimento.faults.outcome import Phase, Result
+from experimento.faults.outcome import Phase, Result, is_unobserved
 from experimento.faults.play import Played
 from experimento.judgement.measures import measure
 from experimento.judgement.report_html import make_environment
-from experimento.judgement.wording import duration
+from experimento.judgement.verdict import Verdict
+from experimento.judgement.wording import duration, number
 
 _SLOTS = 200  # bars of a timeline
 _WIDTH, _HEIGHT = 1_000, 60  # of its picture
+STATES = {  # the name of each exit code in JSON and HTML, the most serious first
+    Exit.UNAVAILABLE: "failed",
+    Exit.BROKEN: "broken",
+    Exit.NOT_MET: "not_met",
+    Exit.INCONCLUSIVE: "inconclusive",
+    Exit.MET: "met",
+}
 SHORTFALLS = {
     "accounting": _("la contabilidad no cuadra (perdidas: {lost}, duplicadas: {duplicated})"),
     "held": _("{held} siguen sin respuesta"),
@@ -65,31 +74,58 @@ def _time(microseconds: int | None) -> str:
     return duration(microseconds) if microseconds else "—" if microseconds is None else f"0{THIN}s"
 
 
+def line(played: Played) -> str:
+    """Return the verdict and the main figures for a terminal."""
+    if (found := played.result) is None:
+        return verdict(played)
+    return _(
+        "{verdict} · servicio {service} · perdidas {lost} · duplicadas {duplicated} · recuperación {recovery}",
+        verdict=verdict(played),
+        service=phase(found.whole),
+        lost=known(found.lost),
+        duplicated=known(found.duplicated),
+        recovery="—" if found.recovery is None else decimal(found.recovery / 1e6, 1) + THIN + "s",
+    )
+
+
 def verdict(played: Played) -> str:
-    """Say whether everything that had to hold did; why not, or why less was asked."""
+    """Return the verdict with its reasons."""
     if (found := played.result) is None:
         return _("no se pudo hacer: {why}", why=clean("; ".join(played.failed), 200))
-    if wrong := played.shortfalls:
-        told = {"share": percent(found.required), "lost": known(found.lost), "duplicated": known(found.duplicated),
-                "held": count(found.held)}  # fmt: skip
-        said = "; ".join(_(SHORTFALLS[name], **told) for name in wrong)
-        return said if "accounting" in wrong else _("no cumple: {why}", why=said)
+    code, why = played.exit, "; ".join(_reasons(played, found))
+    if code is Exit.BROKEN:
+        return why
+    if code is not Exit.MET:
+        return _("no cumple: {why}", why=why) if code is Exit.NOT_MET else _("no concluyente: {why}", why=why)
     if found.lost is None:
-        return _("sin contabilizar: nadie dice qué fue de las peticiones aceptadas")
-    if (found.whole.service.ratio or 0) < found.required:
-        return _("cumple; el servicio baja porque {why}", why=played.fault.excuse)
+        return _("cumple según el cliente; nadie dice qué fue de las peticiones aceptadas")
+    if played.fault.excuse:
+        return _("cumple fuera del fallo y su recuperación, que no cuentan porque {why}", why=played.fault.excuse)
     return _("cumple")
 
 
+def _reasons(played: Played, found: Result) -> Iterator[str]:
+    figures = {"share": percent(found.required), "lost": known(found.lost), "duplicated": known(found.duplicated),
+               "held": count(found.held)}  # fmt: skip
+    wrong = played.shortfalls
+    if played.exit is Exit.BROKEN and "accounting" not in wrong:
+        yield _("la contabilidad no cuadra")
+    yield from (_(SHORTFALLS[name], **figures) for name in wrong)
+    for item in found.summary.get("requirements", ()):
+        if item["verdict"] != Verdict.MET and played.exit is not Exit.BROKEN:
+            yield f"{item['text']} {Verdict(item['verdict']).text} ({item['reason']})"
+    if gaps := found.summary.get("gaps"):
+        if found.lost is None:
+            yield _("sin contabilizar: nadie dice qué fue de las peticiones aceptadas")
+        yield from (*gaps, *found.summary["run"]["warnings"])
+    elif is_unobserved(played.fault, found) and not found.held:
+        yield _("la carga terminó antes de que se viera la recuperación")
+
+
 def exit_code(all_played: Sequence[Played]) -> Exit:
-    wrong = {name for played in all_played for name in played.shortfalls}
-    if any(played.result is None for played in all_played):
-        return Exit.UNAVAILABLE
-    if "accounting" in wrong:
-        return Exit.BROKEN
-    if wrong:
-        return Exit.NOT_MET
-    return Exit.INCONCLUSIVE if any(played.result and played.result.lost is None for played in all_played) else Exit.MET
+    """Return the most serious exit code; without any fault nothing was shown."""
+    codes = {played.exit for played in all_played}
+    return next((code for code in STATES if code in codes), Exit.INCONCLUSIVE)
 
 
 def as_markdown(all_played: Sequence[Played]) -> str:
@@ -102,13 +138,15 @@ def as_document(played: Played) -> dict[str, Any]:
     found = played.result
     return {
         "fault": played.fault.name,
+        "verdict": STATES[played.exit],
+        "exit": int(played.exit),
         "failed": list(played.failed),
         "shortfalls": played.shortfalls,
         **({} if found is None else _figures(found)),
     }
 
 
-def as_page(all_played: Sequence[Played], load: Load, made: str) -> str:
+def as_page(all_played: Sequence[Played], load: Load, made: str, experiment: str = "") -> str:
     return (
         make_environment()
         .get_template("faults.html")
@@ -116,7 +154,10 @@ def as_page(all_played: Sequence[Played], load: Load, made: str) -> str:
             titles=titles(),
             rows=[(played, row(played), timeline(played)) for played in all_played],
             load=load,
+            rate=load.rate and number(round(load.rate, 2)),
             made=made,
+            experiment=experiment,
+            states=STATES,
             width=_WIDTH,
             height=_HEIGHT,
         )
@@ -127,7 +168,7 @@ def timeline(played: Played) -> Mapping[str, Any] | None:
     """Return the bars of a fault's picture: requests intended in each slot, and those of them that were not served."""
     if played.run is None or played.result is None:
         return None
-    measures = measure(played.run)
+    measures = measure(replace(played.run, plan={**played.run.plan, "maintenance": ()}))
     start, last = int(measures.intended[0]), int(measures.intended[-1])
     span = max(1, last - start)
     slots = np.minimum((measures.intended - start) * _SLOTS // span, _SLOTS - 1)
@@ -153,7 +194,8 @@ def timeline(played: Played) -> Mapping[str, Any] | None:
 def _figures(found: Result) -> dict[str, Any]:
     parts = {name: getattr(found, name) for name in ("before", "during", "after", "whole")}
     names = ("injected", "undone", "accepted", "lost", "duplicated", "held", "unknown", "outage", "recovery", "steady")
-    return {name: getattr(found, name) for name in names} | {
+    judged = {name: found.summary.get(name, []) for name in ("requirements", "gaps")}
+    return {**{name: getattr(found, name) for name in names}, **judged} | {
         name: {
             "good": part.service.good,
             "total": part.service.total,

@@ -1,17 +1,20 @@
 """What a fault is done to: the suite that VAR_DIR says is up, or the system that the file in EXPERIMENT describes."""
 
-import os
-import signal
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any
+from typing import Any, Self
+
+import psutil
 
 from comun import store
 from comun.errors import SuiteError
 from comun.language import _
-from comun.settings import Settings, variable
+from comun.settings import Settings, users_environment, variable
 from experimento.faults.catalogue import FAULTS, Fault, faults_of
 from experimento.faults.places import READY, is_in_time
-from experimento.supervision import undo
+from experimento.supervision import fault_history, undo
 from experimento.supervision.cli_restart import wait_for_another
 from experimento.supervision.probes import Probes
 from experimento.supervision.running import Running, supervised
@@ -20,16 +23,60 @@ from experimento.system.grammar import Process
 from experimento.system.reading import System, read
 from experimento.system.suite import variables
 
-STOCK = Path(__file__).with_name("stock.toml")  # a system whose processes are supervised as the suite's are
+STOCK = Path(__file__).resolve().with_name("stock.toml")  # a system whose processes are supervised as the suite's are
 
 
 def described(settings: Settings) -> System | None:
     """Return the system that a file describes; None if the one that is supervised here is meant."""
-    path = variable("EXPERIMENT")
-    if not path or Path(path) == STOCK:
-        return None
-    system = read(Path(path), variables(settings))
-    return None if system.is_suite else system
+    return Scope.of_file(settings, variable("EXPERIMENT")).system
+
+
+@dataclass(frozen=True, slots=True)
+class Scope:
+    """The system that an experiment applies to."""
+
+    settings: Settings
+    file: Path | None = None  # the experiment file that its load is run with
+    system: System | None = None  # None: the processes that are supervised in VAR_DIR
+
+    @classmethod
+    def of(cls, configuration: Mapping[str, Any] | None) -> Self:
+        """Read a document's `configuration`; the environment supplies what it lacks. Raises ConfigurationError."""
+        configuration = configuration or {}
+        settings = Settings.load()
+        settings = replace(settings, var_dir=Path(configuration.get("var_dir") or settings.var_dir).resolve())
+        return cls.of_file(settings, configuration.get("experiment", variable("EXPERIMENT")))
+
+    @classmethod
+    def of_file(cls, settings: Settings, path: str | None) -> Self:
+        """Return the scope of an experiment file, or the suite's. Raises ConfigurationError."""
+        if not path:
+            return cls(settings)
+        file = Path(path).resolve()
+        if file == STOCK:
+            return cls(settings, file)
+        system = read(file, variables(settings))
+        return cls(settings, file, None if system.is_suite else system)
+
+    @property
+    def history(self) -> Path:
+        """The folder of its events and undo records."""
+        return fault_history.folder(self.settings.var_dir, self.system.file if self.system else None)
+
+    @property
+    def environment(self) -> dict[str, str]:
+        """The environment from which `load` finds the same system."""
+        return users_environment() | {"VAR_DIR": str(self.settings.var_dir), "EXPERIMENT": str(self.file or "")}
+
+    def fault(self, name: str) -> Fault:
+        """Return one of its faults. Raises SuiteError."""
+        if (fault := faults_for(self.system).get(name)) is None:
+            raise SuiteError(_("No hay ningún fallo «{name}»: véase «faults list».", name=name))
+        return fault
+
+    def target(self, fault: str) -> "Target":
+        """Return the target of a fault. Raises SuiteError."""
+        return Target(fault, self.settings) if self.system is None else Described(fault, self.system, self.settings)
 
 
 def faults_for(system: System | None) -> dict[str, Fault]:
@@ -51,12 +98,34 @@ def running_suite(settings: Settings) -> Running:
 class Target:
     """The suite that a fault is done to, and what will undo it."""
 
-    def __init__(self, fault: str) -> None:
+    def __init__(self, fault: str, settings: Settings | None = None) -> None:
         """Raises SuiteError if none is up."""
-        self.settings = Settings.load()
+        self.settings = settings or Settings.load()
+        self.history = self.settings.var_dir
         self.suite = running_suite(self.settings)
         self.broker_url = self.suite.store  # what its faults are done to: a RabbitMQ is somebody else's
         self._fault = fault
+
+    @property
+    def environment(self) -> dict[str, str]:
+        """The environment from which `load` finds the suite."""
+        return Scope(self.settings).environment
+
+    def is_running(self, name: str) -> bool:
+        """Tell whether a process runs, and is ready as far as that is known. Raises SuiteError."""
+        process = running_suite(self.settings).processes[name]
+        return process.state == "ready" and process.pid is not None and undo.born(process.pid) is not None
+
+    @contextmanager
+    def signalling(self, name: str) -> Iterator[None]:
+        """Raise SuiteError if a process cannot be signalled. Drop the undo record: it would start a second one."""
+        try:
+            yield
+        except (psutil.NoSuchProcess, psutil.AccessDenied) as exc:
+            undo.forget(self.history, self._fault)
+            if isinstance(exc, psutil.AccessDenied):
+                raise SuiteError(_("No hay permiso para enviar señales a «{name}».", name=name)) from exc
+            raise SuiteError(_("«{name}» no está en marcha.", name=name)) from exc
 
     def pids(self, name: str) -> list[int]:
         """Return the numbers of the processes that are hit. Raises SuiteError."""
@@ -67,10 +136,11 @@ class Target:
 
     def restart(self, name: str) -> None:
         """End a process in order and wait for the next one. Raises SuiteError."""
-        old = self.suite.processes[name].pid
+        old = self.suite.processes[name].pid if name in self.suite.processes else None
         if old is None:
             raise SuiteError(_("«{name}» no está en marcha.", name=name))
-        os.kill(old, signal.SIGTERM)
+        with self.signalling(name):
+            psutil.Process(old).terminate()
         wait_for_another(self.settings.var_dir, name, old)
 
     def pid(self, name: str) -> int:
@@ -84,7 +154,7 @@ class Target:
         return pid
 
     def undone_by(self, *steps: undo.Step) -> None:
-        undo.keep(self.settings.var_dir, self._fault, steps)
+        undo.keep(self.history, self._fault, steps)
 
     def store(self, *words: str) -> Any:
         return store.command(self.broker_url, *words)
@@ -104,13 +174,17 @@ class Target:
 class Described(Target):
     """Another system, whose processes and broker its file names."""
 
-    def __init__(self, fault: str, system: System) -> None:
-        """Nothing is looked at yet."""
-        self.settings = Settings.load()
+    def __init__(self, fault: str, system: System, settings: Settings | None = None) -> None:
+        """Create the history folder. Nothing is looked at yet."""
+        self.settings = settings or Settings.load()
+        self.history = fault_history.create(self.settings.var_dir, system.file)
         self.broker_url = system.tables.app.broker if system.tables.app else ""
         self._fault = fault
         self._folder = system.folder
         self._processes = {process.name: process for process in system.tables.process}
+
+    def is_running(self, name: str) -> bool:
+        return is_there(self._processes[name], self._folder)
 
     def pids(self, name: str) -> list[int]:
         return processes.find(self._processes[name], self._folder)
@@ -131,9 +205,9 @@ class Described(Target):
     def restart(self, name: str) -> None:
         process = self._processes[name]
         (main, *_children) = processes.find(process.model_copy(update={"part": "main"}), self._folder)
-        os.kill(main, 0)  # who may not end it starts no second one beside it
         self.started_again(name, ending=main)
-        os.kill(main, signal.SIGTERM)
+        with self.signalling(name):
+            psutil.Process(main).terminate()
         if not is_in_time(lambda: undo.born(main) is None, READY):
             raise SuiteError(_("«{name}» no termina.", name=name))
 

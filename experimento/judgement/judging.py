@@ -1,6 +1,6 @@
 """Each requirement against the evidence of a run, with the sentence that says why. Pure; called by the summary."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from math import ceil, inf
 from typing import Any, NamedTuple
@@ -27,7 +27,7 @@ _UNRECONCILED = _("la ejecución no se pudo conciliar: no se sabe cómo terminó
 _UNTIMED = _("nadie sabe cuándo terminó cada petición, solo que terminó")
 _FIGURES = ("observed", "low", "high", "effect", "chance", "more", "groups", "decided_after", "by_time")
 _END = 2**63  # microseconds: no request is intended later
-_COMPLIES = {
+_COMPLIES: Mapping[str, Callable[[float, float], bool]] = {
     "==": lambda found, value: found == value,
     "<=": lambda found, value: found <= value,
     "<": lambda found, value: found < value,

@@ -44,7 +44,7 @@ _PLAN = {
     "lockstep": bool | None,
     "evidence": bool,  # the system has evidence besides the client's view, whether or not it could be read
     "seed": int | None,
-    **dict.fromkeys(("deadline", "joined"), NUMBER),
+    **dict.fromkeys(("deadline", "joined", "clock_step"), NUMBER),
     "generator": {"stepped": bool},
     "requirements": [str],
     "hops": [str],

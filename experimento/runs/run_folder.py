@@ -103,7 +103,23 @@ def read(path: Path) -> Run:
         is_merged = len(list(folder.glob("records*.jsonl"))) > 1 and _is_clean(reconciliation)
         reconciliation, ways = None, {}
         plan = {**plan, "evidence": not is_merged, "warnings": [*plan.get("warnings", ()), told]}
+    if step := round(plan.get("clock_step", 0) * 1e6):
+        ways = _without_clock_steps(ways, made, step)
     return Run(folder.name, made, ways, reconciliation, plan, events.read(folder))
+
+
+def _without_clock_steps(ways: Mapping[str, Trail], made: Sequence[Record], step: int) -> dict[str, Trail]:
+    """Subtract whole steps of the clock (microseconds) from the hop times: a clock that was set is no latency."""
+    intended = {each.id: each.intended for each in made}
+
+    def nearest(time: int | None, start: int) -> int | None:
+        return None if time is None else time - round((time - start) / step) * step
+
+    return {
+        check_id: trail._replace(times=tuple(nearest(time, intended[check_id]) for time in trail.times))
+        for check_id, trail in ways.items()
+        if check_id in intended
+    }
 
 
 def _is_of(found: Mapping[str, Any], made: Sequence[Record], ways: Mapping[str, Trail]) -> bool:

@@ -68,9 +68,18 @@ def keep(var_dir: Path, name: str, steps: Sequence[Step]) -> Path:
     """Keep on disk what will undo a fault; it belongs to this process for as long as that lives. Raises OSError."""
     folder = var_dir / FOLDER
     folder.mkdir(files.OWN_DIRECTORY, parents=True, exist_ok=True)
-    path = folder / f"undo-{name}-{os.getpid()}.json"
+    path = _record(var_dir, name)
     files.replace(path, json.dumps({"fault": name, "by": os.getpid(), "born": born(os.getpid()), "steps": steps}))
     return path
+
+
+def forget(var_dir: Path, name: str) -> None:
+    """Drop this process's undo record of a fault that was not injected."""
+    _record(var_dir, name).unlink(missing_ok=True)
+
+
+def _record(var_dir: Path, name: str) -> Path:
+    return var_dir / FOLDER / f"undo-{name}-{os.getpid()}.json"
 
 
 def replay(var_dir: Path, own: str = "", *, last: bool = False, experiments: bool = True) -> list[str]:

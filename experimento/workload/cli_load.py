@@ -1,29 +1,23 @@
 """`python -m experimento load`: one run, judged."""
 
-from collections.abc import Iterable
 from pathlib import Path
+from typing import Any
 
 import click
-from click.core import ParameterSource
 
 from comun.language import _
 from comun.settings import Settings
 from experimento.exits import Exit
 from experimento.judgement.judge_folder import usual
-from experimento.judgement.options import outage, require, requirements, service_target
+from experimento.judgement.options import requirements, service_target
 from experimento.judgement.outage import Outage
-from experimento.quantities import Rate, Seconds
+from experimento.quantities import Seconds
 from experimento.runs.latency import HOPS
 from experimento.system import option
 from experimento.system.reading import System
 from experimento.workload import options
-from experimento.workload.arrivals import Arrivals
-from experimento.workload.load import Closed, Open, opened
+from experimento.workload.load_options import chosen_way, load_options, model_of
 from experimento.workload.run import Order, run_and_tell
-
-_CLOSED, _OPEN = ("threads", "requests", "pause", "lockstep"), ("duration", "arrivals")
-_IGNORED = {"": _OPEN, "shape": ("duration",), "replay": _OPEN}  # the way → what it says itself, or has no use for
-_WAYS = ("rate", "shape", "replay")  # to say when requests arrive
 
 
 @click.command(
@@ -43,49 +37,8 @@ _WAYS = ("rate", "shape", "replay")  # to say when requests arrive
     está mal escrita, 69 si no hay servicio, 77 si no deja entrar y 130 si se interrumpe.
     """)
 )
-@options.threads(default=100)
-@options.each(default=10)
-@options.pause
-@options.lockstep
-@click.option("--rate", type=Rate(), help=_("Modelo abierto: peticiones que llegan por segundo, como 200/s."))
-@click.option(
-    "--shape",
-    metavar=_("PERFIL"),
-    help=_("Ritmos y lo que dura cada uno, separados por comas: «50/s 30s» es un tramo, «10/s..200/s 30s» una rampa."),
-)
-@click.option(
-    "--replay",
-    type=click.Path(exists=True),
-    metavar=_("ARCHIVO"),
-    help=_("Repite los momentos de otra ejecución (su carpeta), o de un archivo con un número de segundos por línea."),
-)
-@click.option(
-    "--duration",
-    type=Seconds(0.1, 86_400),
-    default="30s",
-    show_default=True,
-    help=_("Lo que dura la carga con --rate."),
-)
-@click.option(
-    "--arrivals",
-    type=click.Choice([kind.value for kind in Arrivals]),
-    default=Arrivals.CONSTANT.value,
-    show_default=True,
-    help=_("Con --rate: a ritmo constante, o como usuarios independientes (Poisson)."),
-)
-@options.number("--seed", type=click.IntRange(0), default=0, help=_("Semilla de las pausas o de las llegadas."))
-@option.experiment
+@load_options()
 @options.url
-@options.timeout
-@options.settle
-@require
-@outage
-@click.option(
-    "--maintenance",
-    multiple=True,
-    metavar=_("DE-A"),
-    help=_("Tramo cuyas peticiones no cuentan, como 30s-40s desde la primera; se puede repetir."),
-)
 @click.option(
     "--until-decided", is_flag=True, help=_("Termina en cuanto el requisito sobre el servicio está decidido.")
 )
@@ -94,20 +47,12 @@ _WAYS = ("rate", "shape", "replay")  # to say when requests arrive
 )
 @options.out
 @click.option("--folder-in", "told", type=click.Path(path_type=Path), hidden=True)  # the panel follows its runs by it
+@click.option("--clock-step", type=Seconds(60, 86_400), hidden=True)  # `faults` sets the suite's clock by so much
 @click.pass_context
 def command(
     ctx: click.Context,
+    /,
     *,
-    threads: int,
-    requests: int,
-    pause: float,
-    lockstep: bool,
-    rate: float | None,
-    shape: str | None,
-    replay: str | None,
-    duration: float,
-    arrivals: str,
-    seed: int,
     described: System | None,
     url: str | None,
     timeout: float,
@@ -119,45 +64,21 @@ def command(
     name: str,
     out: Path,
     told: Path | None,
+    clock_step: float | None = None,
+    **model: Any,
 ) -> Exit:
-    if typed := _typed(ctx, (*_CLOSED, *_WAYS)):  # the command line goes before what a file says of the same
-        rate, shape, replay = (ctx.params[name] if name in typed else None for name in ("rate", "shape", "replay"))
-    _refuse_mixture(ctx, "rate" if rate else "shape" if shape else "replay" if replay else "")
+    way = chosen_way(ctx)
     settings = Settings.load()
     wanted = requirements(texts, described.hops if described else HOPS)
-    model: Closed | Open = Closed(threads, requests, pause, lockstep, seed)
-    if rate or shape or replay:
-        model = opened(
-            rate=rate, duration=duration, shape=shape or "", replay=replay or "", arrivals=Arrivals(arrivals), seed=seed
-        )
     order = Order(
+        model=model_of(way, model),
         system=option.system_of(described, url, settings),
-        model=model,
         timeout=timeout,
         settle=settle,
         requirements=wanted,
         outage=outage,
         until_decided=service_target(wanted or usual()) if until_decided else None,
         maintenance=tuple(map(options.parse_window, maintenance)),
+        clock_step=clock_step,
     )
     return run_and_tell(order, settings, out=out, name=name, told=told).exit
-
-
-def _typed(ctx: click.Context, names: Iterable[str]) -> list[str]:
-    """Return which of these options stand on the command line."""
-    return [name for name in names if ctx.get_parameter_source(name) is ParameterSource.COMMANDLINE]
-
-
-def _refuse_mixture(ctx: click.Context, way: str) -> None:
-    """Refuse options that would be ignored: of the other load model, and two ways to say when requests arrive.
-
-    `way` is the one that counts, empty in the closed model.
-    """
-    if len(typed := _typed(ctx, _WAYS)) > 1:
-        raise click.UsageError(_("--{option} no va con --{other}.", option=typed[0], other=typed[1]))
-    for name in _typed(ctx, _CLOSED if way else ()):
-        raise click.UsageError(
-            _("--{option} no va con --rate: en el modelo abierto no hay hilos que pausen.", option=name)
-        )
-    for name in _typed(ctx, _IGNORED.get(way, ())):
-        raise click.UsageError(_("--{option} solo va con --rate.", option=name))

@@ -53,6 +53,7 @@ class Order:
     outage: Outage | None = None  # the longest that the verdict has to hold against
     until_decided: float | None = None  # the service share to decide on; None: make every request
     maintenance: tuple[Window, ...] = ()  # whose requests do not count
+    clock_step: float | None = None  # seconds by which a fault sets the system's clock during the run
 
 
 @dataclass(frozen=True, slots=True)
@@ -135,7 +136,8 @@ def conclude(
         plan["evidence"] = (folder / RECONCILIATION).exists()
     except (ConfigurationError, Elsewhere, LedgerUnreadable, StoreUnavailable) as exc:
         plan["evidence"] = not isinstance(exc, Elsewhere)
-        plan["warnings"].append(_("no se concilia, se juzga solo lo que vio el cliente: {why}", why=exc))
+        if not (folder / RECONCILIATION).exists():  # otherwise its notes name the cause
+            plan["warnings"].append(_("no se concilia, se juzga solo lo que vio el cliente: {why}", why=exc))
     start = min([plan["started"], *(record.intended for record in made)])
     plan["events_from"], happened = evidence.happened(start, Clock().now())  # until its last request has ended
     events.write(folder, happened)
@@ -190,15 +192,29 @@ def too_short(order: Order) -> str:
     )
 
 
+def requests_to_prove(
+    wanted: Sequence[Requirement], model: Closed | Open, outage: Outage | None, failures: int = 0
+) -> int:
+    """Return the number of requests that proves the most demanding share if so many of them fail."""
+    if outage and outage.seconds and isinstance(model, Closed) and not model.pause:
+        outage = None  # how many requests it hits depends on the answers
+    hit = outage_of(_model_plan(model, outage))
+    return max((requests_needed(failures, each.share, hit) for each in wanted if each.share < 1), default=1)
+
+
 def _load(order: Order) -> dict[str, Any]:
+    return _model_plan(order.model, order.outage)
+
+
+def _model_plan(model: Closed | Open, outage: Outage | None) -> dict[str, Any]:
     """Return what `run.json` says of the load that is known before its first request."""
-    model = "closed" if isinstance(order.model, Closed) else "open"
-    told = {name: value for name, value in asdict(order.model).items() if value != ""}
+    kind = "closed" if isinstance(model, Closed) else "open"
+    told = {name: value for name, value in asdict(model).items() if value != ""}
     if "replay" in told:
         del told["arrivals"]  # they are those of another run
-    if order.outage and isinstance(order.model, Open) and order.model.is_uneven:
-        told["outage_requests"] = requests_of(order.outage, np.fromiter(order.model.offsets(), np.int64))
-    return {"model": model, **told, "outage": order.outage and order.outage.text}
+    if outage and isinstance(model, Open) and model.is_uneven:
+        told["outage_requests"] = requests_of(outage, np.fromiter(model.offsets(), np.int64))
+    return {"model": kind, **told, "outage": outage and outage.text}
 
 
 def _asked(order: Order) -> dict[str, Any]:
@@ -211,6 +227,7 @@ def _asked(order: Order) -> dict[str, Any]:
         "planned": order.model.planned,
         "requirements": [requirement.text for requirement in order.requirements],
         **({"maintenance": order.maintenance} if order.maintenance else {}),
+        **({"clock_step": order.clock_step} if order.clock_step else {}),
         "sequential": order.until_decided is not None,
         "warnings": _maintenance(order),
     }

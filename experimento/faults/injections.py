@@ -1,0 +1,210 @@
+"""The injection of each fault. It writes its undo record first, and raises SuiteError if it had no effect."""
+
+import errno
+import json
+import os
+import shutil
+import signal
+import socket
+import subprocess
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+import psutil
+
+from comun import files, receptor_choice, store
+from comun.errors import SuiteError
+from comun.installation import WORK_DIR, python_command
+from comun.language import _
+from comun.receptor_model import Model, parse
+from comun.signals import ending_with
+from experimento.faults.link import taken
+from experimento.faults.places import CABLE, CLOCK, CONTROL, SLOW, is_in_time
+from experimento.faults.target import Target
+from experimento.runs import records
+from experimento.supervision import undo
+from experimento.supervision.descriptors import sockets_allowed
+
+QUIET = 5.0  # seconds to wait for a steady state, or for an injection to take effect
+FULL = 256 * 1024 * 1024  # bytes: a disk that takes more is not one that was made small for this
+BURST = "burst"  # of VAR_DIR/faults: the runs of the overload
+_BURST_STARTS = 30.0  # seconds
+_held: list[socket.socket] = []
+_bursts: list[subprocess.Popen[bytes]] = []
+
+
+def start_load(words: list[str], environment: Mapping[str, str] | None = None) -> subprocess.Popen[bytes]:
+    """Start the command `load`; it ends when this process is killed."""
+    return subprocess.Popen(
+        python_command("experimento", "load", *words),
+        cwd=WORK_DIR,
+        env=environment,
+        stdin=subprocess.DEVNULL,
+        preexec_fn=ending_with(os.getpid(), signal.SIGKILL),  # noqa: PLW1509 - it only calls the kernel
+    )
+
+
+def has_records(folder: Path) -> bool:
+    """Tell whether the run in this folder has recorded a request."""
+    path = folder / records.RECORDS
+    return path.exists() and path.stat().st_size > 0
+
+
+def _nothing(_target: Target) -> None:
+    pass
+
+
+def _kill(target: Target, process: str) -> None:
+    main, *children = pids = target.pids(process)
+    target.started_again(process)
+    with target.signalling(process):
+        psutil.Process(main).kill()
+    for pid in children:
+        with suppress(psutil.NoSuchProcess):  # it ended with its parent
+            psutil.Process(pid).kill()
+    if not is_in_time(lambda: all(undo.born(pid) is None for pid in pids), QUIET):
+        raise SuiteError(_("«{name}» no termina.", name=process))
+
+
+def _pause(target: Target, process: str) -> None:
+    main, *children = pids = target.pids(process)
+    target.undone_by(*map(undo.resume, pids))
+    with target.signalling(process):
+        psutil.Process(main).suspend()
+    for pid in children:
+        with suppress(psutil.NoSuchProcess):
+            psutil.Process(pid).suspend()
+
+
+def _restart(target: Target, process: str) -> None:
+    target.restart(process)
+
+
+def _drop_connections(target: Target) -> None:
+    if not target.store("CLIENT", "KILL", "TYPE", "normal", "SKIPME", "yes"):
+        raise SuiteError(_("Nadie está conectado a este broker: no hay ninguna conexión que cortar."))
+
+
+def _freeze_writes(target: Target) -> None:
+    target.undone_by_command("CLIENT", "UNPAUSE")
+    target.store("CLIENT", "PAUSE", "60000", "WRITE")
+
+
+def _configure(target: Target, option: str, value: str) -> None:
+    def configured(name: str) -> str:
+        found = target.store("CONFIG", "GET", name)
+        return str(found[name] if isinstance(found, dict) else found[1])  # as the protocol's version has it
+
+    if option == "maxmemory" and configured("maxmemory-policy") != "noeviction":
+        raise SuiteError(
+            _("Este broker borraría datos en vez de rechazar escrituras: maxmemory-policy no es noeviction.")
+        )
+    before = configured(option)
+    if before == value:  # another experiment may have set it, and undoing this one would make that permanent
+        raise SuiteError(
+            _("El broker ya tiene {option}={value}: el fallo no cambiaría nada.", option=option, value=value)
+        )
+    target.undone_by_command("CONFIG", "SET", option, before)
+    target.store("CONFIG", "SET", option, value)
+
+
+def _bend_link(target: Target, **mode: Any) -> None:
+    control = target.place(CONTROL)
+    before = files.read_text(control)
+    target.undone_by(undo.write(control, before))
+    files.replace(control, json.dumps(mode))
+    if not is_in_time(lambda: taken(control).exists() and json.loads(files.read_text(taken(control))) == mode, QUIET):
+        raise SuiteError(_("El relé no contesta."))
+
+
+def _cut_cable(target: Target) -> None:
+    cable = files.read_text(target.place(CABLE)).split()
+    target.undone_by(undo.run(*cable, "up"))
+    subprocess.run([*cable, "down"], check=True, capture_output=True, timeout=10)
+
+
+def _set_receptor(target: Target, model: str) -> None:
+    chosen = parse(model)
+    if not isinstance(chosen, Model):
+        raise SuiteError(_("«{model}» no es un receptor simulado.", model=model))
+    client = store.connect(target.suite.store)
+    before = receptor_choice.read(client)
+    with store.translated():
+        kept = client.get(store.RECEPTOR_MODEL)
+    target.undone_by_command("SET", store.RECEPTOR_MODEL, str(kept or ""))
+    receptor_choice.choose(client, chosen, configured=before.configured if before else "")
+
+
+def _delete_file(target: Target, name: str) -> None:
+    path = target.suite.logs_dir / name
+    try:
+        path.unlink()
+    except OSError as exc:
+        raise SuiteError(files.in_words(exc)) from exc
+
+
+def _fill_disk(target: Target) -> None:
+    filler = target.suite.logs_dir / "filler"
+    room = os.statvfs(target.suite.logs_dir)
+    if room.f_bavail * room.f_frsize > FULL:
+        raise SuiteError(_("El disco de {path} no es uno pequeño que se pueda llenar.", path=target.suite.logs_dir))
+    target.undone_by(undo.remove(filler))
+    try:
+        with filler.open("xb", buffering=0) as file:
+            while True:
+                file.write(bytes(4_096))
+    except OSError as exc:
+        if exc.errno != errno.ENOSPC:
+            raise SuiteError(files.in_words(exc)) from exc
+
+
+def _slow_disk(target: Target) -> None:
+    delay = target.place(SLOW)
+    target.undone_by(undo.write(delay, "0"))
+    files.replace(delay, "1000")
+
+
+def _set_clock(target: Target, hours: int) -> None:
+    offset = target.place(CLOCK)
+    target.undone_by(undo.write(offset, "0"))
+    files.replace(offset, str(hours * 3_600))
+
+
+def _overload(target: Target, rate: int) -> None:
+    out = target.settings.var_dir / undo.FOLDER / BURST
+    shutil.rmtree(out, ignore_errors=True)
+    words = ["--rate", f"{rate}/s", "--duration", "60s", "--out", str(out), "--name", "burst", "--settle", "0s"]
+    burst = start_load([*words, "--url", f"{target.suite.url}/status"], target.environment)
+    _bursts.append(burst)
+    is_in_time(lambda: burst.poll() is not None or has_records(out / "latest"), _BURST_STARTS)
+    if not has_records(out / "latest"):
+        raise SuiteError(_("La carga no ha empezado."))
+
+
+def _hold_connections(target: Target, count: int) -> None:
+    host, port = target.suite.url.removeprefix("http://").rsplit(":", 1)
+    for _number in range(min(count, sockets_allowed() - 64)):
+        held = socket.create_connection((host.strip("[]"), int(port)), timeout=5)
+        held.sendall(b"GET /status HTTP/1.1\r\n")  # and never the rest
+        _held.append(held)
+
+
+def let_go() -> None:
+    """End what lives in this process: it needs no file, since it ends with it."""
+    while _held:
+        _held.pop().close()
+    while _bursts:
+        burst = _bursts.pop()
+        burst.send_signal(signal.SIGTERM)
+        burst.wait(30)
+
+
+INJECTIONS: dict[str, Callable[..., None]] = {  # by the names that the catalogue has for them
+    action.__name__.removeprefix("_"): action
+    for action in (
+        *(_nothing, _kill, _pause, _restart, _drop_connections, _freeze_writes, _configure, _bend_link, _cut_cable),
+        *(_set_receptor, _delete_file, _fill_disk, _slow_disk, _set_clock, _overload, _hold_connections),
+    )
+}

@@ -1,0 +1,57 @@
+"""Times from another system's journals that a run's trails do not have: of failed requests, and of a new worker."""
+
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
+
+from celery_accounting.event import Event, Kind, parse
+from comun import files
+from experimento.account.accounting import request_of
+from experimento.account.journals import Journals
+from experimento.system.application import Evidence
+
+_WAITED = 250_000  # microseconds in a queue from which a message was waiting for a worker
+
+
+def ended_at(evidence: Evidence, journals: Journals, ids: Sequence[str]) -> dict[str, int]:
+    """Return the time of the last event of each of these requests whose tasks have all ended (microseconds).
+
+    Raises ConfigurationError or StoreUnavailable.
+    """
+    last: dict[str, int] = {}
+    unfinished = set[str]()
+    for task_id, task in journals.tasks.items():
+        request = request_of(task_id, journals.tasks)
+        last[request] = max(last.get(request, 0), task.at)
+        if not (task.finished or task.failed or task.rejected or task.revoked):
+            unfinished.add(request)
+    requests = {each: request_of(name, journals.tasks) for each, name in evidence.known_as(ids).items()}
+    return {each: last[request] for each, request in requests.items() if request in last and request not in unfinished}
+
+
+def events_since(journals: Journals, start: int) -> Iterator[Event]:
+    """Yield the publications and receipts from `start` on (microseconds). Raises OSError."""
+    for path in journals.files():
+        with suppress(FileNotFoundError), files.open_bytes(path, "rb") as lines:  # it may have been rotated
+            for line in lines:
+                with suppress(ValueError):  # the account reports unreadable lines
+                    event = parse(line.decode(errors="replace").rstrip("\n"))
+                    if event.kind in (Kind.PUBLISHED, Kind.RECEIVED) and int(event.time) >= start:
+                        yield event
+
+
+def replacement_ready(events: Iterable[Event], injected: int, undone: int) -> int:
+    """Return when a worker that replaced a stopped one received its first message; 0 if the journals do not show it.
+
+    A stopped worker received messages before the fault and none after it. The time counts only if the message had to
+    wait: otherwise the new worker was idle, and ready earlier.
+    """
+    ordered = sorted(events, key=lambda event: int(event.time))
+    published = {event.task: int(event.time) for event in reversed(ordered) if event.kind == Kind.PUBLISHED}
+    receipts = [event for event in ordered if event.kind == Kind.RECEIVED]
+    old = {event.process for event in receipts if int(event.time) < injected}
+    stopped = old - {event.process for event in receipts if int(event.time) > undone + _WAITED}
+    queues = {event.detail for event in receipts if event.process in stopped}
+    first = next((event for event in receipts if event.process not in old and event.detail in queues), None)
+    if first is None or int(first.time) - published.get(first.task, int(first.time)) < _WAITED:
+        return 0
+    return int(first.time)

@@ -1,0 +1,45 @@
+"""The state that the steps of one Chaos Toolkit experiment share. They run in one process, the load in a thread."""
+
+import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+
+@dataclass
+class Trial:
+    """One experiment so far. Times are microseconds since the epoch."""
+
+    load: subprocess.Popen[bytes] | None = None
+    pointer: Path | None = None  # the file into which the load writes the path of its run
+    fault: str = ""
+    injected: int = 0
+    undone: int = 0
+    back: int | None = 0  # when the killed or restarted process ran again; None: never; 0: no such process
+    steady: bool = False  # the last result of the steady-state probe
+    failure: str = ""  # the error of the first step that failed
+
+    @property
+    def has_begun(self) -> bool:
+        return self.load is not None or bool(self.fault or self.failure)
+
+    @property
+    def is_loading(self) -> bool:
+        return self.load is not None and self.load.returncode is None
+
+    @property
+    def is_over(self) -> bool:
+        """Whether there is an outcome: a failure, or a finished load and a fault that was undone."""
+        return bool(self.failure) or (self.load is not None and not self.is_loading and bool(self.undone))
+
+    @contextmanager
+    def step(self) -> Iterator[None]:
+        """Record a failed step, after which Chaos Toolkit goes on, and kill the load before it reports a verdict."""
+        try:
+            yield
+        except Exception as exc:
+            self.failure = self.failure or str(exc) or type(exc).__name__
+            if self.load is not None:
+                self.load.kill()
+            raise
