@@ -4,6 +4,7 @@ An outage lasts from the intended time of the first request that is not served t
 called by the summary.
 """
 
+from bisect import bisect_left
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -14,12 +15,14 @@ from numpy.typing import NDArray
 
 from experimento.judgement.intervals import ALPHA, Flags, Floats, Interval
 from experimento.judgement.measures import held
+from experimento.judgement.time_claim import gaps_of
 from experimento.judgement.verdict import Verdict, compare_with_target
 from experimento.runs.records import Outcome, Record
 
 REPAIRS = 5  # of fewer no mean time is told
 _LISTED = 100
 _REFUSED = (Outcome.REFUSED, Outcome.FAILED, Outcome.UNKNOWN)
+_NEARLY = 0.999  # of the observed time: the rest is the rounding of a constant pace
 _SIZES = 1_000  # lengths that are tried for the longest outages that a verdict holds against
 
 
@@ -32,6 +35,14 @@ class Outages:
     begins: Floats
     lasted: Floats
     requests: NDArray[np.int64]  # two columns: the places of its first request and of the next one that was served
+    gaps: Floats | None = None  # from each request to the next
+
+    def covered(self, size: float) -> float:
+        """Return the time in which an outage of this length would have met a request."""
+        if self.gaps is None:
+            return self.observed
+        covered = float(np.minimum(self.gaps, size).sum())
+        return self.observed if covered > _NEARLY * self.observed else covered
 
     @property
     def down(self) -> float:
@@ -53,6 +64,7 @@ def find_outages(intended: NDArray[np.int64], served: Flags) -> Outages:
         begins=intended[:1] + begins,
         lasted=ends - begins,
         requests=requests,
+        gaps=gaps_of(intended),
     )
 
 
@@ -100,8 +112,7 @@ def judge_time(outages: Outages, worth: float, target: float | None) -> dict[str
 def availability(outages: Outages, size: float) -> Interval:
     """Return the exact bounds of the share of time in which a service is up whose outages last `size` at the most."""
     few, many = expected(outages.down / size)
-    scale = size / outages.observed
-    return Interval(max(0.0, 1 - many * scale), 1 - few * scale)
+    return Interval(max(0.0, 1 - many * (size / outages.covered(size))), 1 - few * (size / outages.observed))
 
 
 def tolerated(outages: Outages, size: float, target: float) -> float:
@@ -110,7 +121,11 @@ def tolerated(outages: Outages, size: float, target: float) -> float:
 
     allowed = (1 - target) * outages.observed
     sizes = np.geomspace(size, max(size, allowed), _SIZES)
-    return float(sizes[gammaincc(outages.down / sizes + 1, allowed / sizes) <= ALPHA].max(initial=size))
+
+    def fails(size: float) -> bool:
+        return bool(gammaincc(outages.down / size + 1, (1 - target) * outages.covered(size) / size) > ALPHA)
+
+    return float(sizes[max(0, bisect_left(sizes.tolist(), True, key=fails) - 1)])
 
 
 def expected(count: float) -> tuple[float, float]:

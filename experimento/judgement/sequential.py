@@ -11,6 +11,7 @@ from comun.figures import percent
 from comun.language import _
 from experimento.judgement.intervals import ALPHA, LEAST_WORTH, outage_shown
 from experimento.judgement.outage import declared
+from experimento.judgement.time_claim import bets_prove
 from experimento.judgement.verdict import Verdict
 
 _VOLLEYS = 2  # requests of each user at least, on average, before a run may be decided
@@ -131,6 +132,26 @@ class SequentialTest:
         return evidence.met_from()
 
 
+class TimeTest:
+    """The same bets on time, against outages of at most `size` microseconds; see `time_claim`."""
+
+    def __init__(self, target: float, size: float) -> None:
+        self._target, self._size = target, size
+        self._observed = self._down = self._gap = 0.0
+        self._last: tuple[int, bool] | None = None
+
+    def add(self, intended: int, good: bool) -> None:
+        """Take one more request, in the order of the intended times."""
+        if self._last is not None:
+            self._gap = min(intended - self._last[0], self._size)
+            self._observed += self._gap
+            self._down += 0 if self._last[1] else self._gap
+        self._last = intended, good
+
+    def is_met(self) -> bool:
+        return bets_prove(self._observed + self._gap, self._down, self._size, self._target)
+
+
 class InOrder:
     """Feeds a test from requests as they end, in the order in which they were *intended*.
 
@@ -139,7 +160,9 @@ class InOrder:
     before the requests reach far enough.
     """
 
-    def __init__(self, test: SequentialTest, reach: Reach | None = None) -> None:
+    def __init__(self, test: SequentialTest, reach: Reach | None = None, by_time: TimeTest | None = None) -> None:
+        """With `by_time`, a MET waits until that test agrees."""
+        self._by_time = by_time
         self.judged = 0
         self._test = test
         self._reach = reach or Reach()
@@ -158,12 +181,17 @@ class InOrder:
             self._first = self._first if self.judged else intended
             self.judged += 1
             self._test.add(good)
+            if self._by_time is not None:
+                self._by_time.add(intended, good)
             far = self.judged >= self._reach.requests and intended - self._first >= self._reach.span
-            if far and (verdict := self._test.verdict()):
+            verdict = self._test.verdict() if far else None
+            if verdict and (verdict is not Verdict.MET or self._by_time is None or self._by_time.is_met()):
                 return verdict
         return None
 
 
 def in_order(target: float, plan: Mapping[str, Any]) -> InOrder:
     """Return the test of a run with that `run.json`: the running load and the judging of it use the same one."""
-    return InOrder(SequentialTest(target, outage_of(plan)), reach_of(plan))
+    outage = declared(plan)
+    by_time = TimeTest(target, outage.seconds * 1e6) if outage and outage.seconds else None
+    return InOrder(SequentialTest(target, outage_of(plan)), reach_of(plan), by_time)

@@ -1,7 +1,6 @@
 """`python -m experimento plan`: how long a run has to be, and what a run of some length can prove."""
 
-from collections.abc import Iterable
-from dataclasses import replace
+from collections.abc import Iterable, Mapping
 from math import ceil
 from typing import Any
 
@@ -17,14 +16,14 @@ from comun.language import _, ngettext
 from experimento.exits import Exit
 from experimento.judgement.options import outage
 from experimento.judgement.outage import Outage
-from experimento.judgement.planning import Aim
+from experimento.judgement.planning import Aim, aim_for
 from experimento.judgement.requirements import parse
-from experimento.judgement.sequential import outage_of
 from experimento.quantities import Rate
 from experimento.screen import make_screen
 from experimento.system import option
 from experimento.system.reading import System
 from experimento.workload import options
+from experimento.workload.arrivals import Arrivals
 
 _PARTS = (1, 0.7, 0.5, 0.3, 0.2, 0.1, 0.05, 0)  # of the failures that the target allows: the points of the curve
 _TARGETS = (0.9, 0.95, 0.99, 0.995, 0.999, 0.9999)
@@ -53,6 +52,7 @@ class Share(click.ParamType[float]):
       python -m experimento plan --requests 1000
       python -m experimento plan --target 99.9% --expected 99.99% --outage 20
       python -m experimento plan --outage 5s --rate 100/s
+      python -m experimento plan --outage 5s --rate 100/s --arrivals poisson
 
     Termina con 0, o con 64 si la orden está mal escrita.
     """)
@@ -69,6 +69,13 @@ class Share(click.ParamType[float]):
 @outage
 @click.option("--requests", type=click.IntRange(1, 10**9), metavar="N", help=_("Qué pueden demostrar N peticiones."))
 @click.option("--rate", type=Rate(), help=_("Peticiones que llegan por segundo, como 200/s."))
+@click.option(
+    "--arrivals",
+    type=click.Choice([kind.value for kind in Arrivals]),
+    default=Arrivals.CONSTANT.value,
+    show_default=True,
+    help=_("Con --rate: a ritmo constante, o como usuarios independientes (Poisson)."),
+)
 @options.threads(default=100)
 @options.pause
 @click.pass_context
@@ -85,29 +92,40 @@ def command(
     rate: float | None,
     threads: int,
     pause: float,
+    arrivals: str = Arrivals.CONSTANT.value,
 ) -> Exit:
-    if described and ctx.get_parameter_source("requests") is not ParameterSource.COMMANDLINE:
+    if described and not _is_given(ctx, "requests"):
         requests = None  # those of the file are of each user
     _refuse_mixture(ctx, "rate", "threads", "pause")
     _refuse_mixture(ctx, "requests", "expected", "power")
+    if _is_given(ctx, "threads") or _is_given(ctx, "pause"):
+        rate = None  # that of the file
+    elif not _is_given(ctx, "rate") and {"shape", "replay"} & set(ctx.default_map or ()):
+        click.echo(_("Aviso: este plan no vale para el perfil o la carga grabada del archivo."), err=True)
+    if _is_given(ctx, "arrivals") and not rate:
+        raise click.UsageError(_("--arrivals necesita --rate."))
     pace = rate or (threads / pause if pause else None)
     if outage and outage.seconds and pace is None:
         raise click.UsageError(_("Un corte en tiempo necesita un ritmo: --rate, o una pausa mayor que cero."))
-    load = {"rate": rate} if rate else {"threads": threads, "pause": pause}
-    hit = outage_of({"outage": outage.text if outage else None, **load})
-    aim = Aim(target, (1 - confidence) / 2, hit)
+    model = {"rate": rate, "arrivals": arrivals} if rate else {"threads": threads, "pause": pause}
+    load = {"outage": outage.text if outage else None, **model}
+    aim = aim_for(target, (1 - confidence) / 2, load)
     if requests is None:
         requests = _tell_needed(aim, expected or 1 - (1 - target) / 10, power, pace)
     else:
-        _tell_proven(aim, requests, pace)
+        _tell_proven(aim, load, requests, pace)
     if aim.allowed(requests) is not None:
         _draw(aim, requests)
     return Exit.MET
 
 
+def _is_given(ctx: click.Context, name: str) -> bool:
+    return ctx.get_parameter_source(name) is ParameterSource.COMMANDLINE
+
+
 def _refuse_mixture(ctx: click.Context, option: str, *others: str) -> None:
     """Refuse options that another one leaves without a meaning."""
-    given = [name for name in (option, *others) if ctx.get_parameter_source(name) is ParameterSource.COMMANDLINE]
+    given = [name for name in (option, *others) if _is_given(ctx, name)]
     if given[:1] == [option] and given[1:]:
         raise click.UsageError(_("--{option} no va con --{other}.", option=given[1], other=option))
 
@@ -129,11 +147,11 @@ def _tell_needed(aim: Aim, expected: float, power: float, pace: float | None) ->
     return aim.needed(outages)
 
 
-def _tell_proven(aim: Aim, requests: int, pace: float | None) -> None:
+def _tell_proven(aim: Aim, load: Mapping[str, Any], requests: int, pace: float | None) -> None:
     """Show which targets so many requests can prove."""
     rows = []
     for target in sorted({*_TARGETS, aim.target}):
-        one = replace(aim, target=target)
+        one = aim_for(target, aim.alpha, load)
         needed, allowed = one.needed(0), one.allowed(requests)
         proven = _("no bastan") if allowed is None else count(allowed)
         rows.append((percent(target, _DIGITS), count(needed), _lasting(needed, pace), proven))
@@ -170,7 +188,11 @@ def _lasts(pace: float | None) -> str:
 
 
 def _lasting(requests: int, pace: float | None) -> str:
-    return spoken(ceil(requests / pace)) if pace else "—"
+    if not pace:
+        return "—"
+    seconds = ceil(requests / pace)
+    unit = 1 if seconds < 3_600 else 60 if seconds < 86_400 else 3_600  # `spoken` would round down to it
+    return spoken(ceil(seconds / unit) * unit)
 
 
 def _draw(aim: Aim, requests: int) -> None:

@@ -67,3 +67,17 @@ def test_what_cannot_be_planned_is_said(words: list[str], says: str) -> None:
     with pytest.raises(click.UsageError) as caught:
         plan(*words)
     assert says in caught.value.message
+
+
+def test_poisson_arrivals_need_a_longer_run_than_a_constant_pace() -> None:
+    constant, poisson = (
+        next(row for row in rows(plan("--outage", "5s", "--rate", "1/s", "--arrivals", kind)) if row[0] == "0")
+        for kind in ("constant", "poisson")
+    )
+    assert int(poisson[1].replace(" ", "")) > 3 * int(constant[1].replace(" ", ""))
+    with pytest.raises(click.UsageError, match="--arrivals necesita --rate"):
+        plan("--arrivals", "poisson")
+
+
+def test_a_duration_is_rounded_up() -> None:
+    assert ["0", "369", "1 h 2 min", "69 %"] in rows(plan("--rate", "0.1/s"))  # 1 h 1 min 30 s

@@ -1,0 +1,44 @@
+"""The best case of a run whose load generator reached its own limits. Pure; called by the judge."""
+
+from dataclasses import replace
+
+import numpy as np
+
+from comun.figures import count
+from comun.language import _, ngettext
+from experimento.judgement.measures import Measures
+from experimento.runs.latency import END_TO_END, GET
+from experimento.runs.run_folder import Run
+
+
+def has_unjudged(run: Run) -> bool:
+    """Tell whether a limit of the client ended any request."""
+    return any(record.client_limit for record in run.counted)
+
+
+def excuse_client(run: Run, measures: Measures) -> tuple[Measures, str] | None:
+    """Return the measures as a perfect client might have seen them, and the cause; None if there is no difference.
+
+    Requests that a limit of the client ended are served at once, and the generator's lag is no part of a latency.
+    A "not met" stands only if these measures give it too.
+    """
+    limited = np.array([bool(record.client_limit) for record in run.counted], bool)
+    lag = np.array([record.lag or 0 for record in run.counted], float)
+    if not limited.any() and not lag.any():
+        return None
+    from_intended = (GET, END_TO_END, *run.timed_hops[:1])
+    stages = {
+        name: np.where(limited, 0.0, times - lag if name in from_intended else times)
+        for name, times in measures.stages.items()
+    }
+    served = measures.served | limited | (measures.answered & (stages[END_TO_END] <= run.deadline * 1e6))
+    if unjudged := int(limited.sum()):
+        cause = ngettext(
+            "{n} petición terminó por un límite del cliente",
+            "{n} peticiones terminaron por un límite del cliente",
+            unjudged,
+            n=count(unjudged),
+        )
+    else:
+        cause = _("parte de la latencia es retraso del propio generador")
+    return replace(measures, served=served, stages=stages), cause
