@@ -15,7 +15,8 @@ from comun.settings import Settings
 from experimento.exits import Exit
 from experimento.judgement.intervals import ALPHA
 from experimento.judgement.judge_folder import usual
-from experimento.judgement.options import require, requirements
+from experimento.judgement.options import outage, require, requirements
+from experimento.judgement.outage import Outage
 from experimento.judgement.requirements import Requirement
 from experimento.progress import make_console
 from experimento.quantities import Seconds
@@ -24,14 +25,16 @@ from experimento.runs.latency import HOPS
 from experimento.screen import make_screen, painter
 from experimento.system import option
 from experimento.system.reading import System
-from experimento.workload import options
+from experimento.workload import load_options, options
+from experimento.workload.arrivals import Arrivals
 from experimento.workload.capacity import MAX_PROBES, Capacity, search
 from experimento.workload.capacity_report import conclusion, document, page, scalability, spoken_load, table
 from experimento.workload.load import Closed, Open
 from experimento.workload.probing import Prober, Stopped
-from experimento.workload.run import Order, Run
+from experimento.workload.run import Order, Run, requests_to_prove
 
 _RESERVE = 3  # times the requests that would prove a share if none failed: a few failures must not hide the capacity
+_MARGIN = 1.2  # times the requests that prove a share against a declared outage
 _LEAST = 100  # requests of a probe
 _AFTERWARDS = 2.0  # seconds in which a probe's last answers come and it is reconciled and judged
 _ANSWER = 0.01  # seconds an answer takes at least, so that no pause at all does not mean no requests at all
@@ -55,9 +58,9 @@ _ANSWER = 0.01  # seconds an answer takes at least, so that no pause at all does
 @click.option(
     "--by",
     type=click.Choice(["threads", "rate"]),
-    default="threads",
-    show_default=True,
-    help=_("Qué se busca: hilos a la vez, o peticiones por segundo."),
+    help=_(
+        "Qué se busca: hilos a la vez, o peticiones por segundo. Por omisión, hilos, salvo que el archivo dé un ritmo."
+    ),
 )
 @options.number("--start", type=click.IntRange(1, 100_000), default=25, help=_("Primera carga."))
 @options.number("--highest", type=click.IntRange(1, 100_000), default=5_000, help=_("Mayor carga."))
@@ -69,16 +72,20 @@ _ANSWER = 0.01  # seconds an answer takes at least, so that no pause at all does
     help=_("Lo que dura una prueba al menos."),
 )
 @options.pause
+@options.lockstep
+@load_options.arrivals
+@load_options.seed
 @option.experiment
 @options.url
 @options.timeout
 @options.settle
 @require
+@outage
 @options.number("--probes", type=click.IntRange(1, 40), default=MAX_PROBES, help=_("Pruebas como mucho."))
 @options.out
 def command(
     *,
-    by: str,
+    by: str | None,
     start: int,
     highest: int,
     duration: float,
@@ -90,6 +97,10 @@ def command(
     texts: tuple[str, ...],
     probes: int,
     out: Path,
+    lockstep: bool = False,
+    arrivals: str = Arrivals.CONSTANT,
+    seed: int = 0,
+    outage: Outage | None = None,
 ) -> Exit:
     """Search, and tell what was found."""
     if start > highest:
@@ -97,15 +108,19 @@ def command(
     settings = Settings.load()
     wanted = requirements(texts, described.hops if described else HOPS)
     system = option.system_of(described, url, settings)
-    least = enough(wanted or usual())
+    by = by or _default_by(system)
+
+    def model_of(load: int, least: int) -> Closed | Open:
+        if by == "rate":
+            return Open(load, max(duration, ceil(least / load)), Arrivals(arrivals), seed)
+        return Closed(load, max(ceil(duration / (pause + _ANSWER)), ceil(least / load)), pause, lockstep, seed)
 
     def order(load: int) -> Order:
-        model: Closed | Open
-        if by == "rate":
-            model = Open(load, max(duration, ceil(least / load)))
-        else:
-            model = Closed(load, max(ceil(duration / (pause + _ANSWER)), ceil(least / load)), pause)
-        return Order(system=system, model=model, timeout=timeout, settle=settle, requirements=wanted)
+        least = enough(wanted or usual())
+        if outage is not None:
+            least = max(least, ceil(_MARGIN * requests_to_prove(wanted or usual(), model_of(load, least), outage)))
+        model = model_of(load, least)
+        return Order(system=system, model=model, timeout=timeout, settle=settle, requirements=wanted, outage=outage)
 
     console = make_console()
     each = _seconds(order(start).model)
@@ -119,11 +134,23 @@ def command(
         found = search(prober, start=start, highest=highest, most=probes)
         if found.proven:
             return Exit.MET
-        return Exit.INCONCLUSIVE if found.generator_limited or found.is_unknown else Exit.NOT_MET
+        is_refuted = any(done.exit is Exit.NOT_MET for done in prober.done) and not found.generator_limited
+        return Exit.NOT_MET if is_refuted else Exit.INCONCLUSIVE
     except Stopped as exc:
         return exc.code
     finally:
         _tell(prober, found or Capacity(tuple(prober.probes)), folder, by)
+
+
+def _default_by(system: System) -> str:
+    """Search in the load model of the experiment file, unless options of the other model are typed."""
+    ctx = click.get_current_context()
+    if load_options.typed(ctx, ("pause", "lockstep")):
+        return "threads"
+    is_open = load_options.typed(ctx, ("arrivals",)) or any(
+        getattr(system.tables.load, way) for way in load_options.WAYS
+    )
+    return "rate" if is_open else "threads"
 
 
 def _seconds(model: Closed | Open) -> float:
