@@ -1,6 +1,6 @@
 """Times from another system's journals that a run's trails do not have: of failed requests, and of a new worker."""
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 
 from celery_accounting.event import Event, Kind, parse
@@ -39,14 +39,17 @@ def events_since(journals: Journals, start: int) -> Iterator[Event]:
                         yield event
 
 
-def replacement_ready(events: Iterable[Event], injected: int, undone: int) -> int:
+def replacement_ready(events: Iterable[Event], sent: Mapping[str, int], injected: int, undone: int) -> int:
     """Return when a worker that replaced a stopped one received its first message; 0 if the journals do not show it.
 
     A stopped worker received messages before the fault and none after it. The time counts only if the message had to
-    wait: otherwise the new worker was idle, and ready earlier.
+    wait: otherwise the new worker was idle, and ready earlier. `sent` has the times of the load's own requests, by id:
+    a task that the load publishes has no publication in any journal.
     """
     ordered = sorted(events, key=lambda event: int(event.time))
-    published = {event.task: int(event.time) for event in reversed(ordered) if event.kind == Kind.PUBLISHED}
+    published = dict(sent) | {
+        event.task: int(event.time) for event in reversed(ordered) if event.kind == Kind.PUBLISHED
+    }
     receipts = [event for event in ordered if event.kind == Kind.RECEIVED]
     old = {event.process for event in receipts if int(event.time) < injected}
     stopped = old - {event.process for event in receipts if int(event.time) > undone + _WAITED}

@@ -127,7 +127,8 @@ def measure_fault(
             evidence = Evidence(scope.system or read(STOCK, variables(scope.settings)), scope.settings)
             journals, _asked = evidence.question(None, 0)
             if back:
-                back = max(back, replacement_ready(events_since(journals, start), *times))
+                sent = {each.id: each.intended for each in run.records if each.id}
+                back = max(back, replacement_ready(events_since(journals, start), sent, *times))
             journals.read()
             ended = ended_at(evidence, journals, list(accepted))
             unknown = evidence.unknown(accepted, start, end)

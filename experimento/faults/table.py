@@ -50,7 +50,7 @@ def row(played: Played) -> list[str]:
         return [name, *["—"] * 9, verdict(played)]
     figures = [known(number) for number in (found.accepted, found.lost, found.duplicated, found.unknown)]
     phases = [phase(part) for part in (found.before, found.during, found.after)]
-    return [name, *phases, *figures, duration(found.outage), _time(found.recovery), verdict(played)]
+    return [name, *phases, *figures, _time(found.outage or None), _time(found.recovery), verdict(played)]
 
 
 def known(number: int | None) -> str:

@@ -213,8 +213,8 @@ class Described(Target):
 
 
 def is_there(process: Process, folder: Path) -> bool:
-    """Tell whether a process of another system runs."""
+    """Tell whether a process of another system runs. One that an earlier fault left paused does not."""
     try:
-        return bool(processes.find(process, folder))
-    except SuiteError:
+        return bool(psutil.Process(processes.find(process, folder)[0]).status() != psutil.STATUS_STOPPED)
+    except (SuiteError, psutil.NoSuchProcess):
         return False

@@ -198,4 +198,4 @@ def born(pid: int) -> str | None:
     try:
         return Path(f"/proc/{pid}/stat").read_text("utf-8", errors="replace").rpartition(")")[2].split()[19]
     except OSError:
-        return "" if psutil.pid_exists(pid) else None
+        return None if Path("/proc/self/stat").exists() else ""  # with /proc, it has just ended
