@@ -132,12 +132,12 @@ PLANS: dict[str, tuple[Load, str]] = {
     "the same, requests hang until a timeout of 10 s": (USERS, "timeout"),
     "`--threads 1 --outage 5s`": ({**USERS, "threads": 1}, ""),
 }
-RUNS = 300
+RUNS = 200
 
 
 def _claims(rng: np.random.Generator) -> Iterator[tuple[Cell, ...]]:
     for name, (load, requests, length, hang) in CLAIMS.items():
-        runs = RUNS // 3 if load.get("sequential") else RUNS
+        runs = RUNS // 2 if load.get("sequential") else RUNS
         shares = (claimed(rng, load, requests, share, length=length, hang=hang, runs=runs) for share in (0.011, 0.001))
         yield name, f"{requests:,}", *((share, runs) for share in shares)
 
