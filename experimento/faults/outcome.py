@@ -54,7 +54,7 @@ class Result:
     required: float  # the share of the requests that has to be served
     summary: Mapping[str, Any] = field(default_factory=dict)  # the judge's, as `load` and `report` give it
     watched: int | None = None  # how long requests went on after the fault's end; negative: they stopped before it
-    undecided: int = 0  # accepted requests whose end is unknown
+    undecided: int = 0  # requests whose end is unknown, or that a limit of the load generator ended
 
     @property
     def broken(self) -> bool:
@@ -107,7 +107,7 @@ def result(
         required=required,
         summary=summary,
         watched=max((record.intended for record in run.records), default=0) - undone,
-        undecided=undecided(run, measures),
+        undecided=undecided(run, measures) + sum(record.client_limit for record in run.records),
     )
 
 

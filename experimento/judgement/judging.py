@@ -10,12 +10,14 @@ import numpy as np
 from comun.durations import spoken
 from comun.figures import count, percent
 from comun.language import _, ngettext
+from experimento.judgement.client_limits import excuse_client
 from experimento.judgement.intervals import Flags, Floats, longest_failure_run
 from experimento.judgement.measures import Measures, share_of_time, undecided, untimed, with_served
 from experimento.judgement.outage import declared, requests_of
 from experimento.judgement.requirements import Kind, Requirement
 from experimento.judgement.sequential import in_order, outage_of
 from experimento.judgement.several import tell_refuting
+from experimento.judgement.time_claim import with_time_claim
 from experimento.judgement.verdict import Judgement, Verdict, judge, unproven_outage
 from experimento.judgement.wording import between, duration, too_few
 from experimento.runs.latency import GET
@@ -62,6 +64,14 @@ def judge_all(
             else item
             for item, requirement in zip(items, requirements, strict=True)
         ]
+    if excused := excuse_client(run, measures):
+        best, cause = with_served(excused[0], unknown), excused[1]
+        items = [
+            _excused(item, _judge_one(run, best, requirement, against), cause)
+            if requirement.kind is not Kind.COUNT and item["verdict"] != Verdict.MET
+            else item
+            for item, requirement in zip(items, requirements, strict=True)
+        ]
     if run.plan.get("abandoned"):
         items = [_unfinished(item) for item in items]
     if run.missing_records:
@@ -69,7 +79,7 @@ def judge_all(
     elif run.expects_reconciliation and not run.reconciled:
         items = [item if item["subject"] == GET else _unproven(item, _UNRECONCILED) for item in items]
     for item in items:
-        item["groups_time"] = item["groups"] and round(item["groups"] * pace)
+        item["groups_time"] = item["groups"] and item.get("groups_time")
     return tell_refuting(items)
 
 
@@ -79,6 +89,13 @@ def _doubted(item: Item, best: Item, unknown: int) -> Item:
         return item
     told = _("{reason}; de {n} no se sabe cómo terminaron", reason=item["reason"], n=count(unknown))
     return {**item, "verdict": Verdict.INCONCLUSIVE.value, "reason": told, "groups": None}
+
+
+def _excused(item: Item, best: Item, cause: str) -> Item:
+    """Refuse a NOT_MET that rests on the load generator's own limits, and name them where they matter."""
+    if best["verdict"] in (item["verdict"], Verdict.NOT_MET):
+        return item
+    return {**item, "verdict": Verdict.INCONCLUSIVE.value, "reason": f"{item['reason']}; {cause}"}
 
 
 def _unfinished(item: Item) -> Item:
@@ -102,14 +119,18 @@ def _judge_one(run: Run, measures: Measures, requirement: Requirement, against: 
     if requirement.kind is Kind.TIME and requirement.subject != GET and not run.timed_hops:
         return _item(requirement, Verdict.INCONCLUSIVE, _UNTIMED)
     if requirement.kind is Kind.TIME:
-        return _per_request(_judge_latency(requirement, measures, against), run.plan)
+        item = _per_request(_judge_latency(requirement, measures, against), run.plan)
+        return with_time_claim(item, measures.clock, _within(requirement, measures), run.plan, against.pace)
     if requirement.subject == "reported":
-        return _judge_share(requirement, measures.available[measures.answered], against)
+        available = measures.available[measures.answered]
+        item = _judge_share(requirement, available, against)
+        return with_time_claim(item, measures.clock[measures.answered], available, run.plan, against.pace)
     item = _judge_share(requirement, measures.served, against)
     if run.plan.get("sequential"):
         is_whole = len(run.records) >= (run.plan.get("planned") or 0)
         item = _judge_sequential(requirement, measures, run.plan, item, is_whole=is_whole)
-    return _per_request({**item, "by_time": share_of_time(measures.clock, measures.served)}, run.plan)
+    item = _per_request({**item, "by_time": share_of_time(measures.clock, measures.served)}, run.plan)
+    return with_time_claim(item, measures.clock, measures.served, run.plan, against.pace)
 
 
 def is_closed(plan: Mapping[str, Any]) -> bool:
@@ -180,13 +201,18 @@ def _percentile(times: Floats, share: float) -> float | None:
     return value if np.isfinite(value) else None
 
 
+def _within(requirement: Requirement, measures: Measures) -> Flags:
+    times = measures.stages[requirement.subject]  # NaN, no answer, is within no limit
+    return times < requirement.value if requirement.strict else times <= requirement.value
+
+
 def _judge_time(requirement: Requirement, measures: Measures, against: Against) -> Item:
     """Judge a percentile as a share: p99 < 500 ms says that at least 99 % of the requests take less than 500 ms.
 
     Every intended request counts; one without an answer took longer than any limit.
     """
     times = np.nan_to_num(measures.stages[requirement.subject], nan=np.inf)
-    within = times < requirement.value if requirement.strict else times <= requirement.value
+    within = _within(requirement, measures)
     judgement = judge(within, requirement.share, outage=against.outage)
     told = _("{good} de {total} dentro de {time}", **_counted(judgement), time=duration(requirement.value))
     item = _judged(requirement, judgement, told, against)

@@ -12,6 +12,7 @@ from numpy.typing import NDArray
 from comun.text import clean
 from experimento.exits import Exit
 from experimento.judgement.accounting import account_for_checks, account_for_requests, sample_trails
+from experimento.judgement.client_limits import has_unjudged
 from experimento.judgement.downtime import Outages, find_outages, judge_time, list_outages
 from experimento.judgement.gaps import find_gaps
 from experimento.judgement.intervals import LEAST_WORTH, Flags, Floats, exact, lower_bounds, upper_bounds
@@ -54,7 +55,7 @@ def summarize(run: Run, requirements: Sequence[Requirement]) -> dict[str, Any]:
     outages = find_outages(measures.clock, measures.served)
     broken = accounting is not None and not accounting["clean"]
     # An outage may hide in a gap, or be made of it.
-    has_gaps = gaps or undecided(run, measures) or run.plan.get("abandoned")
+    has_gaps = gaps or undecided(run, measures) or has_unjudged(run) or run.plan.get("abandoned")
     return {
         "version": VERSION,
         "name": clean(run.name),

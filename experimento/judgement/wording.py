@@ -104,6 +104,14 @@ def verdict_of(item: Mapping[str, Any]) -> str:
     verdict = Verdict(item["verdict"]).text
     if not item["groups"]:
         return verdict
+    if not item["groups_time"]:  # no duration is proven
+        return ngettext(
+            "{verdict}, frente a cortes de hasta una petición",
+            "{verdict}, frente a cortes de hasta {n} peticiones",
+            item["groups"],
+            verdict=verdict,
+            n=count(item["groups"]),
+        )
     return ngettext(
         "{verdict}, frente a cortes de hasta una petición o {time}",
         "{verdict}, frente a cortes de hasta {n} peticiones o {time}",

@@ -119,6 +119,21 @@ def warnings(fared: Fared, model: Closed | Open) -> list[str]:
                 worst=duration(fared.worst),
             )
         )
+    if fared.unjudged:
+        found.append(
+            ngettext(
+                "{n} petición no dice nada del servicio ({why}): no cuenta como servida ni puede refutar un requisito",
+                "{n} peticiones no dicen nada del servicio ({why}): no cuentan como servidas ni pueden refutar un "
+                "requisito",
+                fared.unjudged,
+                n=count(fared.unjudged),
+                why=fared.unjudged_reason,
+            )
+        )
+    if fared.proxy:
+        found.append(
+            _("las peticiones pasaron por el proxy {proxy}, que también se mide (NO_PROXY lo evita)", proxy=fared.proxy)
+        )
     if fared.stepped:
         found.append(_("el reloj de esta máquina se cambió durante la carga: los tiempos de los saltos no se juzgan"))
     if fared.unsent:
