@@ -2,17 +2,23 @@
 
 import socket
 import time
-from collections.abc import Callable, Collection, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from pathlib import Path
+from typing import Any
 
-from comun.errors import StoreUnavailable
+from comun.errors import ConfigurationError, StoreUnavailable
+from comun.language import _
+from comun.text import clean
 from experimento.account import broker
-from experimento.account.accounting import Account, Cause, Fate, Held, account, confirmed, request_of
+from experimento.account.accounting import Account, Fate, Held, account, confirmed, request_of
+from experimento.account.broker_address import BrokerAddress, with_prefix
+from experimento.account.effects import Ask, Together
+from experimento.account.evidence import Doubt, Source, State
 from experimento.account.journals import Journals
+from experimento.account.results import Results
 from experimento.account.structure import Part, held_against
 from experimento.account.tasks import Task
-from experimento.account.witnesses import Ask
 from experimento.supervision.undo import born
 
 _NAMESPACE = Path("/proc/self/ns/pid")  # its inode tells among which processes this one has its number
@@ -30,6 +36,14 @@ class Asked:
     longest: float = 600.0  # that a task takes: of another host nobody knows which processes live
     wait: float = 0.0  # for what is under way
     parts: Sequence[Part] = ()  # of which each request consists; none: nobody says so
+    transport_options: Mapping[str, Any] = field(default_factory=dict)
+    tls: Mapping[str, Any] | bool = False
+    queues: Collection[str] = ()  # read even if no journal names them
+    results: Results | None = None
+
+    @property
+    def broker(self) -> BrokerAddress:
+        return BrokerAddress(self.broker_url, with_prefix(self.transport_options, self.prefix), self.tls)
 
 
 def settled(
@@ -50,40 +64,114 @@ def settled(
     """
     end = time.monotonic() + asked.wait
     before: Collection[str] | None = None
+    is_second = False  # of two snapshots in a row
     while True:
+        has_time = time.monotonic() < end  # before the snapshot: a slow witness must not use up the wait
         try:
             found = look(journals, asked, reading)
-        except StoreUnavailable:
+        except (StoreUnavailable, ConfigurationError):
             if before is None or time.monotonic() >= end or is_stopped():
                 raise  # at the first look it is the address that is wrong
             time.sleep(_PAUSE)
             continue
         doubtful = found.of(Fate.LOST, Fate.INCOMPLETE)
-        unseen = any(ending.cause is Cause.NEVER_SENT for ending in doubtful.values())  # nobody can say that it is over
-        pending = time.monotonic() < end and not is_stopped() and (unseen or bool(found.of(Fate.UNDER_WAY)))
+        unseen = any(not ending.task for ending in doubtful.values())  # nobody can say that it is over
+        pending = has_time and not is_stopped() and (unseen or bool(found.of(Fate.UNDER_WAY)))
         if not pending and (before is not None or not doubtful):
-            return confirmed(found, before or ())
+            if is_second or not _has_done_without_end(found, journals):
+                return confirmed(found, before or ())
+            is_second = True
+            continue
         before = doubtful.keys()
         waiting(found)
         time.sleep(_PAUSE)
 
 
+def _has_done_without_end(found: Account, journals: Journals) -> bool:
+    """Tell whether a witness confirmed a request that ended after the journals were read: its times are missing."""
+    done = found.of(Fate.DONE, Fate.STARTED_TWICE)
+    is_unseen = bool(journals.folders) and any(not ending.task for ending in done.values())
+    pending = (task_id for task_id, task in found.tasks.items() if task.stage.is_pending)
+    return is_unseen or any(request_of(task_id, found.tasks) in done for task_id in pending)
+
+
 def look(journals: Journals, asked: Asked, reading: Callable[[int], object] = lambda _read: None) -> Account:
     """Look once. The journals are read on both sides of the broker: a message may leave it for a worker meanwhile."""
     journals.read(reading)
-    queues = {task.queue for task in journals.tasks.values() if task.queue}
-    held = broker.read(asked.broker_url, queues, asked.prefix) if asked.broker_url else Held()
+    tasks = journals.tasks
+    queues = {*asked.queues, *(task.queue for task in tasks.values() if task.queue)}
+    held = broker.read(asked.broker, queues) if asked.broker_url else Held()
     journals.read(reading)
-    effects = None
-    if asked.witness is not None:  # last: an effect is there before its task has ended
-        tasks = journals.tasks
-        effects = asked.witness(
-            {request_of(each, tasks) for each in tasks} if asked.accepted is None else asked.accepted
-        )
     lives = _Living(asked.longest)
+    # The witnesses come last: an effect is there before its task has ended.
+    witness, effects = _effects(journals, asked)
+    states, doubts = _states(journals, asked)
+    doubts += witness.doubts if witness else _unknown_to_journals(journals, asked, held)
     gaps = journals.gaps()
-    found = account(journals.tasks, held, gaps, lives=lives, effects=effects, accepted=asked.accepted)
-    return held_against(found, asked.parts, gaps)
+
+    def joined(held: Held) -> Account:
+        found = account(
+            tasks, held, gaps, lives=lives, effects=effects, accepted=asked.accepted, states=states, doubts=doubts,
+            counts_effects=witness is None or witness.counts,
+        )  # fmt: skip
+        return held_against(found, asked.parts, gaps)
+
+    found = joined(held)
+    doubt = None if held.doubts else _broker_doubt(found, asked, queues)
+    return joined(replace(held, doubts=(doubt,))) if doubt else found
+
+
+def _effects(journals: Journals, asked: Asked) -> tuple[Together | None, Mapping[str, int] | None]:
+    if asked.witness is None:
+        return None, None
+    tasks = journals.tasks
+    witness = asked.witness if isinstance(asked.witness, Together) else Together([("command", 1, asked.witness)])
+    began: dict[str, float] = {}
+    for task_id, task in tasks.items():
+        request = request_of(task_id, tasks)
+        began[request] = min(task.at / 1e6, began.get(request, task.at))
+    witness.request_of, witness.journaled = lambda name: request_of(name, tasks), began
+    return witness, witness(began.keys() if asked.accepted is None else asked.accepted)
+
+
+def _states(journals: Journals, asked: Asked) -> tuple[Mapping[str, State] | None, list[Doubt]]:
+    """Ask the result backends for every task of the requests. Their doubts only explain: they prove no loss."""
+    if asked.results is None:
+        return None, []
+    tasks = journals.tasks
+    ids = set(tasks)
+    if asked.accepted is not None:
+        requests = {request_of(name, tasks) for name in asked.accepted}
+        ids = {*asked.accepted, *(task_id for task_id in tasks if request_of(task_id, tasks) in requests)}
+    states = asked.results(ids, with_children=ids.isdisjoint(tasks))
+    return states, [Doubt(Source.WITNESS, reason, only=()) for reason in asked.results.doubts]
+
+
+def _unknown_to_journals(journals: Journals, asked: Asked, held: Held) -> Iterator[Doubt]:
+    """Doubt journals that know none of the accepted requests: they are another application's, or use other ids."""
+    if not asked.accepted or not journals.folders:
+        return
+    known = {*journals.tasks, *held.ids, *(request_of(task_id, journals.tasks) for task_id in journals.tasks)}
+    if known.isdisjoint(asked.accepted):
+        reason = _(
+            "ningún diario de {folders} conoce ninguna de las peticiones: revise la carpeta y el id "
+            "(CELERY_ACCOUNTING_ID, o [request.known_as])",
+            folders=clean(", ".join(map(str, journals.folders))),
+        )
+        yield Doubt(Source.JOURNAL, reason)
+
+
+def _broker_doubt(found: Account, asked: Asked, queues: Collection[str]) -> Doubt | None:
+    """Before calling a message lost, make sure that it does not wait in a place that was not read."""
+    lost = found.of(Fate.LOST)
+    if not lost:
+        return None
+    tasks = found.tasks
+    gone = {task_id for task_id, task in tasks.items() if task.stage.is_lost and request_of(task_id, tasks) in lost}
+    if not asked.broker_url:
+        return Doubt(Source.BROKER, _("no se leyó ningún broker: sus mensajes pueden seguir en él")) if gone else None
+    gone.update(request for request, ending in lost.items() if not ending.task)
+    return broker.misplaced(asked.broker, queues, gone) if gone else None
 
 
 class _Living:

@@ -1,10 +1,11 @@
 """Another system's evidence: the journals of its processes, its broker, and whoever knows the effects of a request."""
 
+from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
-from urllib.parse import quote
 
 from rich.console import Console
 
@@ -16,22 +17,27 @@ from comun.messages import Status
 from comun.settings import Settings
 from experimento.account import told
 from experimento.account.accounting import Account, Fate, request_of
+from experimento.account.effects import Effects
+from experimento.account.evidence import State
 from experimento.account.hops import path_of
 from experimento.account.journals import Journals
 from experimento.account.look import Asked, settled
+from experimento.account.results import Results
 from experimento.account.structure import ended
-from experimento.account.witnesses import Ask, Together, by_command, by_file, by_redis, by_sql, by_url, rows
+from experimento.account.witnesses import Ask, Together, rows
 from experimento.interrupt import Interrupt
 from experimento.progress import Bar
 from experimento.runs import records, run_folder, trails
 from experimento.runs.events import Event
+from experimento.runs.records import UnreadableRun
 from experimento.runs.trails import Trail
-from experimento.supervision import event_log, surroundings
-from experimento.system.answers import stands
+from experimento.supervision import event_log, fault_history, surroundings
+from experimento.system import sources
 from experimento.system.grammar import Witness, hop_names
 from experimento.system.reading import System
 
 _SAMPLES = 20  # of each kind of disagreement
+_FINDINGS = {Fate.LOST: "lost", Fate.EFFECT_TWICE: "duplicated"}
 _ENDS = {  # of a request → in a reconciliation, and in a trail
     Fate.DONE: ("available", Status.AVAILABLE),
     Fate.STARTED_TWICE: ("available", Status.AVAILABLE),
@@ -50,6 +56,8 @@ class Evidence:
     system: System
     settings: Settings
     lacking: Callable[[], Mapping[str, str]] = field(default=dict)  # which witness does not know a request
+    extra: Sequence[tuple[str, int, Ask]] = ()  # witnesses beside those of the file: name, effects a request, reader
+    started: float = 0.0  # when the first request was made, epoch seconds; 0: unknown
 
     def told(self) -> dict[str, Any]:
         """Return what `run.json` says of the system."""
@@ -66,10 +74,23 @@ class Evidence:
         """Wait until no request of the load is under way, at most `longest` seconds, and account for each of them.
 
         Trails and reconciliation go into the folder. Returns what more there is to say in `run.json`: which hops there
-        are, if the file does not. Raises ConfigurationError or StoreUnavailable if it cannot be done.
+        are, if the file does not. Raises ConfigurationError or StoreUnavailable if it cannot be done, after recording
+        every request as unknown.
         """
         if self.system.tables.app is None and not self.system.tables.witness:
             return {}  # nobody knows more than the client
+        with suppress(UnreadableRun):
+            self.started = records.read_plan(folder).get("started", 0) / 1e6
+        try:
+            return self._gather(folder, ids, longest, console)
+        except (ConfigurationError, StoreUnavailable) as exc:
+            unknown = dict.fromkeys(ids, Trail(None, (None,) * len(self.system.hops)))
+            trails.write(folder, unknown)
+            document = _reconciliation(ids, {"cut": len(unknown)}, {}, [str(exc)])
+            records.write_document(folder / run_folder.RECONCILIATION, document)
+            raise
+
+    def _gather(self, folder: Path, ids: Sequence[str], longest: float, console: Console) -> dict[str, Any]:
         names = self.known_as(ids)
         with Interrupt() as interrupt, Bar(console, _("Entrega"), len(ids)) as bar:
 
@@ -101,16 +122,18 @@ class Evidence:
 
     def question(self, accepted: Collection[str] | None, wait: float) -> tuple[Journals, Asked]:
         """Return what accounts for these requests, or for all that the journals know, as the file says."""
-        app = self.system.tables.app
+        app, put, broker = self.system.tables.app, self.system.tables.put, self.system.broker
+        witness, results = self._witnesses()
         if app is None:
-            return Journals(()), Asked(witness=self._witness(), accepted=accepted, wait=wait)
-        journals = Journals((self._path(app.journals),), app.ignore)
-        witness = self._witness(lambda each: request_of(each, journals.tasks))
-        return journals, Asked(app.broker, app.prefix, witness, accepted, app.longest, wait, self.system.parts)
+            return Journals(()), Asked(witness=witness, accepted=accepted, wait=wait, results=results)
+        return Journals((self._path(app.journals),), app.ignore), Asked(
+            broker.url, app.prefix, witness, accepted, app.longest, wait, self.system.parts,
+            app.transport_options, broker.tls, [put.queue] if put.task else [], results,
+        )  # fmt: skip
 
     def happened(self, start: int, end: int) -> tuple[str | None, list[Event]]:
         """Return what was done to the system from `start` to `end` (microseconds); of its own nobody tells."""
-        found = event_log.between(self.settings.var_dir, start, end)
+        found = event_log.between(fault_history.folder(self.settings.var_dir, self.system.file), start, end)
         return ("supervisor" if found else None), found
 
     def unknown(self, accepted: Collection[str], start: int, end: int) -> int:
@@ -129,76 +152,84 @@ class Evidence:
         if (query := self.system.tables.request.known_as) is not None:
             names |= {
                 str(one): str(other)
-                for one, other in rows(self._database(query.database), query.sql, ids)
+                for one, other in rows(sources.database_of(query.database, self.system.folder), query.sql, ids)
                 if str(one) in names
             }
         return {each: name or each for each, name in names.items()}
 
-    def silent(self, request: str) -> Iterator[tuple[str, str]]:
-        """Ask each witness for one request; yield its name, and what is wrong if it does not know it."""
-        for each in self.system.tables.witness:
+    def silent(self, request: str, tasks: Collection[str] = ()) -> Iterator[tuple[str, str]]:
+        """Ask each witness for one request, which has these `tasks`; yield its name, and what is wrong, if anything."""
+        for witness in self.system.tables.witness:
             try:
-                known = self._ask(each)([request]).get(request)
+                trouble = (self._no_result if sources.reads_states(witness) else self._no_effect)(
+                    witness, request, tasks
+                )
             except (ConfigurationError, StoreUnavailable) as exc:
-                yield each.title, str(exc)
+                trouble = str(exc)
+            yield witness.title, trouble
+
+    def _no_effect(self, witness: Witness, request: str, tasks: Collection[str]) -> str:
+        answer = sources.effects_of(witness, self.system.folder)([request])
+        if any(answer.get(name) for name in (request, *tasks)):
+            return ""
+        unknown = _("no conoce «{id}»", id=request)
+        why = (answer.unanswered.get(request) or answer.doubt or answer.hint) if isinstance(answer, Effects) else ""
+        return f"{unknown}: {why}" if why else unknown
+
+    def _no_result(self, witness: Witness, request: str, tasks: Collection[str]) -> str:
+        results = Results([(witness.title, sources.backend_of(witness, self.system.folder))])
+        states = set(results({request, *tasks}, with_children=not tasks).values())
+        if states == {State.SUCCEEDED}:
+            return ""
+        return results.doubts[0] if results.doubts else _("«{id}» no consta como SUCCESS", id=request)
+
+    def _witnesses(self) -> tuple[Together | None, Results | None]:
+        """Return the witnesses that list effects, and the result backends."""
+        effects, backends = [], []
+        for witness in self.system.tables.witness:
+            if sources.reads_states(witness):
+                backends.append((witness.title, sources.backend_of(witness, self.system.folder)))
             else:
-                yield each.title, "" if known else _("no conoce «{id}»", id=request)
-
-    def _witness(self, named: Callable[[str], str] = str) -> Ask | None:
-        asked = [(each.title, each.times, self._ask(each)) for each in self.system.tables.witness]
-        if not asked:
-            return None
-        together = Together(asked, request_of=named)
+                effects.append((witness.title, witness.times, sources.effects_of(witness, self.system.folder)))
+        together = Together([*effects, *self.extra], started=self.started)
         self.lacking = lambda: together.lacking
-        return together
-
-    def _ask(self, witness: Witness) -> Ask:
-        if witness.command:
-            return by_command(witness.command, self.system.folder)
-        if witness.file:
-            return by_file(self._path(witness.file), witness.line)
-        if witness.sql:
-            return by_sql(self._database(witness.database), witness.sql)
-        if witness.redis:
-            return by_redis(witness.redis, witness.key)
-        return by_url(witness.url, lambda body: stands(witness.where, body))
+        return together if together.witnesses else None, Results(backends) if backends else None
 
     def _path(self, text: str) -> Path:
         return self.system.folder / text
-
-    def _database(self, address: str) -> str:
-        """Return an address whose file, if it is one of SQLite's, is where the others are, and only read."""
-        kind, _slashes, path = address.partition(":///")
-        if not kind.startswith("sqlite") or not path or path.startswith("file:"):
-            return address
-        path, _mark, options = path.partition("?")
-        file = quote(quote(str(self._path(path))))  # SQLAlchemy reads it, and then SQLite
-        return f"{kind}:///file:{file}?mode=ro&uri=true&{options}"  # else it is made if it is missing
 
     def _reconciled(
         self, found: Account, names: Mapping[str, str], ids: Sequence[str], tasks: Sequence[str]
     ) -> dict[str, Any]:
         """Return the account in the shape that every run's reconciliation has."""
-        counts = dict.fromkeys(run_folder.ENDS, 0)
-        samples: dict[str, list[dict[str, Any]]] = {"lost": [], "duplicated": []}
-        wrong = dict.fromkeys(samples, 0)
-        lacking = self.lacking()
+        counts = Counter[str]()
+        findings: dict[str, list[dict[str, Any]]] = defaultdict(list)
+        lacking, contradictions = self.lacking(), found.contradictions
         for each, name in names.items():
             request = request_of(name, found.tasks)
             ending = found.endings[request]
             counts[_ENDS[ending.fate][0]] += 1
-            kind = {Fate.LOST: "lost", Fate.EFFECT_TWICE: "duplicated"}.get(ending.fate)
+            kind = "altered" if request in contradictions else _FINDINGS.get(ending.fate)
             if kind is None:
                 continue
-            wrong[kind] += 1
             task = found.tasks.get(ending.task)
             hop = tasks.index(task.name) + 1 if task and task.name in tasks else 0
             witness = lacking.get(request, "celery-accounting")
             detail = told.where(ending, task)
-            samples[kind].append({"id": each, "hop": hop, "detail": detail, "witness": witness, "count": 1})
-        findings = {kind: {"count": wrong[kind], "samples": samples[kind][:_SAMPLES]} for kind in samples}
-        empty = {kind: {"count": 0, "samples": []} for kind in ("unexpected", "altered")}
-        return run_folder.with_repeated({"accepted": len(names), **counts, **findings, **empty}, ids)
+            findings[kind].append({"id": each, "hop": hop, "detail": detail, "witness": witness, "count": 1})
+        # Without journals, every id of a witness would be noted as missing from them.
+        notes = told.notes(found if self.system.tables.app else replace(found, strangers=0))
+        return {**_reconciliation(ids, counts, findings, notes), "partial": found.is_partial}
+
+
+def _reconciliation(
+    ids: Sequence[str], ends: Mapping[str, int], findings: Mapping[str, Sequence[Any]], notes: Sequence[str]
+) -> dict[str, Any]:
+    document: dict[str, Any] = {"accepted": len(set(ids)), **{end: ends.get(end, 0) for end in run_folder.ENDS}}
+    for kind in run_folder.FINDINGS:
+        samples = list(findings.get(kind, ()))
+        document[kind] = {"count": len(samples), "samples": samples[:_SAMPLES]}
+    return {**run_folder.with_repeated(document, ids), "notes": list(notes)}
 
 
 def _trail(found: Account, request: str, times: Mapping[str, Sequence[int]], hops: int) -> Trail:

@@ -2,14 +2,17 @@
 
 import json
 from collections.abc import Callable
+from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
+from typing import Any
 
 import click
+from click.core import ParameterSource
 from rich.console import Console
 from rich.markup import escape
 
-from comun.errors import SuiteError
+from comun.errors import ConfigurationError, SuiteError
 from comun.figures import count
 from comun.files import in_words
 from comun.language import _
@@ -23,15 +26,17 @@ from experimento.account.journals import Journals
 from experimento.account.look import Asked, settled
 from experimento.account.page import as_page
 from experimento.account.picture import mermaid
-from experimento.account.witnesses import by_command
+from experimento.account.results import Results
+from experimento.account.witnesses import Together, by_command
 from experimento.exits import Exit
 from experimento.ids_file import IdsFile
 from experimento.judgement.report import write_report
 from experimento.progress import Bar, make_console
 from experimento.quantities import Seconds
 from experimento.screen import make_screen
-from experimento.system import option
+from experimento.system import option, sources
 from experimento.system.application import Evidence
+from experimento.system.grammar import Witness
 from experimento.system.reading import System
 
 JOURNALS = Path("celery-accounting")  # where the package writes unless it is told otherwise
@@ -71,7 +76,14 @@ FORMS: dict[str, Callable[[Account, Way], str]] = {  # by the end of a file's na
     metavar="URL",
     help=_("Broker de la aplicación; por omisión, el de BROKER_URL."),
 )
-@click.option("--prefix", default="", metavar=_("TEXTO"), help=_("El de sus claves en Redis (global_keyprefix)."))
+@option.prefix
+@option.transport_options
+@click.option(
+    "--result-backend",
+    default="",
+    metavar="URL",
+    help=_("Backend de resultados de la aplicación (Redis, db+… o file://): se lee el estado de cada tarea."),
+)
 @click.option(
     "--witness",
     default="",
@@ -117,15 +129,34 @@ def command(
     longest: float,
     wait: float,
     outs: tuple[Path, ...],
+    transport_options: dict[str, Any] | None = None,
+    result_backend: str = "",
 ) -> Exit:
     """Account for the application, and tell it."""
+    extra = [("--witness", 1, by_command(witness))] if witness else []
     if described:
-        journals, asked = Evidence(described, Settings.load()).question(ids, wait)
+        evidence = Evidence(described, Settings.load(), extra=extra)
+        accepted = None if ids is None else list(evidence.known_as(ids).values())
+        journals, asked = evidence.question(accepted, wait)
+        # The command line overrides the file. BROKER_URL does not: the file reads it where it wants it.
+        journals = Journals(folders or journals.folders, journals.ignore)
+        if _is_typed("url") or (journals.folders and described.tables.app is None):
+            asked = replace(asked, broker_url=url)
+        if _is_typed("longest"):
+            asked = replace(asked, longest=longest)
     else:
         journals = Journals(folders or (JOURNALS,))
-        asked = Asked(url, prefix, by_command(witness) if witness else None, ids, longest, wait)
+        asked = Asked(url, "", Together(extra) if extra else None, ids, longest, wait)
+    asked = _with_broker_options(asked, prefix, transport_options or {})
+    if result_backend:
+        backend = sources.backend_of(Witness(result_backend=result_backend, times=1), Path.cwd())
+        others = asked.results.backends if asked.results else []
+        asked = replace(asked, results=Results([*others, ("--result-backend", backend)]))
     try:
-        journals.check()
+        if journals.folders:
+            journals.check()
+        elif ids is None or not (asked.witness or asked.results):
+            raise ConfigurationError(_("el archivo no tiene [app]: hacen falta diarios, o bien --ids y un testigo"))
         found = _account(journals, asked)
     except OSError as exc:
         raise SuiteError(in_words(exc)) from exc
@@ -134,6 +165,21 @@ def command(
     for path in outs:
         write_report(path, FORMS[path.suffix](found, way))
     return told.exit_of(found)
+
+
+def _is_typed(name: str) -> bool:
+    context = click.get_current_context(silent=True)
+    return context is not None and context.get_parameter_source(name) is ParameterSource.COMMANDLINE
+
+
+def _with_broker_options(asked: Asked, prefix: str, options: dict[str, Any]) -> Asked:
+    """Apply `--prefix` and `--transport-options`. Raises ConfigurationError where they would have no effect."""
+    if (prefix or options) and not asked.broker_url:
+        raise ConfigurationError(_("--prefix y --transport-options necesitan un broker (--broker)"))
+    if prefix and asked.broker.is_rabbitmq:
+        raise ConfigurationError(_("--prefix solo vale para Redis; en RabbitMQ el vhost va en la dirección"))
+    prefix = prefix or ("" if _is_typed("prefix") else options.get("global_keyprefix", asked.prefix))
+    return replace(asked, prefix=prefix, transport_options={**asked.transport_options, **options})
 
 
 def _account(journals: Journals, asked: Asked) -> Account:
@@ -167,4 +213,5 @@ def _show(found: Account, way: Way, journals: Journals, screen: Console) -> None
             screen.print(f"  {escape(named)}{more}", soft_wrap=True)
     for note in told.notes(found, journals.gaps(), journals.unreadable):
         screen.print(_("Nota: {note}", note=escape(note)), soft_wrap=True)
+    screen.print(f"[bold]{escape(told.headline(found))}[/]", soft_wrap=True)
     screen.print(f"[bold]{escape(told.counted(found))}[/]", soft_wrap=True)

@@ -1,5 +1,6 @@
 """`python -m experimento init`: looks at an application that runs, and writes its first experiment file."""
 
+import json
 import os
 import re
 import socket
@@ -10,18 +11,20 @@ from urllib.parse import urlsplit
 
 import click
 import psutil
-import requests
-from amqp.exceptions import AMQPError
 from celery import Celery
-from kombu.exceptions import KombuError
-from redis.exceptions import RedisError
 
 from comun import files
-from comun.errors import ConfigurationError, SuiteError
+from comun.errors import ConfigurationError, StoreUnavailable, SuiteError
+from comun.http_client import HttpError, fetch
+from comun.installation import accounting_install_command
 from comun.language import _
 from comun.settings import Settings, variable
+from experimento.account import broker as brokers
+from experimento.account.broker_address import BrokerAddress, with_prefix
+from experimento.account.broker_connection import connected
 from experimento.exits import Exit
 from experimento.runs.records import NAME
+from experimento.system import option
 from experimento.system.first_file import Operation, Worker, operation_of, written
 from experimento.system.suite import OWN, is_own
 
@@ -42,6 +45,8 @@ _JOURNALS = "celery-accounting"
 )
 @click.argument("url")
 @click.option("--broker", metavar="URL", help=_("Broker de la aplicación; por omisión, el de BROKER_URL."))
+@option.prefix
+@option.transport_options
 @click.option(
     "--out",
     type=click.Path(dir_okay=False, path_type=Path),
@@ -49,7 +54,9 @@ _JOURNALS = "celery-accounting"
     show_default=True,
     help=_("Archivo que se escribe; no puede existir."),
 )
-def command(url: str, broker: str | None, out: Path) -> Exit:
+def command(
+    url: str, broker: str | None, out: Path, prefix: str = "", transport_options: dict[str, Any] | None = None
+) -> Exit:
     """Look, write, and say what is next."""
     if out.exists():
         raise ConfigurationError(_("{path}: ya existe; elija otro con --out", path=out))
@@ -60,9 +67,19 @@ def command(url: str, broker: str | None, out: Path) -> Exit:
         shown = address if broker or variable("BROKER_URL") is None else "${BROKER_URL}"  # it may have a password
         folder = out.resolve().parent
         name = re.sub(r"[^\w.-]", "-", folder.name, flags=re.ASCII)
+        options = with_prefix(transport_options or {}, prefix)
+        operation, workers = _operation(url), list(_workers(BrokerAddress(address, options), folder))
         text = written(
-            name if NAME.fullmatch(name) else "experiment", url, shown, _operation(url), list(_workers(address, folder))
+            name if NAME.fullmatch(name) else "experiment", url, shown, operation, workers, transport_options=options
         )
+        if workers and not any(worker.journals for worker in workers):
+            _warn(
+                _(
+                    "los trabajadores no llevan diario: instale celery_accounting en su entorno ({command}) y "
+                    "arránquelos con CELERY_LOADER=celery_accounting.loader:Loader",
+                    command=accounting_install_command(),
+                )
+            )
     try:
         out.parent.mkdir(parents=True, exist_ok=True)
         files.replace(out, text)
@@ -76,25 +93,33 @@ def _operation(url: str) -> Operation | None:
     """Return what the application takes, None if it does not say. Raises SuiteError if nobody is there."""
     parts = urlsplit(url)
     try:
-        with requests.Session() as session:
-            session.trust_env = False
-            answer = session.get(f"{parts.scheme}://{parts.netloc}/openapi.json", timeout=_PATIENCE)
-    except requests.RequestException as exc:
-        raise SuiteError(_("No se puede conectar con {url}.", url=parts._replace(query="").geturl())) from exc
+        answer = fetch(f"{parts.scheme}://{parts.netloc}/openapi.json", timeout=_PATIENCE, follow=False)
+    except (HttpError, TimeoutError) as exc:
+        why = str(exc) or _("sin respuesta a tiempo")
+        shown = parts._replace(netloc=parts.netloc.rpartition("@")[2], query="").geturl()
+        raise SuiteError(_("No se puede conectar con {url}: {why}.", url=shown, why=why)) from exc
     try:
-        return operation_of(answer.json()) if answer.ok and parts.path in ("", "/") else None
+        return operation_of(json.loads(answer.body)) if answer.status == 200 and parts.path in ("", "/") else None
     except (ValueError, LookupError, TypeError, AttributeError):
         return None
 
 
-def _workers(broker: str, folder: Path) -> Iterator[Worker]:
-    """Yield the workers that answer over this broker and run on this machine."""
-    app = Celery(broker=broker, set_as_current=False)
-    app.conf.broker_transport_options = {"socket_connect_timeout": _PATIENCE, "socket_timeout": _PATIENCE}
+def _warn(text: str) -> None:
+    click.echo(_("Nota: {note}", note=text), err=True)
+
+
+def _workers(broker: BrokerAddress, folder: Path) -> Iterator[Worker]:
+    """Yield the workers that answer over this broker and run on this machine. Raises ConfigurationError."""
     try:
-        found: Any = app.control.inspect(timeout=2).stats() or {}
-    except (KombuError, AMQPError, RedisError, OSError):
+        found = _stats(broker)
+        if not found and broker.is_redis:
+            for doubt in brokers.read(broker, ()).doubts:
+                _warn(doubt.reason)
+    except StoreUnavailable as exc:
+        _warn(str(exc))
         return
+    if not found:
+        _warn(_("ningún trabajador responde en ese broker"))
     for node, told in found.items():
         try:
             process = psutil.Process(told["pid"])
@@ -104,6 +129,14 @@ def _workers(broker: str, folder: Path) -> Iterator[Worker]:
                 yield _worker(process, folder)
         except (psutil.Error, LookupError, TypeError):
             continue
+
+
+def _stats(broker: BrokerAddress) -> dict[str, Any]:
+    """Ask the workers for their statistics, over our connection: Celery's own would follow CELERY_BROKER_URL."""
+    with connected(broker, _PATIENCE) as connection:
+        control = Celery(set_as_current=False).control
+        control.mailbox.producer_pool = None
+        return control.inspect(timeout=2, connection=connection).stats() or {}
 
 
 def _worker(process: psutil.Process, folder: Path) -> Worker:

@@ -4,6 +4,7 @@ import json
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
+from comun.installation import accounting_install_command
 from comun.language import _
 
 _METHODS = ("post", "put", "get")  # the first that is there is what the application is for
@@ -77,12 +78,24 @@ def _example(document: Mapping[str, Any], schema: Mapping[str, Any], deep: int =
     return {"integer": 1, "number": 1, "boolean": True, "array": [], "object": {}}.get(schema.get("type", ""), "x")
 
 
-def written(name: str, url: str, broker: str, operation: Operation | None, workers: Sequence[Worker]) -> str:
+def written(
+    name: str,
+    url: str,
+    broker: str,
+    operation: Operation | None,
+    workers: Sequence[Worker],
+    *,
+    transport_options: Mapping[str, Any] | None = None,
+) -> str:
     """Return the file; `broker` is its address as it may stand there."""
-    return "\n".join(_lines(name, url, broker, operation, workers)) + "\n"
+    app = [f"broker = {_text(broker)}"]
+    app += [f"transport_options = {_value(dict(transport_options))}"] if transport_options else []
+    return "\n".join(_lines(name, url, app, operation, workers)) + "\n"
 
 
-def _lines(name: str, url: str, broker: str, operation: Operation | None, workers: Sequence[Worker]) -> Iterator[str]:
+def _lines(
+    name: str, url: str, app: list[str], operation: Operation | None, workers: Sequence[Worker]
+) -> Iterator[str]:
     yield _("# Lo escribió «experimento init»; lo comprueba, con una petición, «experimento check».")
     yield f"name = {_text(name)}"
     yield from ("", "[put]")
@@ -103,7 +116,7 @@ def _lines(name: str, url: str, broker: str, operation: Operation | None, worker
     else:
         yield _("# Falta decir dónde está en la respuesta el id de la petición.")
         yield 'id = { json = "/id" }'
-    yield from _about_workers(broker, workers)
+    yield from _about_workers(app, workers)
     yield ""
     yield _("# Quien sabe que una petición tuvo efecto; sin nadie, vale que terminen sus tareas.")
     yield from (
@@ -114,18 +127,19 @@ def _lines(name: str, url: str, broker: str, operation: Operation | None, worker
     yield from ("", "[require]", 'that = ["service>=99%", "lost==0"]')
 
 
-def _about_workers(broker: str, workers: Sequence[Worker]) -> Iterator[str]:
+def _about_workers(app: list[str], workers: Sequence[Worker]) -> Iterator[str]:
     journals = next((worker.journals for worker in workers if worker.journals), "")
     yield ""
     if journals:
-        yield from ("[app]", f"broker = {_text(broker)}", f"journals = {_text(journals)}")
+        yield from ("[app]", *app, f"journals = {_text(journals)}")
         if not any(worker.names_ids for worker in workers):
             yield _("# Si el id de la respuesta es el primer argumento de la primera tarea, todos sus procesos llevan")
             yield "# CELERY_ACCOUNTING_ID=0"
     elif workers:
         yield _("# Los trabajadores no llevan diario. Con él se sabe qué fue de cada petición (docs/accounting.es.md):")
+        yield f"# {accounting_install_command()}"
         yield "# CELERY_LOADER=celery_accounting.loader:Loader"
-        yield f"# [app]\n# broker = {_text(broker)}"
+        yield from (f"# {line}" for line in ("[app]", *app))
     for number, worker in enumerate(workers, 1):
         yield from ("", "[[process]]", f'name = "worker{number if number > 1 else ""}"')
         yield f"{worker.key} = {_text(worker.value)}"

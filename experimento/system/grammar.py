@@ -16,6 +16,13 @@ from experimento.runs.records import NAME, NAME_RULE
 from experimento.system.values import Address, Expression, Pointer, Store, Time
 
 MARK = "{id}"  # stands for the id of a request wherever one is sent or asked for
+DEFAULT_BROKER = "${BROKER_URL:-redis://127.0.0.1:6379/0}"
+_KINDS = ("command", "file", "sql", "redis", "url", "ledger", "result_backend")  # of witnesses
+_ONLY_FOR = {  # key of a witness → the kinds that use it
+    **dict.fromkeys(("headers", "token"), ("url",)),
+    **dict.fromkeys(("transport_options", "ssl"), ("redis", "result_backend")),
+    "table": ("result_backend",),
+}
 _NO_LETTER = re.compile(r"[^a-z]+")  # what the grammar of requirements has in no name
 
 
@@ -35,8 +42,12 @@ class Table(BaseModel):
 class Application(Table):
     """A Celery application whose processes keep journals (celery_accounting). Without it, only witnesses speak."""
 
-    broker: str = "${BROKER_URL:-redis://127.0.0.1:6379/0}"
-    """Address of its broker."""
+    broker: str = DEFAULT_BROKER
+    """Its `broker_url`: any Redis or AMQP form that kombu takes."""
+    transport_options: dict[str, Any] = {}
+    """Its `broker_transport_options`, such as `master_name`, `sep` and `priority_steps`."""
+    ssl: bool | dict[str, Scalar] = False
+    """Its `broker_use_ssl`, with names such as `"CERT_REQUIRED"` for Python's constants."""
     prefix: str = ""
     """What its keys in Redis begin with (`global_keyprefix`)."""
     journals: str = "celery-accounting"
@@ -45,6 +56,12 @@ class Application(Table):
     """Tasks that belong to no request, as those of beat."""
     longest: Time = 600.0
     """What a task takes at the most."""
+
+    @model_validator(mode="after")
+    def _has_one_prefix(self) -> "Application":
+        if self.prefix and self.transport_options.get("global_keyprefix", self.prefix) != self.prefix:
+            raise ValueError(_("«prefix» y «transport_options.global_keyprefix» no coinciden"))
+        return self
 
 
 class Put(Table):
@@ -134,7 +151,7 @@ class Hop(Table):
 
 
 class Witness(Table):
-    """Who knows that a request had its effect: one of `command`, `file`, `sql`, `redis`, `url` and `ledger`."""
+    """A source of effects: one of `command`, `file`, `sql`, `redis`, `url`, `ledger` and `result_backend`."""
 
     name: str = ""
     command: str = ""
@@ -154,6 +171,18 @@ class Witness(Table):
     """Address that is asked for each request, with `{id}` in it; 200 means that it had its effect."""
     where: dict[Pointer, Scalar] = {}
     """For `url`: what has to stand in that answer, by JSON pointer."""
+    headers: dict[str, str] = {}
+    """For `url`: request headers."""
+    token: str = ""
+    """For `url`: sent as `Authorization: Bearer …`."""
+    result_backend: str = ""
+    """Celery's `result_backend` (Redis, `db+…` or `file://`): the state of each task is read."""
+    table: str = ""
+    """For a database `result_backend`: `[SCHEMA.]TABLE`; by default Celery's, or that of django-celery-results."""
+    transport_options: dict[str, Any] = {}
+    """For `redis` and `result_backend`: `result_backend_transport_options`, such as `master_name`."""
+    ssl: bool | dict[str, Scalar] = False
+    """For `redis` and `result_backend`: `redis_backend_use_ssl`."""
     ledger: str = ""
     """Folder of the log manager of this suite's own call center."""
     times: int = Field(1, ge=1)
@@ -161,7 +190,10 @@ class Witness(Table):
 
     @model_validator(mode="after")
     def _is_one(self) -> "Witness":
-        self._one_of("command", "file", "sql", "redis", "url", "ledger")
+        self._one_of(*_KINDS)
+        for key, kinds in _ONLY_FOR.items():
+            if getattr(self, key) and not any(getattr(self, kind) for kind in kinds):
+                raise ValueError(_("«{one}» necesita «{other}»", one=key, other="» / «".join(kinds)))
         for one, other in (("sql", "database"), ("redis", "key")):
             if getattr(self, one) and not getattr(self, other):
                 raise ValueError(_("«{one}» necesita «{other}»", one=one, other=other))
@@ -172,9 +204,7 @@ class Witness(Table):
     @property
     def title(self) -> str:
         """What it is called."""
-        return self.name or next(
-            name for name in ("command", "file", "sql", "redis", "url", "ledger") if getattr(self, name)
-        )
+        return self.name or next(kind for kind in _KINDS if getattr(self, kind))
 
 
 class Load(Table):

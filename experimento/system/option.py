@@ -1,6 +1,9 @@
-"""The option by which a command is given the file of another system."""
+"""The options by which a command is given the file of another system, or the settings of its broker."""
 
+import json
+from contextlib import suppress
 from pathlib import Path
+from typing import Any
 
 import click
 
@@ -28,6 +31,27 @@ experiment = click.option(
     is_eager=True,
     callback=_read,
     help=_("Archivo que describe otro sistema (docs/your-own-system.es.md); por omisión, la propia suite."),
+)
+
+
+def _json_object(_ctx: click.Context, _param: click.Parameter, text: str | None) -> dict[str, Any]:
+    with suppress(ValueError):
+        if isinstance(options := json.loads(text or "{}"), dict):
+            return options
+    raise click.BadParameter(_("se espera un objeto JSON, como {example}", example='{"master_name": "main"}'))
+
+
+prefix = click.option(
+    "--prefix",
+    default="",
+    metavar=_("TEXTO"),
+    help=_("Prefijo de las claves de la aplicación en Redis (global_keyprefix)."),
+)
+transport_options = click.option(
+    "--transport-options",
+    metavar="JSON",
+    callback=_json_object,
+    help=_("Las broker_transport_options de la aplicación, como objeto JSON."),
 )
 
 

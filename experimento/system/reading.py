@@ -15,8 +15,9 @@ from pydantic_core import ErrorDetails
 from comun import files
 from comun.errors import ConfigurationError
 from comun.language import N_, _
+from experimento.account.broker_address import BrokerAddress, with_prefix
 from experimento.account.structure import Part
-from experimento.system.grammar import Experiment
+from experimento.system.grammar import DEFAULT_BROKER, Experiment
 
 _VARIABLE = re.compile(r"\$\{(\w+)(?::-([^}]*))?\}")  # as in a shell: ${NAME}, ${NAME:-what is taken without it}
 _HEAD = re.compile(r"\s*\[\[?\s*([\w.-]+)\s*\]\]?")
@@ -44,6 +45,13 @@ class System:
     def folder(self) -> Path:
         """From which the file's paths count, and in which its commands run."""
         return self.file.resolve().parent
+
+    @property
+    def broker(self) -> BrokerAddress:
+        """The application's broker with its settings; the URL is empty without `[app]`."""
+        if (app := self.tables.app) is None:
+            return BrokerAddress("")
+        return BrokerAddress(app.broker, with_prefix(app.transport_options, app.prefix), app.ssl).within(self.folder)
 
     @property
     def hops(self) -> list[str]:
@@ -85,6 +93,8 @@ class System:
         # Without any of its own the usual requirements hold, as far as they can be judged.
         own = require.that if "that" in require.model_fields_set else ()
         shares = [text.partition(">=")[2].strip() for text in own if text.replace(" ", "").startswith("service>=")]
+        if (replay := load.get("replay")) and (self.folder / replay).exists():  # else it counts from the working folder
+            load["replay"] = str(self.folder / replay)
         load.setdefault("settle", max(60.0, require.deadline))
         told = {"texts": own or None, "outage": require.outage, "target": next(iter(shares), None)}
         return {**load, **{name: value for name, value in told.items() if value is not None}}
@@ -107,6 +117,8 @@ def read(path: Path, variable: Callable[[str], str | None]) -> System:
                 _("{path}, línea {line}: repite lo que ya está dicho", path=path, line=line)
             ) from exc
         raise ConfigurationError(_("{path}, línea {line}: no es TOML", path=path, line=line)) from exc
+    if isinstance(app := data.get("app"), dict):
+        app.setdefault("broker", DEFAULT_BROKER)  # before the variables are filled in: it has one
     try:
         return System(path, Experiment.model_validate(_filled(data, (), variable, path, text)))
     except ValidationError as exc:

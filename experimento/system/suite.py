@@ -1,6 +1,7 @@
 """This suite's own call center as a system under test: where it is, and what its ledger, outbox and supervisor know."""
 
 import ipaddress
+import json
 import time
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
@@ -9,12 +10,12 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit, urlunsplit
 
-import requests
 from rich.console import Console
 
 from comun import receptor_choice, store
 from comun.errors import ConfigurationError, StoreUnavailable, SuiteError
 from comun.figures import count
+from comun.http_client import HttpError, fetch
 from comun.language import _, current
 from comun.ledger_format import LEDGER
 from comun.outbox import Outbox
@@ -31,6 +32,7 @@ from experimento.system.reading import System, read
 
 OWN = Path(__file__).with_name("callcenter.toml")
 _PATIENCE = 2.0  # seconds for a look at the monitor that is not part of the load
+_NO_ANSWER = (HttpError, TimeoutError, ConfigurationError)
 _PERIOD = 0.2  # seconds between two looks at the outbox
 
 
@@ -116,7 +118,7 @@ class Ledger:
             within = f"/api/history?from={start // 1_000_000}&to={end // 1_000_000 + 1}"
             told = [_noted(each) for each in self._ask(within)["events"]]
             return "monitor", [event for event in told if start <= event.at <= end]
-        except (requests.RequestException, ValueError, KeyError, TypeError, OverflowError):
+        except (*_NO_ANSWER, ValueError, KeyError, TypeError, OverflowError):
             return None, []
 
     def _locate(self) -> Running:
@@ -160,7 +162,7 @@ class Ledger:
         """Ask the monitor which availability its receptor was set to; None if it does not say."""
         try:
             return float(self._ask("/api/state")["receptor"]["setting"])
-        except (requests.RequestException, ValueError, KeyError, TypeError):
+        except (*_NO_ANSWER, ValueError, KeyError, TypeError):
             return None
 
     def _made_with(self) -> dict[str, Any]:
@@ -179,15 +181,13 @@ class Ledger:
         return {**found, "versions": {**found["versions"], "broker": surroundings.broker_version(suite.broker_url)}}
 
     def _ask(self, path: str) -> Any:
-        """Ask the monitor beside the load. Raises RequestException or ValueError."""
+        """Ask the monitor beside the load. Raises one of `_NO_ANSWER`, or ValueError."""
         parts = urlsplit(self.url)
-        with requests.Session() as session:
-            session.trust_env = False  # neither a proxy nor a .netrc is meant for the suite
-            if self.settings.monitor_token and is_own(self.url, self.settings):
-                session.headers["Authorization"] = f"Bearer {self.settings.monitor_token}"
-            session.headers["Accept-Language"] = current()
-            answer = session.get(f"{parts.scheme}://{parts.netloc}{path}", timeout=_PATIENCE, allow_redirects=False)
-            return answer.json()
+        headers = {"Accept-Language": current()}
+        if self.settings.monitor_token and is_own(self.url, self.settings):
+            headers["Authorization"] = f"Bearer {self.settings.monitor_token}"
+        url = f"{parts.scheme}://{parts.netloc}{path}"
+        return json.loads(fetch(url, timeout=_PATIENCE, headers=headers, follow=False).body)
 
 
 def wait(suite: Running, ids: Collection[str], *, longest: float, console: Console) -> bool:

@@ -2,13 +2,16 @@
 
 import re
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Annotated
 
 from pydantic import AfterValidator, BeforeValidator, WithJsonSchema
 
 from comun import addresses
 from comun.durations import seconds_of
+from comun.errors import ConfigurationError
 from comun.language import _
+from experimento.account.broker_address import BrokerAddress
 
 
 def _seconds(value: object) -> float:
@@ -44,8 +47,19 @@ def _pointer(value: str) -> str:
     return value
 
 
+def _redis(text: str) -> str:
+    """Return a Redis address in redis-py's or in kombu's spelling."""
+    try:
+        return addresses.store(text)
+    except ValueError:
+        with suppress(ConfigurationError):
+            if (address := BrokerAddress(text)).is_redis and address.connections(timeout=1):
+                return text
+        raise
+
+
 Address = Annotated[str, _as(addresses.http)]
-Store = Annotated[str, _as(addresses.store)]
+Store = Annotated[str, _as(_redis)]
 Expression = Annotated[str, AfterValidator(_expression)]
 Pointer = Annotated[str, AfterValidator(_pointer)]
 Time = Annotated[float, BeforeValidator(_seconds), WithJsonSchema({"type": ["string", "number"], "examples": ["30s"]})]

@@ -10,11 +10,13 @@ from rich.console import Console
 from comun.durations import spoken
 from comun.errors import ConfigurationError, StoreUnavailable, SuiteError
 from comun.figures import count
+from comun.installation import accounting_install_command
 from comun.language import _
 from comun.settings import Settings
 from comun.text import clean
 from experimento.account import told
 from experimento.account.accounting import Account, Fate, request_of
+from experimento.account.evidence import Source
 from experimento.account.structure import ended
 from experimento.exits import Exit
 from experimento.judgement.wording import duration
@@ -116,8 +118,8 @@ def _followed(system: System, settings: Settings, record: Record, wait: float) -
         yield False, _("ni [app] ni [[witness]]: de una petición no se sabrá más que su respuesta")
         return
     request_id = record.id or ""
-    name = evidence.known_as([request_id])[request_id]
     try:
+        name = evidence.known_as([request_id])[request_id]
         found = evidence.account([name], wait)
     except (ConfigurationError, StoreUnavailable) as exc:
         yield False, str(exc)
@@ -127,13 +129,16 @@ def _followed(system: System, settings: Settings, record: Record, wait: float) -
     if tables.app is not None and not own:
         yield False, _("[app] {journals}: ningún diario conoce «{id}»; {instead}", journals=tables.app.journals,
                        id=name, instead=_latest(found))  # fmt: skip
+    for doubt in found.doubts:
+        if doubt.source is Source.BROKER:
+            yield False, f"[app] {doubt.reason}"
     seen = list(dict.fromkeys(task.name for task in own.values()))
     for hop in tables.hop:
         if hop.task in seen:
             yield True, f"[[hop]] {hop.task}"
         elif not hop.optional:
             yield False, _("[[hop]] {task}: no la hubo; hubo {seen}", task=hop.task, seen=", ".join(seen) or "—")
-    for witness, trouble in evidence.silent(name):
+    for witness, trouble in evidence.silent(name, own):
         said = trouble or _("la conoce")
         yield not trouble, f"[[witness]] {witness}: {said}"
     ending = found.endings[request]
@@ -149,6 +154,10 @@ def _latest(found: Account) -> str:
     """Say which request the journals heard of last: its id shows what they go by."""
     latest = max(found.tasks.items(), key=lambda item: item[1].at, default=None)
     if latest is None:
-        return _("están vacíos: los procesos se arrancan con CELERY_LOADER=celery_accounting.loader:Loader")
+        return _(
+            "están vacíos: instale celery_accounting en el entorno de la aplicación ({command}) y arranque sus "
+            "procesos con CELERY_LOADER=celery_accounting.loader:Loader",
+            command=accounting_install_command(),
+        )
     request = request_of(latest[0], found.tasks)
     return _("la última petición que conocen es «{id}» (véase CELERY_ACCOUNTING_ID, o [request.known_as])", id=request)

@@ -4,24 +4,23 @@ import asyncio
 import json
 import os
 import signal
+import threading
 from asyncio.subprocess import DEVNULL, PIPE
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
 
-from amqp.exceptions import AMQPError
-from celery import Celery
-from kombu.exceptions import KombuError
-from redis.exceptions import RedisError
+from redis.exceptions import TimeoutError as RedisTimeout
 
-from celery_accounting.identity import HEADER
+from comun.errors import SuiteError
 from comun.settings import users_environment
 from experimento.system.answers import Answer
 from experimento.system.grammar import MARK
 from experimento.system.reading import System
+from experimento.workload.publisher import Publisher
 
 _THREADS = 64  # that send tasks at once
-_SILENT = 30.0  # seconds without a word from the broker: the program could not end while they wait
 _KEPT = 1 << 20  # bytes of what a program writes
 
 
@@ -68,30 +67,30 @@ class TaskLines:
     """Makes lines that send a task, from threads: Celery's producers know no event loop."""
 
     def __init__(self, system: System) -> None:
+        """Raises ConfigurationError for a bad broker address."""
         self._put = system.tables.put
-        broker = system.tables.app.broker if system.tables.app else ""
-        self._app = Celery(broker=broker.replace("unix://", "redis+socket://", 1), set_as_current=False)
-        waits = ("read_timeout", "write_timeout") if "amqp" in broker else ("socket_timeout", "socket_connect_timeout")
-        self._app.conf.broker_transport_options = dict.fromkeys(waits, _SILENT)
+        self._publisher = Publisher(system.broker, self._put.queue)
         self._threads = ThreadPoolExecutor(_THREADS)
 
     def __call__(self) -> "TaskLine":
         return TaskLine(self)
 
-    def send(self, request_id: str) -> None:
-        """Send the task of a request, whose id it has, and tell it to whoever accounts for it."""
-        args, kwargs = json.loads(json.dumps([self._put.args, self._put.kwargs]).replace(MARK, request_id))
-        self._app.send_task(
-            self._put.task, args, kwargs, task_id=request_id, queue=self._put.queue, headers={HEADER: request_id},
-            retry=False,
-        )  # fmt: skip
+    def send(self, request_id: str, connected: Callable[[], object] = lambda: None) -> None:
+        """Send the task of a request under the request's id; call `connected` first. Raises SuiteError."""
+        args, kwargs = json.loads(json.dumps([self._put.args, self._put.kwargs], default=str).replace(MARK, request_id))
+        producer = self._publisher.acquire()
+        connected()
+        self._publisher.publish(producer, self._put.task, request_id, args, kwargs)
 
-    async def in_thread(self, request_id: str) -> None:
-        await asyncio.get_running_loop().run_in_executor(self._threads, self.send, request_id)
+    async def in_thread(self, request_id: str, connected: Callable[[], object] = lambda: None) -> None:
+        await asyncio.get_running_loop().run_in_executor(self._threads, self.send, request_id, connected)
+
+    def close(self) -> None:
+        self._publisher.close()
 
 
 class TaskLine:
-    """Sends a task for each request: it is accepted when the broker has it."""
+    """Sends a task for each request: it is accepted when the broker has confirmed it."""
 
     reached = False
 
@@ -100,12 +99,17 @@ class TaskLine:
 
     async def ask(self, request_id: str) -> Answer:
         """Return an answer without a code."""
-        self.reached = True  # it may have been sent, whatever is heard of it
+        self.reached = True  # after a timeout the thread goes on, and may still send it
+        connected = threading.Event()
         try:
-            await self._lines.in_thread(request_id)
-        except (KombuError, AMQPError, RedisError) as exc:
-            raise OSError(type(exc).__name__) from exc
+            await self._lines.in_thread(request_id, connected.set)
+        except SuiteError as exc:
+            self.reached = connected.is_set()
+            if isinstance(exc.__cause__, TimeoutError | RedisTimeout):
+                raise TimeoutError from exc  # unconfirmed: the broker may have it
+            raise OSError(str(exc)) from exc
         return Answer(None)
 
     async def close(self) -> None:
-        """The connections are Celery's."""
+        """Close the connections that all lines share."""
+        self._lines.close()

@@ -60,7 +60,9 @@ def test_the_published_schema_is_that_of_the_program() -> None:
         ("[put]\nurl = 'http://shop/{id}'\n", 1, "name: falta"),
         ("version = 2\n" + LEAST, 1, "version: es de una versión posterior: esta suite lee la 1"),
         (LEAST + f"{WITNESS}[[witness]]\ntimes = 0\nfile = 'b'\n", 8, "witness.1.times: debe ser mayor que cero"),
-        (LEAST + f"{WITNESS}sql = 'b'\n", 5, f"witness.0: {ONE}command, file, sql, redis, url, ledger"),
+        (LEAST + f"{WITNESS}sql = 'b'\n", 5, f"witness.0: {ONE}command, file, sql, redis, url, ledger, result_backend"),
+        (LEAST + f"{WITNESS}token = 'b'\n", 5, "witness.0: «token» necesita «url»"),
+        (LEAST + "[app]\nprefix = 'a'\ntransport_options = { global_keyprefix = 'b' }\n", 5, "app: «prefix» y"),
         (LEAST + "[load]\npause = 'soon'\n", 6, "load.pause: se espera un tiempo, como 500ms, 30s o 2min"),
         (LEAST + f"{WITNESS}line = 'Order ('\n", 7, "witness.0.line: no es una expresión regular: missing ), unter"),
         (LEAST + "[request.id]\njson = 'id'\n", 6, "request.id.json: un puntero empieza por «/», como /id"),
@@ -108,6 +110,18 @@ def test_a_variable_stands_for_what_the_environment_says_or_for_its_default_and_
     assert system.tables.put.url == "http://ana:hidden@shop:80/orders?key=hidden"
     assert (system.shown_url, system.asked) == ("http://shop:80/orders", "GET /orders")
     assert monitor_at("http://ana:hidden@localhost/status").shown_url == "http://localhost/status"
+
+
+def test_app_without_a_broker_uses_the_environment_or_the_local_redis(tmp_path: Path) -> None:
+    assert read_text(tmp_path, LEAST + "[app]\n").broker.url == "redis://127.0.0.1:6379/0"
+    assert read_text(tmp_path, LEAST + "[app]\n", BROKER_URL="amqp://there").broker.url == "amqp://there"
+
+
+def test_certificates_and_replayed_runs_count_from_the_file(tmp_path: Path) -> None:
+    (tmp_path / "run").mkdir()
+    system = read_text(tmp_path, LEAST + "[app]\nssl = { ca_certs = 'ca.pem' }\n[load]\nreplay = 'run'\n")
+    assert system.broker.tls == {"ca_certs": str(tmp_path / "ca.pem")}
+    assert system.defaults()["replay"] == str(tmp_path / "run")
 
 
 def test_what_a_file_says_of_the_load_goes_before_the_options_own_defaults(tmp_path: Path) -> None:

@@ -15,12 +15,20 @@ from experimento.account.look import Asked, settled
 from experimento.account.witnesses import by_command
 from experimento.exits import Exit
 from experimento.system.cli_account import command
+from tests.support.evidence import declare
 
+pytestmark = pytest.mark.usefixtures("_declared")
 WHOLE = ("published", "received", "started", "finished")
 
 
 def typed(*words: str, broker: str) -> Result:
     return CliRunner().invoke(command, ["--broker", broker, *words], standalone_mode=False)
+
+
+@pytest.fixture
+def _declared(broker_url: str) -> None:
+    """The application has used this broker."""
+    declare(broker_url)
 
 
 @pytest.fixture

@@ -154,8 +154,10 @@ def test_a_run_says_which_witness_does_not_know_a_request(tmp_path: Path, monkey
         compose("7.a", number, number, kind, task, "first", "", "first", "do", "")
         for number, (task, kind) in enumerate(product(("first", "last"), ("started", "finished")), 1)
     ]
-    (tmp_path / "journal" / "host.1.tsv").write_bytes(b"".join(lines))
+    other = [compose("8.a", 1, 1, "finished", "other", "other", "", "other", "do", "")]  # shows that mails are read
+    (tmp_path / "journal" / "host.1.tsv").write_bytes(b"".join(lines + other))
     (tmp_path / "rows").write_text("first\n")
+    (tmp_path / "mails").write_text("other\n")
     witnesses = "".join(f"[[witness]]\nname = '{name}'\nfile = '{name}'\n" for name in ("rows", "mails"))
     text = f"[put]\ncommand = 'echo {{id}}'\n[app]\nbroker = ''\njournals = 'journal'\n{witnesses}"
     Evidence(described(tmp_path, text), Settings()).gather(tmp_path, ["last"], longest=0, console=Console(quiet=True))
@@ -237,7 +239,7 @@ def test_requests_without_an_id_refute_nothing_and_that_is_said(tmp_path: Path) 
         )
     assert (done.summary["service"]["good"], done.summary["service"]["total"]) == (200, 400)
     service, lost = done.summary["requirements"]
-    assert (service["verdict"], lost["verdict"]) == ("inconclusive", "met")
+    assert (service["verdict"], lost["verdict"]) == ("inconclusive", "inconclusive")
     assert "de 200 no se sabe cómo terminaron" in service["reason"]
     assert (
         "sin un id donde lo dice [request.id]: 200 de 400 respuestas aceptadas" in done.summary["run"]["warnings"][-1]

@@ -1,0 +1,82 @@
+"""Find where Celery applications live in a Redis server, by the `_kombu.binding.*` sets that kombu leaves there."""
+
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Iterator
+from contextlib import closing, suppress
+from dataclasses import dataclass, field
+from typing import Any
+
+import redis
+
+MARK = "_kombu.binding."
+SEPARATORS = ("\x06\x16", ":")  # kombu's default, and the one in Celery's documentation
+_NO_TASKS = ("pidbox", "celeryev")  # exchanges of remote control and of events
+_SCAN_STEP = 10_000  # keys for each SCAN call: a few milliseconds of the server's time
+_DATABASES = 16  # Redis's default, assumed where INFO is not allowed
+
+
+@dataclass(slots=True)
+class Bindings:
+    """The task queues that are declared under one key prefix."""
+
+    queues: set[str] = field(default_factory=set)
+    routing_keys: set[str] = field(default_factory=set)
+    separators: set[str] = field(default_factory=set)  # between a queue's name and a priority, too
+
+    def has(self, queue: str) -> bool:
+        """Tell whether a queue is declared; a worker's journal knows it by its routing key only."""
+        return queue in self.queues or queue in self.routing_keys
+
+    def add(self, member: str, queues: Collection[str], separators: Iterable[str]) -> None:
+        """Take in one binding: routing key, pattern and queue, joined by the application's separator."""
+        for separator in (*separators, *_guessed_separators(member, queues)):
+            named = next((queue for queue in queues if member.endswith(separator + queue)), None)
+            if member.count(separator) == 2 or (named and member.count(separator) > 2):
+                self.queues.add(named or member.rpartition(separator)[2])
+                self.routing_keys.add(member.partition(separator)[0])
+                self.separators.add(separator)
+                return
+
+
+def by_prefix(client: Any, queues: Collection[str], prefix: str, separator: str) -> dict[str, Bindings]:
+    """Return the bindings of one database by key prefix. A user without SCAN sees those of `queues` under `prefix`."""
+    keys = {f"{prefix}{MARK}{queue}" for queue in (*queues, "celery")}
+    with suppress(redis.ResponseError):
+        keys.update(map(text, client.scan_iter(match=f"*{MARK}*", count=_SCAN_STEP)))
+    found: dict[str, Bindings] = defaultdict(Bindings)
+    for key in sorted(keys):
+        own_prefix, _mark, exchange = key.partition(MARK)
+        if not exchange.endswith(_NO_TASKS):
+            with suppress(redis.ResponseError):  # another user's key, or no set
+                for member in client.smembers(key):
+                    found[own_prefix].add(text(member), queues, (separator, *SEPARATORS))
+    return dict(found)
+
+
+def other_databases(client: Any) -> Iterator[tuple[int, Any]]:
+    """Yield the number and a client of each other database of the server that has keys."""
+    pool = client.connection_pool
+    try:
+        numbers = [int(name.removeprefix("db")) for name in client.info("keyspace") if name.startswith("db")]
+    except redis.ResponseError:
+        numbers = list(range(_DATABASES))
+    for number in numbers:
+        if number != int(pool.connection_kwargs.get("db", 0)):
+            settings = {**pool.connection_kwargs, "db": number}
+            with closing(redis.ConnectionPool(pool.connection_class, **settings)) as other:
+                yield number, redis.Redis(connection_pool=other)
+
+
+def text(raw: bytes) -> str:
+    """Decode a reply, whatever its bytes."""
+    return raw.decode(errors="backslashreplace")
+
+
+def _guessed_separators(member: str, queues: Collection[str]) -> Iterator[str]:
+    """Yield what may stand before a known queue: twice the same text without a pattern, else what follows its `$`."""
+    for queue in queues:
+        if member.endswith(queue):
+            head = member.removesuffix(queue)
+            yield from (head[-size:] for size in range(len(head) // 2, 0, -1) if head.endswith(head[-size:] * 2))
+            if after_pattern := head.rpartition("$")[2] if "$" in head else "":
+                yield after_pattern

@@ -1,0 +1,109 @@
+"""Combine the answers of witnesses (pure), and decide when a missing effect is no proof of loss."""
+
+from collections import Counter, defaultdict
+from collections.abc import Callable, Collection, Mapping, Sequence
+from dataclasses import dataclass, field
+from heapq import nlargest
+from math import ceil
+
+from comun.language import _
+from comun.text import clean
+from experimento.account.evidence import Doubt, Source
+
+Ask = Callable[[Collection[str]], Mapping[str, int]]
+_CONTROLS = 50  # other requests that a witness is asked for if it knows none of those in question
+_MARGIN = 60.0  # seconds by which an effect may precede the last journal event of its request's first task
+
+
+class Effects(dict[str, int]):
+    """A witness's answer: the number of effects by id, and the limits of that answer."""
+
+    def __init__(
+        self,
+        seen: Mapping[str, int] | None = None,
+        *,
+        doubt: str = "",
+        counts: bool = True,
+        complete_since: tuple[float, str] = (0.0, ""),
+    ) -> None:
+        super().__init__(seen or {})
+        self.doubt = doubt  # why the witness could not be read at all
+        self.counts = counts  # whether a second effect would show
+        self.complete_since = complete_since  # epoch seconds before which effects may have been deleted, and why
+        self.unanswered: dict[str, str] = {}  # id → why the witness gave no answer for it
+        self.hint = ""  # the likely cause, should it know no request
+
+
+@dataclass(slots=True)
+class Together:
+    """Several witnesses as one: a request had its effect if each of them knows all of it, and twice if one says so.
+
+    A witness's silence counts only if it knows some other request: that proves the right source and id format.
+    """
+
+    witnesses: Sequence[tuple[str, int, Ask]]  # what each is called, and how many effects it has of one request
+    lacking: dict[str, str] = field(default_factory=dict)  # id → the first that does not know it
+    request_of: Callable[[str], str] = str  # the request that an id of a witness belongs to
+    journaled: Mapping[str, float] = field(default_factory=dict)  # request → when it began, epoch seconds
+    started: float = 0.0  # no other request is older, epoch seconds
+    doubts: list[Doubt] = field(default_factory=list)  # of the last answer
+    counts: bool = True  # whether any witness would show a second effect
+
+    def __call__(self, ids: Collection[str]) -> Mapping[str, int]:
+        """Ask all of them."""
+        asked = {self.request_of(name) for name in ids}
+        answers = [(name, times, self._answer(ask, ids, asked)) for name, times, ask in self.witnesses]
+        self.counts = any(answer.counts for _name, _times, answer in answers)
+        self.lacking = {}
+        found = Counter[str]()
+        doubted: dict[tuple[str, str], set[str]] = defaultdict(set)
+        for request in asked.union(*(answer for _name, _times, answer in answers)):
+            silent = [
+                (name, self._doubt(answer, request))
+                for name, times, answer in answers
+                if answer.get(request, 0) < times
+            ]
+            if not silent:
+                found[request] = max(ceil(answer[request] / times) for _name, times, answer in answers)
+                continue
+            name, doubt = min(silent, key=lambda pair: bool(pair[1]))  # one reliable witness proves the loss
+            self.lacking[request] = name
+            if doubt and request in asked:
+                doubted[name, doubt].add(request)
+        self.doubts = [
+            Doubt(Source.WITNESS, _("testigo «{name}»: {why}", name=clean(name), why=why), requests)
+            for (name, why), requests in sorted(doubted.items())
+        ]
+        return found
+
+    def _answer(self, ask: Ask, ids: Collection[str], asked: set[str]) -> Effects:
+        answer = self._by_request(ask(ids))
+        if answer.doubt or any(answer.get(request) for request in (*asked, *self.journaled)):
+            return answer
+        controls = nlargest(_CONTROLS, self.journaled.keys() - asked, key=self.journaled.__getitem__)
+        if controls and any(map(self._by_request(ask(controls)).get, controls)):
+            return answer
+        if stranger := next((name for name, times in answer.items() if times), None):
+            answer.doubt = _(
+                "no conoce ninguna de las peticiones, solo otros ids como «{id}»; revise la fuente y la forma del id",
+                id=clean(stranger, 64),
+            )
+        else:
+            answer.doubt = answer.hint or _("no conoce ninguna de las peticiones; no consta que sea la fuente correcta")
+        return answer
+
+    def _by_request(self, seen: Mapping[str, int]) -> Effects:
+        limits = seen if isinstance(seen, Effects) else Effects()
+        answer = Effects(doubt=limits.doubt, counts=limits.counts, complete_since=limits.complete_since)
+        answer.hint = limits.hint
+        answer.unanswered = {self.request_of(name): why for name, why in limits.unanswered.items()}
+        for name, times in seen.items():
+            request = self.request_of(name)
+            answer[request] = answer.get(request, 0) + times
+        return answer
+
+    def _doubt(self, answer: Effects, request: str) -> str:
+        """Return why this witness's silence about a request proves nothing; empty if it does."""
+        since, why = answer.complete_since
+        is_older = since and self.journaled.get(request, self.started) - _MARGIN < since
+        return answer.unanswered.get(request) or answer.doubt or (why if is_older else "")

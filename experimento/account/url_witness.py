@@ -1,0 +1,91 @@
+"""The witness that asks a URL for each request."""
+
+import json
+import re
+import uuid
+from collections.abc import Callable, Collection, Mapping
+from http import HTTPStatus
+from typing import TYPE_CHECKING
+from urllib.parse import quote
+
+from comun.errors import StoreUnavailable
+from comun.language import _
+from experimento.account.effects import Ask, Effects
+
+if TYPE_CHECKING:
+    from comun.http_client import Response
+
+_TIMEOUT = 60.0  # seconds for one answer
+_AT_ONCE = 32  # concurrent requests
+_NOT_YET = (HTTPStatus.NOT_FOUND, HTTPStatus.ACCEPTED, HTTPStatus.NO_CONTENT)  # clear answers without an effect
+_DENIED = (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN)
+_HTML = re.compile(rb"\s*<(?:!doctype html|html|head|body|form)", re.IGNORECASE)
+
+
+def by_url(url: str, is_there: Callable[[bytes], bool], headers: Mapping[str, str] | None = None) -> Ask:
+    """Ask an address for each request; it had its effect if the answer is a 200 in which stands what has to.
+
+    An answer that says neither yes nor no, such as 401, 503 or a login page, leaves that request unknown.
+    """
+    confirmed = set[str]()  # an effect stays: a slow witness is not asked for it again
+
+    def fetch(ids: Collection[str]) -> "dict[str, Response]":
+        from comun.http_client import HttpError, fetch_all  # noqa: PLC0415 aiohttp takes a tenth of a second
+
+        urls = [url.replace("{id}", quote(request, safe="")) for request in ids]
+        try:
+            responses = fetch_all(urls, headers=headers or {}, timeout=_TIMEOUT, at_once=_AT_ONCE)
+        except TimeoutError:
+            raise StoreUnavailable(_("El testigo no contestó en {n} s.", n=round(_TIMEOUT))) from None
+        except HttpError as exc:
+            raise StoreUnavailable(_("El testigo no contesta: {why}.", why=exc)) from None
+        return dict(zip(ids, responses, strict=True))
+
+    def says_yes(response: "Response") -> bool:
+        is_readable = response.status == HTTPStatus.OK and not response.unread and not response.diverted
+        return is_readable and is_there(response.body)
+
+    def ask(ids: Collection[str]) -> Mapping[str, int]:
+        responses = fetch([request for request in ids if request not in confirmed])
+        positive = {request for request, response in responses.items() if says_yes(response)}
+        unanswered = {request: _trouble(responses[request]) for request in responses.keys() - positive}
+        # A login page or a single-page application answers 200 to every id, even to one that no request has.
+        pages = {request for request in positive if _is_page(responses[request])}
+        if pages and all(map(says_yes, fetch([str(uuid.uuid4())]).values())):
+            why = _("responde 200 con una página HTML a cualquier id; ¿es una página de inicio de sesión?")
+            unanswered |= dict.fromkeys(pages, why)
+            positive -= pages
+        confirmed.update(positive)
+        effects = Effects({request: int(request in confirmed) for request in ids}, counts=False)
+        effects.unanswered = {request: why for request, why in unanswered.items() if why}
+        effects.hint = _("no confirma ninguna de las peticiones; revise «url» y «where»")
+        return effects
+
+    return ask
+
+
+def _is_page(response: "Response") -> bool:
+    if _is_json(response.body):
+        return False
+    return "html" in response.headers.get("Content-Type", "") or bool(_HTML.match(response.body))
+
+
+def _trouble(response: "Response") -> str:
+    """Return why an answer that confirms nothing does not deny the effect either; empty if it does."""
+    if response.diverted or HTTPStatus.MULTIPLE_CHOICES <= response.status < HTTPStatus.BAD_REQUEST:
+        return _("redirige a otra página, quizá de inicio de sesión; revise «url», «token» y «headers»")
+    if response.status in _DENIED:
+        return _("responde {code}; revise «token» y «headers»", code=response.status)
+    if response.status in _NOT_YET:
+        return ""
+    if response.status != HTTPStatus.OK:
+        return _("responde {code}", code=response.status)
+    return response.unread or ("" if _is_json(response.body) else _("responde 200, pero no con JSON"))
+
+
+def _is_json(body: bytes) -> bool:
+    try:
+        json.loads(body)
+    except (ValueError, RecursionError):
+        return False
+    return True

@@ -1,0 +1,68 @@
+"""Build the witnesses that an experiment file describes."""
+
+from pathlib import Path
+from urllib.parse import quote, unquote
+
+from comun.errors import ConfigurationError
+from comun.language import _
+from experimento.account import results
+from experimento.account.broker_address import BrokerAddress
+from experimento.account.witnesses import Ask, by_command, by_file, by_redis, by_sql, by_url
+from experimento.system.answers import stands
+from experimento.system.grammar import Witness
+
+
+def reads_states(witness: Witness) -> bool:
+    """Tell whether a witness is a result backend. Celery's result keys exist for failed tasks too."""
+    return bool(witness.result_backend or (witness.redis and witness.key.endswith(results.KEY)))
+
+
+def backend_of(witness: Witness, folder: Path) -> results.Backend:
+    """Return the reader of a result backend. Raises ConfigurationError for a kind that cannot be read."""
+    url = witness.result_backend or witness.redis
+    address = BrokerAddress(url, witness.transport_options, witness.ssl).within(folder)
+    if address.is_redis:
+        return results.in_redis(address, witness.key)
+    if url.startswith(("db+", "database+")):
+        return results.in_database(database_of(url.partition("+")[2], folder), witness.table)
+    if url.startswith("file://"):
+        return results.in_folder(folder / unquote(url.removeprefix("file://").removeprefix("localhost")))
+    raise ConfigurationError(
+        _(
+            "de este backend de resultados no se sabe leer; se conocen redis://…, rediss://…, sentinel://…, file://… y "
+            "db+DIRECCIÓN, también para la base de datos de django-celery-results"
+        )
+    )
+
+
+def effects_of(witness: Witness, folder: Path) -> Ask:
+    """Return the reader of a witness that lists effects."""
+    if witness.command:
+        return by_command(witness.command, folder)
+    if witness.file:
+        return by_file(folder / witness.file, witness.line)
+    if witness.sql:
+        return by_sql(database_of(witness.database, folder), witness.sql)
+    if witness.redis:
+        return by_redis(
+            BrokerAddress(witness.redis, witness.transport_options, witness.ssl).within(folder), witness.key
+        )
+    if witness.ledger:
+        raise ConfigurationError(_("el libro de registro de la suite lo concilia: python -m experimento verify"))
+    token = {"Authorization": f"Bearer {witness.token}"} if witness.token else {}
+    return by_url(witness.url, lambda body: stands(witness.where, body), {**token, **witness.headers})
+
+
+def database_of(address: str, folder: Path) -> str:
+    """Return a database address; an SQLite file counts from `folder` and is opened read-only.
+
+    Raises ConfigurationError if that file is missing.
+    """
+    kind, _slashes, path = address.partition(":///")
+    if not kind.startswith("sqlite") or not path or path.startswith("file:"):
+        return address
+    path, _mark, options = path.partition("?")
+    if not (folder / path).exists():
+        raise ConfigurationError(_("la base de datos del testigo no existe: {path}", path=folder / path))
+    file = quote(quote(str(folder / path)))  # SQLAlchemy reads it, and then SQLite
+    return f"{kind}:///file:{file}?mode=ro&uri=true&{options}"
