@@ -6,9 +6,15 @@ import numpy as np
 
 from comun.figures import count
 from comun.language import _, ngettext
+from experimento.judgement.intervals import Flags
 from experimento.judgement.measures import Measures
 from experimento.runs.latency import END_TO_END, GET
 from experimento.runs.run_folder import Run
+
+
+def unjudged_flags(run: Run) -> Flags:
+    """Tell for each counted request whether a limit of the client ended it."""
+    return np.array([bool(record.client_limit) for record in run.counted], bool)
 
 
 def has_unjudged(run: Run) -> bool:
@@ -22,7 +28,7 @@ def excuse_client(run: Run, measures: Measures) -> tuple[Measures, str] | None:
     Requests that a limit of the client ended are served at once, and the generator's lag is no part of a latency.
     A "not met" stands only if these measures give it too.
     """
-    limited = np.array([bool(record.client_limit) for record in run.counted], bool)
+    limited = unjudged_flags(run)
     lag = np.array([record.lag or 0 for record in run.counted], float)
     if not limited.any() and not lag.any():
         return None

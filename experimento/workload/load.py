@@ -140,7 +140,7 @@ class Fared:
 
     @property
     def limited(self) -> bool:
-        return self.busy or self.tardy
+        return self.busy or self.tardy or self.unjudged > 0
 
 
 class Watch:
