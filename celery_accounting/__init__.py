@@ -17,6 +17,8 @@ A request has the id that Celery returns to who publishes it, that of its last t
 `traceparent`, for the trace that OpenTelemetry follows. Each task of a plain `group` is a request of its own.
 """
 
+from __future__ import annotations
+
 import os
 from typing import Literal
 

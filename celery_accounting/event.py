@@ -3,7 +3,9 @@
 A line is eleven columns with a tab between them, so that `grep ID` and `cut` are enough to follow a request by hand.
 """
 
-from enum import StrEnum
+from __future__ import annotations
+
+from enum import Enum
 from typing import NamedTuple
 
 VERSION = "1"
@@ -13,18 +15,64 @@ LONGEST = 1_000
 """Characters of a column at the most."""
 
 
-class Kind(StrEnum):
+CHORD_UNLOCK = "celery.chord_unlock"
+"""Celery's task that polls a chord's header, on result backends that do not count it themselves."""
+
+# Details that a reader interprets.
+REQUEUED = "requeue"
+REPLACED = "replaced"
+IGNORED = "ignored"
+REDELIVERED = "redelivered"
+
+
+class _Text(str, Enum):
+    """`enum.StrEnum`, which Python 3.9 lacks."""
+
+    def __str__(self) -> str:
+        return str(self.value)
+
+
+class Kind(_Text):
     """What happened to a message, or to the run of a task that it asks for."""
 
     PUBLISHED = "published"  # the broker has taken the message; the detail is its queue
     EXPIRES = "expires"  # it was published with a limit; the detail is that moment, as ISO 8601 has it
     RECEIVED = "received"  # a worker has the message; the detail is its queue
-    STARTED = "started"
-    FINISHED = "finished"  # the run ended well, and what follows is published; `replaced` if that has the same id
+    STARTED = "started"  # the detail is `attempt N`, and `redelivered` if the broker says so; empty in older journals
+    EXPECTS = "expects"  # the task has a successor in its canvas; the detail is a `Successor`
+    FINISHED = "finished"  # the run returned; else the detail is `replaced` or `ignored`
     RETRIED = "retried"  # the run ended, and has published the same task again; the detail says why
     FAILED = "failed"  # the detail is the exception
     REJECTED = "rejected"  # by the task, or by a worker that does not know it; the detail is `requeue` if it comes back
     REVOKED = "revoked"  # expired or called back; the detail says which
+    UNSENT = "unsent"  # publishing the message raised an exception; the detail is its queue
+    WORKER = "worker"  # no task: the name is this worker's node name, the detail that of another one that it hears
+
+
+class Role(_Text):
+    """The link between a task and its successor."""
+
+    CHAIN = "chain"  # the next step of its chain
+    LINK = "link"  # a callback
+    CHORD = "chord"  # the body, which is published when the whole header has succeeded
+
+
+class Successor(NamedTuple):
+    """A task that has to be published after another one succeeds."""
+
+    role: Role
+    task: str  # its id; empty if it gets one only when it is published
+    name: str
+
+    def __str__(self) -> str:
+        return f"{self.role} {self.name}|{self.task}"
+
+    @classmethod
+    def parse(cls, detail: str) -> Successor:
+        """Read the detail of an `expects` line. Raises ValueError."""
+        role, rest = detail.split(" ", 1)
+        name, task = rest.split("|", 1)
+        return cls(Role(role), task, name)
 
 
 class Event(NamedTuple):

@@ -1,11 +1,15 @@
 """To which request a message belongs, and how it says so: in a header that each task hands on to what it publishes."""
 
+from __future__ import annotations
+
 import sys
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from contextvars import ContextVar
 from importlib import import_module
 from typing import Any
+
+from celery_accounting.event import CHORD_UNLOCK
 
 HEADER = "accounting_request"
 TRACE = "traceparent"
@@ -51,6 +55,8 @@ def belongs_to(headers: Mapping[str, Any], body: Any, id_from: str = "") -> str:
         return known
     if headers.get("parent_id"):
         return ""
+    if headers.get("task") == CHORD_UNLOCK:  # it belongs to its chord, whose body is its second argument
+        return _named(body, id_from if id_from == TRACE else "") or _returned(str(headers["id"]), {"chord": body[0][1]})
     if named := _named(body, id_from):
         return named
     return str(body["id"]) if isinstance(body, dict) else _returned(str(headers["id"]), body[2])  # protocol 1 or 2
@@ -65,7 +71,7 @@ def _returned(task_id: str, options: Mapping[str, Any]) -> str:
         while after["task"] == "celery.chord":
             after = after["kwargs"]["body"]
         options = after["options"]
-        task_id = str(options["task_id"])
+        task_id = str(options.get("task_id") or task_id)
     return task_id
 
 

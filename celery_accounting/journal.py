@@ -1,5 +1,7 @@
 """Writes events to the journal, one `os.write` each, and never harms who has something to tell."""
 
+from __future__ import annotations
+
 import errno
 import logging
 import os
@@ -23,7 +25,7 @@ _log = logging.getLogger(__name__)
 
 class _Author(NamedTuple):
     process: str
-    numbers: "count[int]"
+    numbers: count[int]
 
 
 class Journal:
@@ -75,6 +77,12 @@ class Journal:
         """Leave a gap for an event that could not even be put together."""
         next(self._author.numbers)
         self._tell(reason)
+
+    def record_length(self) -> None:
+        """Record how long the journal is by now, so that a reader notices if it is truncated later."""
+        if self._descriptor >= 0:
+            with suppress(OSError, ValueError, NotImplementedError):
+                self._segments.record_length()
 
     def _begin(self) -> None:
         self._author = _Author(f"{os.getpid()}.{_born()}-{_namespace()}-{os.urandom(4).hex()}", count(1))

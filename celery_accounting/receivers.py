@@ -3,6 +3,10 @@
 Which of them tells of which end differs by pool and version; tests/integration/test_celery_accounting.py has the table.
 """
 
+from __future__ import annotations
+
+import atexit
+import os
 import re
 import sys
 from collections.abc import Callable, Mapping
@@ -10,30 +14,31 @@ from contextvars import ContextVar
 from typing import Any
 
 from celery import signals, states
-from celery.exceptions import Ignore, Reject
+from celery.exceptions import Ignore, MaxRetriesExceededError, Reject
 
-from celery_accounting.event import Kind
+from celery_accounting.canvas import chord_bodies, successors
+from celery_accounting.event import IGNORED, REDELIVERED, REPLACED, REQUEUED, Kind
 from celery_accounting.identity import HEADER, belongs_to, carried_by, current
 from celery_accounting.journal import Journal
 
 LONGEST_TEXT = 200  # characters of an exception
-REQUEUED = "requeue"
-REPLACED = "replaced"
+_SCANNED = 4_096  # characters searched for credentials: a long token may reach past the recorded ones
+_USERINFO = re.compile(r"://[^/\s]*@")
 _DELAY = re.compile(r"^(?:[01]\.){28}")
 
 _Columns = tuple[str, str, str, str, str]  # of an event, from `task` to `name`
 _running: ContextVar[tuple[_Columns, BaseException | None]] = ContextVar("running", default=(("",) * 5, None))
 """The run that goes on here, and what was being handled already when it began."""
-_publishing: ContextVar[str] = ContextVar("publishing", default="")
-"""The queue of the message that is being published here."""
+_publishing: ContextVar[tuple[int, _Columns, str] | None] = ContextVar("publishing", default=None)
+"""The publication in progress here: PID, message and queue. Celery has no signal for one that fails."""
 
 _Said = dict[str, Any]  # by a signal: what Celery's documentation lists for it, and its `sender`
 
 
-def _harmless(receive: Callable[["Receivers", _Said], None]) -> Callable[..., None]:
+def _harmless(receive: Callable[[Receivers, _Said], None]) -> Callable[..., None]:
     """Keep what a receiver raises from Celery, which would log it each time."""
 
-    def receiver(self: "Receivers", **said: Any) -> None:
+    def receiver(self: Receivers, **said: Any) -> None:
         try:
             receive(self, said)
         except Exception as exc:  # noqa: BLE001 - the application comes first
@@ -49,9 +54,13 @@ class Receivers:
     exception_texts: bool
     id_from: str
     listening = False
+    _consumer: Any = None  # of the worker whose main process this is
+    _peers: frozenset[str] = frozenset()  # node names that are in the journal already
 
     def listen(self, journal: Journal, *, exception_texts: bool, id_from: str = "") -> None:
         """Tell this journal from now on; Celery takes no receiver twice."""
+        if not self.listening:
+            atexit.register(self._leaving)
         self.journal, self.exception_texts, self.id_from, self.listening = journal, exception_texts, id_from, True
         for signal, receiver in (
             (signals.before_task_publish, self._mark),
@@ -64,21 +73,32 @@ class Receivers:
             (signals.task_revoked, self._revoked),
             (signals.task_unknown, self._unknown),
             (signals.task_rejected, self._malformed),
+            (signals.worker_ready, self._ready),
+            (signals.heartbeat_sent, self._checkpoint),
+            (signals.worker_shutdown, self._checkpoint),
         ):
             signal.connect(receiver, weak=False)
 
     @_harmless
     def _mark(self, said: _Said) -> None:
-        said["headers"][HEADER] = belongs_to(said["headers"], said["body"], self.id_from)
-        _publishing.set(_destination(said))
+        self._record_unsent()
+        headers = said["headers"]
+        headers[HEADER] = belongs_to(headers, said["body"], self.id_from)
+        message = headers if "id" in headers else said["body"]  # protocol 1
+        _publishing.set((os.getpid(), _message_columns(headers, message["id"], message["task"]), _destination(said)))
 
     @_harmless
     def _published(self, said: _Said) -> None:
         headers = said["headers"]
         message = headers if "id" in headers else said["body"]  # protocol 1
-        self._tell_message(Kind.PUBLISHED, headers, message["id"], message["task"], _publishing.get())
+        columns, publication = _message_columns(headers, message["id"], message["task"]), _publishing.get()
+        _publishing.set(None)
+        self.journal.write(Kind.PUBLISHED, *columns, publication[2] if publication else _queue(said["routing_key"]))
         if limit := message.get("expires"):
-            self._tell_message(Kind.EXPIRES, headers, message["id"], message["task"], limit)
+            self.journal.write(Kind.EXPIRES, *columns, limit)
+        if self.id_from and message is headers:  # each member of a chord may be a request of its own
+            for successor in chord_bodies(said["body"][2]):
+                self.journal.write(Kind.EXPECTS, *columns, str(successor))
 
     @_harmless
     def _received(self, said: _Said) -> None:
@@ -93,7 +113,10 @@ class Receivers:
             columns = _columns(task, request)
             current.set(columns[1])
             _running.set((columns, sys.exc_info()[1]))
-            self.journal.write(Kind.STARTED, *columns, "")
+            again = f" {REDELIVERED}" if (request.delivery_info or {}).get("redelivered") else ""
+            self.journal.write(Kind.STARTED, *columns, f"attempt {(request.retries or 0) + 1}{again}")
+            for successor in successors(task.name, request):
+                self.journal.write(Kind.EXPECTS, *columns, str(successor))
 
     @_harmless
     def _ended(self, said: _Said) -> None:
@@ -102,13 +125,16 @@ class Receivers:
         if columns[0] != said["task_id"]:
             return  # an eager call within it
         current.set("")
+        self._record_unsent()
         state, passing = said["state"], sys.exc_info()[1]
         if passing is not handled_before:  # also SystemExit, and the time-out of a greenlet
             self.journal.write(Kind.FAILED, *columns, self._in_words(passing))
-        elif state in {states.SUCCESS, states.IGNORED}:
+        elif state == states.SUCCESS:
+            self.journal.write(Kind.FINISHED, *columns, "")
+        elif state == states.IGNORED:
             result = said["retval"]
             was_replaced = isinstance(result, Ignore) and str(result) == "Replaced by new task"  # Celery's own words
-            self.journal.write(Kind.FINISHED, *columns, REPLACED if was_replaced else "")
+            self.journal.write(Kind.FINISHED, *columns, REPLACED if was_replaced else IGNORED)
         elif state == states.REJECTED:
             self.journal.write(Kind.REJECTED, *columns, self._rejection(said["task"], said["retval"]))
 
@@ -148,9 +174,36 @@ class Receivers:
             detail = self._in_words(said["exc"])
             self._tell_message(Kind.REJECTED, headers, headers["id"], headers.get("task", ""), detail)
 
+    @_harmless
+    def _ready(self, said: _Said) -> None:
+        self._consumer = said["sender"]
+        self.journal.write(Kind.WORKER, "", "", "", "", self._consumer.hostname, "")
+
+    @_harmless
+    def _checkpoint(self, _said: _Said) -> None:
+        """Record the journal's length and the workers heard by gossip, so that a reader notices what is missing."""
+        if cluster := getattr(getattr(self._consumer, "gossip", None), "state", None):
+            heard = frozenset(cluster.workers)
+            for peer in heard - self._peers:
+                self.journal.write(Kind.WORKER, "", "", "", "", self._consumer.hostname, peer)
+            self._peers |= heard
+        self.journal.record_length()
+
+    @_harmless
+    def _leaving(self, _said: _Said) -> None:
+        self._record_unsent()
+        self.journal.record_length()
+
+    def _record_unsent(self) -> None:
+        """Record a publication that began here and never completed, unless it began before a fork."""
+        if publication := _publishing.get():
+            _publishing.set(None)
+            pid, columns, queue = publication
+            if pid == os.getpid():
+                self.journal.write(Kind.UNSENT, *columns, queue)
+
     def _tell_message(self, kind: Kind, headers: Mapping[str, Any], task_id: str, name: str, detail: str) -> None:
-        parent, root = headers.get("parent_id") or "", headers.get("root_id") or ""
-        self.journal.write(kind, task_id, carried_by(headers), parent, root, name, detail)
+        self.journal.write(kind, *_message_columns(headers, task_id, name), detail)
 
     def _rejection(self, task: Any, reject: Reject) -> str:
         if reject.requeue:
@@ -162,13 +215,13 @@ class Receivers:
         if exc is None:
             return "unknown"
         kind = type(exc).__name__
-        if not self.exception_texts:
+        if not self.exception_texts or isinstance(exc, MaxRetriesExceededError):  # its text quotes the arguments
             return kind
         try:
             text = str(exc if reason is None else reason)
         except Exception:  # noqa: BLE001 - somebody's own __str__
             text = ""
-        return f"{kind}: {text}"[:LONGEST_TEXT] if text else kind
+        return f"{kind}: {_USERINFO.sub('://***@', text[:_SCANNED])}"[:LONGEST_TEXT] if text else kind
 
 
 RECEIVERS = Receivers()
@@ -178,6 +231,10 @@ RECEIVERS = Receivers()
 def _columns(task: Any, request: Any) -> _Columns:
     belongs = carried_by(request.headers)
     return request.id, belongs, request.parent_id or "", request.root_id or "", task.name
+
+
+def _message_columns(headers: Mapping[str, Any], task_id: str, name: str) -> _Columns:
+    return task_id, carried_by(headers), headers.get("parent_id") or "", headers.get("root_id") or "", name
 
 
 def _destination(said: _Said) -> str:

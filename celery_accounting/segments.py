@@ -4,6 +4,8 @@ Any number of processes write to the newest one. None of them leads and there is
 the next number, which is the same file for all of them, and removes what is then too old.
 """
 
+from __future__ import annotations
+
 import errno
 import os
 import stat
@@ -16,6 +18,7 @@ _FLAGS = (
     | getattr(os, "O_NONBLOCK", 0)  # a FIFO is refused instead of waited for
     | getattr(os, "O_BINARY", 0)  # Windows
 )
+_DIGITS = 20  # of a recorded length: each write replaces the whole of the last one
 
 
 class Segments:
@@ -55,6 +58,26 @@ class Segments:
         finally:
             os.close(descriptor)
 
+    def record_length(self) -> None:
+        """Record the size of the newest segment in `<host>.<number>.length`. Raises OSError.
+
+        Line numbers cannot show that the end of a file was cut off; this does.
+        """
+        number = max(self._numbers(), default=0)
+        if not number:
+            return
+        descriptor = _open(self._path(number).with_suffix(".length"), _FLAGS & ~(os.O_WRONLY | os.O_APPEND) | os.O_RDWR)
+        try:
+            recorded = int(os.read(descriptor, _DIGITS) or 0)  # before the size: another process may record a later one
+            size = self._path(number).stat().st_size
+            if size < recorded:
+                self.mark_incomplete()
+            if size != recorded:
+                os.lseek(descriptor, 0, os.SEEK_SET)
+                os.write(descriptor, b"%0*d" % (_DIGITS, size))
+        finally:
+            os.close(descriptor)
+
     def _path(self, number: int) -> Path:
         return self.folder / f"{self._host}.{number}.tsv"
 
@@ -68,10 +91,11 @@ class Segments:
         for number in self._numbers():
             if number < first:
                 self._path(number).unlink(missing_ok=True)
+                self._path(number).with_suffix(".length").unlink(missing_ok=True)
 
 
-def _open(path: Path) -> int:
-    descriptor = os.open(path, _FLAGS, 0o600)
+def _open(path: Path, flags: int = _FLAGS) -> int:
+    descriptor = os.open(path, flags, 0o600)
     if not stat.S_ISREG(os.fstat(descriptor).st_mode):
         os.close(descriptor)
         raise OSError(errno.ENXIO, "not a regular file", str(path))

@@ -1,5 +1,7 @@
 """Where the journal is and what it may hold: what `install` was told, else the environment, else a default."""
 
+from __future__ import annotations
+
 import logging
 import os
 from dataclasses import dataclass
