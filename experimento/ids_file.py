@@ -19,4 +19,7 @@ class IdsFile(click.ParamType[list[str]]):
             lines = click.File(encoding="utf-8-sig").convert(value, param, ctx).read().splitlines()
         except UnicodeDecodeError:
             self.fail(_("{path}: no es texto en UTF-8", path=value), param, ctx)
-        return list(dict.fromkeys(line.strip() for line in lines if line.strip()))
+        ids = list(dict.fromkeys(line.strip() for line in lines if line.strip()))
+        if not ids:  # often the output of a command that failed; checking no request would pass
+            self.fail(_("{path}: no contiene ningún id", path=value), param, ctx)
+        return ids

@@ -1,86 +1,23 @@
 """The account (pure): each request of an application ends in exactly one way, and what did not end well has a place."""
 
 from collections import Counter, defaultdict
-from collections.abc import Callable, Collection, Container, Mapping, Sequence
-from dataclasses import dataclass, field, replace
-from enum import Enum
+from collections.abc import Callable, Collection, Mapping, Sequence
+from dataclasses import replace
+from itertools import groupby
+from math import inf
 
+from comun.language import _
+from experimento.account.endings import Account, Cause, Ending, Fate, Held, request_of
 from experimento.account.evidence import Doubt, Source, State
-from experimento.account.journals import Gap
+from experimento.account.gaps import Damage, Gap
+from experimento.account.rules import Rules
 from experimento.account.tasks import Stage, Task, settle
+from experimento.account.workflow import Workflow, is_poller
+
+__all__ = ["Account", "Cause", "Ending", "Fate", "Held", "account", "confirmed", "request_of"]
 
 USUAL = 0.9  # share of a task's runs that send another one, from which on its absence is worth telling
-
-
-class Fate(Enum):
-    """How a request ended."""
-
-    DONE = "done"
-    FAILED = "failed"
-    LOST = "lost"
-    UNDER_WAY = "under_way"
-    STARTED_TWICE = "started_twice"  # done, but a task of it ran again: "at least once" is not "exactly once"
-    EFFECT_TWICE = "effect_twice"  # the witness has more than one effect
-    INCOMPLETE = "incomplete"  # it would be lost, but a journal or a part of one is missing
-
-
-class Cause(Enum):
-    """What the stage of a task does not tell."""
-
-    NEVER_SENT = "never sent"  # it was accepted, and no journal knows it
-    NO_EFFECT = "no effect"  # all that was sent ended well, and the witness does not know it
-    NO_JOURNAL = "no journal"  # somebody who keeps no journal takes what is in that queue
-    REPEATED = "repeated"  # a task ran again although no run of it had asked for that
-    EFFECTS = "effects"  # the witness has several
-    MOVING = "moving"  # it seemed lost for a moment
-    TOO_FEW = "too few"  # it ended well without a task that every request has
-    TOO_MANY = "too many"  # it has more tasks of one name than every request has
-    EXPIRED = "expired"  # nobody took it before its limit, and the broker drops such a message without a word
-    SOME_WAIT = "some wait"  # the broker only counts: some of these messages wait in the queue, the others are lost
-    BROKER_DOUBTED = "broker doubted"  # it would be lost, but the wrong broker may have been read
-    WITNESS_DOUBTED = "witness doubted"  # it has no effect, but the witness could not be read properly
-    CONTRADICTED = "contradicted"  # one source says that it failed, another that it succeeded
-    REDELIVERED = "redelivered"  # the broker delivered one message twice, and both runs finished
-
-
-@dataclass(frozen=True, slots=True)
-class Ending:
-    """How a request ended, and the task that tells (none if no journal knows the request)."""
-
-    fate: Fate
-    cause: Stage | Cause = Stage.FINISHED
-    task: str = ""
-    missing: str = ""  # the task that usually follows that one, and was not sent
-
-
-@dataclass(frozen=True, slots=True)
-class Held:
-    """What the broker has: the ids, where they can be read without touching a message, else how many in each queue."""
-
-    ids: Mapping[str, Stage] = field(default_factory=dict)
-    counts: Mapping[str, int] = field(default_factory=dict)
-    dropped: float = 0.0  # what expired before (seconds since the epoch), it may have dropped; 0: it drops nothing
-    doubts: Sequence[Doubt] = ()  # reasons to think that the application's messages are elsewhere
-
-
-@dataclass(frozen=True, slots=True)
-class Account:
-    """How all requests ended, by their ids."""
-
-    endings: Mapping[str, Ending]
-    tasks: Mapping[str, Task]
-    strangers: int  # requests that only the witness knows
-    doubts: Sequence[Doubt] = ()  # of the broker and the witnesses
-    is_partial: bool = False  # the journals lack lines that could hide a request or a run: there is no all-clear
-
-    @property
-    def contradictions(self) -> dict[str, Ending]:
-        """The requests on which the sources disagree."""
-        return {request: ending for request, ending in self.endings.items() if ending.cause is Cause.CONTRADICTED}
-
-    def of(self, *fates: Fate) -> dict[str, Ending]:
-        """Return the requests that ended in one of these ways."""
-        return {request: ending for request, ending in self.endings.items() if ending.fate in fates}
+_RIVAL_SHARE = 0.1  # of a queue's messages: from here on, scattered absences look like another consumer
 
 
 def account(
@@ -95,51 +32,62 @@ def account(
     doubts: Sequence[Doubt] = (),
     counts_effects: bool = True,
 ) -> Account:
-    """Join what the journals say with the broker and the witness.
+    """Join what the journals say with the broker and the witnesses.
 
     `lives`: whether the process that had a task last is still there. `effects`: how many each request had; None if
     there is no witness. `accepted`: the requests that this is about; None for all that the journals know. Both may name
-    a request by the id of any of its tasks.
+    a request by the id of any of its tasks. `states`: by task id, from a result backend. `doubts`: reasons not to trust
+    a source. `counts_effects`: False if the witness only knows whether there is an effect.
     """
-    # 1. How far each task came.
-    went_on = {task.parent for task in tasks.values() if task.parent}
-    for task_id, task in tasks.items():
-        task.stage = settle(task_id, task, held.ids, went_on, lives)
-    unsure = _doubts(tasks, went_on, held.counts)
-    # 2. Of each request the task that speaks for it: one that is pending, else one that is lost, else a failed one.
-    speakers: dict[str, tuple[int, str]] = {}
-    for task_id, task in tasks.items():
-        request = request_of(task_id, tasks)
-        if (weight := _weight(task)) > speakers.get(request, (-1, ""))[0]:
-            speakers[request] = weight, task_id
-    # 3. How each ended: that it did, a witness knows best.
+    # 1. The tasks and effects of each request.
+    requests: dict[str, list[str]] = defaultdict(list)
+    for task_id in tasks:
+        requests[request_of(task_id, tasks)].append(task_id)
     seen = Counter[str]()
     for name, times in (effects or {}).items():
         seen[request_of(name, tasks)] += times
-    endings = {}
-    for request in speakers if accepted is None else {request_of(name, tasks) for name in accepted}:
-        if seen[request] > 1:
-            endings[request] = Ending(Fate.EFFECT_TWICE, Cause.EFFECTS, speakers.get(request, (0, ""))[1])
-        elif request in speakers:
-            speaker = speakers[request][1]
-            ending = _ending(speaker, tasks[speaker], unsure, gaps, held.dropped)
-            if effects is not None:
-                ending = _witnessed(ending, tasks[speaker], gaps, there=seen[request] > 0)
-            endings[request] = ending
-        else:
-            fate = Fate.DONE if seen[request] else Fate.INCOMPLETE if gaps else Fate.LOST
-            endings[request] = Ending(fate, Cause.NEVER_SENT)
+    asked = list(requests if accepted is None else dict.fromkeys(request_of(name, tasks) for name in accepted))
+    doubts = [*held.doubts, *doubts]
+    is_explained = effects is not None or any(doubt.source is Source.JOURNAL for doubt in doubts)
+    if asked and not is_explained and not any(request in requests for request in asked):
+        doubts += _unknown_ids(asked, states or {}, held)
+    # 2. How far each task came.
+    workflow = Workflow(tasks)
+    returned = workflow.returned()
+    for task_id, task in tasks.items():
+        task.stage = settle(task_id, task, held.ids, returned, lives)
+        if states and task_id in states:
+            task.stage = _with_state(task, states[task_id], is_last=task.request in ("", task_id))
+    queues = _foreign_consumers(tasks, workflow, requests, seen, states or {})
+    if effects is None:
+        queues |= _scattered(tasks, lives)
+    queues |= _counted(tasks, held.counts)
+    # 3. How each request ended.
+    rules = Rules(
+        *(tasks, workflow, requests, held, gaps, queues),
+        effects=None if effects is None else seen,
+        counts_effects=counts_effects,
+        states=states or {},
+        doubts=doubts,
+        are_accepted=accepted is not None,
+    )
+    endings = {request: rules.ending(request) for request in asked}
     # 4. Nothing is lost as long as any message of it comes again, be it that of a task which has ended.
     for task_id, stage in held.ids.items():
         request = request_of(task_id, tasks)
-        if request in endings and endings[request].fate in (Fate.LOST, Fate.INCOMPLETE):
+        is_work = task_id not in tasks or not is_poller(tasks[task_id])
+        if is_work and request in endings and endings[request].fate in (Fate.LOST, Fate.INCOMPLETE):
             endings[request] = Ending(Fate.UNDER_WAY, stage, task_id)
+    _excuse_waiting(endings, tasks, held.counts)
     _place(endings, tasks)
-    doubts = (*held.doubts, *doubts)
-    for request in [request for request, ending in endings.items() if ending.fate is Fate.LOST and doubts]:
-        cause = Cause.BROKER_DOUBTED if doubts[0].source is Source.BROKER else Cause.WITNESS_DOUBTED
-        endings[request] = replace(endings[request], fate=Fate.INCOMPLETE, cause=cause)
-    return Account(endings, tasks, sum(request not in speakers for request in seen), doubts)
+    if accepted is None:  # a gap may hide whole requests
+        is_partial = any(gap.damage is not Damage.WORKER for gap in gaps)
+        is_partial |= any(doubt.source is Source.JOURNAL for doubt in doubts)
+    else:  # a gap may hide a second run, unless a witness has counted the effects
+        unproved = (request for request in asked if not (counts_effects and seen[request]))
+        is_partial = _has_later_gap([tasks[each] for request in unproved for each in requests.get(request, ())], gaps)
+    strangers = sum(request not in requests for request, times in seen.items() if times)
+    return Account(endings, tasks, strangers, tuple(doubts), is_partial, tuple(gaps))
 
 
 def confirmed(account: Account, before: Collection[str]) -> Account:
@@ -149,71 +97,98 @@ def confirmed(account: Account, before: Collection[str]) -> Account:
     return replace(account, endings={**account.endings, **moving})
 
 
-def request_of(task_id: str, tasks: Mapping[str, Task]) -> str:
-    """Return the request that a task belongs to; one without our header belongs to that of who published it."""
-    if (task := tasks.get(task_id)) and task.request:
-        return task.request
-    passed = set[str]()
-    while (task := tasks.get(task_id)) and task_id not in passed:
-        if task.request:
-            return task.request
-        passed.add(task_id)
-        task_id = task.parent or task.root or task_id
-    return task_id
+def _unknown_ids(asked: Collection[str], states: Mapping[str, State], held: Held) -> list[Doubt]:
+    """Doubt the journals if they know none of the requests: they may be another application's, or the ids may be."""
+    if all(request in states or request in held.ids for request in asked):
+        return []
+    reason = _("ningún diario conoce ninguno de estos ids: comprueba la carpeta y con qué id se conoce cada petición")
+    return [Doubt(Source.JOURNAL, reason)]
 
 
-def _doubts(tasks: Mapping[str, Task], went_on: Container[str], waiting: Mapping[str, int]) -> dict[str, Cause]:
-    """Tell of which queues it can't be said that a message is lost; where all of them may wait, they are pending."""
+def _with_state(task: Task, state: State, *, is_last: bool) -> Stage:
+    """Let the result backend supply the end of a task for which the journals have none."""
+    if task.finished or not (task.stage.is_lost or task.stage in (Stage.IGNORED, Stage.UNSENT)):
+        return task.stage
+    if state in (State.FAILED, State.REVOKED):
+        return Stage.FAILED
+    # Without its start, a task's successors are unknown.
+    return Stage.FINISHED if state is State.SUCCEEDED and (task.started or is_last) else task.stage
+
+
+def _foreign_consumers(
+    tasks: Mapping[str, Task],
+    workflow: Workflow,
+    requests: Mapping[str, list[str]],
+    effects: Mapping[str, int],
+    states: Mapping[str, State],
+) -> dict[str, Cause]:
+    """Return the queues that have a consumer without a journal: no known worker reads them, or an unseen task ran."""
     read = {task.queue for task in tasks.values() if task.received}
+    queues = {task.queue for task in tasks.values()} - read
+    for request, ids in requests.items():
+        if unseen := [task_id for task_id in ids if tasks[task_id].is_unseen and tasks[task_id].published]:
+            had_effect = effects.get(request, 0) > 0 and len(unseen) == len(ids)
+            # Celery itself stores FAILURE for the end of a broken canvas, and REVOKED when a task is revoked.
+            queues.update(
+                tasks[task_id].queue
+                for task_id in unseen
+                if had_effect or workflow.has_children(task_id) or states.get(task_id) not in (None, State.REVOKED)
+            )
+    return dict.fromkeys(queues, Cause.NO_JOURNAL)
+
+
+def _scattered(tasks: Mapping[str, Task], lives: Callable[[Task], bool]) -> dict[str, Cause]:
+    """Return the queues whose missing messages alternate with received ones, as when two workers share a queue.
+
+    A killed worker loses one message in the hand-over, and a purge or a broker restart one contiguous stretch.
+    """
+    suspects = {task.queue for task in tasks.values() if task.stage is Stage.HANDED_OVER}
+    queues: dict[str, list[Task]] = defaultdict(list)
+    for task in tasks.values():
+        if task.queue in suspects:
+            queues[task.queue].append(task)
+    doubted = {}
+    for queue, messages in queues.items():
+        gone = [task.stage is Stage.HANDED_OVER for task in sorted(messages, key=lambda task: task.first)]
+        stretches = sum(is_gone for is_gone, _messages in groupby(gone))
+        workers = {task.receiver: task for task in messages if task.receiver}
+        ended = sum(not lives(replace(task, process=worker)) for worker, task in workers.items())
+        if stretches > ended + 1 and sum(gone) >= _RIVAL_SHARE * len(gone):
+            doubted[queue] = Cause.NO_JOURNAL
+    return doubted
+
+
+def _counted(tasks: Mapping[str, Task], waiting: Mapping[str, int]) -> dict[str, Cause]:
+    """Return the queues in which some missing messages wait; where all of them may wait, they are pending."""
     lost: dict[str, list[Task]] = defaultdict(list)
-    doubts = {}
-    for task_id, task in tasks.items():
-        if task.stage is not Stage.FINISHED and task.stage.is_lost:
+    for task in tasks.values():
+        if task.stage.is_lost:
             lost[task.queue].append(task)
-        if task.queue not in read or (not task.received and task_id in went_on):
-            doubts[task.queue] = Cause.NO_JOURNAL
+    doubted = {}
     for queue, gone in lost.items():
         if waiting.get(queue, 0) >= len(gone):
             for task in gone:
                 task.stage = Stage.QUEUED
         elif waiting.get(queue):
-            doubts[queue] = Cause.SOME_WAIT
-    return doubts
+            doubted[queue] = Cause.SOME_WAIT
+    return doubted
 
 
-def _weight(task: Task) -> int:
-    if task.stage is Stage.FINISHED:
-        return int(task.repeated)
-    if task.stage.is_pending:
-        return 4
-    return 3 if task.stage.is_lost else 2
+def _excuse_waiting(endings: dict[str, Ending], tasks: Mapping[str, Task], waiting: Mapping[str, int]) -> None:
+    """Do not call lost the requests that no journal knows, while a broker that only counts has unexplained messages."""
+    known = Counter(task.queue for task in tasks.values() if task.stage is Stage.QUEUED)
+    spare = sum(max(0, messages - known[queue]) for queue, messages in waiting.items())
+    unseen = [name for name, end in endings.items() if not end.task and end.fate in (Fate.LOST, Fate.INCOMPLETE)]
+    if spare >= len(unseen):
+        endings.update(dict.fromkeys(unseen, Ending(Fate.UNDER_WAY, Stage.QUEUED)))
+    elif spare:
+        endings.update(dict.fromkeys(unseen, Ending(Fate.INCOMPLETE, Cause.SOME_WAIT)))
 
 
-def _ending(task_id: str, task: Task, doubts: Mapping[str, Cause], gaps: Sequence[Gap], dropped: float) -> Ending:
-    """Tell how a request ended by the task that speaks for it."""
-    if task.stage.is_pending:
-        return Ending(Fate.UNDER_WAY, task.stage, task_id)
-    if task.stage is Stage.HANDED_OVER and 0 < task.expires < dropped:
-        return Ending(Fate.INCOMPLETE, Cause.EXPIRED, task_id)
-    if task.stage.is_lost:
-        hidden = task.queue in doubts or any(gap.may_hide(task) for gap in gaps)
-        return Ending(Fate.INCOMPLETE if hidden else Fate.LOST, doubts.get(task.queue, task.stage), task_id)
-    if task.stage is Stage.FAILED:
-        return Ending(Fate.FAILED, task.stage, task_id)
-    return Ending(Fate.STARTED_TWICE, Cause.REPEATED, task_id) if task.repeated else Ending(Fate.DONE, task=task_id)
-
-
-def _witnessed(ending: Ending, task: Task, gaps: Sequence[Gap], *, there: bool) -> Ending:
-    """Hold an ending against the witness: an effect proves the end, and its absence that something is missing.
-
-    What `task`, the last that is known, has sent may be in lines that are not there.
-    """
-    if there:
-        return ending if ending.fate is Fate.STARTED_TWICE else Ending(Fate.DONE, task=ending.task)
-    if ending.fate in (Fate.DONE, Fate.STARTED_TWICE):
-        hidden = any(gap.may_hide(task) for gap in gaps)
-        return Ending(Fate.INCOMPLETE if hidden else Fate.LOST, Cause.NO_EFFECT, ending.task)
-    return ending
+def _has_later_gap(tasks: Collection[Task], gaps: Sequence[Gap]) -> bool:
+    """Return whether lines are missing from the time since the first of these tasks."""
+    hosts, first = {task.host for task in tasks}, min((task.first for task in tasks), default=None)
+    return first is not None and any(gap.overlaps(first, inf, hosts) for gap in gaps)
 
 
 def _place(endings: dict[str, Ending], tasks: Mapping[str, Task]) -> None:

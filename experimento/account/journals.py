@@ -2,37 +2,25 @@
 
 import os
 from collections.abc import Callable, Collection, Iterable, Iterator
-from contextlib import suppress
 from dataclasses import dataclass, field
 from math import inf
 from pathlib import Path
 
-from celery_accounting.event import parse
+from celery_accounting.event import Event, parse
 from comun import files
 from comun.errors import ConfigurationError
+from comun.installation import accounting_install_command
 from comun.language import _
+from experimento.account.gaps import SKEW, Damage, Gap, inferred
 from experimento.account.tasks import Task
+
+__all__ = ["INCOMPLETE", "SKEW", "SUFFIX", "Gap", "Journals"]
 
 SUFFIX = ".tsv"
 INCOMPLETE = ".incomplete"  # HOST.incomplete: when, to a minute, events of that host could not be written last
-SKEW = 2 * 3_600_000_000  # microseconds by which the clocks of two hosts may differ: a summer time and its hour back
+LENGTH = ".length"  # HOST.NUMBER.length: a size that this segment has had
 _MINUTE = 60_000_000  # microseconds
 _BLOCK = 1 << 22  # bytes read at once
-
-
-@dataclass(slots=True)
-class Gap:
-    """Lines that a process wrote, or could not write, and that are not there."""
-
-    host: str
-    first: int
-    last: int
-    until: float  # microseconds, by the clock of that host: the time of the next line that is there
-    made_way: bool = False  # the oldest segments, for newer ones: nobody knows how many lines they had
-
-    def may_hide(self, task: Task) -> bool:
-        """Tell whether what is missing of a task could have stood here, after the last thing that is known of it."""
-        return self.until + (0 if task.host == self.host else SKEW) >= task.at
 
 
 @dataclass(slots=True)
@@ -41,6 +29,7 @@ class _Writer:
 
     name: str
     last: int = 0
+    at: int = 0  # the time of that line
     gaps: list[Gap] = field(default_factory=list)
 
     def has(self, number: int) -> bool:
@@ -49,10 +38,22 @@ class _Writer:
     def note(self, host: str, number: int, at: int) -> None:
         if number > self.last:
             if number > self.last + 1:
-                self.gaps.append(Gap(host, self.last + 1, number - 1, at))
-            self.last = number
+                self.gaps.append(Gap(host, self.last + 1, number - 1, at, since=self.at))
+            self.last, self.at = number, at
         else:  # two threads count in one order and write in the other
-            self.gaps = [part for gap in self.gaps for part in _without(gap, number)]
+            self.gaps = [part for gap in self.gaps for part in gap.without(number)]
+
+
+@dataclass(slots=True)
+class _Segment:
+    """The reader's position in one file."""
+
+    end: int = 0  # bytes read
+    first: int = 0  # the time of the first line; 0 without one
+    last: int = 0  # the time of the latest line
+    is_cut: bool = False  # the file ends within a line
+    has_shrunk: bool = False  # since it was first read
+    corrupt: list[Gap] = field(default_factory=list)  # runs of unreadable lines
 
 
 @dataclass
@@ -65,20 +66,21 @@ class Journals:
     events: int = 0
     unreadable: int = 0  # lines; each is missing in the numbers of its process as well
     _writers: dict[tuple[str, str], _Writer] = field(default_factory=dict)
-    _ends: dict[Path, int] = field(default_factory=dict)  # how far each file has been read
-    _cut: set[Path] = field(default_factory=set)  # files that end within a line
-    # Folder and host → number and first line of a segment.
-    _oldest: dict[tuple[Path, str], tuple[int, str]] = field(default_factory=dict)
+    _segments: dict[Path, _Segment] = field(default_factory=dict)
+    _ignored: set[str] = field(default_factory=set)  # ids of the tasks with those names
+    _workers: set[str] = field(default_factory=set)  # node names of the workers whose journals are here
+    _peers: set[str] = field(default_factory=set)  # node names that those workers heard of
 
     def files(self, suffix: str = SUFFIX) -> list[Path]:
         """Return the files whose names end so. Raises OSError for a folder that cannot be read."""
-        return sorted(
+        paths = (
             Path(place, name)
             for folder in self.folders
             for place, _folders, names in os.walk(folder, onerror=_refuse)
             for name in names
             if name.endswith(suffix)
         )
+        return sorted(paths, key=_segment)  # by number: the lines of one process are read in order
 
     def check(self) -> None:
         """Raise ConfigurationError if there is no journal, of which nothing can be said: not that anything is lost."""
@@ -91,75 +93,135 @@ class Journals:
                     suffix=SUFFIX,
                     folders=", ".join(map(str, missing or self.folders)),
                 )
+                + _(". Se instala en su entorno con: {command}", command=accounting_install_command())
             )
 
     def size(self) -> int:
         """Return how many bytes are still to be read."""
-        return sum(path.stat().st_size - self._ends.get(path, 0) for path in self.files())
+        return sum(max(0, path.stat().st_size - self._segments.get(path, _Segment()).end) for path in self.files())
 
     def read(self, progress: Callable[[int], object] = lambda _read: None) -> None:
         """Take in whatever whole lines have come; `progress` is told of the bytes read. Raises OSError."""
         for path in self.files():
-            host, _dot, number = path.name.removesuffix(SUFFIX).rpartition(".")
+            host = _segment(path)[1]
             for lines, length in self._blocks(path):
-                if number.isdecimal() and int(number) < self._oldest.get((path.parent, host), (inf, ""))[0]:
-                    self._oldest[path.parent, host] = int(number), lines[0]
-                self._take(host, lines)
+                self._take(host, self._segments[path], lines)
                 progress(length)
 
     def gaps(self) -> list[Gap]:
-        """Return what is missing. A process that could not write, and then ended, tells no number: only when it was."""
-        marks = [*self.files(INCOMPLETE), *(path for path in self.files() if path in self._cut)]
-        hosts = (path.name.removesuffix(SUFFIX).rpartition(".")[0] for path in marks)
-        silent = [
-            Gap(host, 0, 0, path.stat().st_mtime * 1e6 + _MINUTE) for host, path in zip(hosts, marks, strict=True)
+        """Return every known gap: missing, unreadable and truncated lines, and missing journals."""
+        numbered = [gap for writer in self._writers.values() for gap in writer.gaps]
+        corrupt = [
+            spot
+            for segment in self._segments.values()
+            for spot in segment.corrupt
+            if not any(g.host == spot.host and g.since <= spot.since and spot.until <= g.until for g in numbered)
         ]
-        return [*silent, *self._made_way(), *(gap for writer in self._writers.values() for gap in writer.gaps)]
+        unwritten = [Gap(path.stem, 0, 0, _modified(path)) for path in self.files(INCOMPLETE)]
+        workers = [Gap("", 0, 0, inf, damage=Damage.WORKER, name=name) for name in sorted(self._peers - self._workers)]
+        damaged = [*unwritten, *self._truncated(), *self._made_way(), *numbered, *corrupt]
+        return [*damaged, *workers, *inferred(self.tasks, self._ignored)]
+
+    def _truncated(self) -> Iterator[Gap]:
+        """Yield the ends of files that are missing: no line number shows them."""
+        short = {path for path, read in self._segments.items() if read.is_cut or read.has_shrunk or not read.end}
+        for record in self.files(LENGTH):
+            path = record.with_suffix(SUFFIX)
+            try:
+                if int(files.read_bytes(record) or 0) > path.stat().st_size:
+                    short.add(path)
+            except FileNotFoundError:
+                if path not in self._segments:  # else it was read before it made way
+                    short.add(path)
+            except ValueError:
+                short.add(path)
+        for path in sorted(short):
+            until = max(_modified(path), _modified(path.with_suffix(LENGTH)))
+            since = self._segments.get(path, _Segment()).last
+            yield Gap(_segment(path)[1], 0, 0, until, since=since, damage=Damage.TRUNCATED)
 
     def _made_way(self) -> Iterator[Gap]:
-        """Yield what no number tells: a process that ended may have no line left."""
-        for (_folder, host), (number, line) in self._oldest.items():
-            with suppress(ValueError):
-                if number > 1:
-                    yield Gap(host, 0, 0, int(parse(line).time), made_way=True)
+        """Yield the segments that are missing before another one: a process that ended may have no line left."""
+        known = {_segment(path): segment for path, segment in self._segments.items()}
+        for (folder, host, number), segment in known.items():
+            if number > 1 and (folder, host, number - 1) not in known:
+                yield Gap(host, 0, 0, segment.first or inf, made_way=True)
 
     def _blocks(self, path: Path) -> Iterator[tuple[list[str], int]]:
         """Yield the new whole lines of a file, some megabytes at a time; a last line without its end may still grow."""
         try:
             source = files.open_bytes(path, "rb")
-        except FileNotFoundError:  # it made way for a newer one: the numbers will tell
-            return
-        self._cut.discard(path)
+        except FileNotFoundError:
+            if path.is_symlink():
+                raise
+            return  # it made way for a newer one: the numbers will tell
+        segment = self._segments.setdefault(path, _Segment())
+        segment.is_cut = False
         with source:
-            source.seek(self._ends.get(path, 0))
+            if source.seek(0, os.SEEK_END) < segment.end:  # truncated in place: lines that were read are skipped
+                segment.end, segment.has_shrunk = 0, True
+            source.seek(segment.end)
             while block := source.read(_BLOCK):
                 whole = block.rfind(b"\n") + 1
                 if not whole and len(block) < _BLOCK:
-                    self._cut.add(path)
+                    segment.is_cut = True
                     break
                 whole = whole or _BLOCK  # a disk without power may leave megabytes of nothing
                 source.seek(whole - len(block), 1)
-                self._ends[path] = source.tell()
-                yield block[: whole - 1].decode(errors="replace").split("\n"), whole
+                segment.end = source.tell()
+                yield block[: whole - 1].decode(errors="surrogateescape").split("\n"), whole
 
-    def _take(self, host: str, lines: Iterable[str]) -> None:
-        tasks, writers = self.tasks, self._writers
+    def _take(self, host: str, segment: _Segment, lines: Iterable[str]) -> None:
+        writers, corrupt = self._writers, segment.corrupt
         for line in lines:
             try:
-                event = parse(line)
+                event = _checked(line)
                 writer = writers.get((host, event.process))
                 if writer is None:
                     writer = writers[host, event.process] = _Writer(f"{host}/{event.process}")
-                number = int(event.number)
-                if writer.has(number):
-                    continue  # a copy of the journal lies below the same folder
-                if event.name not in self.ignore:
-                    (tasks.get(event.task) or tasks.setdefault(event.task, Task())).note(event, host, writer.name)
-                writer.note(host, number, int(event.time))
+                number, time = int(event.number), int(event.time)
+                if not writer.has(number):  # else a copy of the journal lies below the same folder
+                    self._note(event, host, writer.name)
+                    writer.note(host, number, time)
+                    self.events += 1
             except ValueError:
-                self.unreadable += bool(line)  # an empty one ends a line that was torn
+                if line:  # an empty one ends a line that was torn
+                    self.unreadable += 1
+                    if not corrupt or corrupt[-1].until < inf:
+                        corrupt.append(Gap(host, 0, 0, inf, since=segment.last, damage=Damage.CORRUPT))
                 continue
-            self.events += 1
+            segment.first, segment.last = segment.first or time, time
+            if corrupt and corrupt[-1].until == inf:
+                corrupt[-1].until = time
+
+    def _note(self, event: Event, host: str, process: str) -> None:
+        if event.kind == "worker":
+            self._workers.add(event.name)
+            self._peers.add(event.detail or event.name)
+        elif event.name in self.ignore:
+            self._ignored.add(event.task)
+        else:
+            task = self.tasks.get(event.task) or Task()
+            task.note(event, host, process)
+            if task.successors and self.ignore:
+                task.successors = tuple(each for each in task.successors if each.name not in self.ignore)
+            if task.host:  # an `expects` or `expires` line alone is no task
+                self.tasks[event.task] = task
+
+
+def _checked(line: str) -> Event:
+    """Parse a line. Raises ValueError also for characters that no writer produces."""
+    if not line.removesuffix("\r").replace("\t", "").isprintable():
+        raise ValueError(line[:100])
+    return parse(line.removesuffix("\r"))
+
+
+def _modified(path: Path) -> float:
+    """Return a time after the last write to a file, in microseconds; 0 if the file is gone."""
+    try:
+        return path.stat().st_mtime * 1e6 + _MINUTE
+    except FileNotFoundError:
+        return 0
 
 
 def _refuse(exc: OSError) -> None:
@@ -167,12 +229,7 @@ def _refuse(exc: OSError) -> None:
         raise exc
 
 
-def _without(gap: Gap, number: int) -> Iterator[Gap]:
-    """Yield what is left of a gap when one of its lines turns up."""
-    if not gap.first <= number <= gap.last:
-        yield gap
-        return
-    if gap.first < number:
-        yield Gap(gap.host, gap.first, number - 1, gap.until)
-    if number < gap.last:
-        yield Gap(gap.host, number + 1, gap.last, gap.until)
+def _segment(path: Path) -> tuple[Path, str, int]:
+    """Return the folder, host and number of a segment or its length file; the number is 0 if the name has none."""
+    host, _dot, number = path.stem.rpartition(".")
+    return (path.parent, host, int(number)) if number.isdecimal() else (path.parent, host or number, 0)

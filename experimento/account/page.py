@@ -4,10 +4,8 @@ from experimento.account import told
 from experimento.account.accounting import Account
 from experimento.account.hops import Path as Way
 from experimento.account.picture import HIGH, WIDE, draw
-from experimento.exits import Exit
 from experimento.judgement.report_html import make_environment
 
-_STATES = {Exit.MET: "met", Exit.BROKEN: "broken", Exit.INCONCLUSIVE: "inconclusive"}
 _NAMED = 200  # ids of a place on the page; account.json has them all
 
 
@@ -19,8 +17,9 @@ def as_page(account: Account, way: Way) -> str:
         .render(
             name="account",
             headline=told.headline(account),
-            state=_STATES[told.exit_of(account)],
+            state=told.VERDICTS[told.exit_of(account)],
             counted=told.counted(account),
+            notes=told.notes(account),
             picture=draw(way),
             wide=WIDE,
             high=HIGH,

@@ -36,7 +36,7 @@ def held_against(account: Account, parts: Sequence[Part], gaps: Sequence[Gap] = 
         request = request_of(task_id, account.tasks)
         if not task.parent:
             first[request] = task
-        if task.finished or task.stage is Stage.FINISHED:
+        if task.finished or task.ignored or task.stage is Stage.FINISHED:
             had[request][task.name] += 1
             speaks[request, task.name] = task_id
         elif task.stage is Stage.BROKEN_OFF:

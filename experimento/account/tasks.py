@@ -1,26 +1,28 @@
-"""One task of an application (pure): what the journals say of it, and how far it came.
+"""One task id of an application (pure): its publications and runs, and how far they came.
 
 Times are never compared to tell an order: what was received can bear an earlier time than what was published.
 """
 
+import re
 from collections.abc import Callable, Container, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from enum import Enum
 from sys import intern
 
-from celery_accounting.event import Event, Kind
+from celery_accounting.event import IGNORED, REDELIVERED, REPLACED, REQUEUED, Event, Kind, Successor
 
-_NOT_ENDS = {  # kind and detail of what is followed by another run under the same id → where it is counted
-    ("rejected", "requeue"): "requeued",
-    ("finished", "replaced"): "replaced",
+_COUNTERS = {  # kind and detail → counter, where it is not the kind's own
+    ("rejected", REQUEUED): "requeued",
+    ("finished", REPLACED): "replaced",
+    ("finished", IGNORED): "ignored",
 }
-_KINDS = frozenset(map(str, Kind))
-_QUEUED = (str(Kind.PUBLISHED), str(Kind.RECEIVED))  # their detail is a queue
+_ATTEMPT = re.compile(r"attempt (\d{1,3})")
+_KINDS = frozenset(map(str, Kind)) - {str(Kind.WORKER)}
 
 
 class Stage(Enum):
-    """How far a task came. One id may have several messages and runs: the best of them counts."""
+    """How far a task came. Of several publications of one id, the worst counts."""
 
     FINISHED = "finished"
     FAILED = "failed"  # for good: by an exception, rejected, revoked or expired
@@ -30,6 +32,8 @@ class Stage(Enum):
     HANDED_OVER = "handed over"  # its message left the queue, and no worker had it
     DROPPED = "dropped"  # a worker had it, and ended before the run began
     BROKEN_OFF = "broken off"  # a worker ended while it ran
+    IGNORED = "ignored"  # it raised Ignore: Celery stores no result and publishes no successor
+    UNSENT = "unsent"  # its message, its retry or its replacement was never published
 
     @property
     def is_lost(self) -> bool:
@@ -60,45 +64,112 @@ class Task:
     started: int = 0
     finished: int = 0
     retried: int = 0
-    failed: int = 0
+    failed: int = 0  # lines: Celery reports one failure up to three times
     rejected: int = 0
     requeued: int = 0
     replaced: int = 0
     revoked: int = 0
     stage: Stage = Stage.HANDED_OVER
+    ignored: int = 0
+    unsent: int = 0  # publications that raised an exception
+    attempts: int = 0  # a bit for each attempt number that has started
+    resent: int = 0  # publications by one of its own runs: retries and replacements
+    first: int = 0  # the earliest event, in microseconds
+    receiver: str = ""  # the worker's main process
+    runners: tuple[str, ...] = ()  # processes with a run that has no end yet
+    resender: str = ""  # the runner that has published this id again
+    is_open: bool = False  # the last event of a worker is no end
+    successors: tuple[Successor, ...] = ()
+    has_canvas: bool = False  # its journal records successors; older ones do not
+    was_redelivered: bool = False  # by the broker's own flag
+    is_shared: bool = False  # its lines name different requests
 
     def note(self, event: Event, host: str, process: str) -> None:
-        """Take in one event that a process of a host tells. Raises ValueError for a kind that is not known."""
-        kind = event.kind
+        """Take in one event that a process of a host tells. Raises ValueError for one that is malformed."""
+        kind, time = event.kind, int(event.time)
         if kind not in _KINDS:
             raise ValueError(kind[:100])
-        if kind == Kind.EXPIRES:
+        if kind == "expires":
             limit = datetime.fromisoformat(event.detail)
             self.expires = (limit if limit.tzinfo else limit.replace(tzinfo=UTC)).timestamp()
             return
-        field = _NOT_ENDS.get((kind, event.detail), kind)
-        setattr(self, field, getattr(self, field) + 1)
-        if not (self.request and self.parent and self.name):  # most events say it once more
+        if kind == "expects":
+            if (successor := Successor.parse(event.detail)) not in self.successors:
+                self.successors += (successor,)
+            return
+        if event.request != self.request or not (self.parent and self.name):  # most events say it once more
+            self.is_shared |= bool(self.request and event.request and event.request != self.request)
             self.name = self.name or intern(event.name)  # one that replaces it under its id has another
             self.request = intern(event.request) or self.request
             self.parent = (intern(event.parent) if event.parent != event.task else "") or self.parent
             self.root = intern(event.root) or self.root
-        if event.detail:
-            if kind in _QUEUED:
-                if kind == Kind.PUBLISHED or not self.queue:  # a worker knows the routing key only
-                    self.queue = intern(event.detail)
-            elif field == kind and self.failed < 2:  # past a hard time limit, how its process ended is told as well
-                self.why = event.detail
-        if kind != Kind.PUBLISHED:
-            self.process = process
-            if field == Kind.FINISHED and not self.ended:
-                self.ended = int(event.time)
-        self.at, self.host = int(event.time), host
+        counter = _COUNTERS.get((kind, event.detail), kind)
+        if kind in ("published", "unsent"):
+            self.queue = intern(event.detail) or self.queue
+            if kind == "published" and process in self.runners:
+                self.resent, self.resender = self.resent + 1, process
+        else:
+            counter = self._note_worker(counter, event.detail, process)
+        setattr(self, counter, getattr(self, counter) + 1)
+        if counter in ("finished", "ignored") and not self.ended:
+            self.ended = time
+        if not 0 < self.first <= time:
+            self.first = time
+        self.at, self.host = time, host
+
+    def _note_worker(self, counter: str, detail: str, process: str) -> str:
+        """Follow the runs of this id. Returns the counter of the event."""
+        self.process, self.is_open = process, counter in ("received", "started")
+        if counter == "received":
+            self.queue, self.receiver = self.queue or intern(detail), process  # a worker knows the routing key only
+        elif counter == "started":
+            self.runners += (process,)
+            if attempt := _ATTEMPT.match(detail):
+                self.has_canvas, self.attempts = True, self.attempts | 1 << int(attempt[1])
+            self.was_redelivered |= detail.endswith(REDELIVERED)
+        else:
+            if process in self.runners:
+                place = self.runners.index(process)
+                self.runners = self.runners[:place] + self.runners[place + 1 :]
+            if process == self.resender:
+                self.resender = ""
+                if counter in ("finished", "ignored"):  # `retry(throw=False)`, or a swallowed Retry
+                    return "retried"
+            # Past a hard time limit, how its process ended is told as well: the first failure is the reason.
+            if detail and counter in ("failed", "rejected", "revoked", "retried") and not self.failed:
+                self.why = detail
+        return counter
+
+    @property
+    def failures(self) -> int:
+        """The lines that report a failure: at least one for each run or message that failed."""
+        return self.failed + self.rejected + self.revoked
+
+    @property
+    def continued(self) -> int:
+        """The runs that asked for another message with this id: retries and replacements."""
+        return max(self.resent, self.retried + self.replaced, self.attempts.bit_count() - 1)
+
+    @property
+    def publications(self) -> int:
+        """The independent messages with this id, each of which needs an end of its own."""
+        return max(1, self.published - self.continued)
 
     @property
     def repeated(self) -> bool:
         """Whether it ran again although no run had asked for that."""
-        return self.started > 1 + self.retried + self.requeued + self.replaced
+        return self.started > 1 + self.continued + self.requeued
+
+    @property
+    def is_redelivery(self) -> bool:
+        """Whether the broker delivered one of its messages again, although no run had requeued it."""
+        expected = self.publications + self.continued + self.requeued
+        return self.received > expected and (self.was_redelivered or self.published > self.resent)
+
+    @property
+    def is_unseen(self) -> bool:
+        """Whether no journal has a worker's event of it."""
+        return not self.process
 
 
 def settle(
@@ -106,19 +177,45 @@ def settle(
 ) -> Stage:
     """Tell how far a task came.
 
-    `held`: what the broker has, by id. `went_on`: the tasks that published something: whatever is missing of those, a
-    successor that was seen anywhere proves that they ran. `lives`: whether the process that had it last is still there.
+    `held`: what the broker has, by id. `went_on`: the tasks whose successors prove that they returned. `lives`: whether
+    the process that had it last is still there.
     """
-    if task.finished:
-        return Stage.FINISHED  # also if its message comes again
-    if task_id in held:
-        return held[task_id]
-    if task.failed or task.rejected or task.revoked:
+    returned = task.finished + task.ignored
+    failures = task.failures
+    place = held.get(task_id)
+    if returned >= task.publications:
+        return _extra_copy(task, place, lives) or (Stage.FINISHED if task.finished else Stage.IGNORED)
+    if place:
+        return place
+    if task.is_open and lives(task):
+        return Stage.RUNNING
+    if returned + failures >= task.publications:
         return Stage.FAILED
-    went = task_id in went_on
+    return _without_end(task, lives, went=task_id in went_on and not (returned or failures))
+
+
+def _without_end(task: Task, lives: Callable[[Task], bool], *, went: bool) -> Stage:
+    """Return the stage of a task with a message that has no end and that the broker does not have."""
     comes_again = task.retried + task.requeued
-    ended = comes_again + task.replaced  # runs that were not the last
-    if task.started > ended or task.received > task.started:  # a process had it
+    ended = task.continued + task.requeued + task.finished + task.ignored + task.failures
+    if task.started > ended or task.received > task.started + task.revoked:  # a process had it
         broken = Stage.BROKEN_OFF if task.started > ended else Stage.DROPPED
         return Stage.RUNNING if lives(task) else Stage.FINISHED if went else broken
-    return Stage.FINISHED if went and not comes_again else Stage.HANDED_OVER
+    if went and task.started and not comes_again:
+        return Stage.FINISHED
+    never_published = task.unsent and not task.published and task.is_unseen
+    never_resent = task.continued > task.resent and task.published <= task.continued
+    return Stage.UNSENT if never_published or never_resent else Stage.HANDED_OVER
+
+
+def _extra_copy(task: Task, place: Stage | None, lives: Callable[[Task], bool]) -> Stage | None:
+    """Return the stage of another delivery of a task that has already returned, if one is pending.
+
+    A message that is merely unacknowledged does not count: the acknowledgement follows the end of the run.
+    """
+    if place is Stage.QUEUED or (place and task.received > task.started + task.revoked):
+        return place
+    if task.is_open and task.runners and lives(task):
+        return Stage.RUNNING
+    # With `at=0`, only a process that is known to be alive counts, and none of another host.
+    return Stage.RUNNING if any(lives(replace(task, process=runner, at=0)) for runner in task.runners) else None

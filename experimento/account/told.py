@@ -2,6 +2,7 @@
 
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from datetime import datetime
 from typing import Any
 from xml.etree import ElementTree as ET
@@ -13,8 +14,8 @@ from comun.figures import count
 from comun.language import N_, _, ngettext
 from comun.text import clean, markdown
 from experimento.account.accounting import Account, Cause, Ending, Fate
+from experimento.account.gaps import Damage, Gap
 from experimento.account.hops import Hop, Path
-from experimento.account.journals import Gap
 from experimento.account.tasks import Stage, Task
 from experimento.exits import Exit
 from experimento.judgement.report_junit import written
@@ -55,8 +56,34 @@ _WHERE: Mapping[Stage | Cause, str] = {
     Cause.WITNESS_DOUBTED: N_("no se encontró su efecto, pero el testigo no se pudo leer bien"),
     Cause.CONTRADICTED: N_("las fuentes se contradicen: una dice que falló ({why}) y otra que terminó bien"),
     Cause.REDELIVERED: N_("duplicada por reentrega: el broker entregó un mismo mensaje más de una vez"),
+    Cause.REPUBLISHED: N_("duplicada al publicarla: un mismo id de tarea se publicó y se ejecutó más de una vez"),
+    Cause.BODY_UNSENT: N_("la cabecera del chord terminó, pero su cuerpo «{missing}» nunca se envió"),
+    Cause.SUCCESSOR_UNSENT: N_("terminó bien, pero la siguiente tarea, «{missing}», nunca se envió"),
+    Cause.RETRY_UNSENT: N_("pidió un reintento que nunca se envió"),
+    Cause.REPLACEMENT_UNSENT: N_("se reemplazó, y la última tarea del reemplazo nunca se envió"),
+    Cause.PUBLICATION_FAILED: N_("falló su publicación en la cola «{queue}»"),
+    Cause.IGNORED: N_("terminó con Ignore y sin resultado; si hizo su trabajo, solo lo sabe un testigo"),
+    Cause.HEADER_UNKNOWN: N_(
+        "el cuerpo «{missing}» del chord no se ha enviado, y depende de tareas de otras peticiones"
+    ),
+    Cause.END_UNSEEN: N_("ninguna tarea tiene el id de la petición, y este diario antiguo no dice qué debía seguir"),
+    Cause.MISSING_LINES: N_("sus tareas conocidas terminaron, pero a los diarios les falta una parte de ese momento"),
+    Cause.UNSEEN_RUN: N_("el testigo tiene el efecto, pero ningún diario dice que esta tarea se ejecutara"),
+    Cause.BACKEND_FAILED: N_("el backend de resultados dice que falló o se revocó"),
+    Cause.BACKEND_UNFINISHED: N_("el backend de resultados dice que no ha terminado"),
 }
-_UNSENT = N_("terminó bien, pero no envió «{missing}», que es lo que sigue")
+_WITH_MISSING: Mapping[Stage | Cause, str] = {  # when the task that should have followed is known
+    Cause.NO_EFFECT: N_("terminó bien, pero no envió «{missing}», que es lo que sigue"),
+    Cause.IGNORED: N_("terminó con Ignore, así que «{missing}» nunca se envió"),
+}
+_GAPS = {
+    Damage.CORRUPT: N_("los diarios de {names} tienen líneas ilegibles o que no concuerdan entre sí"),
+    Damage.TRUNCATED: N_("el diario de {names} está truncado o le falta un archivo"),
+    Damage.PARENT: N_("falta el diario del trabajador que publicó {names}"),
+    Damage.PUBLISHER: N_("falta la publicación de {names} en los diarios: ¿están los de todas las máquinas?"),
+    Damage.WORKER: N_("falta el diario del trabajador {names}: lo que pudo tomar no se da por perdido"),
+}
+VERDICTS = {Exit.MET: "met", Exit.BROKEN: "broken", Exit.INCONCLUSIVE: "inconclusive"}
 
 
 def said(fate: Fate, n: int) -> str:
@@ -77,12 +104,34 @@ def headline(account: Account) -> str:
         return ngettext("Se perdió {n} petición", "Se perdieron {n} peticiones", n, n=count(n))
     if n := len(account.of(Fate.EFFECT_TWICE)):
         return ngettext("{n} petición tuvo efecto dos veces", "{n} peticiones tuvieron efecto dos veces", n, n=count(n))
-    return _("Aún no se sabe todo") if exit_of(account) is Exit.INCONCLUSIVE else _("No se perdió nada")
+    if n := len(account.contradictions):
+        return ngettext(
+            "Las fuentes se contradicen en {n} petición", "Las fuentes se contradicen en {n} peticiones", n, n=count(n)
+        )
+    if exit_of(account) is Exit.INCONCLUSIVE:
+        return _("Aún no se sabe todo")
+    if n := len(account.of(Fate.FAILED)):
+        return ngettext(
+            "No se perdió nada, pero falló {n} petición",
+            "No se perdió nada, pero fallaron {n} peticiones",
+            n,
+            n=count(n),
+        )
+    return _("No se perdió nada")
 
 
 def notes(account: Account, gaps: Sequence[Gap] = (), unreadable: int = 0) -> list[str]:
     """Say what a reader has to know beside the account itself."""
-    found = [doubt.reason for doubt in account.doubts]
+    gaps = gaps or account.gaps
+    found = list(dict.fromkeys(clean(doubt.reason, 500) for doubt in account.doubts))
+    if not account.endings:
+        found.append(_("no hay ninguna petición de la que dar cuenta"))
+    if account.is_partial:
+        found.append(_("los diarios no están completos: puede haber peticiones o ejecuciones que no aparecen aquí"))
+    for damage, text in _GAPS.items():
+        if names := sorted({gap.name or gap.host for gap in gaps if gap.damage is damage}):
+            found.append(_(text, names=clean(", ".join(names), 200)))
+    gaps = [gap for gap in gaps if gap.damage is Damage.LINES]
     if lines := sum(gap.last - gap.first + 1 for gap in gaps if gap.first):
         hosts = ", ".join(sorted({gap.host for gap in gaps}))
         found.append(
@@ -131,7 +180,7 @@ def notes(account: Account, gaps: Sequence[Gap] = (), unreadable: int = 0) -> li
 
 
 def exit_of(account: Account) -> Exit:
-    """Return what the command ends with: broken for what is lost or done twice, inconclusive for what is not known."""
+    """Return what the command ends with: broken for a loss, duplicate or contradiction; met if all is known."""
     if account.of(Fate.LOST, Fate.EFFECT_TWICE) or account.contradictions:
         return Exit.BROKEN
     is_open = account.is_partial or not account.endings or account.of(Fate.UNDER_WAY, Fate.INCOMPLETE)
@@ -140,13 +189,17 @@ def exit_of(account: Account) -> Exit:
 
 def where(ending: Ending, task: Task | None) -> str:
     """Say where a request ended, and in which task."""
+    text = (_WITH_MISSING.get(ending.cause) if ending.missing else None) or _WHERE.get(ending.cause, "")
     if task is None:  # who published it keeps no journal
-        told = N_("espera en una cola") if ending.cause is Stage.QUEUED else _WHERE[ending.cause]
-        return _(told, missing=clean(ending.missing))
-    text = _UNSENT if ending.missing and ending.cause is Cause.NO_EFFECT else _WHERE.get(ending.cause, "")
-    host = task.process.partition("/")[0]
-    who = _("un proceso de {host}", host=host)
-    told = _(text, queue=clean(task.queue), process=who, why=clean(task.why, 200), missing=clean(ending.missing))
+        text = N_("espera en una cola") if ending.cause is Stage.QUEUED else text
+        return _(text, missing=clean(ending.missing), why="FAILURE", queue="?") if text else ""
+    who = _("un proceso de {host}", host=clean(task.process.partition("/")[0]))
+    why = clean(task.why, 200) or "FAILURE"
+    told = _(text, queue=clean(task.queue), process=who, why=why, missing=clean(ending.missing))
+    if task.publications > 1 and task.finished and ending.fate is not Fate.STARTED_TWICE:
+        told += " " + _(
+            "(publicaciones: {n}; terminadas: {ends})", n=count(task.publications), ends=count(task.finished)
+        )
     return f"{clean(task.name)}: {told}" if text else clean(task.name)
 
 
@@ -192,11 +245,13 @@ def table(path: Path) -> Table:
 def as_markdown(account: Account, path: Path) -> str:
     """Return the account for a pull request or a CI's summary."""
     rows = [titles(), ["---", "---", *["---:"] * 6], *([markdown(cell) for cell in row(hop)] for hop in path.hops)]
-    lines = [f"**{markdown(counted(account))}**", "", *(f"| {' | '.join(cells)} |" for cells in rows), ""]
+    lines = [f"### {markdown(headline(account))}", "", f"**{markdown(counted(account))}**", ""]
+    lines += [*(f"| {' | '.join(cells)} |" for cells in rows), ""]
     for text, ids in (place for _fate, found in troubles(account) for place in found):
         lines.append(
             f"- **{count(len(ids))}** {markdown(text)}: {', '.join(markdown(each, 64) for each in ids[:SHOWN])}"
         )
+    lines += [f"- {markdown(_('Nota: {note}', note=note), 600)}" for note in notes(account)]
     return "\n".join([*lines, ""])
 
 
@@ -204,6 +259,12 @@ def as_document(account: Account, path: Path) -> dict[str, Any]:
     """Return all of it for machines: every request by its id."""
     return {
         "version": 1,
+        "verdict": VERDICTS[exit_of(account)],
+        "exit_code": int(exit_of(account)),
+        "headline": headline(account),
+        "partial": account.is_partial,
+        "contradictions": len(account.contradictions),
+        "notes": notes(account),
         "requests": len(account.endings),
         "fates": {fate.value: len(account.of(fate)) for fate in Fate},
         "strangers": account.strangers,
@@ -218,30 +279,50 @@ def as_document(account: Account, path: Path) -> dict[str, Any]:
             for hop in path.hops
         ],
         "endings": {
-            request: {"fate": ending.fate.value, "cause": ending.cause.value, **_told(account.tasks.get(ending.task))}
+            request: {
+                "fate": ending.fate.value,
+                "cause": ending.cause.value,
+                **({"missing": ending.missing} if ending.missing else {}),
+                **_told(account.tasks.get(ending.task)),
+            }
             for request, ending in account.endings.items()
         },
     }
 
 
-def _told(task: Task | None) -> dict[str, str]:
-    return {"task": task.name, "queue": task.queue, "process": task.process, "why": task.why} if task else {}
+def _told(task: Task | None) -> dict[str, Any]:
+    if task is None:
+        return {}
+    fields: dict[str, Any] = {"task": task.name, "queue": task.queue, "process": task.process, "why": task.why}
+    if max(task.published, task.received, task.started) > 1:
+        fields["runs"] = {
+            **{name: getattr(task, name) for name in ("published", "received", "started", "finished", "requeued")},
+            "continued": task.continued,
+            "failed": max(0, min(task.failed + task.rejected, task.started - task.finished - task.continued)),
+        }
+    return fields
 
 
 def as_junit(account: Account, made: datetime) -> str:
     """Return a case for each thing that has to be true: a CI comes to the same end by them as by the exit code."""
     suite = ET.Element("testsuite", name="account", timestamp=f"{made:%Y-%m-%dT%H:%M:%S}", time="0")
-    for name, element, fates in (
-        (_("nada se perdió"), "error", (Fate.LOST,)),
-        (_("nada tuvo efecto dos veces"), "error", (Fate.EFFECT_TWICE,)),
-        (_("de todo se sabe cómo terminó"), "skipped", (Fate.UNDER_WAY, Fate.INCOMPLETE)),
+    unknown = places(account, Fate.UNDER_WAY, Fate.INCOMPLETE)
+    if account.is_partial or not account.endings:
+        unknown.append(("; ".join(notes(account)), []))
+    for name, element, found in (
+        (_("nada se perdió"), "error", places(account, Fate.LOST)),
+        (_("nada tuvo efecto dos veces"), "error", places(account, Fate.EFFECT_TWICE)),
+        (_("de todo se sabe cómo terminó"), "skipped", unknown),
+        (_("las fuentes concuerdan"), "error", places(replace(account, endings=account.contradictions), Fate.FAILED)),
     ):
         case = ET.SubElement(suite, "testcase", classname="experimento.account", name=name)
-        if found := places(account, *fates):
+        if found:
+            requests = sum(len(ids) for _text, ids in found)
             told = ET.SubElement(
-                case, element, message=f"{count(sum(len(ids) for _text, ids in found))}: {found[0][0]}"
+                case, element, message=f"{count(requests)}: {found[0][0]}" if requests else found[0][0]
             )
-            told.text = "\n".join(
-                f"{text}: {', '.join(clean(each, 64) for each in ids[:SHOWN])}" for text, ids in found
-            )
+            lines = (f"{text}: {', '.join(clean(each, 64) for each in ids[:SHOWN])}" for text, ids in found if ids)
+            told.text = "\n".join([*lines, *notes(account)])
+        elif unknown and name == _("nada se perdió"):  # no loss was found, which is no proof that there is none
+            ET.SubElement(case, "skipped", message=_("Aún no se sabe todo"))
     return written(suite)

@@ -14,12 +14,18 @@ from experimento.ids_file import IdsFile
         (b"one\ntwo\n\n one\n", ["one", "two"]),
         (b"\xef\xbb\xbfone\r\ntwo", ["one", "two"]),  # Windows
         ("año-1\n".encode(), ["año-1"]),
-        (b"", []),
     ],
 )
 def test_each_line_is_an_id(content: bytes, ids: list[str], tmp_path: Path) -> None:
     (tmp_path / "ids.txt").write_bytes(content)
     assert IdsFile().convert(str(tmp_path / "ids.txt"), None, None) == ids
+
+
+@pytest.mark.parametrize("content", [b"", b"\n  \r\n", b"\xef\xbb\xbf"])
+def test_a_file_without_ids_is_refused(content, tmp_path):
+    (tmp_path / "ids.txt").write_bytes(content)
+    with pytest.raises(click.BadParameter, match="no contiene ningún id"):
+        IdsFile().convert(str(tmp_path / "ids.txt"), None, None)
 
 
 @pytest.mark.parametrize("encoding", ["latin-1", "utf-16"])

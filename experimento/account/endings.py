@@ -1,0 +1,107 @@
+"""The outcomes of requests (pure), and the account that holds them."""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from enum import Enum
+
+from experimento.account.evidence import Doubt
+from experimento.account.gaps import Gap
+from experimento.account.tasks import Stage, Task
+
+
+class Fate(Enum):
+    """How a request ended."""
+
+    DONE = "done"
+    FAILED = "failed"
+    LOST = "lost"
+    UNDER_WAY = "under_way"
+    STARTED_TWICE = "started_twice"  # done, but a task of it ran again: "at least once" is not "exactly once"
+    EFFECT_TWICE = "effect_twice"  # the witness has more than one effect, or a task finished twice
+    INCOMPLETE = "incomplete"  # unknown: the evidence proves no other outcome
+
+
+class Cause(Enum):
+    """What the stage of a task does not tell."""
+
+    NEVER_SENT = "never sent"  # it was accepted, and no journal knows it
+    NO_EFFECT = "no effect"  # all that was sent ended well, and the witness does not know it
+    NO_JOURNAL = "no journal"  # somebody who keeps no journal takes what is in that queue
+    REPEATED = "repeated"  # a task ran again although no run of it had asked for that
+    EFFECTS = "effects"  # the witness has several
+    MOVING = "moving"  # it seemed lost for a moment
+    TOO_FEW = "too few"  # it ended well without a task that every request has
+    TOO_MANY = "too many"  # it has more tasks of one name than every request has
+    EXPIRED = "expired"  # nobody took it before its limit, and the broker drops such a message without a word
+    SOME_WAIT = "some wait"  # the broker only counts: some of these messages wait in the queue, the others are lost
+    BROKER_DOUBTED = "broker doubted"  # it would be lost, but the wrong broker may have been read
+    WITNESS_DOUBTED = "witness doubted"  # it has no effect, but the witness could not be read properly
+    CONTRADICTED = "contradicted"  # one source says that it failed, another that it succeeded
+    REDELIVERED = "redelivered"  # the broker delivered one message twice, and both runs finished
+    REPUBLISHED = "republished"  # one task id was published more than once, and ran more than once
+    BODY_UNSENT = "body never sent"  # a chord's header finished, and its body was never published
+    SUCCESSOR_UNSENT = "successor never sent"  # likewise the next step of a chain, or a callback
+    RETRY_UNSENT = "retry never sent"  # a run raised Retry without publishing it
+    REPLACEMENT_UNSENT = "replacement never sent"  # the canvas that replaced a task did not reach its last step
+    PUBLICATION_FAILED = "publication failed"
+    IGNORED = "ignored"  # a task raised Ignore: it has no result, and its successors are not published
+    HEADER_UNKNOWN = "header unknown"  # a chord's body waits for members that belong to other requests
+    END_UNSEEN = "end unseen"  # an older journal has no task with the request's id, and records no successors
+    MISSING_LINES = "missing lines"  # its known tasks finished, but a gap in the journals may hide others
+    UNSEEN_RUN = "unseen run"  # the witness has its effect, but no journal has a run of one of its tasks
+    BACKEND_FAILED = "backend failed"  # the result backend has FAILURE or REVOKED
+    BACKEND_UNFINISHED = "backend unfinished"  # the result backend has a state that is no end
+
+
+@dataclass(frozen=True, slots=True)
+class Ending:
+    """How a request ended, and the task that tells (none if no journal knows the request)."""
+
+    fate: Fate
+    cause: Stage | Cause = Stage.FINISHED
+    task: str = ""
+    missing: str = ""  # the task that usually follows that one, and was not sent
+
+
+@dataclass(frozen=True, slots=True)
+class Held:
+    """What the broker has: the ids, where they can be read without touching a message, else how many in each queue."""
+
+    ids: Mapping[str, Stage] = field(default_factory=dict)
+    counts: Mapping[str, int] = field(default_factory=dict)
+    dropped: float = 0.0  # what expired before (seconds since the epoch), it may have dropped; 0: it drops nothing
+    doubts: Sequence[Doubt] = ()  # reasons to think that the application's messages are elsewhere
+
+
+@dataclass(frozen=True, slots=True)
+class Account:
+    """How all requests ended, by their ids."""
+
+    endings: Mapping[str, Ending]
+    tasks: Mapping[str, Task]
+    strangers: int  # requests that only the witness knows
+    doubts: Sequence[Doubt] = ()  # of the broker and the witnesses
+    is_partial: bool = False  # the journals lack lines that could hide a request or a run: there is no all-clear
+    gaps: Sequence[Gap] = ()
+
+    @property
+    def contradictions(self) -> dict[str, Ending]:
+        """The requests on which the sources disagree."""
+        return {request: ending for request, ending in self.endings.items() if ending.cause is Cause.CONTRADICTED}
+
+    def of(self, *fates: Fate) -> dict[str, Ending]:
+        """Return the requests that ended in one of these ways."""
+        return {request: ending for request, ending in self.endings.items() if ending.fate in fates}
+
+
+def request_of(task_id: str, tasks: Mapping[str, Task]) -> str:
+    """Return the request that a task belongs to; one without our header belongs to that of who published it."""
+    if (task := tasks.get(task_id)) and task.request:
+        return task.request
+    passed = set[str]()
+    while (task := tasks.get(task_id)) and task_id not in passed:
+        if task.request:
+            return task.request
+        passed.add(task_id)
+        task_id = task.parent or task.root or task_id
+    return task_id

@@ -1,0 +1,91 @@
+"""Missing parts of the journals (pure), and the conclusions that they forbid."""
+
+from collections.abc import Collection, Iterator, Mapping
+from dataclasses import dataclass, replace
+from enum import Enum
+from math import inf
+
+from experimento.account.tasks import Task
+
+SKEW = 2 * 3_600_000_000  # microseconds by which the clocks of two hosts may differ: a summer time and its hour back
+_MARGIN = 1_000_000  # microseconds: the first messages of one request are published close together
+
+
+class Damage(Enum):
+    """The kind of a gap."""
+
+    LINES = "lines"  # numbered lines are missing, were rotated away, or could not be written
+    CORRUPT = "corrupt"  # lines cannot be parsed, or contradict each other
+    TRUNCATED = "truncated"  # a segment is empty, gone, or shorter than it was
+    PARENT = "parent"  # tasks were published by a task that no journal has
+    PUBLISHER = "publisher"  # messages were received whose publication no journal has
+    WORKER = "worker"  # the workers heard of another one, whose journal is not here
+
+
+@dataclass(slots=True)
+class Gap:
+    """Lines that a process wrote, or could not write, and that are not there."""
+
+    host: str
+    first: int
+    last: int
+    until: float  # microseconds, by the clock of that host: the time of the next line that is there
+    made_way: bool = False  # the oldest segments, for newer ones: nobody knows how many lines they had
+    since: float = 0  # likewise, the time of the line before it
+    damage: Damage = Damage.LINES
+    name: str = ""  # of the task (PUBLISHER, PARENT) or the worker (WORKER)
+
+    def may_hide(self, task: Task) -> bool:
+        """Tell whether what is missing of a task could have stood here, after the last thing that is known of it."""
+        if self.damage is Damage.PUBLISHER:  # a corrupt id makes two tasks of one: one unseen, one unpublished
+            return task.is_unseen and task.name == self.name
+        if self.damage is Damage.WORKER:
+            return task.finished < task.publications
+        # With several runs, a missing end of any of them looks like a loss.
+        known = task.at if max(task.published, task.received, task.started) < 2 else task.first
+        return self.until + (0 if task.host == self.host else SKEW) >= known
+
+    def overlaps(self, first: int, last: float, hosts: Collection[str]) -> bool:
+        """Return whether it may hide a task of a request that has events from `first` to `last` on these hosts."""
+        if self.damage in (Damage.PUBLISHER, Damage.WORKER):
+            return False
+        slack = _MARGIN if all(host == self.host for host in hosts) else SKEW
+        return self.since - slack <= last and first <= self.until + slack
+
+    def without(self, number: int) -> Iterator["Gap"]:
+        """Yield what is left of it when one of its lines turns up."""
+        if not self.first <= number <= self.last:
+            yield self
+            return
+        if self.first < number:
+            yield replace(self, last=number - 1)
+        if number < self.last:
+            yield replace(self, first=number + 1)
+
+
+def inferred(tasks: Mapping[str, Task], ignored: Collection[str]) -> list[Gap]:
+    """Return the gaps that the tasks themselves reveal.
+
+    `ignored`: ids that were left out on purpose. A request header proves that the publisher keeps a journal.
+    """
+    gaps: dict[tuple[Damage, str], Gap] = {}
+    for task in tasks.values():
+        if task.is_shared or task.received < task.started or task.started < task.finished + task.ignored:
+            damage, name = Damage.CORRUPT, ""
+        elif task.request and task.parent and task.parent not in tasks and task.parent not in ignored:
+            damage, name = Damage.PARENT, task.name
+        elif task.request and task.published <= task.resent and not task.unsent and not task.parent:
+            damage, name = Damage.PUBLISHER, task.name
+        elif task.request and not (task.published or task.unsent) and _has_ended(tasks.get(task.parent)):
+            damage, name = Damage.PUBLISHER, task.name  # a killed parent may not have got to write the line
+        else:
+            continue
+        if damage is Damage.PARENT and task.published:
+            continue  # its publisher's journal is here: the parent is a task of another application
+        gap = gaps.setdefault((damage, name or task.host), Gap(task.host, 0, 0, 0, since=inf, damage=damage, name=name))
+        gap.since, gap.until = min(gap.since, task.first), max(gap.until, task.at)
+    return list(gaps.values())
+
+
+def _has_ended(task: Task | None) -> bool:
+    return task is not None and task.finished > 0 and task.finished >= task.started

@@ -1,0 +1,255 @@
+"""The outcome of one request (pure): "done" needs positive evidence, "lost" needs proof, all else is unknown."""
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from enum import IntEnum
+
+from celery_accounting.event import Role, Successor
+from experimento.account.endings import Cause, Ending, Fate, Held, request_of
+from experimento.account.evidence import Doubt, Source, State
+from experimento.account.gaps import Damage, Gap
+from experimento.account.tasks import Stage, Task
+from experimento.account.workflow import Workflow, is_poller
+
+_BAD = (State.FAILED, State.REVOKED)
+_EXPLAINED_BY_AN_EFFECT = (Cause.NO_JOURNAL, Cause.IGNORED, Cause.PUBLICATION_FAILED)
+
+
+class _Rank(IntEnum):
+    """Of the outcomes of a request's tasks, the highest is the request's."""
+
+    IGNORED = 1
+    CONSEQUENCE = 2  # a task is missing that any failure or loss before it would explain
+    POLLING = 3
+    FAILED = 4
+    MISSING = 5  # lost or unknown
+    PENDING = 6
+    CONTRADICTED = 7
+
+
+@dataclass(frozen=True, slots=True)
+class Rules:
+    """All evidence, once every task has its stage."""
+
+    tasks: Mapping[str, Task]
+    workflow: Workflow
+    requests: Mapping[str, list[str]]  # request → its tasks
+    held: Held
+    gaps: Sequence[Gap]
+    queues: Mapping[str, Cause]  # queues in which a loss cannot be proved, and why
+    effects: Mapping[str, int] | None  # by request
+    counts_effects: bool
+    states: Mapping[str, State]
+    doubts: Sequence[Doubt]
+    are_accepted: bool  # a client was told that these requests were accepted
+
+    def ending(self, request: str) -> Ending:
+        """Return the outcome of a request."""
+        ids = self.requests.get(request, [])
+        effects = self.effects.get(request, 0) if self.effects else 0
+        if duplicate := self._duplicate(request, ids, effects):
+            return duplicate
+        state = None if request in self.tasks else self.states.get(request)  # of its last task, which no journal has
+        is_proved = effects > 0 or state is State.SUCCEEDED
+        if not ids:
+            return self._without_journal(request, state, is_proved=is_proved)
+        outcomes = [outcome for task_id in ids for outcome in self._outcomes(task_id, ids, is_proved=is_proved)]
+        rank, ending = max(outcomes, key=lambda outcome: outcome[0], default=(0, None))
+        if state in _BAD and rank <= _Rank.CONSEQUENCE:  # Celery fails the end of a chord or chain that cannot go on
+            cause = Cause.CONTRADICTED if is_proved else Cause.BACKEND_FAILED
+            return Ending(Fate.FAILED, cause, ending.task if ending else ids[-1])
+        if ending is None or (rank == _Rank.IGNORED and self.effects is not None):
+            return self._finished(request, ids, is_proved=is_proved)
+        return ending
+
+    def _duplicate(self, request: str, ids: list[str], effects: int) -> Ending | None:
+        """Return a duplicate: several effects, or two finished runs unless a witness counts the effects."""
+        twice = [task_id for task_id in ids if self.tasks[task_id].finished > 1 and self.tasks[task_id].repeated]
+        if effects > 1:
+            repeat = self._repeat(ids)
+            if repeat and repeat.cause is not Cause.REPEATED:
+                return replace(repeat, fate=Fate.EFFECT_TWICE)
+            return Ending(Fate.EFFECT_TWICE, Cause.EFFECTS, repeat.task if repeat else ids[0] if ids else "")
+        is_counted = self.effects is not None and self.counts_effects and not self._is_witness_doubted(request, ids)
+        if twice and not is_counted and (repeat := self._repeat(ids)):
+            return replace(repeat, fate=Fate.EFFECT_TWICE)
+        return None
+
+    def _repeat(self, ids: list[str]) -> Ending | None:
+        """Return the task that ran again, and why. A redelivery comes first: it republishes its successors."""
+        repeated = [(task_id, self.tasks[task_id]) for task_id in ids if self.tasks[task_id].repeated]
+        for task_id, task in repeated:
+            if task.is_redelivery and task.finished > 1:
+                return Ending(Fate.STARTED_TWICE, Cause.REDELIVERED, task_id)
+        for task_id, task in repeated:
+            if task.publications == 1:
+                return Ending(Fate.STARTED_TWICE, Cause.REPEATED, task_id)
+        return Ending(Fate.STARTED_TWICE, Cause.REPUBLISHED, repeated[0][0]) if repeated else None
+
+    def _without_journal(self, request: str, state: State | None, *, is_proved: bool) -> Ending:
+        """Return the outcome of an accepted request that no journal knows."""
+        if state in _BAD:
+            return Ending(Fate.FAILED, Cause.CONTRADICTED if is_proved else Cause.BACKEND_FAILED)
+        if state is State.UNFINISHED:
+            return Ending(Fate.UNDER_WAY, Cause.BACKEND_UNFINISHED)
+        if is_proved:
+            return Ending(Fate.DONE, Cause.NEVER_SENT)
+        return self._never_seen(request)
+
+    def _never_seen(self, request: str) -> Ending:
+        """Return the outcome of an accepted request that no source has."""
+        if self._is_witness_doubted(request, []):
+            return Ending(Fate.INCOMPLETE, Cause.WITNESS_DOUBTED)
+        if any(doubt.source is Source.BROKER and (doubt.only is None or doubt.only) for doubt in self.doubts):
+            return Ending(Fate.INCOMPLETE, Cause.BROKER_DOUBTED)
+        is_hidden = self._are_journals_doubted or any(gap.damage is not Damage.PUBLISHER for gap in self.gaps)
+        return Ending(Fate.INCOMPLETE if is_hidden else Fate.LOST, Cause.NEVER_SENT)
+
+    def _outcomes(self, task_id: str, ids: list[str], *, is_proved: bool) -> Iterator[tuple[_Rank, Ending]]:
+        """Yield whatever keeps one task from counting as done. `is_proved`: a witness has the request's end."""
+        task, state = self.tasks[task_id], self.states.get(task_id)
+        stage = task.stage
+        if stage.is_pending:
+            yield _Rank.POLLING if is_poller(task) else _Rank.PENDING, Ending(Fate.UNDER_WAY, stage, task_id)
+        elif stage is Stage.FINISHED:
+            if state in _BAD and not task.failures:
+                yield _Rank.CONTRADICTED, Ending(Fate.FAILED, Cause.CONTRADICTED, task_id)
+            yield from self._unsent_successors(task_id, ids, is_proved=is_proved)
+        elif task.finished and self._has_other_repeat(task_id, ids):
+            return  # a copy, published by a task that ran twice
+        elif stage is Stage.FAILED:
+            yield self._failed(task_id, is_proved=is_proved)
+        elif stage is Stage.IGNORED:
+            yield from self._unsent_successors(task_id, ids, is_proved=is_proved)
+            if not is_proved:
+                yield _Rank.IGNORED, Ending(Fate.INCOMPLETE, Cause.IGNORED, task_id)
+        else:
+            rank, ending = self._unsent(task_id, ids) if stage is Stage.UNSENT else self._missing(task_id)
+            if not is_proved:
+                yield rank, ending
+            elif not self._is_explained(ending, ids):
+                is_open = ending.fate is Fate.LOST and stage in (Stage.HANDED_OVER, Stage.DROPPED) and not task.finished
+                yield (_Rank.MISSING, Ending(Fate.INCOMPLETE, Cause.UNSEEN_RUN, task_id)) if is_open else (rank, ending)
+
+    def _failed(self, task_id: str, *, is_proved: bool) -> tuple[_Rank, Ending]:
+        """Return the outcome of a task that failed: a witness that has its success contradicts that."""
+        task = self.tasks[task_id]
+        if (is_proved or self.states.get(task_id) is State.SUCCEEDED) and not task.finished:
+            return _Rank.CONTRADICTED, Ending(Fate.FAILED, Cause.CONTRADICTED, task_id)
+        return _Rank.FAILED, Ending(Fate.FAILED, Stage.FAILED if task.failures else Cause.BACKEND_FAILED, task_id)
+
+    def _missing(self, task_id: str) -> tuple[_Rank, Ending]:
+        """Return the outcome of a task that is nowhere: lost, if every place that could have it was read."""
+        task = self.tasks[task_id]
+        cause = self.queues.get(task.queue)
+        if task.stage is Stage.HANDED_OVER and 0 < task.expires < self.held.dropped:
+            cause = Cause.EXPIRED
+        if any(doubt.source is Source.BROKER and doubt.covers(task.queue) for doubt in self.doubts):
+            cause = Cause.BROKER_DOUBTED
+        elif task.stage is Stage.BROKEN_OFF and self._is_witness_doubted(request_of(task_id, self.tasks), [task_id]):
+            cause = Cause.WITNESS_DOUBTED
+        if cause or self._may_hide(task):
+            return _Rank.MISSING, Ending(Fate.INCOMPLETE, cause or task.stage, task_id)
+        return _Rank.MISSING, Ending(Fate.LOST, task.stage, task_id)
+
+    def _unsent(self, task_id: str, ids: list[str]) -> tuple[_Rank, Ending]:
+        """Return the outcome of a task whose message, retry or replacement was never published."""
+        task = self.tasks[task_id]
+        if task.started:
+            cause = Cause.REPLACEMENT_UNSENT if task.replaced else Cause.RETRY_UNSENT
+            fate = Fate.INCOMPLETE if self._may_hide_any(ids) else Fate.LOST
+        else:
+            cause = Cause.PUBLICATION_FAILED
+            if self._may_hide(task) or self.workflow.has_namesake(task_id, ids):
+                fate = Fate.INCOMPLETE
+            else:  # the exception reached its publisher, and it is a loss if that one carried on regardless
+                fate = Fate.LOST if task.parent or self.are_accepted else Fate.FAILED
+        return _Rank.CONSEQUENCE, Ending(fate, cause, task_id)
+
+    def _unsent_successors(self, task_id: str, ids: list[str], *, is_proved: bool) -> Iterator[tuple[_Rank, Ending]]:
+        """Yield an outcome for each successor that a task which has returned did not publish."""
+        task = self.tasks[task_id]
+        for successor in self.workflow.unsent(task_id) if task.successors else ():
+            is_body = successor.role is Role.CHORD
+            cause = Cause.IGNORED if task.ignored else Cause.BODY_UNSENT if is_body else Cause.SUCCESSOR_UNSENT
+            ending, state = Ending(Fate.LOST, cause, task_id, successor.name), self.states.get(successor.task)
+            if place := self.held.ids.get(successor.task):
+                yield _Rank.PENDING, Ending(Fate.UNDER_WAY, place, task_id)
+            elif state in _BAD:
+                yield _Rank.CONSEQUENCE, replace(ending, fate=Fate.FAILED, cause=Cause.BACKEND_FAILED)
+            elif is_body and (other := self._other_member(task, successor, ids)):
+                yield _Rank.CONSEQUENCE, replace(other, task=task_id, missing=successor.name)
+            elif state is not None or self._may_hide_any(ids):
+                if not is_proved:
+                    yield _Rank.CONSEQUENCE, replace(ending, fate=Fate.INCOMPLETE, cause=Cause.MISSING_LINES)
+            elif not is_body:
+                yield _Rank.MISSING, ending
+            elif task.ignored or not any(self.tasks[other].ignored for other in ids):  # else that one is the cause
+                yield _Rank.CONSEQUENCE, ending
+
+    def _other_member(self, task: Task, body: Successor, ids: list[str]) -> Ending | None:
+        """Return the outcome of a chord whose header spans several requests, unless all of it has finished."""
+        if not task.request:  # its publisher keeps no journal, so members that have not started are unknown
+            return Ending(Fate.INCOMPLETE, Cause.HEADER_UNKNOWN)
+        own = request_of(ids[0], self.tasks)
+        others = {request_of(member, self.tasks) for member in self.workflow.members(body)} - {own}
+        stages = {self.tasks[other].stage for request in others for other in self.requests[request]}
+        if any(stage.is_pending for stage in stages):
+            return Ending(Fate.UNDER_WAY, Cause.HEADER_UNKNOWN)
+        return Ending(Fate.INCOMPLETE, Cause.HEADER_UNKNOWN) if stages - {Stage.FINISHED} else None
+
+    def _is_explained(self, ending: Ending, ids: list[str]) -> bool:
+        """Return whether the request's effect shows that a task without a known end did its work."""
+        task = self.tasks[ending.task]
+        if task.stage is Stage.BROKEN_OFF and not self.workflow.unsent(ending.task):
+            return True  # it was killed between its effect and its last line
+        if self._has_other_repeat(ending.task, ids):
+            return True  # the second run of its publisher sent another one
+        return ending.fate is Fate.INCOMPLETE and (ending.cause in _EXPLAINED_BY_AN_EFFECT or self._may_hide(task))
+
+    def _finished(self, request: str, ids: list[str], *, is_proved: bool) -> Ending:
+        """Return the outcome of a request whose known tasks have all returned."""
+        ending = self._repeat(ids) or Ending(Fate.DONE, task=ids[0])
+        if self.effects is not None and not self.effects.get(request):
+            if self._is_witness_doubted(request, ids):
+                return Ending(Fate.INCOMPLETE, Cause.WITNESS_DOUBTED, ending.task)
+            is_hidden = self._may_hide(self.tasks[ending.task]) or self._lacks_its_start(ids)
+            return Ending(Fate.INCOMPLETE if is_hidden else Fate.LOST, Cause.NO_EFFECT, ending.task)
+        if not is_proved:
+            if self._overlaps_a_gap(ids) or self._lacks_its_start(ids):
+                return Ending(Fate.INCOMPLETE, Cause.MISSING_LINES, ending.task)
+            if self.workflow.may_lack_its_end(request, ids):
+                return Ending(Fate.INCOMPLETE, Cause.END_UNSEEN, ending.task)
+        return ending
+
+    def _has_other_repeat(self, task_id: str, ids: list[str]) -> bool:
+        return any(self.tasks[other].repeated for other in ids if other != task_id)
+
+    def _is_witness_doubted(self, request: str, ids: list[str]) -> bool:
+        return any(d.source is Source.WITNESS and any(map(d.covers, (request, *ids))) for d in self.doubts)
+
+    @property
+    def _are_journals_doubted(self) -> bool:
+        return any(doubt.source is Source.JOURNAL for doubt in self.doubts)
+
+    def _may_hide(self, task: Task) -> bool:
+        return self._are_journals_doubted or any(gap.may_hide(task) for gap in self.gaps)
+
+    def _may_hide_any(self, ids: list[str]) -> bool:
+        """Return whether missing lines could hold a publication by one of these tasks."""
+        return self._are_journals_doubted or self._overlaps_a_gap(ids) or self._lacks_its_start(ids)
+
+    def _overlaps_a_gap(self, ids: list[str]) -> bool:
+        if not self.gaps:
+            return False
+        tasks = [self.tasks[task_id] for task_id in ids]
+        first, last = min(task.first for task in tasks), max(task.at for task in tasks)
+        hosts = {host for task in tasks for host in (task.host, task.process.partition("/")[0]) if host}
+        return any(gap.overlaps(first, last, hosts) for gap in self.gaps)
+
+    def _lacks_its_start(self, ids: list[str]) -> bool:
+        """Return whether the request began in lines that are gone, where it may have had other branches."""
+        tasks = (self.tasks[task_id] for task_id in ids)
+        if not any(gap.damage not in (Damage.PUBLISHER, Damage.WORKER) for gap in self.gaps):
+            return False
+        return any(task.parent and task.parent not in self.tasks for task in tasks)
