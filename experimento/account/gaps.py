@@ -69,8 +69,10 @@ def inferred(tasks: Mapping[str, Task], ignored: Collection[str]) -> list[Gap]:
     `ignored`: ids that were left out on purpose. A request header proves that the publisher keeps a journal.
     """
     gaps: dict[tuple[Damage, str], Gap] = {}
+    has_receipts = any(task.received for task in tasks.values())  # a custom task strategy sends no such signal
     for task in tasks.values():
-        if task.is_shared or task.received < task.started or task.started < task.finished + task.ignored:
+        skips_a_step = task.received < task.started or task.started < task.finished + task.ignored
+        if task.is_shared or (skips_a_step and has_receipts):
             damage, name = Damage.CORRUPT, ""
         elif task.request and task.parent and task.parent not in tasks and task.parent not in ignored:
             damage, name = Damage.PARENT, task.name

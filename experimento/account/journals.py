@@ -205,8 +205,9 @@ class Journals:
             task.note(event, host, process)
             if task.successors and self.ignore:
                 task.successors = tuple(each for each in task.successors if each.name not in self.ignore)
-            if task.host:  # an `expects` or `expires` line alone is no task
-                self.tasks[event.task] = task
+            if not task.host:  # `expects` and `expires` follow another line of their task
+                raise ValueError(event.task)
+            self.tasks[event.task] = task
 
 
 def _checked(line: str) -> Event:
