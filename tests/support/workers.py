@@ -95,7 +95,7 @@ def _work(words: list[str], environment: dict[str, str], output: Path) -> None:
     sys.argv = ["celery", *words]
     sys.modules.pop("sitecustomize", None)  # the machine's own Python may have one
     with suppress(ImportError):
-        import sitecustomize  # noqa: F401 as each Python does when it starts: `tour.py` has one
+        import sitecustomize  # noqa: F401 as each Python does when it starts
     try:
         sys.exit(celery())
     finally:
