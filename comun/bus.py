@@ -10,20 +10,21 @@ from celery import signals
 from celery.worker import state as worker_state
 
 from comun import heartbeat
-from comun.celery_app import SuiteCelery
+from comun.celery_app import SUITE_TASKS, SuiteCelery, keep_in_work
 from comun.clock import Clock
-from comun.envelope import wrap
+from comun.envelope import task_headers, wrap
 from comun.loop import Loop, insist, retries
 from comun.messages import MAX_BATCH, Check, Hop, Role, Route, decode, encode, stamp
 from comun.outbox import Outbox
-from comun.queues import Queues
+from comun.queues import Put
 from comun.settings import Settings
 from comun.under_way import UnderWay
+
+__all__ = ["Bus", "keep_in_work"]
 
 log = logging.getLogger(__name__)
 Work = Callable[[list[Check]], tuple[Sequence[Check], str]]
 SMALL = 16  # checks; a batch up to this size tells the log of every hop
-KEPT = 20.0  # seconds between two words on what is in work: a third of the visibility time-out
 LATER = (Hop.REQUESTED, Hop.ANSWERED, Hop.RETURNED)  # hops a larger batch tells of with the next one
 
 
@@ -32,6 +33,7 @@ class Bus:
 
     def __init__(self, settings: Settings, role: Role, *, clock: Clock | None = None) -> None:
         self.celery = SuiteCelery(settings, role.id)
+        self.celery.set_default()  # for `shared_task` and signatures, in every thread
         self.store = self.celery.store
         self.queues = self.celery.queues
         self.clock = clock or Clock()
@@ -40,8 +42,8 @@ class Bus:
         self._under_way = UnderWay(self.send, Outbox(self.store).in_flight)
         self._answered = 0
         self._heart: Loop | None = None  # once it consumes
-        self._keeper = Loop("keeper", lambda: keep_in_work(self.queues), lambda: KEPT)
-        self._when_ready: list[Callable[[], object]] = [self._beat, self._keeper.start]
+        self._rate_limits: dict[str, Any] = {}  # task → token bucket or None, once it consumes
+        self._when_ready: list[Callable[[], object]] = [self._beat]
         signals.worker_ready.connect(self._on_ready, weak=False)
 
     def task(
@@ -60,7 +62,7 @@ class Bus:
             raise ValueError(f"no check arrives by {route}")
 
         def register(work: Work) -> Work:
-            @self.celery.task(name=route.task)  # type: ignore[untyped-decorator]
+            @self.celery.task(name=route.task, ignore_result=True)  # type: ignore[untyped-decorator]
             def arrive(batch: object) -> None:
                 checks = decode(batch, hop - 1)
                 if self._heart and self.takes_time():
@@ -89,10 +91,23 @@ class Bus:
         wire, size = encode(checks), portion or MAX_BATCH
         route, first = (to, ()) if to else (Route.WRITE_LOG, (int(hop),))
         parts = [wire[at : at + size] for at in range(0, len(wire), size)]
-        put = [(route.queue, wrap(route, os.urandom(16).hex(), *first, part)) for part in parts]
-        insist(lambda: self.queues.put(put))
+        self._publish(route, [(*first, part) for part in parts])
         if to and (len(checks) <= SMALL or hop not in LATER):
             self._under_way.made(checks, hop)
+
+    def _publish(self, route: Route, calls: Sequence[tuple[object, ...]]) -> None:
+        """Send a message for each tuple of arguments in one round trip, between Celery's two publish signals."""
+        put: list[Put] = []
+        sent = []
+        for args in calls:
+            headers = task_headers(route, os.urandom(16).hex())
+            call = {"body": (args, {}, {}), "headers": headers, "exchange": "", "routing_key": route.queue}
+            signals.before_task_publish.send(route.task, **call, properties={}, declare=[], retry_policy={})
+            put.append((route.queue, wrap(route, headers["id"], *args, headers=headers)))
+            sent.append(call)
+        insist(lambda: self.queues.put(put))
+        for call in reversed(sent):  # handlers may nest: OpenTelemetry's open and close a span
+            signals.after_task_publish.send(route.task, **call)
 
     def when_ready(self, action: Callable[[], object]) -> None:
         """Have `action` called once in the worker's main process when it starts consuming."""
@@ -100,6 +115,7 @@ class Bus:
 
     def _on_ready(self, sender: Any = None, **_: Any) -> None:
         if sender is not None and sender.app is self.celery:
+            self._rate_limits = sender.task_buckets
             for action in self._when_ready:
                 action()
 
@@ -111,19 +127,21 @@ class Bus:
         self._heart = heartbeat.start(self.store, self._role.id, self._done, self._in_hand)
 
     def _done(self) -> int:
+        """Count progress for the supervisor, which restarts a worker whose count stands still while messages wait.
+
+        A user's task may run, or wait for its rate limit, for any time; and a pool's child cannot report its progress.
+        """
+        active, limits = tuple(worker_state.active_requests), tuple(self._rate_limits.values())
+        is_busy = any(request.type not in SUITE_TASKS or request.worker_pid != os.getpid() for request in active)
+        self._answered += is_busy or any(bucket and bucket.contents for bucket in limits)
         return int(sum(worker_state.total_count.values()) + retries.total() + self._answered)
 
     def _in_hand(self) -> list[str]:
         if not self.takes_time():
             return []
         for _turn in range(3):
-            with suppress(RuntimeError):  # the set changed meanwhile: the worker takes and ends messages beside
-                batches = [request.body[0][0] for request in worker_state.reserved_requests]
+            # The set changed meanwhile (the worker takes and ends messages beside), or a batch is malformed.
+            with suppress(RuntimeError, LookupError, TypeError, ValueError):
+                batches = [request.args[0] for request in worker_state.reserved_requests if request.type in SUITE_TASKS]
                 return [check_id for batch in batches for check_id, *_rest in batch]
         return []
-
-
-def keep_in_work(queues: Queues) -> None:
-    """Keep what this worker has taken: after a minute it would be put back as a dead one's, and worked on twice."""
-    if tags := [request.message.delivery_tag for request in list(worker_state.reserved_requests)]:
-        queues.keep(tags)

@@ -1,32 +1,34 @@
-"""The one Celery application: its options, what its consumer does with a message, and where a broken one goes."""
+"""The suite's Celery application: its options, its consumer, and dead letters for messages that cannot be run."""
 
 import logging
 import os
+import sys
 import threading
-from collections.abc import Callable
 from functools import partial
-from typing import Any, ClassVar
+from typing import Any
 
 import celery
 import kombu
 from billiard import pool as prefork
 from celery import Celery, Task, signals
-from celery.app.task import Context
-from celery.concurrency import solo
+from celery.exceptions import TimeLimitExceeded, WorkerShutdown
+from celery.utils.imports import import_from_cwd
 from celery.utils.nodenames import NODENAME_DEFAULT, default_nodename, nodename, nodesplit
 from celery.worker import state
 from celery.worker.consumer import Consumer
 from celery.worker.control import Panel
+from celery.worker.request import Request
 from kombu.asynchronous import get_event_loop
 
-from comun import entries, queues, store
+from comun import entries, queues, remote, store, store_requirements
 from comun.dead_letters import DeadLetters
-from comun.envelope import REFUSED
-from comun.errors import MalformedMessage
+from comun.envelope import ENTRY, REFUSED
+from comun.errors import ConfigurationError, MalformedMessage
 from comun.language import _
 from comun.log_lines import JsonLines, keep_clean
-from comun.loop import insist
-from comun.remote import PING
+from comun.loop import Loop, insist
+from comun.messages import Route
+from comun.queues import Queues
 from comun.settings import Settings, shut_out_others
 
 log = logging.getLogger(__name__)
@@ -34,12 +36,15 @@ log = logging.getLogger(__name__)
 # is told to stop reads none any more: it would be 30 s.
 prefork.GUARANTEE_MESSAGE_CONSUMPTION_RETRY_LIMIT = 10
 
-SERIES = "5.7."  # of Celery and kombu: consumer, strategy and transport build on what these do inside
+SERIES = "5.7."  # of Celery and kombu: the private names in docs/architecture.md are tested with this one
+KEPT = 20.0  # seconds between two renewals of unacknowledged messages: a third of the visibility timeout
+BAD_CONFIGURATION = 64  # exit code, as in `experimento.exits`
+SUITE_TASKS = frozenset(route.task for route in Route)
 CELERY_OPTIONS: dict[str, Any] = {
     # JSON only: a pickle is never opened, it goes to the dead letters.
     "task_serializer": "json",
     "accept_content": ["json"],
-    "task_ignore_result": True,  # answers travel as messages; a result backend would be a second way
+    "task_routes": {route.task: {"queue": route.queue} for route in Route},
     # A message is acknowledged after its work, so a killed worker's messages come back.
     "task_acks_late": True,
     "task_reject_on_worker_lost": True,
@@ -49,95 +54,85 @@ CELERY_OPTIONS: dict[str, Any] = {
     "broker_connection_retry_on_startup": True,
     "broker_connection_max_retries": None,  # never give up
     "broker_channel_error_retry": True,  # nor on a broker that refuses writes for now, its disk being full
-    "task_publish_retry_policy": {"max_retries": 1, "interval_start": 0, "interval_max": 0},  # `insist` has patience
     "worker_consumer": "comun.celery_app:SuiteConsumer",
-    "worker_send_task_events": False,
-    "worker_hijack_root_logger": True,
+    "worker_proc_alive_timeout": 60,  # a spawned child imports the launcher, which can take longer than Celery's 4 s
     "worker_redirect_stdouts": False,
-    "task_create_missing_queues": True,
 }
 
 
 class SuiteConsumer(Consumer):
     """Celery's consumer, except that what it would drop becomes a dead letter and it reconnects within 2 s."""
 
-    class Blueprint(Consumer.Blueprint):
-        """Celery's, without the 28 queues that it would make at a RabbitMQ for tasks that are to run later."""
-
-        default_steps: ClassVar = [step for step in Consumer.Blueprint.default_steps if "delayed_delivery" not in step]
-
-    def __init__(self, *args: Any, **named: Any) -> None:
-        """Prepare a consumer that obeys no command but a ping, and that listens to no other worker.
-
-        What workers tell one another (mingle, gossip) the suite does not need, and anyone could say it.
-        """
-        for command in set(Panel.data) - {PING}:
-            del Panel.data[command]
-        alone = {"without_mingle": True, "without_gossip": True}
-        super().__init__(*args, **named | {"worker_options": {**(named.get("worker_options") or {}), **alone}})
+    _keeper: Loop | None = None
 
     def ensure_connected(self, conn: Any) -> Any:
         """Connect, trying again every 0.5 to 2 seconds (kombu's own pace grows to 30 s)."""
         conn.ensure_connection = partial(conn.ensure_connection, interval_start=0.5, interval_step=0.5, interval_max=2)
         connected = super().ensure_connected(conn)
+        if not self.restart_count:
+            try:
+                insist(lambda: store_requirements.check(self.app.settings))
+            except ConfigurationError as exc:
+                log.critical(_("Configuración: {why}", why=exc))
+                raise WorkerShutdown(BAD_CONFIGURATION) from None
         # Before the first heartbeat does it: with a key of the wrong type in its way a worker would never get there.
         insist(lambda: entries.put_right(self.app.store))
         return connected
 
+    def create_task_handler(self, *args: Any) -> Any:
+        """Turn on validation in the channel that carries tasks; Celery calls this once for each connection."""
+        self._held = self.task_consumer.channel.carry_tasks(self.task_consumer)
+        self._keeper = self._keeper or Loop("keeper", self._keep, lambda: KEPT).start()
+        return super().create_task_handler(*args)
+
+    def _keep(self) -> None:
+        keep_in_work(self.app.queues, *self._held)
+
     def on_unknown_task(self, body: Any, message: Any, exc: Exception) -> None:
-        """Keep what was refused, which comes for a task that nobody has; refuse what comes for another such task."""
-        letter = message.headers.get(REFUSED)
-        if letter is None:
-            raise MalformedMessage(_("tarea desconocida: {task}", task=exc)) from exc
-        self.app.bury(**letter)
-        message.ack()
+        """Keep the message as a dead letter. One that the transport refused arrives here too, with its reason."""
+        if letter := message.headers.get(REFUSED):
+            self.app.bury(**letter)
+            message.ack()
+            for request in tuple(state.reserved_requests):  # if Celery's tracer raised, the task still counts as active
+                if request.message.delivery_tag == message.delivery_tag:
+                    state.task_ready(request)
+            signals.task_rejected.send(sender=self, message=message, exc=letter["exc"])
+            return
+        name = message.headers["task"]
+        unknown = MalformedMessage(_("tarea desconocida: {task}", task=repr(name[:64])))
+        self.app.bury(unknown, **_letter(message, name, message.headers["id"]))
+        super().on_unknown_task(body, message, exc)
 
     def on_invalid_task(self, body: Any, message: Any, exc: Exception) -> None:
         """Have a message refused whose headers Celery finds invalid."""
         raise exc
 
 
+class SuiteRequest(Request):
+    """Celery's request. A task that is killed at its time limit cannot write its own dead letter."""
+
+    def on_timeout(self, soft: bool, timeout: float) -> None:
+        if not soft:
+            self.app.bury(TimeLimitExceeded(timeout), **_letter(self.message, self.type, self.id))
+        super().on_timeout(soft, timeout)
+
+
 class SuiteTask(Task):
-    """A task whose failure is a dead letter: trying again what is malformed can never help."""
+    """A task whose final failure is kept as a dead letter."""
 
-    abstract = True
-
-    def start_strategy(self, app: Celery, consumer: Consumer, **named: Any) -> Any:
-        """Return what takes a message: with no pool and nothing to say of it, that needs no request and no tracer."""
-        if consumer.controller.quiet and isinstance(consumer.pool, solo.TaskPool):
-            return partial(self._work, consumer)
-        return super().start_strategy(app, consumer, **named)
-
-    def _work(self, consumer: Consumer, message: Any, _body: None, ack: Callable[..., object], *_: Any) -> None:
-        """Run the task, then acknowledge. A worker that ends meanwhile does not, and the message comes back."""
-        args, kwargs, _embedded = message.payload
-        about = {"properties": message.properties, "delivery_info": message.delivery_info, "body": message.payload}
-        request = Context(message.headers, args=args, kwargs=kwargs, message=message, headers={}, **about)
-        self.request_stack.push(request)
-        state.task_reserved(request)  # heartbeat and keeper read there what is in hand, and how much was done
-        state.total_count[self.name] += 1
-        try:
-            self.run(*args, **kwargs)
-        except Exception as exc:
-            log.exception("task=%s id=%s failed", self.name, request.id)
-            self.on_failure(exc, request.id, args, kwargs, None)
-        finally:
-            state.task_ready(request)
-            self.request_stack.pop()
-        ack(log, consumer.connection_errors)
+    Request = SuiteRequest
 
     def on_failure(self, exc: Exception, task_id: str, args: Any, kwargs: Any, einfo: Any) -> None:
-        """Keep the message, with the reason."""
-        entry = insist(lambda: self.app.queues.taken(self.request))
-        queue = self.request.delivery_info["routing_key"]
-        self.app.bury(exc, queue=queue, task=self.name, message_id=task_id, entry=entry)
+        """Keep the message with the reason, unless the task lists the error in `throws` or was run locally."""
+        if ENTRY in (self.request.properties or ()) and not isinstance(exc, tuple(self.throws)):
+            self.app.bury(exc, **_letter(self.request, self.name, task_id))
 
 
 class SuiteCelery(Celery):
     """Celery's application with the suite's configuration; it keeps what its workers cannot handle."""
 
     def __init__(self, settings: Settings, name: str) -> None:
-        """Nothing connects yet. With another series of Celery or kombu, ends the process with a sentence."""
+        """`name` is also its default queue. Nothing connects yet. Exits with another series of Celery or kombu."""
         for library in (celery, kombu):
             if not library.__version__.startswith(SERIES):
                 text = _("Hace falta {name} {series}x y hay {found}. Se arregla con: pip install -r requirements.txt")
@@ -145,32 +140,91 @@ class SuiteCelery(Celery):
         shut_out_others()
         keep_clean()
         super().__init__(name, task_cls=SuiteTask, set_as_current=False)
-        self.conf.update(CELERY_OPTIONS | queues.celery_options(settings.broker_url))
+        self.conf.update(CELERY_OPTIONS | queues.celery_options(settings.broker_url), task_default_queue=name)
         signals.worker_shutting_down.connect(_wake)
         if settings.log_format == "json":
             _have_workers_log(JsonLines(name))
-        self._settings = settings
+        self.settings = settings
         self.store = store.connect(settings.store)
         self.queues = queues.connect(settings.broker_url, self.store)
+
+    @property
+    def store_url(self) -> str:
+        """The store's address in Celery's spelling, for use as `result_backend`."""
+        return self.settings.store.replace("unix://", "redis+socket://").replace("?db=", "?virtual_host=")
+
+    def has_user_tasks(self) -> bool:
+        """Tell whether any task is registered besides the suite's and Celery's own."""
+        return any(name not in SUITE_TASKS and not name.startswith("celery.") for name in self.tasks)
 
     def Worker(self, *, hostname: str | None = None, **options: Any) -> Any:
         """Make a worker as Celery does, but called by its role and process unless it is given a name.
 
-        Celery calls all of them by the machine alone, and warns of each whenever it asks who is there.
+        Celery calls all of them by the machine alone, and warns of each whenever it asks who is there. Mingle and
+        gossip stay off: the suite does not need them, and their messages are not validated.
         """
         name, host = nodesplit(default_nodename(hostname))
         name = f"{self.main}-{os.getpid()}" if name == NODENAME_DEFAULT else name
-        return self.subclass_with_self("celery.apps.worker:Worker")(hostname=nodename(name, host), **options)
+        options |= {"hostname": nodename(name, host), "without_mingle": True, "without_gossip": True}
+        worker = self.subclass_with_self("celery.apps.worker:Worker")(**options)
+        remote.restrict(Panel, control=self.settings.worker_control)
+        if options.get("quiet"):
+            _omit_task_lines(keep_users=self.has_user_tasks())
+        return worker
 
     def __reduce__(self) -> tuple[Any, ...]:
-        """Be made anew in a process that a pool spawns."""
-        return type(self), (self._settings, self.main)
+        """Pickle by reference, like a function: a spawned pool child imports the launcher, and so has every task."""
+        places = [
+            (module_name, name)
+            for module_name, module in tuple(sys.modules.items())
+            for name, value in tuple(getattr(module, "__dict__", {}).items())
+            if value is self
+        ]
+        if not places:
+            return type(self), (self.settings, self.main)
+        # The transport options can hold a class that cannot be pickled; the launcher sets them again.
+        changes = {key: value for key, value in self.conf.changes.items() if key != "broker_transport_options"}
+        return _import_app, (places, changes)
 
     def bury(self, exc: Exception, **letter: Any) -> None:
         """Put an entry of a queue among the dead letters, waiting for the store if need be."""
         letter["reason"] = f"{type(exc).__name__}: {exc}"
         log.warning("dead_letter queue=%(queue)s task=%(task)s reason=%(reason)s", letter)
         insist(lambda: DeadLetters(self.store).bury(**letter))
+
+
+def keep_in_work(queues: Queues, *held: str) -> None:
+    """Renew the visibility timeout of running tasks and of other `held` delivery tags, such as those of ETA tasks."""
+    if tags := [*held, *(request.message.delivery_tag for request in tuple(state.reserved_requests))]:
+        queues.keep(tags)
+
+
+def _letter(delivered: Any, task: str, message_id: str) -> dict[str, Any]:
+    """Return the fields of a dead letter for a kombu message or a task's request."""
+    entry, length = delivered.properties.get(ENTRY, (b"", 0))
+    queue = delivered.delivery_info["routing_key"]
+    return {"queue": queue, "task": task, "message_id": message_id, "entry": entry, "length": length}
+
+
+def _import_app(places: list[tuple[str, str]], changes: dict[str, Any]) -> SuiteCelery:
+    """Import each module that holds the application (any of them may add tasks), and apply the parent's settings."""
+    apps: list[SuiteCelery] = [getattr(import_from_cwd(module), name, None) for module, name in places]
+    app = next(filter(None, apps))
+    app.conf.update(changes)
+    return app
+
+
+def _omit_task_lines(*, keep_users: bool) -> None:
+    """Drop Celery's "received" and "succeeded" lines. By level, which is cheaper, unless a user's tasks keep theirs."""
+    for logger in map(logging.getLogger, ("celery.worker.strategy", "celery.app.trace")):
+        if keep_users:
+            logger.addFilter(_is_shown)
+        else:
+            logger.setLevel(logging.WARNING)
+
+
+def _is_shown(record: logging.LogRecord) -> bool:
+    return record.levelno > logging.INFO or getattr(record, "data", {}).get("name") not in SUITE_TASKS
 
 
 def _wake(**_: Any) -> None:

@@ -8,11 +8,11 @@ from typing import Any, cast
 import redis
 
 from comun import entries, store
+from comun.envelope import ENTRY_KEPT
 from comun.queues import Queues
 
 KEPT = 10_000  # letters; older ones fall off
 LONGEST = 255  # characters of the other fields
-ENTRY_KEPT = 65_536  # bytes of an entry; a longer one is cut and cannot be replayed
 
 
 class DeadLetters:

@@ -1,99 +1,125 @@
-"""Envelope (pure): what Celery puts around a message, written as Celery does, and read field by field.
+"""The envelope of a Celery message (protocol 2): written as Celery does, and validated before kombu sees it.
 
-kombu and Celery trust what stands in a queue. So nothing of it reaches them that is not known here: a message is
-made anew from what was understood, and everything else is refused.
+kombu and Celery trust every entry of a queue, and a malformed one can stop a worker. Each field that they interpret is
+therefore checked here; any other header or property is passed on unchanged.
 """
 
 import base64
+import bz2
 import json
+import lzma
+import zlib
+from datetime import MAXYEAR, MINYEAR, datetime
 from typing import Any
 
 import orjson
+from kombu.compression import decompress
+from kombu.utils.json import loads
 
 from comun.errors import MalformedMessage
 from comun.language import N_, _
-from comun.messages import Route
+from comun.messages import QUEUES, Route
 
 REFUSED = "refused"  # the task of a message that only carries what was refused, and the header with its letter
-TASKS = {queue: {route.task for route in Route if route.queue == queue} for queue in (r.queue for r in Route)}
+ENTRY = "suite_entry"  # the property with the start of the original entry and its length, for a dead letter
+TASKS = {queue: {route.task for route in Route if route.queue == queue} for queue in QUEUES}
 Payload = dict[str, Any]  # a message as kombu's channels pass it on
 # kombu and Celery decode no body of this type: what was read once goes as it is to the pool, and to the task.
 AS_IT_IS = {"content-type": "application/data", "content-encoding": "binary"}
 LONGEST_ID = 255  # characters
+LARGEST = 8_000_000  # bytes of an entry, and of a decompressed body
+ENTRY_KEPT = 65_536  # bytes of an entry in a dead letter; a longer one is cut and cannot be replayed
+DEEPEST = 200  # levels of nesting. At about 600 Celery cannot pickle a message for its pool, and the worker exits
 NO_MESSAGE, NO_BODY = N_("no es un mensaje: {kind}"), N_("el cuerpo no es JSON: {kind}")
-NO_BASE64 = N_("el cuerpo no es base64")
+NO_BASE64, NOT_COMPRESSED = N_("el cuerpo no es base64"), N_("el cuerpo no se puede descomprimir: {kind}")
 WHOLE, OPTIONS = N_("mensaje"), N_("opciones")  # what a field is one of
+_DECOMPRESSORS: dict[str, Any] = {
+    "application/x-gzip": zlib.decompressobj,
+    "application/x-bz2": bz2.BZ2Decompressor,
+    "application/x-lzma": lzma.LZMADecompressor,
+}
 
 
-Kinds = dict[Any, Any]  # what a field may be, by type: these values, `...` for any or, of an object, its fields
-Fields = dict[str, Kinds]
+def _is_id(text: str) -> bool:
+    return 0 < len(text) <= LONGEST_ID and text.isprintable()
+
+
+def _is_time(text: str) -> bool:
+    try:
+        return MINYEAR < datetime.fromisoformat(text).year < MAXYEAR  # else a change of time zone can overflow
+    except ValueError:
+        return False
+
+
+def _are_limits(limits: list[Any]) -> bool:
+    return len(limits) == 2 and all(s is None or (type(s) in (int, float) and 0 <= s < 2**31) for s in limits)
+
+
+# The values allowed for each type: `...` for any, a container, a predicate or, of an object, its fields.
+Kinds = dict[Any, Any]
+Fields = dict[str, Kinds]  # a missing field counts as None
 NONE = type(None)
 TEXT: Kinds = {str: ...}
 TEXT_OR_NONE: Kinds = {str: ..., NONE: ...}
 FLAG: Kinds = {bool: ..., NONE: ...}
 NUMBER: Kinds = {int: range(256), NONE: ...}
-ZERO: Kinds = {int: (0,), NONE: ...}
-NOTHING: Kinds = {NONE: ..., list: ([],), dict: ({},)}
+COUNT: Kinds = {int: range(2**31), NONE: ...}
+TIME: Kinds = {str: _is_time, NONE: ...}
+NOTHING: Kinds = {NONE: ...}
 
-# A field that is missing is None. Whatever else a message has is left behind.
 PROPERTIES: Fields = {
     "body_encoding": {str: ("base64",)},
     "correlation_id": TEXT_OR_NONE,
     "delivery_info": {dict: {"exchange": TEXT, "routing_key": TEXT}},
     "delivery_mode": NUMBER,
-    "delivery_tag": TEXT,
+    "delivery_tag": {str: _is_id},
     "priority": NUMBER,
     "reply_to": TEXT_OR_NONE,
 }
-# Celery's protocol 2, https://docs.celeryq.dev/en/stable/internals/protocol.html. What it has for a task that is to run
-# later, until then, or with others, the suite does not do: such a message is kept instead of half understood.
+# https://docs.celeryq.dev/en/stable/internals/protocol.html
 HEADERS: Fields = {
     "task": TEXT,
-    "id": TEXT,
-    "argsrepr": TEXT_OR_NONE,
-    "compression": NOTHING,
-    "eta": NOTHING,
-    "expires": NOTHING,
-    "group": NOTHING,
-    "group_index": NOTHING,
+    "id": {str: _is_id},
+    **dict.fromkeys(("argsrepr", "kwargsrepr", "lang", "origin", "shadow", "compression"), TEXT_OR_NONE),
+    **dict.fromkeys(("group", "parent_id", "root_id"), TEXT_OR_NONE),
+    **dict.fromkeys(("group_index", "replaced_task_nesting", "retries"), COUNT),
+    "eta": TIME,
+    "expires": TIME,
     "ignore_result": FLAG,
-    "kwargsrepr": TEXT_OR_NONE,
-    "lang": TEXT_OR_NONE,
-    "origin": TEXT_OR_NONE,
-    "parent_id": TEXT_OR_NONE,
-    "replaced_task_nesting": ZERO,
-    "retries": ZERO,
-    "root_id": TEXT_OR_NONE,
-    "shadow": NOTHING,
-    "stamped_headers": NOTHING,
-    "stamps": NOTHING,
-    "timelimit": {list: ([None, None],), NONE: ...},
+    "stamped_headers": {list: lambda names: all(type(name) is str for name in names), NONE: ...},
+    "stamps": {dict: ..., NONE: ...},
+    "timelimit": {list: _are_limits, NONE: ...},
+    # Celery copies headers onto the task's request, where these would replace a method.
+    **dict.fromkeys(("get", "update", "as_execution_options", REFUSED), NOTHING),
 }
 ENVELOPE: Fields = {
     "body": TEXT,
     "content-type": {str: ("application/json",)},
-    "content-encoding": {str: ("utf-8",)},
+    "content-encoding": {str: ("utf-8", "UTF-8", "utf8")},
     "properties": {dict: PROPERTIES},
     "headers": {dict: HEADERS},
 }
-DEEPEST = 16  # levels of a body; those of a batch are 4. At some 600 Celery cannot hand it to its pool, and ends
-_NESTING = frozenset((dict, list))
-EMBEDDED: Fields = dict.fromkeys(("callbacks", "chain", "chord", "errbacks"), NOTHING)
+SIGNATURE: Fields = {"task": TEXT, "args": {list: ...}, "kwargs": {dict: ...}, "options": {dict: ...}}
+SIGNATURES: Kinds = {list: lambda found: all(_check(OPTIONS, each, SIGNATURE) for each in found), NONE: ...}
+EMBEDDED: Fields = {
+    **dict.fromkeys(("callbacks", "chain", "errbacks"), SIGNATURES),
+    "chord": {dict: SIGNATURE, NONE: ...},
+}
 
 
-def wrap(route: Route, message_id: str, *args: object) -> bytes:
+def wrap(route: Route, message_id: str, *args: object, headers: dict[str, Any] | None = None) -> bytes:
     """Write the message that calls a task, as Celery's publisher leaves it in the task's queue."""
-    return enclose(route, message_id, orjson.dumps([args, {}, {}]))
+    return enclose(route, message_id, orjson.dumps([args, {}, {}]), headers)
 
 
-def enclose(route: Route, message_id: str, body: bytes) -> bytes:
+def enclose(route: Route, message_id: str, body: bytes, headers: dict[str, Any] | None = None) -> bytes:
     """Write the same of a body that is JSON already: arguments, named arguments and options."""
     return orjson.dumps(
         {
             "body": base64.b64encode(body).decode(),
             "content-type": "application/json",
             "content-encoding": "utf-8",
-            "headers": {"lang": "py", "task": route.task, "id": message_id, "root_id": message_id},
+            "headers": headers or task_headers(route, message_id),
             "properties": {
                 "body_encoding": "base64",
                 "correlation_id": message_id,
@@ -102,36 +128,47 @@ def enclose(route: Route, message_id: str, body: bytes) -> bytes:
                 "delivery_tag": message_id,
                 "priority": 0,
             },
-        }
+        },
+        default=str,  # for headers that a signal handler added
     )
 
 
+def task_headers(route: Route, message_id: str) -> dict[str, Any]:
+    """Return the headers of one of the suite's messages. Without `argsrepr` Celery would format the whole batch."""
+    ids = {"id": message_id, "root_id": message_id, "parent_id": None}
+    return {"lang": "py", "task": route.task, **ids, "retries": 0, "eta": None, "argsrepr": "(…)", "kwargsrepr": "{}"}
+
+
 def unwrap(raw: bytes, queue: str, tag: str) -> Payload:
-    """Read an entry of a queue and make the message that goes on from it. Raises MalformedMessage.
+    """Validate an entry of a queue and return its message, with the body decoded. Raises MalformedMessage.
 
     `tag` is the name under which the entry is recorded as taken.
     """
-    if queue not in TASKS:
+    if not queue:
         raise MalformedMessage(_("no es un mensaje que un trabajador tomara de una cola"))
     wrong = NO_MESSAGE
     try:
-        entry = _check(WHOLE, json.loads(raw.decode()), ENVELOPE)  # decoded here: of bytes, json takes UTF-16 too
+        entry = _check(WHOLE, _decode(raw), ENVELOPE)
         wrong = NO_BASE64
         text = base64.b64decode(entry["body"], validate=True)
+        wrong = NOT_COMPRESSED
+        if compression := entry["headers"].pop("compression", None):
+            text = _decompress(text, compression)
         wrong = NO_BODY
-        body = json.loads(text.decode())
-    except (ValueError, RecursionError) as exc:
+        body = _decode(text)
+    except MalformedMessage:
+        raise
+    except Exception as exc:  # each decompressor and each of kombu's JSON types has its own errors
         raise MalformedMessage(_(wrong, kind=type(exc).__name__)) from exc
-    _check_body(body)
-    headers = entry["headers"]
-    for name, field in (("properties", "delivery_tag"), ("headers", "id")):
-        if not (0 < len(entry[name][field]) <= LONGEST_ID and entry[name][field].isprintable()):
-            raise _invalid(name, field, entry[name][field])
-    if headers["task"] not in TASKS[queue]:
-        raise MalformedMessage(_("tarea desconocida: {task}", task=_shown(headers["task"])))
-    about = {"task": headers["task"], "id": headers["id"], "root_id": headers["id"]}
-    properties = {"delivery_tag": tag, "delivery_info": {"exchange": "", "routing_key": queue}}
-    return {"headers": about, "properties": properties, "body": body, **AS_IT_IS}
+    if not isinstance(body, list) or len(body) != 3 or [type(part) for part in body[:2]] != [list, dict]:
+        raise MalformedMessage(_("el cuerpo no es [argumentos, argumentos con nombre, opciones] como lo envía Celery"))
+    if body[2] and not _check(OPTIONS, body[2], EMBEDDED).keys() <= EMBEDDED.keys():
+        raise MalformedMessage(_("el cuerpo trae opciones desconocidas"))
+    body[2] = dict.fromkeys(EMBEDDED) | (body[2] or {})  # all four, or a header of that name would take its place
+    redelivered = entry["properties"]["delivery_info"].get("redelivered") is True
+    properties = entry["properties"] | _delivery(queue, tag, redelivered) | {ENTRY: (raw[:ENTRY_KEPT], len(raw))}
+    del properties["body_encoding"]
+    return {"headers": entry["headers"], "properties": properties, "body": body, **AS_IT_IS}
 
 
 def refused(raw: bytes, queue: str, tag: str, exc: Exception, length: int) -> Payload:
@@ -145,24 +182,37 @@ def refused(raw: bytes, queue: str, tag: str, exc: Exception, length: int) -> Pa
     except (ValueError, LookupError, TypeError, AttributeError, RecursionError):
         task = message_id = ""
     letter = {"exc": exc, "queue": queue, "task": task, "message_id": message_id, "entry": raw, "length": length}
-    properties = {"delivery_tag": tag, "delivery_info": {"exchange": "", "routing_key": queue}}
-    return {"headers": {"task": REFUSED, REFUSED: letter}, "properties": properties, "body": None, **AS_IT_IS}
+    headers = {"task": REFUSED, REFUSED: letter}
+    return {"headers": headers, "properties": _delivery(queue, tag), "body": None, **AS_IT_IS}
 
 
-def _check_body(body: object) -> None:
-    """Refuse what is not arguments, named arguments and embedded tasks, of which there may be none."""
-    if not isinstance(body, list) or len(body) != 3 or [type(part) for part in body[:2]] != [list, dict]:
-        raise MalformedMessage(_("el cuerpo no es [argumentos, argumentos con nombre, opciones] como lo envía Celery"))
-    level: list[Any] = [body]
-    for _down in range(DEEPEST + 1):
-        contents = [each.values() if type(each) is dict else each for each in level]
-        if not (level := [each for content in contents for each in content if type(each) in _NESTING]):
-            break
-    else:
-        raise MalformedMessage(_("el cuerpo anida más de {n} niveles", n=DEEPEST))
-    _check(OPTIONS, body[2] or {}, EMBEDDED)
-    if body[2] and not body[2].keys() <= EMBEDDED.keys():
-        raise MalformedMessage(_("el cuerpo trae opciones desconocidas"))
+def _delivery(queue: str, tag: str, redelivered: bool = False) -> dict[str, Any]:
+    """Name the queue that the message really came from: a retry is sent there."""
+    return {"delivery_tag": tag, "delivery_info": {"exchange": "", "routing_key": queue, "redelivered": redelivered}}
+
+
+def _decompress(body: bytes, compression: str) -> bytes:
+    """Decompress at most LARGEST bytes; kombu sets no limit."""
+    if compression not in _DECOMPRESSORS:  # an optional library's, or one that the user registered
+        return bytes(decompress(body, compression))
+    text: bytes = _DECOMPRESSORS[compression]().decompress(body, LARGEST + 1)
+    if len(text) > LARGEST:
+        raise MalformedMessage(_("el cuerpo descomprimido pasa de {n} bytes", n=LARGEST))
+    return text
+
+
+def _decode(text: bytes) -> Any:
+    """Decode JSON with kombu's types (datetime, Decimal, UUID, bytes), and limit its depth."""
+    value = loads(text)
+    if text.count(b"[") + text.count(b"{") > DEEPEST:
+        level = [[value]]
+        for _down in range(DEEPEST + 1):
+            contents = [each.values() if type(each) is dict else each for each in level]
+            if not (level := [each for content in contents for each in content if type(each) in (dict, list)]):
+                break
+        else:
+            raise MalformedMessage(_("el cuerpo anida más de {n} niveles", n=DEEPEST))
+    return value
 
 
 def _check(name: str, found: object, fields: Fields) -> dict[str, Any]:
@@ -177,14 +227,10 @@ def _check(name: str, found: object, fields: Fields) -> dict[str, Any]:
             continue
         if isinstance(values, dict):
             _check(field, value, values)
-        elif value not in values:
-            raise _invalid(name, field, value)
+        elif not (values(value) if callable(values) else value in values):
+            text = _("no es un mensaje de Celery: {name} con {field} inválido: {shown}")
+            raise MalformedMessage(text.format(name=_(name), field=field, shown=_shown(value)))
     return found
-
-
-def _invalid(name: str, field: str, value: object) -> MalformedMessage:
-    text = _("no es un mensaje de Celery: {name} con {field} inválido: {shown}")
-    return MalformedMessage(text.format(name=_(name), field=field, shown=_shown(value)))
 
 
 def _shown(value: object) -> str:

@@ -7,6 +7,7 @@ import redis
 
 from comun import entries, store
 from comun.addresses import is_rabbitmq
+from comun.envelope import ENTRY
 from comun.messages import QUEUES
 from comun.script import Script
 
@@ -32,13 +33,14 @@ class Queues(Protocol):
         """Return the entry that waits longest in each queue, None for an empty one; nothing of queues that hide it."""
 
     def taken(self, request: Any) -> bytes:
-        """Return the entry that a task was called with, by its Celery request; empty if it was put back."""
+        """Return the entry that a task was called with, by its Celery request; a long one is cut."""
+        return cast(bytes, request.properties[ENTRY][0])
 
     def keep(self, tags: Sequence[str]) -> None:
         """Say that these messages are being worked on, so that they are not put back as a dead worker's."""
 
 
-class Lists:
+class Lists(Queues):
     """The queues as kombu's Redis transport has them: pushed on the left, popped on the right."""
 
     def __init__(self, client: redis.Redis) -> None:
@@ -59,12 +61,6 @@ class Lists:
 
     def oldest(self) -> dict[str, str | None]:
         return self._ask("lindex", -1)
-
-    def taken(self, request: Any) -> bytes:
-        tag = request.properties["delivery_tag"]
-        with store.translated():
-            _, _, entry = (cast("str | None", self._client.hget(store.UNACKED, tag)) or "").partition(" ")
-        return entry.encode()  # it was read, so it was UTF-8
 
     def keep(self, tags: Sequence[str]) -> None:
         with store.translated():

@@ -5,7 +5,6 @@ What is no message (outbox, answers, figures) stays in the store, `STORE_URL`.
 """
 
 import base64
-import json
 import logging
 import os
 import socket
@@ -13,23 +12,25 @@ import ssl
 import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
+from functools import partial
 from typing import Any
 from urllib.parse import urlsplit
 
 import amqp
 from amqp.method_framing import frame_handler
 from kombu.connection import Connection as KombuConnection
-from kombu.entity import Exchange, Queue
 from kombu.message import Message as KombuMessage
 from kombu.transport import TRANSPORT_ALIASES, pyamqp
+from kombu.utils.json import dumps, loads
 
-from comun.dead_letters import ENTRY_KEPT
-from comun.envelope import enclose, refused, unwrap
-from comun.errors import StoreUnavailable
+from comun import remote
+from comun.entries import BAD
+from comun.envelope import ENTRY_KEPT, Payload, refused, unwrap
+from comun.errors import MalformedMessage, StoreUnavailable
 from comun.language import _
 from comun.loop import insist
-from comun.messages import QUEUES, Route
-from comun.queues import Put
+from comun.messages import QUEUES
+from comun.queues import Put, Queues
 from comun.reasons import reason
 
 log = logging.getLogger(__name__)
@@ -42,57 +43,87 @@ _ERRORS = (
     *(amqp.ConnectionError, amqp.ChannelError, amqp.exceptions.MessageNacked),
 )
 _FULL = _("RabbitMQ no acepta mensajes por ahora: le falta memoria o disco")
-_QUEUES = [Queue(name, Exchange(""), name, queue_arguments=QUORUM) for name in QUEUES]
 _GONE = {"TCP_KEEPIDLE": 5, "TCP_KEEPINTVL": 2, "TCP_KEEPCNT": 3}  # after 11 s without a sign a server counts as that
 _OPTIONS = {
     "confirm_publish": True,
     "socket_settings": {getattr(socket, name): n for name, n in _GONE.items() if hasattr(socket, name)},
 }
 _HEADER, _ABOUT = 2, 12  # the kind of frame that has a message's properties, and the bytes before them
-_TROUBLE = "trouble"  # in a message's delivery_info: what Celery choked on
+_KEPT = ("correlation_id", "reply_to", "priority")  # properties that a replayed dead letter keeps
 
 
 class Channel(pyamqp.Channel):
-    """A channel whose messages are read field by field, as those of a list are."""
+    """A channel that declares the suite's queues as quorum queues, and validates tasks and remote control commands."""
+
+    _tasks: Any = None  # the kombu consumer of a worker's tasks, if this channel carries them
 
     def __init__(self, *args: Any, **named: Any) -> None:
         super().__init__(*args, **{**named, "auto_decode": False})  # a dead letter keeps every byte
 
+    def carry_tasks(self, consumer: Any) -> set[str]:
+        """Become the worker's task channel. No tag needs renewing: the server tracks messages by connection."""
+        self._tasks = consumer
+        return set()
+
+    def queue_declare(self, queue: str = "", *args: Any, **named: Any) -> Any:
+        """Set the type here: if Celery knew of quorum queues, it would declare 28 more for delayed delivery."""
+        return super().queue_declare(queue, *args, **named | ({"arguments": QUORUM} if queue in QUEUES else {}))
+
+    def basic_qos(self, prefetch_size: int, prefetch_count: int, a_global: bool) -> None:
+        """Set the prefetch count by consumer, as quorum queues require, and subscribe again so that it applies.
+
+        Celery raises the count for each ETA task that it holds. With a fixed count, two of them would block the worker.
+        """
+        super().basic_qos(prefetch_size, prefetch_count, False)
+        if self._tasks:
+            self._tasks.cancel()  # unacknowledged messages stay with the channel
+            self._tasks.consume()
+
     def basic_consume(self, queue: str = "", *args: Any, callback: Callable[[Any], Any], **named: Any) -> Any:
-        """Consume a queue; a message that Celery chokes on comes once more, as a refused one: it would end a worker."""
+        """Consume a queue, with validation if it carries tasks or remote control commands."""
+        if self._tasks:
+            callback = partial(self._deliver_task, queue, callback)
+        elif queue.endswith(".pidbox") and ".reply." not in queue:
+            callback = partial(_deliver_command, callback)
+        return super().basic_consume(queue, *args, callback=callback, **named)
 
-        def deliver(message: amqp.Message) -> None:
-            try:
-                callback(message)
-            except _ERRORS:
-                raise
-            except Exception as exc:
-                log.exception("a message that Celery chokes on")
-                message.delivery_info[_TROUBLE] = exc
-                callback(message)
-
-        return super().basic_consume(queue, *args, callback=deliver, **named)
-
-    def message_to_python(self, raw_message: amqp.Message) -> Any:
-        """Make the message that goes on from what was understood of this one; what is none comes as a refused one."""
-        queue, tag = raw_message.delivery_info["routing_key"], raw_message.delivery_tag
-        entry = _entry(raw_message)
+    def _deliver_task(self, queue: str, callback: Callable[[Any], Any], message: amqp.Message) -> None:
+        """Deliver a message. One that is malformed, or on which Celery raises, is delivered as a refused one."""
+        entry, tag = _entry(message), message.delivery_tag
         try:
-            if trouble := raw_message.delivery_info.get(_TROUBLE):
-                raise trouble
-            read = unwrap(entry, queue, tag)
-        except Exception as exc:  # noqa: BLE001 whatever Celery choked on
-            read = refused(entry[:ENTRY_KEPT], queue, tag, exc, len(entry))
+            callback(unwrap(entry, queue, tag))
+        except _ERRORS:
+            raise
+        except Exception as exc:
+            if not isinstance(exc, MalformedMessage):
+                log.exception("a message that Celery chokes on")
+            callback(refused(entry[:ENTRY_KEPT], queue, tag, exc, len(entry)))
+
+    def message_to_python(self, raw_message: amqp.Message | Payload) -> Any:
+        """Make kombu's message, also from a validated payload."""
+        if not isinstance(raw_message, dict):
+            return super().message_to_python(raw_message)
+        properties = raw_message["properties"]
         return KombuMessage(
-            body=read["body"],
+            body=raw_message["body"],
             channel=self,
-            delivery_tag=tag,
-            content_type=read["content-type"],
-            content_encoding=read["content-encoding"],
-            delivery_info=read["properties"]["delivery_info"],
-            properties=read["properties"],
-            headers=read["headers"],
+            delivery_tag=properties["delivery_tag"],
+            content_type=raw_message["content-type"],
+            content_encoding=raw_message["content-encoding"],
+            delivery_info=properties["delivery_info"],
+            properties=properties,
+            headers=raw_message["headers"],
         )
+
+
+def _deliver_command(callback: Callable[[Any], Any], message: amqp.Message) -> None:
+    try:
+        command = _message(remote.validated(_entry(message)))
+    except MalformedMessage as exc:
+        log.warning("broadcast=refused reason=%s", exc)
+    else:
+        message.body, message.properties = command.body, command.properties
+        callback(message)
 
 
 class Connection(pyamqp.Connection):
@@ -110,7 +141,7 @@ class Transport(pyamqp.Transport):
     Connection = Connection
 
 
-class Exchanged:
+class Exchanged(Queues):
     """The queues as RabbitMQ has them; each process has one connection for them, made when it is needed."""
 
     def __init__(self, url: str, patience: float = PATIENCE) -> None:
@@ -160,11 +191,6 @@ class Exchanged:
     def oldest(self) -> dict[str, str | None]:
         return {}
 
-    def taken(self, request: Any) -> bytes:
-        """Write the entry again: what a task is called with was understood, and its request has it."""
-        route = next(route for route in Route if route.task == request.task)
-        return enclose(route, request.id, json.dumps([request.args, request.kwargs, {}]).encode())
-
     def keep(self, tags: Sequence[str]) -> None:
         """Do nothing: the server knows by the connection whose messages they are."""
 
@@ -206,8 +232,10 @@ def options(url: str) -> dict[str, Any]:
         "broker_use_ssl": _tls(url),
         # None: the server would close the connection of a worker whose task takes longer. TCP notices who is gone.
         "broker_heartbeat": 0,
-        "task_queues": _QUEUES,
-        "worker_enable_remote_control": False,  # it needs queues that are lost with the server
+        # Not exclusive: without heartbeats the server can keep a dead connection, whose lock would shut its worker out.
+        "control_queue_exclusive": False,
+        "control_queue_durable": True,
+        "worker_enable_prefetch_count_reduction": False,  # each change of the count is a new subscription
     }
 
 
@@ -254,28 +282,29 @@ def _entry(message: amqp.Message) -> bytes:
         "properties": about
         | {
             "body_encoding": "base64",
-            "delivery_info": {name: message.delivery_info[name] for name in ("exchange", "routing_key")},
+            "delivery_info": {name: message.delivery_info[name] for name in ("exchange", "routing_key", "redelivered")},
             "delivery_tag": str(message.delivery_tag),
         },
     }
     try:
-        return json.dumps(entry, default=repr, skipkeys=True).encode()
-    except (ValueError, RecursionError):
+        return str(dumps(entry, skipkeys=True)).encode()
+    except (TypeError, ValueError, RecursionError):
         return body
 
 
 def _message(entry: str | bytes) -> amqp.Message:
     """Make the AMQP message of an entry; what is none goes as it is, and is refused where it arrives."""
     try:
-        found = json.loads(entry)
+        found = loads(entry)
         return amqp.Message(
             base64.b64decode(found["body"]),
             content_type=found["content-type"],
             content_encoding=found["content-encoding"],
             application_headers={**found["headers"]},
             delivery_mode=2,
+            **{name: found["properties"].get(name) for name in _KEPT},
         )
-    except (KeyError, RecursionError, TypeError, ValueError):  # a dead letter that is sent again
+    except BAD:  # a dead letter that is sent again
         return amqp.Message(entry, delivery_mode=2)
 
 

@@ -13,17 +13,14 @@ from functools import cached_property
 from queue import Empty
 from typing import Any
 
-from kombu.entity import Exchange, Queue
 from kombu.transport import TRANSPORT_ALIASES, redis, virtual
 from redis.exceptions import ResponseError
 
-from comun import store
-from comun.dead_letters import ENTRY_KEPT
-from comun.envelope import AS_IT_IS, refused, unwrap
+from comun import remote, store
+from comun.envelope import AS_IT_IS, ENTRY_KEPT, LARGEST, refused, unwrap
 from comun.errors import MalformedMessage
 from comun.language import _
 from comun.messages import QUEUES
-from comun.remote import only_ping
 from comun.script import Script
 from comun.sentinel import way_to
 
@@ -31,55 +28,53 @@ log = logging.getLogger(__name__)
 
 NAME = "suite"  # under which kombu knows the transport
 REMOTE = b".pidbox"  # what the name of the channel for all workers ends with
-LARGEST = 8_000_000  # bytes of an entry; of a longer one only the beginning is kept
 RESTORED = 100  # messages put back in one command
-_QUEUES = [Queue(name, Exchange(name), routing_key=name) for name in QUEUES]
-_NOT_ITS_FAULT = (*redis.Transport.connection_errors, *redis.Transport.channel_errors)  # of a message
-_unheard: set[str] = set()  # tags under which a message may have been taken: the broker's answer did not come
+# kombu counts KeyError as a lost connection, but a message can cause one too, and would then come back for ever.
+_BROKER_ERRORS = tuple({*redis.Transport.connection_errors, *redis.Transport.channel_errors} - {KeyError})
+_held: set[str] = set()  # tags of the messages that this process has taken, or asked for, and not acknowledged
+_abandoned: set[str] = set()  # tags that it held when a connection was lost: to be put back
 
-# Keys: what was taken, its index, the queues. Arguments: the tag of the taken message, from how many bytes on one is
-# cut, and to how many. Answers the first queue that has a message, the entry and its length. In the index first, out of
-# the queue last: a broker that refuses one of the writes, or has a key of the wrong type, loses nothing. What was cut
-# never goes back to a queue.
-_TAKE = """
+# Keys: what was taken, its index, the lists. Arguments: the tag of the taken message, from how many bytes on one is
+# cut, and to how many. Answers the first list that has a message, the entry, its length and whether more wait. In the
+# index first, out of the list last: a broker that refuses one of the writes, or has a key of the wrong type, loses
+# nothing. What was cut never goes back to a queue.
+_IS_OURS = "local is_ours = {" + ", ".join(f"{queue} = true" for queue in QUEUES) + "}"
+_TAKE = f"""{_IS_OURS}
 for place = 3, #KEYS do
-  local queue = KEYS[place]
-  local entry = redis.call('LINDEX', queue, -1)
-  if entry then
-    local length, mark = #entry, queue
+  local list = KEYS[place]
+  local entry = redis.pcall('LINDEX', list, -1)
+  if type(entry) == 'string' then
+    local length, mark = #entry, is_ours[list] and list .. ' ' or 'list:' .. list .. '\\n'
     if length > tonumber(ARGV[2]) then
       entry = string.sub(entry, 1, tonumber(ARGV[3]))
-      mark = 'recortado ' .. queue .. ' ' .. length
+      mark = 'recortado ' .. list .. ' ' .. length .. ' '
     end
     redis.call('ZADD', KEYS[2], redis.call('TIME')[1], ARGV[1])
-    redis.call('HSET', KEYS[1], ARGV[1], mark .. ' ' .. entry)
-    redis.call('LTRIM', queue, 0, -2)
-    return {queue, entry, length}
+    redis.call('HSET', KEYS[1], ARGV[1], mark .. entry)
+    redis.call('LTRIM', list, 0, -2)
+    return {{list, entry, length, redis.call('EXISTS', unpack(KEYS, 3))}}
   end
 end
 return false
 """
 
-# Keys: what was taken, its index, the queues. Arguments: one tag, or none and the age in seconds from which on all are
+# Keys: what was taken, its index. Arguments: one tag, or none and the age in seconds from which on all are
 # put back, and how many at the most. Answers what cannot be put back, each with its tag, and its age starts anew.
-_RESTORE = """
+_RESTORE = f"""{_IS_OURS}
 local taken, index = KEYS[1], KEYS[2]
 local now = tonumber(redis.call('TIME')[1])
-local tags = {ARGV[1]}
+local tags = {{ARGV[1]}}
 if ARGV[1] == '' then tags = redis.call('ZRANGEBYSCORE', index, '-inf', now - ARGV[2], 'LIMIT', 0, ARGV[3]) end
-local strange = {}
+local strange = {{}}
 for _, tag in ipairs(tags) do
   local value = redis.call('HGET', taken, tag)
-  local queue
-  for place = 3, #KEYS do
-    local name = KEYS[place] .. ' '
-    if value and string.sub(value, 1, #name) == name then queue = KEYS[place] end
-  end
-  if value and not queue then
+  local list, start = string.match(value or '', '^(%l+) ()')
+  if not is_ours[list or ''] then list, start = string.match(value or '', '^list:([^\\n]+)\\n()') end
+  if value and not (list and type(redis.pcall('LLEN', list)) == 'number' or is_ours[list or '']) then
     redis.call('ZADD', index, now, tag)
-    table.insert(strange, {tag, value})
+    table.insert(strange, {{tag, value}})
   else
-    if queue then redis.call('RPUSH', queue, string.sub(value, #queue + 2)) end
+    if value then redis.call('RPUSH', list, string.sub(value, start)) end
     redis.call('HDEL', taken, tag)
     redis.call('ZREM', index, tag)
   end
@@ -101,59 +96,79 @@ class QoS(redis.QoS):
 
     def ack(self, delivery_tag: Any) -> None:
         """Forget a message whose work is done, with one command instead of kombu's four."""
+        _held.discard(delivery_tag)
         self.channel.acknowledge(self.unacked_key, self.unacked_index_key, delivery_tag)
         virtual.QoS.ack(self, delivery_tag)
+
+    def reject(self, delivery_tag: Any, requeue: bool = False) -> None:
+        _held.discard(delivery_tag)
+        super().reject(delivery_tag, requeue)
 
     def restore_visible(self, *_: Any, **__: Any) -> None:
         """Put back what has been taken for too long: its worker is gone. What makes no sense becomes a refused one."""
         self.channel.restore_unheard()
-        if not self.channel.active_queues:  # it connects: a refused one would come before there is who takes it
-            return
-        for tag, value in self.channel.restore("", self.visibility_timeout):
-            self.channel.deliver(value, "", tag)
+        for tag, value in self.channel.restore("", self.visibility_timeout) if self.channel.active_queues else ():
+            if self.channel.carries_tasks:
+                self.channel.deliver(value, "", tag)
 
     def restore_by_tag(self, tag: Any, client: Any = None, leftmost: bool = False) -> None:
         """Put one message back to its queue."""
         for found in self.channel.restore(tag, 0):
-            if found[1].startswith(b"["):  # kombu recorded it, as it does if a queue of the worker's is not the suite's
+            if found[1].startswith(b"["):  # kombu recorded it: it came by broadcast, or for a consumer of the user's
                 super().restore_by_tag(tag, client, leftmost)
 
 
 class Channel(redis.Channel):
-    """A channel for the suite's queues; with any other queue among them it is kombu's."""
+    """kombu's channel; the one that carries a worker's tasks takes them atomically and validates them."""
 
     QoS = QoS
     from_transport_options = (*redis.Channel.from_transport_options, "connection_class")  # type: ignore[assignment]
     unacked_key = store.UNACKED
     unacked_index_key = store.UNACKED_INDEX
     unacked_mutex_key = f"{store.UNACKED}-mutex"
+    carries_tasks = False
     _in_poll: Any
     _brpop_sent_at: Any
-    _is_waiting = False  # for one of the suite's queues
-    _next_tag = ""  # of the message that is waited for
+    _next_tag = ""  # of the message that was asked for, until the reply is read
+    _has_more = False  # whether the last reply said that more messages wait
+    _turn = 0  # which queue is served first
+
+    def carry_tasks(self, _consumer: Any) -> set[str]:
+        """Become the worker's task channel, and return the live set of unacknowledged tags.
+
+        Celery has dropped the ETA tasks of the previous channel: they go back to their queues now, not in a minute.
+        """
+        self.carries_tasks = True
+        _abandoned.update(_held)
+        _held.clear()
+        self.restore_unheard()
+        return _held
 
     @cached_property
     def acknowledge(self) -> Script:
-        return Script(self._create_client(), _ACK)
+        with self.conn_or_acquire() as client:
+            return Script(client, _ACK)
 
-    def _disconnect_pools(self) -> None:
+    def close(self) -> None:
+        """Close at once: kombu would wait for the pending reply, up to a second."""
+        if self._next_tag:
+            self._abandon()
+            self.restore_unheard()
         if script := vars(self).pop("acknowledge", None):
             script.close()
-        super()._disconnect_pools()
+        super().close()
 
     def restore(self, tag: Any, age: float) -> list[tuple[bytes, bytes]]:
         """Put back one tag, or all older than `age` seconds; return what cannot be."""
-        keys = (self.unacked_key, self.unacked_index_key, *QUEUES)
-        client = self._create_client()
-        found: list[tuple[bytes, bytes]] = client.eval(_RESTORE, len(keys), *keys, tag, age, RESTORED)
-        return found
+        with self.conn_or_acquire() as client:
+            return list(client.eval(_RESTORE, 2, self.unacked_key, self.unacked_index_key, tag, age, RESTORED))
 
     def restore_unheard(self) -> None:
-        """Put back what was taken for this process without its knowing; what fails is tried again."""
+        """Put back the messages that were abandoned with a lost connection; what fails is tried again."""
         with suppress(ResponseError, *self.connection_errors):
-            for tag in tuple(_unheard):
+            for tag in tuple(_abandoned):
                 self.restore(tag, 0)
-                _unheard.discard(tag)
+                _abandoned.discard(tag)
 
     def deliver(self, raw: bytes, queue: str, tag: Any, length: int | None = None) -> None:
         """Give the consumer the message that an entry is; what is none, or what it chokes on, comes as a refused one.
@@ -166,24 +181,24 @@ class Channel(redis.Channel):
             if length > len(raw):
                 raise MalformedMessage(_("mensaje de {length} bytes: se guarda recortado", length=length))
             self.connection._deliver(unwrap(raw, queue, tag), queue)
-        except _NOT_ITS_FAULT:
+        except _BROKER_ERRORS:
             raise
         except Exception as exc:
             if not isinstance(exc, MalformedMessage):
                 log.exception("a message that Celery chokes on")
-            self.connection._deliver(refused(raw, queue, tag, exc, length), queue or self._active_queues[0])
+            self.connection._deliver(refused(raw, queue, tag, exc, length), queue or self.active_queues[0])
 
-    def _queue_bind(self, exchange: str, routing_key: str, pattern: str, queue: str) -> None:
+    def queue_bind(self, queue: str, *args: Any, **named: Any) -> None:
         """Write no binding of a queue of the suite's: what is sent there names it, so nobody looks a binding up."""
         if queue not in QUEUES:
-            super()._queue_bind(exchange, routing_key, pattern, queue)
+            super().queue_bind(queue, *args, **named)
 
     def _handle_message(self, client: Any, r: Any) -> dict[str, Any]:
-        """Read what came from a channel: of what is meant for all workers nothing but a ping gets through."""
+        """Validate remote control commands; kombu skips a message without data."""
         heard: dict[str, Any] = super()._handle_message(client, r)
         if bytes(heard["channel"]).endswith(REMOTE) and isinstance(heard["data"], bytes):
             try:
-                heard["data"] = only_ping(heard["data"])
+                heard["data"] = remote.validated(heard["data"])
             except MalformedMessage as exc:
                 log.warning("broadcast=refused reason=%s", exc)
                 heard["data"] = b""
@@ -192,49 +207,54 @@ class Channel(redis.Channel):
     def _brpop_start(self, timeout: float | None = None) -> None:
         """Ask to be woken by the next message, and then for it: both are sent together, so there is one way back.
 
-        Moving a queue's last message to where it is wakes and loses nothing. Only one queue can be waited for; others
-        are looked at each time the waiting ends.
+        Moving a list's last message to where it is wakes and loses nothing. Only one list can be waited for; those of
+        other queues and priorities are polled each time the waiting ends, and nothing is waited for during a backlog.
         """
-        queues = self.active_queues
-        self._is_waiting = set(queues) <= set(QUEUES)
-        if not self._is_waiting:
+        if not self.carries_tasks:
             super()._brpop_start(timeout)
-        elif queues:
-            first, *others = self._queue_cycle.consume(len(QUEUES))
-            self._next_tag = os.urandom(16).hex()
-            keys = (self.unacked_key, self.unacked_index_key, first, *others)
-            wait = ("BLMOVE", first, first, "RIGHT", "RIGHT", timeout or self.brpop_timeout or 0)
-            take = ("EVAL", _TAKE, len(keys), *keys, self._next_tag, LARGEST, ENTRY_KEPT)
-            self._in_poll = connection = self.client.connection
-            self._brpop_sent_at = time.monotonic()
-            connection.send_packed_command(connection.pack_commands((wait, take)))
+            return
+        if self._next_tag:  # kombu dropped the connection without reading the reply
+            _abandoned.add(self._next_tag)
+            _held.discard(self._next_tag)
+        queues = self.active_queues
+        self._turn = (self._turn + 1) % len(queues)
+        queues = queues[self._turn :] + queues[: self._turn]
+        lists = [f"{queue}{self.sep}{step}" if step else queue for step in self.priority_steps for queue in queues]
+        self._next_tag = os.urandom(16).hex()
+        _held.add(self._next_tag)
+        keys = (self.unacked_key, self.unacked_index_key, *lists)
+        wait = ("BLMOVE", queues[0], queues[0], "RIGHT", "RIGHT", timeout or self.brpop_timeout or 0)
+        take = ("EVAL", _TAKE, len(keys), *keys, self._next_tag, LARGEST, ENTRY_KEPT)
+        self._in_poll = connection = self.client.connection
+        self._brpop_sent_at = time.monotonic()
+        connection.send_packed_command(connection.pack_commands([take] if self._has_more else [wait, take]))
 
     def _brpop_read(self, **options: Any) -> bool:
         """Hear that a message came, and deliver the one that was taken out of the queues. Raises Empty."""
-        if not self._is_waiting:
+        if not self.carries_tasks:
             return bool(super()._brpop_read(**options))
-        connection = self.client.connection
         try:
-            if self._closing:  # kombu would wait for the answer, up to a second
-                raise Empty
-            self.client.parse_response(connection, "BLMOVE", **options)
-            found = self.client.parse_response(connection, "EVAL")
-        except (Empty, ResponseError, *self.connection_errors) as exc:
-            connection.disconnect()  # there may be another answer on the way; the next turn connects again
+            if not self._has_more:
+                self.client.connection.read_response()
+            found = self.client.connection.read_response()
+        except (ResponseError, *self.connection_errors) as exc:
             store.counted(exc)
-            _unheard.add(self._next_tag)
-            if self._closing:  # there may be no other turn
-                self.restore_unheard()
+            self._abandon()
             raise
-        finally:
-            self._in_poll = None
-            self._flush_brpop_reauth()
+        tag, self._next_tag, self._in_poll = self._next_tag, "", None
+        self._has_more = bool(found and found[3])
         if not found:
+            _held.discard(tag)
             raise Empty
-        queue = found[0].decode()
-        self._queue_cycle.rotate(queue)
-        self.deliver(found[1], queue, self._next_tag, found[2])
+        self.deliver(found[1], found[0].decode().partition(self.sep)[0], tag, found[2])
         return True
+
+    def _abandon(self) -> None:
+        """Give up the pending request, which may have taken a message. The next turn connects again."""
+        self.client.connection.disconnect()
+        _abandoned.add(self._next_tag)
+        _held.discard(self._next_tag)
+        self._next_tag, self._in_poll = "", None
 
 
 class Transport(redis.Transport):
@@ -254,7 +274,6 @@ def options(url: str) -> dict[str, Any]:
             "visibility_timeout": 60,  # seconds until a dead worker's messages come back; the outbox is quicker
             "unacked_restore_interval": 5,
             "unacked_restore_throttle": 1,
-            "priority_steps": [0],  # one key a queue instead of four
             "socket_timeout": 2,  # a frozen broker is noticed
             "socket_connect_timeout": 2,
             "socket_keepalive": True,
@@ -262,7 +281,6 @@ def options(url: str) -> dict[str, Any]:
             "health_check_interval": 2,
             **finding,
         },
-        "task_queues": _QUEUES,
     }
     if url.startswith("rediss://"):
         # kombu takes TLS from the name of its own transport only: ours would send the password in the clear. What the

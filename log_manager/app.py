@@ -5,6 +5,10 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
+from comun import dependencies
+
+dependencies.require()
+
 from comun.bus import Bus
 from comun.messages import Role
 from comun.outbox import Outbox

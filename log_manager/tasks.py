@@ -41,7 +41,7 @@ class Retention:
 
 
 def register(bus: Bus, ledger: Ledger, outbox: Outbox, retention: Retention) -> None:
-    @bus.celery.task(name=Route.WRITE_LOG.task, bind=True)  # type: ignore[untyped-decorator]
+    @bus.celery.task(name=Route.WRITE_LOG.task, bind=True, ignore_result=True)  # type: ignore[untyped-decorator]
     def write_log(task: Any, *args: object, **named: object) -> None:
         """Accept `(hop, batch)` from the suite, and `(component, message, date)` from anyone's own component."""
         if len(args) != 2 or named:

@@ -1,25 +1,46 @@
-"""`python -m experimento.supervision.worker APPLICATION QUEUE NAME`: a worker as `celery worker --pool=solo` starts it.
+"""`python -m experimento.supervision.worker APPLICATION QUEUE NAME`: a worker as `celery worker` starts it.
 
 Celery's command loads all of its others first, with a shell that completes words: a third of a worker's start.
 """
 
 import sys
 import warnings
+from pathlib import Path
+from typing import Any
 
 from celery.app.utils import find_app
 from celery.concurrency import get_implementation
 from celery.utils.nodenames import default_nodename, host_format
 
+from comun.celery_app import SuiteCelery
+
 
 def main(application: str, queue: str, name: str) -> int:
     """Work until somebody ends it, and return the exit code."""
+    # Celery puts the working directory first on the path unless it is on it already. Last, it cannot shadow the
+    # suite's packages, and the user's own modules (RECEPTOR_MODEL=python:…) can still be imported.
+    sys.path.append(str(Path.cwd()))
     # Celery warns root because of pickle, which this suite never opens: eight lines that hide the others.
     warnings.filterwarnings("ignore", "You're running the worker with superuser")
     node = host_format(default_nodename(f"{name}@%h"))
-    pool = get_implementation("solo")
-    worker = find_app(application).Worker(hostname=node, pool_cls=pool, loglevel="INFO", queues=queue, quiet=True)
+    app = find_app(application)
+    worker = app.Worker(hostname=node, loglevel="INFO", queues=queue, quiet=True, **_pool(app))
     worker.start()
     return int(worker.exitcode or 0)
+
+
+def _pool(app: Any) -> dict[str, Any]:
+    """Choose the pool: the application's own setting, else `solo`, the cheapest, if it has only the suite's tasks.
+
+    A user's tasks get Celery's default pool. In `solo` they would block checks and `inspect`, and ignore time limits.
+    """
+    app.loader.import_default_modules()
+    if "worker_pool" in app.conf.changes:
+        return {"pool_cls": get_implementation(app.conf.worker_pool)}
+    if isinstance(app, SuiteCelery) and not app.has_user_tasks():
+        return {"pool_cls": get_implementation("solo")}
+    pool = "threads" if sys.platform == "win32" else "prefork"  # Celery does not support prefork on Windows
+    return {"pool_cls": get_implementation(pool), "concurrency": app.conf.worker_concurrency or 2}
 
 
 if __name__ == "__main__":

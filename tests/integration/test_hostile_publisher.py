@@ -168,7 +168,7 @@ def test_a_key_of_the_wrong_type_in_the_way_is_set_aside(suite: Suite, key: str)
 def test_a_worker_with_a_pool_of_processes_outlives_bodies_of_any_depth(broker_url: str, tmp_path: Path) -> None:
     settings = Settings(broker_url=broker_url, logs_dir=tmp_path)
     suite = Suite(settings, redis.Redis.from_url(broker_url), DeadLetters(store.connect(broker_url)))
-    bodies = [[[nested(depth)], {}, {}] for depth in (DEEPEST, 100, 600, 700)]
+    bodies = [[[nested(depth)], {}, {}] for depth in (DEEPEST - 3, DEEPEST, 600, 700)]
     deep = [packed({**valid("write_log", f"{number}", []), "body": body}) for number, body in enumerate(bodies)]
     good = message("write_log", CHANCE)
     with workers(settings, "logs", output=tmp_path, pool="prefork"):

@@ -381,6 +381,7 @@ def waiting_channel(suite: Suite) -> Iterator[Any]:
     """A channel that waits for a message for longer than a test may take, and is closed in the end."""
     with suite.bus.celery.connection() as connection:
         channel = connection.channel()
+        channel.carry_tasks(None)
         channel.basic_consume("platform", no_ack=False, callback=print, consumer_tag="waits")
         channel.client.connection = channel.client.connection_pool.get_connection()
         channel._brpop_start(timeout=3600)

@@ -112,7 +112,7 @@ def _field(part: str | None, names: tuple[str, ...]) -> Callable[[str, random.Ra
         place = spoilt[part] if part else spoilt
         name = rng.choice(names)
         wrong = rng.choice([value for value in WRONG if not (name in HARMLESS_TEXTS and isinstance(value, str))])
-        if (name == "ignore_result" and wrong is True) or (name in MAY_BE_EMPTY and wrong == []):
+        if (name == "ignore_result" and wrong is True) or (name in MAY_BE_EMPTY and type(wrong) is MAY_BE_EMPTY[name]):
             wrong = "x"
         if (name in NUMBERS and wrong == 5) or (name in IDS and wrong == "x"):
             wrong = 5.5
@@ -125,9 +125,10 @@ def _field(part: str | None, names: tuple[str, ...]) -> Callable[[str, random.Ra
 
 
 HARMLESS_TEXTS = {"argsrepr", "kwargsrepr", "lang", "origin", "parent_id", "root_id", "correlation_id", "reply_to"}
-MAY_BE_EMPTY = {"eta", "expires", "group", "group_index", "shadow", "stamps", "stamped_headers", "compression"}
+HARMLESS_TEXTS |= {"group", "shadow", "compression", "task"}  # an unknown task is a layer of its own
+MAY_BE_EMPTY = {"stamps": dict, "stamped_headers": list}
 IDS = {"id", "delivery_tag"}
-NUMBERS = {"delivery_mode", "priority"}
+NUMBERS = {"delivery_mode", "priority", "retries", "group_index", "replaced_task_nesting"}
 NEEDED = {"body", "headers", "properties", "content-type", "content-encoding", "task", "body_encoding", "delivery_info"}
 
 
@@ -168,7 +169,7 @@ def _body(task: str, rng: random.Random) -> bytes:
         *([args, named, 5], [args, named, "x"], [args, named, [1]], {"args": args, "kwargs": named, "task": task}),
         *([args, named, options | {name: [{"task": task}]}] for name in ("callbacks", "errbacks", "chain")),
         *([args, named, options | {"chord": {"task": task}}], [args, named, {"hostname": "x"}]),
-        *([[nested(700)], named, options], [args, {"x": nested(20)}, options]),  # deep, though JSON reads them
+        *([[nested(700)], named, options], [args, {"x": nested(300)}, options]),  # deep, though JSON reads them
     ]
     return packed({**spoilt, "body": rng.choice(shapes)})
 
@@ -236,4 +237,4 @@ LAYERS: dict[str, Callable[[str, random.Random], bytes]] = {
     "batch": _batch,
     "check": _check,
 }
-IN_THE_TASK = {"arguments", "batch", "check"}  # layers that only the task looks at
+IN_THE_TASK = {"task", "arguments", "batch", "check"}  # layers that only Celery's registry or the task can judge

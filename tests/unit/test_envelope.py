@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from comun.envelope import REFUSED, enclose, refused, unwrap, wrap
+from comun.envelope import DEEPEST, ENTRY, REFUSED, enclose, refused, unwrap, wrap
 from comun.errors import MalformedMessage
 from comun.messages import Route, decode
 from tests.support.hostile_publisher import IN_THE_TASK, LAYERS, Broken, broken, message, packed
@@ -25,22 +25,23 @@ def test_what_celery_sends_is_let_in_with_its_body_decoded(task: str) -> None:
     payload = unwrap(packed(sent), queue, "tag")
     assert payload["body"] == sent["body"]
     assert (payload["headers"]["task"], payload["headers"]["id"]) == (task, sent["headers"]["id"])
-    assert payload["properties"] == {"delivery_tag": "tag", "delivery_info": {"exchange": "", "routing_key": queue}}
+    assert payload["properties"]["delivery_tag"] == "tag"
+    assert payload["properties"]["delivery_info"] == {"exchange": "", "routing_key": queue, "redelivered": False}
+    assert payload["properties"][ENTRY] == (packed(sent), len(packed(sent)))
 
 
 def test_what_the_suite_sends_is_read_as_it_was_meant() -> None:
     payload = unwrap(wrap(Route.WRITE_LOG, "m-1", 5, [["ñ", None]]), "logs", "tag")
-    assert payload["body"] == [[5, [["ñ", None]]], {}, {}]
+    assert payload["body"] == [[5, [["ñ", None]]], {}, dict.fromkeys(("callbacks", "errbacks", "chain", "chord"))]
     assert (payload["headers"]["task"], payload["headers"]["id"]) == ("write_log", "m-1")
 
 
-def test_what_is_not_known_is_left_behind() -> None:
+def test_custom_headers_and_properties_are_passed_on() -> None:
     sent = message("write_log", random.Random(1))
-    sent["headers"]["redelivered"] = sent["properties"]["otra"] = sent["x"] = {"get": 1}
+    sent["headers"]["tenant"] = sent["properties"]["app_id"] = {"id": 1}
     payload = unwrap(packed(sent), "logs", "tag")
-    assert payload.keys() == {"body", "headers", "properties", "content-type", "content-encoding"}
-    assert payload["headers"].keys() == {"task", "id", "root_id"}
-    assert payload["properties"].keys() == {"delivery_tag", "delivery_info"}
+    assert payload["headers"]["tenant"] == payload["properties"]["app_id"] == {"id": 1}
+    assert payload["properties"]["reply_to"] == sent["properties"]["reply_to"]
 
 
 @pytest.mark.parametrize("layer", [layer for layer in LAYERS if layer not in IN_THE_TASK])
@@ -61,9 +62,10 @@ def test_a_broken_entry_of_each_layer_is_refused(layer: str) -> None:
         (entry(**{"content-type": "application/x-python-serialize"}), "content-type inv.lido: 'application/x-python"),
         (entry(headers={"task": "write_log", "id": ["a"]}), "headers con id inv.lido: list"),
         (entry(headers={"task": "write_log", "id": "a", "eta": "x"}), "headers con eta inv.lido: 'x'"),
-        (entry(headers={"task": "borrar_todo", "id": "a"}), "tarea desconocida: 'borrar_todo'"),
+        (entry(headers={"task": "write_log", "id": "a", "timelimit": [1, "x"]}), "timelimit inv.lido: list"),
+        (entry(headers={"task": "write_log", "id": "a", "compression": "x"}), "no se puede descomprimir: KeyError"),
         (entry(body=[[], {}]), "el cuerpo no es .argumentos"),
-        (entry(body=[[], {}, {"chord": {"task": "x"}}]), "opciones con chord inv.lido"),
+        (entry(body=[[], {}, {"chord": {"task": "x"}}]), "chord con args inv.lido"),
     ],
 )
 def test_the_reason_names_the_field(raw: bytes, reason: str) -> None:
@@ -71,13 +73,13 @@ def test_the_reason_names_the_field(raw: bytes, reason: str) -> None:
         unwrap(raw, "logs", "tag")
 
 
-def test_arguments_nest_sixteen_levels_at_the_most() -> None:
+def test_nesting_is_limited() -> None:
     deepest: list[Any] = []
-    for _ in range(15):
+    for _ in range(DEEPEST - 2):
         deepest = [deepest]
     assert unwrap(entry(body=[deepest, {}, {}]), "logs", "tag")["body"][0] == deepest
     for args, named in (([deepest], {}), ([], {"a": deepest})):
-        with pytest.raises(MalformedMessage, match="el cuerpo anida más de 16 niveles"):
+        with pytest.raises(MalformedMessage, match="el cuerpo anida más de 200 niveles"):
             unwrap(entry(body=[args, named, {}]), "logs", "tag")
 
 
@@ -118,10 +120,10 @@ def _hop(each: Broken) -> int:
 
 def test_a_refusal_quotes_no_more_than_the_beginning() -> None:
     sent = message("write_log", random.Random(1))
-    sent["headers"]["task"] = "y" * 100
+    sent["headers"]["eta"] = "z" * 100
     with pytest.raises(MalformedMessage) as caught:
         unwrap(packed(sent), "logs", "tag")
-    assert str(caught.value).count("y") == 64
+    assert str(caught.value).count("z") == 64
 
 
 def test_an_id_that_is_empty_is_refused() -> None:

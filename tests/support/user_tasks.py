@@ -1,0 +1,81 @@
+"""Tasks that a user adds to the platform's launcher. Each run is noted in a list of the store."""
+
+import json
+import time
+from typing import Any
+
+from celery import shared_task, signals
+from celery.exceptions import Reject, SoftTimeLimitExceeded
+
+from plataforma_de_mensajes.app import celery
+
+celery.conf.result_backend = celery.store_url
+
+
+def note(key: str, value: object) -> None:
+    celery.store.rpush(f"noted:{key}", json.dumps(value))
+
+
+@celery.task(name="echo")
+def echo(*args: object) -> object:
+    return args
+
+
+@celery.task(name="add")
+def add(a: int, b: int) -> int:
+    return a + b
+
+
+@shared_task(name="total")
+def total(numbers: list[int]) -> int:
+    return sum(numbers)
+
+
+@celery.task(name="mark")
+def mark(key: str) -> None:
+    note(key, time.time())
+
+
+@celery.task(name="describe", bind=True)
+def describe(task: Any) -> dict[str, object]:
+    request = task.request
+    return {"headers": request.headers, "priority": request.delivery_info["priority"], "timelimit": request.timelimit}
+
+
+@celery.task(name="flaky", bind=True, max_retries=3)
+def flaky(task: Any, failures: int) -> list[object]:
+    if task.request.retries < failures:
+        raise task.retry(countdown=0.1, exc=ValueError("not yet"))
+    return [task.request.retries, task.request.headers]
+
+
+@celery.task(name="expected", throws=(KeyError,))
+def expected() -> None:
+    raise KeyError("expected")
+
+
+@celery.task(name="on_error")
+def on_error(request: Any, exc: Exception, _traceback: object) -> None:
+    note(request.id, repr(exc))
+
+
+@celery.task(name="requeue", bind=True)
+def requeue(task: Any) -> str:
+    if celery.store.incr(f"tries:{task.request.id}") == 1:
+        raise Reject("once more", requeue=True)
+    return "second try"
+
+
+@celery.task(name="wait_for")
+def wait_for(key: str) -> str:
+    try:
+        while not celery.store.exists(key):
+            time.sleep(0.05)
+    except SoftTimeLimitExceeded:
+        return "interrupted"
+    return "released"
+
+
+@signals.task_prerun.connect
+def note_prerun(task_id: str, task: Any, **_: object) -> None:
+    note(f"prerun:{task_id}", task.name)
