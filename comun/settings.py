@@ -168,12 +168,14 @@ class Settings:
             raise SystemExit(_("Configuración: {why}", why=exc)) from None
 
     def with_running_broker(self) -> "Settings":
-        """Return these settings with the running suite's broker and store, where the environment names none."""
+        """Return these settings with the running suite's broker, store and receptor, unless they are configured."""
         is_given = is_configured("BROKER_URL")
         found = None if is_given and self.has_store else discovery.running_addresses(self.var_dir)
         if found is None or (is_given and found.broker_url != self.broker_url):
             return self
-        return replace(self, broker_url=found.broker_url, store_url=self.store_url or found.store_url)
+        receptor = found.inherited(is_configured)
+        joined = self.load(self.environment({}) | receptor) if receptor else self
+        return replace(joined, broker_url=found.broker_url, store_url=self.store_url or found.store_url)
 
     def shown(self) -> dict[str, str]:
         """Return each setting that is not its default, by its variable, with what may be secret in it masked."""
