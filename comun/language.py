@@ -37,7 +37,7 @@ def start(words: "list[str]") -> None:
     """Use the language that a command's words, or the environment, ask for; the words lose what asked for it."""
     use(choose(words, os.environ))
     interpreter = getattr(sys, "orig_argv", [sys.executable])[0]
-    os.environ.setdefault(COMMAND_VARIABLE, invoked_command(words[0], interpreter))
+    os.environ.setdefault(COMMAND_VARIABLE, invoked_command(sys.argv[0], interpreter))
 
 
 def command() -> str:
