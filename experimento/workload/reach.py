@@ -3,7 +3,7 @@
 import socket
 import ssl
 
-from comun.errors import SuiteError
+from comun.errors import StoreUnavailable, SuiteError
 from comun.http_client import parse_url
 from comun.http_connection import Route
 from comun.http_errors import describe
@@ -18,8 +18,10 @@ class Unreachable(SuiteError):
 
 def check_reachable(system: System, timeout: float) -> None:
     """Open a connection and close it: no request is made. Raises Unreachable or ConfigurationError."""
+    if system.tables.put.task:
+        _check_broker(system, timeout)
     if not system.tables.put.url:
-        return  # the first request of a task or a command will tell
+        return  # the first request of a command will tell
     url = parse_url(system.tables.put.url)
     route = Route(url)
     first_hop = route.proxy or url
@@ -44,6 +46,16 @@ def check_reachable(system: System, timeout: float) -> None:
         else:
             told = _("No se puede conectar con {url}: {why}.", url=system.shown_url, why=why)
         raise Unreachable(told) from exc
+
+
+def _check_broker(system: System, timeout: float) -> None:
+    from experimento.account.broker_connection import connected  # noqa: PLC0415 kombu is slow to import
+
+    try:
+        with connected(system.broker, timeout):
+            pass
+    except StoreUnavailable as exc:
+        raise Unreachable(str(exc)) from exc
 
 
 def _check_certificate(connection: socket.socket, context: ssl.SSLContext, host: str) -> None:

@@ -347,3 +347,12 @@ def test_many_urls_are_fetched_in_order_and_the_first_error_is_raised():
         assert fetch_all([], timeout=1) == []
         with pytest.raises(HttpError, match="la cerró"):
             fetch_all([f"{server.url}x", *urls], timeout=20)
+
+
+def test_a_task_load_is_refused_before_it_starts_if_its_broker_is_down():
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        app = f'[app]\nbroker = "redis://127.0.0.1:{closed.getsockname()[1]}/0"'
+        Path("experiment.toml").write_text(f'version = 1\nname = "shop"\n[put]\ntask = "add"\n{app}\n')
+        with pytest.raises(Unreachable):
+            check_reachable(read(Path("experiment.toml"), {}.get), 2)
