@@ -35,6 +35,13 @@ class _Place(NamedTuple):
     bound: Bindings
 
 
+class _Queue(NamedTuple):
+    """The state of a RabbitMQ queue."""
+
+    messages: int | None  # None: there is no such queue
+    consumers: int
+
+
 def read(url: str | BrokerAddress, queues: Collection[str], prefix: str = "") -> Held:
     """Return the messages in these queues and, on Redis, the unacknowledged ones and those of other declared queues.
 
@@ -64,6 +71,16 @@ def misplaced(address: BrokerAddress, queues: Collection[str], ids: Collection[s
                     if not _messages(connection, place, queues).keys().isdisjoint(ids):
                         return Doubt(Source.BROKER, _elsewhere(_own_place(connection, queues), place))
     return None
+
+
+def unconsumed(address: BrokerAddress, queues: Collection[str]) -> Doubt | None:
+    """Doubt a RabbitMQ on which these queues have no consumer, although a live worker has received from them."""
+    idle = set(queues)
+    for connection in _servers(address) if idle else ():
+        vhost = connection.virtual_host
+        with translated():
+            idle = {queue for queue in idle if not _state(connection, queue).consumers}
+    return Doubt(Source.BROKER, _no_consumer(vhost, idle), frozenset(idle)) if idle else None
 
 
 def _address(url: str | BrokerAddress, prefix: str) -> BrokerAddress:
@@ -182,7 +199,7 @@ def _read_rabbitmq(address: BrokerAddress, queues: Collection[str]) -> Held:
 
     What is for a quorum queue after a countdown waits in queues of Celery's own until then: it may be for any of these.
     """
-    counts, undeclared = dict.fromkeys(queues, 0), set(queues)
+    counts, undeclared, idle = dict.fromkeys(queues, 0), set(queues), set[str]()
     for connection in _servers(address):
         delayed, vhost = 0, connection.virtual_host
         with translated():
@@ -191,18 +208,29 @@ def _read_rabbitmq(address: BrokerAddress, queues: Collection[str]) -> Held:
                     break  # there is none of them
                 delayed += waiting
             for queue in queues:
-                if (waiting := count(connection, queue)) is not None:
+                waiting, consumers = _state(connection, queue)
+                if waiting is not None:
                     undeclared.discard(queue)
+                if waiting and not consumers:
+                    idle.add(queue)
                 counts[queue] = max(counts[queue], delayed + (waiting or 0))  # nodes of a cluster count alike
-    if not undeclared:
-        return Held(counts=counts, dropped=time.time())
-    reason = _(
-        "el vhost «{vhost}» del broker no tiene la cola {queues}: revise el servidor y el vhost, o si se borró",
+    doubts = [Doubt(Source.BROKER, _no_consumer(vhost, idle), only=())] if idle else []  # it only explains the wait
+    if undeclared:
+        reason = _(
+            "el vhost «{vhost}» del broker no tiene la cola {queues}: revise el servidor y el vhost, o si se borró",
+            vhost=clean(vhost),
+            queues=_named(undeclared),
+        )
+        doubts.append(Doubt(Source.BROKER, reason, None if undeclared == set(queues) else frozenset(undeclared)))
+    return Held(counts=counts, dropped=time.time(), doubts=tuple(doubts))
+
+
+def _no_consumer(vhost: str, queues: Iterable[str]) -> str:
+    return _(
+        "ningún trabajador consume {queues} en el vhost «{vhost}»: revise el servidor, el vhost y el nombre de la cola",
+        queues=_named(queues),
         vhost=clean(vhost),
-        queues=_named(undeclared),
     )
-    only = None if undeclared == set(queues) else frozenset(undeclared)
-    return Held(counts=counts, dropped=time.time(), doubts=(Doubt(Source.BROKER, reason, only),))
 
 
 def _named(queues: Iterable[str]) -> str:
@@ -211,8 +239,13 @@ def _named(queues: Iterable[str]) -> str:
 
 def count(connection: Connection, queue: str) -> int | None:
     """Return how many messages wait in a RabbitMQ queue, None if there is no such queue."""
+    return _state(connection, queue).messages
+
+
+def _state(connection: Connection, queue: str) -> _Queue:
     try:
         with connection.channel() as channel:  # type: ignore[no-untyped-call]
-            return int(channel.queue_declare(queue, passive=True).message_count)
+            declared = channel.queue_declare(queue, passive=True)
     except NotFound:
-        return None
+        return _Queue(None, 0)
+    return _Queue(int(declared.message_count), int(declared.consumer_count))

@@ -12,7 +12,7 @@ from experimento.account.evidence import Doubt, Source
 
 Ask = Callable[[Collection[str]], Mapping[str, int]]
 _CONTROLS = 50  # other requests that a witness is asked for if it knows none of those in question
-_MARGIN = 60.0  # seconds by which an effect may precede the last journal event of its request's first task
+_MARGIN = 60.0  # seconds by which the clocks of the application and of a witness may differ
 
 
 class Effects(dict[str, int]):

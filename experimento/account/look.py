@@ -2,14 +2,14 @@
 
 import socket
 import time
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from math import inf
 from pathlib import Path
 from typing import Any
 
 from comun.errors import ConfigurationError, StoreUnavailable
 from comun.language import _
-from comun.text import clean
 from experimento.account import broker
 from experimento.account.accounting import Account, Fate, Held, account, confirmed, request_of
 from experimento.account.broker_address import BrokerAddress, with_prefix
@@ -106,7 +106,7 @@ def look(journals: Journals, asked: Asked, reading: Callable[[int], object] = la
     # The witnesses come last: an effect is there before its task has ended.
     witness, effects = _effects(journals, asked)
     states, doubts = _states(journals, asked)
-    doubts += witness.doubts if witness else _unknown_to_journals(journals, asked, held)
+    doubts += witness.doubts if witness else []
     gaps = journals.gaps()
 
     def joined(held: Held) -> Account:
@@ -117,8 +117,9 @@ def look(journals: Journals, asked: Asked, reading: Callable[[int], object] = la
         return held_against(found, asked.parts, gaps)
 
     found = joined(held)
-    doubt = None if held.doubts else _broker_doubt(found, asked, queues)
-    return joined(replace(held, doubts=(doubt,))) if doubt else found
+    is_doubted = any(doubt.only is None for doubt in held.doubts)
+    doubt = None if is_doubted else _broker_doubt(found, asked, queues)
+    return joined(replace(held, doubts=(*held.doubts, doubt))) if doubt else found
 
 
 def _effects(journals: Journals, asked: Asked) -> tuple[Together | None, Mapping[str, int] | None]:
@@ -129,7 +130,7 @@ def _effects(journals: Journals, asked: Asked) -> tuple[Together | None, Mapping
     began: dict[str, float] = {}
     for task_id, task in tasks.items():
         request = request_of(task_id, tasks)
-        began[request] = min(task.at / 1e6, began.get(request, task.at))
+        began[request] = min((task.first or task.at) / 1e6, began.get(request, inf))
     witness.request_of, witness.journaled = lambda name: request_of(name, tasks), began
     return witness, witness(began.keys() if asked.accepted is None else asked.accepted)
 
@@ -147,20 +148,6 @@ def _states(journals: Journals, asked: Asked) -> tuple[Mapping[str, State] | Non
     return states, [Doubt(Source.WITNESS, reason, only=()) for reason in asked.results.doubts]
 
 
-def _unknown_to_journals(journals: Journals, asked: Asked, held: Held) -> Iterator[Doubt]:
-    """Doubt journals that know none of the accepted requests: they are another application's, or use other ids."""
-    if not asked.accepted or not journals.folders:
-        return
-    known = {*journals.tasks, *held.ids, *(request_of(task_id, journals.tasks) for task_id in journals.tasks)}
-    if known.isdisjoint(asked.accepted):
-        reason = _(
-            "ningún diario de {folders} conoce ninguna de las peticiones: revise la carpeta y el id "
-            "(CELERY_ACCOUNTING_ID, o [request.known_as])",
-            folders=clean(", ".join(map(str, journals.folders))),
-        )
-        yield Doubt(Source.JOURNAL, reason)
-
-
 def _broker_doubt(found: Account, asked: Asked, queues: Collection[str]) -> Doubt | None:
     """Before calling a message lost, make sure that it does not wait in a place that was not read."""
     lost = found.of(Fate.LOST)
@@ -171,7 +158,16 @@ def _broker_doubt(found: Account, asked: Asked, queues: Collection[str]) -> Doub
     if not asked.broker_url:
         return Doubt(Source.BROKER, _("no se leyó ningún broker: sus mensajes pueden seguir en él")) if gone else None
     gone.update(request for request, ending in lost.items() if not ending.task)
+    if gone and asked.broker.is_rabbitmq:
+        return broker.unconsumed(asked.broker, _consumed_now(tasks))
     return broker.misplaced(asked.broker, queues, gone) if gone else None
+
+
+def _consumed_now(tasks: Mapping[str, Task]) -> set[str]:
+    """Return the queues from which a worker has received that is still alive on this host."""
+    here = socket.gethostname()
+    workers = {(task.queue, *task.receiver.partition("/")[::2]) for task in tasks.values() if task.receiver}
+    return {queue for queue, host, process in workers if queue and host == here and _is_there(process)}
 
 
 class _Living:

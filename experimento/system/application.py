@@ -1,5 +1,6 @@
 """Another system's evidence: the journals of its processes, its broker, and whoever knows the effects of a request."""
 
+import time
 from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -37,6 +38,7 @@ from experimento.system.grammar import Witness, hop_names
 from experimento.system.reading import System
 
 _SAMPLES = 20  # of each kind of disagreement
+_POLL = 0.5  # seconds between two queries for ids that have no name yet
 _FINDINGS = {Fate.LOST: "lost", Fate.EFFECT_TWICE: "duplicated"}
 _ENDS = {  # of a request → in a reconciliation, and in a trail
     Fate.DONE: ("available", Status.AVAILABLE),
@@ -91,14 +93,16 @@ class Evidence:
             raise
 
     def _gather(self, folder: Path, ids: Sequence[str], longest: float, console: Console) -> dict[str, Any]:
-        names = self.known_as(ids)
+        end = time.monotonic() + longest
         with Interrupt() as interrupt, Bar(console, _("Entrega"), len(ids)) as bar:
+            names = self.known_as(ids, longest, lambda: interrupt.asked)
 
             def waiting(found: Account) -> None:
                 left = len(found.of(Fate.UNDER_WAY))
                 bar.update(len(ids) - left, _("{n} en curso", n=count(left)))
 
-            found = self.account(names.values(), longest, waiting=waiting, is_stopped=lambda: interrupt.asked)
+            wait = max(0.0, end - time.monotonic())
+            found = self.account(names.values(), wait, waiting=waiting, is_stopped=lambda: interrupt.asked)
             waiting(found)
         if (app := self.system.tables.app) and not self.system.tables.witness:
             Journals((self._path(app.journals),)).check()
@@ -146,16 +150,23 @@ class Evidence:
         made = {request_of(each, journals.tasks) for each, task in journals.tasks.items() if start <= task.at <= end}
         return len(made - known)
 
-    def known_as(self, ids: Sequence[str]) -> dict[str, str]:
-        """Return by which id journals and witnesses know each request."""
-        names = dict.fromkeys(ids, "")
-        if (query := self.system.tables.request.known_as) is not None:
+    def known_as(
+        self, ids: Sequence[str], wait: float = 0.0, is_stopped: Callable[[], bool] = lambda: False
+    ) -> dict[str, str]:
+        """Return by which id journals and witnesses know each request; a task may write that row within `wait` s."""
+        names: dict[str, str] = {}
+        query, end = self.system.tables.request.known_as, time.monotonic() + wait
+        while query and (missing := set(ids) - names.keys()):
+            pairs = rows(sources.database_of(query.database, self.system.folder), query.sql, missing)
+            if any(len(pair) != 2 for pair in pairs):
+                raise ConfigurationError(_("la consulta de [request.known_as] debe devolver dos columnas"))
             names |= {
-                str(one): str(other)
-                for one, other in rows(sources.database_of(query.database, self.system.folder), query.sql, ids)
-                if str(one) in names
+                str(own): str(theirs) for own, theirs in pairs if str(own) in missing and theirs not in (None, "")
             }
-        return {each: name or each for each, name in names.items()}
+            if missing <= names.keys() or time.monotonic() >= end or is_stopped():
+                break
+            time.sleep(_POLL)
+        return {request: names.get(request, request) for request in ids}
 
     def silent(self, request: str, tasks: Collection[str] = ()) -> Iterator[tuple[str, str]]:
         """Ask each witness for one request, which has these `tasks`; yield its name, and what is wrong, if anything."""

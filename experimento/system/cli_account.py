@@ -136,7 +136,7 @@ def command(
     extra = [("--witness", 1, by_command(witness))] if witness else []
     if described:
         evidence = Evidence(described, Settings.load(), extra=extra)
-        accepted = None if ids is None else list(evidence.known_as(ids).values())
+        accepted = None if ids is None else list(evidence.known_as(ids, wait).values())
         journals, asked = evidence.question(accepted, wait)
         # The command line overrides the file. BROKER_URL does not: the file reads it where it wants it.
         journals = Journals(folders or journals.folders, journals.ignore)

@@ -119,7 +119,7 @@ def _followed(system: System, settings: Settings, record: Record, wait: float) -
         return
     request_id = record.id or ""
     try:
-        name = evidence.known_as([request_id])[request_id]
+        name = evidence.known_as([request_id], wait)[request_id]
         found = evidence.account([name], wait)
     except (ConfigurationError, StoreUnavailable) as exc:
         yield False, str(exc)
@@ -129,8 +129,10 @@ def _followed(system: System, settings: Settings, record: Record, wait: float) -
     if tables.app is not None and not own:
         yield False, _("[app] {journals}: ningún diario conoce «{id}»; {instead}", journals=tables.app.journals,
                        id=name, instead=_latest(found))  # fmt: skip
+    ending = found.endings[request]
+    is_done = ending.fate in (Fate.DONE, Fate.STARTED_TWICE)
     for doubt in found.doubts:
-        if doubt.source is Source.BROKER:
+        if doubt.source is Source.BROKER and (doubt.only is None or not is_done):
             yield False, f"[app] {doubt.reason}"
     seen = list(dict.fromkeys(task.name for task in own.values()))
     for hop in tables.hop:
@@ -141,10 +143,9 @@ def _followed(system: System, settings: Settings, record: Record, wait: float) -
     for witness, trouble in evidence.silent(name, own):
         said = trouble or _("la conoce")
         yield not trouble, f"[[witness]] {witness}: {said}"
-    ending = found.endings[request]
     times = ended(found, seen).get(request)
     took = duration(times[-1] - record.intended) if times else "—"
-    if ending.fate in (Fate.DONE, Fate.STARTED_TWICE):
+    if is_done:
         yield True, _("terminada en {time}, en {n} tareas", time=took, n=count(len(own)))
     else:
         yield False, f"{told.said(ending.fate, 1)}: {told.where(ending, found.tasks.get(ending.task))}"

@@ -1,6 +1,7 @@
 """Another application's broker is reached in every form that kombu takes, and a wrong place is never a loss."""
 
 import json
+import socket
 from urllib.parse import quote
 
 import pytest
@@ -19,6 +20,7 @@ from experimento.system import cli_init
 from experimento.system.reading import read
 from experimento.workload.client import ask_once
 from experimento.workload.load import Closed, Generator
+from experimento.workload.publisher import NotPublished, Publisher
 from tests.support import tls
 from tests.support.accounted import environment, worker
 from tests.support.evidence import DONE, SENT, declare, run_account, send, write_experiment, write_journal
@@ -280,3 +282,37 @@ def test_a_wrong_vhost_or_password_is_named_and_loses_nothing(rabbit, tmp_path):
         broker.read(rabbit.replace(":guest", ":wrong"), ["celery"])
     with pytest.raises(ConfigurationError, match="--prefix solo vale para Redis"):
         run_account(tmp_path, journal, "--broker", rabbit, "--prefix", "shop:")
+
+
+@pytest.mark.elsewhere
+def test_a_queue_without_the_live_workers_consumer_is_a_namesake(rabbit, tmp_path, monkeypatch):
+    """The worker of the journal consumes from another vhost or server, where the message may wait."""
+    declare_queue(rabbit, "stale")
+    journal = write_journal(tmp_path, good=DONE, waits=SENT)
+    lines = (journal / "host.1.tsv").read_text().replace("celery", "stale")
+    (journal / "host.1.tsv").write_text(lines)
+    monkeypatch.setattr(look.socket, "gethostname", lambda: "host")
+    monkeypatch.setattr(look, "_is_there", lambda _process: True)
+    code, output, fates = run_account(tmp_path, journal, "--broker", rabbit)
+    assert (code, fates) == (Exit.INCONCLUSIVE, {"done": 1, "incomplete": 1})
+    assert "ningún trabajador consume «stale» en el vhost «/»" in output
+    monkeypatch.setattr(look, "_is_there", lambda _process: False)
+    assert run_account(tmp_path, journal, "--broker", rabbit)[0] == Exit.BROKEN
+
+
+@pytest.mark.elsewhere
+def test_a_task_for_a_deleted_queue_is_not_accepted_and_a_closed_connection_is_replaced(rabbit):
+    publisher = Publisher(BrokerAddress(rabbit), "deleted")
+    producer = publisher.acquire()
+    publisher.publish(producer, "shop.pay", "first", [], {})
+    assert publisher.acquire() is producer
+    with Connection(rabbit) as connection:
+        connection.default_channel.queue_delete("deleted")
+    with pytest.raises(NotPublished):
+        publisher.publish(producer, "shop.pay", "second", [], {})
+    producer = publisher.acquire()
+    publisher.publish(producer, "shop.pay", "third", [], {})
+    producer.connection.connection.sock.shutdown(socket.SHUT_RDWR)
+    publisher.publish(publisher.acquire(), "shop.pay", "fourth", [], {})
+    publisher.close()
+    assert broker.read(rabbit, ["deleted"]).counts == {"deleted": 2}
