@@ -13,6 +13,7 @@ from experimento.judgement import comparability, comparison_report, history_repo
 from experimento.judgement.comparability import Aspect
 from experimento.judgement.compare_folder import read_history
 from experimento.judgement.comparison import Change, compare, untold
+from experimento.judgement.gaps import has_unknowns
 from experimento.judgement.history import SHORTEST, latest
 from experimento.judgement.measures import measure
 from experimento.judgement.options import form, written
@@ -114,6 +115,13 @@ def command(
     figures = compare(one[0], other[0]) if single else compare_runs(one, other)
     is_cut = _tell_abandoned(every)
     _write(comparison_report.FORMATS, form, out, name_a, name_b, figures)
+    if names := [run.name for run in every if has_unknowns(run)]:
+        told = _(
+            "No concluyente: de algunas peticiones no se sabe cómo o cuándo terminaron en {names}.",
+            names=", ".join(names),
+        )
+        click.echo(clean(told, _LONGEST), err=True)
+        return Exit.INCONCLUSIVE
     if any(figure.change is Change.WORSE for figure in figures):
         return Exit.NOT_MET
     is_empty = not figures or not all(len(each.intended) for each in (*one, *other))  # nobody asked, in one of them

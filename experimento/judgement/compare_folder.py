@@ -10,6 +10,7 @@ from comun.language import _
 from comun.text import clean
 from experimento.judgement import comparability
 from experimento.judgement.comparability import Aspect
+from experimento.judgement.gaps import has_unknowns
 from experimento.judgement.history import SHORTEST, Stretch, stretches
 from experimento.judgement.measures import measure
 from experimento.judgement.repetition import Key, figures_of, in_common
@@ -24,6 +25,7 @@ class _Made:
     started: int
     run: Run  # without its requests: a history may have hundreds of runs
     figures: dict[Key, list[float]]
+    has_unknowns: bool
 
 
 def read_history(folders: Iterable[Path], changed: set[Aspect]) -> tuple[list[Run], list[Stretch]]:
@@ -39,7 +41,13 @@ def read_history(folders: Iterable[Path], changed: set[Aspect]) -> tuple[list[Ru
             names=", ".join(useless),
         )
         click.echo(clean(told, _LONGEST), err=True)
-    made = sorted((each for _name, each in read if each), key=lambda each: each.started)
+    if doubtful := [name for name, each in read if each and each.has_unknowns]:
+        told = _(
+            "Fuera de la comparación: {names}. De algunas peticiones no se sabe cómo o cuándo terminaron.",
+            names=", ".join(doubtful),
+        )
+        click.echo(clean(told, _LONGEST), err=True)
+    made = sorted((each for _name, each in read if each and not each.has_unknowns), key=lambda each: each.started)
     kept, left_out = [], dict[Aspect, list[str]]()
     for each in made:
         differing = comparability.differences([made[-1].run, each.run]).keys() - changed
@@ -58,4 +66,6 @@ def _read(folder: Path) -> _Made | None:
     run = run_folder.read(folder)
     if not run.counted or records.is_denied(run.records) or run.plan.get("abandoned"):
         return None
-    return _Made(run.records[0].intended, replace(run, records=[], trails={}), figures_of([measure(run)]))
+    return _Made(
+        run.records[0].intended, replace(run, records=[], trails={}), figures_of([measure(run)]), has_unknowns(run)
+    )

@@ -1,16 +1,36 @@
-"""Gaps in a run's evidence. A run with a gap is never met. Pure; called by the summary."""
+"""Gaps in a run's evidence. A run with a gap is never met. Pure; called by the summary and by `compare`."""
 
 from collections.abc import Mapping
 from typing import Any
 
+import numpy as np
+
 from comun.figures import count
 from comun.language import _, ngettext
+from experimento.judgement.accounting import account_for_checks
+from experimento.judgement.client_limits import has_unjudged
+from experimento.judgement.measures import measure, untimed
+from experimento.runs.latency import END_TO_END
 from experimento.runs.records import Outcome
 from experimento.runs.run_folder import Run
 
 
 def find_gaps(run: Run, accounting: Mapping[str, Any] | None) -> list[str]:
     """Return one sentence for each gap. A run that only ever had the client's view has none for that reason."""
+    gaps = _missing_evidence(run, accounting)
+    if accounting is not None and run.records and not any(each.outcome is Outcome.ACCEPTED for each in run.records):
+        gaps.append(_("no se aceptó ninguna petición"))
+    return gaps
+
+
+def has_unknowns(run: Run) -> bool:
+    """Tell whether a run's figures count requests as failed or slow although their outcome or time is unknown."""
+    measures = measure(run)
+    is_untimed = untimed(measures, END_TO_END).any() and np.isfinite(measures.stages[END_TO_END]).any()
+    return bool(_missing_evidence(run, account_for_checks(run)) or has_unjudged(run) or is_untimed)
+
+
+def _missing_evidence(run: Run, accounting: Mapping[str, Any] | None) -> list[str]:
     gaps = []
     if missing := run.missing_records:
         gaps.append(_("faltan los registros de {n} de las peticiones hechas", n=count(missing)))
@@ -29,6 +49,4 @@ def find_gaps(run: Run, accounting: Mapping[str, Any] | None) -> list[str]:
         )
     if accounting["partial"]:
         gaps.append(_("las pruebas de qué fue de las peticiones aceptadas están incompletas"))
-    if run.records and not any(record.outcome is Outcome.ACCEPTED for record in run.records):
-        gaps.append(_("no se aceptó ninguna petición"))
     return gaps

@@ -12,7 +12,7 @@ from numpy.typing import NDArray
 from comun.text import clean
 from experimento.exits import Exit
 from experimento.judgement.accounting import account_for_checks, account_for_requests, sample_trails
-from experimento.judgement.client_limits import has_unjudged
+from experimento.judgement.client_limits import has_unjudged, unjudged_flags
 from experimento.judgement.downtime import Outages, find_outages, judge_time, list_outages
 from experimento.judgement.gaps import find_gaps
 from experimento.judgement.intervals import LEAST_WORTH, Flags, Floats, exact, lower_bounds, upper_bounds
@@ -52,7 +52,7 @@ def summarize(run: Run, requirements: Sequence[Requirement]) -> dict[str, Any]:
         verdict = Verdict.INCONCLUSIVE
     service = estimate(measures.served, requests_of(declared(run.plan), measures.clock))
     source = run.plan.get("events_from")
-    outages = find_outages(measures.clock, measures.served)
+    outages = find_outages(measures.clock, measures.served | unjudged_flags(run))
     broken = accounting is not None and not accounting["clean"]
     # An outage may hide in a gap, or be made of it.
     has_gaps = gaps or undecided(run, measures) or has_unjudged(run) or run.plan.get("abandoned")

@@ -47,7 +47,7 @@ def conclusion(found: Capacity, by: str, done: Sequence[Done] = ()) -> list[str]
     lines = []
     if not found.probes:
         lines.append(_("Capacidad: no se completó ninguna prueba."))
-    elif found.is_unknown:
+    elif found.is_unknown or (done and all(each.exit is Exit.INCONCLUSIVE for each in done)):
         lines.append(_("Capacidad: no se sabe; con ninguna carga se pudo juzgar lo que se exige."))
     elif found.proven is None:
         lines.append(_("Capacidad: ninguna de las cargas probadas cumple los requisitos."))

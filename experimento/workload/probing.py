@@ -60,7 +60,8 @@ class Prober:
         )
         done = self._carry_out(load, f"{number:02}-{load}")
         hops = medians_of_answered(measure(run_folder.read(done.folder)))
-        decided = done.exit is Exit.MET or any(map(_falls_short, done.summary["requirements"]))
+        falls_short = not done.summary.get("gaps") and any(map(_falls_short, done.summary["requirements"]))
+        decided = done.exit in (Exit.MET, Exit.NOT_MET) or falls_short
         self.done.append(done)
         self.probes.append(Probe(load, done.exit is Exit.MET, done.attack.fared.limited, decided, hops))
         return self.probes[-1]

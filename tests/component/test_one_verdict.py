@@ -14,7 +14,7 @@ from rich.console import Console
 from comun.errors import ConfigurationError, StoreUnavailable
 from comun.messages import Status
 from experimento.exits import Exit
-from experimento.judgement import cli_report
+from experimento.judgement import cli_compare, cli_report
 from experimento.judgement.requirements import parse
 from experimento.judgement.summary import summarize
 from experimento.runs.run_folder import Run
@@ -215,3 +215,11 @@ def test_a_request_that_finished_at_an_unknown_time_is_not_infinitely_slow(text:
 def test_latency_is_unknown_if_no_request_has_a_time() -> None:
     summary = summarize(without_times(HEALTHY, 1), [parse("end_to_end_p99<1s")])
     assert (summary["verdict"], summary["latency"]["end_to_end"]["unanswered"]) == ("inconclusive", None)
+
+
+@pytest.mark.parametrize("later", [with_ends(HEALTHY, 300, "cut"), without_times(HEALTHY, 3)])
+def test_unknown_requests_do_not_make_a_run_worse_than_another(later: Run, tmp_path: Path) -> None:
+    folders = [str(write_run(run, tmp_path / name)) for name, run in (("a", HEALTHY), ("b", later))]
+    done = CliRunner().invoke(cli_compare.command, folders, standalone_mode=False)
+    assert done.return_value == Exit.INCONCLUSIVE
+    assert "no se sabe cómo o cuándo terminaron en b" in done.stderr
