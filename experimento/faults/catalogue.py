@@ -57,7 +57,8 @@ def _of_processes(names: Iterable[str] = PROCESSES) -> Iterator[Fault]:
     for name in names:
         who = _("un proceso de la API") if name == "api" else _("«{name}»", name=name)
         yield Fault(f"{name}-kill", _("kill -9 a {who}", who=who), "kill", {"process": name}, 0)
-        yield Fault(f"{name}-pause", _("{who} en pausa 5 s (SIGSTOP)", who=who), "pause", {"process": name})
+        yield Fault(f"{name}-pause", _("{who} en pausa 5 s (SIGSTOP)", who=who), "pause", {"process": name},
+                    excuse=_BUDGET if name == "api" else "")  # fmt: skip
         excuse = _NO_API if name == "api" else ""
         title = _("reinicio en orden de «{name}»", name=name)
         yield Fault(f"{name}-restart", title, "restart", {"process": name}, 0, excuse=excuse)

@@ -3,6 +3,7 @@
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
+from functools import cached_property
 from pathlib import Path
 from typing import Any, Self
 
@@ -12,6 +13,7 @@ from comun import store
 from comun.errors import SuiteError
 from comun.language import _
 from comun.settings import Settings, users_environment, variable
+from experimento.account.broker_connection import direct_url
 from experimento.faults.catalogue import FAULTS, Fault, faults_of
 from experimento.faults.places import READY, is_in_time
 from experimento.supervision import fault_history, undo
@@ -83,8 +85,8 @@ def faults_for(system: System | None) -> dict[str, Fault]:
     """Return the faults that can be done to a system, by their names; None is the suite."""
     if system is None:
         return dict(FAULTS)
-    app, named = system.tables.app, [process.name for process in system.tables.process]
-    return faults_of(named, has_redis=app is not None and app.broker.startswith(("redis", "unix")))
+    named = [process.name for process in system.tables.process]
+    return faults_of(named, has_redis=system.tables.app is not None and system.broker.is_redis)
 
 
 def running_suite(settings: Settings) -> Running:
@@ -103,8 +105,12 @@ class Target:
         self.settings = settings or Settings.load()
         self.history = self.settings.var_dir
         self.suite = running_suite(self.settings)
-        self.broker_url = self.suite.store  # what its faults are done to: a RabbitMQ is somebody else's
         self._fault = fault
+
+    @cached_property
+    def broker_url(self) -> str:
+        """The Redis server that broker faults apply to: the store, since a RabbitMQ is somebody else's."""
+        return self.suite.store
 
     @property
     def environment(self) -> dict[str, str]:
@@ -178,10 +184,15 @@ class Described(Target):
         """Create the history folder. Nothing is looked at yet."""
         self.settings = settings or Settings.load()
         self.history = fault_history.create(self.settings.var_dir, system.file)
-        self.broker_url = system.tables.app.broker if system.tables.app else ""
+        self._broker = system.broker
         self._fault = fault
         self._folder = system.folder
         self._processes = {process.name: process for process in system.tables.process}
+
+    @cached_property
+    def broker_url(self) -> str:
+        """The Redis server that the application uses now. It connects; raises SuiteError."""
+        return direct_url(self._broker)
 
     def is_running(self, name: str) -> bool:
         return is_there(self._processes[name], self._folder)

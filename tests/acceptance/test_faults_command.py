@@ -19,9 +19,11 @@ from comun import store
 from experimento.faults.cli_faults import command
 from experimento.supervision import undo
 from tests.acceptance.conftest import OURS, ROOT, Suite
+from tests.support.faulty_system import CHAOS
 from tests.support.waiting import running_for, wait_until
 
 SHORT = ("--threads", "20", "--pause", "1s", "--seconds", "10s")
+TOO_FEW = (2, 1)  # 200 requests cannot prove 99 %; 1: a starved machine may recover late
 
 
 @pytest.fixture
@@ -51,7 +53,7 @@ def test_three_faults_lose_nothing_and_leave_a_table_and_no_process(
     environment: dict[str, str], tmp_path: Path
 ) -> None:
     done = run(environment, "run", "platform-kill", "broker-kill", "link-cut", *SHORT)
-    assert done.returncode in (0, 1), done.stdout + done.stderr  # 1: a starved machine may recover late
+    assert done.returncode in TOO_FEW, done.stdout + done.stderr
     rows = table(tmp_path / "runs")
     assert [row["fault"] for row in rows] == ["platform-kill", "broker-kill", "link-cut"]
     for row in rows:
@@ -119,7 +121,7 @@ def test_what_a_killed_experiment_left_is_undone_by_the_next(
     assert stopped(suite, "platform")
     said = suite.run("faults", "run", "nothing", "--here", "--out", str(tmp_path / "after"), *SHORT)
     assert "Se ha deshecho el fallo «platform-pause»." in said.stdout
-    assert said.returncode in (0, 1), said.stdout + said.stderr
+    assert said.returncode in TOO_FEW, said.stdout + said.stderr
     told = [line for line in suite.read(suite.var_dir / "events.jsonl").splitlines() if "platform-pause" in line]
     assert '"undone"' in told[-1]
     assert table(tmp_path / "after")[0]["lost"] == 0
@@ -153,24 +155,27 @@ def test_a_receptor_that_a_fault_left_in_the_brokers_files_is_undone_once_the_br
 
 @pytest.mark.elsewhere
 def test_a_plain_chaos_run_plays_the_same_document(suite: Suite, tmp_path: Path) -> None:
-    document, journal = tmp_path / "callcenter-kill.json", tmp_path / "journal.json"
-    shown = suite.run("faults", "show", "callcenter-kill", "--out", str(tmp_path / "out"), *SHORT)
+    document, journal = tmp_path / "broker-drop.json", tmp_path / "journal.json"
+    words = ("--out", str(tmp_path / "out"), "--require", "service>=90%", *SHORT)
+    shown = suite.run("faults", "show", "broker-drop", *words)
     document.write_text(shown.stdout)
-    chaos = [sys.executable, "-m", "chaostoolkit", "--no-version-check", "--log-file", str(tmp_path / "log"), "run"]
+    # The document names its suite. PYTHONPATH stands for the .pth file that `make` writes into the checkout's venv.
+    environment = {name: value for name, value in suite.env.items() if name != "VAR_DIR"} | {"PYTHONPATH": str(ROOT)}
+    chaos = [str(CHAOS), "--no-version-check", "--log-file", str(tmp_path / "log"), "run"]
     done = subprocess.run(
         [*chaos, "--journal-path", str(journal), str(document)],
-        cwd=ROOT, env=suite.env, capture_output=True, text=True, check=False,
+        cwd=tmp_path, env=environment, capture_output=True, text=True, check=False,
     )  # fmt: skip
     assert done.returncode == 0, done.stdout + done.stderr
     assert json.loads(journal.read_text())["status"] == "completed"
     events = suite.read(suite.var_dir / "events.jsonl")
-    assert '"injected", "name": "callcenter-kill"' in events
+    assert '"injected", "name": "broker-drop"' in events
 
 
 @pytest.mark.elsewhere
 def test_the_panel_and_the_report_say_which_fault_it_was(suite: Suite, tmp_path: Path) -> None:
     done = suite.run("faults", "run", "receptor-down", "--here", "--out", str(tmp_path / "out"), *SHORT)
-    assert done.returncode in (0, 1), done.stdout + done.stderr
+    assert done.returncode in TOO_FEW, done.stdout + done.stderr
     events = requests.get(f"{suite.url}/api/state", timeout=60).json()["events"]
     texts = [event["text"] for event in events if event["kind"] == "fault"]
     assert texts[:2] == [f"Experimento: {what} el fallo «receptor-down»" for what in ("termina", "empieza")]
@@ -208,4 +213,4 @@ def test_the_stock_system_loses_what_the_suite_does_not(environment: dict[str, s
     nothing, *broken = table(tmp_path / "runs")
     assert (nothing["lost"], nothing["duplicated"], nothing["failed"]) == (0, 0, [])
     assert sum(row["lost"] + row["held"] for row in broken) > 0  # lost, or in the hands of the dead for an hour
-    assert done.returncode in (1, 3)
+    assert done.returncode in (1, 2, 3)  # 2: nothing is lost yet, and some are still held

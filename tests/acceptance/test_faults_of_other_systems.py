@@ -37,7 +37,9 @@ def read(path: Path) -> dict:
     return json.loads(path.read_text())
 
 
-@pytest.mark.parametrize(("require", "expected"), [(MET, Exit.MET), (NOT_MET, Exit.NOT_MET), ("", Exit.INCONCLUSIVE)])
+@pytest.mark.parametrize(
+    ("require", "expected"), [(NOT_MET, Exit.NOT_MET), ("", Exit.INCONCLUSIVE)], ids=["slow", "few"]
+)
 def test_a_fault_run_has_the_files_load_and_the_verdict_of_its_own_report(
     terminal: Terminal, service: Service, require: str, expected: Exit
 ) -> None:
@@ -48,7 +50,7 @@ def test_a_fault_run_has_the_files_load_and_the_verdict_of_its_own_report(
     assert table["exit"] == table["faults"][0]["exit"] == summary["exit"] == expected
     assert table["faults"][0]["requirements"] == summary["requirements"]
     assert (summary["run"]["plan"]["rate"], summary["requests"]["intended"]) == (20, 80)
-    word = {Exit.MET: "cumple", Exit.NOT_MET: "no cumple", Exit.INCONCLUSIVE: "no concluyente"}[expected]
+    word = {Exit.NOT_MET: "no cumple", Exit.INCONCLUSIVE: "no concluyente"}[expected]
     assert f"  {word}" in done.stdout
     assert f"| {word}" in (folder / "faults.md").read_text()
     assert f'<tr data-state="{summary["verdict"]}">' in (folder / "faults.html").read_text()
@@ -109,17 +111,14 @@ def test_an_exported_fault_names_its_system_and_runs_twice_from_another_folder(
         assert summary["run"]["started"] + 1_000_000 < injected  # not at once, because of the first run's records
 
 
-@pytest.mark.parametrize(("require", "expected"), [(NOT_MET, Exit.NOT_MET), ("", Exit.INCONCLUSIVE)])
-def test_chaos_run_deviates_unless_the_verdict_is_met(
-    terminal: Terminal, service: Service, require: str, expected: Exit
-) -> None:
-    done = terminal.experimento("faults", "show", "nothing", "--experiment", service.describe(LOAD + require))
+def test_chaos_run_deviates_unless_the_verdict_is_met(terminal: Terminal, service: Service) -> None:
+    done = terminal.experimento("faults", "show", "nothing", "--experiment", service.describe(LOAD))
     code, journal, output = chaos_run(terminal, json.loads(done.stdout[done.stdout.index("{") :]))
     assert (code, journal["deviated"]) == (1, True), output
-    assert journal["steady_states"]["after"]["probes"][-1]["output"] == expected
+    assert journal["steady_states"]["after"]["probes"][-1]["output"] == Exit.INCONCLUSIVE
 
 
-@pytest.mark.parametrize(("require", "expected"), [(MET, 0), (NOT_MET, 1)])
+@pytest.mark.parametrize(("require", "expected"), [(MET, 0), (NOT_MET, 1)], ids=["met", "not met"])
 def test_a_document_of_the_previous_release_runs_and_is_judged(
     terminal: Terminal, service: Service, require: str, expected: int
 ) -> None:

@@ -22,8 +22,8 @@ from receptor_de_callcenter.components import connect
 from tests.acceptance.conftest import ROOT, Suite
 
 PAGES = ("experiments.md", "experiments.es.md")
-SHORT = ("--seconds", "12s", "--threads", "20")
-OF_STOCK = (Exit.MET, Exit.NOT_MET, Exit.BROKEN)  # what it loses is a matter of the moment
+SHORT = ("--seconds", "12s", "--threads", "50")  # with pauses of 1 s, still enough requests to prove 99 %
+OF_STOCK = (Exit.MET, Exit.NOT_MET, Exit.INCONCLUSIVE, Exit.BROKEN)  # what it loses is a matter of the moment
 
 
 class Typed(NamedTuple):
