@@ -81,10 +81,12 @@ def main(
     \b
     naive    como lo escribe un tutorial: Celery por defecto, flask run, un mensaje por evento
     huey     la mejor alternativa: cada evento una tarea, Flask tras el mismo servidor
-    ceiling  Flask a secas tras el mismo servidor, sin cola: lo más que puede dar la parte web
+    ceiling  Flask a secas tras el mismo servidor, sin cola: el límite de lo que pasa por Flask
+    asgi     una aplicación ASGI mínima tras el mismo servidor: el límite del servidor
     suite    esta suite, con todas sus garantías
-    rabbitmq lo mismo con los mensajes en un RabbitMQ; solo corre si se pide con --only
-    cell     lo mismo detrás de un HAProxy, como en examples/cells; también solo si se pide
+    hooked   la suite con un hook de Flask que no hace nada: cada consulta pasa por Flask
+    rabbitmq la suite con los mensajes en un RabbitMQ; solo corre si se pide con --only
+    cell     la suite detrás de un HAProxy, como en examples/cells; también solo si se pide
     """
     plan = Plan(1, 1, 10, 1) if quick else Plan(rounds, seconds, IDLE_SAMPLES, STARTS)
     tables: list[report.Rows] = []

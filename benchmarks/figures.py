@@ -49,7 +49,7 @@ COLUMNS = (
     Column("not_200", "Respuestas que no son 200"),
     Column("lost", "Perdidas"),
     Column("cpu_per_1000", "CPU por 1000 consultas, s", 3),
-    Column("peak_memory", "Memoria máxima de todos los procesos, MB", goals=((1, 380),)),
+    Column("peak_memory", "Memoria máxima de todos los procesos, MB", goals=((1, 320), (1_000, 380))),
     Column("get_p50_ms", "GET bajo carga, mediana, ms", 2),
     Column("get_p99_ms", "GET bajo carga, p99, ms", 2),
     Column("idle_get_ms", "GET en reposo, mediana, ms", 2),
@@ -69,11 +69,14 @@ class Ratio:
 
 
 _SERVED, _COST = ("suite", "checks_per_second"), ("suite", "cpu_per_1000")
+_HOOKED = ("hooked", "checks_per_second")
 RATIOS = (
     Ratio("Consultas/s, suite / naive", _SERVED, ("naive", "checks_per_second"), ((1, 40), (100, 120))),
     Ratio("Consultas/s, suite / huey", _SERVED, ("huey", "checks_per_second"), ((100, 21),)),
-    Ratio("Consultas/s, suite / HTTP de ceiling", _SERVED, ("ceiling", "http_per_second"), ((100, 0.85), (5_000, 0.8))),
-    Ratio("Peticiones HTTP/s, suite / ceiling", ("suite", "http_per_second"), ("ceiling", "http_per_second")),
+    # Each against its own limit: `suite` skips Flask, `hooked` does not.
+    Ratio("Consultas/s, suite / HTTP de asgi", _SERVED, ("asgi", "http_per_second")),
+    Ratio("Consultas/s, hooked / HTTP de ceiling", _HOOKED, ("ceiling", "http_per_second")),
+    Ratio("Consultas/s, hooked / suite", _HOOKED, _SERVED, ((100, 0.35),)),
     Ratio("CPU por consulta, naive / suite", ("naive", "cpu_per_1000"), _COST, ((100, 140),)),
     Ratio("CPU por consulta, huey / suite", ("huey", "cpu_per_1000"), _COST),
 )

@@ -18,7 +18,9 @@ CONTESTANTS = {  # name: module with `start(stand) -> Running`, which returns be
     "naive": "benchmarks.contestants.naive",
     "huey": "benchmarks.contestants.peer",
     "ceiling": "benchmarks.contestants.ceiling",
+    "asgi": "benchmarks.contestants.bare_asgi",
     "suite": "benchmarks.contestants.suite",
+    "hooked": "benchmarks.contestants.hooked",
 }
 ASKED_FOR = {  # likewise, but each runs only when it is named
     "rabbitmq": "benchmarks.contestants.rabbitmq",
@@ -40,12 +42,14 @@ def start(name: str, stand: Stand) -> Running:
     return cast(Running, importlib.import_module((CONTESTANTS | ASKED_FOR)[name]).start(stand))
 
 
-def served(application: str, port: int) -> list[str]:
-    """Return the command that serves a WSGI application as the suite's own is served, but with a thread a request."""
+def served(application: str, port: int, *, wsgi: bool = True) -> list[str]:
+    """Return the suite's own server command for another application: WSGI, with a thread a request, or ASGI."""
     settings = replace(Settings(), monitor_port=port)
     probes = Probes(settings.broker_url, url_of(settings))
     api = plan(settings, probes, sockets=sockets_allowed(), broker=None)[-1]
     command = list(api.argv)
     command[command.index("monitor.app:server")] = application
+    if not wsgi:
+        return command
     command[command.index("--interface") + 1] = "wsgi"
     return [*command, "--blocking-threads", str(THREADS)]

@@ -1,4 +1,4 @@
-"""The ceiling: bare Flask behind the same server, no queue; what the web part alone could do at most."""
+"""Bare Flask behind the same server, without a queue: the ceiling for requests that go through Flask."""
 
 from flask import Flask, Response, jsonify
 

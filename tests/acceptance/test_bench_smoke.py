@@ -18,7 +18,7 @@ from experimento.exits import Exit
 from tests.support.waiting import missing
 
 pytestmark = pytest.mark.elsewhere
-WITHOUT_QUEUE = "ceiling"
+WITHOUT_QUEUE = ("ceiling", "asgi")
 
 
 def bench(*options: str, **variables: str) -> subprocess.CompletedProcess[str]:
@@ -46,7 +46,7 @@ def reported(done: subprocess.CompletedProcess[str], folder: Path) -> dict[str, 
 
 
 @pytest.mark.parametrize(
-    "contestants", [(WITHOUT_QUEUE, "suite"), pytest.param(tuple(CONTESTANTS), marks=pytest.mark.slow)]
+    "contestants", [(*WITHOUT_QUEUE, "suite", "hooked"), pytest.param(tuple(CONTESTANTS), marks=pytest.mark.slow)]
 )
 @pytest.mark.usefixtures("_wrk")
 def test_a_second_of_each_contestant_gives_every_figure_and_every_ratio(
@@ -60,12 +60,13 @@ def test_a_second_of_each_contestant_gives_every_figure_and_every_ratio(
     for one in figures:
         assert set(one) == {field.name for field in fields(Figures)}
         unknown = {name for name, value in one.items() if value is None}
-        assert bool(unknown) == (one["contestant"] == WITHOUT_QUEUE), one
+        assert bool(unknown) == (one["contestant"] in WITHOUT_QUEUE), one
         assert one["http_per_second"] > 0
-    suite = figures[contestants.index("suite")]
-    assert (suite["not_200"], suite["lost"], suite["drained"]) == (0, 0, True)
+    for name in ("suite", "hooked"):
+        suite = figures[contestants.index(name)]
+        assert (suite["not_200"], suite["lost"], suite["drained"]) == (0, 0, True)
     markdown = (tmp_path / "latest.md").read_text()
-    ratios = RATIOS if contestants == tuple(CONTESTANTS) else ()
+    ratios = [ratio for ratio in RATIOS if {ratio.above[0], ratio.below[0]} <= set(contestants)]
     for title in [*(column.title for column in COLUMNS), *(ratio.title for ratio in ratios)]:
         assert title in done.stdout
         assert title in markdown
