@@ -19,7 +19,8 @@ from comun.settings import Settings
 from experimento.account import told
 from experimento.account.accounting import Account, Fate, request_of
 from experimento.account.effects import Effects
-from experimento.account.evidence import State
+from experimento.account.evidence import Source, State
+from experimento.account.gaps import Damage
 from experimento.account.hops import path_of
 from experimento.account.journals import Journals
 from experimento.account.look import Asked, settled
@@ -216,10 +217,12 @@ class Evidence:
         counts = Counter[str]()
         findings: dict[str, list[dict[str, Any]]] = defaultdict(list)
         lacking, contradictions = self.lacking(), found.contradictions
+        is_misdirected = self._is_misdirected(found)
         for each, name in names.items():
             request = request_of(name, found.tasks)
             ending = found.endings[request]
-            counts[_ENDS[ending.fate][0]] += 1
+            is_stray = is_misdirected and ending.fate is Fate.UNDER_WAY
+            counts[_ENDS[Fate.INCOMPLETE if is_stray else ending.fate][0]] += 1
             kind = "altered" if request in contradictions else _FINDINGS.get(ending.fate)
             if kind is None:
                 continue
@@ -228,9 +231,20 @@ class Evidence:
             witness = lacking.get(request, "celery-accounting")
             detail = told.where(ending, task)
             findings[kind].append({"id": each, "hop": hop, "detail": detail, "witness": witness, "count": 1})
-        # Without journals, every id of a witness would be noted as missing from them.
-        notes = told.notes(found if self.system.tables.app else replace(found, strangers=0))
-        return {**_reconciliation(ids, counts, findings, notes), "partial": found.is_partial}
+        return {**_reconciliation(ids, counts, findings, self._notes(found)), "partial": found.is_partial}
+
+    def _is_misdirected(self, found: Account) -> bool:
+        """Tell whether our tasks may wait on a broker that the application does not use: that is no outage."""
+        if not self.system.tables.put.task or not any(doubt.source is Source.BROKER for doubt in found.doubts):
+            return False
+        return found.tasks.keys().isdisjoint(found.endings)
+
+    def _notes(self, found: Account) -> list[str]:
+        """Return the account's notes, without those that the file explains."""
+        tables = self.system.tables
+        # We publish `[put] task` ourselves, and keep no journal.
+        gaps = [gap for gap in found.gaps if (gap.damage, gap.name) != (Damage.PUBLISHER, tables.put.task)]
+        return told.notes(replace(found, gaps=gaps, strangers=found.strangers if tables.app else 0))
 
 
 def _reconciliation(

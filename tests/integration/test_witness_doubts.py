@@ -205,6 +205,16 @@ def test_a_load_with_an_unreadable_witness_is_inconclusive(witness, cause, tmp_p
     assert cause in reconciliation["notes"][0]
 
 
+def test_tasks_put_under_a_forgotten_prefix_are_unknown_and_no_outage(server, tmp_path, monkeypatch):
+    monkeypatch.setattr(look, "_PAUSE", 0.01)
+    declare(f"{server}/1", global_keyprefix="shop:")
+    write_journal(tmp_path, earlier=DONE)
+    text = f"[put]\ntask = 'shop.pay'\n[app]\nbroker = '{server}/1'\n[require]\ndeadline = '1ms'"
+    done = load(tmp_path, text, requests=40)
+    assert (done.exit, done.summary["accounting"]["cut"]) == (Exit.INCONCLUSIVE, 40)
+    assert "bajo el prefijo «shop:»" in " ".join(done.summary["run"]["warnings"])
+
+
 @pytest.mark.parametrize("seen_before", [DONE[:3], ()], ids=["running", "not journaled yet"])
 def test_a_request_that_ends_while_a_slow_witness_answers_has_its_times(seen_before, server, tmp_path, monkeypatch):
     class Slow(Handler):
@@ -350,3 +360,4 @@ def test_a_load_whose_tasks_all_raise_has_36_failed_although_each_has_a_result_k
         done = load(tmp_path, text, requests=36, settle=90)
     accounting = done.summary["accounting"]
     assert (accounting["available"], accounting["unanswered"], done.exit) == (0, 36, Exit.NOT_MET)
+    assert not any("falta la publicación" in warning for warning in done.summary["run"]["warnings"])
