@@ -131,23 +131,31 @@ def _split(command: str | list[str]) -> tuple[str, ...]:
 
 
 def base_environment(settings: Settings) -> dict[str, str]:
-    """Return the environment of every service: the suite's settings, with its broker also in Celery's spelling.
+    """Return the environment of every service: the suite's settings, the broker's address among them.
 
     The suite's own scripts come first on PATH, so `python` and `celery` work without an activated virtual environment.
     """
     environment = settings.environment()
     environment["PATH"] = os.pathsep.join((sysconfig.get_path("scripts"), environment.get("PATH", os.defpath)))
     environment["PYTHONUNBUFFERED"] = "1"  # its output is a pipe
-    url = settings.broker_url
+    return environment
+
+
+def _celery_variables(url: str) -> dict[str, str]:
+    """Return the variables that lead a plain Celery application to a broker.
+
+    The `celery` command copies BROKER_URL over CELERY_BROKER_URL and knows no `unix://`. The other two take precedence.
+    """
     if url.startswith("unix://"):
         url = "redis+socket" + url.removeprefix("unix").replace("?db=", "?virtual_host=")
-    if not url.startswith("sentinel://"):  # Celery needs transport options for sentinels, which no URL can hold
-        environment["CELERY_BROKER_URL"] = url
-    return environment
+    return dict.fromkeys(("CELERY_BROKER_URL", "CELERY_BROKER_READ_URL", "CELERY_BROKER_WRITE_URL"), url)
 
 
 def spec(service: Service, environment: Mapping[str, str]) -> ChildSpec:
     """Return the service's row in the table of processes."""
+    url = service.env.get("CELERY_BROKER_URL") or service.env.get("BROKER_URL")
+    if not url and not environment["BROKER_URL"].startswith("sentinel://"):  # those need transport options, too
+        url = environment["BROKER_URL"]
     return ChildSpec(
         service.name,
         service.command,
@@ -155,7 +163,7 @@ def spec(service: Service, environment: Mapping[str, str]) -> ChildSpec:
         _Readiness(service.ready_port),
         is_service=True,
         directory=service.directory,
-        environment={**environment, **service.env},
+        environment={**environment, **(_celery_variables(url) if url else {}), **service.env},
         ready_text=service.ready_text,
         reloads=service.reload,
     )

@@ -89,16 +89,26 @@ def test_a_missing_file_is_refused(tmp_path: Path) -> None:
     ],
 )
 def test_a_service_gets_the_broker_in_both_spellings(url: str, for_celery: str | None) -> None:
-    environment = services.base_environment(Settings(broker_url=url))
+    base = services.base_environment(Settings(broker_url=url))
+    environment = services.spec(Service("mine", ("sh",), Path()), base).environment
     assert (environment["BROKER_URL"], environment.get("CELERY_BROKER_URL")) == (url, for_celery)
     assert environment["PATH"].startswith(str(Path(sys.executable).parent))
+
+
+@pytest.mark.parametrize("variable", ["BROKER_URL", "CELERY_BROKER_URL"])
+def test_a_service_may_name_another_broker(variable: str) -> None:
+    service = Service("mine", ("sh",), Path(), {variable: "redis://other.invalid"})
+    environment = services.spec(service, services.base_environment(Settings())).environment
+    assert {value for name, value in environment.items() if name.startswith("CELERY_BROKER")} == {
+        "redis://other.invalid"
+    }
 
 
 def test_a_service_with_a_port_is_ready_when_it_listens(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(services, "SETTLE", 0)
     with socket.socket() as server:
         server.bind(("127.0.0.1", 0))
-        spec = services.spec(Service("mine", ("sh",), Path(), ready_port=server.getsockname()[1]), {})
+        spec = services.spec(Service("mine", ("sh",), Path(), ready_port=server.getsockname()[1]), {"BROKER_URL": ""})
         assert not spec.ready(1)
         server.listen()
         assert spec.ready(1)

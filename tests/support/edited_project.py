@@ -1,6 +1,7 @@
 """A copy of the project that a test may edit, and commands run in it as in a user's terminals."""
 
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -70,7 +71,8 @@ class Project:
 
     def up(self, command: str = "python -m experimento up") -> subprocess.Popen[bytes]:
         process = self.start("up", command)
-        self.wait_for("Todo listo")
+        wait_until(lambda: re.search("Todo listo|ABANDONA", self.output()) or process.poll() is not None, 40)
+        assert "Todo listo" in self.output(), self.output()
         return process
 
     def processes(self) -> dict[str, Process]:

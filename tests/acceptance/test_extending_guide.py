@@ -1,0 +1,85 @@
+"""Follow docs/extending.md on a copy of the project: every code block, in order, with other ports."""
+
+import re
+from pathlib import Path
+
+import pytest
+
+from comun.installation import ROOT
+from tests.support.edited_project import Project, copied
+from tests.support.waiting import free_port, wait_until
+
+GUIDE = (ROOT / "docs" / "extending.md").read_text()
+
+
+class Reader:
+    """Does what the guide's blocks say."""
+
+    def __init__(self, project: Project) -> None:
+        self.project, self.flower_port = project, free_port()
+        text = GUIDE.replace(":5000", f":{project.port}").replace("5555", str(self.flower_port))
+        self.sections = {section.partition("\n")[0]: section for section in text.split("\n## ")}
+
+    def follow(self, heading: str) -> str:
+        """Run the blocks of a section and return what its commands printed."""
+        printed = ""
+        for language, block in re.findall(r"^```(\w+)\n(.*?)\n```$", self.sections.pop(heading), re.M | re.S):
+            if language == "bash":
+                printed += "".join(map(self._type, block.splitlines()))
+            else:
+                self._save(block)
+        return printed
+
+    def _save(self, block: str) -> None:
+        name = block.partition("\n")[0].removeprefix("# ")
+        before = self._ready_pids()
+        self.project.append(name, block)
+        if name.endswith(".py"):
+            wait_until(lambda: len(self._ready_pids() - before) == len(before) - 1, 30)  # all but the broker
+
+    def _ready_pids(self) -> set[int]:
+        wait_until(lambda: all(process.state == "ready" for process in self.project.processes().values()), 30)
+        return {process.pid for process in self.project.processes().values() if process.state == "ready"}
+
+    def _type(self, command: str) -> str:
+        if " up " in command:
+            if "up" in self.project.terminals:
+                assert self.project.stop() == 0
+            self.project.up(command)
+        elif " flower " in command:
+            self.project.start("flower", command)
+        else:
+            ended = self.project.run(command)
+            assert ended.returncode == 0, ended.stderr
+            return ended.stdout
+        return ""
+
+
+@pytest.mark.elsewhere
+def test_the_guide_works_as_written(tmp_path: Path) -> None:
+    with copied(tmp_path) as project:
+        project.env |= {"no_proxy": "127.0.0.1", "FLOWER_UNAUTHENTICATED_API": "true"}  # the API is the test's view
+        reader = Reader(project)
+        reader.follow("# Extending the suite")
+
+        assert reader.follow("Add a route").strip() == '{"hello":"Ana"}'
+
+        reader.follow("Add a task with retry")
+        wait_until(lambda: "Hello, Ana, on attempt 3" in project.read("var/logs/platform.log"), 20)
+
+        assert re.search(r"auditor +│ listo", reader.follow("Add a fifth service"))
+        wait_until(
+            lambda: re.search(r"^\[.+\] - Auditor - Hello from the auditor$", project.read("logs.txt"), re.M), 20
+        )
+
+        reader.follow("Open Flower")
+
+        def flower_shows_a_check() -> bool:
+            project.get("/status?wait=20")
+            tasks = project.get("/api/tasks", reader.flower_port).json()
+            return "callcenter_request" in {task["name"] for task in tasks.values()}
+
+        wait_until(flower_shows_a_check, 30, step=0.5)
+        assert "Flower" in project.get("/", reader.flower_port).text
+        assert "En total hay" not in project.output()  # no dead letter
+        assert reader.sections == {}
