@@ -23,7 +23,7 @@ from monitor.results import Results
 __all__ = ["LONGEST_WAIT", "WAITERS", "create_app", "only", "problem", "wait_for"]
 
 LONGEST_WAIT = 30.0  # seconds
-WAITERS = 16  # requests of one process that may wait for a result; each holds one of its 64 threads
+WAITERS = 16  # requests of one process that may wait for a result; each holds a thread
 
 
 def create_app(

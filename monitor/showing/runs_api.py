@@ -21,7 +21,7 @@ NAME_RULE = N_(
     "punto ni guion."
 )
 BODY = 1_000  # bytes of a request at most
-READERS = 4  # requests of one process whose body is read; one that never comes holds one of its 64 threads
+READERS = 4  # requests of one process whose body is read; one that never comes holds a thread
 # A report brings a policy of its own, with the hashes of what is in it. This one, which adds to that, keeps a page
 # that somebody put in its place away from the panel, from its user's password and from everything else.
 REPORT_POLICY = (
