@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from enum import Enum
 from typing import NamedTuple
+from zlib import crc32
 
 VERSION = "1"
 """First column of each line: a reader refuses what it does not know."""
@@ -65,12 +66,16 @@ class Successor(NamedTuple):
     name: str
 
     def __str__(self) -> str:
-        return f"{self.role} {self.name}|{self.task}"
+        text = column(f"{self.role} {self.name[:400]}|{self.task[:400]}")
+        return f"{text} {crc32(text.encode()):08x}"  # no other line can show that this one is corrupt
 
     @classmethod
     def parse(cls, detail: str) -> Successor:
         """Read the detail of an `expects` line. Raises ValueError."""
-        role, rest = detail.split(" ", 1)
+        text, _space, checksum = detail.rpartition(" ")
+        if int(checksum, 16) != crc32(text.encode()):
+            raise ValueError(detail[:100])
+        role, rest = text.split(" ", 1)
         name, task = rest.split("|", 1)
         return cls(Role(role), task, name)
 

@@ -78,6 +78,11 @@ class Journal:
         next(self._author.numbers)
         self._tell(reason)
 
+    @property
+    def segment(self) -> Path:
+        """The file that this process wrote to last."""
+        return self._path
+
     def record_length(self) -> None:
         """Record how long the journal is by now, so that a reader notices if it is truncated later."""
         if self._descriptor >= 0:

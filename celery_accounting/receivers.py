@@ -11,6 +11,7 @@ import re
 import sys
 from collections.abc import Callable, Mapping
 from contextvars import ContextVar
+from pathlib import Path
 from typing import Any
 
 from celery import signals, states
@@ -55,7 +56,7 @@ class Receivers:
     id_from: str
     listening = False
     _consumer: Any = None  # of the worker whose main process this is
-    _peers: frozenset[str] = frozenset()  # node names that are in the journal already
+    _peers: frozenset[tuple[str, Path]] = frozenset()  # node names that are in a segment already
 
     def listen(self, journal: Journal, *, exception_texts: bool, id_from: str = "") -> None:
         """Tell this journal from now on; Celery takes no receiver twice."""
@@ -183,10 +184,10 @@ class Receivers:
     def _checkpoint(self, _said: _Said) -> None:
         """Record the journal's length and the workers heard by gossip, so that a reader notices what is missing."""
         if cluster := getattr(getattr(self._consumer, "gossip", None), "state", None):
-            heard = frozenset(cluster.workers)
-            for peer in heard - self._peers:
+            heard = frozenset((peer, self.journal.segment) for peer in cluster.workers)  # anew after each rotation
+            for peer, _segment in heard - self._peers:
                 self.journal.write(Kind.WORKER, "", "", "", "", self._consumer.hostname, peer)
-            self._peers |= heard
+            self._peers = heard
         self.journal.record_length()
 
     @_harmless

@@ -59,13 +59,14 @@ class Segments:
             os.close(descriptor)
 
     def record_length(self) -> None:
-        """Record the size of the newest segment in `<host>.<number>.length`. Raises OSError.
+        """Record the sizes of the two newest segments in `<host>.<number>.length`. Raises OSError.
 
         Line numbers cannot show that the end of a file was cut off; this does.
         """
-        number = max(self._numbers(), default=0)
-        if not number:
-            return
+        for number in sorted(self._numbers())[-2:]:
+            self._record_length(number)
+
+    def _record_length(self, number: int) -> None:
         descriptor = _open(self._path(number).with_suffix(".length"), _FLAGS & ~(os.O_WRONLY | os.O_APPEND) | os.O_RDWR)
         try:
             recorded = int(os.read(descriptor, _DIGITS) or 0)  # before the size: another process may record a later one

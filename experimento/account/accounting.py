@@ -78,11 +78,10 @@ def account(
         is_work = task_id not in tasks or not is_poller(tasks[task_id])
         if is_work and request in endings and endings[request].fate in (Fate.LOST, Fate.INCOMPLETE):
             endings[request] = Ending(Fate.UNDER_WAY, stage, task_id)
-    _excuse_waiting(endings, tasks, held.counts)
+    _excuse_waiting(endings, tasks, held)
     _place(endings, tasks)
     if accepted is None:  # a gap may hide whole requests
-        is_partial = any(gap.damage is not Damage.WORKER for gap in gaps)
-        is_partial |= any(doubt.source is Source.JOURNAL for doubt in doubts)
+        is_partial = bool(gaps) or any(doubt.source is Source.JOURNAL for doubt in doubts)
     else:  # a gap may hide a second run, unless a witness has counted the effects
         unproved = (request for request in asked if not (counts_effects and seen[request]))
         is_partial = _has_later_gap([tasks[each] for request in unproved for each in requests.get(request, ())], gaps)
@@ -174,21 +173,24 @@ def _counted(tasks: Mapping[str, Task], waiting: Mapping[str, int]) -> dict[str,
     return doubted
 
 
-def _excuse_waiting(endings: dict[str, Ending], tasks: Mapping[str, Task], waiting: Mapping[str, int]) -> None:
-    """Do not call lost the requests that no journal knows, while a broker that only counts has unexplained messages."""
+def _excuse_waiting(endings: dict[str, Ending], tasks: Mapping[str, Task], held: Held) -> None:
+    """Do not call lost the requests that no journal knows, while the broker has messages that no journal explains."""
     known = Counter(task.queue for task in tasks.values() if task.stage is Stage.QUEUED)
-    spare = sum(max(0, messages - known[queue]) for queue, messages in waiting.items())
+    spare = sum(max(0, messages - known[queue]) for queue, messages in held.counts.items())
     unseen = [name for name, end in endings.items() if not end.task and end.fate in (Fate.LOST, Fate.INCOMPLETE)]
     if spare >= len(unseen):
         endings.update(dict.fromkeys(unseen, Ending(Fate.UNDER_WAY, Stage.QUEUED)))
     elif spare:
         endings.update(dict.fromkeys(unseen, Ending(Fate.INCOMPLETE, Cause.SOME_WAIT)))
+    elif any(task_id not in tasks and task_id not in endings for task_id in held.ids):
+        lost = [name for name in unseen if endings[name].fate is Fate.LOST]
+        endings.update(dict.fromkeys(lost, Ending(Fate.INCOMPLETE, Cause.OTHER_MESSAGES)))
 
 
 def _has_later_gap(tasks: Collection[Task], gaps: Sequence[Gap]) -> bool:
     """Return whether lines are missing from the time since the first of these tasks."""
     hosts, first = {task.host for task in tasks}, min((task.first for task in tasks), default=None)
-    return first is not None and any(gap.overlaps(first, inf, hosts) for gap in gaps)
+    return first is not None and any(gap.damage is Damage.WORKER or gap.overlaps(first, inf, hosts) for gap in gaps)
 
 
 def _place(endings: dict[str, Ending], tasks: Mapping[str, Task]) -> None:

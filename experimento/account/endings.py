@@ -49,6 +49,7 @@ class Cause(Enum):
     END_UNSEEN = "end unseen"  # an older journal has no task with the request's id, and records no successors
     MISSING_LINES = "missing lines"  # its known tasks finished, but a gap in the journals may hide others
     UNSEEN_RUN = "unseen run"  # the witness has its effect, but no journal has a run of one of its tasks
+    OTHER_MESSAGES = "other messages"  # no journal knows it, nor some messages in the broker, which may be its own
     BACKEND_FAILED = "backend failed"  # the result backend has FAILURE or REVOKED
     BACKEND_UNFINISHED = "backend unfinished"  # the result backend has a state that is no end
 

@@ -72,7 +72,8 @@ def inferred(tasks: Mapping[str, Task], ignored: Collection[str]) -> list[Gap]:
     has_receipts = any(task.received for task in tasks.values())  # a custom task strategy sends no such signal
     for task in tasks.values():
         skips_a_step = task.received < task.started or task.started < task.finished + task.ignored
-        if task.is_shared or (skips_a_step and has_receipts):
+        is_garbled = task.is_mixed and task.published < 2 and task.received < 2 and not task.replaced
+        if task.is_shared or is_garbled or (skips_a_step and has_receipts):
             damage, name = Damage.CORRUPT, ""
         elif task.request and task.parent and task.parent not in tasks and task.parent not in ignored:
             damage, name = Damage.PARENT, task.name

@@ -156,6 +156,9 @@ class Rules:
         """Return the outcome of a task whose message, retry or replacement was never published."""
         task = self.tasks[task_id]
         if task.started:
+            ignoring = next((other for other in ids if self.tasks[other].stage is Stage.IGNORED), None)
+            if task.replaced and ignoring and not self._may_hide_any(ids):
+                return _Rank.CONSEQUENCE, Ending(Fate.LOST, Cause.IGNORED, ignoring, task.name)
             cause = Cause.REPLACEMENT_UNSENT if task.replaced else Cause.RETRY_UNSENT
             fate = Fate.INCOMPLETE if self._may_hide_any(ids) else Fate.LOST
         else:
@@ -191,12 +194,20 @@ class Rules:
         """Return the outcome of a chord whose header spans several requests, unless all of it has finished."""
         if not task.request:  # its publisher keeps no journal, so members that have not started are unknown
             return Ending(Fate.INCOMPLETE, Cause.HEADER_UNKNOWN)
+        if any(not (self.tasks[each].published or self.tasks[each].parent) for each in ids) and self._may_hold_more():
+            return Ending(Fate.INCOMPLETE, Cause.MISSING_LINES)  # its publisher's journal is missing
         own = request_of(ids[0], self.tasks)
         others = {request_of(member, self.tasks) for member in self.workflow.members(body)} - {own}
         stages = {self.tasks[other].stage for request in others for other in self.requests[request]}
         if any(stage.is_pending for stage in stages):
             return Ending(Fate.UNDER_WAY, Cause.HEADER_UNKNOWN)
         return Ending(Fate.INCOMPLETE, Cause.HEADER_UNKNOWN) if stages - {Stage.FINISHED} else None
+
+    def _may_hold_more(self) -> bool:
+        """Return whether the broker may have messages that no journal knows."""
+        if any(doubt.source is Source.BROKER for doubt in self.doubts) or any(self.held.counts.values()):
+            return True
+        return any(task_id not in self.tasks for task_id in self.held.ids)
 
     def _is_explained(self, ending: Ending, ids: list[str]) -> bool:
         """Return whether the request's effect shows that a task without a known end did its work."""
@@ -209,14 +220,15 @@ class Rules:
 
     def _finished(self, request: str, ids: list[str], *, is_proved: bool) -> Ending:
         """Return the outcome of a request whose known tasks have all returned."""
-        ending = self._repeat(ids) or Ending(Fate.DONE, task=ids[0])
+        has_gap = self._overlaps_a_gap(ids)  # it may hold the line that asked for a second run
+        ending = (None if has_gap else self._repeat(ids)) or Ending(Fate.DONE, task=ids[0])
         if self.effects is not None and not self.effects.get(request):
             if self._is_witness_doubted(request, ids):
                 return Ending(Fate.INCOMPLETE, Cause.WITNESS_DOUBTED, ending.task)
             is_hidden = self._may_hide(self.tasks[ending.task]) or self._lacks_its_start(ids)
             return Ending(Fate.INCOMPLETE if is_hidden else Fate.LOST, Cause.NO_EFFECT, ending.task)
         if not is_proved:
-            if self._overlaps_a_gap(ids) or self._lacks_its_start(ids):
+            if has_gap or self._lacks_its_start(ids):
                 return Ending(Fate.INCOMPLETE, Cause.MISSING_LINES, ending.task)
             if self.workflow.may_lack_its_end(request, ids):
                 return Ending(Fate.INCOMPLETE, Cause.END_UNSEEN, ending.task)
@@ -237,7 +249,9 @@ class Rules:
 
     def _may_hide_any(self, ids: list[str]) -> bool:
         """Return whether missing lines could hold a publication by one of these tasks."""
-        return self._are_journals_doubted or self._overlaps_a_gap(ids) or self._lacks_its_start(ids)
+        if self._are_journals_doubted or any(gap.damage is Damage.WORKER for gap in self.gaps):
+            return True
+        return self._overlaps_a_gap(ids) or self._lacks_its_start(ids)
 
     def _overlaps_a_gap(self, ids: list[str]) -> bool:
         if not self.gaps:

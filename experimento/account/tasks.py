@@ -83,6 +83,7 @@ class Task:
     has_canvas: bool = False  # its journal records successors; older ones do not
     was_redelivered: bool = False  # by the broker's own flag
     is_shared: bool = False  # its lines name different requests
+    is_mixed: bool = False  # or different tasks or parents, as those of several messages may
 
     def note(self, event: Event, host: str, process: str) -> None:
         """Take in one event that a process of a host tells. Raises ValueError for one that is malformed."""
@@ -97,7 +98,9 @@ class Task:
             if (successor := Successor.parse(event.detail)) not in self.successors:
                 self.successors += (successor,)
             return
-        if event.request != self.request or not (self.parent and self.name):  # most events say it once more
+        if (event.request, event.parent, event.name) != (self.request, self.parent, self.name):  # most say the same
+            self.is_mixed |= bool(self.name and event.name != self.name)
+            self.is_mixed |= bool(self.parent and event.parent not in ("", self.parent))
             self.is_shared |= bool(self.request and event.request and event.request != self.request)
             self.name = self.name or intern(event.name)  # one that replaces it under its id has another
             self.request = intern(event.request) or self.request

@@ -164,6 +164,17 @@ def early_ends(folder):
         swallow_failed_publication()
 
 
+def outlive_visibility_timeout():
+    """Publish three tasks with a countdown, and let kombu restore them now: a worker does so only now and then."""
+    ids = [effect.apply_async(countdown=10).id for _ in range(3)]
+    channel = app.connection_for_write().default_channel
+    while channel.client.hlen("unacked") < len(ids):
+        time.sleep(0.05)
+    time.sleep(channel.visibility_timeout + 0.1)
+    channel.qos.restore_visible(interval=1)
+    return ids
+
+
 def random_canvas(chance, depth=3):
     """Return a nested canvas of tasks that all succeed."""
     kind = chance.choice(["task", "link", "retry", "replace", "chain", "chain", "group", "chord"]) if depth else "task"
