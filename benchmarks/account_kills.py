@@ -138,9 +138,14 @@ def _disagreements(
         yield "", f"{len(account.endings)} requests of {len(accepted)} orders"
     for order in accepted:
         fate, rows = account.endings[order].fate, shipped.get(order, 0)
-        expected = (Fate.EFFECT_TWICE,) if rows > 1 else DONE if rows else NOT_DONE
+        expected: tuple[Fate, ...] = (Fate.EFFECT_TWICE,) if rows > 1 else DONE if rows else NOT_DONE
+        if rows == 1 and order in waiting:  # killed before the acknowledgement: a task of it will run again
+            expected = (*expected, Fate.UNDER_WAY)
+        if rows == 1 and order in account.contradictions:  # a pool's child was killed after its task had taken effect
+            ending = account.endings[order]
+            expected = (Fate.FAILED,) if account.tasks[ending.task].why.startswith("WorkerLostError") else ()
         if fate not in expected or (fate is Fate.LOST and order in waiting):
-            yield order, f"{fate.value} with {rows} rows"
+            yield order, f"{fate.value} ({account.endings[order].cause.value}) with {rows} rows"
 
 
 def _raw_messages(url: str) -> str:

@@ -8,6 +8,7 @@ import click
 import pytest
 from click.testing import CliRunner
 
+from experimento.account import look
 from experimento.exits import Exit
 from experimento.reconciliation import cli_verify
 from experimento.system import cli_account
@@ -16,6 +17,11 @@ from tests.support.evidence import DONE, FAILED, SENT, declare, run_account, wri
 ALL_CLEAR, OPEN = "No se perdió nada", "Aún no se sabe todo"
 VERDICTS = {Exit.MET: "met", Exit.BROKEN: "broken", Exit.INCONCLUSIVE: "inconclusive"}
 GOOD = {"good": DONE}
+
+
+@pytest.fixture(autouse=True)
+def no_pause(monkeypatch):
+    monkeypatch.setattr(look, "_PAUSE", 0.01)
 
 
 def rotate(path):
