@@ -21,14 +21,18 @@ _KEY = "suite:probe"
 _STORE_COMMANDS = {
     "": "INFO PING TIME",
     _KEY: "DEL EXISTS GET HGETALL HKEYS HLEN LLEN PTTL RPOP TYPE ZCARD",
-    f"{_KEY} 1": "DECRBY EXPIRE HDEL HEXISTS HGET HMGET INCRBY LINDEX LPUSH PEXPIRE RPUSH SET ZMSCORE ZREM ZSCORE",
-    f"{_KEY} 1 1": "GETRANGE HINCRBY HSET HSETNX LRANGE LREM LTRIM SETRANGE ZADD ZRANGE ZRANGEBYSCORE",
+    f"{_KEY} 1": (
+        "DECRBY EXPIRE EXPIREAT HDEL HEXISTS HGET HMGET INCRBY LINDEX LPUSH PEXPIRE RPUSH SET ZMSCORE ZREM ZSCORE"
+    ),
+    f"{_KEY} 1 1": "HINCRBY HSET LRANGE LREM LTRIM SETRANGE ZADD ZRANGE ZRANGEBYSCORE",
     f"{_KEY} {_KEY}": "RENAMENX",
     f"{_KEY} INCRBY u32 0 0": "BITFIELD",
     "return 0": "EVAL EVALSHA",
 }
 _BROKER_COMMANDS = {
     _KEY: "SMEMBERS",
+    "LOAD return": "SCRIPT",
+    "EXISTS 0": "SCRIPT",
     f"{_KEY} 1": "BRPOP SADD SREM",
     f"{_KEY} {_KEY} RIGHT RIGHT 1": "BLMOVE",
 }
@@ -55,6 +59,7 @@ def probes(*, is_broker: bool, replicas: int = 0, database: int = 0) -> Iterator
         yield ["WAIT", "0", "1"]
     if is_broker:
         yield from (["EXISTS", key] for key in (*QUEUES, *store.REMOTE_BINDINGS))
+        yield from (["EXISTS", f"{queue}\x06\x163"] for queue in QUEUES)  # kombu's list for a priority
         channel = f"/{database}.celery.pidbox"  # Celery's remote control, which every worker subscribes to
         yield from (["PSUBSCRIBE", channel], ["PUNSUBSCRIBE", channel], ["PUBLISH", channel, ""])
 
@@ -115,7 +120,7 @@ def _causes(refusals: list[tuple[list[str], redis.ResponseError]]) -> list[str]:
         elif code == "NOPERM" and call[0] in ("PSUBSCRIBE", "PUBLISH"):
             channels.add(call[1])
         elif code == "NOPERM":
-            keys.add("suite:*" if call[1].startswith("suite:") else call[1])
+            keys.add("suite:*" if call[1].startswith("suite:") else call[1].replace("\x06\x163", "*"))
     causes = (
         (commands, _("no permite o no conoce las órdenes {names}", names=", ".join(sorted(commands)))),
         (keys, _("el usuario no tiene acceso a las claves {names}", names=", ".join(sorted(keys)))),
