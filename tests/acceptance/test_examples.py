@@ -10,7 +10,6 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
-import yaml
 
 from experimento.exits import Exit
 from experimento.supervision import broker as embedded
@@ -20,7 +19,6 @@ from tests.support.waiting import free_port, is_gone, missing, running_for, wait
 
 pytestmark = pytest.mark.elsewhere
 README = ROOT / "examples" / "README.en.md"
-WORKFLOW = ROOT / "deploy" / "ci" / "github-actions.yml"
 
 
 def of_the_page(name: str) -> list[str]:
@@ -28,16 +26,6 @@ def of_the_page(name: str) -> list[str]:
     blocks = re.findall(r"^```bash\n(.+?)\n```$", README.read_text(), re.MULTILINE | re.DOTALL)
     (block,) = (each for each in blocks if f"examples/{name}/" in each)
     return [line for line in str(block).splitlines() if not line.startswith(("pip ", "sudo "))]
-
-
-def of_the_workflow() -> list[str]:
-    """What the job of GitHub Actions runs, without what only GitHub has."""
-    job = yaml.safe_load(WORKFLOW.read_text())["jobs"]["availability"]
-    lines = [line for step in job["steps"] for line in step.get("run", "").splitlines()]
-    return [
-        f"export EXPERIMENT={job['env']['EXPERIMENT']}",
-        *(line for line in lines if line[:4] not in ("pip ", "gh p")),
-    ]
 
 
 class Example:
@@ -89,7 +77,7 @@ def start(clone: Path, tmp_path: Path) -> Iterator[Callable[[str], Example]]:
     [
         (
             "store",
-            of_the_workflow(),
+            of_the_page("store")[:-1],
             ("store.py", "    ship.delay(order_id)\n"),
             "    order_id[0] in '0123' or ship.delay(order_id)\n",
             lambda request: request[0] in "0123",
@@ -125,8 +113,6 @@ def test_an_example_goes_from_load_to_verdict_and_what_is_planted_in_it_is_found
     assert "worker-kill: " in said
     assert "no se pudo hacer" not in said
     assert "no está como antes" not in said  # the worker came back
-    if name == "store":
-        assert (example.folder.parents[1] / "availability.xml").read_text().startswith("<?xml")
 
     path = example.folder / sound[0]
     path.write_text(path.read_text().replace(sound[1], planted))

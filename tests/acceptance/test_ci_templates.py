@@ -1,0 +1,71 @@
+"""The shell steps of the CI templates, in a repository that holds only an example application."""
+
+import shutil
+import subprocess
+import sys
+from xml.etree import ElementTree
+
+import pytest
+import yaml
+
+from comun.installation import ROOT
+from tests.support.packaging import UV, git_repository, locked_versions, run, user_environment
+from tests.support.servers import redis_server
+from tests.support.waiting import free_port, running_for
+
+pytestmark = pytest.mark.elsewhere
+
+
+def github():
+    job = yaml.safe_load((ROOT / "deploy/ci/github-actions.yml").read_text())["jobs"]["availability"]
+    lines = [line for step in job["steps"] for line in step.get("run", "").splitlines()]
+    return job["env"], [line for line in lines if not line.startswith("gh ")]
+
+
+def gitlab():
+    job = yaml.safe_load((ROOT / "deploy/ci/gitlab-ci.yml").read_text())["availability"]
+    return job["variables"], [*job["before_script"], *job["script"], *job["after_script"]]
+
+
+def test_both_templates_run_the_same_commands():
+    (github_variables, github_steps), (gitlab_variables, gitlab_steps) = github(), gitlab()
+    assert github_steps == gitlab_steps
+    assert github_variables.keys() <= gitlab_variables.keys()
+    assert github_variables["EXPERIMENT"] == gitlab_variables["EXPERIMENT"]
+
+
+def test_the_steps_install_from_a_git_url_and_end_with_a_report(tmp_path):
+    variables, steps = gitlab()
+    repository, runner = tmp_path / "application", tmp_path / "runner"
+    url = git_repository(tmp_path / "suite")
+    shutil.copytree(tmp_path / "suite" / "examples" / "store", repository)
+    run(UV, "venv", "--seed", "--python", sys.executable, runner)  # the runner's own Python
+    constraints = locked_versions(tmp_path)
+    with redis_server(tmp_path) as port, (tmp_path / "job.txt").open("w+") as output:
+        env = user_environment(**variables) | {
+            "SUITE_GIT_URL": url,
+            "BROKER_URL": f"redis://127.0.0.1:{port}/0",
+            "PORT": str(free_port()),
+            "UV_TOOL_DIR": str(tmp_path / "tools"),
+            "UV_TOOL_BIN_DIR": str(tmp_path / "bin"),
+            "UV_CONSTRAINT": str(constraints),
+            "PIP_CONSTRAINT": str(constraints),
+            "PIP_NO_COMPILE": "0",  # pip reads this value as "do not compile"
+        }
+        env["PATH"] = f"{runner / 'bin'}:{tmp_path / 'bin'}:{env['PATH']}"
+        try:
+            # A file, not a pipe: the application's processes outlive the job.
+            job = subprocess.run(
+                ["bash", "-exc", "\n".join(steps)], cwd=repository, env=env, stdout=output, stderr=output, check=False
+            )
+        finally:
+            for process in running_for(repository):
+                process.kill()
+        output.seek(0)
+        assert job.returncode == 0, output.read()
+    cases = ElementTree.parse(repository / "availability.xml").findall(".//testcase")  # noqa: S314 our own report
+    assert "lost==0" in [case.get("name") for case in cases]
+    assert "lost==0" in (repository / "availability.md").read_text()
+    installed = run(runner / "bin" / "pip", "freeze")
+    assert "celery-accounting" in installed
+    assert "experimento" not in [line.partition("-")[0] for line in installed.splitlines()]

@@ -1,0 +1,48 @@
+"""Build and install the project as its users do, outside the checkout."""
+
+import os
+import re
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+from comun.installation import ROOT
+
+UV = Path(sys.executable).with_name("uv")
+_OURS = ("BROKER_URL", "VAR_DIR", "LOGS_DIR", "RUNS_DIR", "MONITOR_", "EXPERIMENT", "PYTHONPATH", "VIRTUAL_ENV")
+
+
+def user_environment(**variables):
+    """Return the environment of a user's terminal: no settings of the suite, and no path to the checkout."""
+    kept = {name: value for name, value in os.environ.items() if not name.startswith(_OURS)}
+    path = [folder for folder in kept["PATH"].split(os.pathsep) if Path(folder) != UV.parent]
+    return kept | {"PATH": os.pathsep.join(path)} | {name: str(value) for name, value in variables.items()}
+
+
+def run(*argv, **options):
+    """Run a command that has to succeed, and return its output."""
+    options.setdefault("env", user_environment())
+    done = subprocess.run(argv, capture_output=True, text=True, check=False, **options)
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout
+
+
+def git_repository(folder):
+    """Commit the working tree, without its ignored files, to a new repository; return its URL."""
+    for name in run("git", "ls-files", "-z", "--cached", "--others", "--exclude-standard", cwd=ROOT).split("\0"):
+        if (ROOT / name).is_file():
+            (folder / name).parent.mkdir(parents=True, exist_ok=True)
+            shutil.copy(ROOT / name, folder / name)
+    identity = ("-c", "user.name=test", "-c", "user.email=test@example.invalid", "-c", "commit.gpgsign=false")
+    for words in (("init",), ("add", "."), ("commit", "-m", "Copy")):
+        run("git", *identity, *words, cwd=folder)
+    return folder.as_uri()
+
+
+def locked_versions(folder):
+    """Write the lock's versions as a constraints file, so that a new release of a dependency changes no test."""
+    pins = re.findall(r"^([\w.-]+)(?:\[.*?\])?(==[^\\\n]+)", (ROOT / "requirements-dev.txt").read_text(), re.MULTILINE)
+    path = folder / "constraints.txt"
+    path.write_text("".join(f"{name}{version}\n" for name, version in pins))
+    return path
