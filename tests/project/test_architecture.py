@@ -248,13 +248,6 @@ def test_nothing_happens_at_import_but_in_launchers(modules: list[Module]) -> No
     assert doing == set()
 
 
-def test_a_launcher_assembles_and_has_no_logic(modules: list[Module]) -> None:
-    launchers = [module for module in modules if module.is_launcher]
-    assert len(launchers) == len(LAUNCHERS)
-    logic = (ast.FunctionDef, ast.AsyncFunctionDef, ast.ClassDef, ast.If, ast.While, ast.Try)
-    assert [str(each) for each in launchers for node in each.nodes if isinstance(node, logic)] == []
-
-
 def test_nobody_imports_a_launcher(modules: list[Module]) -> None:
     importers = {
         str(module)

@@ -1,0 +1,141 @@
+"""The wheel, installed as a tool and used from a folder that is no checkout."""
+
+import json
+import re
+import shlex
+import signal
+import subprocess
+import sys
+import zipfile
+from contextlib import contextmanager
+
+import pytest
+import requests
+
+from comun.installation import ROOT
+from tests.support.packaging import UV, git_repository, locked_versions, run, user_environment
+from tests.support.waiting import free_port, running_for, wait_until
+
+pytestmark = pytest.mark.elsewhere
+PACKAGES = "celery_accounting comun experimento log_manager monitor plataforma_de_mensajes receptor_de_callcenter"
+
+
+class Tool:
+    """The suite as `uv tool install` leaves it."""
+
+    def __init__(self, folder):
+        git_repository(folder / "source")
+        run(UV, "build", "--out-dir", folder / "dist", folder / "source")  # the wheel is built from the sdist
+        (self.wheel,) = folder.glob("dist/*.whl")
+        self.env = user_environment(UV_TOOL_DIR=folder / "tools", UV_TOOL_BIN_DIR=folder / "bin")
+        self.env["PATH"] = f"{folder / 'bin'}:{self.env['PATH']}"
+        options = ("--python", sys.executable, "--constraints", locked_versions(folder))
+        run(UV, "tool", "install", *options, self.wheel, env=self.env)
+        self.prefix = folder / "tools" / "experimento-de-disponibilidad"
+
+    def files(self):
+        return {path for path in self.prefix.rglob("*") if "__pycache__" not in path.parts}
+
+    def run(self, folder, *words, **variables):
+        env = self.env | variables
+        return subprocess.run(["experimento", *words], cwd=folder, env=env, capture_output=True, text=True, check=False)
+
+    @contextmanager
+    def up(self, folder, **variables):
+        """Run the suite in a folder, and yield its URL."""
+        port, console = free_port(), folder.parent / "console.txt"
+        argv, env = ["experimento", "up", "--port", str(port)], self.env | variables
+        with (
+            console.open("w") as file,
+            subprocess.Popen(argv, cwd=folder, env=env, stdout=file, stderr=file) as process,
+        ):
+            try:
+                wait_until(lambda: "Todo listo" in console.read_text() or process.poll() is not None, 40)
+                assert process.poll() is None, console.read_text()
+                assert "test_monitor.py" not in console.read_text()  # only a checkout has it
+                yield f"http://127.0.0.1:{port}"
+            finally:
+                process.send_signal(signal.SIGINT)
+        assert running_for(folder) == []
+
+
+@pytest.fixture(scope="module")
+def tool(tmp_path_factory):
+    return Tool(tmp_path_factory.mktemp("tool"))
+
+
+@pytest.fixture
+def folder(tmp_path):
+    (tmp_path / "mi proyecto").mkdir()
+    return tmp_path / "mi proyecto"
+
+
+def test_the_wheel_has_every_file_of_the_packages_and_no_other(tool):
+    tracked = run("git", "ls-files", "--cached", "--others", "--exclude-standard", *PACKAGES.split(), cwd=ROOT).split()
+    shipped = {name for name in zipfile.ZipFile(tool.wheel).namelist() if ".dist-info/" not in name}
+    assert shipped == {name for name in tracked if not name.endswith(".po") and (ROOT / name).exists()}
+
+
+def test_the_suite_works_from_any_folder_and_keeps_its_state_there(tool, folder):
+    for decoy in ("monitor/__init__.py", "comun/__init__.py", "experimento/__init__.py", "celery.py", "flask.py"):
+        (folder / decoy).parent.mkdir(exist_ok=True)
+        (folder / decoy).write_text("raise SystemExit('the user has a module of this name')\n")
+    (folder / "mine.py").write_text("def is_up(check_id):\n    return False\n")
+    installed = tool.files()
+    with tool.up(folder, RECEPTOR_MODEL="python:mine:is_up") as url:
+        assert requests.get(f"{url}/status?wait=30", timeout=60).json()["status"] == "unavailable"
+        panel = requests.get(url, headers={"Accept-Language": "en"}, timeout=60).text
+        assert "Check status" in panel
+        assets = re.findall(r'(?:src|href)="(/?static/[^"]+)"', panel)
+        assert {requests.get(f"{url}/{path.lstrip('/')}", timeout=60).status_code for path in assets} == {200}
+
+        load = tool.run(folder, "load", "--threads", "10", "--requests", "50", "--pause", "0", "--require", "lost==0")
+        assert load.returncode == 0, load.stdout + load.stderr
+        assert "<html" in (folder / "runs" / "latest" / "report.html").read_text()
+
+        order = {"threads": 2, "requests": 1, "name": "panel"}
+        assert requests.post(f"{url}/api/runs", json=order, timeout=60).status_code == 202
+        wait_until(lambda: list(folder.glob("runs/*panel*/summary.json")), 30)
+
+        verified = tool.run(folder, "verify")
+        assert verified.returncode == 0, verified.stdout + verified.stderr
+    assert (folder / "call_center_status.txt").read_text() == "No disponible :(\n" * 503
+    assert (folder / "logs.txt").read_text().count("\n") == 5 * 503
+    assert (folder / "var").is_dir()
+    assert tool.files() == installed
+
+    fault = tool.run(folder, "faults", "run", "platform-kill", "--threads", "20", "--seconds", "10s")
+    assert "perdidas 0 · duplicadas 0" in fault.stdout, fault.stdout + fault.stderr
+    assert tool.files() == installed
+
+
+def test_hints_name_the_command_as_it_was_typed(tool, folder):
+    assert tool.run(folder, "status").stderr.endswith("Se arranca con: experimento up\n")
+    assert "python -m" not in tool.run(folder, "load", "--help").stdout
+    python = tool.prefix / "bin" / "python"
+    module = subprocess.run(
+        [python, "-m", "experimento", "status"], cwd=folder, env=tool.env, capture_output=True, text=True, check=False
+    )
+    assert module.stderr.endswith(f"Se arranca con: {python} -m experimento up\n")
+
+
+def test_the_printed_command_installs_celery_accounting_and_nothing_else(tool, folder):
+    answer = tool.run(folder, "account")
+    command = re.search(r"pip install \S+celery_accounting'?", answer.stdout + answer.stderr)
+    assert command, answer.stdout + answer.stderr
+    installed = tool.files()
+    run(UV, "venv", "--python", sys.executable, cwd=folder)
+    run(UV, *shlex.split(command[0]), cwd=folder)
+    packages = json.loads(run(UV, "pip", "list", "--format", "json", cwd=folder))
+    assert [package["name"] for package in packages] == ["celery-accounting"]
+    assert tool.files() == installed
+
+
+def test_a_missing_dependency_is_named_with_a_command_that_restores_it(tool, folder):
+    run(UV, "pip", "uninstall", "--python", tool.prefix / "bin" / "python", "orjson")
+    answer = tool.run(folder, "status", LANGUAGE="en")
+    assert answer.returncode == 69
+    complaint, _, command = answer.stderr.partition(". Reinstall with: uv ")
+    run(UV, *shlex.split(command))
+    assert complaint == "Packages are missing or too old: orjson"
+    assert "No hay ninguna suite" in tool.run(folder, "status").stderr
