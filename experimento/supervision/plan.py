@@ -20,7 +20,7 @@ BACKLOG = 4096  # connections the kernel holds for us; above Linux's own limit i
 _STORE = ("redis", "hiredis", "orjson", "kombu.transport.redis", "sqlite3")
 _POOLS = ("celery.concurrency.solo", "celery.concurrency.prefork")
 _WORKER = ("celery.apps.worker", *_POOLS, "celery.worker.consumer", "celery.worker.loops", *_STORE)
-_API = ("granian.cli", "flask", "a2wsgi", "babel", "prometheus_client", "prometheus_client.core", *_WORKER)
+_API = ("granian.cli", "flask", "babel", "prometheus_client", "prometheus_client.core", *_WORKER)
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,0 +1,90 @@
+"""A user edits the project and starts more processes beside `up`."""
+
+import re
+from collections.abc import Iterator
+
+import pytest
+
+from comun.installation import ROOT
+from experimento.exits import Exit
+from tests.support.edited_project import Project, copied
+from tests.support.waiting import free_port, wait_until
+
+pytestmark = pytest.mark.elsewhere
+RESTART = "python -m experimento restart "
+
+
+@pytest.fixture(scope="module")
+def project(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Project]:
+    with copied(tmp_path_factory.mktemp("project")) as project:
+        project.up("env RECEPTOR_AVAILABILITY=0.25 python -m experimento up")
+        yield project
+
+
+@pytest.mark.parametrize(
+    ("name", "files"),
+    [
+        ("api", ["monitor/web.py", "monitor/showing/api.py", "comun/settings.py", "comun/signals.py"]),
+        # The fork server itself imports signals.py and the last three.
+        ("platform", ["comun/bus.py", "comun/installation.py", "comun/__init__.py", "experimento/__init__.py"]),
+        ("monitor", ["monitor/app.py"]),
+    ],
+)
+def test_restart_loads_edited_code(project: Project, name: str, files: list[str]) -> None:
+    for file in files:
+        project.append(file, f"print('{name} loaded {file}', flush=True)")
+    restarted = project.run(RESTART + name)
+    assert restarted.returncode == Exit.MET, restarted.stderr
+    wait_until(lambda: all(f"{name} loaded {file}" in project.read(f"var/logs/{name}.log") for file in files), 10)
+
+
+@pytest.mark.parametrize(("name", "file"), [("api", "monitor/web.py"), ("platform", "comun/bus.py")])
+def test_restart_reports_a_syntax_error_and_works_once_it_is_fixed(project: Project, name: str, file: str) -> None:
+    source = project.read(file)
+    project.append(file, "def broken(:")
+    failed = project.run(RESTART + name)
+    (project.folder / file).write_text(source)
+    assert failed.returncode == Exit.UNAVAILABLE
+    assert f"«{name}» no arranca" in failed.stderr
+    assert f'{file}", line {len(source.splitlines()) + 2}' in failed.stderr
+    assert "SyntaxError" in failed.stderr
+
+    fixed = project.run(RESTART + name)
+    assert fixed.returncode == Exit.MET, fixed.stderr
+    assert project.get("/status?wait=20").status_code == 200
+
+
+def test_an_api_that_refuses_every_request_still_counts_as_ready(project: Project) -> None:
+    source = project.read("monitor/app.py")
+    project.append("monitor/app.py", "app.before_request(lambda: ('', 401))")
+    restarted = project.run(RESTART + "api")
+    status = project.get("/health/live").status_code
+    (project.folder / "monitor/app.py").write_text(source)
+    assert project.run(RESTART + "api").returncode == Exit.MET
+    assert (restarted.returncode, status) == (Exit.MET, 401)
+
+
+def test_the_documented_extra_worker_and_inspect_find_the_running_broker(project: Project) -> None:
+    (command,) = re.findall(r"^celery -A .* worker .*$", (ROOT / "docs/receptor.md").read_text(), re.MULTILINE)
+    worker = project.start("extra", command)
+    project.wait_for(" ready.", "extra")
+    wait_until(lambda: f"callcenter {worker.pid}" in project.run("COLUMNS=120 python -m experimento status").stdout, 20)
+    pinged = project.run("cd plataforma_de_mensajes && celery -A app.celery inspect ping --timeout 5")
+    assert f"callcenter-{worker.pid}@" in pinged.stdout, pinged.stdout + pinged.stderr
+    assert "p=0.25" in project.run("python -m experimento receptor").stdout  # the experiment is still the same
+    project.stop("extra")
+
+
+def test_flask_run_finds_the_running_broker(project: Project) -> None:
+    port = free_port()
+    project.start("flask", f"flask run --port={port}", "monitor")
+    assert project.get("/status?wait=20", port).status_code == 200
+    project.stop("flask")
+
+
+def test_a_script_that_imports_an_app_finds_the_running_broker(project: Project) -> None:
+    send = "celery.send_task('write_log', ['Script', 'hola', '2026-01-01'], queue='logs')"
+    project.append("script.py", f"from plataforma_de_mensajes.app import celery\n{send}")
+    sent = project.run("python script.py")
+    assert sent.returncode == 0, sent.stderr
+    wait_until(lambda: "[2026-01-01] - Script - hola" in project.read("logs.txt"), 20)
