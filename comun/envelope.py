@@ -10,6 +10,7 @@ import json
 import lzma
 import zlib
 from datetime import MAXYEAR, MINYEAR, datetime
+from itertools import chain
 from typing import Any
 
 import orjson
@@ -33,6 +34,7 @@ DEEPEST = 200  # levels of nesting. At about 600 Celery cannot pickle a message 
 NO_MESSAGE, NO_BODY = N_("no es un mensaje: {kind}"), N_("el cuerpo no es JSON: {kind}")
 NO_BASE64, NOT_COMPRESSED = N_("el cuerpo no es base64"), N_("el cuerpo no se puede descomprimir: {kind}")
 WHOLE, OPTIONS = N_("mensaje"), N_("opciones")  # what a field is one of
+_NESTING = frozenset((dict, list))
 _DECOMPRESSORS: dict[str, Any] = {
     "application/x-gzip": zlib.decompressobj,
     "application/x-bz2": bz2.BZ2Decompressor,
@@ -204,15 +206,15 @@ def _decompress(body: bytes, compression: str) -> bytes:
 def _decode(text: bytes) -> Any:
     """Decode JSON with kombu's types (datetime, Decimal, UUID, bytes), and limit its depth."""
     value = loads(text)
-    if text.count(b"[") + text.count(b"{") > DEEPEST:
-        level = [[value]]
-        for _down in range(DEEPEST + 1):
-            contents = [each.values() if type(each) is dict else each for each in level]
-            if not (level := [each for content in contents for each in content if type(each) in (dict, list)]):
-                break
-        else:
-            raise MalformedMessage(_("el cuerpo anida más de {n} niveles", n=DEEPEST))
-    return value
+    if text.count(b"[") + text.count(b"{") <= DEEPEST:
+        return value
+    level = [value]
+    for _down in range(DEEPEST + 1):
+        if _NESTING.isdisjoint(map(type, level)):
+            return value
+        nested = (each.values() if type(each) is dict else each for each in level if type(each) in _NESTING)
+        level = list(chain.from_iterable(nested))
+    raise MalformedMessage(_("el cuerpo anida más de {n} niveles", n=DEEPEST))
 
 
 def _check(name: str, found: object, fields: Fields) -> dict[str, Any]:

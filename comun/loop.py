@@ -3,6 +3,7 @@
 import logging
 import math
 import select
+import sys
 import threading
 import time
 from collections import Counter
@@ -152,11 +153,15 @@ def insist(action: Callable[[], T], *, until: float = math.inf, longest: float =
                     _said.add(str(exc))
                     log.warning("Se reintenta hasta que se pueda: %s", exc)
                 retries[type(exc).__name__] += 1
-            if threading.current_thread() is threading.main_thread():  # where tasks run (pool `solo`, as in `up`)
-                from celery.worker import state  # noqa: PLC0415 a fifth of a second, for who has it already
-
-                state.maybe_shutdown()
+            _exit_on_shutdown()
             time.sleep(pause)
             pause = min(pause * 2, longest)
     finally:
         _said.difference_update(said)
+
+
+def _exit_on_shutdown() -> None:
+    """Raise Celery's SystemExit if the worker is shutting down, in its main thread or in one that runs a task."""
+    state = sys.modules.get("celery.worker.state")  # loaded in every worker; nobody else should pay for the import
+    if state and (threading.current_thread() is threading.main_thread() or sys.modules["celery"].current_task):
+        state.maybe_shutdown()

@@ -17,6 +17,7 @@ class Script:
         self._text = text
         self._digest = hashlib.sha1(text.encode(), usedforsecurity=False).hexdigest()
         self._idle: list[Any] = []  # connections
+        self._pid = os.getpid()
 
     def __call__(self, *args: str | bytes | int, within: float | None = None) -> Any:
         """Run it with these arguments (ARGV) and return its answer. Raises redis.RedisError.
@@ -24,9 +25,11 @@ class Script:
         If a connection that was kept fails, it is tried over a new one. Not so `within` some seconds: that is
         for who may not wait, and makes no connection either. The script may have run although this raises.
         """
+        if self._pid != os.getpid():  # a fork leaves its parent's connections alone
+            self._idle, self._pid = [], os.getpid()
         try:
-            if (kept := self._idle.pop()).pid == os.getpid():  # a fork leaves its parent's alone
-                return self._run(kept, args, timeout=within) if within else self._run(kept, args)
+            kept = self._idle.pop()
+            return self._run(kept, args, timeout=within) if within else self._run(kept, args)
         except (IndexError, redis.ConnectionError, redis.TimeoutError):
             pass  # there was none, or the broker has closed it
         if within:

@@ -195,7 +195,7 @@ def test_the_same_four_workers_outlive_two_thousand_broken_broadcasts_and_answer
     suite.assert_answers()
 
 
-def test_no_command_but_a_ping_is_obeyed(suite: Suite) -> None:
+def test_no_command_that_changes_a_worker_is_obeyed(suite: Suite) -> None:
     for queue in QUEUES:
         suite.publish(hostile_broadcast.orders(queue))
     suite.assert_answers()

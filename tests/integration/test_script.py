@@ -44,7 +44,7 @@ def test_who_may_not_wait_makes_no_connection_and_a_fork_has_none(echo: Script) 
         echo("none yet", within=20)
     echo("connects")
     assert echo("kept", within=20) == "kept"
-    echo._idle[0].pid = os.getppid()
+    echo._pid = os.getppid()
     with pytest.raises(redis.TimeoutError):
         echo("the parent's", within=20)
 

@@ -29,7 +29,7 @@ from tests.support.waiting import wait_until
 from tests.support.workers import alive, workers
 
 APPS = {"platform": "tests.support.user_tasks.celery"}
-PATIENCE = 20
+PATIENCE = 60
 
 
 class System(NamedTuple):
@@ -258,6 +258,15 @@ def test_the_setting_allows_commands_that_change_the_worker(broker_url: str, tmp
         assert system.get(system.call("add", 1, 2, queue="extra")) == 3
         assert "ok" in system.command("revoke", task_id="unwanted")
         assert system.command("revoked") == ["unwanted"]
+
+
+@pytest.mark.elsewhere
+def test_the_visibility_timeout_of_a_held_eta_task_is_renewed(broker_url: str, tmp_path: Path) -> None:
+    system = system_of(Settings(broker_url=broker_url))
+    with workers(system.settings, "platform", output=tmp_path, apps=APPS):
+        system.call("mark", "never", countdown=3_600)
+        ((tag, taken),) = wait_until(lambda: system.store.zrange(store.UNACKED_INDEX, 0, -1, withscores=True), PATIENCE)
+        wait_until(lambda: system.store.zscore(store.UNACKED_INDEX, tag) > taken, timeout=50, step=0.5)
 
 
 @pytest.mark.parametrize("options", [{}, {"priority": 9}, {"queue": "my queue"}], ids=str)

@@ -359,6 +359,14 @@ def test_a_worker_that_waits_with_a_message_in_hand_ends_when_it_is_told_to(
     broker_process.start()  # the helper waited for the worker's end
 
 
+def test_a_pool_of_threads_gives_back_a_waiting_task_at_shutdown(suite: Suite, tmp_path: Path) -> None:
+    settings = dataclasses.replace(suite.settings, logs_dir=tmp_path / "nowhere")
+    with workers(settings, "logs", output=tmp_path, pool="threads"):
+        stranger(suite.settings.broker_url).send_task("write_log", args=["Otro", "algo", "ayer"], queue="logs")
+        wait_until(lambda: "no se puede escribir" in (tmp_path / "logs-0.txt").read_text(), timeout=30)
+    assert (suite.bus.store.llen("logs"), suite.bus.store.exists(store.UNACKED)) == (1, 0)
+
+
 def test_a_worker_with_a_queue_that_is_not_ours_gives_back_what_it_has_in_hand(suite: Suite, tmp_path: Path) -> None:
     queues = "logs,otra"
     settings = dataclasses.replace(suite.settings, logs_dir=tmp_path / "nowhere")

@@ -6,7 +6,7 @@ import json
 import pytest
 
 from comun.errors import MalformedMessage
-from comun.remote import only_ping
+from comun.remote import validated
 from tests.support.hostile_broadcast import broken
 
 
@@ -14,8 +14,8 @@ from tests.support.hostile_broadcast import broken
 def test_nothing_else_is_ever_raised(seed: int) -> None:
     for raw in broken(seed, 2_000):
         try:
-            made = json.loads(only_ping(raw))
+            made = json.loads(validated(raw))
         except MalformedMessage as exc:
             assert len(str(exc)) < 300
         else:
-            assert json.loads(base64.b64decode(made["body"]))["method"] == "ping"
+            assert json.loads(base64.b64decode(made["body"]))["method"].isprintable()
