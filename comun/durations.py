@@ -1,29 +1,25 @@
-"""Times as a person writes them (pure): one grammar for settings, options and requirements."""
+"""Durations for display (pure), and lenient shortcuts to `comun.quantities`."""
 
-import re
+from contextlib import suppress
 
-UNITS = {
-    **{"us": 1, "µs": 1, "ms": 1_000, "s": 1_000_000, "min": 60_000_000, "m": 60_000_000},
-    **{"h": 3_600_000_000, "d": 86_400_000_000},
-}
+from comun import quantities
+
+UNITS = {unit: quantities.MICROSECONDS[unit] for unit in ("us", "µs", "ms", "s", "min", "m", "h", "d")}
 """Microseconds in each."""
-
-_TIME = re.compile(r"\s*([0-9]+(?:[.,][0-9]+)?)\s*([a-zµ]+)?\s*").fullmatch
-_RATE = re.compile(r"\s*([0-9]+(?:[.,][0-9]+)?)\s*(?:/\s*(s|min|m|h))?\s*").fullmatch
 
 
 def seconds_of(text: str) -> float | None:
-    """Return the seconds of a time such as `500ms`, `30s`, `2min` or plainly `30`; None for anything else."""
-    found = _TIME(text)
-    if found is None or (unit := found[2] or "s") not in UNITS:
-        return None
-    return float(found[1].replace(",", ".")) * UNITS[unit] / 1e6
+    """Return the seconds of a time such as `500ms` or `30`, else None. `1.500` is read as a decimal."""
+    with suppress(quantities.QuantityError):
+        return quantities.duration(text, strict=False)
+    return None
 
 
 def rate_of(text: str) -> float | None:
-    """Return how many a second a rate such as `200/s`, `600/min` or plainly `200` is; None for anything else."""
-    found = _RATE(text)
-    return float(found[1].replace(",", ".")) * 1e6 / UNITS[found[2] or "s"] if found else None
+    """Return the events per second of a rate such as `600/min` or `200`, else None. `1.500` is read as a decimal."""
+    with suppress(quantities.QuantityError):
+        return quantities.rate(text, strict=False)
+    return None
 
 
 def spoken(seconds: float) -> str:

@@ -2,40 +2,49 @@
 
 import re
 from collections.abc import Callable
+from functools import partial
 
-from comun.durations import seconds_of
-from comun.language import _
+from comun import quantities
+from comun.language import N_, _
 from comun.receptor_model import parse as parse_model
 
 
 def between(kind: Callable[[str], float], low: float, high: float) -> Callable[[str], float]:
+    """Parse a whole number (`int`) or any number (`float`) within limits."""
+    if kind is int:
+        return _limited(quantities.count, low, high, N_("un número entero entre {low} y {high}"))
+    read = partial(quantities.number, high=high) if kind is float else kind
+    return _limited(read, low, high, N_("un número entre {low} y {high}"))
 
+
+def seconds(low: float, high: float) -> Callable[[str], float]:
+    """Parse a time within limits as seconds."""
+    allowed = N_("un número entre {low} y {high} (segundos), o ese tiempo con su unidad, como 5s o 2min")
+    return _limited(partial(quantities.duration, high=high), low, high, allowed)
+
+
+def share(text: str) -> float:
+    """Parse a fraction or a percentage as a fraction."""
+    return _limited(quantities.share, 0, 1, N_("un número entre {low} y {high} o un porcentaje, como 0.9 o 90%"))(text)
+
+
+def _limited(read: Callable[[str], float], low: float, high: float, allowed: str) -> Callable[[str], float]:
     def parse(text: str) -> float:
-        try:
-            value = kind(text)
-        except ValueError:
-            raise ValueError(_range(kind, low, high)) from None
-        if not low <= value <= high:  # also refuses nan, which compares false with everything
-            raise ValueError(_range(kind, low, high))
+        value = quantities.or_none(read, text)
+        if value is None or not low <= value <= high:
+            from comun.figures import figure  # noqa: PLC0415 only for a refusal: the workers need no Babel
+
+            raise ValueError(_(allowed, low=figure(low), high=figure(high)))
         return value
 
     return parse
-
-
-def _range(kind: Callable[[str], float], low: float, high: float) -> str:
-    from comun.figures import figure  # noqa: PLC0415 only for who is refused: the workers need no Babel
-
-    bounds = {"low": figure(low), "high": figure(high)}
-    if kind is int:
-        return _("un número entero entre {low} y {high}", **bounds)
-    return _("un número entre {low} y {high}", **bounds)
 
 
 def duration(low: float, high: float) -> Callable[[str], float]:
     """Parse a time as seconds; 0 is always allowed and means never."""
 
     def parse(text: str) -> float:
-        value = seconds_of(text)
+        value = quantities.or_none(quantities.duration, text, high=high)
         if value is None or (value and not low <= value <= high):
             raise ValueError(
                 _("0 (nunca) o un tiempo entre {low:g}s y {high:.10g}s, como 5s, 2min o 1h", low=low, high=high)
@@ -46,20 +55,11 @@ def duration(low: float, high: float) -> Callable[[str], float]:
 
 
 def one_of(*allowed: str) -> Callable[[str], str]:
-    def parse(text: str) -> str:
-        if text not in allowed:
-            raise ValueError(_(" o ").join(allowed))
-        return text
-
-    return parse
+    return partial(quantities.choice, allowed=allowed)
 
 
 def yes_or_no(text: str) -> bool:
-    known = {"1": True, "true": True, "yes": True, "sí": True, "si": True}
-    known |= {"0": False, "false": False, "no": False}
-    if text.lower() not in known:
-        raise ValueError(_("sí o no"))
-    return known[text.lower()]
+    return quantities.boolean(text)
 
 
 def token(text: str) -> str:

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 from urllib.parse import urlsplit
 
-from comun import addresses, discovery, parsers
+from comun import addresses, discovery, parsers, quantities
 from comun.errors import ConfigurationError
 from comun.installation import ROOT as ROOT  # noqa: PLC0414 a public name of this module
 from comun.installation import WORK_DIR
@@ -70,6 +70,8 @@ class Settings:
     worker_control: bool = setting("WORKER_CONTROL", False, parsers.yes_or_no)
     var_dir: Path = setting("VAR_DIR", WORK_DIR / "var", Path)
     logs_dir: Path = setting("LOGS_DIR", Path(), Path)
+    logs_max_size: int = setting("LOGS_MAX_SIZE", 0, quantities.size)
+    logs_kept: int = setting("LOGS_KEPT", 0, parsers.between(int, 0, 100_000))
     log_format: str = setting("LOG_FORMAT", "text", parsers.one_of("text", "json"))
     runs_dir: Path = setting("RUNS_DIR", WORK_DIR / "runs", Path)
     ledger_kept: float = setting("LEDGER_KEPT", 0.0, parsers.duration(3_600, 31_536_000))
@@ -77,12 +79,12 @@ class Settings:
     monitor_hosts: str = setting("MONITOR_HOSTS", "", parsers.names)
     monitor_port: int = setting("MONITOR_PORT", 5000, parsers.between(int, 1, 65_535))
     monitor_workers: int = setting("MONITOR_WORKERS", 2, parsers.between(int, 1, 64))
-    accept_timeout: float = setting("MONITOR_ACCEPT_TIMEOUT", 5.0, parsers.between(float, 0.1, 60))
+    accept_timeout: float = setting("MONITOR_ACCEPT_TIMEOUT", 5.0, parsers.seconds(0.1, 60))
     max_in_flight: int = setting("MONITOR_MAX_IN_FLIGHT", 100_000, parsers.between(int, 1, 10_000_000))
-    resend_grace: float = setting("MONITOR_RESEND_GRACE", 3.0, parsers.between(float, 0.1, 3_600))
+    resend_grace: float = setting("MONITOR_RESEND_GRACE", 3.0, parsers.seconds(0.1, 3_600))
     resend_limit: int = setting("MONITOR_RESEND_LIMIT", 10, parsers.between(int, 1, 1_000))
-    check_deadline: float = setting("CHECK_DEADLINE", DEADLINE, parsers.between(float, 1, 3_600))
-    monitor_target: float = setting("MONITOR_TARGET", 0.99, parsers.between(float, 0, 1))
+    check_deadline: float = setting("CHECK_DEADLINE", DEADLINE, parsers.seconds(1, 3_600))
+    monitor_target: float = setting("MONITOR_TARGET", 0.99, parsers.share)
     monitor_interval: float = setting("MONITOR_INTERVAL", 0.0, parsers.duration(0.1, 3_600))
     monitor_token: str = setting("MONITOR_TOKEN", "", parsers.token, file="MONITOR_TOKEN_FILE")
     monitor_allow_public: bool = setting("MONITOR_ALLOW_PUBLIC", False, parsers.yes_or_no)
@@ -93,10 +95,10 @@ class Settings:
     alert_successes: int = setting("ALERT_SUCCESSES", 3, parsers.between(int, 1, 1_000))
     alert_reminder: float = setting("ALERT_REMINDER", 3_600.0, parsers.duration(1, 604_800))
     results_kept: int = setting("MONITOR_RESULTS_KEPT", 100_000, parsers.between(int, 100, 100_000_000))
-    receptor_availability: float = setting("RECEPTOR_AVAILABILITY", 0.9, parsers.between(float, 0, 1))
+    receptor_availability: float = setting("RECEPTOR_AVAILABILITY", 0.9, parsers.share)
     receptor_seed: int = setting("RECEPTOR_SEED", 0, parsers.between(int, 0, 2**63 - 1))
     receptor_model: str = setting("RECEPTOR_MODEL", "", parsers.receptor)
-    receptor_timeout: float = setting("RECEPTOR_TIMEOUT", 2.0, parsers.between(float, *TIMEOUTS))
+    receptor_timeout: float = setting("RECEPTOR_TIMEOUT", 2.0, parsers.seconds(*TIMEOUTS))
     receptor_concurrency: int = setting("RECEPTOR_CONCURRENCY", 16, parsers.between(int, 1, 256))
     receptor_header: str = setting("RECEPTOR_HEADER", "", parsers.header, file="RECEPTOR_HEADER_FILE")
 
@@ -135,6 +137,8 @@ class Settings:
             if text:
                 try:
                     values[item.name] = item.metadata["parse"](text)
+                except quantities.AmbiguousQuantity as exc:
+                    raise ConfigurationError(f"{variable}: {exc}") from None
                 except ValueError as exc:
                     secret = any(word in variable for word in ("TOKEN", "URL", "WEBHOOK", "HEADER"))
                     secret = secret or "@" in text or "://" in text
@@ -191,7 +195,13 @@ class Settings:
         """Return the environment from which a child process loads these very settings."""
         read = {item.metadata["file"] for item in fields(self)}  # what they held is passed on as it was read
         kept = {name: value for name, value in environ.items() if name not in read}
-        return {**kept, **{item.metadata["variable"]: str(getattr(self, item.name)) for item in fields(self)}}
+        return {**kept, **{item.metadata["variable"]: _spelled(getattr(self, item.name)) for item in fields(self)}}
+
+
+def _spelled(value: object) -> str:
+    """Write a setting so that it is read back unchanged."""
+    text = str(value)
+    return quantities.spelled(value) if isinstance(value, float) and len(text.partition(".")[2]) == 3 else text
 
 
 def _masked(variable: str, text: str) -> str:

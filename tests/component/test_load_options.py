@@ -31,7 +31,7 @@ def test_a_time_is_read_with_its_unit(text: str, seconds: float) -> None:
     assert Seconds(0, 3_600).convert(text, None, None) == seconds
 
 
-@pytest.mark.parametrize("text", ["", "s", "-1s", "5x", "1e3", "nan", "inf", "61min", "1 000s"])
+@pytest.mark.parametrize("text", ["", "s", "-1s", "5x", "1e4", "nan", "inf", "61min", "10 000s"])
 def test_what_is_no_time_is_refused_saying_what_is(text: str) -> None:
     with pytest.raises(click.UsageError, match=f"debe ser un tiempo entre 0{THIN}s y 3{THIN}600{THIN}s"):
         Seconds(0, 3_600).convert(text, None, None)

@@ -63,14 +63,14 @@ def test_every_default_is_a_value_that_is_allowed() -> None:
         ("MONITOR_PORT", "abc", f"{WHOLE} 1 y 65{THIN}535"),
         ("MONITOR_PORT", "0", f"{WHOLE} 1 y 65{THIN}535"),
         ("MONITOR_PORT", "65536", f"{WHOLE} 1 y 65{THIN}535"),
-        ("MONITOR_PORT", "5000.0", WHOLE),
+        ("MONITOR_PORT", "5000.5", WHOLE),
         ("MONITOR_PORT", "9" * 5_000, WHOLE),  # longer than Python converts
         ("MONITOR_WORKERS", "0", f"{WHOLE} 1 y 64"),
         ("MONITOR_ACCEPT_TIMEOUT", "0", f"{FRACTION} 0,1 y 60"),
         ("MONITOR_ACCEPT_TIMEOUT", "nan", FRACTION),
         ("MONITOR_ACCEPT_TIMEOUT", "inf", FRACTION),
-        ("MONITOR_ACCEPT_TIMEOUT", "5 s", FRACTION),
-        ("MONITOR_ACCEPT_TIMEOUT", "5,0", FRACTION),
+        ("MONITOR_ACCEPT_TIMEOUT", "5 kg", FRACTION),
+        ("MONITOR_ACCEPT_TIMEOUT", "2min", FRACTION),
         ("MONITOR_MAX_IN_FLIGHT", "-1", WHOLE),
         ("MONITOR_RESEND_GRACE", "3601", f"{FRACTION} 0,1 y 3{THIN}600"),
         ("MONITOR_RESEND_LIMIT", "0", f"{WHOLE} 1 y 1{THIN}000"),
@@ -84,7 +84,7 @@ def test_every_default_is_a_value_that_is_allowed() -> None:
         ("ALERT_REMINDER", "8d", "0 \\(nunca\\) o un tiempo"),
         ("MONITOR_RESULTS_KEPT", "99", f"{WHOLE} 100 y 100{THIN}000{THIN}000"),
         ("RECEPTOR_AVAILABILITY", "1.01", f"{FRACTION} 0 y 1"),
-        ("RECEPTOR_AVAILABILITY", "90%", FRACTION),
+        ("RECEPTOR_AVAILABILITY", "101%", FRACTION),
         ("RECEPTOR_SEED", "-1", WHOLE),
         ("RECEPTOR_SEED", str(2**63), WHOLE),
     ],
@@ -138,6 +138,13 @@ def test_the_error_of_a_secret_does_not_show_it(variable: str, value: str) -> No
         ("MONITOR_PORT", " 8080 ", "monitor_port", 8080),
         ("MONITOR_PORT", "", "monitor_port", 5000),  # set to nothing is not set
         ("MONITOR_ACCEPT_TIMEOUT", "1e1", "accept_timeout", 10.0),
+        ("MONITOR_ACCEPT_TIMEOUT", "5 s", "accept_timeout", 5.0),
+        ("CHECK_DEADLINE", "2m", "check_deadline", 120.0),
+        ("RECEPTOR_AVAILABILITY", "0,9", "receptor_availability", 0.9),
+        ("MONITOR_TARGET", "99,9 %", "monitor_target", 0.999),
+        ("RECEPTOR_TIMEOUT", "1.500", "receptor_timeout", 1.5),  # 1500 s is far beyond its limit
+        ("LOG_FORMAT", "JSON", "log_format", "json"),
+        ("LOGS_MAX_SIZE", "100MB", "logs_max_size", 100_000_000),
         ("MONITOR_INTERVAL", "500ms", "monitor_interval", 0.5),
         ("MONITOR_INTERVAL", "5s", "monitor_interval", 5.0),
         ("MONITOR_INTERVAL", "2min", "monitor_interval", 120.0),
@@ -157,6 +164,16 @@ def test_the_error_of_a_secret_does_not_show_it(variable: str, value: str) -> No
 )
 def test_a_good_value_is_understood(variable: str, value: str, name: str, meaning: object) -> None:
     assert getattr(Settings.load({variable: value}), name) == meaning
+
+
+def test_an_ambiguous_value_is_refused_with_both_readings() -> None:
+    with pytest.raises(ConfigurationError, match=r"^CHECK_DEADLINE: «1.500» es ambiguo: puede ser 1.5 o 1500;"):
+        Settings.load({"CHECK_DEADLINE": "1.500"})
+
+
+def test_three_decimals_reach_a_child_process() -> None:
+    settings = Settings(check_deadline=1.125, monitor_interval=12.345, receptor_availability=1e-05)
+    assert Settings.load(settings.environment({})) == settings
 
 
 def test_settings_cannot_be_changed() -> None:
