@@ -224,9 +224,9 @@ def shut_out_others(environ: MutableMapping[str, str] = os.environ) -> None:
 
     Celery's own variables go before its configuration: `CELERY_BROKER_URL` of another project would part the broker
     from the store, and `celery` makes one of them of each of RESULT_BACKEND, LOADER and CONFIG_MODULE. No proxy leads
-    to this machine itself.
+    to this machine itself. `CELERY_LOG_*` stay: a worker passes its log settings to spawned pool children in them.
     """
-    for name in [name for name in environ if name.startswith("CELERY_")]:
+    for name in [name for name in environ if name.startswith("CELERY_") and not name.startswith("CELERY_LOG_")]:
         _shut_out[name] = environ.pop(name)
     direct = [name for name in (environ.get("no_proxy") or environ.get("NO_PROXY", "")).split(",") if name]
     direct += [name for name in LOOPBACK if name not in direct]

@@ -50,6 +50,7 @@ def test_the_steps_install_from_a_git_url_and_end_with_a_report(tmp_path):
             "UV_TOOL_BIN_DIR": str(tmp_path / "bin"),
             "UV_CONSTRAINT": str(constraints),
             "PIP_CONSTRAINT": str(constraints),
+            "PIP_QUIET": "1",
             "PIP_NO_COMPILE": "0",  # pip reads this value as "do not compile"
         }
         env["PATH"] = f"{runner / 'bin'}:{tmp_path / 'bin'}:{env['PATH']}"
