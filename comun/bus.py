@@ -98,10 +98,10 @@ class Bus:
     def _publish(self, route: Route, calls: Sequence[tuple[object, ...]]) -> None:
         """Send a message for each tuple of arguments in one round trip, between Celery's two publish signals."""
         put: list[Put] = []
-        sent = []
+        sent, address = [], {"exchange": "", "routing_key": route.queue}
         for args in calls:
             headers = task_headers(route, os.urandom(16).hex())
-            call = {"body": (args, {}, {}), "headers": headers, "exchange": "", "routing_key": route.queue}
+            call: dict[str, Any] = {"body": (args, {}, {}), "headers": headers, **address}
             signals.before_task_publish.send(route.task, **call, properties={}, declare=[], retry_policy={})
             put.append((route.queue, wrap(route, headers["id"], *args, headers=headers)))
             sent.append(call)

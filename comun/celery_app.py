@@ -208,8 +208,8 @@ def _letter(delivered: Any, task: str, message_id: str) -> dict[str, Any]:
 
 def _import_app(places: list[tuple[str, str]], changes: dict[str, Any]) -> SuiteCelery:
     """Import each module that holds the application (any of them may add tasks), and apply the parent's settings."""
-    apps: list[SuiteCelery] = [getattr(import_from_cwd(module), name, None) for module, name in places]
-    app = next(filter(None, apps))
+    apps: list[Any] = [getattr(import_from_cwd(module), name, None) for module, name in places]
+    app: SuiteCelery = next(filter(None, apps))
     app.conf.update(changes)
     return app
 

@@ -42,7 +42,7 @@ _DECOMPRESSORS: dict[str, Any] = {
 }
 
 
-def _is_id(text: str) -> bool:
+def is_name(text: str) -> bool:
     return 0 < len(text) <= LONGEST_ID and text.isprintable()
 
 
@@ -74,14 +74,14 @@ PROPERTIES: Fields = {
     "correlation_id": TEXT_OR_NONE,
     "delivery_info": {dict: {"exchange": TEXT, "routing_key": TEXT}},
     "delivery_mode": NUMBER,
-    "delivery_tag": {str: _is_id},
+    "delivery_tag": {str: is_name},
     "priority": NUMBER,
     "reply_to": TEXT_OR_NONE,
 }
 # https://docs.celeryq.dev/en/stable/internals/protocol.html
 HEADERS: Fields = {
     "task": TEXT,
-    "id": {str: _is_id},
+    "id": {str: is_name},
     **dict.fromkeys(("argsrepr", "kwargsrepr", "lang", "origin", "shadow", "compression"), TEXT_OR_NONE),
     **dict.fromkeys(("group", "parent_id", "root_id"), TEXT_OR_NONE),
     **dict.fromkeys(("group_index", "replaced_task_nesting", "retries"), COUNT),
@@ -102,7 +102,7 @@ ENVELOPE: Fields = {
     "headers": {dict: HEADERS},
 }
 SIGNATURE: Fields = {"task": TEXT, "args": {list: ...}, "kwargs": {dict: ...}, "options": {dict: ...}}
-SIGNATURES: Kinds = {list: lambda found: all(_check(OPTIONS, each, SIGNATURE) for each in found), NONE: ...}
+SIGNATURES: Kinds = {list: lambda found: all(check_fields(OPTIONS, each, SIGNATURE) for each in found), NONE: ...}
 EMBEDDED: Fields = {
     **dict.fromkeys(("callbacks", "chain", "errbacks"), SIGNATURES),
     "chord": {dict: SIGNATURE, NONE: ...},
@@ -150,7 +150,7 @@ def unwrap(raw: bytes, queue: str, tag: str) -> Payload:
         raise MalformedMessage(_("no es un mensaje que un trabajador tomara de una cola"))
     wrong = NO_MESSAGE
     try:
-        entry = _check(WHOLE, _decode(raw), ENVELOPE)
+        entry = check_fields(WHOLE, _decode(raw), ENVELOPE)
         wrong = NO_BASE64
         text = base64.b64decode(entry["body"], validate=True)
         wrong = NOT_COMPRESSED
@@ -164,7 +164,7 @@ def unwrap(raw: bytes, queue: str, tag: str) -> Payload:
         raise MalformedMessage(_(wrong, kind=type(exc).__name__)) from exc
     if not isinstance(body, list) or len(body) != 3 or [type(part) for part in body[:2]] != [list, dict]:
         raise MalformedMessage(_("el cuerpo no es [argumentos, argumentos con nombre, opciones] como lo envía Celery"))
-    if body[2] and not _check(OPTIONS, body[2], EMBEDDED).keys() <= EMBEDDED.keys():
+    if body[2] and not check_fields(OPTIONS, body[2], EMBEDDED).keys() <= EMBEDDED.keys():
         raise MalformedMessage(_("el cuerpo trae opciones desconocidas"))
     body[2] = dict.fromkeys(EMBEDDED) | (body[2] or {})  # all four, or a header of that name would take its place
     redelivered = entry["properties"]["delivery_info"].get("redelivered") is True
@@ -196,7 +196,7 @@ def _delivery(queue: str, tag: str, redelivered: bool = False) -> dict[str, Any]
 def _decompress(body: bytes, compression: str) -> bytes:
     """Decompress at most LARGEST bytes; kombu sets no limit."""
     if compression not in _DECOMPRESSORS:  # an optional library's, or one that the user registered
-        return bytes(decompress(body, compression))
+        return bytes(decompress(body, compression))  # type: ignore[no-untyped-call]
     text: bytes = _DECOMPRESSORS[compression]().decompress(body, LARGEST + 1)
     if len(text) > LARGEST:
         raise MalformedMessage(_("el cuerpo descomprimido pasa de {n} bytes", n=LARGEST))
@@ -205,7 +205,7 @@ def _decompress(body: bytes, compression: str) -> bytes:
 
 def _decode(text: bytes) -> Any:
     """Decode JSON with kombu's types (datetime, Decimal, UUID, bytes), and limit its depth."""
-    value = loads(text)
+    value = loads(text)  # type: ignore[no-untyped-call]
     if text.count(b"[") + text.count(b"{") <= DEEPEST:
         return value
     level = [value]
@@ -217,7 +217,8 @@ def _decode(text: bytes) -> Any:
     raise MalformedMessage(_("el cuerpo anida más de {n} niveles", n=DEEPEST))
 
 
-def _check(name: str, found: object, fields: Fields) -> dict[str, Any]:
+def check_fields(name: str, found: object, fields: Fields) -> dict[str, Any]:
+    """Return an object whose fields have allowed values. Raises MalformedMessage, which names the field."""
     if not isinstance(found, dict):
         raise MalformedMessage(
             _("no es un mensaje de Celery: {name} no es un objeto sino {shown}", name=_(name), shown=_shown(found))
@@ -228,7 +229,7 @@ def _check(name: str, found: object, fields: Fields) -> dict[str, Any]:
         if values is ...:
             continue
         if isinstance(values, dict):
-            _check(field, value, values)
+            check_fields(field, value, values)
         elif not (values(value) if callable(values) else value in values):
             text = _("no es un mensaje de Celery: {name} con {field} inválido: {shown}")
             raise MalformedMessage(text.format(name=_(name), field=field, shown=_shown(value)))

@@ -7,15 +7,29 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
+from comun.envelope import ENVELOPE, NONE, TEXT, WHOLE, Fields, check_fields, is_name
 from comun.errors import MalformedMessage
 from comun.language import _
 
 PING = "ping"
 LARGEST = 65_536  # bytes of a broadcast; that of `celery inspect ping` has 700
-_LONGEST = 255  # characters of a name
 _MOST = 1_000  # workers that are named
 _HARMLESS = {"enable_events", "disable_events", "heartbeat"}  # `control` commands that only concern events
 _SECRETS = re.compile(r"(?<=://)[^/\s]*(?=@)|(?<=password=)[^&\s'\"]*")  # in a URL
+_BROADCAST: Fields = {"body": TEXT, "content-type": ENVELOPE["content-type"]}
+_REPLY_TO: Fields = {
+    "exchange": {str: re.compile(r"reply\.[\w.-]{1,200}\.pidbox").fullmatch},
+    "routing_key": {str: is_name},
+}
+_COMMAND: Fields = {
+    "method": {str: is_name},
+    "arguments": {dict: ..., NONE: ...},
+    "destination": {list: lambda names: len(names) <= _MOST and all(type(each) is str for each in names), NONE: ...},
+    "matcher": {str: ("glob",), NONE: ...},  # matching a regular expression can take for ever
+    "pattern": {str: is_name, NONE: ...},
+    "reply_to": {dict: _REPLY_TO, NONE: ...},
+    "ticket": {str: is_name, NONE: ...},
+}
 
 
 def restrict(panel: Any, *, control: bool) -> None:
@@ -49,57 +63,18 @@ def validated(raw: bytes, only: str | None = None) -> bytes:
     """Rebuild a broadcast from its valid fields; `only` allows a single command. Raises MalformedMessage."""
     if len(raw) > LARGEST:
         raise MalformedMessage(f"orden remota de {len(raw)} bytes")
-    envelope = _object(_json(raw))
-    if envelope.get("content-type") != "application/json" or not isinstance(envelope.get("body"), str):
-        raise MalformedMessage("orden remota que no es JSON")
     try:
-        body = base64.b64decode(envelope["body"], validate=True)
-    except ValueError as exc:
-        raise MalformedMessage(f"orden remota que no es base64: {exc}") from exc
-    command = _object(_json(body))
-    if (method := _name(command.get("method"))) != (only or method):
-        raise MalformedMessage(f"orden remota que no se obedece: {method[:64]!r}")
-    asked = {"method": method, "arguments": _object(command.get("arguments") or {})}
-    asked |= {"destination": _workers(command.get("destination"))}
-    if command.get("pattern") is not None or command.get("matcher") is not None:
-        if command.get("matcher") != "glob":  # matching a regular expression can take for ever
-            raise MalformedMessage("orden remota con un patrón que no es glob")
-        asked |= {"pattern": _name(command.get("pattern")), "matcher": "glob"}
-    if command.get("reply_to") is not None:
-        reply_to = {name: _name(_object(command["reply_to"]).get(name)) for name in ("exchange", "routing_key")}
-        if not re.fullmatch(r"reply\..+\.pidbox", reply_to["exchange"]):
-            raise MalformedMessage("orden remota cuya respuesta no es para quien pregunta")
-        asked |= {"reply_to": reply_to, "ticket": _name(command.get("ticket"))}
+        envelope = check_fields(WHOLE, json.loads(raw), _BROADCAST)
+        command = check_fields(WHOLE, json.loads(base64.b64decode(envelope["body"], validate=True)), _COMMAND)
+        asked = {"destination": None} | {name: command[name] for name in _COMMAND if command.get(name) is not None}
+        body = base64.b64encode(json.dumps(asked).encode()).decode()
+    except (ValueError, RecursionError) as exc:
+        raise MalformedMessage(f"orden remota ilegible: {type(exc).__name__}") from exc
+    if only not in (None, command["method"]) or bool(command.get("pattern")) != bool(command.get("matcher")):
+        raise MalformedMessage(f"orden remota que no se obedece: {command['method'][:64]!r}")
     properties = {"body_encoding": "base64", "delivery_tag": PING, "delivery_info": {"exchange": "", "routing_key": ""}}
     rebuilt = {"content-type": "application/json", "content-encoding": "utf-8", "headers": {}, "properties": properties}
-    return json.dumps({"body": base64.b64encode(json.dumps(asked).encode()).decode(), **rebuilt}).encode()
+    return json.dumps({"body": body, **rebuilt}).encode()
 
 
 only_ping = partial(validated, only=PING)
-
-
-def _json(raw: bytes) -> object:
-    try:
-        return json.loads(raw.decode())
-    except (ValueError, RecursionError) as exc:
-        raise MalformedMessage(f"orden remota que no es JSON: {type(exc).__name__}") from exc
-
-
-def _object(found: object) -> dict[str, Any]:
-    if not isinstance(found, dict):
-        raise MalformedMessage(f"orden remota que no es un objeto sino {type(found).__name__}")
-    return found
-
-
-def _name(found: object) -> str:
-    if not isinstance(found, str) or not 0 < len(found) <= _LONGEST or not found.isprintable():
-        raise MalformedMessage("orden remota con un nombre inválido")
-    return found
-
-
-def _workers(found: object) -> list[str] | None:
-    if found is None:
-        return None
-    if not isinstance(found, list) or len(found) > _MOST:
-        raise MalformedMessage("orden remota para quien no se sabe")
-    return [_name(each) for each in found]

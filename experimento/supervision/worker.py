@@ -35,7 +35,7 @@ def _pool(app: Any) -> dict[str, Any]:
     A user's tasks get Celery's default pool. In `solo` they would block checks and `inspect`, and ignore time limits.
     """
     app.loader.import_default_modules()
-    if "worker_pool" in app.conf.changes:
+    if "worker_pool" in app.conf.changes or app.conf.worker_pool != "prefork":
         return {"pool_cls": get_implementation(app.conf.worker_pool)}
     if isinstance(app, SuiteCelery) and not app.has_user_tasks():
         return {"pool_cls": get_implementation("solo")}
