@@ -39,6 +39,7 @@ from experimento.system.grammar import Witness, hop_names
 from experimento.system.reading import System
 
 _SAMPLES = 20  # of each kind of disagreement
+_CAUSES = 5  # of unknown requests that a run reports, the most frequent first
 _POLL = 0.5  # seconds between two queries for ids that have no name yet
 _FINDINGS = {Fate.LOST: "lost", Fate.EFFECT_TWICE: "duplicated"}
 _ENDS = {  # of a request → in a reconciliation, and in a trail
@@ -240,11 +241,13 @@ class Evidence:
         return found.tasks.keys().isdisjoint(found.endings)
 
     def _notes(self, found: Account) -> list[str]:
-        """Return the account's notes, without those that the file explains."""
+        """Return the account's notes, except those that the file explains, and why requests are unknown."""
         tables = self.system.tables
         # We publish `[put] task` ourselves, and keep no journal.
         gaps = [gap for gap in found.gaps if (gap.damage, gap.name) != (Damage.PUBLISHER, tables.put.task)]
-        return told.notes(replace(found, gaps=gaps, strangers=found.strangers if tables.app else 0))
+        notes = told.notes(replace(found, gaps=gaps, strangers=found.strangers if tables.app else 0))
+        unknown = told.places(found, Fate.INCOMPLETE)[:_CAUSES]
+        return [*notes, *(f"{told.said(Fate.INCOMPLETE, len(ids))}: {cause}" for cause, ids in unknown)]
 
 
 def _reconciliation(

@@ -215,6 +215,16 @@ def test_tasks_put_under_a_forgotten_prefix_are_unknown_and_no_outage(server, tm
     assert "bajo el prefijo «shop:»" in " ".join(done.summary["run"]["warnings"])
 
 
+def test_a_run_says_why_requests_are_unknown(server, tmp_path, monkeypatch):
+    monkeypatch.setattr(look, "_PAUSE", 0.01)
+    write_journal(tmp_path, good=DONE, waits=DONE[:1])
+    evidence = Evidence(read(write_experiment(tmp_path, f"[app]\nbroker = '{server}/1'"), {}.get), Settings())
+    evidence.gather(tmp_path, ["good", "waits"], longest=0, console=Console(quiet=True))
+    cause, requests = json.loads((tmp_path / run_folder.RECONCILIATION).read_text())["notes"]
+    assert "en la base de datos 0, no en la 1" in cause
+    assert requests.startswith("1 sin saberse: shop.pay: ")
+
+
 @pytest.mark.parametrize("seen_before", [DONE[:3], ()], ids=["running", "not journaled yet"])
 def test_a_request_that_ends_while_a_slow_witness_answers_has_its_times(seen_before, server, tmp_path, monkeypatch):
     class Slow(Handler):
