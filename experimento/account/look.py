@@ -63,7 +63,7 @@ def settled(
     StoreUnavailable.
     """
     end = time.monotonic() + asked.wait
-    before: Collection[str] | None = None
+    before: Mapping[str, str] | None = None  # doubtful request → its task
     is_second = False  # of two snapshots in a row
     while True:
         has_time = time.monotonic() < end  # before the snapshot: a slow witness must not use up the wait
@@ -76,13 +76,16 @@ def settled(
             continue
         doubtful = found.of(Fate.LOST, Fate.INCOMPLETE)
         unseen = any(not ending.task for ending in doubtful.values())  # nobody can say that it is over
-        pending = has_time and not is_stopped() and (unseen or bool(found.of(Fate.UNDER_WAY)))
+        # A request that is doubtful at another task than before has moved on.
+        stuck = {name for name, ending in doubtful.items() if before and before.get(name) == ending.task}
+        is_moving = len(stuck) < len(doubtful) or bool(found.of(Fate.UNDER_WAY))
+        pending = has_time and not is_stopped() and (unseen or is_moving)
         if not pending and (before is not None or not doubtful):
             if is_second or not _has_done_without_end(found, journals):
-                return confirmed(found, before or ())
+                return confirmed(found, stuck)
             is_second = True
             continue
-        before = doubtful.keys()
+        before = {name: ending.task for name, ending in doubtful.items()}
         waiting(found)
         time.sleep(_PAUSE)
 

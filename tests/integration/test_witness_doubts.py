@@ -18,8 +18,11 @@ from comun.errors import ConfigurationError
 from comun.installation import install_command
 from comun.settings import Settings
 from experimento.account import look
+from experimento.account.accounting import Account, Ending, Fate
 from experimento.account.evidence import State
+from experimento.account.journals import Journals
 from experimento.account.results import Results, in_folder
+from experimento.account.tasks import Stage
 from experimento.account.witnesses import by_sql
 from experimento.exits import Exit
 from experimento.runs import records, run_folder
@@ -223,6 +226,18 @@ def test_a_run_says_why_requests_are_unknown(server, tmp_path, monkeypatch):
     cause, requests = json.loads((tmp_path / run_folder.RECONCILIATION).read_text())["notes"]
     assert "en la base de datos 0, no en la 1" in cause
     assert requests.startswith("1 sin saberse: shop.pay: ")
+
+
+@pytest.mark.parametrize("doubtful_tasks", [[None, "ship"], ["charge", "ship"]], ids=["once", "at two tasks"])
+def test_a_request_that_is_caught_between_two_processes_is_polled_again(doubtful_tasks, monkeypatch):
+    endings = [
+        Ending(Fate.LOST, Stage.HANDED_OVER, task) if task else Ending(Fate.UNDER_WAY, Stage.RUNNING, "charge")
+        for task in doubtful_tasks
+    ]
+    snapshots = iter(Account({"a": ending}, {}, 0) for ending in [*endings, Ending(Fate.DONE, task="ship")])
+    monkeypatch.setattr(look, "_PAUSE", 0.01)
+    monkeypatch.setattr(look, "look", lambda *_arguments: next(snapshots))
+    assert look.settled(Journals(()), look.Asked(wait=300)).endings["a"].fate is Fate.DONE
 
 
 @pytest.mark.parametrize("seen_before", [DONE[:3], ()], ids=["running", "not journaled yet"])
