@@ -11,16 +11,19 @@ import re
 import stat
 from collections.abc import Iterator
 from contextlib import suppress
+from itertools import islice
 from pathlib import Path
 from typing import IO
 
 from comun.errors import ConfigurationError
+from comun.figures import count
 from comun.language import _
 from comun.text import clean
 
 MIB = 1 << 20
 DOCUMENT_LIMIT = 4 * MIB  # bytes of a file that is read whole: an experiment file, a services file, a secret
 LIST_LIMIT = 256 * MIB  # bytes of a list whose entries stay in memory: ids, replay times
+ENTRY_LIMIT = 5_000_000  # lines of such a list
 LINE_LIMIT = 16 * MIB  # characters of one line
 
 _BLOCK = 1 << 16
@@ -66,7 +69,7 @@ def decode_line(line: bytes) -> str:
     try:
         return line.decode()
     except UnicodeDecodeError:
-        return codecs.charmap_decode(line, "strict", _CP1252)[0]  # type: ignore[arg-type]
+        return codecs.charmap_decode(line, "strict", _CP1252)[0]
 
 
 def decode(data: bytes, name: object = "") -> str:
@@ -89,21 +92,32 @@ def read_lines(path: Path | str, limit: int | None = LIST_LIMIT) -> Iterator[str
         yield from stream_lines(stream, path, limit)
 
 
-def stream_lines(stream: IO[bytes], name: object, limit: int | None = LIST_LIMIT) -> Iterator[str]:
+def stream_lines(
+    stream: IO[bytes], name: object, limit: int | None = LIST_LIMIT, *, allow_nul: bool = False
+) -> Iterator[str]:
     """Yield the lines of a binary stream without their endings, blank ones included, in constant memory.
 
     Raises UnreadableText for binary data, a line over LINE_LIMIT, or more than `limit` bytes (None: any size).
+    `allow_nul` is for logs, in which a crash or a rotation in place leaves null bytes.
     """
-    for block in _blocks(stream, name, limit):
+    for block in _blocks(stream, name, limit, allow_nul=allow_nul):
         yield from block.removesuffix("\n").split("\n")
 
 
-def _blocks(stream: IO[bytes], name: object, limit: int | None) -> Iterator[str]:
+def list_lines(stream: IO[bytes], name: object) -> list[str]:
+    """Return all lines of a list. Raises UnreadableText as `stream_lines` does, and for more than ENTRY_LIMIT lines."""
+    lines = list(islice(stream_lines(stream, name), ENTRY_LIMIT + 1))
+    if len(lines) > ENTRY_LIMIT:
+        raise UnreadableText(name, _("supera el límite de {n} líneas", n=count(ENTRY_LIMIT)))
+    return lines
+
+
+def _blocks(stream: IO[bytes], name: object, limit: int | None, *, allow_nul: bool = False) -> Iterator[str]:
     """Yield the text in runs of whole lines; only the last run may lack its line ending."""
     pending: list[str] = []  # pieces of the line that has not ended yet
     length, number = 0, 1  # of that line
     for text in _decoded(stream, name, limit):
-        if (nul := text.find("\0")) >= 0:
+        if not allow_nul and (nul := text.find("\0")) >= 0:
             cause = _("no es texto: la línea {line} contiene un byte nulo", line=number + text.count("\n", 0, nul))
             raise UnreadableText(name, cause)
         if length + len(text.partition("\n")[0]) > LINE_LIMIT:

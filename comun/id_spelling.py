@@ -1,0 +1,77 @@
+"""Id equality (pure): a UUID is the same id in every spelling; any other id is compared exactly."""
+
+import re
+import uuid
+from collections.abc import Callable, Iterable, Iterator
+
+_DIGITS = r"([0-9a-f]{8})-?([0-9a-f]{4})-?([0-9a-f]{4})-?([0-9a-f]{4})-?([0-9a-f]{12})"
+_FLAGS = re.IGNORECASE | re.ASCII
+# `0x…`, `\x…` and `X'…'` are how mysql, psql and sqlite3 print 16 bytes.
+_UUID = re.compile(rf"(urn:uuid:|0x|\\x|x'|[{{(])?{_DIGITS}(['}})])?", _FLAGS).fullmatch
+_CLOSING = {"{": "}", "(": ")", "x'": "'", "X'": "'"}
+_UUID_BYTES = 16
+
+find_uuid = re.compile(_DIGITS, _FLAGS).search
+"""Find a UUID anywhere in a text."""
+
+Form = Callable[[str], str]
+TEXT_FORMS: tuple[Form, ...] = (
+    str,
+    str.upper,
+    lambda text: text.replace("-", ""),
+    lambda text: text.replace("-", "").upper(),
+    lambda text: f"{{{text}}}",
+    lambda text: f"{{{text.upper()}}}",
+    lambda text: f"urn:uuid:{text}",
+)
+"""The ways in which applications store a UUID as text; each takes the canonical spelling."""
+
+
+def as_uuid(name: str) -> str | None:
+    """Return a UUID in its canonical spelling, lower case with hyphens; None for any other id."""
+    match = _UUID(name)
+    if match is None or _CLOSING.get(match[1]) != match[7]:
+        return None
+    return "-".join(match.group(2, 3, 4, 5, 6)).lower()
+
+
+def canonical(name: str) -> str:
+    """Return the text that all spellings of an id share."""
+    return as_uuid(name) or name
+
+
+def uuid_bytes(name: str) -> bytes:
+    """Return the 16 bytes of a UUID in its canonical spelling."""
+    return bytes.fromhex(name.replace("-", ""))
+
+
+def id_text(value: object) -> str:
+    """Return a value from a database or Redis as an id. Sixteen bytes that are not printable text are a UUID."""
+    if not isinstance(value, bytes | bytearray | memoryview):
+        return str(value)
+    raw = bytes(value)
+    if len(raw) == _UUID_BYTES and not raw.decode(errors="surrogateescape").isprintable():
+        return str(uuid.UUID(bytes=raw))
+    return raw.decode(errors="backslashreplace")
+
+
+def other_spellings(name: str) -> Iterator[str]:
+    """Yield the other text forms of a UUID; nothing for any other id."""
+    if plain := as_uuid(name):
+        yield from (spelled for form in TEXT_FORMS if (spelled := form(plain)) != name)
+
+
+class Spellings:
+    """Maps every spelling of an id to one: the known spelling, or else the first that was looked up."""
+
+    def __init__(self, known: Iterable[str] = ()) -> None:
+        self._known = dict.fromkeys(known)
+        self._by_uuid: dict[str, str] | None = None  # built on the first miss: most sources agree on the spelling
+
+    def __call__(self, name: str) -> str:
+        """Return the spelling to use for this id."""
+        if name in self._known or (plain := as_uuid(name)) is None:
+            return name
+        if self._by_uuid is None:
+            self._by_uuid = {key: known for known in reversed(self._known) if (key := as_uuid(known))}
+        return self._by_uuid.setdefault(plain, name)
