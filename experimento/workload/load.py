@@ -21,6 +21,7 @@ from experimento.system.reading import System
 from experimento.workload import client
 from experimento.workload.arrivals import Arrivals, Part, offsets, parse_shape
 from experimento.workload.client import Client, in_turn, warmest_first
+from experimento.workload.replay import read_times
 
 TICK = 0.1  # seconds between two looks at what has come in
 BREAKING_OFF = 2.0  # seconds that what is under way has to end when nobody waits for it any more
@@ -108,17 +109,11 @@ def recorded(path: Path) -> tuple[int, ...]:
 
     In microseconds from the first one, in order. Raises UnreadableRun or ConfigurationError.
     """
-    if path.is_dir():
-        times = [record.intended for record in records.read(path)]
-    else:
-        try:
-            times = [round(float(line) * 1e6) for line in records.read_text(path).split()]
-        except (ValueError, OverflowError) as exc:
-            told = _("{path}: se espera un número de segundos por línea", path=path)
-            raise ConfigurationError(told) from exc
+    times = [record.intended for record in records.read(path)] if path.is_dir() else read_times(path)
     if not times:
         raise ConfigurationError(_("{path}: no hay ninguna petición que repetir", path=path))
-    return tuple(sorted(time - min(times) for time in times))
+    first = min(times)
+    return tuple(sorted(time - first for time in times))
 
 
 @dataclass(frozen=True, slots=True)
