@@ -116,7 +116,7 @@ class _Reader:
     def _delimiter(self) -> Split:
         """Return the split that exposes the most ids, else that which cuts most lines into equally many cells."""
         lines = [line for _number, line in self._sample]
-        fallback = tables.by_blanks if self._first_word else tables.whole
+        fallback: Split = tables.by_blanks if self._first_word else tables.whole
         if not any(_SEPARATOR.search(line.strip()) or line.startswith("\t") for line in lines):
             return fallback
         best, best_score = fallback, (self._exposed(fallback(line)[:1] for line in lines), 0)

@@ -56,7 +56,7 @@ def _seconds(text: str, has_decimal_comma: bool) -> float:
     """Read a number of seconds, or a time with its unit. Raises ValueError with the cause."""
     is_strict = bool(_THOUSANDS(text)) and not has_decimal_comma
     seconds = quantities.or_none(quantities.number, text, high=_LATEST, strict=is_strict)
-    if seconds is None:
+    if seconds is None and ":" not in text:  # a time of day is no duration
         seconds = quantities.or_none(quantities.duration, text, high=_LATEST, strict=False)
     if seconds is not None and "\t" not in text and not re.search(r"\d\s+\d", text):
         return seconds
