@@ -5,6 +5,7 @@ import subprocess
 import sys
 from collections.abc import Callable
 from pathlib import Path
+from urllib.parse import urlsplit
 
 import pytest
 import requests
@@ -29,9 +30,11 @@ multiprocessing.set_start_method("spawn")
 """
 # The libraries are imported first: they would look for Windows' own extension modules.
 WINDOWS = """
-import asyncio, ctypes, multiprocessing, os, runpy, signal, socket, subprocess, sys, uuid
-import aiohttp, click, psutil, pydantic, redis, requests, rich.console
+import asyncio, ctypes, functools, multiprocessing, os, runpy, signal, socket, subprocess, sys, uuid
+import aiohttp, babel.dates, click, numpy, psutil, pydantic, redis, requests, rich.console, scipy.special
 sys.platform = "win32"
+socket.socketpair = functools.partial(socket.socketpair, socket.AF_UNIX)  # Windows emulates it over TCP
+asyncio.SelectorEventLoop.add_signal_handler = asyncio.AbstractEventLoop.add_signal_handler  # not implemented
 sys.modules.update(dict.fromkeys(("fcntl", "resource", "termios", "pwd", "grp")))
 for module, names in (
     (os, "fork getuid getsid setsid killpg O_NOFOLLOW O_NONBLOCK sysconf sched_getaffinity pidfd_open"),
@@ -88,3 +91,19 @@ def test_on_windows_the_commands_end_with_one_sentence(tmp_path: Path, words: st
     ended = on_windows(*words.split(), VAR_DIR=str(tmp_path), LOGS_DIR=str(tmp_path), BROKER_URL=nobody)
     assert (ended.returncode, ended.stderr.count("\n")) == (Exit.UNAVAILABLE, 1), ended.stderr
     assert message in ended.stderr
+
+
+@pytest.mark.elsewhere
+def test_on_windows_load_status_and_verify_work_through_a_tcp_broker(
+    start_suite: Callable[..., Suite], tmp_path: Path
+) -> None:
+    port = free_port()
+    suite = start_suite(BROKER_PORT=str(port))
+    broker_url = f"redis://:{urlsplit(suite.board().broker_url).password}@127.0.0.1:{port}/0"
+    variables = {"VAR_DIR": str(tmp_path), "LOGS_DIR": str(suite.logs_dir), "BROKER_URL": broker_url}
+    words = ("--url", f"{suite.url}/status", "--threads", "2", "--requests", "2", "--pause", "0")
+    loaded = on_windows("load", *words, "--out", str(tmp_path / "runs"), **variables)
+    assert loaded.returncode in (Exit.MET, Exit.INCONCLUSIVE), loaded.stdout + loaded.stderr
+    for command, printed in (("status", "callcenter"), ("verify", "Todo cuadra")):
+        ended = on_windows(command, **variables)
+        assert (ended.returncode, printed in ended.stdout) == (Exit.MET, True), ended.stdout + ended.stderr
