@@ -19,6 +19,15 @@ from tests.support.workers import APPS
 
 pytestmark = pytest.mark.elsewhere
 
+IN_FOLDERS = {
+    "logs": (ROOT, "log_manager.celery"),
+    "monitor": (ROOT / "monitor", "app.celery"),
+    "platform": (ROOT / "plataforma_de_mensajes", "app.celery"),
+    "callcenter": (ROOT / "receptor_de_callcenter", "app.celery"),
+}
+SPAWN = "from billiard import context as c\nc._default_context._default_context = c.SpawnContext()\n"  # as on macOS
+WINDOWS = SPAWN + "import celery\ncelery.Celery.IS_WINDOWS = True\n"  # which turns Celery's event loop off
+
 
 class Terminals:
     """The six terminals, with directories of their own."""
@@ -30,12 +39,12 @@ class Terminals:
         self._started: list[subprocess.Popen[bytes]] = []
         self.port = free_port()
 
-    def type(self, name: str, *words: str) -> None:
+    def type(self, name: str, *words: str, folder: Path = ROOT) -> None:
         """Start a command in a terminal of its own."""
         with (self._directory / f"{name}.out").open("wb") as output:
             argv = [sys.executable, "-m", *words]
             self._started.append(
-                subprocess.Popen(argv, cwd=ROOT, env=self._env, stdout=output, stderr=subprocess.STDOUT)
+                subprocess.Popen(argv, cwd=folder, env=self._env, stdout=output, stderr=subprocess.STDOUT)
             )
 
     def output(self, name: str) -> str:
@@ -46,13 +55,23 @@ class Terminals:
         argv = [sys.executable, "-m", *words]
         return subprocess.run(argv, cwd=ROOT, env=self._env, capture_output=True, text=True, check=False, timeout=400)
 
-    def start(self, apps: Sequence[str]) -> None:
-        """Start the broker and then the workers, named by nobody, and the API."""
+    def simulate(self, sitecustomize: str) -> None:
+        """Have each Python that is started from now on run this code first."""
+        (self._directory / "sitecustomize.py").write_text(sitecustomize)
+        self._env["PYTHONPATH"] = str(self._directory)
+
+    def start(self, apps: Sequence[str], pool: str = "solo") -> None:
+        """Start the broker and then the workers, named by nobody, and the API.
+
+        With the default pool the workers start in their own folders, as in the README's commands for macOS.
+        """
         self.type("broker", "experimento", "broker")
         wait_until(lambda: "export BROKER_URL=" in self.output("broker"), timeout=30)
         (self._env["BROKER_URL"],) = re.findall("export BROKER_URL=(.*)", self.output("broker"))
         for queue in apps:
-            self.type(queue, "celery", "-A", APPS[queue], "worker", "--loglevel=info", "--pool=solo", "-Q", queue)
+            folder, app = IN_FOLDERS[queue] if pool == "prefork" else (ROOT, APPS[queue])
+            options = ("--loglevel=info", f"--pool={pool}", "--concurrency=2" if pool == "threads" else "-c1")
+            self.type(queue, "celery", "-A", app, "worker", *options, "-Q", queue, folder=folder)
         self.type("api", "flask", "--app", "monitor.app", "run", f"--port={self.port}")
         for queue in apps:
             wait_until(lambda queue=queue: " ready." in self.output(queue), timeout=60)
@@ -100,3 +119,30 @@ def test_workers_that_nobody_named_have_names_of_their_own(terminals: Terminals)
     assert "2 nodes online." in told.stdout
     assert len(set(re.findall(r"(logs|platform)-\d+@", told.stdout))) == 2
     assert "DuplicateNodename" not in told.stdout + told.stderr
+
+
+@pytest.mark.parametrize(
+    ("platform", "pool"),
+    [(SPAWN, "prefork"), (WINDOWS, "solo"), (WINDOWS, "threads")],
+    ids=["macOS", "Windows, solo", "Windows, threads"],
+)
+def test_checks_reach_both_files_without_fork(terminals: Terminals, tmp_path: Path, platform: str, pool: str) -> None:
+    terminals.simulate(platform)
+    terminals.start(tuple(APPS), pool)
+    for _ in range(3):
+        requests.get(f"http://127.0.0.1:{terminals.port}/status", timeout=60).raise_for_status()
+    files = [tmp_path / "logs.txt", tmp_path / "call_center_status.txt"]
+    wait_until(lambda: [file.exists() and file.read_text().count("\n") for file in files] == [15, 3], timeout=60)
+    assert ("SpawnPoolWorker" in terminals.output("monitor")) == (pool == "prefork")
+    assert "Respuesta recibida" in terminals.output("monitor")
+
+
+def test_a_users_task_runs_in_a_spawned_child(terminals: Terminals, tmp_path: Path) -> None:
+    terminals.simulate(SPAWN)
+    terminals.start(())
+    (tmp_path / "launcher.py").write_text(
+        "from plataforma_de_mensajes.app import celery\n@celery.task\ndef greet(name): return f'hola, {name}'\n"
+    )
+    terminals.type("mine", "celery", "-A", "launcher.celery", "worker", "--loglevel=info", "-c1")
+    assert terminals.run("celery", "-A", "launcher.celery", "call", "launcher.greet", '--args=["Ana"]').returncode == 0
+    wait_until(lambda: re.search("SpawnPoolWorker.* succeeded .*hola, Ana", terminals.output("mine")), timeout=60)
