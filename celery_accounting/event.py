@@ -24,6 +24,7 @@ REQUEUED = "requeue"
 REPLACED = "replaced"
 IGNORED = "ignored"
 REDELIVERED = "redelivered"
+BROADCAST = "broadcast"
 
 
 class _Text(str, Enum):
@@ -39,7 +40,7 @@ class Kind(_Text):
     PUBLISHED = "published"  # the broker has taken the message; the detail is its queue
     EXPIRES = "expires"  # it was published with a limit; the detail is that moment, as ISO 8601 has it
     RECEIVED = "received"  # a worker has the message; the detail is its queue
-    STARTED = "started"  # the detail is `attempt N`, and `redelivered` if the broker says so; empty in older journals
+    STARTED = "started"  # the detail is `attempt N`, then `broadcast` or `redelivered` if so; empty in older journals
     EXPECTS = "expects"  # the task has a successor in its canvas; the detail is a `Successor`
     FINISHED = "finished"  # the run returned; else the detail is `replaced` or `ignored`
     RETRIED = "retried"  # the run ended, and has published the same task again; the detail says why
@@ -90,7 +91,7 @@ class Event(NamedTuple):
     kind: str
     task: str  # the id of the message, and of each run that it causes
     request: str  # the id of the request that all of it belongs to
-    parent: str  # the task that published this one
+    parent: str  # the task that published this one: itself, in the `published` line of its retry
     root: str  # the first task, as Celery counts it
     name: str  # of the task
     detail: str

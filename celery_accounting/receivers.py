@@ -18,7 +18,7 @@ from celery import signals, states
 from celery.exceptions import Ignore, MaxRetriesExceededError, Reject
 
 from celery_accounting.canvas import chord_bodies, successors
-from celery_accounting.event import IGNORED, REDELIVERED, REPLACED, REQUEUED, Kind
+from celery_accounting.event import BROADCAST, IGNORED, REDELIVERED, REPLACED, REQUEUED, Kind
 from celery_accounting.identity import HEADER, belongs_to, carried_by, current
 from celery_accounting.journal import Journal
 
@@ -28,8 +28,11 @@ _USERINFO = re.compile(r"://[^/\s]*@")
 _DELAY = re.compile(r"^(?:[01]\.){28}")
 
 _Columns = tuple[str, str, str, str, str]  # of an event, from `task` to `name`
-_running: ContextVar[tuple[_Columns, BaseException | None]] = ContextVar("running", default=(("",) * 5, None))
+_IDLE: tuple[_Columns, None] = (("", "", "", "", ""), None)
+_running: ContextVar[tuple[_Columns, BaseException | None]] = ContextVar("running", default=_IDLE)
 """The run that goes on here, and what was being handled already when it began."""
+_resent: ContextVar[bool] = ContextVar("resent", default=False)
+"""Whether that run has published its own id again."""
 _publishing: ContextVar[tuple[int, _Columns, str] | None] = ContextVar("publishing", default=None)
 """The publication in progress here: PID, message and queue. Celery has no signal for one that fails."""
 
@@ -94,6 +97,9 @@ class Receivers:
         message = headers if "id" in headers else said["body"]  # protocol 1
         columns, publication = _message_columns(headers, message["id"], message["task"]), _publishing.get()
         _publishing.set(None)
+        if columns[0] == _running.get()[0][0]:
+            _resent.set(True)
+            columns = (columns[0], columns[1], columns[0], columns[3], columns[4])
         self.journal.write(Kind.PUBLISHED, *columns, publication[2] if publication else _queue(said["routing_key"]))
         if limit := message.get("expires"):
             self.journal.write(Kind.EXPIRES, *columns, limit)
@@ -114,8 +120,8 @@ class Receivers:
             columns = _columns(task, request)
             current.set(columns[1])
             _running.set((columns, sys.exc_info()[1]))
-            again = f" {REDELIVERED}" if (request.delivery_info or {}).get("redelivered") else ""
-            self.journal.write(Kind.STARTED, *columns, f"attempt {(request.retries or 0) + 1}{again}")
+            _resent.set(False)
+            self.journal.write(Kind.STARTED, *columns, _attempt(task, request))
             for successor in successors(task.name, request):
                 self.journal.write(Kind.EXPECTS, *columns, str(successor))
 
@@ -126,16 +132,20 @@ class Receivers:
         if columns[0] != said["task_id"]:
             return  # an eager call within it
         current.set("")
+        _running.set(_IDLE)
         self._record_unsent()
         state, passing = said["state"], sys.exc_info()[1]
         if passing is not handled_before:  # also SystemExit, and the time-out of a greenlet
             self.journal.write(Kind.FAILED, *columns, self._in_words(passing))
-        elif state == states.SUCCESS:
-            self.journal.write(Kind.FINISHED, *columns, "")
-        elif state == states.IGNORED:
+        elif state in {states.SUCCESS, states.IGNORED}:
             result = said["retval"]
             was_replaced = isinstance(result, Ignore) and str(result) == "Replaced by new task"  # Celery's own words
-            self.journal.write(Kind.FINISHED, *columns, REPLACED if was_replaced else IGNORED)
+            if was_replaced:
+                self.journal.write(Kind.FINISHED, *columns, REPLACED)
+            elif _resent.get():  # `retry(throw=False)`, or a swallowed Retry
+                self.journal.write(Kind.RETRIED, *columns, "")
+            else:
+                self.journal.write(Kind.FINISHED, *columns, IGNORED if state == states.IGNORED else "")
         elif state == states.REJECTED:
             self.journal.write(Kind.REJECTED, *columns, self._rejection(said["task"], said["retval"]))
 
@@ -232,6 +242,16 @@ RECEIVERS = Receivers()
 def _columns(task: Any, request: Any) -> _Columns:
     belongs = carried_by(request.headers)
     return request.id, belongs, request.parent_id or "", request.root_id or "", task.name
+
+
+def _attempt(task: Any, request: Any) -> str:
+    """Return the detail of a `started` line."""
+    attempt, delivery = f"attempt {(request.retries or 0) + 1}", request.delivery_info or {}
+    if name := delivery.get("exchange"):
+        exchanges = (queue.exchange for queue in task.app.amqp.queues.values() if queue.exchange)
+        if any(exchange.name == name and exchange.type == "fanout" for exchange in exchanges):
+            return f"{attempt} {BROADCAST}"
+    return f"{attempt} {REDELIVERED}" if delivery.get("redelivered") else attempt
 
 
 def _message_columns(headers: Mapping[str, Any], task_id: str, name: str) -> _Columns:

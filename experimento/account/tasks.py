@@ -10,7 +10,7 @@ from datetime import UTC, datetime
 from enum import Enum
 from sys import intern
 
-from celery_accounting.event import IGNORED, REDELIVERED, REPLACED, REQUEUED, Event, Kind, Successor
+from celery_accounting.event import BROADCAST, IGNORED, REDELIVERED, REPLACED, REQUEUED, Event, Kind, Successor
 
 _COUNTERS = {  # kind and detail → counter, where it is not the kind's own
     ("rejected", REQUEUED): "requeued",
@@ -77,11 +77,11 @@ class Task:
     first: int = 0  # the earliest event, in microseconds
     receiver: str = ""  # the worker's main process
     runners: tuple[str, ...] = ()  # processes with a run that has no end yet
-    resender: str = ""  # the runner that has published this id again
     is_open: bool = False  # the last event of a worker is no end
     successors: tuple[Successor, ...] = ()
     has_canvas: bool = False  # its journal records successors; older ones do not
     was_redelivered: bool = False  # by the broker's own flag
+    is_broadcast: bool = False  # every worker runs it
     is_shared: bool = False  # its lines name different requests
     is_mixed: bool = False  # or different tasks or parents, as those of several messages may
 
@@ -109,10 +109,9 @@ class Task:
         counter = _COUNTERS.get((kind, event.detail), kind)
         if kind in ("published", "unsent"):
             self.queue = intern(event.detail) or self.queue
-            if kind == "published" and process in self.runners:
-                self.resent, self.resender = self.resent + 1, process
+            self.resent += kind == "published" and self._is_resent(event, process)
         else:
-            counter = self._note_worker(counter, event.detail, process)
+            self._note_worker(counter, event.detail, process)
         setattr(self, counter, getattr(self, counter) + 1)
         if counter in ("finished", "ignored") and not self.ended:
             self.ended = time
@@ -120,8 +119,16 @@ class Task:
             self.first = time
         self.at, self.host = time, host
 
-    def _note_worker(self, counter: str, detail: str, process: str) -> str:
-        """Follow the runs of this id. Returns the counter of the event."""
+    def _is_resent(self, event: Event, process: str) -> bool:
+        """Return whether a publication is by a run of this very id.
+
+        An older journal says so only of a replacement. There, the first publication is never one: in a thread pool
+        its line may follow the start of the run.
+        """
+        return event.parent == event.task or (not self.has_canvas and self.published > 0 and process in self.runners)
+
+    def _note_worker(self, counter: str, detail: str, process: str) -> None:
+        """Follow the runs of this id."""
         self.process, self.is_open = process, counter in ("received", "started")
         if counter == "received":
             self.queue, self.receiver = self.queue or intern(detail), process  # a worker knows the routing key only
@@ -129,19 +136,15 @@ class Task:
             self.runners += (process,)
             if attempt := _ATTEMPT.match(detail):
                 self.has_canvas, self.attempts = True, self.attempts | 1 << int(attempt[1])
+            self.is_broadcast |= detail.endswith(BROADCAST)
             self.was_redelivered |= detail.endswith(REDELIVERED)
         else:
             if process in self.runners:
                 place = self.runners.index(process)
                 self.runners = self.runners[:place] + self.runners[place + 1 :]
-            if process == self.resender:
-                self.resender = ""
-                if counter in ("finished", "ignored"):  # `retry(throw=False)`, or a swallowed Retry
-                    return "retried"
             # Past a hard time limit, how its process ended is told as well: the first failure is the reason.
             if detail and counter in ("failed", "rejected", "revoked", "retried") and not self.failed:
                 self.why = detail
-        return counter
 
     @property
     def failures(self) -> int:
@@ -156,12 +159,12 @@ class Task:
     @property
     def publications(self) -> int:
         """The independent messages with this id, each of which needs an end of its own."""
-        return max(1, self.published - self.continued)
+        return max(1, (self.received if self.is_broadcast else self.published) - self.continued)
 
     @property
     def repeated(self) -> bool:
         """Whether it ran again although no run had asked for that."""
-        return self.started > 1 + self.continued + self.requeued
+        return self.started > 1 + self.continued + self.requeued and not self.is_broadcast
 
     @property
     def is_redelivery(self) -> bool:
@@ -207,7 +210,8 @@ def _without_end(task: Task, lives: Callable[[Task], bool], *, went: bool) -> St
     if went and task.started and not comes_again:
         return Stage.FINISHED
     never_published = task.unsent and not task.published and task.is_unseen
-    never_resent = task.continued > task.resent and task.published <= task.continued
+    never_resent = bool(task.has_canvas or task.replaced) and task.continued > task.resent
+    never_resent &= task.published <= task.continued
     return Stage.UNSENT if never_published or never_resent else Stage.HANDED_OVER
 
 

@@ -91,6 +91,12 @@ def test_an_accepted_request_without_a_journal_is_lost_only_if_no_source_can_hav
     assert account_of(*on(f"a: {WHOLE}"), accepted=["a", "x"], **sources).endings["x"].fate is fate
 
 
+@pytest.mark.parametrize("attempt", ["attempt 1", ""])
+def test_a_publication_that_a_thread_pool_records_after_the_start_is_no_retry(attempt):
+    events = [*on(f"a: {KILLED}, b: received"), *on("b: started", detail=attempt), *on("b: published finished")]
+    assert account_of(*events, *on("a: finished")).endings["a"].fate is Fate.DONE
+
+
 def test_journals_that_know_none_of_the_ids_prove_no_loss():
     result = account_of(*on(f"a: {WHOLE}"), accepted=["x", "y"])
     assert told.exit_of(result) is Exit.INCONCLUSIVE

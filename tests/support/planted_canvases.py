@@ -150,8 +150,8 @@ class World:
             self._tell(child, "published", subtask, node.id, "celery")
             self._deliver(subtask, node.id)
         if plant in ("retry", "retry without throw", "retries exhausted", "retry lost", "replace"):
-            self._tell(child, "published", node, parent, "celery")
-        ends = {"retry without throw": ("finished", ""), "replace": ("finished", "replaced")}
+            self._tell(child, "published", node, node.id, "celery")
+        ends = {"retry without throw": ("retried", ""), "replace": ("finished", "replaced")}
         ends |= {"requeue": ("rejected", "requeue"), "redelivered": ("finished", "")}
         ends |= dict.fromkeys(("retry", "retries exhausted", "retry lost", "retry unsent"), ("retried", "Retry"))
         if plant in ends:
