@@ -41,8 +41,9 @@ def _missing_evidence(run: Run, accounting: Mapping[str, Any] | None) -> list[st
     if unknown := accounting["unknown"]:
         gaps.append(
             ngettext(
-                "no se sabe cómo terminó {n} petición aceptada",
-                "no se sabe cómo terminaron {n} peticiones aceptadas",
+                "no se sabe cómo terminó {n} petición aceptada; las cifras y los cortes la cuentan como no servida",
+                "no se sabe cómo terminaron {n} peticiones aceptadas; las cifras y los cortes las cuentan como no "
+                "servidas",
                 unknown,
                 n=count(unknown),
             )
