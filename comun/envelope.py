@@ -21,7 +21,7 @@ from comun.errors import MalformedMessage
 from comun.language import N_, _
 from comun.messages import QUEUES, Route
 
-REFUSED = "refused"  # the task of a message that only carries what was refused, and the header with its letter
+REFUSED = "suite_refused"  # the task of a message that only carries a refused entry, and the header with its letter
 ENTRY = "suite_entry"  # the property with the start of the original entry and its length, for a dead letter
 TASKS = {queue: {route.task for route in Route if route.queue == queue} for queue in QUEUES}
 Payload = dict[str, Any]  # a message as kombu's channels pass it on
@@ -164,9 +164,10 @@ def unwrap(raw: bytes, queue: str, tag: str) -> Payload:
         raise MalformedMessage(_(wrong, kind=type(exc).__name__)) from exc
     if not isinstance(body, list) or len(body) != 3 or [type(part) for part in body[:2]] != [list, dict]:
         raise MalformedMessage(_("el cuerpo no es [argumentos, argumentos con nombre, opciones] como lo envía Celery"))
-    if body[2] and not check_fields(OPTIONS, body[2], EMBEDDED).keys() <= EMBEDDED.keys():
+    embedded = dict.fromkeys(EMBEDDED) | check_fields(OPTIONS, body[2] or {}, {})  # all four, or a header would fill in
+    if len(embedded) > len(EMBEDDED):
         raise MalformedMessage(_("el cuerpo trae opciones desconocidas"))
-    body[2] = dict.fromkeys(EMBEDDED) | (body[2] or {})  # all four, or a header of that name would take its place
+    body[2] = check_fields(OPTIONS, {name: value or None for name, value in embedded.items()}, EMBEDDED)
     redelivered = entry["properties"]["delivery_info"].get("redelivered") is True
     properties = entry["properties"] | _delivery(queue, tag, redelivered) | {ENTRY: (raw[:ENTRY_KEPT], len(raw))}
     del properties["body_encoding"]

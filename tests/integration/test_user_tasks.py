@@ -17,7 +17,7 @@ import redis
 from celery import Celery, chain, chord, group
 from celery.exceptions import NotRegistered, TaskRevokedError
 
-from comun import store
+from comun import heartbeat, store
 from comun.dead_letters import DeadLetters
 from comun.envelope import LARGEST
 from comun.queues import connect
@@ -175,6 +175,7 @@ def test_chains_groups_chords_and_links_run(system: System) -> None:
     assert system.get(group([call("add", n, n) for n in range(3)], app=app).delay()) == [0, 2, 4]
     assert system.get(chord([call("add", n, n) for n in range(4)], call("total"), app=app).delay()) == 12
     assert system.get(call("celery.starmap").clone(kwargs={"task": call("add"), "it": [[1, 2]]}).delay()) == [3]
+    assert system.get(system.call("replaced")) == 42
     linked = call("add", 10).set(task_id=uuid.uuid4().hex)
     stamped = call("add", 1, 2)
     stamped.stamp(batch="b-1")
@@ -258,6 +259,25 @@ def test_the_setting_allows_commands_that_change_the_worker(broker_url: str, tmp
         assert system.get(system.call("add", 1, 2, queue="extra")) == 3
         assert "ok" in system.command("revoke", task_id="unwanted")
         assert system.command("revoked") == ["unwanted"]
+
+
+def test_an_errback_that_raises_leaves_a_dead_letter_and_no_active_task(broker_url: str, tmp_path: Path) -> None:
+    system = system_of(Settings(broker_url=broker_url))
+    with workers(system.settings, "platform", output=tmp_path, apps=APPS):
+        result = system.call("add", 1, "x", link_error=system.celery.signature("broken_errback"))
+        wait_until(lambda: system.letter(result.id), PATIENCE)
+        assert system.command("active") == []
+    assert not system.store.exists("platform", store.UNACKED)
+
+
+@pytest.mark.elsewhere
+def test_waiting_for_a_rate_limit_counts_as_progress(broker_url: str, tmp_path: Path) -> None:
+    system = system_of(Settings(broker_url=broker_url))
+    with workers(system.settings, "platform", output=tmp_path, apps=APPS):
+        for _ in range(2):
+            system.call("hourly")
+        wait_until(lambda: any(beat["done"] > 3 for beat in heartbeat.known(system.store).values()), PATIENCE)
+    assert system.store.llen("platform") == 1
 
 
 @pytest.mark.elsewhere

@@ -59,6 +59,21 @@ def on_error(request: Any, exc: Exception, _traceback: object) -> None:
     note(request.id, repr(exc))
 
 
+@celery.task(name="broken_errback")
+def broken_errback(_request: Any, _exc: Exception, _traceback: object) -> None:
+    raise KeyError("in the errback")
+
+
+@celery.task(name="replaced", bind=True)
+def replaced(task: Any) -> None:
+    task.replace(add.s(20, 22))
+
+
+@celery.task(name="hourly", rate_limit="1/h")
+def hourly() -> None:
+    pass
+
+
 @celery.task(name="requeue", bind=True)
 def requeue(task: Any) -> str:
     if celery.store.incr(f"tries:{task.request.id}") == 1:

@@ -36,6 +36,11 @@ def test_what_the_suite_sends_is_read_as_it_was_meant() -> None:
     assert (payload["headers"]["task"], payload["headers"]["id"]) == ("write_log", "m-1")
 
 
+@pytest.mark.parametrize("embedded", [None, [], {}, {"chord": {}, "chain": [], "callbacks": {}}])
+def test_empty_embedded_tasks_count_as_none(embedded: object) -> None:
+    assert set(unwrap(entry(body=[[], {}, embedded]), "logs", "tag")["body"][2].values()) == {None}
+
+
 def test_custom_headers_and_properties_are_passed_on() -> None:
     sent = message("write_log", random.Random(1))
     sent["headers"]["tenant"] = sent["properties"]["app_id"] = {"id": 1}
