@@ -185,6 +185,9 @@ class Rules:
             elif state is not None or self._may_hide_any(ids):
                 if not is_proved:
                     yield _Rank.CONSEQUENCE, replace(ending, fate=Fate.INCOMPLETE, cause=Cause.MISSING_LINES)
+            elif is_body and self.workflow.follows_a_repeat(task_id):
+                if not is_proved:
+                    yield _Rank.CONSEQUENCE, replace(ending, fate=Fate.INCOMPLETE)
             elif not is_body:
                 yield _Rank.MISSING, ending
             elif task.ignored or not any(self.tasks[other].ignored for other in ids):  # else that one is the cause

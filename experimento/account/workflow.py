@@ -46,6 +46,15 @@ class Workflow:
         """Return whether a task published another one."""
         return task_id in self._children
 
+    def follows_a_repeat(self, task_id: str) -> bool:
+        """Return whether a task before this one was interrupted and run again: it may have sent half a canvas."""
+        passed = {task_id}
+        while (task_id := self._tasks[task_id].parent) in self._tasks and task_id not in passed:
+            if self._tasks[task_id].started > self._tasks[task_id].finished and self._tasks[task_id].repeated:
+                return True
+            passed.add(task_id)
+        return False
+
     def has_namesake(self, task_id: str, siblings: list[str]) -> bool:
         """Return whether its publisher did publish another task of its name, which may be a second try."""
         task = self._tasks[task_id]

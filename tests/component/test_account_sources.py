@@ -97,6 +97,13 @@ def test_a_publication_that_a_thread_pool_records_after_the_start_is_no_retry(at
     assert account_of(*events, *on("a: finished")).endings["a"].fate is Fate.DONE
 
 
+@pytest.mark.parametrize(("effects", "fate"), [({"a": 1}, Fate.STARTED_TWICE), (None, Fate.INCOMPLETE)])
+def test_half_a_chord_from_an_interrupted_run_is_no_loss_once_that_task_has_run_again(effects, fate):
+    body = str(Successor(Role.CHORD, "abandoned", "do_body"))
+    events = [*on(f"a: {KILLED} {RUN}, b: {WHOLE}"), *on("b: expects", detail=body)]
+    assert account_of(*events, effects=effects).endings["a"].fate is fate
+
+
 def test_journals_that_know_none_of_the_ids_prove_no_loss():
     result = account_of(*on(f"a: {WHOLE}"), accepted=["x", "y"])
     assert told.exit_of(result) is Exit.INCONCLUSIVE

@@ -133,8 +133,9 @@ def test_chord_unlock_belongs_to_its_chord_and_hides_no_loss(site):
         site.assert_outcomes({lost: (Fate.LOST, Stage.HANDED_OVER), good: DONE, bad: FAILED})
 
 
-def test_random_canvases_that_succeed_are_done(site):
-    with site.worker():
+@pytest.mark.parametrize("pool", ["prefork", "threads"])
+def test_random_canvases_that_succeed_are_done(pool, site):
+    with site.worker("-P", pool, "-c", "4"):
         site.assert_outcomes(dict.fromkeys(site.produce("random_canvases(range(60))"), DONE))
     assert told.exit_of(site.account()) is Exit.MET
 
@@ -175,6 +176,16 @@ def test_a_missing_workers_journal_is_named_and_proves_no_loss(site):
     assert "celery@south" in " ".join(told.notes(account))
     whole = look(Journals((site.folder / "journal", site.folder / "elsewhere")), Asked(site.url))
     assert told.exit_of(whole) is Exit.MET
+
+
+def test_a_broadcast_that_every_worker_runs_is_no_duplicate(site, rabbitmq_url):
+    site.url = rabbitmq_url
+    site.variables |= {"BROADCAST": "1", "BROKER_URL": rabbitmq_url}
+    with site.worker("-P", "threads", "-n", "north"), site.worker("-Pthreads", "-nsouth"):
+        wait_until(lambda: len([line for line in site.lines("worker") if line.detail]) == 2, timeout=60)
+        request = site.produce("ok.apply_async(queue='everyone').id")
+        wait_until(lambda: len(site.lines("finished")) == 2, timeout=60)
+        site.assert_outcomes({request: DONE})
 
 
 def test_a_journal_truncated_between_two_lines_is_noticed(site):

@@ -8,6 +8,8 @@ import time
 from celery import Celery, chain, chord, group
 from celery.exceptions import Ignore, Reject, Retry
 from celery.utils import uuid
+from kombu import Queue
+from kombu.common import Broadcast
 
 import celery_accounting
 
@@ -15,6 +17,8 @@ app = Celery("canvases", broker=os.environ["BROKER_URL"], backend=os.environ.get
 app.conf.result_chord_retry_interval = 0.2
 app.conf.result_expires = int(os.environ.get("RESULT_EXPIRES", "3600"))
 app.conf.broker_transport_options = {"visibility_timeout": int(os.environ.get("VISIBILITY_TIMEOUT", "3600"))}
+if os.environ.get("BROADCAST"):
+    app.conf.task_queues = [Queue("celery"), Broadcast("everyone")]
 
 
 @app.task(name="ok")
