@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from functools import lru_cache
 from string import punctuation
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 from urllib.parse import quote
 
 from monitor.door import Environ, Wsgi
@@ -88,6 +88,12 @@ def _environ_key(header: bytes) -> str | None:
     return key if key in ("CONTENT_TYPE", "CONTENT_LENGTH") else f"HTTP_{key}"
 
 
+def _for_a_future(error: BaseException) -> Exception:
+    """Wrap the exceptions that a future refuses, or that would stop the event loop."""
+    is_ordinary = isinstance(error, Exception) and not isinstance(error, StopIteration)
+    return cast(Exception, error) if is_ordinary else RuntimeError(repr(error))
+
+
 class _Body(io.RawIOBase):
     """A request body, read from `next_chunk`, which returns no bytes at the end."""
 
@@ -134,7 +140,7 @@ class _Exchange:
             if self._is_finished:
                 log.exception("closing a response failed")
             else:  # the server logs it, and answers 500 or closes the connection
-                self._finish(exc if isinstance(exc, Exception) else RuntimeError(repr(exc)))
+                self._finish(_for_a_future(exc))
 
     def _respond(self) -> None:
         chunks = self._wsgi(self._environ(), self._start_response)

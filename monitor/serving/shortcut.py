@@ -3,6 +3,7 @@
 Everything is checked against a list of what is known to be harmless, so an unknown change turns the shortcut off.
 """
 
+import asyncio
 import inspect
 import logging
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -73,7 +74,7 @@ class LateBound:
 
 
 class Shortcut:
-    """Called with a plain check's environment, returns whether it may skip Flask. Once off, it stays off.
+    """Called on the event loop with a plain check's environment, returns whether it may skip Flask. Off stays off.
 
     `wsgi` serves all other requests; `accept` and `refusal` are the functions that the shortcut calls.
     """
@@ -81,7 +82,7 @@ class Shortcut:
     def __init__(self, wsgi: Wsgi, accept: object, refusal: Guard) -> None:
         self._current_app = wsgi.resolve if type(wsgi) is LateBound else lambda: wsgi
         self._accept, self._refusal = accept, refusal
-        self._is_off = False
+        self._is_off = self._is_compared = False
         self._app: Any = None
         # The containers that the last inspection depended on, and their contents at that time.
         self._watched: list[Any] = []
@@ -94,9 +95,7 @@ class Shortcut:
         if self._is_off:
             return False
         try:
-            app = self._current_app()
-            is_changed = app is not self._app or type(app) is not Flask or self._watched != self._contents
-            difference = self._inspect(app) if is_changed else None
+            difference = None if self._is_compared else self._compare()
             if difference is None:
                 return self._is_routed(environ.get("HTTP_HOST"))
         except Exception as exc:  # noqa: BLE001 an application that cannot be inspected is an unknown one
@@ -104,6 +103,17 @@ class Shortcut:
         self._is_off = True
         log.warning(_("GET /status pasa por Flask, sin el atajo: la aplicación cambió ({change}).", change=difference))
         return False
+
+    def _compare(self) -> str | None:
+        """Inspect the application if it may have changed. The result holds for this iteration of the event loop.
+
+        The requests of one iteration had all arrived before it began, so none was sent after a later change.
+        """
+        self._is_compared = True
+        asyncio.get_running_loop().call_soon(setattr, self, "_is_compared", False)
+        app = self._current_app()
+        is_changed = app is not self._app or type(app) is not Flask or self._watched != self._contents
+        return self._inspect(app) if is_changed else None
 
     def _inspect(self, app: Any) -> str | None:
         """Return the first difference from the shipped application, and remember what to watch."""

@@ -96,7 +96,9 @@ def test_the_client_does_not_wait_for_a_response_to_be_closed():
     assert closed.wait(30)
 
 
-@pytest.mark.parametrize(("raised", "seen"), [(KeyError, KeyError), (SystemExit, RuntimeError)])
+@pytest.mark.parametrize(
+    ("raised", "seen"), [(KeyError, KeyError), (SystemExit, RuntimeError), (StopIteration, RuntimeError)]
+)
 def test_an_exception_reaches_the_server(raised, seen):
     def wsgi(_environ, _start_response):
         raise raised
