@@ -72,7 +72,7 @@ def _check_server(url: str, *, is_broker: bool, replicas: int, timeout: float) -
         with store.translated():
             refusals = _refusals(connection, calls)
     finally:
-        connection.disconnect()  # which discards the MULTI block
+        connection.disconnect()  # type: ignore[no-untyped-call]  # discards the MULTI block
     if causes := _causes(refusals):
         raise ConfigurationError(
             _(

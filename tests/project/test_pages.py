@@ -15,7 +15,7 @@ CODE = (
     *("celery_accounting", "comun", "monitor", "plataforma_de_mensajes", "receptor_de_callcenter", "log_manager"),
     *("experimento", "assets", "benchmarks", "deploy", "tests"),
 )
-MADE = ("runs/", "var/", "VAR_DIR/", "benchmarks/results/")  # what the program makes is in no checkout
+MADE = ("dist/", "runs/", "var/", "VAR_DIR/", "benchmarks/results/")  # what the program makes is in no checkout
 PATH = re.compile(r"(?<![\w/.:-])(?:[\w.-]+/)+(?:[\w.-]*\.[a-z]\w*)?(?![\w/])")  # of no address; a folder ends in `/`
 
 
