@@ -22,7 +22,7 @@ _TITLES = 10  # lines above a header
 _SHOWN = 60  # characters of a value in a message
 _NOUNS = "request|task|job|order|check|correlation|petici[oó]n|solicitud|tarea|pedido|orden|consulta"
 _ID_NAME = re.compile(
-    rf"(?i:(?:[^\W\d]+[_ .]|(?:x-)?(?:{_NOUNS})-?)*(?:uu|gu|_)?ids?"
+    rf"(?i:(?:[^\d-]*[_ .]|(?:x-)?(?:{_NOUNS})-?)?(?:uu|gu)?ids?"
     rf"|id[_ ][^\d]+|identifi(?:er|cador)|(?:{_NOUNS})(?:e?s)?)"
     r"|[A-Za-z]*[a-z](?:Id|ID|Uuid|UUID|Guid)"
 ).fullmatch
@@ -31,6 +31,7 @@ _MEASURE = re.compile(r"\d{1,4}[-/.]\d\d?[-/.]\d{1,4}(?:[ T].*)?|\d\d?:\d\d.*|-?
 _NUMBER = re.compile(r"\d+")
 _SEPARATOR = re.compile(r"[\s,;|\"']")
 _NO_VALUE = frozenset(("", "NULL", "null", "\\N"))
+_TOTALS = frozenset(("total", "totals", "totales", "total general", "grand total", "sum", "suma"))
 _LONGEST_NAME = 64
 
 
@@ -93,7 +94,8 @@ class _Reader:
         are_uuids = _are_uuids(_values(sample, column))
         for (number, line), cells in rows():
             value = cells[column] if column < len(cells) else ""
-            if are_uuids and not as_uuid(value) and self._is_stray(value, line, len(cells), witness):
+            is_total = not witness and len(cells) > 1 and value.lower() in _TOTALS and not self._is_known(value)
+            if is_total or (are_uuids and not as_uuid(value) and self._is_stray(value, line, len(cells), witness)):
                 cause = _("la línea {line} no tiene un id donde las demás: «{text}»")
                 raise UnreadableText(self._name, cause.format(line=number, text=clean(line.strip(), _SHOWN)))
             if value not in _NO_VALUE:

@@ -15,12 +15,16 @@ _BARS = "|│║"
 _RULE = re.compile(r"[-=─═+|:┌┬┐├┼┤└┴┘╭╮╰╯╞╪╡╔╦╗╠╬╣╚╩╝ \t]+").fullmatch
 _DASHES = re.compile(r"[-=─═]{2,}")
 _BAR = re.compile(r"(?:^|\s)[|│║](?=\s|$)")
-# Row counts and timings of psql, mysql, sqlcmd and SQL*Plus; the preambles of Excel and Export-Csv; comments.
+# Row counts and timings of psql, mysql, sqlcmd and SQL*Plus; the preambles of Excel and Export-Csv; comments; code fences.
 _NOISE = re.compile(
     r"\(\d+ [^\W\d]+(?: [^\W\d]+)?\)|\d+ rows? (?:in set|selected).*|Empty set.*|no rows selected"
-    r"|(?:Time|Duración): [\d.,]+ ms.*|sep=.|#TYPE .*|# .*"
+    r"|(?:Time|Duración): [\d.,]+ ms.*|sep=.|#TYPE .*|# .*|```\w*"
 ).fullmatch
 _RECORD = re.compile(r"-\[ RECORD \d+ \].*|\*+ \d+\. row \*+").fullmatch
+_INVISIBLE = re.compile("\x1b\\[[0-9;]*[mK]|[\u200b\u200e\u200f\u2060]")  # terminal colours, zero-width marks
+_OPENING = re.compile(r'[\t,;|] ?"')
+_CLOSING = re.compile(r'(?:[^"]|"")*+"(?:[\t,;|]|\s*$)').match
+_CELL_LINES = 100  # of one quoted cell
 _QUOTES = {'"': '"', "'": "'", "“": "”"}
 _PREAMBLE = 20  # lines in which a table's first rule is expected
 
@@ -38,7 +42,7 @@ def find_table(lines: Sequence[str]) -> Table:
     """Recognise JSON, ruled tables and one-field-per-line records; anything else is a table of unknown delimiter."""
 
     def content() -> Iterator[Line]:
-        return ((number, line) for number, line in enumerate(lines, 1) if (text := line.strip()) and not _NOISE(text))
+        return ((number, line) for number, line in _joined(lines) if (text := line.strip()) and not _NOISE(text))
 
     head = [line for line, _count in zip(content(), range(_PREAMBLE), strict=False)]
     if head and head[0][1].lstrip()[0] in "[{" and (table := _json(lines)):
@@ -81,6 +85,21 @@ def by_delimiter(delimiter: str) -> Split:
             return [unquoted(cell) for cell in line.split(delimiter)]
 
     return split
+
+
+def _joined(lines: Sequence[str]) -> Iterator[Line]:
+    """Yield the lines without invisible marks; a quoted CSV cell that spans lines makes them one."""
+    taken = 0
+    for number, line in enumerate(lines, 1):
+        if number <= taken:
+            continue
+        text = line
+        if line.count('"') % 2 and _OPENING.search(line):
+            following = range(number, min(number + _CELL_LINES, len(lines)))
+            last = next((at for at in following if lines[at].count('"') % 2), None)
+            if last is not None and _CLOSING(lines[last]):
+                text, taken = " ".join(lines[number - 1 : last + 1]), last + 1
+        yield number, text if text.isprintable() else _INVISIBLE.sub("", text)
 
 
 def _is_rule(line: str) -> bool:

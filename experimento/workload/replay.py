@@ -15,6 +15,7 @@ _PLAIN = re.compile(r"[0-9]{1,12}(?:\.[0-9]{1,20})?").fullmatch  # most lines: t
 _THOUSANDS = re.compile(r"[1-9][0-9]{0,2},[0-9]{3}").fullmatch
 _COLUMNS = re.compile(r"\s*[\t;|]\s*|,?\s+|,")
 _LATEST = 1e12  # seconds; above any Unix time
+_SPLIT = 200  # characters in which a second column is looked for
 _SHOWN = 40  # characters of a value in a message
 
 
@@ -60,9 +61,9 @@ def _seconds(text: str, has_decimal_comma: bool) -> float:
         seconds = quantities.or_none(quantities.duration, text, high=_LATEST, strict=False)
     if seconds is not None and "\t" not in text and not re.search(r"\d\s+\d", text):
         return seconds
-    cells = _COLUMNS.split(text)
+    cells = _COLUMNS.split(head := text[:_SPLIT])
     if len(cells) > 1:
-        second = re.split(r"\s*[\t;|]\s*|\s+", text)[1:] or cells[1:]
+        second = re.split(r"\s*[\t;|]\s*|\s+", head)[1:] or cells[1:]
         why = _("hay una segunda columna («{value}»); se espera un número de segundos por línea")
         raise ValueError(why.format(value=clean(second[0], _SHOWN)))
     raise ValueError(_("«{value}»: se espera un número de segundos por línea", value=clean(text, _SHOWN)))

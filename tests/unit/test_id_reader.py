@@ -122,6 +122,9 @@ def test_a_table_gives_the_ids_of_the_clean_list(write, kind):
         f'["{A}", "{B}"]',
         f'{{"ids": ["{A}", "{B}"]}}',
         f"{A}\n-----\n{B}",
+        f"```csv\n{A},new\n{B},new\n```",
+        f"\x1b[32m{A}\x1b[0m\n{B}\u200b",
+        f'{A},"two\n\n""long"" lines",new\n{B},one,new',
         f"\nId\n--\n{A}\n{B}\n\n",  # PowerShell
     ],
 )
@@ -180,6 +183,11 @@ def test_a_remark_among_uuids_is_refused_unless_nobody_asks_for_it(last):
     with pytest.raises(UnreadableText, match=f"la línea 3 no tiene un id donde las demás: «{last}»"):
         read(text)
     assert read(text, witness=True)[:2] == [A, B]
+
+
+def test_a_total_row_is_refused():
+    with pytest.raises(UnreadableText, match=r"la línea 4 .*«Total,3»"):
+        read("id,items\nA-1,1\nA-2,2\nTotal,3")
 
 
 def test_a_uuid_out_of_its_column_is_refused():
