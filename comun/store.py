@@ -18,6 +18,7 @@ from comun.reasons import reason
 from comun.sentinel import SentinelLoginRefused, way_to
 
 OUTBOX = "suite:outbox"  # sorted set: id → time of the next attempt by CLOCK, microseconds
+FORMAT = "suite:format"  # string: the version of these keys; absent means 1, and only a later version writes it
 CLOCK = "suite:clock"  # string: microseconds; goes on only while a leader looks, see comun/outbox.py
 WRITERS = "suite:writers:"  # + writer: string with expiry: the number of its last write
 ATTEMPTS = "suite:attempts"  # hash: id → times it was re-sent

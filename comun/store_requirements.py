@@ -9,7 +9,7 @@ from typing import Any
 
 import redis
 
-from comun import store
+from comun import entries, formats, store
 from comun.addresses import is_rabbitmq
 from comun.errors import ConfigurationError
 from comun.language import _
@@ -48,6 +48,14 @@ def check(settings: Settings, *, timeout: float = 2.0) -> None:
     if not is_rabbitmq(settings.broker_url):
         replicas = settings.store_replicas if settings.store == settings.broker_url else 0
         _check_server(settings.broker_url, is_broker=True, replicas=replicas, timeout=timeout)
+    with store.connect(settings.store, timeout=timeout) as client:
+        check_format(client)
+
+
+def check_format(client: redis.Redis) -> None:
+    """Raise NewerFormat if a later release has changed the store's keys. Raises StoreUnavailable."""
+    found = entries.answer(client, "GET", store.FORMAT)
+    formats.check_version(f"broker ({store.FORMAT})", found, formats.BROKER_VERSION)
 
 
 def probes(*, is_broker: bool, replicas: int = 0, database: int = 0) -> Iterator[list[str]]:
