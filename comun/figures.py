@@ -5,14 +5,15 @@ from math import floor
 
 from babel import Locale, numbers
 
-from comun.language import current
+from comun.language import current, message
 
 THIN = "\u202f"  # narrow no-break space: between thousands, and before a unit
 
 
 def decimal(value: float, places: int) -> str:
     """Write a number with so many decimals, thousands apart."""
-    return _written(value, "#,##0." + "0" * places if places else "#,##0")
+    text = _written(value, "#,##0." + "0" * places if places else "#,##0")
+    return message(text, decimal, value=_plain(value), places=places)
 
 
 def count(value: float | None) -> str:
@@ -22,7 +23,7 @@ def count(value: float | None) -> str:
 
 def figure(value: float) -> str:
     """Write a number with as many decimals as it has, up to three."""
-    return _written(value, "#,##0.###")
+    return message(_written(value, "#,##0.###"), figure, value=_plain(value))
 
 
 def percent(share: float | None, digits: int = 2) -> str:
@@ -32,7 +33,14 @@ def percent(share: float | None, digits: int = 2) -> str:
     scale = 10**digits
     cut = floor(round(share * 100 * scale, 6)) / scale  # 0.29 × 100 is short of 29 in binary
     cut = min(cut, 100 - 1 / scale) if share < 1 else cut
-    return _written(cut, "#,##0." + "#" * digits) + _sign(current())
+    return message(
+        _written(cut, "#,##0." + "#" * digits) + _sign(current()), percent, share=float(share), digits=digits
+    )
+
+
+def _plain(value: float) -> float:
+    """Convert NumPy's numbers, which JSON cannot hold."""
+    return value if isinstance(value, int) else float(value)
 
 
 def _written(value: float, pattern: str) -> str:

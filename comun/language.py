@@ -11,6 +11,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from contextvars import ContextVar
 from functools import lru_cache
+from numbers import Integral
 from pathlib import Path
 
 from comun.installation import MODULE_COMMAND, invoked_command
@@ -20,6 +21,7 @@ LOCALE = Path(__file__).resolve().parent / "locale"
 # Domains: our texts and those of the pages' scripts, which are Spanish; those of click, which are English.
 OURS, PAGES, CLICKS = "suite", "pages", "click"
 OPTION = "--lang"
+AMOUNT = "plural"  # the value of a Message that chooses between singular and plural
 # As gettext looks them up: a list of languages first, then the locale.
 VARIABLES = ("LANGUAGE", "LC_ALL", "LC_MESSAGES", "LANG")
 COMMAND_VARIABLE = "EXPERIMENTO_COMMAND"  # the command as the user typed it, inherited by child processes
@@ -80,14 +82,56 @@ def choose(words: "list[str]", environment: "Mapping[str, str]") -> str:
     return LANGUAGES[0]
 
 
+class Message(str):
+    """Text in one language that remembers what it was made of, so that it can be stored as a code and arguments.
+
+    `source` is the untranslated text, its singular and plural, or the function that formatted the `values`.
+    """
+
+    source: object
+    values: "dict[str, object]"
+
+
+def message(text: str, source: object, **values: object) -> Message:
+    """Attach its source and values to a text."""
+    return _message(text, source, values)
+
+
+def _message(text: str, source: object, values: "dict[str, object]") -> Message:
+    made = Message(text)
+    made.source, made.values = source, {name: _argument(value) for name, value in values.items()}
+    return made
+
+
+def _argument(value: object) -> object:
+    """Reduce a value to text or a number: a message must not keep an exception and its frames alive."""
+    if isinstance(value, (str, float)):
+        return value
+    return int(value) if isinstance(value, Integral) else text_of(value)
+
+
+def text_of(value: object) -> str:
+    """Return `str(value)`; for an exception that was raised with a Message, that Message."""
+    text = str(value)
+    first = value.args[0] if isinstance(value, BaseException) and value.args else value
+    return first if isinstance(first, Message) and first == text else text
+
+
+def joined(*parts: str) -> str:
+    """Concatenate texts; unlike `+`, the result remembers its parts."""
+    return _message("".join(parts), joined, {str(place): part for place, part in enumerate(parts)})
+
+
 def _(text: str, **values: object) -> str:
     """Say a text in the language in use, with its values in their places."""
-    return _fill(_catalogue(current()).gettext(text), values)
+    return _message(_fill(_catalogue(current()).gettext(text), values), text, values)
 
 
 def ngettext(one: str, many: str, number: float, **values: object) -> str:
     """Say a text for one thing or for many, with its values in their places."""
-    return _fill(_catalogue(current()).ngettext(one, many, int(number) if number == int(number) else 2), values)
+    amount = int(number) if number == int(number) else 2
+    text = _fill(_catalogue(current()).ngettext(one, many, amount), values)
+    return _message(text, (one, many), {**values, AMOUNT: amount})
 
 
 def _fill(text: str, values: "dict[str, object]") -> str:

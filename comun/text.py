@@ -2,6 +2,8 @@
 
 import re
 
+from comun.language import text_of
+
 SHOWN = 500  # characters of one foreign text
 # What a terminal obeys, what ends or reorders a line, what nobody sees and what no encoding can write:
 # C0 (with CR, LF, TAB and ESC), DEL and C1, line and paragraph separators, bidirectional controls, invisible
@@ -27,6 +29,8 @@ def clean(value: object, limit: int = SHOWN) -> str:
     shown = text[:limit]
     if not _is_plain(shown):
         shown = _CONTROLS.sub(_escaped, shown)
+    if shown == text:
+        return text  # the same object: a Message keeps its source
     return f"{shown}… (+{rest})" if rest > 0 else shown
 
 
@@ -60,7 +64,7 @@ def _is_plain(text: str) -> bool:
 
 def _text(value: object) -> str:
     try:
-        return value if isinstance(value, str) else str(value)
+        return value if isinstance(value, str) else text_of(value)
     except Exception:  # noqa: BLE001 an exception whose own text fails
         return f"<{type(value).__name__}>"
 
