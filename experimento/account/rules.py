@@ -160,7 +160,7 @@ class Rules:
             if task.replaced and ignoring and not self._may_hide_any(ids):
                 return _Rank.CONSEQUENCE, Ending(Fate.LOST, Cause.IGNORED, ignoring, task.name)
             cause = Cause.REPLACEMENT_UNSENT if task.replaced else Cause.RETRY_UNSENT
-            fate = Fate.INCOMPLETE if self._may_hide_any(ids) else Fate.LOST
+            fate = Fate.LOST if task.has_canvas and not self._may_hide_any(ids) else Fate.INCOMPLETE
         else:
             cause = Cause.PUBLICATION_FAILED
             if self._may_hide(task) or self.workflow.has_namesake(task_id, ids):
