@@ -13,6 +13,7 @@ from comun.queues import Queues
 
 KEPT = 10_000  # letters; older ones fall off
 LONGEST = 255  # characters of the other fields
+_RAW = "application/octet-stream"  # the content type of an entry that is no message: its body is the whole entry
 
 
 class DeadLetters:
@@ -71,16 +72,60 @@ class DeadLetters:
 
         In between it is in both: sent twice, it does no harm (promise P3).
         """
-        queues.put([(letter["queue"], base64.b64decode(letter["entry"]))])
+        queues.put([(letter["queue"], entry_of(letter))])
         self.remove(letter)
 
 
+def is_cut(letter: dict[str, Any]) -> bool:
+    """Tell whether only the beginning of a letter's message was kept."""
+    return bool(len(base64.b64decode(letter["entry" if "entry" in letter else "body"])) < letter["bytes"])
+
+
+def entry_of(letter: dict[str, Any]) -> bytes:
+    """Return a letter's queue entry. The first release kept the body only: its envelope is rebuilt as it did."""
+    if "entry" in letter:
+        return base64.b64decode(letter["entry"])
+    if letter["content_type"] == _RAW and not letter["task"]:
+        return base64.b64decode(letter["body"])
+    headers = {"lang": "py", "task": letter["task"], "id": letter["id"], "root_id": letter["id"], "retries": 0}
+    message = {
+        "body": letter["body"],
+        "content-type": letter["content_type"],
+        "content-encoding": "utf-8" if letter["content_type"] == "application/json" else "binary",
+        "headers": headers if letter["task"] else {},
+        "properties": {
+            "body_encoding": "base64",
+            "correlation_id": letter["id"],
+            "delivery_info": {"exchange": "", "routing_key": letter["queue"]},
+            "delivery_mode": 2,
+            "delivery_tag": letter["id"] or "dead-letter",
+            "priority": 0,
+        },
+    }
+    return json.dumps(message).encode()
+
+
+def exported(letter: dict[str, Any]) -> dict[str, Any]:
+    """Return a letter with `entry`, `body` (both base64) and `content_type`, whichever of them it was stored with."""
+    if "entry" not in letter:
+        return {**letter, "entry": base64.b64encode(entry_of(letter)).decode()}
+    try:
+        message = json.loads(entry_of(letter))
+        body, content_type = entries.text(message["body"]), entries.text(message["content-type"])
+        is_encoded = message["properties"].get("body_encoding") == "base64"
+        raw = base64.b64decode(body, validate=True) if is_encoded else body.encode()
+    except entries.BAD:
+        return {**letter, "content_type": _RAW, "body": letter["entry"]}
+    return {**letter, "content_type": content_type, "body": base64.b64encode(raw).decode()}
+
+
 def _letter(text: str) -> dict[str, Any]:
-    """Decode a letter as `bury` wrote it, so that it is found again to be removed."""
+    """Decode a letter as any release's `bury` wrote it, so that it is found again to be removed."""
     letter = cast("dict[str, Any]", json.loads(text))
     entries.moment(letter["at"])
-    words = [letter[word] for word in ("reason", "queue", "task", "id", "entry")]
-    base64.b64decode(letter["entry"], validate=True)
+    content = ("entry",) if "entry" in letter else ("body", "content_type")
+    words = [letter[word] for word in ("reason", "queue", "task", "id", *content)]
+    base64.b64decode(letter[content[0]], validate=True)
     typed = all(isinstance(word, str) for word in words) and type(letter["bytes"]) is int
     if not typed or json.dumps(letter) != text:
         raise ValueError("not a dead letter")

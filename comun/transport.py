@@ -16,7 +16,7 @@ from typing import Any
 from kombu.transport import TRANSPORT_ALIASES, redis, virtual
 from redis.exceptions import ResponseError
 
-from comun import remote, store
+from comun import legacy_unacked, remote, store
 from comun.envelope import AS_IT_IS, ENTRY_KEPT, LARGEST, refused, unwrap
 from comun.errors import MalformedMessage
 from comun.language import _
@@ -142,6 +142,8 @@ class Channel(redis.Channel):
         _abandoned.update(_held)
         _held.clear()
         self.restore_unheard()
+        with suppress(ResponseError), self.conn_or_acquire() as client:  # a refusal is tried again at the next start
+            legacy_unacked.requeue(client)
         return _held
 
     @cached_property

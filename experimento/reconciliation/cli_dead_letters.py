@@ -1,22 +1,22 @@
 """`python -m experimento dead-letters`: see the messages no worker could handle, send them again or drop them."""
 
-import base64
 import json
 import sys
 from datetime import datetime
 from typing import Any
 
 import click
-from rich.markup import escape
 from rich.table import Table
+from rich.text import Text
 
 from comun import entries, queues, store
-from comun.dead_letters import DeadLetters
+from comun.dead_letters import DeadLetters, exported, is_cut
 from comun.figures import count
 from comun.language import _, ngettext
 from comun.messages import QUEUES
 from comun.queues import Queues
 from comun.settings import Settings
+from comun.store_requirements import check_format
 from comun.text import clean
 from experimento.exits import Exit
 from experimento.retold import retold
@@ -51,6 +51,7 @@ def command(replaying: bool, dropping: bool, yes: bool, as_json: bool) -> Exit:
     client = store.connect(suite.store, timeout=10)
     box = DeadLetters(client)
     with explained(suite, settings), entries.noted() as unreadable:
+        check_format(client)
         letters = box.peek()
     if unreadable and not dropping:
         others = unreadable.total()
@@ -62,7 +63,7 @@ def command(replaying: bool, dropping: bool, yes: bool, as_json: bool) -> Exit:
         )
         click.echo(told, err=True)
     if as_json:
-        click.echo(json.dumps(letters, indent=1))  # ASCII: \u for whatever a terminal would obey
+        click.echo(json.dumps([*map(exported, letters)], indent=1))  # ASCII: \u for whatever a terminal would obey
     elif not letters and not (dropping and unreadable):
         click.echo(_("No hay mensajes inválidos."))
     elif replaying:
@@ -101,7 +102,7 @@ def _replay(queues: Queues, letters: list[Letter], box: DeadLetters, yes: bool) 
 
 def _obstacle(letter: Letter) -> str | None:
     """Say why a letter cannot be sent again, or None."""
-    if len(base64.b64decode(letter["entry"])) < letter["bytes"]:
+    if is_cut(letter):
         return _("se guardó recortado")
     if letter["queue"] not in QUEUES:
         return _("su cola no es de la suite")
@@ -146,7 +147,7 @@ def _table(letters: list[Letter]) -> Table:
         told = _("No se puede reenviar: {note}", note=note)
         table.add_row(
             _time(letter),
-            "\n".join((reason, f"[yellow]{told}[/]")) if note else reason,
+            Text.assemble(reason, "\n", (told, "yellow")) if note else reason,
             _cell(letter["queue"]),
             _cell(letter["task"]),
             count(letter["bytes"]),
@@ -160,5 +161,5 @@ def _reason(letter: Letter) -> str:
     return f"{kind}{separator}{retold(sentence)}"
 
 
-def _cell(value: object) -> str:
-    return escape(clean(value)) or "—"
+def _cell(value: object) -> Text:
+    return Text(clean(value) or "—")
