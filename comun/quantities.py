@@ -9,6 +9,7 @@ is for the caller to check). `strict=False` takes the decimal reading, for text 
 import re
 from collections.abc import Callable, Iterable, Mapping
 from decimal import Decimal
+from functools import partial
 from math import inf
 from typing import ParamSpec, TypeVar
 
@@ -16,6 +17,7 @@ from comun.language import _
 
 P = ParamSpec("P")
 T = TypeVar("T")
+U = TypeVar("U")
 
 MAX_LENGTH = 100  # characters of one quantity
 _MAX_VALUE = 10**30
@@ -82,13 +84,13 @@ def number(value: object, *, high: float = inf, strict: bool = True) -> float:
     return float(_scaled(value, {"": 1}.get, high, strict, lambda: _("un número, como 10 o 0.5"), signed=True))
 
 
-def count(value: object) -> int:
+def count(value: object, *, strict: bool = True) -> int:
     """Read a whole number: `10`, `10 000`, `1_000`, `1,000,000`, `1e6`."""
     text = _text(value)
     term = _TERM(text)
     readings = _readings(term[1]) if term and not term[2] else []
     whole = [reading for reading in readings if reading == reading.to_integral_value()]
-    if len(whole) > 1:
+    if strict and len(whole) > 1:
         raise AmbiguousQuantity(text, *map(spelled, whole))
     if not whole:
         raise QuantityError(_("un número entero, como 10"))
@@ -136,21 +138,14 @@ def time_range(value: object, *, high: float = inf, strict: bool = True) -> tupl
 
     An end without a unit is in seconds or in the unit of the other end: `1-2min` is ambiguous.
     """
-    text = _text(value)
-    ends = [end.strip() for end in _RANGE_MARK.split(text)]
-    readings: dict[tuple[float, float], str] = {}
-    if len(ends) == 2:
-        units = [term[2] for end in ends for term in _TIME_TERM.finditer(end)]
-        for unit in ("s", *units[-1:]) if strict else ("s",):
-            start, end = (each + unit if (term := _TERM(each)) and not term[2] else each for each in ends)
-            first, last = (or_none(duration, each, high=high, strict=strict) for each in (start, end))
-            if first is not None and last is not None and first < last:
-                readings.setdefault((first, last), f"{start}-{end}")
-    if len(readings) > 1:
-        raise AmbiguousQuantity(text, *readings.values())
-    if not readings:
-        raise QuantityError(_("desde cuándo hasta cuándo, como 30s-40s"))
-    return next(iter(readings))
+    read = partial(duration, high=high, strict=strict)
+    readings = {span: text for span, text in _ranges(value, read, "s", strict).items() if span[0] < span[1]}
+    return _only(value, readings, _("desde cuándo hasta cuándo, como 30s-40s"))
+
+
+def rate_range(value: object) -> tuple[float, float]:
+    """Read two rates, in any order, as events per second: `10/s..200/s`, `10..200/s`. `10..600/min` is ambiguous."""
+    return _only(value, _ranges(value, rate, "/s", True), _("un ritmo, como 200/s o 600/min"))
 
 
 def listed(text: str, read: Callable[[str], T]) -> list[T]:
@@ -161,11 +156,19 @@ def listed(text: str, read: Callable[[str], T]) -> list[T]:
     items: list[T] = []
     for chunk in _LIST_MARK.split(text):
         pieces = chunk.split(",")
-        try:
-            items += [read(piece) for piece in pieces]
-        except QuantityError:
-            items.append(read(chunk))
+        items += map(read, pieces if all(_is_valid(read, piece) for piece in pieces) else [chunk])
     return items
+
+
+def pair(text: str, marks: str, read_first: Callable[[str], T], read_second: Callable[[str], U]) -> tuple[T, U]:
+    """Read two quantities around one of the `marks`, which may also occur within them: `1,5ms,20ms`, `50 /s 30 s`."""
+    readings: dict[tuple[T, U], str] = {}
+    for place, char in enumerate(text if len(text) <= 3 * MAX_LENGTH else ""):
+        if char in marks:
+            before, after = text[:place], text[place + 1 :]
+            if _is_valid(read_first, before) and _is_valid(read_second, after):
+                readings.setdefault((read_first(before), read_second(after)), f"({before}; {after})")
+    return _only(text, readings, _("dos valores"))
 
 
 def choice(value: object, allowed: Iterable[str]) -> str:
@@ -206,6 +209,38 @@ def spelled(value: float | Decimal) -> str:
     text = f"{Decimal(str(value)):f}"
     text = text.rstrip("0").rstrip(".") if "." in text else text
     return f"{text}0" if "." in text and _GROUPED(text.lstrip("-")) else text
+
+
+def _ranges(value: object, read: Callable[[str], float], default: str, strict: bool) -> dict[tuple[float, float], str]:
+    """Return the readings of a range with their spellings: an end without a unit gets the default or the other's."""
+    ends = [end.strip() for end in _RANGE_MARK.split(_text(value))]
+    terms = [term for end in ends if (term := _TERM(end))]
+    readings: dict[tuple[float, float], str] = {}
+    if len(ends) == len(terms) == 2:
+        units = [term[2] for term in terms if term[2] and not any(map(str.isdigit, term[2]))]  # `1h30m` has no one unit
+        for unit in (default, *units) if strict else (default,):
+            start, end = (term[0] if term[2] else term[1] + unit for term in terms)
+            first, last = or_none(read, start), or_none(read, end)
+            if first is not None and last is not None:
+                readings.setdefault((first, last), f"{start}..{end}" if read is rate else f"{start}-{end}")
+    return readings
+
+
+def _only(value: object, readings: Mapping[T, str], expected: str) -> T:
+    """Return the single reading of a value; `readings` maps each one to its spelling."""
+    if len(readings) > 1:
+        raise AmbiguousQuantity(str(value), *list(readings.values())[:2])
+    if not readings:
+        raise QuantityError(expected)
+    return next(iter(readings))
+
+
+def _is_valid(read: Callable[[str], object], text: str) -> bool:
+    """Tell whether a text has at least one reading."""
+    try:
+        return or_none(read, text) is not None
+    except AmbiguousQuantity:
+        return True
 
 
 def _text(value: object) -> str:

@@ -47,7 +47,7 @@ class Chosen:
             self._looked = time.monotonic()
             try:
                 if choice := read(self._client):
-                    self._now = (parse(choice.model) if choice.model else self._own, choice.since)
+                    self._now = (parse(choice.model, strict=False) if choice.model else self._own, choice.since)
                     self._portion = self._portion_of(self._now[0]) if choice.model else choice.portion
                 elif self._answers:
                     self.start()
@@ -102,7 +102,7 @@ def forget(client: redis.Redis) -> None:
 def _choice(text: str) -> Choice:
     found: dict[str, Any] = json.loads(text)
     model, shown, configured = (entries.text(found[name]) for name in ("model", "shown", "configured"))
-    if model and not isinstance(parse(model), Model):
+    if model and not isinstance(parse(model, strict=False), Model):
         raise ValueError("not a simulated receptor")
     expected = found["expected"]
     if expected is not None and not 0 <= float(expected) <= 1:

@@ -8,11 +8,13 @@ A simulated model, `bernoulli?p=0.9&seed=7`, `outages?mtbf=60s&mttr=6s` or `sche
 import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
+from functools import partial
 from typing import ClassVar, NamedTuple
 from urllib.parse import parse_qsl, urlencode, urlsplit
 
-from comun.durations import seconds_of
+from comun import quantities
 from comun.language import N_, _
+from comun.quantities import or_none
 
 WEB = ("http", "https")
 COMPONENTS = (*WEB, "tcp", "redis", "rediss", "python")
@@ -83,13 +85,15 @@ class Component:
         return re.sub(r"//[^/]*@", "//***@", self.target.partition("?")[0])
 
 
-def parse(text: str) -> Model | Component:
+def parse(text: str, *, strict: bool = True) -> Model | Component:
     """Read a spelling of what stands behind the receptor. Raises ValueError with the sentence that says what is wrong.
+
+    `strict=False` is for a stored model: an ambiguous quantity keeps the reading that it was stored with.
 
     >>> parse("outages?mtbf=60s&mttr=6s&seed=7").mttr
     6.0
     """
-    kind = re.split("[:?]", text)[0]
+    kind = re.split("[:?]", text)[0].lower()
     if kind in COMPONENTS:
         return _component(text, kind)
     if kind not in OF_MODEL or text[len(kind) : len(kind) + 1] not in ("", "?"):
@@ -115,10 +119,10 @@ def parse(text: str) -> Model | Component:
         kind,
         seed=_whole(given, "seed", 2**63 - 1),
         p=_share(given, "p", 0.9),
-        mtbf=_time(given, "mtbf", 60.0),
-        mttr=_time(given, "mttr", 6.0),
-        down=_spans(given.get("down", "10s-20s")) if kind == "schedule" else (),
-        latency=_latency(given["latency"]) if "latency" in given else None,
+        mtbf=_time(given, "mtbf", 60.0, strict=strict),
+        mttr=_time(given, "mttr", 6.0, strict=strict),
+        down=_spans(given.get("down", "10s-20s"), strict) if kind == "schedule" else (),
+        latency=_latency(given["latency"], strict) if "latency" in given else None,
         hang=_share(given, "hang", 0.0),
         malformed=_share(given, "malformed", 0.0),
     )
@@ -137,7 +141,7 @@ def portion(model: Model | Component, timeout: float, concurrency: int) -> int |
 
 def _component(text: str, kind: str) -> Component:
     if kind == "python":
-        target, _mark, query = text.removeprefix("python:").partition("?")
+        target, _mark, query = text[len("python:") :].partition("?")
         given = _options(_pairs(query))
         if not re.fullmatch(r"\w+(\.\w+)*:\w+", target) or given.keys() - {"timeout"}:
             raise ValueError(_("python:paquete.módulo:función, quizá con ?timeout=2s"))
@@ -174,26 +178,31 @@ def _options(pairs: Iterable[tuple[str, str]]) -> dict[str, str]:
 
 
 def _whole(given: Mapping[str, str], name: str, high: int) -> int:
-    text = given.get(name, "0")
-    if not (text.isascii() and text.isdecimal() and len(text) < 20 and int(text) <= high):
+    number = or_none(quantities.count, given.get(name, 0))
+    if number is None or not 0 <= number <= high:
         raise ValueError(_(_WRONG, name=name, wanted=_("un número entero")))
-    return int(text)
+    return number
 
 
 def _share(given: Mapping[str, str], name: str, otherwise: float) -> float:
-    if name not in given:
-        return otherwise
-    found = re.fullmatch(r"(\d+(?:\.\d+)?)(%?)", given[name], re.ASCII)
-    share = float(found[1]) / (100 if found[2] else 1) if found else -1.0
-    if not 0 <= share <= 1:
+    share = or_none(quantities.share, given.get(name, otherwise))
+    if share is None or share > 1:
         raise ValueError(_(_WRONG, name=name, wanted=_("una parte de 0 a 1, como 0.9 o 90%")))
     return share
 
 
-def _time(given: Mapping[str, str], name: str, otherwise: float, low: float = 0.1, high: float = LONGEST) -> float:
+def _time(
+    given: Mapping[str, str],
+    name: str,
+    otherwise: float,
+    low: float = 0.1,
+    high: float = LONGEST,
+    *,
+    strict: bool = True,
+) -> float:
     if name not in given:
         return otherwise
-    seconds = seconds_of(given[name])
+    seconds = or_none(quantities.duration, given[name], high=high, strict=strict)
     if seconds is None or not low <= seconds <= high:
         wanted = _("un tiempo entre {low:g}s y {high:.10g}s, como 5s o 2min", low=low, high=high)
         raise ValueError(_(_WRONG, name=name, wanted=wanted))
@@ -204,30 +213,29 @@ def _timeout(given: Mapping[str, str]) -> float | None:
     return _time(given, "timeout", 0.0, *TIMEOUTS) if "timeout" in given else None
 
 
-def _spans(text: str) -> tuple[tuple[float, float], ...]:
-    ends = [tuple(map(seconds_of, span.split("-"))) for span in text.split(",")]
-    spans = tuple((span[0], span[1]) for span in ends if len(span) == 2 and None not in span)
-    if len(spans) < len(ends) or any(start >= end for start, end in spans):  # type: ignore[operator]
+def _spans(text: str, strict: bool) -> tuple[tuple[float, float], ...]:
+    spans = or_none(quantities.listed, text, partial(quantities.time_range, strict=strict))
+    if spans is None:
         raise ValueError(_(_WRONG, name="down", wanted=_("intervalos desde que se fija, como 10s-20s,1min-2min")))
-    return spans  # type: ignore[return-value]
+    return tuple(spans)
 
 
-def _latency(text: str) -> Latency:
-    found = re.fullmatch(r"(\w+)\(([^,()]+)(?:,([^,()]+))?\)", text)
+def _latency(text: str, strict: bool) -> Latency:
+    found = re.fullmatch(r"\s*(\w+)\s*\(([^()]+)\)\s*", text)
     if found is None:
-        return Latency("constant", _time({"latency": text}, "latency", 0.0, 0.0, TIMEOUTS[1]))
-    kind, first, second = found.groups()
-    seconds = seconds_of(first)
-    sigma = re.fullmatch(r"\s*\d+(\.\d+)?\s*", second or "", re.ASCII)
-    other = (float(second) if sigma else None) if kind == "lognormal" else seconds_of(second or "")
-    if (
-        LATENCIES.get(kind) == 1 + (second is not None)
-        and seconds is not None
-        and (second is None or other is not None)
-    ):
-        return Latency(kind, seconds, other or 0.0)
-    wanted = _("un tiempo, o lognormal(5ms,0.5), uniform(5ms,20ms) o exponential(5ms)")
-    raise ValueError(_(_WRONG, name="latency", wanted=wanted))
+        return Latency("constant", _time({"latency": text}, "latency", 0.0, 0.0, TIMEOUTS[1], strict=strict))
+    kind, arguments = found[1].lower(), found[2]
+    read_time = partial(quantities.duration, high=TIMEOUTS[1], strict=strict)
+    read_second = partial(quantities.number, strict=False) if kind == "lognormal" else read_time  # no sigma is 1,500
+    figures: tuple[float | None, float] | None = None
+    if LATENCIES.get(kind) == 1:
+        figures = or_none(read_time, arguments), 0.0
+    elif kind in LATENCIES:
+        figures = or_none(quantities.pair, arguments, ",;", read_time, read_second)
+    if figures is None or figures[0] is None or figures[1] < 0:
+        wanted = _("un tiempo, o lognormal(5ms,0.5), uniform(5ms,20ms) o exponential(5ms)")
+        raise ValueError(_(_WRONG, name="latency", wanted=wanted))
+    return Latency(kind, figures[0], figures[1])
 
 
 def _named(names: object) -> str:

@@ -4,7 +4,6 @@ import ipaddress
 import os
 from collections.abc import Callable, Mapping, MutableMapping
 from dataclasses import dataclass, field, fields, replace
-from decimal import Decimal
 from pathlib import Path
 from typing import Any, TypeVar
 from urllib.parse import urlsplit
@@ -114,8 +113,7 @@ class Settings:
 
     @property
     def receptor(self) -> Model | Component:
-        share = Decimal(str(self.receptor_availability)).normalize()  # written in full: the grammar knows no 1e-05
-        coin = f"bernoulli?p={share:f}&seed={self.receptor_seed}"
+        coin = f"bernoulli?p={quantities.spelled(self.receptor_availability)}&seed={self.receptor_seed}"
         return parse(self.receptor_model or coin)
 
     @property

@@ -1,14 +1,18 @@
-"""Quantities as a person types them on a command line: times, and rates of requests."""
+"""Click parameter types for quantities; `comun.quantities` reads the text."""
 
-from typing import Any
+from collections.abc import Callable
+from functools import partial
+from typing import Any, TypeVar
 
 import click
 
-from comun.durations import rate_of, seconds_of
+from comun import quantities
 from comun.figures import THIN, count, decimal
 from comun.language import _
 
-_SLOWEST, _FASTEST = 0.001, 100_000  # requests a second
+T = TypeVar("T")
+
+SLOWEST, FASTEST = 0.001, 100_000  # requests a second
 
 
 class Seconds(click.ParamType[float]):
@@ -20,9 +24,7 @@ class Seconds(click.ParamType[float]):
         self._low, self._high = low, high
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> float:
-        if isinstance(value, float):
-            return value
-        seconds = seconds_of(str(value))
+        seconds = _read(partial(quantities.duration, high=self._high), value)
         if seconds is None or not self._low <= seconds <= self._high:
             low, high = (f"{_shown(limit)}{THIN}s" for limit in (self._low, self._high))
             self.fail(
@@ -42,11 +44,9 @@ class Rate(click.ParamType[float]):
     name = _("ritmo")
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> float:
-        if isinstance(value, float):
-            return value
-        rate = rate_of(str(value))
-        if rate is None or not _SLOWEST <= rate <= _FASTEST:
-            low, high = _shown(_SLOWEST), _shown(_FASTEST)
+        rate = _read(partial(quantities.rate, high=FASTEST), value)
+        if rate is None or not SLOWEST <= rate <= FASTEST:
+            low, high = _shown(SLOWEST), _shown(FASTEST)
             self.fail(
                 _(
                     "«{value}» debe ser un ritmo entre {low}/s y {high}/s, como 200/s o 600/min.",
@@ -56,6 +56,29 @@ class Rate(click.ParamType[float]):
                 )
             )
         return rate
+
+
+class Count(click.IntRange):
+    """A whole number within limits, such as `10 000` or `1e6`."""
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        number = _read(quantities.count, value)
+        return super().convert(value if number is None else number, param, ctx)
+
+
+class Choice(click.Choice[str]):
+    """One of some words, in any case."""
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
+        return super().convert(quantities.or_none(quantities.choice, value, self.choices) or value, param, ctx)
+
+
+def _read(reader: Callable[[Any], T], value: object) -> T | None:
+    """Return the quantity, or None if it is invalid. Raises BadParameter if it is ambiguous."""
+    try:
+        return quantities.or_none(reader, value)
+    except quantities.AmbiguousQuantity as exc:
+        raise click.BadParameter(f"{exc}.") from None
 
 
 def _shown(limit: float) -> str:

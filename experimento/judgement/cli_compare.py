@@ -18,6 +18,7 @@ from experimento.judgement.history import SHORTEST, latest
 from experimento.judgement.measures import measure
 from experimento.judgement.options import form, written
 from experimento.judgement.repetition import LEAST, compare_runs
+from experimento.quantities import Choice
 from experimento.runs import records, run_folder
 from experimento.runs.run_folder import Run
 from experimento.screen import painter
@@ -26,7 +27,7 @@ _LONGEST = 4_000  # characters of what is said of one aspect
 _AFTER = "experimento.after"  # how many arguments stand after `--`
 
 
-class _Aspects(click.Choice[str]):
+class _Aspects(Choice):
     """Aspects by their names, which are taken in every language: what a script says goes on in another one."""
 
     def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> str:
@@ -75,7 +76,7 @@ class _Sides(click.Command):
     """),
 )
 @click.argument("runs", metavar="A... [--] B...", type=click.Path(path_type=Path), nargs=-1, required=True)
-@form(type=click.Choice(list(comparison_report.FORMATS)))
+@form(type=Choice(list(comparison_report.FORMATS)))
 @click.option(
     "--changed",
     multiple=True,

@@ -29,7 +29,8 @@ def requirements_of(run: Run) -> tuple[Requirement, ...]:
     The default ones leave out `lost==0` for a system that has no evidence besides the client's view.
     """
     if texts := run.plan.get("requirements"):
-        return tuple(parse(text, (*run.hops, *run.plan.get("declared_hops", ()))) for text in texts)
+        hops = (*run.hops, *run.plan.get("declared_hops", ()))
+        return tuple(parse(text, hops, strict=False) for text in texts)
     return tuple(each for each in usual() if run.expects_reconciliation or each.kind is not Kind.COUNT)
 
 

@@ -1,6 +1,5 @@
 """The longest outage that a verdict has to hold against, as a person declares it: `20` requests or `5s`. Pure."""
 
-import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 from math import ceil
@@ -9,12 +8,11 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from comun.durations import seconds_of
+from comun import quantities
 from comun.errors import ConfigurationError
 from comun.figures import count
 from comun.language import _
 
-_REQUESTS = re.compile("[0-9]{1,7}").fullmatch
 _MOST = 1_000_000
 _SHORTEST, _LONGEST = 0.001, 86_400  # seconds; no load lasts longer than a day
 
@@ -28,14 +26,21 @@ class Outage:
     seconds: float | None = None
 
 
-def parse(text: str) -> Outage:
-    """Read an outage: a whole number of requests, or a time with its unit. Raises ConfigurationError."""
+def parse(text: str, *, strict: bool = True) -> Outage:
+    """Read an outage: a whole number of requests, or a time with its unit. Raises ConfigurationError.
+
+    `strict=False` is for stored text, in which `1.500s` is a decimal.
+    """
     text = text.strip()
-    if _REQUESTS(text):
-        if 1 <= int(text) <= _MOST:
-            return Outage(text, requests=int(text))
-    elif text[-1:].isalpha() and (seconds := seconds_of(text)) and _SHORTEST <= seconds <= _LONGEST:
-        return Outage(text, seconds=seconds)
+    try:
+        if quantities.has_unit(text):
+            seconds = quantities.or_none(quantities.duration, text, high=_LONGEST, strict=strict)
+            if seconds and _SHORTEST <= seconds <= _LONGEST:
+                return Outage(text, seconds=seconds)
+        elif (requests := quantities.or_none(quantities.count, text)) and 1 <= requests <= _MOST:
+            return Outage(text, requests=requests)
+    except quantities.AmbiguousQuantity as exc:
+        raise ConfigurationError(_("corte: {why}", why=exc)) from None
     raise ConfigurationError(
         _(
             "corte «{outage}»: se espera un número de peticiones de 1 a {most}, como 20, o un tiempo de 1ms a 24h, "
@@ -49,7 +54,7 @@ def parse(text: str) -> Outage:
 def declared(plan: Mapping[str, Any]) -> Outage | None:
     """Return the outage that a run's `run.json` declares, if it does. Raises ConfigurationError."""
     text = plan.get("outage")
-    return None if text is None else parse(text)
+    return None if text is None else parse(text, strict=False)
 
 
 def requests_of(outage: Outage | None, intended: NDArray[np.int64]) -> int:

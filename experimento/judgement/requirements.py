@@ -5,6 +5,7 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from enum import Enum
 
+from comun import quantities
 from comun.durations import UNITS
 from comun.errors import ConfigurationError
 from comun.figures import percent
@@ -15,9 +16,9 @@ DEFAULT = ("service>=99%", "lost==0")
 
 SHARES = ("service", "reported")
 COUNTS = ("lost", "duplicated", "unexpected", "altered", "unanswered", "in_flight")
-_SHAPE = re.compile(
-    r"(?:([a-z_]+)_)??(?:p\(?([0-9.]+)\)?|([a-z_]+))\s*(>=|<=|==|>|<)\s*([0-9]+(?:[.,][0-9]+)?)\s*(%|[a-zµ]+)?"
-).fullmatch
+_SHAPE = re.compile(r"(?:([a-z_]+)_)??(?:p\(?([0-9.,]+)\)?|([a-z_]+))\s*(>=|<=|==|>|<)\s*([0-9.,][^<>=]*)").fullmatch
+_MAX_LENGTH = 1_000  # characters
+_USUAL_LATENCY = 100  # seconds; so `p99<1.500s` is a decimal, while `p99<1.500ms` is ambiguous
 
 
 class Kind(Enum):
@@ -48,17 +49,23 @@ class Requirement:
         return self.operator in "<>"
 
 
-def parse(text: str, hops: Collection[str] = HOPS) -> Requirement:
-    """Read one requirement on a system with such hops. Raises ConfigurationError with what is allowed."""
-    shape = _SHAPE(text.strip().lower())
+def parse(text: str, hops: Collection[str] = HOPS, *, strict: bool = True) -> Requirement:
+    """Read one requirement on a system with such hops. Raises ConfigurationError with what is allowed.
+
+    `strict=False` is for stored text, in which `1.500` is a decimal.
+    """
+    shape = _SHAPE(text.strip().lower().replace("≥", ">=").replace("≤", "<=")) if len(text) <= _MAX_LENGTH else None
     if shape is None:
         raise _wrong(text, _("se espera MÉTRICA OPERADOR VALOR, por ejemplo service>=99%, p99<500ms o lost==0"))
-    stage, rank, name, operator, number, unit = shape.groups()
+    stage, rank, name, operator, amount = shape.groups()
     kind, subject, share = _subject(text, stage, rank, name, (GET, *hops, END_TO_END))
     if operator not in _OPERATORS[kind]:
         *others, last = _OPERATORS[kind]
         raise _wrong(text, _("aquí el operador es {some} o {last}", some=", ".join(others), last=last))
-    value = _value(text, kind, float(number.replace(",", ".")), unit)
+    try:
+        value = _value(text, kind, amount, strict)
+    except quantities.AmbiguousQuantity as exc:
+        raise _wrong(text, str(exc)) from None
     return Requirement(" ".join(text.split()), kind, subject, operator, value, value if kind is Kind.SHARE else share)
 
 
@@ -70,7 +77,7 @@ def _subject(
     if stage is None and name in COUNTS:
         return Kind.COUNT, name, 1.0
     if rank is not None and (stage or GET) in stages:
-        share = round(float(rank) / 100, 9) if re.fullmatch(r"\d{1,2}(\.\d+)?", rank) else 0.0
+        share = round((quantities.or_none(quantities.number, rank, strict=False) or 0.0) / 100, 9)
         if not 0 < share < 1:
             raise _wrong(text, _("el percentil va entre 0 y 100, sin incluirlos"))
         return Kind.TIME, stage or GET, share
@@ -78,20 +85,22 @@ def _subject(
     raise _wrong(text, _("métrica desconocida; las hay {known} (y cualquier otro percentil)", known=", ".join(known)))
 
 
-def _value(text: str, kind: Kind, value: float, unit: str | None) -> float:
+def _value(text: str, kind: Kind, amount: str, strict: bool) -> float:
     if kind is Kind.TIME:
-        if unit not in UNITS:
+        seconds = quantities.or_none(quantities.duration, amount, high=_USUAL_LATENCY, strict=strict)
+        if seconds is None or not quantities.has_unit(amount):
             raise _wrong(text, _("falta la unidad del tiempo: {units}", units=", ".join(UNITS)))
-        if not value:
+        if not seconds:
             raise _wrong(text, _("el tiempo debe ser mayor que cero"))
-        return round(value * UNITS[unit], 6)  # 1.001 s is not 1,001,000 µs in binary
+        return round(seconds * 1e6, 6)  # 1.001 s is not 1,001,000 µs in binary
     if kind is Kind.COUNT:
-        if unit is not None or value != int(value):
+        if (number := quantities.or_none(quantities.count, amount, strict=strict)) is None:
             raise _wrong(text, _("el valor debe ser un número entero, sin unidad"))
-        return value
-    if unit not in ("%", None) or (unit is None and value > 1):
+        return float(number)
+    share = quantities.or_none(quantities.share, amount)
+    if share is None or (share > 1 and not quantities.has_unit(amount)):
         raise _wrong(text, _("el valor debe ser un porcentaje como 99% o una proporción como 0.99"))
-    share = round(value / 100 if unit else value, 12)  # 99.9 / 100 is not 0.999 in binary
+    share = round(share, 12)
     if share == 1:
         why = _("ninguna cantidad de peticiones puede demostrar el {all}; pida, por ejemplo, 99.9%", all=percent(1))
         raise _wrong(text, why)

@@ -7,6 +7,7 @@ import click
 from comun.language import _
 from comun.settings import Settings
 from experimento.exits import Exit
+from experimento.quantities import Count
 from experimento.supervision import broker as embedded
 from experimento.supervision.claims import claim, require_posix, settled
 from experimento.supervision.cli_up import supervise
@@ -20,7 +21,7 @@ from experimento.supervision.running import url_of
 )
 @click.option(
     "--port",
-    type=click.IntRange(1, 65_535),
+    type=Count(1, 65_535),
     metavar=_("PUERTO"),
     help=_("Puerto TCP, además del socket (BROKER_PORT; ninguno)."),
 )

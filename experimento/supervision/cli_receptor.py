@@ -9,6 +9,7 @@ from comun.durations import spoken
 from comun.errors import SuiteError
 from comun.figures import percent
 from comun.language import _
+from comun.quantities import AmbiguousQuantity
 from comun.receptor_model import Model, parse
 from comun.settings import Settings
 from comun.text import clean
@@ -89,6 +90,8 @@ def show(settings: Settings) -> Exit:
 def _simulated(text: str) -> Model:
     try:
         model = parse(text)
+    except AmbiguousQuantity as exc:
+        raise click.BadParameter(str(exc), param_hint=_("MODELO")) from exc
     except ValueError as exc:
         raise click.BadParameter(_("debe ser {wanted}", wanted=exc), param_hint=_("MODELO")) from exc
     if not isinstance(model, Model):

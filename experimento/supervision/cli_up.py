@@ -20,6 +20,7 @@ from comun.ledger_format import ANSWERS, LOGS
 from comun.messages import Role
 from comun.settings import Settings, is_configured
 from experimento.exits import Exit
+from experimento.quantities import Choice, Count
 from experimento.screen import shown_path
 from experimento.supervision import broker as embedded
 from experimento.supervision import services, storage, surroundings, undo
@@ -49,15 +50,13 @@ LOG_DIRECTORY = "logs"  # of VAR_DIR: each process's lines
       BROKER_URL=redis://10.0.0.5:6379/0 python -m experimento up platform callcenter
     """)
 )
-@click.argument("parts", metavar=_("[PARTE]..."), nargs=-1, type=click.Choice([role.id for role in Role]))
-@click.option(
-    "--port", type=click.IntRange(1, 65_535), metavar=_("PUERTO"), help=_("Puerto de la API (MONITOR_PORT, 5000).")
-)
+@click.argument("parts", metavar=_("[PARTE]..."), nargs=-1, type=Choice([role.id for role in Role]))
+@click.option("--port", type=Count(1, 65_535), metavar=_("PUERTO"), help=_("Puerto de la API (MONITOR_PORT, 5000)."))
 @click.option("--host", metavar=_("DIRECCIÓN"), help=_("Dirección en la que escucha la API (MONITOR_HOST, 127.0.0.1)."))
 @click.option(
     "--callcenter",
     "receptors",
-    type=click.IntRange(1, 64),
+    type=Count(1, 64),
     metavar="N",
     default=1,
     help=_("Receptores que contestan a la vez, cada uno un proceso."),

@@ -3,13 +3,16 @@
 import random
 from collections.abc import Iterator, Sequence
 from enum import StrEnum
+from functools import partial
 from itertools import count
 from math import sqrt
 from typing import NamedTuple
 
-from comun.durations import rate_of, seconds_of
+from comun import quantities
 from comun.errors import ConfigurationError
 from comun.language import _
+
+LONGEST = 86_400  # seconds of a load
 
 
 class Arrivals(StrEnum):
@@ -33,18 +36,31 @@ class Part(NamedTuple):
 
 def parse_shape(text: str) -> tuple[Part, ...]:
     """Read a shape such as `10/s..200/s 30s, 200/s 1min`. Raises ConfigurationError."""
-    parts = []
-    for each in text.split(","):
-        rates, _space, lasts = each.strip().rpartition(" ")
-        first, dots, last = rates.partition("..")
-        found = rate_of(first), rate_of(last if dots else first), seconds_of(lasts)
-        if found[0] is None or found[1] is None or not found[2]:
-            told = _("perfil «{shape}»: se espera un ritmo y lo que dura, como «50/s 30s»", shape=each)
-            raise ConfigurationError(told)
-        parts.append(Part(found[2], found[0], found[1]))
+    try:
+        parts = quantities.listed(text, _part)
+    except quantities.AmbiguousQuantity as exc:
+        raise ConfigurationError(_("perfil «{shape}»: {why}", shape=text, why=exc)) from None
+    except quantities.QuantityError:
+        told = _("perfil «{shape}»: se espera un ritmo y lo que dura, como «50/s 30s»", shape=text)
+        raise ConfigurationError(told) from None
     if not sum(part.requests for part in parts) >= 1:
         raise ConfigurationError(_("perfil «{shape}»: no llega a una petición", shape=text))
     return tuple(parts)
+
+
+def _part(text: str) -> Part:
+    """Read one step or ramp and its duration. Raises QuantityError."""
+    (first, last), seconds = quantities.pair(
+        " ".join(text.split()), " ", _rates, partial(quantities.duration, high=LONGEST)
+    )
+    if not seconds:
+        raise quantities.QuantityError(_("un tiempo, como 500ms, 30s o 2min"))
+    return Part(seconds, first, last)
+
+
+def _rates(text: str) -> tuple[float, float]:
+    """Read a rate, or the two ends of a ramp."""
+    return quantities.rate_range(text) if ".." in text else (quantities.rate(text), quantities.rate(text))
 
 
 def offsets(arrivals: Arrivals, parts: Sequence[Part], rng: random.Random) -> Iterator[int]:

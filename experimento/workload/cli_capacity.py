@@ -19,7 +19,7 @@ from experimento.judgement.options import outage, require, requirements
 from experimento.judgement.outage import Outage
 from experimento.judgement.requirements import Requirement
 from experimento.progress import make_console
-from experimento.quantities import Seconds
+from experimento.quantities import Choice, Count, Seconds
 from experimento.runs import records
 from experimento.runs.latency import HOPS
 from experimento.screen import make_screen, painter
@@ -57,13 +57,13 @@ _ANSWER = 0.01  # seconds an answer takes at least, so that no pause at all does
 )
 @click.option(
     "--by",
-    type=click.Choice(["threads", "rate"]),
+    type=Choice(["threads", "rate"]),
     help=_(
         "Qué se busca: hilos a la vez, o peticiones por segundo. Por omisión, hilos, salvo que el archivo dé un ritmo."
     ),
 )
-@options.number("--start", type=click.IntRange(1, 100_000), default=25, help=_("Primera carga."))
-@options.number("--highest", type=click.IntRange(1, 100_000), default=5_000, help=_("Mayor carga."))
+@options.number("--start", type=Count(1, 100_000), default=25, help=_("Primera carga."))
+@options.number("--highest", type=Count(1, 100_000), default=5_000, help=_("Mayor carga."))
 @click.option(
     "--duration",
     type=Seconds(1, 3_600),
@@ -81,7 +81,7 @@ _ANSWER = 0.01  # seconds an answer takes at least, so that no pause at all does
 @options.settle
 @require
 @outage
-@options.number("--probes", type=click.IntRange(1, 40), default=MAX_PROBES, help=_("Pruebas como mucho."))
+@options.number("--probes", type=Count(1, 40), default=MAX_PROBES, help=_("Pruebas como mucho."))
 @options.out
 def command(
     *,

@@ -18,7 +18,7 @@ from experimento.judgement.options import outage
 from experimento.judgement.outage import Outage
 from experimento.judgement.planning import Aim, aim_for
 from experimento.judgement.requirements import parse
-from experimento.quantities import Rate
+from experimento.quantities import Choice, Count, Rate
 from experimento.screen import make_screen
 from experimento.system import option
 from experimento.system.reading import System
@@ -67,11 +67,11 @@ class Share(click.ParamType[float]):
     "--confidence", type=Share(), default="95%", show_default=True, help=_("La del intervalo con que se juzga.")
 )
 @outage
-@click.option("--requests", type=click.IntRange(1, 10**9), metavar="N", help=_("Qué pueden demostrar N peticiones."))
+@click.option("--requests", type=Count(1, 10**9), metavar="N", help=_("Qué pueden demostrar N peticiones."))
 @click.option("--rate", type=Rate(), help=_("Peticiones que llegan por segundo, como 200/s."))
 @click.option(
     "--arrivals",
-    type=click.Choice([kind.value for kind in Arrivals]),
+    type=Choice([kind.value for kind in Arrivals]),
     default=Arrivals.CONSTANT.value,
     show_default=True,
     help=_("Con --rate: a ritmo constante, o como usuarios independientes (Poisson)."),

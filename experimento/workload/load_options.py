@@ -8,7 +8,7 @@ from click.core import ParameterSource
 
 from comun.language import _
 from experimento.judgement.options import outage, require
-from experimento.quantities import Rate, Seconds
+from experimento.quantities import Choice, Count, Rate, Seconds
 from experimento.system import option
 from experimento.workload import options
 from experimento.workload.arrivals import Arrivals
@@ -22,12 +22,12 @@ WAYS = ("rate", "shape", "replay")  # to say when requests arrive
 
 arrivals = click.option(
     "--arrivals",
-    type=click.Choice([kind.value for kind in Arrivals]),
+    type=Choice([kind.value for kind in Arrivals]),
     default=Arrivals.CONSTANT.value,
     show_default=True,
     help=_("Con --rate: a ritmo constante, o como usuarios independientes (Poisson)."),
 )
-seed = options.number("--seed", type=click.IntRange(0), default=0, help=_("Semilla de las pausas o de las llegadas."))
+seed = options.number("--seed", type=Count(0), default=0, help=_("Semilla de las pausas o de las llegadas."))
 
 
 def load_options(

@@ -6,11 +6,12 @@ from typing import Any
 
 import click
 
-from comun.durations import seconds_of
+from comun import quantities
 from comun.errors import ConfigurationError
 from comun.language import _
-from experimento.quantities import Seconds
+from experimento.quantities import Count, Seconds
 from experimento.runs.records import NAME, NAME_RULE, RUNS
+from experimento.workload.arrivals import LONGEST
 
 Window = tuple[float, float]  # seconds from the first request of a load
 
@@ -30,8 +31,8 @@ number = partial(click.option, metavar="N", show_default=True)
 
 
 # A command gives these two its own default.
-threads = partial(number, "--threads", type=click.IntRange(1, 10_000), help=_("Hilos a la vez."))
-each = partial(number, "--requests", type=click.IntRange(1, 10**6), help=_("Peticiones de cada hilo."))
+threads = partial(number, "--threads", type=Count(1, 10_000), help=_("Hilos a la vez."))
+each = partial(number, "--requests", type=Count(1, 10**6), help=_("Peticiones de cada hilo."))
 pause = click.option(
     "--pause",
     type=Seconds(0, 3_600),
@@ -72,10 +73,11 @@ out = click.option(
 
 def parse_window(text: str) -> Window:
     """Read a stretch of a load, as `30s-40s`. Raises ConfigurationError."""
-    start, _dash, end = (each.strip() for each in text.partition("-"))
-    found = seconds_of(start), seconds_of(end)
-    if found[0] is None or found[1] is None or found[0] >= found[1]:
+    try:
+        return quantities.time_range(text, high=LONGEST)
+    except quantities.AmbiguousQuantity as exc:
+        raise ConfigurationError(_("mantenimiento: {why}", why=exc)) from None
+    except quantities.QuantityError:
         raise ConfigurationError(
             _("mantenimiento «{window}»: se espera desde cuándo hasta cuándo, como 30s-40s", window=text)
-        )
-    return found[0], found[1]
+        ) from None

@@ -4,13 +4,14 @@ import re
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
+from comun import quantities
 from comun.messages import DEADLINE
 from monitor.showing.availability import Window, measure, window
 from monitor.watching.events import Event, said
 from monitor.watching.latency_sketch import milliseconds
 from monitor.watching.time_buckets import Chunk, Count, Span, chunks_of, finest, merged, series
 
-UNITS = {"s": 1, "m": 60, "h": 3_600, "d": 86_400, "w": 604_800, "y": 31_536_000}
+UNITS = {unit: quantities.MICROSECONDS[unit] // 1_000_000 for unit in "smhdwy"}
 LONGEST = UNITS["y"]
 WINDOW_PATTERN = r"^[1-9][0-9]{0,3}[smhdwy]$"
 STEPS = (1, 5, 10, 30, 60, 300, 900, 1_800, 3_600, 10_800, 21_600, 86_400)  # seconds between two points
@@ -40,8 +41,7 @@ class Plan(NamedTuple):
 
 def seconds_of(text: str) -> int | None:
     """Return the length of a window such as `5m` or `30d`, a year at the most; None for anything else."""
-    match = re.fullmatch(WINDOW_PATTERN, text)
-    return min(int(text[:-1]) * UNITS[text[-1]], LONGEST) if match else None
+    return min(int(quantities.duration(text)), LONGEST) if re.fullmatch(WINDOW_PATTERN, text) else None
 
 
 def plan(start: int, end: int, now: int, deadline: float = DEADLINE) -> Plan:

@@ -42,7 +42,7 @@ def test_a_rate_is_read_per_second(text: str, rate: float) -> None:
     assert Rate().convert(text, None, None) == pytest.approx(rate)
 
 
-@pytest.mark.parametrize("text", ["", "0", "-5/s", "muchas", "10/día", "1000000/s"])
+@pytest.mark.parametrize("text", ["", "0", "-5/s", "muchas", "10/kg", "1000000/s"])
 def test_what_is_no_rate_is_refused(text: str) -> None:
     with pytest.raises(click.UsageError, match="debe ser un ritmo"):
         Rate().convert(text, None, None)
