@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 from urllib.parse import urlsplit
 
-from comun import addresses, discovery, parsers, quantities
+from comun import addresses, discovery, parsers, quantities, text_reader
 from comun.errors import ConfigurationError
 from comun.installation import ROOT as ROOT  # noqa: PLC0414 a public name of this module
 from comun.installation import WORK_DIR
@@ -47,10 +47,12 @@ def _given(variable: str, file: str, environ: Mapping[str, str]) -> str:
             _("{variable} y {file}: solo puede darse uno de los dos", variable=variable, file=file)
         )
     try:
-        text = Path(name).read_text("utf-8").strip()
+        text = text_reader.read_text(name).strip()
     except FileNotFoundError:
         raise ConfigurationError(_("{file}={name}: no existe ese archivo", file=file, name=name)) from None
-    except (OSError, ValueError):  # no right to, a folder, no text: the error itself could quote the secret
+    except text_reader.UnreadableText as exc:
+        raise ConfigurationError(f"{file}={name}: {exc.cause}") from None
+    except (OSError, ValueError):  # no right to, or a folder: the error itself could quote the secret
         raise ConfigurationError(_("{file}={name}: no se puede leer ese archivo", file=file, name=name)) from None
     if len(text.splitlines()) != 1:
         raise ConfigurationError(_("{file}={name}: debe contener una sola línea", file=file, name=name))

@@ -10,6 +10,7 @@ from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn
 from rich.text import Text
 
 from comun.text import clean
+from experimento.screen import literal_console
 
 _PERIOD = 1.0  # seconds between two plain lines
 
@@ -20,7 +21,7 @@ def make_console() -> Console:
     What follows a pipe often ends on the same terminal (`| tee`), where a moving bar would spoil it.
     """
     terminal = sys.stdout.isatty()
-    return Console(stderr=not terminal, force_terminal=None if terminal else False, highlight=False)
+    return literal_console(stderr=not terminal, force_terminal=None if terminal else False)
 
 
 class Bar:
@@ -33,7 +34,7 @@ class Bar:
         self._shown = self._printed = (0, "")  # the latest state, and what the last plain line said
         self._next_line = 0.0
         self._progress = Progress(
-            TextColumn("{task.description}"),
+            TextColumn("{task.description}", markup=False),
             BarColumn(bar_width=24, complete_style="cyan", finished_style="cyan"),
             MofNCompleteColumn(),
             TextColumn("{task.fields[text]}", markup=False),

@@ -24,6 +24,8 @@ class Seconds(click.ParamType[float]):
         self._low, self._high = low, high
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> float:
+        if isinstance(value, float):  # already read, as from an experiment file
+            return value
         seconds = _read(partial(quantities.duration, high=self._high), value)
         if seconds is None or not self._low <= seconds <= self._high:
             low, high = (f"{_shown(limit)}{THIN}s" for limit in (self._low, self._high))
@@ -44,6 +46,8 @@ class Rate(click.ParamType[float]):
     name = _("ritmo")
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> float:
+        if isinstance(value, float):
+            return value
         rate = _read(partial(quantities.rate, high=FASTEST), value)
         if rate is None or not SLOWEST <= rate <= FASTEST:
             low, high = _shown(SLOWEST), _shown(FASTEST)

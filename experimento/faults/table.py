@@ -8,7 +8,7 @@ import numpy as np
 
 from comun.figures import THIN, count, decimal, percent
 from comun.language import _
-from comun.text import clean
+from comun.text import clean, markdown
 from experimento.exits import Exit
 from experimento.faults.experiment import Load
 from experimento.faults.outcome import Phase, Result, is_unobserved
@@ -129,8 +129,14 @@ def exit_code(all_played: Sequence[Played]) -> Exit:
 
 
 def as_markdown(all_played: Sequence[Played]) -> str:
-    rows = [titles(), ["---"] * len(titles()), *(row(played) for played in all_played)]
-    return "".join(f"| {' | '.join(cell.replace('|', '/') for cell in cells)} |\n" for cells in rows)
+    rows = [titles(), ["---"] * len(titles()), *map(_markdown_row, all_played)]
+    return "".join(f"| {' | '.join(cells)} |\n" for cells in rows)
+
+
+def _markdown_row(played: Played) -> list[str]:
+    """Escape the verdict, which quotes error messages. A fault's name has only characters that are safe."""
+    *cells, last = row(played)
+    return [*cells, markdown(last, len(last))]
 
 
 def as_document(played: Played) -> dict[str, Any]:

@@ -12,6 +12,8 @@ from experimento.judgement.wording import duration, stage_title
 from experimento.runs.latency import END_TO_END
 from experimento.screen import Paint, plain
 
+Escape = Callable[[str], str]  # makes the name of a hop or a request safe for the output format
+
 _TITLES = {"service": _("Disponibilidad del servicio"), "reported": _("Disponible, según el receptor")}
 _LEADERS = ("service", END_TO_END)
 SIGNS = {Change.NONE: "=", Change.BETTER: "✓", Change.WORSE: "✕", Change.SHIFTED: "≠", Change.UNKNOWN: "?"}
@@ -43,18 +45,18 @@ def render_markdown(before: str, after: str, figures: Sequence[Figure]) -> str:
     titles = (_("Cifra"), "A", "B", "B - A", _("Intervalo"))
     head = [f"| | {' | '.join(titles)} | |", "| --- | --- | ---: | ---: | ---: | :---: | --- |"]
     changed = [figure for figure in figures if figure.change.is_real or figure in untold(figures)]
-    lines = [f"## {_conclusion(figures)}", "", f"A: {markdown(before)} · B: {markdown(after)}", ""]
+    lines = [f"## {_conclusion(figures, markdown)}", "", f"A: {markdown(before)} · B: {markdown(after)}", ""]
     if changed:
         lines += [*head, *map(_markdown_row, changed), ""]
     title = _("Todas las cifras")
     lines += [f"<details><summary>{title}</summary>", "", *head, *map(_markdown_row, figures), "", "</details>"]
-    return "\n".join([*lines, "", _scope(figures)]) + "\n"
+    return "\n".join([*lines, "", _scope(figures, markdown)]) + "\n"
 
 
 FORMATS: dict[str, Callable[[str, str, Sequence[Figure]], str]] = {"text": render_text, "markdown": render_markdown}
 
 
-def _conclusion(figures: Sequence[Figure]) -> str:
+def _conclusion(figures: Sequence[Figure], escape: Escape = clean) -> str:
     """Say in one sentence what has changed; the percentiles of a stage stand together."""
     if not figures:
         return _("Nada que comparar: las dos ejecuciones no tienen ninguna cifra en común")
@@ -63,11 +65,11 @@ def _conclusion(figures: Sequence[Figure]) -> str:
         ranks: dict[str, list[str]] = {}
         for figure in figures:
             if figure.change is change:
-                name = title((figure.subject, None), figure.request)
+                name = title((figure.subject, None), figure.request, escape)
                 ranks.setdefault(name, []).extend([figure.rank] if figure.rank else [])
         names = [f"{name} ({', '.join(found)})" if found else name for name, found in ranks.items()]
         parts += [_(conclusion, figures=", ".join(names))] if names else []
-    if unknown := [_title(figure) for figure in untold(figures)]:
+    if unknown := [_title(figure, escape) for figure in untold(figures)]:
         parts.append(_("No se puede decir: {figures}", figures=", ".join(unknown)))
     return "; ".join(parts) or _("Sin cambio real")
 
@@ -79,7 +81,7 @@ def _colour(figures: Sequence[Figure]) -> str:
     return "yellow" if Change.SHIFTED in changes or untold(figures) else "green"
 
 
-def _scope(figures: Sequence[Figure]) -> str:
+def _scope(figures: Sequence[Figure], escape: Escape = clean) -> str:
     if all(figure.detectable is None for figure in figures):
         return _(
             "Intervalos conjuntos del {sure} sobre {figures}. Dos ejecuciones sueltas no dicen cuánto cambia la "
@@ -89,7 +91,7 @@ def _scope(figures: Sequence[Figure]) -> str:
             figures=_number(figures),
         )
     leaders = [figure for figure in figures if figure.rank in (None, "p50", "p99") and figure.subject in _LEADERS]
-    parts = [f"{_title(each)} ±{_signed(each, each.detectable or inf).lstrip('+')}" for each in leaders]
+    parts = [f"{_title(each, escape)} ±{_signed(each, each.detectable or inf).lstrip('+')}" for each in leaders]
     return _(
         "Cada ejecución cuenta como una observación (Welch); en conjunto, un {error} de error sobre {figures}. Cambio "
         "que se vería cuatro de cada cinco veces: {changes}.",
@@ -103,14 +105,14 @@ def _number(figures: Sequence[Figure]) -> str:
     return ngettext("{n} cifra", "{n} cifras", len(figures), n=count(len(figures)))
 
 
-def _title(figure: Figure) -> str:
-    return title((figure.subject, figure.rank), figure.request)
+def _title(figure: Figure, escape: Escape = clean) -> str:
+    return title((figure.subject, figure.rank), figure.request, escape)
 
 
-def title(key: Key, request: str = "") -> str:
+def title(key: Key, request: str = "", escape: Escape = clean) -> str:
     """Return what a figure is called; `request`: of another system than the suite, what it is asked."""
     subject, rank = key
-    name = _TITLES.get(subject) or stage_title(subject, request)
+    name = _TITLES.get(subject) or escape(stage_title(subject, request))
     return f"{name}, {rank}" if rank else name
 
 
@@ -155,4 +157,4 @@ def aligned(rows: Sequence[Sequence[str]], left: Sequence[int]) -> list[str]:
 
 
 def _markdown_row(figure: Figure) -> str:
-    return f"| {' | '.join((SIGNS[figure.change], _title(figure), *_cells(figure), _word(figure)))} |"
+    return f"| {' | '.join((SIGNS[figure.change], _title(figure, markdown), *_cells(figure), _word(figure)))} |"

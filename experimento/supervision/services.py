@@ -14,7 +14,7 @@ from difflib import get_close_matches
 from pathlib import Path
 from typing import Any
 
-from comun import files
+from comun import quantities, toml_reader
 from comun.errors import ConfigurationError
 from comun.language import N_, _
 from comun.messages import Role
@@ -86,11 +86,7 @@ def read(path: Path, environment: Mapping[str, str]) -> list[Service]:
 
 def _parse(path: Path) -> dict[str, Any]:
     try:
-        return tomllib.loads(path.read_text("utf-8-sig"))
-    except OSError as exc:
-        raise ConfigurationError(files.in_words(exc)) from exc
-    except UnicodeDecodeError as exc:
-        raise ConfigurationError(_("{path}: no es texto en UTF-8", path=path)) from exc
+        return toml_reader.parse(toml_reader.read(path), path)
     except tomllib.TOMLDecodeError as exc:
         raise ConfigurationError(_("{path}: no es TOML válido: {why}", path=path, why=exc)) from exc
 
@@ -101,6 +97,7 @@ def _service(name: str, table: Mapping[str, Any], folder: Path, environment: Map
         raise ValueError(_("el nombre lleva hasta 32 minúsculas, cifras, «-» o «_», y empieza por una letra"))
     if _RESERVED.fullmatch(name):
         raise ValueError(_("ese nombre es de un proceso de la suite"))
+    table = {key: _quantity(key, value) for key, value in table.items()}
     for key, value in table.items():
         if key not in _KEYS:
             known = ", ".join(get_close_matches(key, _KEYS, n=1) or _KEYS)
@@ -116,6 +113,13 @@ def _service(name: str, table: Mapping[str, Any], folder: Path, environment: Map
     if not shutil.which(directory / command[0] if os.sep in command[0] else command[0], path=search_path):
         raise ValueError(_("no se encuentra el programa «{program}», o no es ejecutable", program=clean(command[0])))
     return Service(name, **{**table, "command": command, "directory": directory})
+
+
+def _quantity(key: str, value: object) -> object:
+    """Read a port or a switch that is given as text; None if it is invalid."""
+    if key == "ready_port":
+        return quantities.or_none(quantities.count, value)
+    return quantities.or_none(quantities.boolean, value) if key == "reload" else value
 
 
 def _split(command: str | list[str]) -> tuple[str, ...]:

@@ -5,13 +5,14 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from rich import box
-from rich.console import Console, Group
+from rich.console import Group
 from rich.table import Table
 from rich.text import Text
 
 from comun.durations import spoken
 from comun.figures import decimal
 from comun.language import _
+from experimento.screen import literal_console
 from experimento.supervision.running import Process
 
 STATES = {  # state: what it is called, and its style
@@ -59,7 +60,7 @@ def _state(process: Process) -> Text:
 
 def frame(picture: Picture, now: float, columns: int, rows: int) -> list[bytes]:
     """Draw the table and what stands below it as lines for a terminal, none longer than its columns."""
-    console = Console(file=io.StringIO(), force_terminal=True, width=columns, legacy_windows=False)
+    console = literal_console(file=io.StringIO(), force_terminal=True, width=columns, legacy_windows=False)
     below = Table.grid(padding=(0, 2))
     for name, text in {_("Consultas"): _flow(picture), **picture.besides}.items():
         below.add_row(Text(name, "bold"), Text(text, no_wrap=True, overflow="ellipsis"))

@@ -147,7 +147,8 @@ def _about_workers(app: list[str], workers: Sequence[Worker]) -> Iterator[str]:
 
 
 def _text(text: str) -> str:
-    return json.dumps(text, ensure_ascii=False)  # what JSON escapes, TOML escapes likewise
+    """Write a TOML string. TOML escapes as JSON does, but it also forbids DEL and has no lone surrogates."""
+    return json.dumps(text, ensure_ascii=False).replace("\x7f", "\\u007f").encode(errors="replace").decode()
 
 
 def _value(value: Any) -> str:
@@ -157,4 +158,6 @@ def _value(value: Any) -> str:
         return f"{{ {', '.join(parts)} }}"
     if isinstance(value, list):
         return f"[{', '.join(_value(inner) for inner in value if inner is not None)}]"
-    return json.dumps(value, ensure_ascii=False)
+    if isinstance(value, str):
+        return _text(value)
+    return str(value) if isinstance(value, float) else json.dumps(value)  # TOML has `nan` and `inf`

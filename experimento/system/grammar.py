@@ -3,7 +3,7 @@
 import re
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from typing import Any, Literal
+from typing import Annotated, Any, Literal, get_args
 
 from pydantic import BaseModel, ConfigDict, Field, model_validator
 
@@ -13,7 +13,22 @@ from comun.messages import DEADLINE
 from experimento.judgement import outage, requirements
 from experimento.runs.latency import END_TO_END, GET
 from experimento.runs.records import NAME, NAME_RULE
-from experimento.system.values import Address, Expression, Pointer, Store, Time
+from experimento.system.values import (
+    Address,
+    Boolean,
+    Command,
+    Count,
+    Expression,
+    Outage,
+    Pointer,
+    PositiveTime,
+    Rate,
+    Store,
+    Time,
+    Times,
+    Window,
+    any_case,
+)
 
 MARK = "{id}"  # stands for the id of a request wherever one is sent or asked for
 DEFAULT_BROKER = "${BROKER_URL:-redis://127.0.0.1:6379/0}"
@@ -27,6 +42,9 @@ _NO_LETTER = re.compile(r"[^a-z]+")  # what the grammar of requirements has in n
 
 
 Scalar = str | int | float | bool
+_Method = Literal["GET", "POST", "PUT", "PATCH", "DELETE"]
+_Arrivals = Literal["constant", "poisson"]
+_Part = Literal["main", "child", "group"]
 
 
 class Table(BaseModel):
@@ -69,7 +87,7 @@ class Put(Table):
 
     url: Address = ""
     """Address that is asked."""
-    method: Literal["GET", "POST", "PUT", "PATCH", "DELETE"] = "GET"
+    method: Annotated[_Method, any_case(*get_args(_Method))] = "GET"
     headers: dict[str, str] = {}
     token: str = ""
     """Goes as `Authorization: Bearer …`; empty: nothing does."""
@@ -80,7 +98,7 @@ class Put(Table):
     args: list[Any] = []
     kwargs: dict[str, Any] = {}
     queue: str = "celery"
-    command: str = ""
+    command: Command = ""
     """Program that makes one request."""
 
     @model_validator(mode="after")
@@ -124,7 +142,7 @@ class Names(Table):
 class Request(Table):
     """What counts as accepted, and which id a request has."""
 
-    status: tuple[int, ...] = ()
+    status: tuple[Count, ...] = ()
     """Codes that mean accepted; by default 200, 201, 202 and 204, and of a command 0."""
     where: dict[Pointer, Scalar] = {}
     """What else has to stand in the answer, by JSON pointer."""
@@ -139,9 +157,9 @@ class Hop(Table):
     task: str
     name: str = ""
     """As requirements call it (`NAME_p99<1s`): small letters and `_`; by default the last part of the task's."""
-    times: int = Field(1, ge=1)
+    times: Times = 1
     """Tasks of this name that one request sends. Retries do not count."""
-    optional: bool = False
+    optional: Boolean = False
     """Some requests do without it."""
 
     @property
@@ -154,7 +172,7 @@ class Witness(Table):
     """A source of effects: one of `command`, `file`, `sql`, `redis`, `url`, `ledger` and `result_backend`."""
 
     name: str = ""
-    command: str = ""
+    command: Command = ""
     """Program that writes, for each effect, the id of its request or of one of its tasks."""
     file: str = ""
     line: Expression = r"(\S+)"
@@ -185,7 +203,7 @@ class Witness(Table):
     """For `redis` and `result_backend`: `redis_backend_use_ssl`."""
     ledger: str = ""
     """Folder of the log manager of this suite's own call center."""
-    times: int = Field(1, ge=1)
+    times: Times = 1
     """Effects that one request has; more of them are a duplicate, fewer a loss."""
 
     @model_validator(mode="after")
@@ -210,19 +228,19 @@ class Witness(Table):
 class Load(Table):
     """The load, as the options of `load` say it; those of the command line go before these."""
 
-    threads: int | None = None
-    requests: int | None = None
+    threads: Count | None = None
+    requests: Count | None = None
     pause: Time | None = None
-    lockstep: bool | None = None
-    rate: str | None = None
-    duration: Time | None = None
-    arrivals: Literal["constant", "poisson"] | None = None
+    lockstep: Boolean | None = None
+    rate: Rate | None = None
+    duration: PositiveTime | None = None
+    arrivals: Annotated[_Arrivals, any_case(*get_args(_Arrivals))] | None = None
     shape: str | None = None
     replay: str | None = None
-    seed: int | None = None
-    timeout: Time | None = None
+    seed: Count | None = None
+    timeout: PositiveTime | None = None
     settle: Time | None = None
-    maintenance: tuple[str, ...] | None = None
+    maintenance: tuple[Window, ...] | None = None
 
 
 class Process(Table):
@@ -236,9 +254,9 @@ class Process(Table):
     """Of systemd."""
     container: str = ""
     """Of Docker or Podman."""
-    part: Literal["main", "child", "group"] = "main"
+    part: Annotated[_Part, any_case(*get_args(_Part))] = "main"
     """Who is hit: the process itself, one of those that it started, or all of them."""
-    start: str = ""
+    start: Command = ""
     """Command that starts it again after a fault; needed where nobody else does."""
 
     @model_validator(mode="after")
@@ -254,9 +272,9 @@ class Require(Table):
 
     that: tuple[str, ...] = requirements.DEFAULT
     """Requirements as `--require` takes them."""
-    outage: str | None = None
+    outage: Outage | None = None
     """The longest outage that the verdict has to hold against, as `--outage` takes it."""
-    deadline: Time = DEADLINE
+    deadline: PositiveTime = DEADLINE
     """Within which a request has to end to count as served."""
 
 
@@ -290,8 +308,8 @@ class Experiment(Table):
             )
         if self.put.task and self.app is None:
             yield _("una tarea se envía al broker de [app], y falta esa tabla")
-        hops = [hop.title for hop in self.hop]
-        if twice := next((hop for hop in hops if hops.count(hop) > 1 or hop in (GET, END_TO_END)), None):
+        hops = Counter(hop.title for hop in self.hop)
+        if twice := next((hop for hop in hops if hops[hop] > 1 or hop in (GET, END_TO_END)), None):
             yield _("el salto «{hop}» necesita otro «name»", hop=twice)
         try:
             for text in self.require.that:

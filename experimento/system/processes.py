@@ -6,8 +6,10 @@ from pathlib import Path
 
 import psutil
 
+from comun import quantities, text_reader
 from comun.errors import SuiteError
 from comun.language import _
+from comun.text_reader import UnreadableText
 from experimento.system.grammar import Process
 
 _WRITTEN = 60.0  # seconds after its file in which a process may seem to begin: clocks are set
@@ -24,7 +26,7 @@ def find(process: Process, folder: Path) -> list[int]:
         if main.status() == psutil.STATUS_ZOMBIE:  # it was killed, and nobody has asked for it
             raise psutil.NoSuchProcess(main.pid)
         children = main.children(recursive=True)
-    except (psutil.Error, OSError, ValueError, subprocess.SubprocessError) as exc:
+    except (psutil.Error, OSError, OverflowError, UnreadableText, ValueError, subprocess.SubprocessError) as exc:
         raise SuiteError(_("«{name}» no está en marcha.", name=process.name)) from exc
     if process.part == "child":
         if not children:
@@ -36,7 +38,7 @@ def find(process: Process, folder: Path) -> list[int]:
 def _main(process: Process, folder: Path) -> int:
     if process.pid_file:
         path = folder / process.pid_file
-        number = int(path.read_text("utf-8"))
+        number = quantities.count(text_reader.read_text(path))
         if psutil.Process(number).create_time() > path.stat().st_mtime + _WRITTEN:
             raise SuiteError(
                 _(

@@ -1,7 +1,9 @@
 """Reads an experiment file; what is wrong with it is said with its line, its key and the nearest one that there is."""
 
+import os
 import re
 import tomllib
+from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from difflib import get_close_matches
@@ -12,14 +14,17 @@ from urllib.parse import urlsplit
 from pydantic import ValidationError
 from pydantic_core import ErrorDetails
 
-from comun import files
+from comun import toml_reader
 from comun.errors import ConfigurationError
 from comun.language import N_, _
+from comun.text import clean
 from experimento.account.broker_address import BrokerAddress, with_prefix
 from experimento.account.structure import Part
+from experimento.system import expansion, shell
 from experimento.system.grammar import DEFAULT_BROKER, Experiment
 
-_VARIABLE = re.compile(r"\$\{(\w+)(?::-([^}]*))?\}")  # as in a shell: ${NAME}, ${NAME:-what is taken without it}
+_ERRORS_SHOWN = 20
+_DATA = {("put", "body"), ("put", "args"), ("put", "kwargs")}  # sent as they are: only these may hold a NUL
 _HEAD = re.compile(r"\s*\[\[?\s*([\w.-]+)\s*\]\]?")
 _KEY = re.compile(r"\s*([\w.-]+)\s*=")
 _REPEATED = re.compile("overwrite|twice|mutate|Duplicate")  # of what tomllib says of a key or a table
@@ -28,7 +33,12 @@ _OTHER = N_("no es del tipo que se espera")
 _WHY = {
     "missing": N_("falta"),
     "literal_error": N_("es de una versión posterior: esta suite lee la 1"),
-    "int_parsing": N_("debe ser un número"),
+    "tuple_type": N_("debe ser una lista, entre corchetes"),
+    "list_type": N_("debe ser una lista, entre corchetes"),
+    "string_type": N_("debe ser un texto, entre comillas"),
+    "model_type": N_("debe ser una tabla"),
+    "dict_type": N_("debe ser una tabla"),
+    "greater_than": N_("debe ser mayor que cero"),
     "greater_than_equal": N_("debe ser mayor que cero"),
 }
 Place = Sequence[str | int]  # the way to a value: names of tables and keys, numbers of items
@@ -85,7 +95,7 @@ class System:
     def asked(self) -> str:
         """What a request asks, in a word or two and without any secret."""
         put = self.tables.put
-        return f"{put.method} {urlsplit(put.url).path or '/'}" if put.url else put.task or put.command.split()[0]
+        return f"{put.method} {urlsplit(put.url).path or '/'}" if put.url else put.task or shell.program(put.command)
 
     def defaults(self) -> dict[str, Any]:
         """Return the values that the file gives to the options of a command line, by their names."""
@@ -93,8 +103,10 @@ class System:
         # Without any of its own the usual requirements hold, as far as they can be judged.
         own = require.that if "that" in require.model_fields_set else ()
         shares = [text.partition(">=")[2].strip() for text in own if text.replace(" ", "").startswith("service>=")]
-        if (replay := load.get("replay")) and (self.folder / replay).exists():  # else it counts from the working folder
-            load["replay"] = str(self.folder / replay)
+        if replay := load.get("replay"):
+            # A path that exists only from the working directory is taken from there.
+            beside = self.folder / replay
+            load["replay"] = replay if os.path.lexists(replay) and not os.path.lexists(beside) else str(beside)
         load.setdefault("settle", max(60.0, require.deadline))
         told = {"texts": own or None, "outage": require.outage, "target": next(iter(shares), None)}
         return {**load, **{name: value for name, value in told.items() if value is not None}}
@@ -102,13 +114,9 @@ class System:
 
 def read(path: Path, variable: Callable[[str], str | None]) -> System:
     """Read a file; `variable` looks up what `${NAME}` stands for. Raises ConfigurationError."""
+    text = toml_reader.read(path)
     try:
-        text = files.read_text(path).removeprefix("\ufeff")  # the mark of Windows' editors
-        data = tomllib.loads(text)
-    except OSError as exc:
-        raise ConfigurationError(files.in_words(exc)) from exc
-    except UnicodeDecodeError as exc:
-        raise ConfigurationError(_("{path}: no es texto en UTF-8", path=path)) from exc
+        data = toml_reader.parse(text, path)
     except tomllib.TOMLDecodeError as exc:
         found = _LINE.search(str(exc))
         line = found[1] if found else text.count("\n") + 1
@@ -120,29 +128,51 @@ def read(path: Path, variable: Callable[[str], str | None]) -> System:
     if isinstance(app := data.get("app"), dict):
         app.setdefault("broker", DEFAULT_BROKER)  # before the variables are filled in: it has one
     try:
-        return System(path, Experiment.model_validate(_filled(data, (), variable, path, text)))
+        return System(path, Experiment.model_validate(_Variables(variable, path, text, data).filled(data, ())))
     except ValidationError as exc:
-        wrong = dict.fromkeys(_told(error, path, text) for error in exc.errors())
+        wrong = dict.fromkeys(_told(error, path, text) for error in exc.errors()[:_ERRORS_SHOWN])
         raise ConfigurationError("\n".join(wrong)) from None  # pydantic's own text would quote what was filled in
 
 
-def _filled(value: Any, place: Place, variable: Callable[[str], str | None], path: Path, text: str) -> Any:
-    """Return a value with what its variables stand for."""
-    if isinstance(value, dict):
-        return {key: _filled(inner, (*place, key), variable, path, text) for key, inner in value.items()}
-    if isinstance(value, list):
-        return [_filled(inner, (*place, number), variable, path, text) for number, inner in enumerate(value)]
-    if not isinstance(value, str):
+@dataclass(frozen=True, slots=True)
+class _Variables:
+    """Expands the variables of a file."""
+
+    variable: Callable[[str], str | None]
+    path: Path
+    text: str
+    data: dict[str, Any]
+
+    def filled(self, value: Any, place: Place) -> Any:
+        """Return a value with its variables expanded. Raises ConfigurationError."""
+        if isinstance(value, dict):
+            return {key: self.filled(inner, (*place, key)) for key, inner in value.items()}
+        if isinstance(value, list):
+            return [self.filled(inner, (*place, number)) for number, inner in enumerate(value)]
+        if not isinstance(value, str):
+            return value
+        # The number of a [[witness]] or [[process]] is left out; an item of a JSON body keeps its own.
+        keys = tuple(str(key) for depth, key in enumerate(place) if depth != 1 or isinstance(key, str))
+        try:
+            if "\0" in value and keys[:2] not in _DATA:
+                raise ValueError(_("{key}: no puede llevar un carácter nulo", key=clean(".".join(keys))))
+            if "${" not in value:
+                return value
+            return expansion.expand(value, keys, self._lookup, self._content_type() if keys == ("put", "body") else "")
+        except ValueError as exc:
+            where = _("{path}, línea {line}", path=self.path, line=line_of(self.text, place))
+            raise ConfigurationError(f"{where}: {exc}") from None
+
+    def _lookup(self, found: re.Match[str]) -> str | None:
+        value = self.variable(found[1]) or None
+        if value is None and found[2] is None:
+            raise ValueError(_("falta la variable de entorno {name}", name=found[1]))
         return value
 
-    def fill(found: re.Match[str]) -> str:
-        known = variable(found[1]) or found[2]
-        if known is None:
-            told = {"path": path, "line": line_of(text, place), "name": found[1]}
-            raise ConfigurationError(_("{path}, línea {line}: falta la variable de entorno {name}", **told))
-        return known
-
-    return _VARIABLE.sub(fill, value)
+    def _content_type(self) -> str:
+        headers = self.data["put"].get("headers")
+        given = headers.items() if isinstance(headers, dict) else ()
+        return next((str(value) for name, value in given if name.lower() == "content-type"), "")
 
 
 def _told(error: ErrorDetails, path: Path, text: str) -> str:
@@ -160,6 +190,8 @@ def _why(error: ErrorDetails, place: Place) -> str:
     if kind == "extra_forbidden":
         near = get_close_matches(str(place[-1]), _known(place[:-1]), n=1, cutoff=0.5)
         return _("no se conoce; ¿será «{near}»?", near=near[0]) if near else _("no se conoce")
+    if kind == "less_than_equal":
+        return _("puede ser {most} como máximo", most=context["le"])
     if kind == "literal_error" and place[-1] != "version":
         return _("debe ser {allowed}", allowed=context["expected"].replace(" or ", ", "))
     return _(_WHY.get(kind, _OTHER))
@@ -181,11 +213,11 @@ def line_of(text: str, place: Place) -> int:
     """Return the line on which a key stands, else that of the innermost table around it that is there; else 1."""
     names = [each for each in place if isinstance(each, str)]
     item = next((each for each in place if isinstance(each, int)), 0)  # which of the tables of one name
-    best, line, table, seen = 0, 1, list[str](), list[str]()
-    for number, content in enumerate(text.splitlines(), 1):
+    best, line, table, seen = 0, 1, list[str](), Counter[str]()
+    for number, content in enumerate(text.split("\n"), 1):
         if head := _HEAD.match(content):
             table = head[1].split(".")
-            seen.append(head[1])
+            seen[head[1]] += 1
             found = table
         elif key := _KEY.match(content):
             found = table + key[1].split(".")
@@ -193,6 +225,6 @@ def line_of(text: str, place: Place) -> int:
             continue
         deep = next((n for n, pair in enumerate(zip(found, names, strict=False)) if pair[0] != pair[1]),
                     min(len(found), len(names)))  # fmt: skip
-        if deep > best and (not table or table[0] != names[0] or seen.count(table[0]) in (0, item + 1)):
+        if deep > best and (not table or table[0] != names[0] or seen[table[0]] in (0, item + 1)):
             best, line = deep, number
     return line

@@ -5,26 +5,64 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Annotated
 
-from pydantic import AfterValidator, BeforeValidator, WithJsonSchema
+from pydantic import AfterValidator, BeforeValidator, Field, WithJsonSchema
 
-from comun import addresses
-from comun.durations import seconds_of
+from comun import addresses, quantities
 from comun.errors import ConfigurationError
 from comun.language import _
 from experimento.account.broker_address import BrokerAddress
+from experimento.quantities import FASTEST, SLOWEST
+
+_LONGEST = 31_536_000  # seconds: a year
+_USUAL_TIME = 3_600  # seconds; so `1.500h` is a decimal, while `1.500s` is ambiguous
+
+
+def _quantity(read: Callable[[object], object]) -> BeforeValidator:
+    """Return a validator that reads a quantity and says what was expected."""
+
+    def checked(value: object) -> object:
+        try:
+            return read(value)
+        except quantities.AmbiguousQuantity:
+            raise
+        except quantities.QuantityError as exc:
+            raise ValueError(_("se espera {what}", what=exc)) from None
+
+    return BeforeValidator(checked)
 
 
 def _seconds(value: object) -> float:
-    seconds = seconds_of(str(value))
-    if seconds is None:
-        raise ValueError(_("se espera un tiempo, como 500ms, 30s o 2min"))
+    seconds = quantities.duration(value, high=_USUAL_TIME)
+    if seconds > _LONGEST:
+        raise ValueError(_("puede ser un año como máximo"))
     return seconds
+
+
+def _rate(value: object) -> object:
+    if not SLOWEST <= quantities.rate(value) <= FASTEST:
+        raise ValueError(_("se espera un ritmo entre {low}/s y {high}/s", low=SLOWEST, high=FASTEST))
+    return _as_text(value)
+
+
+def _as_text(value: object) -> object:
+    """Return a number as the text that an option takes."""
+    return quantities.spelled(value) if isinstance(value, int | float) and not isinstance(value, bool) else value
+
+
+def _window(value: object) -> object:
+    quantities.time_range(value, high=_USUAL_TIME)
+    return value
+
+
+def any_case(*words: str) -> BeforeValidator:
+    """Return a validator that accepts these words in any case, and leaves other values for the type to refuse."""
+    return BeforeValidator(lambda value: quantities.or_none(quantities.choice, value, words) or value)
 
 
 def _expression(value: str) -> str:
     try:
         re.compile(value)
-    except re.error as exc:
+    except (re.error, OverflowError, RecursionError) as exc:
         raise ValueError(_("no es una expresión regular: {why}", why=exc)) from None
     return value
 
@@ -58,8 +96,20 @@ def _redis(text: str) -> str:
         raise
 
 
+def _schema(kind: str, example: object) -> WithJsonSchema:
+    return WithJsonSchema({"type": ["string", kind], "examples": [example]})
+
+
 Address = Annotated[str, _as(addresses.http)]
 Store = Annotated[str, _as(_redis)]
 Expression = Annotated[str, AfterValidator(_expression)]
 Pointer = Annotated[str, AfterValidator(_pointer)]
-Time = Annotated[float, BeforeValidator(_seconds), WithJsonSchema({"type": ["string", "number"], "examples": ["30s"]})]
+Time = Annotated[float, _quantity(_seconds), _schema("number", "30s")]
+PositiveTime = Annotated[Time, Field(gt=0)]
+Count = Annotated[int, _quantity(quantities.count), _schema("integer", 10)]
+Times = Annotated[Count, Field(ge=1, le=1_000_000)]
+Boolean = Annotated[bool, _quantity(quantities.boolean), _schema("boolean", "yes")]
+Rate = Annotated[str, _quantity(_rate), _schema("number", "200/s")]
+Outage = Annotated[str, BeforeValidator(_as_text), _schema("integer", "5s")]
+Window = Annotated[str, _quantity(_window)]
+Command = Annotated[str, AfterValidator(lambda text: text if text.strip() else "")]

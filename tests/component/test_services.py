@@ -41,7 +41,7 @@ def test_a_file_declares_services_relative_to_its_own_folder(tmp_path: Path) -> 
     ("text", "message"),
     [
         ("[services", "no es TOML válido"),
-        ("\udcff", "no es texto en UTF-8"),
+        ("\udcff", "no es TOML válido"),
         (MINE + MINE, "line 3"),
         ('[service.mine]\ncommand = "sh"', "clave desconocida «service»"),
         ('[[services]]\ncommand = "sh"', "debe ser una tabla"),
@@ -56,6 +56,7 @@ def test_a_file_declares_services_relative_to_its_own_folder(tmp_path: Path) -> 
         ('[services.mine]\ncommand = "sh a && sh b"', "no pasa por un shell"),
         ('[services.mine]\ncommand = "no-such-program"', "«no-such-program»"),
         ('[services.mine]\ncommand = "./services.toml"', "no es ejecutable"),
+        pytest.param(MINE + "env = " + "[" * 600 + "]" * 600, "100 niveles como máximo", id="nested"),
         (MINE + "comand = 1", "¿quiso decir command?"),
         (MINE + 'directory = "missing"', "no existe el directorio"),
         (MINE + "env = { A = 1 }", "env debe ser"),
@@ -63,7 +64,7 @@ def test_a_file_declares_services_relative_to_its_own_folder(tmp_path: Path) -> 
         (MINE + "ready_port = true", "ready_port debe ser"),
         (MINE + "ready_port = 65536", "ready_port debe ser"),
         (MINE + 'ready_text = ""', "ready_text debe ser"),
-        (MINE + 'reload = "no"', "reload debe ser"),
+        (MINE + 'reload = "maybe"', "reload debe ser"),
     ],
 )
 def test_a_bad_file_is_refused_with_its_path_and_the_cause(tmp_path: Path, text: str, message: str) -> None:

@@ -240,7 +240,7 @@ def test_a_secret_can_stand_in_a_file(tmp_path: Path, variable: str, value: str,
         (b"", "debe contener una sola línea"),  # an empty token would let everybody in
         (b"\n \n", "debe contener una sola línea"),
         (b"hunter2-hunter2-hunter2\nhunter2", "debe contener una sola línea"),
-        (b"hunter2\xff-hunter2-hunter2", "no se puede leer ese archivo"),
+        (b"hunter2\xff-hunter2-hunter2", "debe ser un texto secreto de 16 caracteres ASCII"),
         (b"hunter2", "debe ser un texto secreto de 16 caracteres"),
     ],
 )
@@ -255,6 +255,12 @@ def test_a_file_without_a_good_secret_is_one_sentence_that_does_not_show_it(
     assert str(caught.value).startswith("MONITOR_TOKEN_FILE=")
     assert "hunter2" not in str(caught.value)
     assert caught.value.__context__ is None or caught.value.__suppress_context__
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "cp1252"])
+def test_a_secret_file_may_come_from_windows(tmp_path: Path, encoding: str) -> None:
+    (path := tmp_path / "secret").write_bytes("redis://:contraseña@h:1/2\r\n".encode(encoding))
+    assert Settings.load({"BROKER_URL_FILE": str(path)}).broker_url == "redis://:contraseña@h:1/2"
 
 
 def test_a_folder_is_no_secret_and_a_secret_is_given_in_one_way(tmp_path: Path) -> None:

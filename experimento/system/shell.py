@@ -1,0 +1,134 @@
+"""Expands `${NAME}` in a POSIX shell command without turning a value into shell source. Pure.
+
+A value is assigned, quoted, to a shell variable in front of the command, and the command refers to that variable. The
+shell never parses the result of an expansion, so a mistake about the quoting context cannot execute a value.
+"""
+
+import re
+import shlex
+from collections.abc import Callable
+
+from comun.language import _
+
+VARIABLE = re.compile(r"\$\{(\w++)(?::-([^}]{0,4096}+))?\}")  # ${NAME} or ${NAME:-default}
+
+Lookup = Callable[[re.Match[str]], str | None]  # the value of a variable; None if its default applies
+
+_PLAIN = re.compile(r"[\w@%+:,./-]+", re.ASCII).fullmatch  # means the same in every context
+_HERE_DOCUMENT = re.compile(r"""<<(-?)[ \t]*((?:[\w.-]|\\\w|'[^'\n]*'|"[^"\n]*")+)""")
+_SCRIPT = re.compile(  # `sh -c '…'`: another shell parses the argument again
+    r"""((?:ba|da|a|k|z)?sh(?:[ \t]+(?:-\w+|pipefail))*?[ \t]+-\w*c[ \t]+)"""
+    r"""('[^']*+'|"(?:[^"\\`$]|\\.|\$(?=\{))*+")(?![^\s;&|)<>])""",
+    re.DOTALL,
+)
+_ASSIGNMENTS = re.compile(r"""\A(?:\s*\w+=(?:[^\s;'"]|'[^']*'|"[^"]*")*+;?)*+""")
+_REFERENCES = {"'": "'\"${%s}\"'", '"': "${%s}"}  # by the open quote; elsewhere the reference needs its own quotes
+_BOUNDARY = " \t\n;&|("
+
+
+def expand(command: str, lookup: Lookup) -> str:
+    """Return a command in which each variable stands for its value, as one word and unchanged.
+
+    A default is part of the file and stays shell source. Raises ValueError for a value that cannot be passed.
+    """
+    return _Expansion(command, lookup).result()
+
+
+def program(command: str) -> str:
+    """Return the first word of an expanded command that is no assignment, which could hold a secret."""
+    words = _ASSIGNMENTS.sub("", command).split()
+    return words[0] if words else "sh"
+
+
+class _Expansion:
+    """One pass over a command that tracks quotes, command substitutions, comments and here-documents."""
+
+    def __init__(self, command: str, lookup: Lookup) -> None:
+        self._command, self._lookup = command, lookup
+        self._values: dict[str, str] = {}  # by the name of the shell variable
+        self._open = [""]  # quotes and parentheses, the innermost last
+        self._documents: list[re.Match[str]] = []  # here-documents that start after this line
+
+    def result(self) -> str:
+        parts, place = [], 0
+        while place < len(self._command):
+            text, place = self._step(place)
+            parts.append(text)
+        # Two quotes split `{id}`, so that the request's id does not replace it inside a value.
+        quoted = {name: shlex.quote(value).replace("{id}", "{''id}") for name, value in self._values.items()}
+        return "".join([*(f"{name}={value}; " for name, value in quoted.items()), *parts])
+
+    def _step(self, place: int) -> tuple[str, int]:
+        """Return the text for the token at `place`, and the place after it."""
+        command, inside = self._command, self._open[-1]
+        char = command[place]
+        if variable := VARIABLE.match(command, place):
+            return self._reference(variable, _REFERENCES.get(inside, '"${%s}"')), variable.end()
+        end = place + 1
+        if char == inside and char in "'\"`":
+            self._open.pop()
+        elif inside == "'":
+            pass
+        elif char == "\\":
+            end += 1
+        elif char == "`" or command.startswith("$(", place):
+            self._open.append("`" if char == "`" else "(")
+            end += char == "$"
+        elif inside != '"':
+            return self._unquoted(place)
+        return command[place:end], end
+
+    def _unquoted(self, place: int) -> tuple[str, int]:
+        command, char, end = self._command, self._command[place], place + 1
+        before = command[place - 1] if place else " "
+        if char in "'\"(":
+            self._open.append(char)
+        elif char == ")" and self._open[-1] == "(":
+            self._open.pop()
+        elif char == "#" and before in _BOUNDARY:
+            end = self._line_end(place)
+        elif char == "\n" and self._documents:
+            return self._here_documents(end)
+        elif before != "<" and (document := _HERE_DOCUMENT.match(command, place)):
+            self._documents.append(document)
+            end = document.end()
+        elif before in f"{_BOUNDARY}/" and (script := _SCRIPT.match(command, place)) and VARIABLE.search(script[2]):
+            source = script[2][1:-1]
+            source = re.sub(r'\\([$`"\\])', r"\1", source) if script[2][0] == '"' else source
+            return script[1] + shlex.quote(expand(source, self._lookup)), script.end()
+        return command[place:end], end
+
+    def _here_documents(self, place: int) -> tuple[str, int]:
+        lines = ["\n"]
+        for document in self._documents:
+            (delimiter,) = shlex.split(document[2])
+            while place < len(self._command):
+                line = self._command[place : self._line_end(place) + 1]
+                place += len(line)
+                if line.lstrip("\t" if document[1] else "").removesuffix("\n") == delimiter:
+                    lines.append(line)
+                    break
+                lines.append(self._document_line(line, delimiter, is_literal=delimiter != document[2]))
+        self._documents.clear()
+        return "".join(lines), place
+
+    def _document_line(self, line: str, delimiter: str, *, is_literal: bool) -> str:
+        """With a quoted delimiter the shell expands nothing: a value goes in as it is, unless it would end it."""
+        if not is_literal:
+            return VARIABLE.sub(lambda variable: self._reference(variable, "${%s}"), line)
+        filled = VARIABLE.sub(lambda variable: self._lookup(variable) or variable[2] or "", line)
+        if filled != line and delimiter in (each.lstrip("\t") for each in filled.split("\n")):
+            raise ValueError(_("el valor de una variable contiene el delimitador «{word}»", word=delimiter))
+        return filled
+
+    def _reference(self, variable: re.Match[str], form: str) -> str:
+        value = self._lookup(variable)
+        if value is None or _PLAIN(value):
+            return value or variable[2]
+        name = f"_experimento_{len(self._values)}"
+        self._values[name] = value
+        return form % name
+
+    def _line_end(self, place: int) -> int:
+        end = self._command.find("\n", place)
+        return len(self._command) if end < 0 else end
