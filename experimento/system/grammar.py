@@ -26,6 +26,7 @@ from experimento.system.values import (
     Store,
     Time,
     Times,
+    TransportOptions,
     Window,
     any_case,
 )
@@ -62,7 +63,7 @@ class Application(Table):
 
     broker: str = DEFAULT_BROKER
     """Its `broker_url`: any Redis or AMQP form that kombu takes."""
-    transport_options: dict[str, Any] = {}
+    transport_options: TransportOptions = {}
     """Its `broker_transport_options`, such as `master_name`, `sep` and `priority_steps`."""
     ssl: bool | dict[str, Scalar] = False
     """Its `broker_use_ssl`, with names such as `"CERT_REQUIRED"` for Python's constants."""
@@ -197,7 +198,7 @@ class Witness(Table):
     """Celery's `result_backend` (Redis, `db+…` or `file://`): the state of each task is read."""
     table: str = ""
     """For a database `result_backend`: `[SCHEMA.]TABLE`; by default Celery's, or that of django-celery-results."""
-    transport_options: dict[str, Any] = {}
+    transport_options: TransportOptions = {}
     """For `redis` and `result_backend`: `result_backend_transport_options`, such as `master_name`."""
     ssl: bool | dict[str, Scalar] = False
     """For `redis` and `result_backend`: `redis_backend_use_ssl`."""

@@ -3,7 +3,7 @@
 import re
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Annotated
+from typing import Annotated, Any
 
 from pydantic import AfterValidator, BeforeValidator, Field, WithJsonSchema
 
@@ -13,6 +13,10 @@ from comun.language import _
 from experimento.account.broker_address import BrokerAddress
 from experimento.quantities import FASTEST, SLOWEST
 
+_TEXT_OPTIONS = (
+    *("sep", "global_keyprefix", "master_name", "queue_order_strategy", "client_name"),
+    *("unacked_key", "unacked_index_key", "unacked_mutex_key"),
+)
 _LONGEST = 31_536_000  # seconds: a year
 _USUAL_TIME = 3_600  # seconds; so `1.500h` is a decimal, while `1.500s` is ambiguous
 
@@ -96,6 +100,21 @@ def _redis(text: str) -> str:
         raise
 
 
+def _transport_options(options: dict[str, Any]) -> dict[str, Any]:
+    """Check the types of the options that name keys and servers; kombu would fail on them much later."""
+    for name, value in options.items():
+        if name in _TEXT_OPTIONS and not isinstance(value, str):
+            why = _("debe ser un texto, entre comillas")
+        elif name == "sentinel_kwargs" and not isinstance(value, dict):
+            why = _("debe ser una tabla")
+        elif name == "priority_steps" and not (isinstance(value, list) and {*map(type, value)} == {int}):
+            why = _("debe ser una lista de números enteros")
+        else:
+            continue
+        raise ValueError(f"{name}: {why}")
+    return options
+
+
 def _schema(kind: str, example: object) -> WithJsonSchema:
     return WithJsonSchema({"type": ["string", kind], "examples": [example]})
 
@@ -112,4 +131,5 @@ Boolean = Annotated[bool, _quantity(quantities.boolean), _schema("boolean", "yes
 Rate = Annotated[str, _quantity(_rate), _schema("number", "200/s")]
 Outage = Annotated[str, BeforeValidator(_as_text), _schema("integer", "5s")]
 Window = Annotated[str, _quantity(_window)]
+TransportOptions = Annotated[dict[str, Any], AfterValidator(_transport_options)]
 Command = Annotated[str, AfterValidator(lambda text: text if text.strip() else "")]

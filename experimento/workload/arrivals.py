@@ -14,7 +14,7 @@ from comun.language import _
 from experimento.quantities import FASTEST
 
 LONGEST = 86_400  # seconds of a load at one rate
-_LONGEST_PART = 365 * LONGEST
+LONGEST_PART = 365 * LONGEST
 
 
 class Arrivals(StrEnum):
@@ -45,7 +45,7 @@ def parse_shape(text: str) -> tuple[Part, ...]:
     except quantities.QuantityError:
         told = _("perfil «{shape}»: se espera un ritmo y lo que dura, como «50/s 30s»", shape=text)
         raise ConfigurationError(told) from None
-    if any(max(part.first, part.last) > FASTEST or part.seconds > _LONGEST_PART for part in parts):
+    if any(max(part.first, part.last) > FASTEST or part.seconds > LONGEST_PART for part in parts):
         told = _("perfil «{shape}»: un tramo llega a {rate}/s y a un año como máximo", shape=text, rate=FASTEST)
         raise ConfigurationError(told)
     if not sum(part.requests for part in parts) >= 1:

@@ -7,6 +7,7 @@ import click
 from click.core import ParameterSource
 
 from comun.language import _
+from comun.messages import LATEST
 from experimento.judgement.options import outage, require
 from experimento.quantities import Choice, Count, Rate, Seconds
 from experimento.system import option
@@ -27,7 +28,8 @@ arrivals = click.option(
     show_default=True,
     help=_("Con --rate: a ritmo constante, o como usuarios independientes (Poisson)."),
 )
-seed = options.number("--seed", type=Count(0), default=0, help=_("Semilla de las pausas o de las llegadas."))
+# A run cannot store a larger number.
+seed = options.number("--seed", type=Count(0, LATEST - 1), default=0, help=_("Semilla de las pausas o de las llegadas."))
 
 
 def load_options(

@@ -11,7 +11,7 @@ from comun.errors import ConfigurationError
 from comun.language import _
 from experimento.quantities import Count, Seconds
 from experimento.runs.records import NAME, NAME_RULE, RUNS
-from experimento.workload.arrivals import LONGEST
+from experimento.workload.arrivals import LONGEST, LONGEST_PART
 
 Window = tuple[float, float]  # seconds from the first request of a load
 
@@ -74,10 +74,13 @@ out = click.option(
 def parse_window(text: str) -> Window:
     """Read a stretch of a load, as `30s-40s`. Raises ConfigurationError."""
     try:
-        return quantities.time_range(text, high=LONGEST)
+        window = quantities.time_range(text, high=LONGEST)
     except quantities.AmbiguousQuantity as exc:
         raise ConfigurationError(_("mantenimiento: {why}", why=exc)) from None
     except quantities.QuantityError:
         raise ConfigurationError(
             _("mantenimiento «{window}»: se espera desde cuándo hasta cuándo, como 30s-40s", window=text)
         ) from None
+    if window[1] > LONGEST_PART:
+        raise ConfigurationError(_("mantenimiento: {why}", why=_("puede ser un año como máximo")))
+    return window

@@ -43,6 +43,8 @@ def test_quantities_are_read_as_in_options(load):
     [
         ("rate = '1.000/s'", "línea 5: load.rate: «1.000/s» es ambiguo: puede ser 1/s o 1000/s"),
         ("maintenance = ['1-2min']", "puede ser 1s-2min o 1min-2min"),
+        ("[app]\ntransport_options = { sep = 1 }", "app.transport_options: sep: debe ser un texto"),
+        ("[app]\ntransport_options = { priority_steps = 'x' }", "debe ser una lista de números enteros"),
         ("threads = true", "se espera un número entero"),
         ("duration = 0", "debe ser mayor que cero"),
         ("pause = inf", "se espera un tiempo"),

@@ -79,6 +79,8 @@ def test_stopping_early_needs_a_requirement_on_the_service() -> None:
         ["--shape", "10/s 5s", "--duration", "60s"],  # it says itself how long it lasts
         ["--replay", "none"],
         ["--maintenance", "5s"],
+        ["--maintenance", "1e29s-2e29s"],
+        ["--seed", "1e20"],  # a run could not store it
         ["--maintenance", "5s-4s"],
         ["--experiment", "none.toml"],
         ["--nada"],
