@@ -29,6 +29,8 @@ _HEAD = re.compile(r"\s*\[\[?\s*([\w.-]+)\s*\]\]?")
 _KEY = re.compile(r"\s*([\w.-]+)\s*=")
 _REPEATED = re.compile("overwrite|twice|mutate|Duplicate")  # of what tomllib says of a key or a table
 _LINE = re.compile(r"line (\d+)")
+_PASTED = re.compile("[\u00a0\u200b\u202f\u2018\u2019\u201c\u201d]")
+_UNQUOTED = re.compile(r"^[^\"'=]*=\s*[0-9][0-9.]*\s*[,%/a-z]")  # `duration = 30s`
 _OTHER = N_("no es del tipo que se espera")
 _WHY = {
     "missing": N_("falta"),
@@ -124,7 +126,8 @@ def read(path: Path, variable: Callable[[str], str | None]) -> System:
             raise ConfigurationError(
                 _("{path}, línea {line}: repite lo que ya está dicho", path=path, line=line)
             ) from exc
-        raise ConfigurationError(_("{path}, línea {line}: no es TOML", path=path, line=line)) from exc
+        message = _("{path}, línea {line}: no es TOML", path=path, line=line)
+        raise ConfigurationError(message + _syntax_hint(text.split("\n")[int(line) - 1], str(exc))) from exc
     if isinstance(app := data.get("app"), dict):
         app.setdefault("broker", DEFAULT_BROKER)  # before the variables are filled in: it has one
     try:
@@ -132,6 +135,15 @@ def read(path: Path, variable: Callable[[str], str | None]) -> System:
     except ValidationError as exc:
         wrong = dict.fromkeys(_told(error, path, text) for error in exc.errors()[:_ERRORS_SHOWN])
         raise ConfigurationError("\n".join(wrong)) from None  # pydantic's own text would quote what was filled in
+
+
+def _syntax_hint(line: str, error: str) -> str:
+    """Name the likely cause of a syntax error if it is hard to see; never quote the line, which may hold a secret."""
+    if re.search("Unescaped|hex value", error):
+        return _("; una barra invertida va doble, o entre comillas simples")
+    if pasted := _PASTED.search(line):
+        return _("; lleva un espacio o unas comillas de un procesador de textos (U+{code:04X})", code=ord(pasted[0]))
+    return _("; un valor con unidad o con coma va entre comillas") if _UNQUOTED.search(line) else ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -29,7 +29,9 @@ arrivals = click.option(
     help=_("Con --rate: a ritmo constante, o como usuarios independientes (Poisson)."),
 )
 # A run cannot store a larger number.
-seed = options.number("--seed", type=Count(0, LATEST - 1), default=0, help=_("Semilla de las pausas o de las llegadas."))
+seed = options.number(
+    "--seed", type=Count(0, LATEST - 1), default=0, help=_("Semilla de las pausas o de las llegadas.")
+)
 
 
 def load_options(
