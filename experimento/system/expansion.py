@@ -1,4 +1,4 @@
-"""Expands `${NAME}` in the values of an experiment file; each value is escaped for the syntax around it. Pure."""
+"""Expands `${NAME}` in the values of an experiment file; each value is escaped for the syntax around it."""
 
 import json
 import re

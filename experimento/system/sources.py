@@ -1,5 +1,6 @@
 """Build the witnesses that an experiment file describes."""
 
+import os
 from pathlib import Path
 from urllib.parse import quote, unquote
 
@@ -62,7 +63,7 @@ def database_of(address: str, folder: Path) -> str:
     if not kind.startswith("sqlite") or not path or path.startswith("file:"):
         return address
     path, _mark, options = path.partition("?")
-    if not (folder / path).exists():
+    if not os.path.exists(folder / path):  # noqa: PTH110 - Path.exists raises for a name that is too long
         raise ConfigurationError(_("la base de datos del testigo no existe: {path}", path=folder / path))
     file = quote(quote(str(folder / path)))  # SQLAlchemy reads it, and then SQLite
     return f"{kind}:///file:{file}?mode=ro&uri=true&{options}"
