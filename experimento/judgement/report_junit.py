@@ -45,7 +45,7 @@ def written(suite: ET.Element) -> str:
     for name, path in counts.items():
         suite.set(name, str(len(suite.findall(path))))
     ET.indent(suite)
-    return '<?xml version="1.0" encoding="UTF-8"?>\n' + ET.tostring(suite, encoding="unicode") + "\n"
+    return '<?xml version="1.0" encoding="UTF-8"?>\n' + _clean(ET.tostring(suite, encoding="unicode")) + "\n"
 
 
 def _add_accounting(suite: ET.Element, summary: Mapping[str, Any]) -> None:

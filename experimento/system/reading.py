@@ -14,7 +14,7 @@ from urllib.parse import urlsplit
 from pydantic import ValidationError
 from pydantic_core import ErrorDetails
 
-from comun import toml_reader
+from comun import formats, toml_reader
 from comun.errors import ConfigurationError
 from comun.language import N_, _
 from comun.text import clean
@@ -34,7 +34,6 @@ _UNQUOTED = re.compile(r"^[^\"'=]*=\s*[0-9][0-9.]*\s*[,%/a-z]")  # `duration = 3
 _OTHER = N_("no es del tipo que se espera")
 _WHY = {
     "missing": N_("falta"),
-    "literal_error": N_("es de una versión posterior: esta suite lee la 1"),
     "tuple_type": N_("debe ser una lista, entre corchetes"),
     "list_type": N_("debe ser una lista, entre corchetes"),
     "string_type": N_("debe ser un texto, entre comillas"),
@@ -128,6 +127,7 @@ def read(path: Path, variable: Callable[[str], str | None]) -> System:
             ) from exc
         message = _("{path}, línea {line}: no es TOML", path=path, line=line)
         raise ConfigurationError(message + _syntax_hint(text.split("\n")[int(line) - 1], str(exc))) from exc
+    formats.check_version(path, data.get("version"), 1)
     if isinstance(app := data.get("app"), dict):
         app.setdefault("broker", DEFAULT_BROKER)  # before the variables are filled in: it has one
     try:
@@ -204,7 +204,7 @@ def _why(error: ErrorDetails, place: Place) -> str:
         return _("no se conoce; ¿será «{near}»?", near=near[0]) if near else _("no se conoce")
     if kind == "less_than_equal":
         return _("puede ser {most} como máximo", most=context["le"])
-    if kind == "literal_error" and place[-1] != "version":
+    if kind == "literal_error":
         return _("debe ser {allowed}", allowed=context["expected"].replace(" or ", ", "))
     return _(_WHY.get(kind, _OTHER))
 

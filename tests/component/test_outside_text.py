@@ -1,6 +1,7 @@
 """Names from another system are shown as they are, whatever they mean to Rich or Markdown."""
 
 import html
+from xml.etree import ElementTree as ET
 
 import pytest
 
@@ -9,6 +10,7 @@ from experimento.account.hops import Hop, Path
 from experimento.judgement.comparison import Change, Figure
 from experimento.judgement.comparison_report import render_markdown
 from experimento.judgement.intervals import Interval
+from experimento.judgement.report_junit import written
 from experimento.screen import make_screen
 
 
@@ -26,3 +28,8 @@ def test_a_comparison_in_markdown_escapes_hops_and_requests(subject):
     text = render_markdown("before", "after", [figure])
     assert not any(markup in text for markup in ("a|b", "<i>", "*c*", "[d]"))
     assert html.unescape(text).count(name) == 3  # the heading and both tables
+
+
+def test_junit_with_control_characters_is_valid_xml():
+    document = written(ET.Element("testsuite", name="a\x1b<b>"))
+    assert ET.fromstring(document).get("name") == "a\ufffd<b>"  # noqa: S314 - our own document
