@@ -1,25 +1,55 @@
-"""A list of ids as a person hands it over: `--ids FILE`, one a line, or `-` for stdin."""
+"""The option `--ids FILE`: a list of ids in any form that docs/inputs.md names, or `-` for stdin."""
 
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
 import click
 
+from comun.files import in_words
+from comun.id_reader import read_ids
+from comun.id_spelling import canonical
 from comun.language import _
+from comun.text_reader import UnreadableText, list_lines
+
+
+class IdLines(list[str]):
+    """The lines of a list of ids, for a command that learns only later which ids exist."""
+
+    def __init__(self, lines: Sequence[str], source: str) -> None:
+        super().__init__(lines)
+        self.source = source
+
+    def ids(self, known: Callable[[], Iterable[str]] = tuple) -> list[str]:
+        """Return each id once, as it is first spelled. `known` is as for `read_ids`. Raises click.BadParameter."""
+        ids: dict[str, str] = {}
+        try:
+            for name in read_ids(self, self.source, known):
+                ids.setdefault(canonical(name), name)
+        except UnreadableText as exc:
+            raise click.BadParameter(str(exc), param_hint="'--ids'") from exc
+        if not ids:  # often the output of a command that failed; checking no request would pass
+            raise click.BadParameter(_("{path}: no contiene ningún id", path=self.source), param_hint="'--ids'")
+        return list(ids.values())
 
 
 class IdsFile(click.ParamType[list[str]]):
-    """A text file, also one that begins with the mark of Windows' editors; becomes its lines, each once."""
+    """A file that becomes its ids, each once and UUIDs in their canonical spelling; if `deferred`, its `IdLines`."""
 
     name = _("ARCHIVO")
+
+    def __init__(self, *, deferred: bool = False) -> None:
+        self._deferred = deferred
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> list[str]:
         if isinstance(value, list):
             return value
+        source = "stdin" if value == "-" else str(value)
         try:
-            lines = click.File(encoding="utf-8-sig").convert(value, param, ctx).read().splitlines()
-        except UnicodeDecodeError:
-            self.fail(_("{path}: no es texto en UTF-8", path=value), param, ctx)
-        ids = list(dict.fromkeys(line.strip() for line in lines if line.strip()))
-        if not ids:  # often the output of a command that failed; checking no request would pass
-            self.fail(_("{path}: no contiene ningún id", path=value), param, ctx)
-        return ids
+            with click.open_file(value, "rb") as stream:
+                lines = IdLines(list_lines(stream, source), source)
+        except OSError as exc:
+            self.fail(in_words(exc), param, ctx)
+        except UnreadableText as exc:
+            self.fail(str(exc), param, ctx)
+        is_deferred = self._deferred and any(map(str.strip, lines))  # an empty list is refused at once
+        return lines if is_deferred else list(map(canonical, lines.ids()))

@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from heapq import nlargest
 from math import ceil
 
+from comun.id_spelling import Spellings
 from comun.language import _
 from comun.text import clean
 from experimento.account.evidence import Doubt, Source
@@ -48,10 +49,12 @@ class Together:
     started: float = 0.0  # no other request is older, epoch seconds
     doubts: list[Doubt] = field(default_factory=list)  # of the last answer
     counts: bool = True  # whether any witness would show a second effect
+    _spelled: Spellings = field(default_factory=Spellings, init=False)
 
     def __call__(self, ids: Collection[str]) -> Mapping[str, int]:
         """Ask all of them."""
-        asked = {self.request_of(name) for name in ids}
+        self._spelled = Spellings((*self.journaled, *ids))
+        asked = {self._request(name) for name in ids}
         answers = [(name, times, self._answer(ask, ids, asked)) for name, times, ask in self.witnesses]
         self.counts = any(answer.counts for _name, _times, answer in answers)
         self.lacking = {}
@@ -76,6 +79,9 @@ class Together:
         ]
         return found
 
+    def _request(self, name: str) -> str:
+        return self.request_of(self._spelled(name))
+
     def _answer(self, ask: Ask, ids: Collection[str], asked: set[str]) -> Effects:
         answer = self._by_request(ask(ids))
         if answer.doubt or any(answer.get(request) for request in (*asked, *self.journaled)):
@@ -96,9 +102,9 @@ class Together:
         limits = seen if isinstance(seen, Effects) else Effects()
         answer = Effects(doubt=limits.doubt, counts=limits.counts, complete_since=limits.complete_since)
         answer.hint = limits.hint
-        answer.unanswered = {self.request_of(name): why for name, why in limits.unanswered.items()}
+        answer.unanswered = {self._request(name): why for name, why in limits.unanswered.items()}
         for name, times in seen.items():
-            request = self.request_of(name)
+            request = self._request(name)
             answer[request] = answer.get(request, 0) + times
         return answer
 

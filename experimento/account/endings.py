@@ -84,6 +84,11 @@ class Account:
     doubts: Sequence[Doubt] = ()  # of the broker and the witnesses
     is_partial: bool = False  # the journals lack lines that could hide a request or a run: there is no all-clear
     gaps: Sequence[Gap] = ()
+    respelled: Mapping[str, str] = field(default_factory=dict)  # accepted UUID → its spelling in the journals
+
+    def request(self, name: str) -> str:
+        """Return the request of an accepted id, as `endings` names it."""
+        return request_of(self.respelled.get(name, name), self.tasks)
 
     @property
     def contradictions(self) -> dict[str, Ending]:

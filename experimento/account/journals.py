@@ -1,16 +1,21 @@
 """Reads the journals of `celery_accounting`: what they say of each task, and which of their lines are missing."""
 
 import os
+import re
 from collections.abc import Callable, Collection, Iterable, Iterator
 from dataclasses import dataclass, field
+from itertools import islice
 from math import inf
 from pathlib import Path
+from typing import BinaryIO
 
-from celery_accounting.event import Event, parse
+from celery_accounting.event import VERSION, Event, parse
 from comun import files
 from comun.errors import ConfigurationError
+from comun.formats import check_version
 from comun.installation import accounting_install_command
 from comun.language import _
+from comun.text_reader import LIST_LIMIT, UnreadableText, decode_line, detect_encoding, stream_lines
 from experimento.account.gaps import SKEW, Damage, Gap, inferred
 from experimento.account.tasks import Task
 
@@ -21,6 +26,11 @@ INCOMPLETE = ".incomplete"  # HOST.incomplete: when, to a minute, events of that
 LENGTH = ".length"  # HOST.NUMBER.length: a size that this segment has had
 _MINUTE = 60_000_000  # microseconds
 _BLOCK = 1 << 22  # bytes read at once
+_LINES = 20_000  # lines taken at once from a re-saved journal
+_HEAD = 16_384  # bytes that show a file's encoding and line ending
+_START = f"{VERSION}\t"  # of every line
+_VERSIONED = re.compile(r"([0-9]{1,4})\t[0-9]+\.[^\t]+\t[0-9]+\t[0-9]{16}\t").match  # no torn line matches
+_MOST_UNREADABLE = 100_000  # lines; a file with more than that and no event is no journal
 
 
 @dataclass(slots=True)
@@ -96,6 +106,11 @@ class Journals:
                 + _(". Se instala en su entorno con: {command}", command=accounting_install_command())
             )
 
+    def ids(self) -> Iterator[str]:
+        """Yield the ids of the tasks and requests that were read, as the application spells them."""
+        yield from self.tasks
+        yield from (name for task in self.tasks.values() for name in (task.request, task.root, task.parent) if name)
+
     def size(self) -> int:
         """Return how many bytes are still to be read."""
         return sum(max(0, path.stat().st_size - self._segments.get(path, _Segment()).end) for path in self.files())
@@ -103,10 +118,14 @@ class Journals:
     def read(self, progress: Callable[[int], object] = lambda _read: None) -> None:
         """Take in whatever whole lines have come; `progress` is told of the bytes read. Raises OSError."""
         for path in self.files():
-            host = _segment(path)[1]
+            host, seen = _segment(path)[1], 0
             for lines, length in self._blocks(path):
-                self._take(host, self._segments[path], lines)
+                self._take(path, host, lines)
                 progress(length)
+                seen += len(lines)
+                segment = self._segments[path]
+                if not segment.last and (seen > _MOST_UNREADABLE or segment.end > LIST_LIMIT):
+                    raise UnreadableText(path, _("no es un diario: ninguna de sus líneas es un evento"))
 
     def gaps(self) -> list[Gap]:
         """Return every known gap: missing, unreadable and truncated lines, and missing journals."""
@@ -128,7 +147,7 @@ class Journals:
         for record in self.files(LENGTH):
             path = record.with_suffix(SUFFIX)
             try:
-                if int(files.read_bytes(record) or 0) > path.stat().st_size:
+                if _length(record) > path.stat().st_size:
                     short.add(path)
             except FileNotFoundError:
                 if path not in self._segments:  # else it was read before it made way
@@ -160,7 +179,13 @@ class Journals:
         with source:
             if source.seek(0, os.SEEK_END) < segment.end:  # truncated in place: lines that were read are skipped
                 segment.end, segment.has_shrunk = 0, True
-            source.seek(segment.end)
+            source.seek(0)
+            head = source.read(_HEAD)
+            codec, mark = detect_encoding(head)
+            if (codec != "utf-8" and head[mark:].decode(codec, "ignore").startswith(_START)) or _has_only_cr(head):
+                yield from _resaved(source, path, segment)
+                return
+            source.seek(segment.end or (mark if codec == "utf-8" else 0))
             while block := source.read(_BLOCK):
                 whole = block.rfind(b"\n") + 1
                 if not whole and len(block) < _BLOCK:
@@ -169,9 +194,10 @@ class Journals:
                 whole = whole or _BLOCK  # a disk without power may leave megabytes of nothing
                 source.seek(whole - len(block), 1)
                 segment.end = source.tell()
-                yield block[: whole - 1].decode(errors="surrogateescape").split("\n"), whole
+                yield _lines(block[: whole - 1]), whole
 
-    def _take(self, host: str, segment: _Segment, lines: Iterable[str]) -> None:
+    def _take(self, path: Path, host: str, lines: Iterable[str]) -> None:
+        segment = self._segments[path]
         writers, corrupt = self._writers, segment.corrupt
         for line in lines:
             try:
@@ -185,6 +211,8 @@ class Journals:
                     writer.note(host, number, time)
                     self.events += 1
             except ValueError:
+                if versioned := _VERSIONED(line):
+                    check_version(path, versioned[1], int(VERSION))
                 if line:  # an empty one ends a line that was torn
                     self.unreadable += 1
                     if not corrupt or corrupt[-1].until < inf:
@@ -208,6 +236,40 @@ class Journals:
             if not task.host:  # `expects` and `expires` follow another line of their task
                 raise ValueError(event.task)
             self.tasks[event.task] = task
+
+
+def _has_only_cr(head: bytes) -> bool:
+    return b"\r" + _START.encode() in head and b"\n" not in head
+
+
+def _resaved(source: BinaryIO, path: Path, segment: _Segment) -> Iterator[tuple[list[str], int]]:
+    """Yield the lines of a journal that was saved as UTF-16 or with CR line endings. No writer appends to it."""
+    if source.seek(0, os.SEEK_END) == segment.end:
+        return
+    source.seek(0)
+    lines = stream_lines(source, path, None, allow_nul=True)
+    while block := list(islice(lines, _LINES)):
+        before, segment.end = segment.end, max(segment.end, source.tell())
+        yield block, segment.end - before
+
+
+def _lines(block: bytes) -> list[str]:
+    try:
+        return block.decode().split("\n")
+    except UnicodeDecodeError:
+        return [_line(line) for line in block.split(b"\n")]
+
+
+def _line(line: bytes) -> str:
+    """Decode a line. Windows-1252 is accepted in the task's name and the detail; in an id it means corruption."""
+    ids = b"".join(line.split(b"\t")[: Event._fields.index("name")])
+    return decode_line(line) if ids.isascii() else line.decode(errors="surrogateescape")
+
+
+def _length(record: Path) -> int:
+    """Return the number in a length file. Raises OSError and ValueError."""
+    with files.open_bytes(record, "rb") as source:
+        return int(source.read(_HEAD) or 0)
 
 
 def _checked(line: str) -> Event:

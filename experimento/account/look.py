@@ -4,11 +4,13 @@ import socket
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from itertools import chain
 from math import inf
 from pathlib import Path
 from typing import Any
 
 from comun.errors import ConfigurationError, StoreUnavailable
+from comun.id_spelling import Spellings
 from comun.language import _
 from experimento.account import broker
 from experimento.account.accounting import Account, Fate, Held, account, confirmed, request_of
@@ -106,8 +108,12 @@ def look(journals: Journals, asked: Asked, reading: Callable[[int], object] = la
     held = broker.read(asked.broker, queues) if asked.broker_url else Held()
     journals.read(reading)
     lives = _Living(asked.longest)
+    spelled = Spellings(chain(journals.ids(), held.ids))
+    respelled = {name: own for name in asked.accepted or () if (own := spelled(name)) != name}
+    if respelled:
+        asked = replace(asked, accepted=[respelled.get(name, name) for name in asked.accepted or ()])
     # The witnesses come last: an effect is there before its task has ended.
-    witness, effects = _effects(journals, asked)
+    witness, effects = _effects(journals, asked, spelled)
     states, doubts = _states(journals, asked)
     doubts += witness.doubts if witness else []
     gaps = journals.gaps()
@@ -117,7 +123,7 @@ def look(journals: Journals, asked: Asked, reading: Callable[[int], object] = la
             tasks, held, gaps, lives=lives, effects=effects, accepted=asked.accepted, states=states, doubts=doubts,
             counts_effects=witness is None or witness.counts,
         )  # fmt: skip
-        return held_against(found, asked.parts, gaps)
+        return replace(held_against(found, asked.parts, gaps), respelled=respelled)
 
     found = joined(held)
     is_doubted = any(doubt.only is None for doubt in held.doubts)
@@ -125,7 +131,7 @@ def look(journals: Journals, asked: Asked, reading: Callable[[int], object] = la
     return joined(replace(held, doubts=(*held.doubts, doubt))) if doubt else found
 
 
-def _effects(journals: Journals, asked: Asked) -> tuple[Together | None, Mapping[str, int] | None]:
+def _effects(journals: Journals, asked: Asked, spelled: Spellings) -> tuple[Together | None, Mapping[str, int] | None]:
     if asked.witness is None:
         return None, None
     tasks = journals.tasks
@@ -134,7 +140,7 @@ def _effects(journals: Journals, asked: Asked) -> tuple[Together | None, Mapping
     for task_id, task in tasks.items():
         request = request_of(task_id, tasks)
         began[request] = min((task.first or task.at) / 1e6, began.get(request, inf))
-    witness.request_of, witness.journaled = lambda name: request_of(name, tasks), began
+    witness.request_of, witness.journaled = lambda name: request_of(spelled(name), tasks), began
     return witness, witness(began.keys() if asked.accepted is None else asked.accepted)
 
 

@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 
 from comun import files
 from comun.errors import ConfigurationError
+from comun.id_spelling import other_spellings
 from comun.language import _
 from comun.text import clean
 from experimento.account.broker_address import BrokerAddress
@@ -44,6 +45,11 @@ class Results:
         self.doubts = []
         for name, backend in self.backends:
             results = dict(backend(ids))
+            if with_children:  # no journal shows how the application spells these ids
+                names = {
+                    other: task_id for task_id in ids if task_id not in results for other in other_spellings(task_id)
+                }
+                results |= {names[other]: result for other, result in backend(names).items()} if names else {}
             asked = set(ids)
             while with_children and (more := {child for one in results.values() for child in one.children} - asked):
                 asked |= more

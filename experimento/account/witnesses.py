@@ -3,34 +3,33 @@
 A witness may name a request by the id of any of its tasks.
 """
 
-import glob
-import re
-import subprocess
 import time
+import uuid
 from collections import Counter
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from pathlib import Path
+from itertools import chain, islice
 from typing import Any
 
 import redis
 
-from comun import addresses, files, store
+from comun import addresses, store
 from comun.errors import ConfigurationError, StoreUnavailable
+from comun.id_spelling import TEXT_FORMS, as_uuid, canonical, id_text, other_spellings, uuid_bytes
 from comun.installation import install_command
 from comun.language import _
-from comun.settings import users_environment
 from comun.text import clean
-from experimento.account.bindings import text
 from experimento.account.broker_address import BrokerAddress
 from experimento.account.broker_connection import connected, redis_client, translated
 from experimento.account.effects import Ask, Effects, Together
+from experimento.account.text_witnesses import by_command, by_file
 from experimento.account.url_witness import by_url
 
 __all__ = ["Ask", "Together", "by_command", "by_file", "by_redis", "by_sql", "by_url", "rows"]
 
 _PATIENCE = 60.0  # seconds for all that a witness has to say
 _SLICE = 500  # ids in one query: SQLite takes 999 parameters in its oldest builds
+_BARE_UUID = (32, 36)  # characters, without and with hyphens
 _NO_KEY, _NO_EXPIRY = -2, -1  # replies of PTTL
 _DRIVERS = {  # module → package, where they differ
     "psycopg": "psycopg[binary]",
@@ -40,70 +39,11 @@ _DRIVERS = {  # module → package, where they differ
 }
 
 
-def by_command(command: str, folder: Path | None = None, patience: float = _PATIENCE) -> Ask:
-    """Ask a program that writes an id a line, for `patience` seconds at most.
-
-    When it is asked: raises StoreUnavailable if it takes longer, and ConfigurationError if it fails.
-    """
-
-    def ask(_ids: Collection[str]) -> Mapping[str, int]:
-        try:
-            done = subprocess.run(  # noqa: S602 a user's
-                command,
-                shell=True,
-                capture_output=True,
-                text=True,
-                errors="replace",
-                timeout=patience,
-                check=False,
-                stdin=subprocess.DEVNULL,
-                cwd=folder,
-                env=users_environment(),
-            )
-        except subprocess.TimeoutExpired:
-            raise StoreUnavailable(_("El testigo no contestó en {n} s.", n=round(patience))) from None
-        if done.returncode:
-            why = clean(done.stderr.strip().rpartition("\n")[2])
-            raise ConfigurationError(_("el testigo terminó con {code}: {why}", code=done.returncode, why=why or "—"))
-        return Counter(line.strip() for line in done.stdout.splitlines() if line.strip())
-
-    return ask
-
-
-def by_file(path: Path, line: str) -> Ask:
-    """Read a file, in which each line that matches is an effect of the id in its first group.
-
-    A missing file is a doubt, not an error: the first effect may still create it.
-    """
-    shape = re.compile(line)
-
-    def ask(_ids: Collection[str]) -> Mapping[str, int]:
-        try:
-            lines = files.read_bytes(path).decode("utf-8-sig", errors="replace").splitlines()
-        except FileNotFoundError:
-            return Effects(doubt=_("el archivo {path} no existe", path=path))
-        except OSError as exc:
-            raise ConfigurationError(files.in_words(exc)) from exc
-        seen = Counter(found[1] if shape.groups else found[0] for found in map(shape.search, lines) if found)
-        return Effects(seen, complete_since=(_last_rotation(path), _("el archivo {path} se rotó", path=path)))
-
-    return ask
-
-
-def _last_rotation(path: Path) -> float:
-    """Return when the newest rotated copy (`log.1`, `log-20260101.gz`) was written, 0 without any."""
-    times = [0.0]
-    for copy in path.parent.glob(f"{glob.escape(path.name)}[.-][0-9]*"):
-        with suppress(OSError):
-            times.append(copy.stat().st_mtime)
-    return max(times)
-
-
 def by_sql(database: str, query: str) -> Ask:
     """Ask a database for a column of ids, of those that are asked for where the query says `:ids`."""
 
     def ask(ids: Collection[str]) -> Mapping[str, int]:
-        return Counter(_decoded(row[0]) for row in rows(database, query, ids))
+        return Counter(id_text(row[0]) for row in rows(database, query, ids) if row[0] is not None)
 
     return ask
 
@@ -138,14 +78,60 @@ def rows(database: str, query: str, ids: Collection[str]) -> list[Sequence[Any]]
     import sqlalchemy  # noqa: PLC0415 a tenth of a second
 
     statement = sqlalchemy.text(query)
-    if ":ids" in query:
-        statement = statement.bindparams(sqlalchemy.bindparam("ids", expanding=True))
-    asked = [{"ids": part} for part in slices(ids)] if ":ids" in query else [{}]
     with sql_connection(database) as connection:
-        return [tuple(row) for part in asked for row in connection.execute(statement, part)]
+        if ":ids" not in query:
+            return [tuple(row) for row in connection.execute(statement)]
+        statement = statement.bindparams(sqlalchemy.bindparam("ids", expanding=True))
+
+        def select(values: Collection[Any]) -> list[Sequence[Any]]:
+            return [tuple(row) for part in slices(values) for row in connection.execute(statement, {"ids": part})]
+
+        def attempt(values: Collection[Any]) -> list[Sequence[Any]]:
+            """Select by a spelling that the column's type may reject. A lock or a lost connection is an error."""
+            try:
+                return select(values)
+            except sqlalchemy.exc.DBAPIError as exc:
+                is_text = isinstance(next(iter(values)), str)
+                if exc.connection_invalidated or (is_text and isinstance(exc, sqlalchemy.exc.OperationalError)):
+                    raise
+                connection.rollback()
+                return []
+
+        # A typed column takes 32 or 36 characters, but not every decoration around them.
+        asked = {name if len(name) in _BARE_UUID else canonical(name) for name in ids}
+        found = select(asked)
+        uuids = {plain for name in ids if (plain := as_uuid(name))}
+        if uuids and not any(isinstance(row[0], uuid.UUID) and str(row[0]) in uuids for row in found):
+            _add_other_spellings(found, lambda values: attempt(rest) if (rest := set(values) - asked) else [], uuids)
+        return found
 
 
-def slices(ids: Collection[str]) -> list[list[str]]:
+def _add_other_spellings(
+    found: list[Sequence[Any]], select: Callable[[Collection[Any]], list[Sequence[Any]]], uuids: set[str]
+) -> None:
+    """Add the rows that store these UUIDs in another spelling. A row that several spellings match counts once."""
+    stored = {repr(_plain(row[0])) for row in found}
+    missing = uuids - {canonical(id_text(row[0])) for row in found}
+
+    def add(values: Collection[Any]) -> bool:
+        new = [row for row in select(values) if repr(_plain(row[0])) not in stored]
+        stored.update(repr(_plain(row[0])) for row in new)
+        missing.difference_update(canonical(id_text(row[0])) for row in new)
+        found.extend(new)
+        return bool(new)
+
+    for form in (*TEXT_FORMS, uuid_bytes):
+        # A form is tried on the ids without a row and on one query's worth of the others; if it is in use, on all.
+        others = sorted(uuids - missing)
+        if add([form(name) for name in (*missing, *others[:_SLICE])]):
+            add([form(name) for name in others[_SLICE:]])
+
+
+def _plain(value: object) -> object:
+    return bytes(value) if isinstance(value, memoryview) else value
+
+
+def slices(ids: Collection[Any]) -> list[list[Any]]:
     """Split ids into lists that fit into one query."""
     chosen = sorted(ids)
     return [chosen[start : start + _SLICE] for start in range(0, len(chosen), _SLICE)]
@@ -161,6 +147,7 @@ def redis_at(url: str | BrokerAddress) -> Iterator[Any]:
                 yield redis_client(connection)
         else:
             with translated(), store.connect(address.url, timeout=_PATIENCE) as client:
+                client.connection_pool.connection_kwargs["decode_responses"] = False  # an id may be 16 raw bytes
                 yield client
     except StoreUnavailable as exc:
         raise StoreUnavailable(_("el Redis del testigo no contesta ({why})", why=exc)) from exc
@@ -184,10 +171,11 @@ def by_redis(url: str | BrokerAddress, key: str) -> Ask:
 
 
 def _keys(client: Any, key: str, ids: Sequence[str]) -> Effects:
-    pipe = client.pipeline(transaction=False)
-    for request in ids:
-        pipe.pttl(key.replace("{id}", request))
-    lifetimes = pipe.execute()
+    lifetimes = _lifetimes(client, key, [[request.encode()] for request in ids])
+    missing = [at for at, left in enumerate(lifetimes) if left == _NO_KEY and as_uuid(ids[at])]
+    spellings = [[*map(str.encode, other_spellings(ids[at])), uuid_bytes(canonical(ids[at]))] for at in missing]
+    for at, left in zip(missing, _lifetimes(client, key, spellings), strict=True):
+        lifetimes[at] = left
     effects = Effects(
         {request: int(left != _NO_KEY) for request, left in zip(ids, lifetimes, strict=True)}, counts=False
     )
@@ -198,24 +186,36 @@ def _keys(client: Any, key: str, ids: Sequence[str]) -> Effects:
     return effects
 
 
+def _lifetimes(client: Any, key: str, requests: Sequence[Sequence[bytes]]) -> list[int]:
+    """Return for each request the PTTL of its key, in whichever of its spellings that exists."""
+    lifetimes = []
+    for start in range(0, len(requests), _SLICE):
+        part, pipe = requests[start : start + _SLICE], client.pipeline(transaction=False)
+        for name in chain.from_iterable(part):
+            pipe.pttl(key.encode().replace(b"{id}", name))
+        replies = iter(pipe.execute())
+        lifetimes += [max(islice(replies, len(names))) for names in part]
+    return lifetimes
+
+
 def _members(client: Any, key: str) -> Effects:
-    kind = _decoded(client.type(key))
+    kind = id_text(client.type(key))
     if kind == "none":
         return Effects(doubt=_no_key(client, key))
     if kind == "list":
-        return Effects(Counter(map(_decoded, client.lrange(key, 0, -1))))
+        return Effects(Counter(map(id_text, client.lrange(key, 0, -1))))
     if kind in ("set", "zset"):
         members = client.smembers(key) if kind == "set" else client.zrange(key, 0, -1)
-        return Effects(Counter(map(_decoded, members)), counts=False)
+        return Effects(Counter(map(id_text, members)), counts=False)
     if kind != "stream":
         raise ConfigurationError(
             _("la clave «{key}» del testigo no es una lista, un conjunto ni un stream", key=clean(key))
         )
     entries = client.xrange(key)
-    effects = Effects(Counter(_decoded(value) for _at, fields in entries for value in fields.values()))
+    effects = Effects(Counter(id_text(value) for _at, fields in entries for value in fields.values()))
     with suppress(redis.ResponseError):
         if entries and client.xinfo_stream(key).get("entries-added", 0) > len(entries):
-            first = int(_decoded(entries[0][0]).partition("-")[0]) / 1_000  # an entry's id begins with its time
+            first = int(id_text(entries[0][0]).partition("-")[0]) / 1_000  # an entry's id begins with its time
             effects.complete_since = first, _("el stream «{key}» se recortó", key=clean(key))
     return effects
 
@@ -226,7 +226,3 @@ def _no_key(client: Any, key: str) -> str:
         key=clean(key),
         number=client.connection_pool.connection_kwargs.get("db", 0),
     )
-
-
-def _decoded(value: object) -> str:
-    return text(value) if isinstance(value, bytes) else str(value)

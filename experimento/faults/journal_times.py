@@ -5,6 +5,7 @@ from contextlib import suppress
 
 from celery_accounting.event import Event, Kind, parse
 from comun import files
+from comun.id_spelling import Spellings
 from experimento.account.accounting import request_of
 from experimento.account.journals import Journals
 from experimento.system.application import Evidence
@@ -24,7 +25,8 @@ def ended_at(evidence: Evidence, journals: Journals, ids: Sequence[str]) -> dict
         last[request] = max(last.get(request, 0), task.at)
         if not (task.finished or task.failed or task.rejected or task.revoked):
             unfinished.add(request)
-    requests = {each: request_of(name, journals.tasks) for each, name in evidence.known_as(ids).items()}
+    spelled = Spellings(journals.ids())
+    requests = {each: request_of(spelled(name), journals.tasks) for each, name in evidence.known_as(ids).items()}
     return {each: last[request] for each, request in requests.items() if request in last and request not in unfinished}
 
 

@@ -13,6 +13,7 @@ from rich.console import Console
 from comun.errors import ConfigurationError, StoreUnavailable
 from comun.figures import count
 from comun.files import in_words
+from comun.id_spelling import Spellings, canonical, id_text
 from comun.language import _
 from comun.messages import Status
 from comun.settings import Settings
@@ -113,7 +114,7 @@ class Evidence:
         )
         times = ended(found, list(tasks))
         hops = list(tasks.values()) if times or self.system.tables.app else []
-        ways = {each: _trail(found, request_of(name, found.tasks), times, len(hops)) for each, name in names.items()}
+        ways = {each: _trail(found, found.request(name), times, len(hops)) for each, name in names.items()}
         trails.write(folder, ways)
         records.write_document(folder / run_folder.RECONCILIATION, self._reconciled(found, names, ids, list(tasks)))
         return {"interrupted": interrupt.asked and bool(found.of(Fate.UNDER_WAY)), "hops": hops}
@@ -148,7 +149,8 @@ class Evidence:
             return 0
         journals = Journals((self._path(app.journals),), app.ignore)
         journals.read()
-        known = {request_of(name, journals.tasks) for name in self.known_as(list(accepted)).values()}
+        spelled = Spellings(journals.ids())
+        known = {request_of(spelled(name), journals.tasks) for name in self.known_as(list(accepted)).values()}
         made = {request_of(each, journals.tasks) for each, task in journals.tasks.items() if start <= task.at <= end}
         return len(made - known)
 
@@ -162,9 +164,8 @@ class Evidence:
             pairs = rows(sources.database_of(query.database, self.system.folder), query.sql, missing)
             if any(len(pair) != 2 for pair in pairs):
                 raise ConfigurationError(_("la consulta de [request.known_as] debe devolver dos columnas"))
-            names |= {
-                str(own): str(theirs) for own, theirs in pairs if str(own) in missing and theirs not in (None, "")
-            }
+            known = {canonical(id_text(own)): id_text(theirs) for own, theirs in pairs if theirs not in (None, "")}
+            names |= {request: known[key] for request in missing if (key := canonical(request)) in known}
             if missing <= names.keys() or time.monotonic() >= end or is_stopped():
                 break
             time.sleep(_POLL)
@@ -183,7 +184,8 @@ class Evidence:
 
     def _no_effect(self, witness: Witness, request: str, tasks: Collection[str]) -> str:
         answer = sources.effects_of(witness, self.system.folder)([request])
-        if any(answer.get(name) for name in (request, *tasks)):
+        names = {canonical(name) for name in (request, *tasks)}
+        if any(times and canonical(name) in names for name, times in answer.items()):
             return ""
         unknown = _("no conoce «{id}»", id=request)
         why = (answer.unanswered.get(request) or answer.doubt or answer.hint) if isinstance(answer, Effects) else ""
@@ -220,7 +222,7 @@ class Evidence:
         lacking, contradictions = self.lacking(), found.contradictions
         is_misdirected = self._is_misdirected(found)
         for each, name in names.items():
-            request = request_of(name, found.tasks)
+            request = found.request(name)
             ending = found.endings[request]
             is_stray = is_misdirected and ending.fate is Fate.UNDER_WAY
             counts[_ENDS[Fate.INCOMPLETE if is_stray else ending.fate][0]] += 1

@@ -1,7 +1,7 @@
 """`python -m experimento account`: what became of each request of any Celery application."""
 
 import json
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
@@ -10,7 +10,7 @@ from typing import Any
 import click
 from click.core import ParameterSource
 from rich.console import Console
-from rich.markup import escape
+from rich.text import Text
 
 from comun.errors import ConfigurationError, SuiteError
 from comun.figures import count
@@ -29,7 +29,7 @@ from experimento.account.picture import mermaid
 from experimento.account.results import Results
 from experimento.account.witnesses import Together, by_command
 from experimento.exits import Exit
-from experimento.ids_file import IdsFile
+from experimento.ids_file import IdLines, IdsFile
 from experimento.judgement.report import write_report
 from experimento.progress import Bar, make_console
 from experimento.quantities import Seconds
@@ -92,7 +92,7 @@ FORMS: dict[str, Callable[[Account, Way], str]] = {  # by the end of a file's na
 )
 @click.option(
     "--ids",
-    type=IdsFile(),
+    type=IdsFile(deferred=True),
     metavar=_("ARCHIVO"),
     help=_("Solo estas peticiones, las que se aceptaron: un id por línea; «-» es stdin."),
 )
@@ -136,8 +136,7 @@ def command(
     extra = [("--witness", 1, by_command(witness))] if witness else []
     if described:
         evidence = Evidence(described, Settings.load(), extra=extra)
-        accepted = None if ids is None else list(evidence.known_as(ids, wait).values())
-        journals, asked = evidence.question(accepted, wait)
+        journals, asked = evidence.question(None, wait)
         # The command line overrides the file. BROKER_URL does not: the file reads it where it wants it.
         journals = Journals(folders or journals.folders, journals.ignore)
         if _is_typed("url") or (journals.folders and described.tables.app is None):
@@ -146,7 +145,7 @@ def command(
             asked = replace(asked, longest=longest)
     else:
         journals = Journals(folders or (JOURNALS,))
-        asked = Asked(url, "", Together(extra) if extra else None, ids, longest, wait)
+        asked = Asked(url, "", Together(extra) if extra else None, None, longest, wait)
     asked = _with_broker_options(asked, prefix, transport_options or {})
     if result_backend:
         backend = sources.backend_of(Witness(result_backend=result_backend, times=1), Path.cwd())
@@ -157,7 +156,11 @@ def command(
             journals.check()
         elif ids is None or not (asked.witness or asked.results):
             raise ConfigurationError(_("el archivo no tiene [app]: hacen falta diarios, o bien --ids y un testigo"))
-        found = _account(journals, asked)
+        if isinstance(ids, IdLines):
+            ids = ids.ids(lambda: _known_ids(journals))
+        if described and ids is not None:
+            ids = list(evidence.known_as(ids, wait).values())
+        found = _account(journals, replace(asked, accepted=ids))
     except OSError as exc:
         raise SuiteError(in_words(exc)) from exc
     way = path_of(found)
@@ -165,6 +168,11 @@ def command(
     for path in outs:
         write_report(path, FORMS[path.suffix](found, way))
     return told.exit_of(found)
+
+
+def _known_ids(journals: Journals) -> Iterator[str]:
+    journals.read()
+    return journals.ids()
 
 
 def _is_typed(name: str) -> bool:
@@ -209,9 +217,9 @@ def _show(found: Account, way: Way, journals: Journals, screen: Console) -> None
         for text, ids in places:
             named = ", ".join(clean(each, 64) for each in ids[: told.SHOWN])
             more = f", … (+{count(len(ids) - told.SHOWN)})" if len(ids) > told.SHOWN else ""
-            screen.print(f"[bold]{escape(told.said(fate, len(ids)))}[/] · {escape(text)}", soft_wrap=True)
-            screen.print(f"  {escape(named)}{more}", soft_wrap=True)
+            screen.print(Text.assemble((told.said(fate, len(ids)), "bold"), f" · {text}"), soft_wrap=True)
+            screen.print(Text(f"  {named}{more}"), soft_wrap=True)
     for note in told.notes(found, journals.gaps(), journals.unreadable):
-        screen.print(_("Nota: {note}", note=escape(note)), soft_wrap=True)
-    screen.print(f"[bold]{escape(told.headline(found))}[/]", soft_wrap=True)
-    screen.print(f"[bold]{escape(told.counted(found))}[/]", soft_wrap=True)
+        screen.print(Text(_("Nota: {note}", note=note)), soft_wrap=True)
+    screen.print(Text(told.headline(found), "bold"), soft_wrap=True)
+    screen.print(Text(told.counted(found), "bold"), soft_wrap=True)

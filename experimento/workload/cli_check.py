@@ -124,7 +124,7 @@ def _followed(system: System, settings: Settings, record: Record, wait: float) -
     except (ConfigurationError, StoreUnavailable) as exc:
         yield False, str(exc)
         return
-    request = request_of(name, found.tasks)
+    request = found.request(name)
     own = {task_id: task for task_id, task in found.tasks.items() if request_of(task_id, found.tasks) == request}
     if tables.app is not None and not own:
         yield False, _("[app] {journals}: ningún diario conoce «{id}»; {instead}", journals=tables.app.journals,
