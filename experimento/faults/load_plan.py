@@ -12,6 +12,7 @@ from click.core import ParameterSource
 
 from comun.figures import count
 from comun.language import _
+from comun.quantities import spelled
 from experimento.faults.catalogue import Fault
 from experimento.faults.experiment import STOCK_PAUSE, Load, excused_window
 from experimento.judgement.judge_folder import usual
@@ -97,7 +98,7 @@ def _counted(planned: int, seconds: float, windows: Sequence[tuple[float, float]
 
 def _model_options(model: Closed | Open) -> Iterator[str]:
     if isinstance(model, Closed):
-        yield from ("--threads", str(model.threads), "--requests", str(model.requests), "--pause", _plain(model.pause))
+        yield from ("--threads", str(model.threads), "--requests", str(model.requests), "--pause", spelled(model.pause))
         yield from ["--lockstep"] if model.lockstep else []
     elif model.replay:
         yield from ("--replay", str(Path(model.replay).resolve()))
@@ -105,7 +106,7 @@ def _model_options(model: Closed | Open) -> Iterator[str]:
         if model.shape:
             yield from ("--shape", model.shape)
         else:
-            yield from ("--rate", f"{_plain(model.rate)}/s", "--duration", f"{_plain(model.duration)}s")
+            yield from ("--rate", f"{spelled(model.rate)}/s", "--duration", f"{spelled(model.duration)}s")
         yield from ("--arrivals", model.arrivals.value)
 
 
@@ -115,15 +116,10 @@ def _judge_options(ctx: click.Context, *, is_suite: bool) -> Iterator[str]:
     sources = (ParameterSource.COMMANDLINE, *([ParameterSource.DEFAULT_MAP] if is_suite else []))
     for name in _PASSED_ON:
         if ctx.get_parameter_source(name) in sources:
-            yield from (f"--{name}", _plain(values[name]))
+            yield from (f"--{name}", spelled(values[name]))
     for text in values["texts"]:
         yield from ("--require", text)
     for text in values["maintenance"]:
         yield from ("--maintenance", text)
     if values["outage"] is not None:
         yield from ("--outage", values["outage"].text)
-
-
-def _plain(number: float) -> str:
-    """Format a number without an exponent, which the options do not accept."""
-    return str(number) if isinstance(number, int) else np.format_float_positional(number, trim="-")

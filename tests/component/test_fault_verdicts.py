@@ -70,6 +70,7 @@ def test_faults_has_every_option_of_load_that_describes_the_load_or_its_requirem
         ("[load]\nrate = '3/s'\nduration = '20s'\narrivals = 'poisson'\nseed = 4\ntimeout = '2s'", ""),
         ("[load]\nthreads = 4\nrequests = 20\nlockstep = true\nmaintenance = ['1s-2s']\nsettle = '5s'", ""),
         ("[load]\nshape = '5/s 10s, 20/s 10s'\n[require]\nthat = ['p50<100ms']\noutage = '2s'", ""),
+        ("[load]\nrate = 3.125\nduration = 20.125\nsettle = 1.125", ""),  # as text these would be ambiguous
         ("[load]\nrate = '3/s'\nduration = '20s'", "--threads 5 --requests 30 --pause 0 --require service>=90%"),
         ("[load]\nthreads = 4", "--rate 20/min --duration 2min --outage 3 --timeout 1s --settle 0s --seed 9"),
     ],
