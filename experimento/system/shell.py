@@ -22,6 +22,10 @@ _SCRIPT = re.compile(  # `sh -c '…'`: another shell parses the argument again
     re.DOTALL,
 )
 _ASSIGNMENTS = re.compile(r"""\A(?:\s*\w+=(?:[^\s;'"]|'[^']*'|"[^"]*")*+;?)*+""")
+_PROGRAM_FOLLOWS = re.compile(  # the start of a command, then assignments and words that precede a program
+    r"""(?<!\\)[;&|(`\n]\s*+(?:(?:\w+=(?:[^\s'"]|'[^']*'|"[^"]*")*+|exec|env|nohup|if|then|else|do)[ \t]++)*+\Z"""
+).search
+_LOOKBACK = 1_000  # characters
 _REFERENCES = {"'": "'\"${%s}\"'", '"': "${%s}"}  # by the open quote; elsewhere the reference needs its own quotes
 _BOUNDARY = " \t\n;&|("
 
@@ -29,8 +33,11 @@ _BOUNDARY = " \t\n;&|("
 def expand(command: str, lookup: Lookup) -> str:
     """Return a command in which each variable stands for its value, as one word and unchanged.
 
-    A default is part of the file and stays shell source. Raises ValueError for a value that cannot be passed.
+    A variable in the place of a program may bring arguments, and one that is the whole command is shell source, as a
+    default is. Raises ValueError for a value that cannot be passed.
     """
+    if whole := VARIABLE.fullmatch(command.strip()):
+        return lookup(whole) or whole[2]
     return _Expansion(command, lookup).result()
 
 
@@ -63,6 +70,8 @@ class _Expansion:
         command, inside = self._command, self._open[-1]
         char = command[place]
         if variable := VARIABLE.match(command, place):
+            if inside not in _REFERENCES and self._is_program(variable):
+                return self._words(variable), variable.end()
             return self._reference(variable, _REFERENCES.get(inside, '"${%s}"')), variable.end()
         end = place + 1
         if char == inside and char in "'\"`":
@@ -121,10 +130,29 @@ class _Expansion:
             raise ValueError(_("el valor de una variable contiene el delimitador «{word}»", word=delimiter))
         return filled
 
+    def _is_program(self, variable: re.Match[str]) -> bool:
+        """Tell whether a variable is the whole first word of a command."""
+        start, end = variable.span()
+        before = self._command[start - _LOOKBACK : start] if start > _LOOKBACK else f";{self._command[:start]}"
+        return self._command[end : end + 1] in " \t\n;&|)`<>" and _PROGRAM_FOLLOWS(before) is not None
+
+    def _words(self, variable: re.Match[str]) -> str:
+        """Split a value into a program and its arguments, without expanding anything in it."""
+        if (value := self._lookup(variable)) is None:
+            return variable[2]
+        try:
+            words = shlex.split(value)
+        except ValueError:  # an open quote
+            words = [value]
+        return " ".join(word if _PLAIN(word.replace("=", "")) else self._stored(word, '"${%s}"') for word in words)
+
     def _reference(self, variable: re.Match[str], form: str) -> str:
         value = self._lookup(variable)
         if value is None or _PLAIN(value):
             return value or variable[2]
+        return self._stored(value, form)
+
+    def _stored(self, value: str, form: str) -> str:
         name = f"_experimento_{len(self._values)}"
         self._values[name] = value
         return form % name

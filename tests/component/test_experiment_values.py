@@ -145,6 +145,9 @@ def test_no_value_of_any_key_raises_anything_but_a_configuration_error(load):
         ('printf %s "`printf %s ${S}`"', "@"),
         ("# it's a comment\nprintf %s ${S}", "@"),
         ("cat <<END\nit's ${S}\nEND\nprintf %s ${S}", "it's @\n@"),
+        ("printf %s \\\n ${S}", "@"),
+        ("${PRINT} ${S}; A=1 ${PRINT} b", "$HOME @$HOME b"),  # a program brings arguments, which are not expanded
+        ("${SCRIPT}", "b\n"),  # the user's whole command
         ("cat <<'END'\n${S}\nEND", "@\n"),
         ("sh -c 'printf %s ${S}'", "@"),
         ("env /bin/sh -ec \"printf %s '${S}'\"", "@"),
@@ -158,6 +161,8 @@ def test_a_variable_reaches_a_command_unchanged(load, tmp_path, shell, command, 
         f"[[process]]\nname = 'a'\nunit = 'a'\nstart = {text}\n",
         S=VALUE,
         N="2",
+        PRINT="printf '%s %s' $HOME",
+        SCRIPT="echo a | tr a b",
     ).tables
     assert tables.put.command == tables.witness[0].command == tables.process[0].start
     done = subprocess.run([shell, "-c", tables.put.command], cwd=tmp_path, capture_output=True, text=True, check=True)
