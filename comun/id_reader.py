@@ -23,7 +23,7 @@ _SHOWN = 60  # characters of a value in a message
 _NOUNS = "request|task|job|order|check|correlation|petici[oó]n|solicitud|tarea|pedido|orden|consulta"
 _ID_NAME = re.compile(
     rf"(?i:(?:[^\d-]*[_ .]|(?:x-)?(?:{_NOUNS})-?)?(?:uu|gu)?ids?"
-    rf"|id[_ ][^\d]+|identifi(?:er|cador)|(?:{_NOUNS})(?:e?s)?)"
+    rf"|id[_ ][^\d]+|identifi(?:er|cador)|ref(?:erence|erencia)?|(?:{_NOUNS})(?:e?s)?)"
     r"|[A-Za-z]*[a-z](?:Id|ID|Uuid|UUID|Guid)"
 ).fullmatch
 _LABEL = re.compile(r"(?:[^\W\d]|[ .:?*#()º°])+").fullmatch  # could be a column's name: no digit, no hyphen
@@ -170,6 +170,7 @@ class _Reader:
         if len(named) == 1 and evident == named and (named[0] in matches or not matches):
             return named[0]
         candidates = sorted(matches) or evident or [at for at, values in columns.items() if _could_be_ids(values)]
+        candidates = candidates or list(columns)
         numeric = [at for at, values in columns.items() if all(map(str.isdecimal, values))]
         if matches and matches.keys() <= set(numeric):  # a counter or a quantity matches numeric ids by chance
             candidates = [at for at in numeric if at in named] or numeric
@@ -180,7 +181,7 @@ class _Reader:
             return candidates[0]
         labels = [
             f"{at + 1} («{clean(header[at] if at < len(header) else columns.get(at, ('',))[0], _SHOWN)}»)"
-            for at in (candidates or list(columns))[:_TITLES]
+            for at in candidates[:_TITLES]
         ]
         cause = _(
             "no se sabe cuál de las columnas {columns} tiene los ids; deje solo esa, o ponga cada id entre comillas si "

@@ -7,6 +7,8 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import pairwise
 
+from comun.id_spelling import find_uuid
+
 Split = Callable[[str], list[str]]
 Line = tuple[int, str]  # with its number, from 1
 
@@ -15,7 +17,7 @@ _BARS = "|│║"
 _RULE = re.compile(r"[-=─═+|:┌┬┐├┼┤└┴┘╭╮╰╯╞╪╡╔╦╗╠╬╣╚╩╝ \t]+").fullmatch
 _DASHES = re.compile(r"[-=─═]{2,}")
 _BAR = re.compile(r"(?:^|\s)[|│║](?=\s|$)")
-# Row counts and timings of psql, mysql, sqlcmd and SQL*Plus; the preambles of Excel and Export-Csv; comments; code fences.
+# Row counts and timings of database shells; the preambles of Excel and Export-Csv; comments; code fences.
 _NOISE = re.compile(
     r"\(\d+ [^\W\d]+(?: [^\W\d]+)?\)|\d+ rows? (?:in set|selected).*|Empty set.*|no rows selected"
     r"|(?:Time|Duración): [\d.,]+ ms.*|sep=.|#TYPE .*|# .*|```\w*"
@@ -112,7 +114,9 @@ def _ruled(content: Callable[[], Iterator[Line]], head: Sequence[Line], rule: in
     above = head[rule - 1][1] if rule else ""
     is_framed = drawn[0] not in "-=─═"
     has_bars = is_framed or "+" in drawn or "┼" in drawn or bool(_BAR.search(above))
-    if not has_bars and (not above or any(mark in above for mark in DELIMITERS) or re.search(r"\d", above)):
+    is_aligned = above.startswith(" ") or " " in drawn  # psql centres a name; other shells underline each one
+    is_data = any(mark in above for mark in DELIMITERS) or (re.search(r"\d", above) and not is_aligned)
+    if not has_bars and (not above or is_data or find_uuid(above)):
         return Table(lambda: (line for line in content() if not _is_rule(line[1])))  # a mere separator
     split = _by_bars if has_bars else _by_position(head[rule][1])
     if is_framed and not above.lstrip().startswith(tuple(_BARS)):

@@ -122,6 +122,7 @@ def test_a_table_gives_the_ids_of_the_clean_list(write, kind):
         f'["{A}", "{B}"]',
         f'{{"ids": ["{A}", "{B}"]}}',
         f"{A}\n-----\n{B}",
+        f" md5\n-----\n {A}\n {B}\n(2 rows)",
         f"```csv\n{A},new\n{B},new\n```",
         f"\x1b[32m{A}\x1b[0m\n{B}\u200b",
         f'{A},"two\n\n""long"" lines",new\n{B},one,new',
@@ -168,6 +169,10 @@ def test_a_known_id_is_never_taken_for_markup(ids):
 def test_several_plausible_columns_are_refused(text, columns):
     with pytest.raises(AmbiguousIds, match=f"ids.txt: no se sabe cuál de las columnas {columns}"):
         read(text)
+
+
+def test_a_column_of_one_value_holds_no_ids():
+    assert read("ana,shipped\nluis,shipped") == ["ana", "luis"]
 
 
 def test_known_ids_choose_between_plausible_columns():
