@@ -8,7 +8,7 @@ import struct
 from collections.abc import Iterable
 from datetime import datetime
 from io import SEEK_END
-from typing import BinaryIO, NamedTuple
+from typing import Any, BinaryIO, NamedTuple, Protocol
 
 from comun.messages import Hop, Status
 
@@ -133,11 +133,52 @@ class Committed(NamedTuple):
 
 MARK = ", ".join(Committed._fields)  # its columns
 
+# ---- rotation --------------------------------------------------------------------------------------------------------
+
+# Created by the first size-based rotation. They only add to version 2: to a release without them, a rotated file is an
+# older generation whose lines are archived.
+ROTATION_SCHEMA = (
+    """CREATE TABLE rotated (
+        name TEXT, generation INTEGER,
+        number INTEGER NOT NULL,            -- suffix of the rotated file
+        base INTEGER NOT NULL, length INTEGER NOT NULL, lines INTEGER NOT NULL, -- as in `files`
+        compared INTEGER NOT NULL,          -- 0 once checks with lines in it were cut from the ledger
+        PRIMARY KEY (name, generation)
+    ) WITHOUT ROWID""",
+    """CREATE TABLE earlier ( -- hops in a rotated logs.txt, of checks that continued in a later generation
+        generation INTEGER, id BLOB, hops INTEGER NOT NULL, PRIMARY KEY (generation, id)
+    ) WITHOUT ROWID""",
+    f"""CREATE TRIGGER note_earlier AFTER UPDATE OF logs ON checks WHEN old.logs != new.logs BEGIN
+        INSERT INTO earlier SELECT generation, old.id, old.hops & ~old.archived FROM rotated
+        WHERE name = '{LOGS}' AND generation = old.logs AND compared;
+    END""",  # noqa: S608 a constant
+)
+
+
+class Database(Protocol):
+    """A connection to the ledger."""
+
+    def execute(self, sql: str, /) -> Iterable[Any]: ...
+
+
+def has_rotated(db: Database) -> bool:
+    """Tell whether the ledger has the tables of ROTATION_SCHEMA."""
+    return any(db.execute("SELECT 1 FROM sqlite_master WHERE name = 'rotated'"))
+
+
+def rotated_name(name: str, number: int) -> str:
+    """Return the name of a rotated file; the padding keeps names in order and apart from logrotate's."""
+    return f"{name}.{number:06d}"
+
+
 # ---- the block -------------------------------------------------------------------------------------------------------
 
 PLACE = struct.Struct(">Q")  # what the side file begins with: the place in the file that the block after it is for
 
 
 def is_on_its_way(tail: bytes, place: int, kept: bytes) -> bool:
-    """Tell whether what is found at a place of the file is the block that is kept beside it, or a beginning of that."""
-    return kept[: PLACE.size] == PLACE.pack(place) and kept[PLACE.size :].startswith(tail)
+    """Tell whether what is found at a place of the file is the block that is kept beside it, or a beginning of that.
+
+    An editor may have added line endings after it.
+    """
+    return kept[: PLACE.size] == PLACE.pack(place) and kept[PLACE.size :].startswith(tail.rstrip(b"\r\n"))

@@ -13,12 +13,15 @@ from comun.bus import Bus
 from comun.messages import Role
 from comun.outbox import Outbox
 from comun.settings import Settings
+from log_manager.files import QUIET
 from log_manager.ledger import Ledger
 from log_manager.tasks import Retention, register
 
 settings = Settings.load_or_exit()
 bus = Bus(settings, Role.LOGS)
 outbox = Outbox(bus.store)
-ledger = Ledger(settings.logs_dir.resolve(), outbox.in_flight)
+ledger = Ledger(
+    settings.logs_dir.resolve(), outbox.in_flight, max_size=settings.logs_max_size, kept=settings.logs_kept, quiet=QUIET
+)
 register(bus, ledger, outbox, Retention(ledger, settings.ledger_kept, bus.clock.now))
 celery = bus.celery

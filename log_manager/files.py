@@ -4,13 +4,21 @@ import errno
 import itertools
 import logging
 import os
+import shutil
+import time
 from contextlib import suppress
+from os.path import lexists
 from pathlib import Path
+from typing import BinaryIO
 
 from comun import files
-from comun.ledger_format import PLACE, Committed, ends_a_line, has_ours, is_on_its_way
+from comun.ledger_format import PLACE, Committed, ends_a_line, is_on_its_way
+from comun.resaved import CONVERSION_LIMIT, converted, has_checks, is_blank, is_resaved, relocated
+from comun.text_reader import MIB, UnreadableText, detect_encoding
 
 log = logging.getLogger(__name__)
+QUIET = 0.25  # seconds without a change after which an editor is taken to have finished saving
+_QUIET_ROUNDS = 8  # at most; the write lock is held meanwhile
 
 
 class AppendedFile:
@@ -22,8 +30,11 @@ class AppendedFile:
     kept aside. Once the file is at its committed length no block is on its way to it any more.
     """
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, quiet: float = 0.0) -> None:
+        """`quiet`: seconds for which a file that somebody is rewriting must stay unchanged before it is used."""
         self.path = path
+        self._quiet = quiet
+        self._examined = False  # a re-save can keep inode and size (CR endings), so the first use reads the file
         self._block = path.with_name(f"{path.name}.block")
 
     def settle(self, committed: Committed | None) -> Committed:
@@ -32,8 +43,9 @@ class AppendedFile:
         with suppress(FileNotFoundError):
             found = self.path.lstat()
             place = found.st_dev, found.st_ino, found.st_size
-        if committed is None or place != (committed.device, committed.inode, committed.length):
+        if committed is None or not self._examined or place != (committed.device, committed.inode, committed.length):
             committed = self._mend(committed)
+            self._examined = True
         self._block.unlink(missing_ok=True)  # it will not come any more: a text like its start is somebody's
         return committed
 
@@ -65,19 +77,79 @@ class AppendedFile:
         are not expected in it any more. One that was cut short or edited is the same: what somebody took out of it is
         missing from now on (decision 0018).
         """
-        try:
-            found = files.stat_regular(self.path)
-        except FileNotFoundError:
+        if committed is not None:
+            if self._is_intact(committed):
+                self._cut(committed.length)
+                return committed
+            self._await_editor()
+        if not lexists(self.path):
             files.open_bytes(self.path, "ab").close()
-            found = files.stat_regular(self.path)
-        if committed is None:
-            return self._begin()
-        same = files.identity(found) == (committed.device, committed.inode)
-        if not same or not self._ends_a_line(committed.length):
-            return self._go_on(committed)
-        if found.st_size > committed.length:
-            self._cut(committed.length)
-        return committed
+        self._convert(committed)
+        return self._begin() if committed is None else self._go_on(committed)
+
+    def _is_intact(self, committed: Committed) -> bool:
+        """Tell whether it is the same file, in the same encoding, with a line ending at the committed length."""
+        try:
+            with files.open_bytes(self.path, "rb") as file:
+                same = files.identity(os.fstat(file.fileno())) == (committed.device, committed.inode)
+                return same and ends_a_line(file, committed.length) and not is_resaved(file, committed)
+        except FileNotFoundError:
+            return False
+
+    def _await_editor(self) -> None:
+        """Wait until the file stops changing: in the middle of a save it is empty or missing, like a rotated one."""
+        for _round in range(_QUIET_ROUNDS if self._quiet else 0):
+            before = self._state()
+            time.sleep(self._quiet)
+            if self._state() == before:
+                return
+
+    def _state(self) -> tuple[int, int, int] | None:
+        try:
+            found = self.path.lstat()
+        except FileNotFoundError:
+            return None
+        return found.st_ino, found.st_size, found.st_mtime_ns
+
+    def _convert(self, committed: Committed | None) -> None:
+        """Convert a re-saved file back to UTF-8 with LF endings, if it is readable and within CONVERSION_LIMIT.
+
+        Otherwise it stays as it is. UTF-16 is then renamed, because appending UTF-8 would make it unreadable.
+        """
+        with files.open_bytes(self.path, "rb") as file:
+            if not is_resaved(file, committed):
+                return
+            file.seek(0)
+            codec, _bom = detect_encoding(file.read(MIB))
+            size = file.seek(0, os.SEEK_END)
+        if size <= CONVERSION_LIMIT:
+            with suppress(UnreadableText):
+                self._rewrite(size)
+                log.warning("file=%s changed=saved in another format: converted to UTF-8 with LF endings", self.path)
+                return
+        if codec != "utf-8":
+            names = (self.path.with_name(f"{self.path.name}.sin-convertir-{n}") for n in itertools.count(1))
+            kept = self.path.rename(next(name for name in names if not lexists(name)))
+            files.open_bytes(self.path, "ab").close()
+            log.warning(
+                "file=%s changed=saved as %s, damaged or too large to convert kept_in=%s", self.path, codec, kept
+            )
+
+    def _rewrite(self, size: int) -> None:
+        """Replace the file with its converted text in one step. Raises OSError and UnreadableText."""
+        fresh, before = self.path.with_name(f"{self.path.name}.new"), self._state()
+        fresh.unlink(missing_ok=True)
+        try:
+            with files.open_bytes(self.path, "rb") as file, files.open_bytes(fresh, "xb") as copy:
+                copy.writelines(converted(file, self.path, size))
+                copy.flush()
+                os.fsync(copy.fileno())
+            shutil.copymode(self.path, fresh)
+            if before is None or before[1] != size or self._state() != before:
+                raise self._interfered()
+            fresh.replace(self.path)
+        finally:
+            fresh.unlink(missing_ok=True)
 
     def _begin(self) -> Committed:
         """Take the file as it is for somebody's; ours starts after it, on a line of its own."""
@@ -91,6 +163,13 @@ class AppendedFile:
     def _go_on(self, committed: Committed) -> Committed:
         """Go on after the end of what is there: a copy of ours that somebody edited, or another file."""
         self._take_back(committed.length)
+        with files.open_bytes(self.path, "rb+") as file:
+            committed = relocated(file, committed)
+            if file.seek(0, os.SEEK_END) > committed.length and ends_a_line(file, committed.length):
+                file.seek(committed.length)
+                tail = file.read(MIB)
+                if len(tail) < MIB and is_blank(tail):
+                    file.truncate(committed.length)
         begun = self._begin()
         if not committed.lines or not self._has_ours():
             log.warning("file=%s changed=deleted, rotated or replaced: going on in the new one", self.path)
@@ -107,17 +186,17 @@ class AppendedFile:
             kept = files.read_bytes(self._block)
             block = kept[PLACE.size :]
             with files.open_bytes(self.path, "rb+") as file:
-                is_all = file.read(len(block) + 1) == block
+                is_all = file.read(len(block) + 1) == block and len(block) != place  # else it is the committed text
                 file.seek(place)
-                tail = file.read()
-                if tail and is_on_its_way(tail, place, kept):
+                tail = file.read(len(block) + MIB)
+                if not is_blank(tail) and not file.read(1) and is_on_its_way(tail, place, kept):
                     file.truncate(place)
                 elif is_all and kept.startswith(PLACE.pack(place)):  # else it is committed, and does not come again
                     file.truncate(0)
 
     def _has_ours(self) -> bool:
         with files.open_bytes(self.path, "rb") as file:
-            return has_ours(file, self.path.name)
+            return has_checks(file, self.path.name)
 
     def _ends_a_line(self, length: int) -> bool:
         with files.open_bytes(self.path, "rb") as file:
@@ -127,34 +206,36 @@ class AppendedFile:
         return OSError(errno.EAGAIN, "alguien ha cambiado el archivo en este momento", str(self.path))
 
     def _cut(self, length: int) -> None:
+        if files.stat_regular(self.path).st_size <= length:
+            return
         with files.open_bytes(self.path, "rb+") as file:
-            file.seek(length)
-            tail = file.read()
-            if not self._is_ours(tail, length):
-                aside = self._keep_aside(tail)
-                log.warning("file=%s foreign_bytes=%d kept_in=%s", self.path, len(tail), aside)
+            if not self._is_ours(file, length):
+                file.seek(length)
+                aside = self._keep_aside(file)
+                log.warning("file=%s foreign_bytes=%d kept_in=%s", self.path, file.tell() - length, aside)
             file.truncate(length)
             os.fsync(file.fileno())
 
-    def _is_ours(self, tail: bytes, place: int) -> bool:
-        try:
+    def _is_ours(self, file: BinaryIO, place: int) -> bool:
+        """Tell whether the rest of the file is the uncommitted block, or only line endings."""
+        kept = b""
+        with suppress(FileNotFoundError):
             kept = files.read_bytes(self._block)
-        except FileNotFoundError:
-            return False
-        return is_on_its_way(tail, place, kept)
+        file.seek(place)
+        tail = file.read(len(kept) + MIB)
+        return not file.read(1) and (is_blank(tail) or is_on_its_way(tail, place, kept))
 
-    def _keep_aside(self, tail: bytes) -> Path:
+    def _keep_aside(self, source: BinaryIO) -> Path:
         """Write what is somebody's into a file of its own; on a full disk no part of it stays."""
         for number in itertools.count(1):
             aside = self.path.with_name(f"{self.path.name}.ajeno-{number}")
             try:
-                file = files.open_bytes(aside, "xb", buffering=0)
+                file = files.open_bytes(aside, "xb")
             except FileExistsError:
                 continue
             try:
                 with file:
-                    while tail:
-                        tail = tail[file.write(tail) :]
+                    shutil.copyfileobj(source, file)
             except BaseException:
                 aside.unlink()
                 raise

@@ -12,6 +12,7 @@ from pathlib import Path
 from comun import files as own
 from comun.errors import FilesUnavailable
 from comun.ids import from_bytes, new_id, to_bytes
+from comun.language import _
 from comun.ledger_format import (
     ANSWER_LINES,
     ANSWERS,
@@ -24,10 +25,12 @@ from comun.ledger_format import (
     VERSION,
     Committed,
     event_lines,
+    has_rotated,
 )
 from comun.messages import Check, Hop, Status
 from log_manager.files import AppendedFile
 from log_manager.lines import plan
+from log_manager.rotation import Rotation, release
 
 log = logging.getLogger(__name__)
 LOCK_WAIT = 5.0  # seconds for the write lock until it is said, and tried again: the supervisor takes 10 for a hang
@@ -74,11 +77,24 @@ class Ledger:
     length, append, commit. A crash anywhere leaves either nothing or a tail that the next transaction cuts.
     """
 
-    def __init__(self, directory: Path, in_flight: Callable[[Sequence[str]], Collection[str]] = tuple) -> None:
-        """`in_flight` returns which of some ids are in the outbox; it may raise StoreUnavailable."""
+    def __init__(
+        self,
+        directory: Path,
+        in_flight: Callable[[Sequence[str]], Collection[str]] = tuple,
+        *,
+        max_size: int = 0,
+        kept: int = 0,
+        quiet: float = 0.0,
+    ) -> None:
+        """`in_flight` returns which of some ids are in the outbox; it may raise StoreUnavailable.
+
+        `max_size` (bytes; 0: no rotation) and `kept` are those of Rotation, `quiet` that of AppendedFile.
+        """
         self._directory = directory
         self._path = directory / LEDGER
-        self._files = {name: AppendedFile(directory / name) for name in (LOGS, ANSWERS)}
+        self._files = {name: AppendedFile(directory / name, quiet) for name in (LOGS, ANSWERS)}
+        self._rotation = Rotation(directory, max_size, kept) if max_size else None
+        self._pruned: dict[str, int] = {}  # generation of each file when its rotated ones were last pruned
         self._db: sqlite3.Connection | None = None
         self._generations: dict[str, int] = {}  # of the files, as of the transaction under way
         self._in_flight = in_flight
@@ -127,7 +143,7 @@ class Ledger:
         LOOKED_AT rows, the next call at those after them; returns how many there were. Raises FilesUnavailable and
         StoreUnavailable.
         """
-        with self._transaction() as (db, _):
+        with self._transaction() as (db, _files):
             if self._cut_in != self._generations:  # what was too new for its file may not be so any more
                 self._cut_from, self._cut_in = b"", dict(self._generations)
             query = f"SELECT id, status, {CUTTABLE} FROM checks WHERE id > ? AND id < ? ORDER BY id LIMIT {LOOKED_AT}"  # noqa: S608 constants
@@ -138,6 +154,7 @@ class Ledger:
             for check_id in self._in_flight(list(ended)) if ended else ():
                 del ended[check_id]  # its messages may still bring it here
             if ended:
+                self._release(db, list(ended))
                 db.executemany("DELETE FROM checks WHERE id = ?", [(to_bytes(check_id),) for check_id in ended])
                 counts = [
                     list(ended.values()).count(s) for s in (Status.UNAVAILABLE, Status.AVAILABLE, Status.UNANSWERED)
@@ -151,6 +168,16 @@ class Ledger:
         if self._db is not None:
             self._db.close()
             self._db = None
+
+    def _release(self, db: sqlite3.Connection, ids: Sequence[str]) -> None:
+        """Stop comparing the rotated files that have lines of checks about to be cut."""
+        if not has_rotated(db):
+            return
+        newest = "max(logs), max(CASE WHEN line IS NULL THEN -1 ELSE answers END)"
+        query = f"SELECT {newest} FROM checks WHERE id IN ({','.join('?' * len(ids))})"  # noqa: S608 question marks
+        generations = db.execute(query, [to_bytes(check_id) for check_id in ids]).fetchone()
+        for name, generation in zip((LOGS, ANSWERS), generations, strict=True):
+            release(db, name, generation)
 
     def _known(self, db: sqlite3.Connection, checks: Sequence[Check]) -> dict[str, int]:
         """Return which hops of the known checks are written; of one that was cut and comes again, every hop."""
@@ -198,13 +225,22 @@ class Ledger:
         crash our lines in it would else be taken for those that were there before.
         """
         query = f"SELECT {MARK}, generation FROM files WHERE name = ?"  # noqa: S608 constants
+        rotatable = set(self._files)  # each at most once a batch
         while True:
             db.execute("BEGIN IMMEDIATE")
             files, any_changed = dict[str, Committed](), False
             for name, file in self._files.items():
                 row = db.execute(query, (name,)).fetchone()
                 before = Committed(*row[:5]) if row else None
-                committed = files[name] = file.settle(before)
+                committed = file.settle(before)
+                if self._rotation and name in rotatable and committed == before and self._rotation.is_due(committed):
+                    if self._rotation.register(db, name, row[5], committed):
+                        any_changed = True
+                    else:
+                        rotatable.remove(name)
+                        if self._rotation.rename(db, name, row[5]):
+                            committed = file.settle(None)
+                files[name] = committed
                 changed = committed != before
                 another = changed and not committed.lines
                 generation = self._generations[name] = row[5] + another if row else 0
@@ -212,8 +248,11 @@ class Ledger:
                     any_changed = True
                     row = (name, *committed, generation)
                     db.execute("INSERT OR REPLACE INTO files VALUES (?, ?, ?, ?, ?, ?, ?)", row)
-                if another and name == LOGS:
+                if another and name == LOGS and not has_rotated(db):  # rotated files are compared in their zones
                     db.execute("DELETE FROM zones")
+                if self._rotation and self._pruned.get(name) != generation:
+                    self._rotation.prune(db, name, generation)
+                    self._pruned[name] = generation
             if not any_changed:
                 return files
             db.execute("COMMIT")
@@ -255,20 +294,28 @@ def _connect(path: Path, journal: str = "WAL") -> sqlite3.Connection:
     try:
         db.execute(f"PRAGMA journal_mode = {journal}")
         db.execute("PRAGMA synchronous = NORMAL")  # process crashes are survived; decision 0006 on power cuts
-        _prepare(db)
+        _prepare(db, path)
     except BaseException:
         db.close()  # else it holds its locks until the garbage is collected
         raise
     return db
 
 
-def _prepare(db: sqlite3.Connection) -> None:
+def _prepare(db: sqlite3.Connection, path: Path) -> None:
     """Make the tables, or bring those of an older version to this one; several processes may do it at once."""
     db.execute("BEGIN IMMEDIATE")
     (version,) = db.execute("PRAGMA user_version").fetchone()
     if version > VERSION:
         db.close()
-        raise FilesUnavailable(f"el libro de registro es de una versión posterior ({version}; esta escribe {VERSION})")
+        raise FilesUnavailable(
+            _(
+                "{path}: el libro de registro es de una versión posterior (formato {found}; esta versión admite hasta "
+                "el {known}). Actualice la suite.",
+                path=path,
+                found=version,
+                known=VERSION,
+            )
+        )
     if version < VERSION:
         is_new = db.execute("SELECT 1 FROM sqlite_master WHERE name = 'checks'").fetchone() is None
         for statement in SCHEMA if is_new else UPGRADE[version]:

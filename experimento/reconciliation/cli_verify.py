@@ -6,8 +6,8 @@ from pathlib import Path
 
 import click
 from rich.console import Console
-from rich.markup import escape
 from rich.table import Table
+from rich.text import Text
 
 from comun.errors import MalformedMessage
 from comun.figures import count
@@ -73,9 +73,9 @@ def _show(report: Report, console: Console) -> None:
     if report.findings:
         console.print(_samples(report))
     for note in report.notes:
-        console.print(_("Nota: {note}", note=escape(clean(note))), highlight=False)
+        console.print(Text(_("Nota: {note}", note=clean(note))))
     if report.clean:
-        said = _("[bold green]Todo cuadra:[/] nada se perdió, se duplicó, se alteró ni sobra.")
+        said = Text.from_markup(_("[bold green]Todo cuadra:[/] nada se perdió, se duplicó, se alteró ni sobra."))
         if report.archived:
             said += " " + ngettext(
                 "{n} línea está en archivos rotados o borrados y no se compara.",
@@ -85,7 +85,7 @@ def _show(report: Report, console: Console) -> None:
             )
         console.print(said, highlight=False)
     else:
-        console.print(_("[bold red]No cuadra:[/] {counts}.", counts=report.told()), highlight=False)
+        console.print(Text.from_markup(_("[bold red]No cuadra:[/] {counts}.", counts=report.told())))
 
 
 def _accounts(report: Report) -> Table:
@@ -123,9 +123,9 @@ def _samples(report: Report) -> Table:
             times = f" ×{count(finding.count)}" if finding.count > 1 else ""
             hop = f"{finding.hop:d}" if finding.hop else "—"
             name = f"{finding.ids[0]}\n{more}".rstrip() if finding.ids else "—"
-            detail = escape(clean(finding.detail))
-            table.add_row(f"[{style}]{title}{times}[/]", finding.witness.value, hop, name, detail)
+            detail = Text(clean(finding.detail))
+            table.add_row(Text(f"{title}{times}", style), finding.witness.value, hop, name, detail)
         rest = report.counts[kind] - sum(finding.count for finding in found[:SHOWN])
         if rest > 0:
-            table.add_row(f"[{style}]{title}[/]", "", "", "", _("… y {rest} más", rest=count(rest)))
+            table.add_row(Text(title, style), "", "", "", _("… y {rest} más", rest=count(rest)))
     return table

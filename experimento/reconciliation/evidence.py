@@ -58,3 +58,6 @@ class Evidence:
     notes: tuple[str, ...] = field(default=())
     cut: Cut = field(default=Cut())
     walls: Callable[[Integers], Integers] = wall_times  # from instants to what the clock of `logs.txt` showed
+    # From a line number of `logs` or `answers` to the text that locates it; they may span several files.
+    logs_place: Callable[[int], str] = str
+    answers_place: Callable[[int], str] = str

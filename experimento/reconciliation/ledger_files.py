@@ -6,6 +6,7 @@ import sqlite3
 import time
 from collections.abc import Callable, Iterable
 from contextlib import ExitStack, suppress
+from dataclasses import replace
 from datetime import datetime
 from pathlib import Path
 
@@ -15,21 +16,22 @@ from comun import files
 from comun.figures import count
 from comun.ids import from_bytes, requested_at
 from comun.language import _, ngettext
-from comun.ledger_format import ANSWERS, ARCHIVED, LINE, LOGS, MARK, PLAIN_ARCHIVED, Committed, has_ours
-from experimento.reconciliation.evidence import Cut, Evidence, Rows
+from comun.ledger_format import ANSWERS, LEDGER, LOGS, MARK, VERSION, Committed, has_ours, has_rotated
+from experimento.reconciliation.evidence import NO_LINE, Cut, Evidence, Rows
+from experimento.reconciliation.generations import Generations
 from experimento.reconciliation.id_columns import Ids, Integers
 from experimento.reconciliation.log_lines import Bytes, Lines, Statuses, parse, parse_answers, wall_times
-from experimento.reconciliation.text_file import TextFile
-from experimento.runs.trails import open_ledger
+from experimento.reconciliation.text_file import FOREIGN_BYTES, FOREIGN_LINES, TextFile, too_foreign
+from experimento.runs.trails import LedgerUnreadable, open_ledger
 
 _MARKS = f"SELECT name, {MARK} FROM files"  # noqa: S608 constants
 _GENERATIONS = "SELECT name, generation FROM files ORDER BY name"
 
 
 def _columns(version: int) -> str:
-    archived, line = (ARCHIVED, LINE) if version else ("archived", "line")
+    generations = "logs, answers" if version else "0, 0"
     return (
-        f"SELECT hops, {archived}, ifnull(status, 3), ifnull({line}, -1), ifnull(t2, 0), ifnull(t3, 0), "  # noqa: S608
+        f"SELECT hops, archived, ifnull(status, 3), ifnull(line, -1), {generations}, ifnull(t2, 0), ifnull(t3, 0), "  # noqa: S608
         "ifnull(t4, 0), ifnull(t5, 0), ifnull(t6, 0) FROM checks ORDER BY id"
     )
 
@@ -53,37 +55,73 @@ def _look_once(directory: Path, pending: Ids, known: list[object] | None) -> Evi
         logs = TextFile(directory / LOGS, stack)
         answers = TextFile(directory / ANSWERS, stack)
         with open_ledger(directory) as db:
+            version = _version(db, directory)
             marks = {name: Committed(*mark) for name, *mark in db.execute(_MARKS)}
             odd: list[object] = [file.hold_against(marks.get(file.name, Committed())) for file in (logs, answers)]
             if any(odd) and odd != known:
                 return odd
-            (version,) = db.execute("PRAGMA user_version").fetchone()
-            generations = db.execute(_GENERATIONS).fetchall() if version else []
-            rows = _rows(db, version)
+            generations = dict(db.execute(_GENERATIONS)) if version else {}
+            all_logs, all_answers = (
+                Generations(directory, file, db, generations.get(file.name, 0)) for file in (logs, answers)
+            )
+            rows, row_generations = _rows(db, version)
+            earlier = db.execute("SELECT generation, id, hops FROM earlier").fetchall() if has_rotated(db) else []
             cut = _cut(db) if version >= 2 else Cut()
             walls, zone_note = _zone(db) if version >= 2 else (wall_times, "")
-            archived = PLAIN_ARCHIVED if version else "archived"
-            plain = db.execute(f"SELECT task_id, line, {archived} FROM plain").fetchall()  # noqa: S608 constants
+            plain = db.execute(f"SELECT task_id, line, archived, {'logs' if version else 0} FROM plain").fetchall()  # noqa: S608 constants
+        events = _events(all_logs.pieces(), [line for _id, line, *_rest in plain], directory / LOGS)
+        statuses = _answers(all_answers.pieces())
+        expected = [(task, line) for task, line, archived, where in plain if not archived and where in all_logs.offsets]
+        notes = (*all_logs.notes, *all_answers.notes, _aside_note(directory), _cut_note(cut), zone_note)
         found = Evidence(
             pending=pending,
-            rows=rows,
-            plain=[(task_id, line) for task_id, line, archived in plain if not archived],
-            plain_archived=sum(1 for *_, archived in plain if archived),
-            answers_written=answers.mark.lines,
-            logs=None if logs.is_gone else _events(logs.lines(), logs.first_number()),
-            answers=None if answers.is_gone else _answers(answers.lines()),
-            first_answer=answers.first_number(),
-            notes=tuple(
-                note for note in (logs.note, answers.note, _aside_note(directory), _cut_note(cut), zone_note) if note
-            ),
+            rows=_located(rows, row_generations, earlier, all_logs.offsets, all_answers.offsets),
+            plain=expected,
+            plain_archived=len(plain) - len(expected),
+            answers_written=all_answers.written,
+            logs=events if all_logs.offsets else None,
+            answers=statuses if all_answers.offsets else None,
+            first_answer=0,
+            notes=tuple(filter(None, notes)),
             cut=cut,
             walls=walls,
+            logs_place=all_logs.place,
+            answers_place=all_answers.place,
         )
         # Emptied in its place (copytruncate) while it was looked at: what is missing then is not lost. If the log
         # manager has gone on in it since, it is another generation.
         with open_ledger(directory) as db:
-            moved = version and db.execute(_GENERATIONS).fetchall() != generations
+            moved = version and _has_moved(db, generations)
         return ["emptied"] if moved or logs.has_shrunk() or answers.has_shrunk() else found
+
+
+def _version(db: sqlite3.Connection, directory: Path) -> int:
+    """Return the ledger's format version. Raises LedgerUnreadable for a newer one."""
+    (version,) = db.execute("PRAGMA user_version").fetchone()
+    if version > VERSION:
+        raise LedgerUnreadable(
+            _(
+                "{path}: el libro de registro es de una versión posterior (formato {found}; esta versión admite hasta "
+                "el {known}). Actualice la suite.",
+                path=directory / LEDGER,
+                found=version,
+                known=VERSION,
+            )
+        )
+    return int(version)
+
+
+def _has_moved(db: sqlite3.Connection, generations: dict[str, int]) -> bool:
+    """Tell whether a generation has ended other than by the log manager's rotation, which leaves an open file whole."""
+    present = dict(db.execute(_GENERATIONS))
+    if present.keys() != generations.keys() or not has_rotated(db):
+        return present != generations
+    # If even the oldest registered file is newer, this generation's entry was pruned.
+    query = "SELECT max(generation = :ended) OR min(generation) > :ended FROM rotated WHERE name = :name"
+    return any(
+        present[name] != ended and not db.execute(query, {"name": name, "ended": ended}).fetchone()[0]
+        for name, ended in generations.items()
+    )
 
 
 def _cut(db: sqlite3.Connection) -> Cut:
@@ -151,20 +189,51 @@ def _zone(db: sqlite3.Connection) -> tuple[Callable[[Integers], Integers], str]:
     return walls, told
 
 
-def _rows(db: sqlite3.Connection, version: int) -> Rows:
-    """Read the table as columns: a million rows in a second and 90 MB, no object for any of them kept."""
+def _rows(db: sqlite3.Connection, version: int) -> tuple[Rows, tuple[Integers, Integers]]:
+    """Read the table as columns, without an object for any row; also return each row's generation of both files."""
     ids = Ids.from_raw(b"".join(map(operator.itemgetter(0), db.execute("SELECT id FROM checks ORDER BY id"))))
     values = itertools.chain.from_iterable(db.execute(_columns(version)))
-    table = np.fromiter(values, dtype=np.int64, count=9 * len(ids)).reshape(-1, 9)
-    hops, archived, status, line, *times = (np.ascontiguousarray(column) for column in table.T)
-    return Rows(ids, hops, archived, status, (ids.requested, *times), line)
+    table = np.fromiter(values, dtype=np.int64, count=11 * len(ids)).reshape(-1, 11)
+    hops, archived, status, line, logs, answers, *times = (np.ascontiguousarray(column) for column in table.T)
+    return Rows(ids, hops, archived, status, (ids.requested, *times), line), (logs, answers)
 
 
-def _events(pieces: Iterable[Bytes], first: int) -> Lines:
+def _located(
+    rows: Rows,
+    generations: tuple[Integers, Integers],
+    earlier: list[tuple[int, bytes, int]],
+    logs: dict[int, int],
+    answers: dict[int, int],
+) -> Rows:
+    """Archive the lines of the generations that were not read, and number the answers across those that were.
+
+    `logs` and `answers` are `Generations.offsets`; `earlier` is the ledger's table of that name.
+    """
+    in_logs, in_answers = generations
+    archived = np.where(np.isin(in_logs, list(logs)), rows.archived, rows.hops)
+    for generation, group in itertools.groupby(sorted(earlier), operator.itemgetter(0)):
+        if generation in logs:
+            _generations, ids, hops = zip(*group, strict=True)
+            positions = rows.ids.positions(Ids.from_raw(b"".join(ids)))
+            archived[positions[positions >= 0]] &= ~np.array(hops)[positions >= 0]
+    read, offsets = np.array([(-1, 0), *answers.items()], dtype=np.int64).T
+    index = np.searchsorted(read, in_answers, side="right") - 1
+    line = np.where((read[index] == in_answers) & (rows.line != NO_LINE), rows.line + offsets[index], NO_LINE)
+    return replace(rows, archived=archived, line=line)
+
+
+def _events(pieces: Iterable[Bytes], plain: list[str], path: Path) -> Lines:
+    """Parse `logs.txt`, numbering lines from 0; refuse it if too much is neither a check's line nor in `plain`."""
     parts: list[Lines] = []
+    first, lines, size = 0, FOREIGN_LINES + len(plain), FOREIGN_BYTES + sum(len(line.encode()) for line in plain)
     for data in pieces:
-        parts.append(parse(data, first))
-        first += parts[-1].count
+        part = parse(data, first)
+        parts.append(part)
+        first += part.count
+        lines -= len(part.others)
+        size -= sum(len(text) for _number, text in part.others)
+        if lines < 0 or size < 0:
+            raise too_foreign(path)
     return Lines.join(parts)
 
 

@@ -67,6 +67,7 @@ class _Judge:
 
     def __init__(self, evidence: Evidence, expected: Statuses, owners: Integers, seen: Statuses, meant: Mask) -> None:
         self._ids, self._first = evidence.rows.ids, evidence.first_answer
+        self._place = evidence.answers_place
         self._expected, self._owners, self._seen, self._meant = expected, owners, seen, meant
 
     def findings(self, region: Region) -> Iterable[Finding]:
@@ -106,27 +107,30 @@ class _Judge:
                     continue
             ids = tuple(self._ids.text(int(row)) for row in self._owners[there[:CANDIDATES_KEPT]] if row >= 0)
             where = (
-                _("línea {n}", n=c + self._first)
+                _("línea {n}", n=self._number(c))
                 if d - c <= 1
-                else _("líneas {first} a {last}", first=c + self._first, last=d - 1 + self._first)
+                else _("líneas {first} a {last}", first=self._number(c), last=self._number(d - 1))
             )
             detail = _(sentence, wanted=_text(value), where=where)
             if len(ids) > count:
                 detail = _("{detail}; es de una de {n} consultas seguidas", detail=detail, n=len(ids))
             yield Finding(kind, Witness.ANSWERS, Hop.RECEIVED, ids, detail, count)
 
+    def _number(self, index: int) -> str:
+        return self._place(index + self._first)
+
     def _different(self, index: int, line: int) -> Finding:
         row, shown = int(self._owners[index]), _text(int(self._seen[line]))
         if row < 0:
             detail = _(
                 "línea {line}: «{shown}» no es de ninguna fila del libro de registro",
-                line=line + self._first,
+                line=self._number(line),
                 shown=shown,
             )
             return Finding(Kind.UNEXPECTED, Witness.ANSWERS, Hop.RECEIVED, (), detail)
         detail = _(
             "línea {line}: dice «{shown}» y debería decir «{wanted}»",
-            line=line + self._first,
+            line=self._number(line),
             shown=shown,
             wanted=_text(int(self._expected[index])),
         )

@@ -50,6 +50,7 @@ class _Comparison:
     def __init__(self, evidence: Evidence, lines: Lines, scope: Scope, findings: Findings) -> None:
         self._rows, self._tasks, self._lines = evidence.rows, [task for task, _ in evidence.plain], lines
         self._scope, self._findings, self._walls = scope, findings, evidence.walls
+        self._place = evidence.logs_place
         # Another component's line may look like one of ours: it is expected among the lines of that template, and its
         # number is that of its task.
         text = "".join(line for _, line in evidence.plain).encode()
@@ -108,7 +109,7 @@ class _Comparison:
         def make(index: int) -> Finding:
             wall, extra = int(times[found[index]]), int(surplus[found[index]])
             numbers = self._lines.numbers[template][self._lines.walls[template] == wall][:5].tolist()
-            lines = ", ".join(map(str, numbers))
+            lines = ", ".join(map(self._place, numbers))
             detail = ngettext(
                 "su línea está {n} vez de más (líneas {lines})",
                 "su línea está {n} veces de más (líneas {lines})",
@@ -128,7 +129,8 @@ class _Comparison:
 
         def altered(index: int) -> Finding:
             template, wall, __ = (int(column[event[index]]) for column in missing)
-            detail = _("la línea {number} tiene su hora, pero dice otra cosa", number=foreign.number[line[index]])
+            number = self._place(int(foreign.number[line[index]]))
+            detail = _("la línea {number} tiene su hora, pero dice otra cosa", number=number)
             return self._finding(Kind.ALTERED, template, wall, detail, 1)
 
         self._findings.add_each(Kind.ALTERED, Witness.LOGS, np.ones(len(event), dtype=np.int64), altered)
@@ -172,10 +174,10 @@ class _Comparison:
                 Witness.LOGS,
                 None,
                 (),
-                _("línea {number}, de nadie: «{shown}»", number=number, shown=shown),
+                _("línea {number}, de nadie: «{shown}»", number=self._place(number), shown=shown),
             )
         names = tuple(self._claimants(Hop(hop), wall)[:CANDIDATES_KEPT])
-        detail = _("línea {number}: el libro de registro no la da por escrita", number=number)
+        detail = _("línea {number}: el libro de registro no la da por escrita", number=self._place(number))
         return Finding(Kind.UNEXPECTED, Witness.LOGS, Hop(hop), names, detail)
 
     def _claimants(self, hop: Hop, wall: int) -> list[str]:

@@ -1,0 +1,119 @@
+"""Recognises a text file of the log manager that an editor saved again, and converts it back.
+
+The ledger counts bytes of UTF-8 with LF endings. Converting a re-saved file to that form restores those bytes, so the
+log manager and `verify` apply their usual rules to the result (decision 0018).
+"""
+
+import codecs
+import re
+from collections.abc import Iterator
+from io import SEEK_END, BytesIO
+from typing import BinaryIO, cast
+
+from comun.ledger_format import Committed, ends_a_line, has_ours
+from comun.text_reader import MIB, decode_line, detect_encoding, stream_lines
+
+CONVERSION_LIMIT = 256 * MIB  # bytes that the log manager converts; more could take so long that it is restarted
+_SAMPLE = MIB  # bytes examined at either end: an editor converts the whole file
+_HEAD = 256
+# Windows-1252 as `surrogateescape` decodes it. A lone C2, C3 or continuation byte may also be UTF-8 that was cut.
+_CP1252_LETTER = re.compile("[\udcc0\udcc1\udcc4-\udcff]")
+_NOT_UTF8 = re.compile("[\udc80-\udcff]")
+
+
+def is_resaved(file: BinaryIO, mark: Committed | None) -> bool:
+    """Tell whether the file has a byte order mark, another encoding or other line endings.
+
+    While `mark` fits the file, foreign text before and after the committed lines is not examined.
+    """
+    start, end = 0, file.seek(0, SEEK_END)
+    if mark is not None and ends_a_line(file, mark.base):
+        start = mark.base
+        end = mark.length if ends_a_line(file, mark.length) else end
+    codec, bom = detect_encoding(_read(file, 0, _HEAD))
+    samples = _samples(file, start, end)
+    is_binary = any(b"\0" in sample for sample in samples)
+    if codec != "utf-8":
+        return start == 0 or is_binary
+    if bom and start == 0:
+        return True
+    if is_binary:
+        return False
+    if any(b"\r" in sample or _is_cp1252(sample) for sample in samples):
+        return True
+    # The lines of checks are ASCII: Windows-1252 only shows in other components' lines, which may be anywhere.
+    has_moved = mark is not None and end != mark.length and end <= CONVERSION_LIMIT
+    return has_moved and any(_is_cp1252(_read(file, place, _SAMPLE)) for place in range(start, end, _SAMPLE - _HEAD))
+
+
+def converted(file: BinaryIO, name: object, size: int) -> Iterator[bytes]:
+    """Yield the first `size` bytes as UTF-8 with LF endings, without final blank lines.
+
+    Raises UnreadableText and OSError.
+    """
+    file.seek(0)
+    blank = 0  # lines held back until text follows them
+    for line in stream_lines(cast("BinaryIO", _Head(file, size)), name, None, allow_nul=True):
+        if line:
+            yield b"\n" * blank + f"{line}\n".encode()
+        blank = 0 if line else blank + 1
+
+
+def has_checks(file: BinaryIO, name: str) -> bool:
+    """Tell whether a check's line is near either end of the file, in any encoding and with any line ending."""
+    codec, bom = detect_encoding(_read(file, 0, _HEAD))
+    if has_ours(file, name):
+        return True
+    for sample in _samples(file, bom, file.seek(0, SEEK_END)):
+        data = sample if codec == "utf-8" else sample.decode(codec, "replace").encode()
+        if has_ours(BytesIO("\n".join(map(decode_line, data.splitlines())).encode()), name):
+            return True
+    return False
+
+
+def relocated(file: BinaryIO, mark: Committed) -> Committed:
+    """Return `mark` with the offsets of the committed lines after the foreign text before them changed its length."""
+    if ends_a_line(file, mark.base):
+        return mark
+    size = file.seek(0, SEEK_END)
+    tail = _read(file, max(size - _HEAD, 0), _HEAD)
+    end = size - len(tail) + len(tail.rstrip(b"\n")) + 1
+    base = end - (mark.length - mark.base)
+    return mark._replace(base=base, length=end) if base >= 0 and ends_a_line(file, base) else mark
+
+
+def is_blank(tail: bytes) -> bool:
+    """Tell whether `tail` has only line endings, such as the final newline that an editor adds."""
+    return not tail.strip(b"\r\n")
+
+
+def _is_cp1252(sample: bytes) -> bool:
+    if sample.isascii():
+        return False
+    text = codecs.getincrementaldecoder("utf-8")("surrogateescape").decode(sample)
+    if _CP1252_LETTER.search(text):
+        return True
+    # Only signs such as ¿ or €; the sample itself may start within a character.
+    return b"\xc2" not in sample and b"\xc3" not in sample and _NOT_UTF8.search(text, 3) is not None
+
+
+def _samples(file: BinaryIO, start: int, end: int) -> list[bytes]:
+    last = start + max(end - start - _SAMPLE, 0) // 4 * 4  # aligned for UTF-16 and UTF-32
+    return [_read(file, place, min(end - place, _SAMPLE + 4)) for place in {start, last}]
+
+
+def _read(file: BinaryIO, place: int, size: int) -> bytes:
+    file.seek(place)
+    return file.read(max(size, 0))
+
+
+class _Head:
+    """A stream of a file's first bytes; the log manager may be appending to the file."""
+
+    def __init__(self, file: BinaryIO, size: int) -> None:
+        self._file, self._left = file, size
+
+    def read(self, size: int) -> bytes:
+        data = self._file.read(min(size, self._left))
+        self._left -= len(data)
+        return data
