@@ -22,8 +22,8 @@ def literal_console(**options: Any) -> Console:
 
 def make_screen() -> Console:
     """Return what prints tables on the standard output."""
-    screen = Console(highlight=False)
-    return screen if screen.is_terminal else Console(highlight=False, width=WIDE)
+    screen = literal_console()
+    return screen if screen.is_terminal else literal_console(width=WIDE)
 
 
 def shown_path(path: Path) -> Path:

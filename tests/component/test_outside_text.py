@@ -5,10 +5,20 @@ from xml.etree import ElementTree as ET
 
 import pytest
 
+from experimento.account import told
+from experimento.account.hops import Hop, Path
 from experimento.judgement.comparison import Change, Figure
 from experimento.judgement.comparison_report import render_markdown
 from experimento.judgement.intervals import Interval
 from experimento.judgement.report_junit import written
+from experimento.screen import make_screen
+
+
+@pytest.mark.parametrize("name", ["send[email]", "a[/x]", ":smile:", "a\\[b]"])
+def test_a_console_does_not_interpret_a_name(name, capsys):
+    make_screen().print(told.table(Path((Hop(name, {name}),), {})))
+    make_screen().print(name)
+    assert capsys.readouterr().out.split().count(name) == 3
 
 
 @pytest.mark.parametrize("subject", ["get", "hop"])
