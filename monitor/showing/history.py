@@ -9,6 +9,7 @@ from comun.messages import DEADLINE
 from monitor.showing.availability import Window, measure, window
 from monitor.watching.events import Event, said
 from monitor.watching.latency_sketch import milliseconds
+from monitor.watching.legacy_latency import with_histograms
 from monitor.watching.time_buckets import Chunk, Count, Span, chunks_of, finest, merged, series
 
 UNITS = {unit: quantities.MICROSECONDS[unit] // 1_000_000 for unit in "smhdwy"}
@@ -66,7 +67,7 @@ def compose(
 ) -> dict[str, Any]:
     """Put the answer together; `sketches` are those of the plan's `sketched` chunks."""
     measured = measure(plan.window, chunks, watched_since)
-    sketch = merged(plan.window.spans, sketches)
+    sketch = with_histograms(merged(plan.window.spans, sketches), plan.window.spans, chunks)
     each = plan.step // plan.line.level.seconds
     columns = {counter.name.lower(): _summed(series(plan.line, chunks, counter), each) for counter in COUNTED}
     first = plan.line.first * plan.line.level.seconds

@@ -26,6 +26,11 @@ def buckets_of(durations: Iterable[int]) -> Iterator[int]:
     return map(bisect_left, repeat(_BOUNDS), durations)
 
 
+def upper_bound(bucket: int) -> int:
+    """Return the longest duration of a bucket, in microseconds; the last bucket has none."""
+    return _BOUNDS[bucket]
+
+
 def percentile(counts: Sequence[int], share: float) -> float | None:
     """Return the duration in seconds that `share` (0 to 1) of those counted did not exceed; None without any."""
     total = sum(counts)

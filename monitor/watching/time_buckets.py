@@ -26,9 +26,9 @@ class Count(IntEnum):
 
 
 WIDTH = Count.LATE + BINS
-"""Room for so many counters in a bucket, unsigned 32-bit, big-endian. From LATE on the first version kept latencies;
-they are no longer read, and keep their place so that the counts of an older store still are. Those with a new meaning
-it never used: nothing came back within a millisecond."""
+"""Room for so many counters in a bucket, unsigned 32-bit, big-endian. From LATE on the first release kept a latency
+histogram, which `legacy_latency` reads. It never used the places with a new meaning: nothing came back within a
+millisecond."""
 
 
 class Level(NamedTuple):
