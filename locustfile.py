@@ -82,7 +82,7 @@ class Recorder:
             self._file.close()
             self._file = None
         return {
-            "version": 1,
+            "version": records.VERSION,
             "model": "locust",
             "threads": users,
             "url": self.system.shown_url if self.system else None,

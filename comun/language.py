@@ -88,6 +88,7 @@ class Message(str):
     `source` is the untranslated text, its singular and plural, or the function that formatted the `values`.
     """
 
+    language: str
     source: object
     values: "dict[str, object]"
 
@@ -99,6 +100,7 @@ def message(text: str, source: object, **values: object) -> Message:
 
 def _message(text: str, source: object, values: "dict[str, object]") -> Message:
     made = Message(text)
+    made.language = current()
     made.source, made.values = source, {name: _argument(value) for name, value in values.items()}
     return made
 

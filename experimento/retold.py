@@ -1,6 +1,6 @@
-"""Sentences that a run's folder keeps in the language of whoever made it, said again in the language in use.
+"""Translate sentences that were stored without a message code: runs of version 1, dead letters, the monitor's events.
 
-The folder has the sentence only. The catalogues have every sentence of ours, and where its values stand; what is none
+The catalogues have every sentence of ours, and where its values stand; what is none
 of them, such as what a service answered, stays as it is.
 """
 
@@ -13,7 +13,7 @@ from typing import NamedTuple
 from babel.messages import mofile
 
 from comun.figures import decimal, percent
-from comun.language import LANGUAGES, LOCALE, OURS, current
+from comun.language import LANGUAGES, LOCALE, OURS, Message, current
 
 _LEAST = 6  # letters that one of our sentences has besides its values: fewer could be anybody's
 LONGEST = 2_000  # characters of a sentence; it may quote what a service answered
@@ -59,6 +59,8 @@ class _Text(NamedTuple):
 
 def retold(sentence: str, quoted: tuple[str, ...] = ()) -> str:
     """Say a sentence of ours in the language in use, whichever it was written in; values that are `quoted` stay."""
+    if isinstance(sentence, Message) and sentence.language == current():
+        return sentence
     return sentence if len(sentence) > LONGEST else _retold(sentence, current(), quoted, _DEEP)
 
 

@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 
 from comun.figures import count
-from comun.language import N_, _
+from comun.language import N_, _, joined
 from comun.text import clean
 from experimento.account.endings import Cause, Ending, Fate
 from experimento.account.tasks import Stage, Task
@@ -67,7 +67,6 @@ def where(ending: Ending, task: Task | None) -> str:
     why = clean(task.why, 200) or "FAILURE"
     told = _(text, queue=clean(task.queue), process=who, why=why, missing=clean(ending.missing))
     if task.publications > 1 and task.finished and ending.fate is not Fate.STARTED_TWICE:
-        told += " " + _(
-            "(publicaciones: {n}; terminadas: {ends})", n=count(task.publications), ends=count(task.finished)
-        )
-    return f"{clean(task.name)}: {told}" if text else clean(task.name)
+        times = _("(publicaciones: {n}; terminadas: {ends})", n=count(task.publications), ends=count(task.finished))
+        told = joined(told, " ", times)
+    return joined(f"{clean(task.name)}: ", told) if text else clean(task.name)

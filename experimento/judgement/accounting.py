@@ -3,6 +3,7 @@
 from collections import Counter
 from typing import Any
 
+from comun.language import text_of
 from comun.messages import Hop, Status
 from experimento.judgement.refusals import group_reasons
 from experimento.retold import retold
@@ -64,7 +65,7 @@ def _sample(run: Run, sample: dict[str, Any]) -> dict[str, Any]:
     return {
         "id": check_id,
         "hop": _hop(run, hop),
-        "detail": retold(str(sample.get("detail") or ""), _WRITTEN),
+        "detail": retold(text_of(sample.get("detail") or ""), _WRITTEN),
         "witness": str(sample.get("witness") or ""),
         "trail": _times(run, check_id),
     }

@@ -1,5 +1,6 @@
 """Judging what a run's folder holds: what `load`, `report` and every probe of `capacity` end with."""
 
+import json
 from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -7,7 +8,7 @@ from typing import Any
 
 import numpy as np
 
-from comun import files
+from comun import files, formats
 from comun.language import _
 from comun.reasons import reason
 from experimento.judgement import report
@@ -43,6 +44,7 @@ def judge(folder: Path, requirements: Sequence[Requirement], outage: Outage | No
     """
     run = run_folder.read(folder)
     records.check_allowed(run.records)
+    _check_summary(folder / report.SUMMARY)
     if outage is not None:
         plan = {**run.plan, "outage": outage.text}
         if plan.get("rate"):  # at which requests come only on average, if the load had a shape
@@ -57,3 +59,13 @@ def judge(folder: Path, requirements: Sequence[Requirement], outage: Outage | No
         told = _("{folder}: no se puede escribir en ella ({why})", folder=folder, why=reason(exc))
         raise report.ReportUnwritable(told) from exc
     return summary
+
+
+def _check_summary(path: Path) -> None:
+    """Raise UnreadableRun rather than overwrite a newer release's summary; a damaged one is simply renewed."""
+    try:
+        formats.check_version(path, json.loads(files.read_bytes(path))["version"], formats.SUMMARY_VERSION)
+    except formats.NewerFormat as exc:
+        raise records.UnreadableRun(str(exc)) from exc
+    except (OSError, ValueError, LookupError, TypeError, RecursionError):
+        return

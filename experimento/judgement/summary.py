@@ -9,6 +9,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from comun import formats
 from comun.text import clean
 from experimento.exits import Exit
 from experimento.judgement.accounting import account_for_checks, account_for_requests, sample_trails
@@ -27,7 +28,7 @@ from experimento.runs.events import Event
 from experimento.runs.latency import END_TO_END, GET, PERCENTILES, percentile, percentiles
 from experimento.runs.run_folder import Run
 
-VERSION = 1
+VERSION = formats.SUMMARY_VERSION
 
 _STEPS = (0.1, 0.2, 0.5, 1, 2, 5, 10, 30, 60, 300, 600, 1800, 3600)  # seconds of a point on the time axis
 _POINTS = 200  # on it at most, while a step of the table is enough

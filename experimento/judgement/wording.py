@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from comun.figures import THIN, count, decimal, percent
-from comun.language import _, ngettext
+from comun.language import _, joined, ngettext
 from comun.messages import Hop
 from experimento.exits import Exit
 from experimento.judgement.intervals import LEAST_WORTH
@@ -177,10 +177,10 @@ def duration(microseconds: float | None) -> str:
     if abs(microseconds) < 1_000:
         return f"{microseconds:.0f}{THIN}µs"
     if abs(microseconds) < 999_500:
-        return f"{_digits(microseconds / 1_000)}{THIN}ms"
+        return joined(_digits(microseconds / 1_000), f"{THIN}ms")
     if abs(microseconds) < 120e6:
-        return f"{_digits(microseconds / 1e6)}{THIN}s"
-    return f"{_digits(microseconds / 60e6)}{THIN}min"
+        return joined(_digits(microseconds / 1e6), f"{THIN}s")
+    return joined(_digits(microseconds / 60e6), f"{THIN}min")
 
 
 def latency(microseconds: float | None) -> str:

@@ -9,7 +9,7 @@ from typing import NamedTuple, Self
 
 from comun import files
 from comun.language import N_, _
-from experimento.runs import records, shape
+from experimento.runs import records, shape, stored_messages
 
 EVENTS = "events.jsonl"
 _NO_EVENT = N_("{path}, línea {number}: no es un suceso ({why})")
@@ -44,12 +44,12 @@ class Event(NamedTuple):
     detail: str = ""
 
     def to_line(self) -> str:
-        return json.dumps(self._asdict(), ensure_ascii=False) + "\n"
+        return json.dumps(stored_messages.encode(self._asdict()), ensure_ascii=False) + "\n"
 
     @classmethod
     def from_line(cls, line: str) -> Self:
         """Read a line back. Raises ValueError, KeyError or TypeError if it is no event."""
-        fields = json.loads(line)
+        fields = records.DECODER.decode(line)
         shape.check(fields, _LINE)
         fields["kind"] = Kind(fields["kind"])
         return cls(**fields)

@@ -1,31 +1,32 @@
 """The records of a run: one line an intended request in `records*.jsonl`, and the run's folder that holds them."""
 
 import json
-import re
 from collections.abc import Callable, Iterable, Mapping, Set
 from datetime import datetime
 from enum import StrEnum
 from pathlib import Path
 from typing import Any, NamedTuple, Self, TextIO, TypeVar
 
-from comun import files
+from comun import files, formats, run_names
 from comun.errors import AccessDenied, ConfigurationError, SuiteError
 from comun.language import N_, _
 from comun.reasons import reason
 from comun.text import clean
-from experimento.runs import shape
+from experimento.runs import shape, stored_messages
 from experimento.runs.shape import NUMBER
 
 T = TypeVar("T")
 
-NAME = re.compile(r"\w[\w.-]{0,63}", re.ASCII)  # what a run may be called: no path, no tag, no hidden folder
+NAME = run_names.NAME  # what a run may be called: no path, no tag, no hidden folder
 NAME_RULE = _(
-    "un nombre tiene de 1 a 64 letras sin tilde ni eñe, cifras, puntos, guiones o guiones bajos, y no empieza por "
-    "punto ni guion"
+    "un nombre tiene de 1 a 64 letras, cifras, puntos, guiones o guiones bajos, y no empieza por punto ni guion"
 )
 RUNS = Path("runs")  # where the folders go unless one says otherwise
 RECORDS = "records.jsonl"  # a run from several load machines has one `records-<worker>.jsonl` each
 PLAN = "run.json"  # what was asked for, when it ran and how the generator fared
+RECONCILIATION = "reconciliation.json"  # what `load` found when it reconciled the run's checks
+VERSION = 2  # of all of a run's files, stated in PLAN; version 1 stored sentences instead of message codes
+DECODER = json.JSONDecoder(object_hook=stored_messages.decode)
 _NO_RECORD = N_("{path}, línea {number}: no es un registro ({why})")
 
 _MADE_WITH = {
@@ -36,6 +37,7 @@ _MADE_WITH = {
     "settings": {str: str},  # that are not their defaults, by variable; without it they are not known
 }
 _PLAN = {
+    "version": int,
     **dict.fromkeys(
         ("model", "url", "arrivals", "events_from", "outage", "experiment", "request", "shape"), str | None
     ),
@@ -106,12 +108,14 @@ class Record(NamedTuple):
         for name, default in self._field_defaults.items():
             if fields[name] == default:
                 del fields[name]
+        if self.reason:
+            fields["reason"] = stored_messages.encode(self.reason)
         return json.dumps(fields, ensure_ascii=False) + "\n"
 
     @classmethod
     def from_line(cls, line: str) -> Self:
         """Read a line back. Raises ValueError, KeyError or TypeError if it is no record."""
-        fields = json.loads(line)
+        fields = DECODER.decode(line)
         shape.check(fields, _RECORD)
         fields["outcome"] = Outcome(fields["outcome"])
         return cls(**fields)
@@ -166,9 +170,9 @@ def make_folder(out: Path, name: str, now: datetime, *, is_run: bool = True) -> 
     A second run within the second gets `-2`. Where links are not allowed, `latest` is a file with the folder's name.
     Raises ConfigurationError if `out` cannot hold it, or the name could be a path or a tag.
     """
-    if not NAME.fullmatch(name):
+    if (valid := run_names.normalized(name)) is None:
         raise ConfigurationError(_("«{name}»: {rule}", name=clean(name, 64), rule=NAME_RULE))
-    stem = f"{now:%Y%m%d-%H%M%S}-{name}"
+    stem = f"{now:%Y%m%d-%H%M%S}-{valid}"
     number = 1
     while True:
         run = out / (stem if number == 1 else f"{stem}-{number}")
@@ -213,16 +217,26 @@ def find_folder(path: Path) -> Path:
 
 
 def write_document(path: Path, document: Mapping[str, Any]) -> None:
+    """Write a file of JSON. The two that are read again, in any language, store their messages as codes."""
+    if path.name in (PLAN, RECONCILIATION):
+        document = stored_messages.encode(dict(document))
     files.replace(path, json.dumps(document, ensure_ascii=False, indent=1) + "\n")
 
 
 def read_document(path: Path, allowed: Mapping[str, Any]) -> dict[str, Any] | None:
-    """Read one of the run's files of JSON, of the shape `allowed`; None if there is none. Raises UnreadableRun."""
+    """Read one of the run's files of JSON, of the shape `allowed`; None if there is none.
+
+    Raises UnreadableRun, also if the file states a version above VERSION.
+    """
     try:
-        document: dict[str, Any] = json.loads(read_text(path))
+        document: dict[str, Any] = DECODER.decode(read_text(path))
+        if isinstance(document, dict):  # before the shape, which a newer version may have changed
+            formats.check_version(path, document.get("version"), VERSION)
         shape.check(document, allowed)
     except FileNotFoundError:
         return None
+    except formats.NewerFormat as exc:
+        raise UnreadableRun(str(exc)) from exc
     except (TypeError, ValueError, RecursionError) as exc:
         raise UnreadableRun(f"{path}: {_why(exc)}") from exc
     return document

@@ -15,7 +15,7 @@ from experimento.runs.latency import HOPS
 from experimento.runs.records import Record
 from experimento.runs.trails import Trail
 
-RECONCILIATION = "reconciliation.json"  # what `load` found when it reconciled the run's checks
+RECONCILIATION = records.RECONCILIATION
 ENDS = ("available", "unavailable", "unanswered", "in_flight", "lost_checks", "cut")  # an accepted check has just one
 FINDINGS = ("lost", "duplicated", "unexpected", "altered")  # disagreements between the witnesses
 
@@ -95,8 +95,8 @@ class Run:
 def read(path: Path) -> Run:
     """Read a run's folder, all its record files merged. Raises UnreadableRun."""
     folder = records.find_folder(path)
+    plan = records.read_plan(folder)  # first: it has the version of all files
     reconciliation = records.read_document(folder / RECONCILIATION, _FOUND)
-    plan = records.read_plan(folder)
     ways, made = trails.read(folder, len(plan.get("hops", HOPS))), records.read(folder)
     if reconciliation is not None and not _is_of(reconciliation, made, ways):
         told = _("lo conciliado no es de estas peticiones: se juzga solo lo que vio el cliente")

@@ -14,7 +14,7 @@ from comun.errors import ConfigurationError, StoreUnavailable
 from comun.figures import count
 from comun.files import in_words
 from comun.id_spelling import Spellings, canonical, id_text
-from comun.language import _
+from comun.language import _, joined, text_of
 from comun.messages import Status
 from comun.settings import Settings
 from experimento.account import told
@@ -91,7 +91,7 @@ class Evidence:
         except (ConfigurationError, StoreUnavailable) as exc:
             unknown = dict.fromkeys(ids, Trail(None, (None,) * len(self.system.hops)))
             trails.write(folder, unknown)
-            document = _reconciliation(ids, {"cut": len(unknown)}, {}, [str(exc)])
+            document = _reconciliation(ids, {"cut": len(unknown)}, {}, [text_of(exc)])
             records.write_document(folder / run_folder.RECONCILIATION, document)
             raise
 
@@ -249,7 +249,7 @@ class Evidence:
         gaps = [gap for gap in found.gaps if (gap.damage, gap.name) != (Damage.PUBLISHER, tables.put.task)]
         notes = told.notes(replace(found, gaps=gaps, strangers=found.strangers if tables.app else 0))
         unknown = told.places(found, Fate.INCOMPLETE)[:_CAUSES]
-        return [*notes, *(f"{told.said(Fate.INCOMPLETE, len(ids))}: {cause}" for cause, ids in unknown)]
+        return [*notes, *(joined(told.said(Fate.INCOMPLETE, len(ids)), ": ", cause) for cause, ids in unknown)]
 
 
 def _reconciliation(

@@ -6,11 +6,11 @@ from typing import Any
 
 import click
 
-from comun import quantities
+from comun import quantities, run_names
 from comun.errors import ConfigurationError
 from comun.language import _
 from experimento.quantities import Count, Seconds
-from experimento.runs.records import NAME, NAME_RULE, RUNS
+from experimento.runs.records import NAME_RULE, RUNS
 from experimento.workload.arrivals import LONGEST, LONGEST_PART
 
 Window = tuple[float, float]  # seconds from the first request of a load
@@ -22,9 +22,10 @@ class Name(click.ParamType[str]):
     name = _("nombre")
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
-        if not NAME.fullmatch(str(value)):
+        name = run_names.normalized(str(value))
+        if name is None:
             self.fail(_("«{name}»: {rule}.", name=value, rule=NAME_RULE))
-        return str(value)
+        return name
 
 
 number = partial(click.option, metavar="N", show_default=True)

@@ -14,7 +14,7 @@ from comun import files
 from comun.clock import Clock
 from comun.errors import ConfigurationError, StoreUnavailable
 from comun.figures import count, percent
-from comun.language import _
+from comun.language import _, joined
 from comun.settings import Settings
 from experimento.exits import Exit
 from experimento.judgement.judge_folder import judge, usual
@@ -220,7 +220,7 @@ def _model_plan(model: Closed | Open, outage: Outage | None) -> dict[str, Any]:
 def _asked(order: Order) -> dict[str, Any]:
     """Return what `run.json` says before the first request."""
     return {
-        "version": 1,
+        "version": records.VERSION,
         "url": order.system.shown_url,
         **_load(order),
         "timeout": order.timeout,
@@ -245,7 +245,8 @@ def _plan(order: Order, done: Attack) -> dict[str, Any]:
 
 
 def _maintenance(order: Order) -> list[str]:
-    windows = ", ".join(f"{number(start)} - {number(end)}\u202fs" for start, end in order.maintenance)
+    parts = [part for start, end in order.maintenance for part in (", ", number(start), " - ", number(end), "\u202fs")]
+    windows = joined(*parts[1:])
     return (
         [_("las peticiones de las ventanas de mantenimiento ({windows}) no cuentan", windows=windows)]
         if windows

@@ -19,9 +19,10 @@ from comun import files
 from comun.errors import SuiteError
 from comun.installation import WORK_DIR, python_command
 from comun.language import N_, _, current
+from comun.run_names import is_folder_name
 from comun.settings import Settings, bare_environment
 from comun.text import clean
-from monitor.showing.runs import FOLDER, SUMMARY
+from monitor.showing.runs import SUMMARY
 
 THREADS, REQUESTS = 300, 100  # at most: with pauses of a second two minutes, or twenty if nobody ever answers
 PLAN = "run.json"  # in the run's folder; says when its last request has ended
@@ -159,7 +160,7 @@ class RunProcess:
     def _run_folder(self) -> Path | None:
         with suppress(OSError, UnicodeDecodeError):
             folder = Path(files.read_text(self._told).strip())
-            return folder if FOLDER.fullmatch(folder.name) else None
+            return folder if is_folder_name(folder.name) else None
         return None
 
     def _last_words(self) -> str:

@@ -4,7 +4,6 @@ The files are all there is between the two: neither imports the other. They may 
 """
 
 import json
-import re
 import threading
 from collections.abc import Mapping
 from contextlib import suppress
@@ -12,10 +11,11 @@ from itertools import islice
 from pathlib import Path
 from typing import Any
 
-from comun import files
+from comun import files, run_names
+from comun.formats import SUMMARY_VERSION
 from comun.text import clean
 
-FOLDER = re.compile(r"\w[\w.-]{0,127}", re.ASCII)  # what a run's folder may be called: no path, no tag, not hidden
+FOLDER = run_names.FOLDER  # what a run's folder may be called: no path, no tag, not hidden
 SHOWN = 30  # runs
 LARGEST = 32 * 1024 * 1024  # bytes of a file that is read whole
 VERDICTS = ("met", "not_met", "inconclusive", "broken")
@@ -47,7 +47,7 @@ class Runs:
 
     def folder(self, name: str) -> Path | None:
         folder = self._directory / name
-        return folder if FOLDER.fullmatch(name) and is_run(folder) else None
+        return folder if run_names.is_folder_name(name) and is_run(folder) else None
 
     def report(self, name: str) -> bytes | None:
         folder = self.folder(name)
@@ -72,6 +72,8 @@ def is_run(folder: Path) -> bool:
 
 def _described(folder: Path, summary: Mapping[str, Any]) -> Json:
     """Say what a summary says of a run, and nothing that it cannot mean."""
+    if (_number(summary.get("version")) or 0) > SUMMARY_VERSION:
+        summary = {}  # its fields may mean something else
     run, service = _mapping(summary.get("run")), _mapping(summary.get("service"))
     verdict = "broken" if summary.get("exit") == BROKEN else summary.get("verdict")
     started, plan = _number(run.get("started")), _mapping(run.get("plan"))

@@ -1,12 +1,12 @@
 """The routes of the runs: list them, read a report, compare two, start one, follow it, stop it."""
 
-import re
 import threading
 from typing import Any, NamedTuple
 
 from flask import Blueprint, Response, jsonify, request
 from werkzeug.exceptions import BadRequest, Conflict, Forbidden, NotFound, RequestEntityTooLarge, UnsupportedMediaType
 
+from comun import run_names
 from comun.figures import count
 from comun.language import N_, _
 from monitor.door import HEADERS, is_unasked, why_not_act
@@ -15,10 +15,9 @@ from monitor.showing.run_process import BUSY, REQUESTS, THREADS, Order, RunProce
 from monitor.showing.runs import Runs
 from monitor.web import only
 
-NAME = re.compile(r"\w[\w.-]{0,63}", re.ASCII)  # as `load --name` takes it
+NAME = run_names.NAME  # as `load --name` takes it
 NAME_RULE = N_(
-    "El nombre debe tener de 1 a 64 letras sin tilde ni eñe, cifras, puntos, guiones o guiones bajos, y no empezar por "
-    "punto ni guion."
+    "El nombre debe tener de 1 a 64 letras, cifras, puntos, guiones o guiones bajos, y no empezar por punto ni guion."
 )
 BODY = 1_000  # bytes of a request at most
 READERS = 4  # requests of one process whose body is read; one that never comes holds a thread
@@ -114,9 +113,10 @@ def _order(body: dict[str, Any]) -> Order:
     if set(body) != set(Order._fields):
         raise BadRequest(_("El cuerpo debe tener threads, requests y name, y nada más."))
     threads, requests = _whole(body, "threads", THREADS), _whole(body, "requests", REQUESTS)
-    if not isinstance(body["name"], str) or not NAME.fullmatch(body["name"]):
+    name = run_names.normalized(body["name"]) if isinstance(body["name"], str) else None
+    if name is None:
         raise BadRequest(_(NAME_RULE))
-    return Order(threads, requests, body["name"])
+    return Order(threads, requests, name)
 
 
 def _whole(body: dict[str, Any], name: str, highest: int) -> int:

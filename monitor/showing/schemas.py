@@ -2,6 +2,7 @@
 
 from typing import Any
 
+from comun import run_names
 from comun.language import _
 from comun.messages import Hop, Status
 from monitor.showing import budget
@@ -220,7 +221,7 @@ def _runs(age: Schema) -> dict[str, Schema]:
     order: dict[str, Schema] = {
         "threads": {"type": "integer", "minimum": 1, "maximum": THREADS},
         "requests": {"type": "integer", "minimum": 1, "maximum": REQUESTS},
-        "name": {"type": "string", "pattern": r"^[A-Za-z0-9_][A-Za-z0-9_.\-]{0,63}$"},
+        "name": {"type": "string", "pattern": f"^{run_names.NAME.pattern}$"},
     }
     current = closed(
         _("La última ejecución que se inició desde el panel."),

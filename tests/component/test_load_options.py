@@ -48,9 +48,9 @@ def test_what_is_no_rate_is_refused(text: str) -> None:
         Rate().convert(text, None, None)
 
 
-@pytest.mark.parametrize("text", ["", "..", "../otra", "a/b", ".oculta", "-x", "con espacio", "sesión", "x" * 65])
+@pytest.mark.parametrize("text", ["", "..", "../otra", "a/b", ".oculta", "-x", "con espacio", "𠀀" * 64, "x" * 65])
 def test_what_is_no_name_is_refused_as_the_folder_would_be(tmp_path: Path, text: str) -> None:
-    rule = "un nombre tiene de 1 a 64 letras sin tilde ni eñe"
+    rule = "un nombre tiene de 1 a 64 letras, cifras"
     with pytest.raises(click.UsageError, match=rule):
         Name().convert(text, None, None)
     with pytest.raises(ConfigurationError, match=rule):

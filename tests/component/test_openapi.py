@@ -160,7 +160,7 @@ def test_the_name_of_a_run_follows_one_rule_here_in_the_description_and_in_load(
     for name in names:
         allowed_here = records.NAME.fullmatch(name) is not None
         assert (runs_api.NAME.fullmatch(name) is not None) == allowed_here
-        assert (re.fullmatch(described, name, re.ASCII) is not None) == allowed_here
+        assert (re.fullmatch(described, name) is not None) == allowed_here
 
 
 def test_the_documentation_tells_every_path_without_script_or_anything_from_elsewhere():

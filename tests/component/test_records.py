@@ -171,7 +171,7 @@ def test_latest_points_at_its_neighbours_only(tmp_path: Path, is_link: bool) -> 
         records.find_folder(out / "latest")
 
 
-@pytest.mark.parametrize("name", ["", "../x", "a/b", "a b", "<b>", "ñ", "x\n", "x" * 65, "\x1b[0m"])
+@pytest.mark.parametrize("name", ["", "../x", "a/b", "a b", "<b>", "ñ/", "x\n", "x" * 65, "\x1b[0m"])
 def test_a_run_is_not_called_what_could_be_a_path_or_a_tag(tmp_path: Path, name: str) -> None:
     with pytest.raises(ConfigurationError, match="un nombre tiene de 1 a 64"):
         records.make_folder(tmp_path, name, NOW)

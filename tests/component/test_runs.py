@@ -161,7 +161,7 @@ def test_a_refusal_is_a_conflict_with_its_reason(client: FlaskClient, process: P
         *({**ORDER, "requests": value} for value in (0, 101, "2", [])),
         *(
             {**ORDER, "name": value}
-            for value in ("", "../x", "a/b", ".a", "-a", "--out", "a b", "ñ", "a\n", "x" * 65, 7)
+            for value in ("", "../x", "a/b", ".a", "-a", "--out", "a b", "ñ/", "a\n", "x" * 65, 7)
         ),
     ],
 )

@@ -203,7 +203,7 @@ def test_check_names_the_cause_of_a_silent_witness(tmp_path, monkeypatch):
 def test_a_load_with_an_unreadable_witness_is_inconclusive(witness, cause, tmp_path, monkeypatch):
     monkeypatch.setattr(look, "_PAUSE", 0.01)
     done = load(tmp_path, f"[[witness]]\n{witness}")
-    reconciliation = json.loads((done.folder / run_folder.RECONCILIATION).read_text())
+    reconciliation = records.DECODER.decode((done.folder / run_folder.RECONCILIATION).read_text())
     assert (done.exit, reconciliation["cut"], reconciliation["lost"]["count"]) == (Exit.INCONCLUSIVE, 3, 0)
     assert cause in reconciliation["notes"][0]
 
@@ -223,7 +223,7 @@ def test_a_run_says_why_requests_are_unknown(server, tmp_path, monkeypatch):
     write_journal(tmp_path, good=DONE, waits=DONE[:1])
     evidence = Evidence(read(write_experiment(tmp_path, f"[app]\nbroker = '{server}/1'"), {}.get), Settings())
     evidence.gather(tmp_path, ["good", "waits"], longest=0, console=Console(quiet=True))
-    cause, requests = json.loads((tmp_path / run_folder.RECONCILIATION).read_text())["notes"]
+    cause, requests = records.DECODER.decode((tmp_path / run_folder.RECONCILIATION).read_text())["notes"]
     assert "en la base de datos 0, no en la 1" in cause
     assert requests.startswith("1 sin saberse: shop.pay: ")
 

@@ -161,7 +161,7 @@ def test_a_run_says_which_witness_does_not_know_a_request(tmp_path: Path, monkey
     witnesses = "".join(f"[[witness]]\nname = '{name}'\nfile = '{name}'\n" for name in ("rows", "mails"))
     text = f"[put]\ncommand = 'echo {{id}}'\n[app]\nbroker = ''\njournals = 'journal'\n{witnesses}"
     Evidence(described(tmp_path, text), Settings()).gather(tmp_path, ["last"], longest=0, console=Console(quiet=True))
-    lost = json.loads((tmp_path / "reconciliation.json").read_text())["lost"]
+    lost = records.DECODER.decode((tmp_path / "reconciliation.json").read_text())["lost"]
     assert [(sample["id"], sample["witness"]) for sample in lost["samples"]] == [("last", "mails")]
 
 
