@@ -1,5 +1,6 @@
 """The forms of a report, each made from a summary: one table says which function makes which; and where it goes."""
 
+import json
 from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any
@@ -14,12 +15,19 @@ from experimento.judgement.report_text import render_csv, render_markdown, rende
 SUMMARY = "summary.json"
 Summary = Mapping[str, Any]
 
+
+def render_json(summary: Summary) -> str:
+    """Return the summary as `summary.json` has it."""
+    return json.dumps(summary, ensure_ascii=False, indent=1) + "\n"
+
+
 FORMATS: dict[str, Callable[[Summary], str]] = {
     "text": render_text,
     "html": render_html,
     "markdown": render_markdown,
     "junit": render_junit,
     "csv": render_csv,
+    "json": render_json,
 }
 
 
