@@ -11,6 +11,7 @@ from experimento.judgement.judge_folder import judge
 from experimento.judgement.options import form, outage, require, requirements, written
 from experimento.judgement.outage import Outage
 from experimento.judgement.report_text import render_text
+from experimento.quantities import Choice
 from experimento.runs import records
 from experimento.runs.latency import HOPS
 from experimento.runs.records import RUNS
@@ -39,7 +40,7 @@ from experimento.screen import painter
 @click.option("--runs", type=click.Path(path_type=Path), default=RUNS, envvar="RUNS_DIR", hidden=True)
 @require
 @outage
-@form(type=click.Choice(list(report.FORMATS)))
+@form(type=Choice(list(report.FORMATS)))
 @written
 def command(
     *, run: Path | None, runs: Path, texts: tuple[str, ...], outage: Outage | None, form: str, out: Path | None

@@ -8,11 +8,11 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
-from comun import files
+from comun import files, formats
 from comun.errors import SuiteError
 from comun.ids import from_bytes, new_id, requested_at, to_bytes
 from comun.language import N_, _
-from comun.ledger_format import LEDGER
+from comun.ledger_format import LEDGER, VERSION
 from comun.messages import Status
 from experimento.runs import records, shape
 
@@ -62,11 +62,22 @@ def open_ledger(logs_dir: Path) -> Iterator[sqlite3.Connection]:
         raise LedgerUnreadable(_("{path}: no se puede leer el libro de registro ({why})", path=path, why=exc)) from exc
 
 
+@contextmanager
+def _open_known_ledger(logs_dir: Path) -> Iterator[sqlite3.Connection]:
+    """Open the ledger as `open_ledger` does, unless it has a newer format. Raises LedgerUnreadable."""
+    with open_ledger(logs_dir) as ledger:
+        try:
+            formats.check_version(logs_dir / LEDGER, ledger.execute("PRAGMA user_version").fetchone()[0], VERSION)
+        except formats.NewerFormat as exc:
+            raise LedgerUnreadable(str(exc)) from exc
+        yield ledger
+
+
 def from_ledger(logs_dir: Path, ids: Collection[str]) -> dict[str, Trail]:
     """Read what the ledger knows of these ids; the others are left out. Raises LedgerUnreadable."""
     if not ids:
         return {}
-    with open_ledger(logs_dir) as ledger:
+    with _open_known_ledger(logs_dir) as ledger:
         rows = ledger.execute(
             "SELECT id, status, t2, t3, t4, t5 FROM checks WHERE id BETWEEN ? AND ?",
             (to_bytes(min(ids)), to_bytes(max(ids))),  # ids sort by time: a run is one stretch of the table
@@ -83,7 +94,7 @@ def from_ledger(logs_dir: Path, ids: Collection[str]) -> dict[str, Trail]:
 def requested_between(logs_dir: Path, start: int, end: int) -> set[str]:
     """Return the ids that the ledger knows of checks requested meanwhile (microseconds). Raises LedgerUnreadable."""
     first, last = to_bytes(new_id(start, 0)), to_bytes(new_id(end + 1, 0))
-    with open_ledger(logs_dir) as ledger:
+    with _open_known_ledger(logs_dir) as ledger:
         rows = ledger.execute("SELECT id FROM checks WHERE id BETWEEN ? AND ?", (first, last))
         return {from_bytes(raw) for (raw,) in rows}
 

@@ -2,7 +2,9 @@
 
 import json
 import re
+import sqlite3
 import unicodedata
+from contextlib import closing
 from datetime import UTC, datetime
 
 import pytest
@@ -14,7 +16,7 @@ from comun.figures import count, percent
 from comun.language import LOCALE, OURS, _, ngettext, speaking
 from experimento.judgement import cli_report
 from experimento.judgement.judge_folder import judge
-from experimento.runs import records, run_folder, stored_messages
+from experimento.runs import records, run_folder, stored_messages, trails
 from experimento.runs.records import Outcome, Record, UnreadableRun
 from experimento.workload.client import read_error
 from monitor.showing.runs import Runs
@@ -76,8 +78,9 @@ def test_a_name_may_have_letters_of_any_script(tmp_path, name):
     assert records.find_folder(tmp_path / "latest") == folder.resolve()
 
 
-def test_report_prints_the_summary_as_json(folder):
-    printed = CliRunner().invoke(cli_report.command, [str(folder), "--format", "json"]).stdout
+@pytest.mark.parametrize("form", ["json", "JSON"])
+def test_report_prints_the_summary_as_json(folder, form):
+    printed = CliRunner().invoke(cli_report.command, [str(folder), "--format", form]).stdout
     assert json.loads(printed) == json.loads((folder / "summary.json").read_text(encoding="utf-8"))
 
 
@@ -88,6 +91,15 @@ def test_a_newer_version_is_refused_by_name_and_left_unchanged(folder, name):
     with pytest.raises(UnreadableRun, match=rf"{re.escape(name)}: tiene la versión 99 del formato"):
         judge(folder, ())
     assert {path: path.read_bytes() for path in folder.iterdir()} == before
+
+
+def test_trails_are_not_read_from_a_ledger_of_a_newer_version(tmp_path):
+    logs = releases.copy(SECOND, tmp_path) / "logs"
+    assert len(trails.requested_between(logs, 0, 2**52)) == 25
+    with closing(sqlite3.connect(logs / "ledger.sqlite3")) as ledger:
+        ledger.execute("PRAGMA user_version = 99")
+    with pytest.raises(trails.LedgerUnreadable, match=r"ledger\.sqlite3: tiene la versión 99"):
+        trails.requested_between(logs, 0, 2**52)
 
 
 def messages():
