@@ -40,7 +40,7 @@ def event_lines(events: Iterable[Event]) -> str:
 
 
 def _any_of(texts: Iterable[str], before: str = "") -> re.Pattern[bytes]:
-    return re.compile(f"^{before}(?:{'|'.join(map(re.escape, texts))})\r?$".encode(), re.MULTILINE)
+    return re.compile(f"^{before}(?:{'|'.join(map(re.escape, texts))})[ \t\r]*$".encode(), re.MULTILINE)
 
 
 A_LINE = {  # finds a line of a check in the bytes of a file

@@ -8,6 +8,7 @@ import codecs
 import re
 from collections.abc import Iterator
 from io import SEEK_END, BytesIO
+from itertools import islice
 from typing import BinaryIO, cast
 
 from comun.ledger_format import Committed, ends_a_line, has_ours
@@ -16,6 +17,7 @@ from comun.text_reader import MIB, decode_line, detect_encoding, stream_lines
 CONVERSION_LIMIT = 256 * MIB  # bytes that the log manager converts; more could take so long that it is restarted
 _SAMPLE = MIB  # bytes examined at either end: an editor converts the whole file
 _HEAD = 256
+_LINES_AT_ONCE = 16  # few, since a line may have 16 MiB
 # Windows-1252 as `surrogateescape` decodes it. A lone C2, C3 or continuation byte may also be UTF-8 that was cut.
 _CP1252_LETTER = re.compile("[\udcc0\udcc1\udcc4-\udcff]")
 _NOT_UTF8 = re.compile("[\udc80-\udcff]")
@@ -52,11 +54,13 @@ def converted(file: BinaryIO, name: object, size: int) -> Iterator[bytes]:
     Raises UnreadableText and OSError.
     """
     file.seek(0)
+    lines = stream_lines(cast("BinaryIO", _Head(file, size)), name, None, allow_nul=True)
     blank = 0  # lines held back until text follows them
-    for line in stream_lines(cast("BinaryIO", _Head(file, size)), name, None, allow_nul=True):
-        if line:
-            yield b"\n" * blank + f"{line}\n".encode()
-        blank = 0 if line else blank + 1
+    while batch := list(islice(lines, _LINES_AT_ONCE)):
+        joined = "\n".join(batch)
+        if text := joined.rstrip("\n"):
+            yield b"\n" * blank + f"{text}\n".encode()
+        blank = len(joined) - len(text) if text else blank + len(batch)
 
 
 def has_checks(file: BinaryIO, name: str) -> bool:

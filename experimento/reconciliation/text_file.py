@@ -159,7 +159,8 @@ class TextFile:
         except UnreadableText as exc:
             raise LedgerUnreadable(_("No se puede leer {what}.", what=exc)) from exc
         except OSError as exc:
-            raise LedgerUnreadable(_("No se puede leer {what}.", what=f"{self._path}: {files.in_words(exc)}")) from exc
+            what = f"{self._path}: {files.in_words(exc)}"
+            raise LedgerUnreadable(_("No se puede leer {what}.", what=what)) from exc
         return copy
 
     def _foreign_bytes(self, size: int) -> int:

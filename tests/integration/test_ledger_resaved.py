@@ -198,3 +198,9 @@ def test_verify_refuses_too_much_foreign_text(
         os.truncate(tmp_path / name, size)
     with pytest.raises(LedgerUnreadable, match=f"{name}.*{cause}"):
         findings(tmp_path)
+
+
+def test_a_file_with_every_line_padded_is_edited_not_rotated(ledger: Ledger, tmp_path: Path) -> None:
+    receive(ledger, 1)
+    resave(tmp_path / LOGS, "crlf", edit=lambda text: text.replace("\n", " \n"))
+    assert findings(tmp_path) == {"altered": 5}
