@@ -10,6 +10,7 @@ from celery import signals
 from celery.worker import state as worker_state
 
 from comun import heartbeat
+from comun.celery_app import KEPT as KEPT  # noqa: PLC0414 a released name
 from comun.celery_app import SUITE_TASKS, SuiteCelery, keep_in_work
 from comun.clock import Clock
 from comun.envelope import task_headers, wrap

@@ -62,6 +62,7 @@ Kinds = dict[Any, Any]
 Fields = dict[str, Kinds]  # a missing field counts as None
 NONE = type(None)
 TEXT: Kinds = {str: ...}
+ZERO: Kinds = {int: (0,), NONE: ...}  # a released name
 TEXT_OR_NONE: Kinds = {str: ..., NONE: ...}
 FLAG: Kinds = {bool: ..., NONE: ...}
 NUMBER: Kinds = {int: range(256), NONE: ...}

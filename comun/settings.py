@@ -68,11 +68,8 @@ class Settings:
     store_replicas: int = setting("STORE_REPLICAS", 0, parsers.between(int, 0, 16))
     broker_port: int = setting("BROKER_PORT", 0, parsers.between(int, 0, 65_535))
     broker_fsync: str = setting("BROKER_FSYNC", "no", parsers.one_of("no", "always"))
-    worker_control: bool = setting("WORKER_CONTROL", False, parsers.yes_or_no)
     var_dir: Path = setting("VAR_DIR", WORK_DIR / "var", Path)
     logs_dir: Path = setting("LOGS_DIR", Path(), Path)
-    logs_max_size: int = setting("LOGS_MAX_SIZE", 0, quantities.size)
-    logs_kept: int = setting("LOGS_KEPT", 0, parsers.between(int, 0, 100_000))
     log_format: str = setting("LOG_FORMAT", "text", parsers.one_of("text", "json"))
     runs_dir: Path = setting("RUNS_DIR", WORK_DIR / "runs", Path)
     ledger_kept: float = setting("LEDGER_KEPT", 0.0, parsers.duration(3_600, 31_536_000))
@@ -102,6 +99,9 @@ class Settings:
     receptor_timeout: float = setting("RECEPTOR_TIMEOUT", 2.0, parsers.seconds(*TIMEOUTS))
     receptor_concurrency: int = setting("RECEPTOR_CONCURRENCY", 16, parsers.between(int, 1, 256))
     receptor_header: str = setting("RECEPTOR_HEADER", "", parsers.header, file="RECEPTOR_HEADER_FILE")
+    worker_control: bool = setting("WORKER_CONTROL", False, parsers.yes_or_no)
+    logs_max_size: int = setting("LOGS_MAX_SIZE", 0, quantities.size)
+    logs_kept: int = setting("LOGS_KEPT", 0, parsers.between(int, 0, 100_000))
 
     @property
     def has_store(self) -> bool:
