@@ -1,5 +1,6 @@
 """The shell steps of the CI templates, in a repository that holds only an example application."""
 
+import json
 import shutil
 import subprocess
 import sys
@@ -36,6 +37,9 @@ def test_both_templates_run_the_same_commands():
 
 def test_the_steps_install_from_a_git_url_and_end_with_a_report(tmp_path):
     variables, steps = gitlab()
+    # On a busy machine the example can miss its requirements. Any verdict will do; a loss or an error will not.
+    judged = ("experimento load", "experimento faults", "experimento report")
+    steps = [f"{step} || test $? -le 2" if step.startswith(judged) else step for step in steps]
     repository, runner = tmp_path / "application", tmp_path / "runner"
     url = git_repository(tmp_path / "suite")
     shutil.copytree(tmp_path / "suite" / "examples" / "store", repository)
@@ -67,6 +71,8 @@ def test_the_steps_install_from_a_git_url_and_end_with_a_report(tmp_path):
     cases = ElementTree.parse(repository / "availability.xml").findall(".//testcase")  # noqa: S314 our own report
     assert "lost==0" in [case.get("name") for case in cases]
     assert "lost==0" in (repository / "availability.md").read_text()
+    (fault,) = json.loads(next(repository.glob("runs/*/faults.json")).read_text())["faults"]
+    assert (fault["fault"], fault["accepted"] > 0, fault["lost"]) == ("worker-restart", True, 0)
     installed = run(runner / "bin" / "pip", "freeze")
     assert "celery-accounting" in installed
     assert "experimento" not in [line.partition("-")[0] for line in installed.splitlines()]
