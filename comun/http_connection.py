@@ -79,9 +79,11 @@ class Connection:
                 method, url, headers=headers, data=body, allow_redirects=False, proxy=route.proxy, ssl=route.tls or True
             ) as response:
                 self._destination.keep_alive.record_response(time.monotonic() - self._sent)
-                raw = bytearray()
-                while len(raw) <= self.limit and (part := await response.content.read(self.limit + 1 - len(raw))):
-                    raw += part
+                parts, room = [], self.limit + 1
+                # Small reads: aiohttp buffers as much as a read asks for.
+                while room and (part := await response.content.read(min(room, _BUFFER))):
+                    parts.append(part)
+                    room -= len(part)
                 if not response.content.at_eof():
                     response.close()
         except TimeoutError:
@@ -91,7 +93,7 @@ class Connection:
         self._used = time.monotonic()
         if route.proxy is not None and response.status == HTTPStatus.PROXY_AUTHENTICATION_REQUIRED:
             raise ClientLimit(_("el proxy responde {code}", code=response.status))
-        return response, bytes(raw)
+        return response, b"".join(parts)
 
     async def close(self) -> None:
         """Close the connection; the next request opens another."""
