@@ -180,14 +180,15 @@ def test_any_recent_window_has_the_latencies_of_what_was_requested_in_it(seed):
         assert Counter({bucket: count for bucket, count in enumerate(memory.merged(start, end)) if count}) == within
 
 
-def test_latencies_of_an_older_store_are_not_misread_and_its_counts_are_kept():
+def test_latencies_and_counts_of_an_older_store_are_kept():
     """They stood behind the counts of each bucket; in the first place none, as nothing came back that soon."""
     bucket = struct.pack(f">{WIDTH}I", 0, 3, 0, 3, 0, 1, 0, *[7] * (BINS - 1))
     plan = history.plan(NOW - 100, NOW, NOW)
     chunks = {chunk: unpack(bucket * chunk.level.slots, chunk.level) for chunk in plan.chunks}
     sketches = {chunk: unpack_sketches(None, chunk.level) for chunk in plan.sketched}
     answer = history.compose(plan, chunks, [], None, sketches=sketches)
-    assert answer["latency_ms"] == dict.fromkeys(history.PERCENTILES)
+    # The 29 bins above 1 ms are equally full: the median is in the middle of the 15th, from 200 to 300 ms.
+    assert answer["latency_ms"] == pytest.approx({"p50": 250, "p90": 21_000, "p95": 41_000, "p99": 50_000}, rel=0.02)
     buckets = sum(last - first for _, first, last in plan.window.spans)
     assert answer["service"]["good"] == answer["service"]["total"] == 3 * buckets
 
