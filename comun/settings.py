@@ -12,7 +12,7 @@ from comun import addresses, discovery, parsers, quantities, text_reader
 from comun.errors import ConfigurationError
 from comun.installation import ROOT as ROOT  # noqa: PLC0414 a public name of this module
 from comun.installation import WORK_DIR
-from comun.language import COMMAND_VARIABLE, _
+from comun.language import _
 from comun.messages import DEADLINE
 from comun.receptor_model import TIMEOUTS, Component, Model, parse
 
@@ -257,4 +257,4 @@ def _is_set(variable: str, environ: Mapping[str, str]) -> bool:
 
 def bare_environment(environ: Mapping[str, str] = os.environ) -> dict[str, str]:
     """Return what a foreign program needs of the environment, and none of its secrets."""
-    return {name: environ[name] for name in ("PATH", "HOME", "LANG", COMMAND_VARIABLE) if name in environ}
+    return {name: environ[name] for name in ("PATH", "HOME", "LANG") if name in environ}

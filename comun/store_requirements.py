@@ -75,7 +75,7 @@ def probes(*, is_broker: bool, replicas: int = 0, database: int = 0) -> Iterator
 def _check_server(url: str, *, is_broker: bool, replicas: int, timeout: float) -> None:
     pool = store.connect(url, timeout=timeout).connection_pool
     calls = list(probes(is_broker=is_broker, replicas=replicas, database=int(pool.connection_kwargs.get("db", 0))))
-    connection = pool.make_connection()  # type: ignore[no-untyped-call]
+    connection = pool.make_connection()
     try:
         with store.translated():
             refusals = _refusals(connection, calls)

@@ -9,6 +9,7 @@ from comun.files import in_words
 from comun.id_reader import read_ids
 from comun.id_spelling import canonical
 from comun.language import _
+from comun.text import clean
 from comun.text_reader import UnreadableText, list_lines
 
 
@@ -28,7 +29,10 @@ class IdLines(list[str]):
         except UnreadableText as exc:
             raise click.BadParameter(str(exc), param_hint="'--ids'") from exc
         if not ids:  # often the output of a command that failed; checking no request would pass
-            raise click.BadParameter(_("{path}: no contiene ningún id", path=self.source), param_hint="'--ids'")
+            cause = _("{path}: no contiene ningún id", path=self.source)
+            if first := next(filter(str.strip, self), ""):
+                cause += _("; empieza con «{line}»", line=clean(first, 60))
+            raise click.BadParameter(cause, param_hint="'--ids'")
         return list(ids.values())
 
 

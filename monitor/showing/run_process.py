@@ -18,7 +18,7 @@ from typing import Any, NamedTuple
 from comun import files
 from comun.errors import SuiteError
 from comun.installation import WORK_DIR, python_command
-from comun.language import N_, _, current
+from comun.language import COMMAND_VARIABLE, N_, _, command, current
 from comun.run_names import is_folder_name
 from comun.settings import Settings, bare_environment
 from comun.text import clean
@@ -176,7 +176,7 @@ def _experiment(*words: str) -> list[str]:
 
 def _language() -> dict[str, str]:
     """Return what has a command speak as who asked for it."""
-    return {"LANGUAGE": current()}
+    return {"LANGUAGE": current(), COMMAND_VARIABLE: command()}
 
 
 def _stage(folder: Path | None) -> str:
