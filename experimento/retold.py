@@ -128,3 +128,9 @@ def _split(text: str) -> tuple[tuple[str, ...], tuple[str, ...]]:
             names.append(name)
             parts.append("")
     return tuple(parts), tuple(names)
+
+
+def retold_reason(reason: str) -> str:
+    """Translate a dead letter's reason, `ExceptionName: sentence`, which workers write in Spanish."""
+    kind, separator, sentence = reason.partition(": ")
+    return f"{kind}{separator}{retold(sentence)}"

@@ -19,7 +19,7 @@ from comun.settings import Settings
 from comun.store_requirements import check_format
 from comun.text import clean
 from experimento.exits import Exit
-from experimento.retold import retold
+from experimento.retold import retold_reason
 from experimento.screen import make_screen
 from experimento.supervision.running import explained, find
 
@@ -142,7 +142,7 @@ def _table(letters: list[Letter]) -> Table:
     table = Table(*titles, title=_("Mensajes inválidos: {n}", n=count(len(letters))))
     table.title_justify, table.columns[-1].justify = "left", "right"
     for letter in letters:
-        reason = _cell(_reason(letter))
+        reason = _cell(retold_reason(str(letter["reason"])))
         note = _obstacle(letter)
         told = _("No se puede reenviar: {note}", note=note)
         table.add_row(
@@ -153,12 +153,6 @@ def _table(letters: list[Letter]) -> Table:
             count(letter["bytes"]),
         )
     return table
-
-
-def _reason(letter: Letter) -> str:
-    """Say the reason in the language in use: who put the letter aside wrote the kind of error and a sentence."""
-    kind, separator, sentence = str(letter["reason"]).partition(": ")
-    return f"{kind}{separator}{retold(sentence)}"
 
 
 def _cell(value: object) -> Text:

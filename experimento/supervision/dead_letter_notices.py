@@ -5,6 +5,7 @@ from typing import NamedTuple
 
 from comun.language import _
 from comun.text import clean
+from experimento.retold import retold_reason
 
 INTERVAL = 10.0  # seconds between two notices, at least
 _SHOWN = 200  # characters of a letter's field
@@ -44,7 +45,7 @@ class Notices:
             "En total hay {total}. Para verlos: python -m experimento dead-letters",
             queue=clean(newest.queue, _SHOWN) or "—",
             task=clean(newest.task, _SHOWN) or "—",
-            reason=clean(newest.reason, _SHOWN),
+            reason=clean(retold_reason(newest.reason), _SHOWN),
             total=newest.total,
         )
 
