@@ -9,7 +9,7 @@ from math import inf
 from comun.language import _
 from experimento.account.endings import Account, Cause, Ending, Fate, Held, request_of
 from experimento.account.evidence import Doubt, Source, State
-from experimento.account.gaps import Damage, Gap
+from experimento.account.gaps import Damage, Gap, reads_other_queues
 from experimento.account.rules import Rules
 from experimento.account.tasks import Stage, Task, settle
 from experimento.account.workflow import Workflow, is_poller
@@ -62,9 +62,14 @@ def account(
     if effects is None:
         queues |= _scattered(tasks, lives)
     queues |= _counted(tasks, held.counts)
+    # A message whose publisher keeps no journal is known only through its receiver, or as an accepted request.
+    own = [tasks[task_id] for request in asked for task_id in requests.get(request, ())]
+    are_all_known = all(task.published for task in own) if accepted is None else requests.keys() >= set(asked)
+    relevant = [gap for gap in gaps if not (are_all_known and reads_other_queues(gap, own))]
+    gaps = gaps if accepted is None else relevant
     # 3. How each request ended.
     rules = Rules(
-        *(tasks, workflow, requests, held, gaps, queues),
+        *(tasks, workflow, requests, held, relevant, queues),
         effects=None if effects is None else seen,
         counts_effects=counts_effects,
         states=states or {},

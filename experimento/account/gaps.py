@@ -1,14 +1,16 @@
 """Missing parts of the journals (pure), and the conclusions that they forbid."""
 
+from collections import Counter
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, replace
 from enum import Enum
 from math import inf
 
-from experimento.account.tasks import Task
+from experimento.account.tasks import Stage, Task
 
 SKEW = 2 * 3_600_000_000  # microseconds by which the clocks of two hosts may differ: a summer time and its hour back
 _MARGIN = 1_000_000  # microseconds: the first messages of one request are published close together
+_UNSHARED = 20  # messages in a row that only known workers took: a broker serves the consumers of a queue in turn
 
 
 class Damage(Enum):
@@ -31,7 +33,7 @@ class Gap:
     last: int
     until: float  # microseconds, by the clock of that host: the time of the next line that is there
     made_way: bool = False  # the oldest segments, for newer ones: nobody knows how many lines they had
-    since: float = 0  # likewise, the time of the line before it
+    since: float = 0  # likewise, the time of the line before it; of a WORKER, when it was first heard
     damage: Damage = Damage.LINES
     name: str = ""  # of the task (PUBLISHER, PARENT) or the worker (WORKER)
 
@@ -88,6 +90,19 @@ def inferred(tasks: Mapping[str, Task], ignored: Collection[str]) -> list[Gap]:
         gap = gaps.setdefault((damage, name or task.host), Gap(task.host, 0, 0, 0, since=inf, damage=damage, name=name))
         gap.since, gap.until = min(gap.since, task.first), max(gap.until, task.at)
     return list(gaps.values())
+
+
+def reads_other_queues(gap: Gap, tasks: Collection[Task]) -> bool:
+    """Return whether a gap is a worker that took none of these messages, although each of their queues had many.
+
+    The tasks have their stages, and include every message that was published for their requests.
+    """
+    if gap.damage is not Damage.WORKER or not tasks:
+        return False
+    if any(task.is_unseen and task.stage is not Stage.QUEUED for task in tasks):
+        return False
+    received = Counter(task.queue for task in tasks if task.received and task.first > gap.since)
+    return all(received[task.queue] >= _UNSHARED for task in tasks)
 
 
 def _has_ended(task: Task | None) -> bool:

@@ -79,7 +79,7 @@ class Journals:
     _segments: dict[Path, _Segment] = field(default_factory=dict)
     _ignored: set[str] = field(default_factory=set)  # ids of the tasks with those names
     _workers: set[str] = field(default_factory=set)  # node names of the workers whose journals are here
-    _peers: set[str] = field(default_factory=set)  # node names that those workers heard of
+    _peers: dict[str, int] = field(default_factory=dict)  # node name → when one of those workers first heard of it
 
     def files(self, suffix: str = SUFFIX) -> list[Path]:
         """Return the files whose names end so. Raises OSError for a folder that cannot be read."""
@@ -137,7 +137,10 @@ class Journals:
             if not any(g.host == spot.host and g.since <= spot.since and spot.until <= g.until for g in numbered)
         ]
         unwritten = [Gap(path.stem, 0, 0, _modified(path)) for path in self.files(INCOMPLETE)]
-        workers = [Gap("", 0, 0, inf, damage=Damage.WORKER, name=name) for name in sorted(self._peers - self._workers)]
+        workers = [
+            Gap("", 0, 0, inf, since=self._peers[name], damage=Damage.WORKER, name=name)
+            for name in sorted(self._peers.keys() - self._workers)
+        ]
         damaged = [*unwritten, *self._truncated(), *self._made_way(), *numbered, *corrupt]
         return [*damaged, *workers, *inferred(self.tasks, self._ignored)]
 
@@ -225,7 +228,8 @@ class Journals:
     def _note(self, event: Event, host: str, process: str) -> None:
         if event.kind == "worker":
             self._workers.add(event.name)
-            self._peers.add(event.detail or event.name)
+            peer, time = event.detail or event.name, int(event.time)
+            self._peers[peer] = min(time, self._peers.get(peer, time))
         elif event.name in self.ignore:
             self._ignored.add(event.task)
         else:

@@ -123,7 +123,7 @@ def look(journals: Journals, asked: Asked, reading: Callable[[int], object] = la
             tasks, held, gaps, lives=lives, effects=effects, accepted=asked.accepted, states=states, doubts=doubts,
             counts_effects=witness is None or witness.counts,
         )  # fmt: skip
-        return replace(held_against(found, asked.parts, gaps), respelled=respelled)
+        return replace(held_against(found, asked.parts, found.gaps), respelled=respelled)
 
     found = joined(held)
     is_doubted = any(doubt.only is None for doubt in held.doubts)

@@ -219,7 +219,7 @@ def _show(found: Account, way: Way, journals: Journals, screen: Console) -> None
             more = f", … (+{count(len(ids) - told.SHOWN)})" if len(ids) > told.SHOWN else ""
             screen.print(Text.assemble((told.said(fate, len(ids)), "bold"), f" · {text}"), soft_wrap=True)
             screen.print(Text(f"  {named}{more}"), soft_wrap=True)
-    for note in told.notes(found, journals.gaps(), journals.unreadable):
+    for note in told.notes(found, unreadable=journals.unreadable):
         screen.print(Text(_("Nota: {note}", note=note)), soft_wrap=True)
     screen.print(Text(told.headline(found), "bold"), soft_wrap=True)
     screen.print(Text(told.counted(found), "bold"), soft_wrap=True)
