@@ -24,6 +24,10 @@ _WHERE: Mapping[Stage | Cause, str] = {
     Cause.REPEATED: N_("se empezó otra vez sin que nadie lo pidiera: su mensaje llegó más de una vez"),
     Cause.EFFECTS: N_("el testigo tiene más de un efecto suyo"),
     Cause.TOO_FEW: N_("terminó bien sin todas las «{missing}» que le corresponden"),
+    Cause.HOP_UNSEEN: N_(
+        "ninguna petición que empieza igual tiene «{missing}»: revise el nombre en [[hop]], o ponga en «ignore» las "
+        "tareas de otros flujos"
+    ),
     Cause.TOO_MANY: N_("tiene más «{missing}» de las que le corresponden"),
     Cause.MOVING: N_("pasaba de un proceso a otro mientras se miraba"),
     Cause.EXPIRED: N_(

@@ -31,6 +31,7 @@ class Cause(Enum):
     EFFECTS = "effects"  # the witness has several
     MOVING = "moving"  # it seemed lost for a moment
     TOO_FEW = "too few"  # it ended well without a task that every request has
+    HOP_UNSEEN = "hop unseen"  # it lacks a hop that no request of its kind has, and has other tasks instead
     TOO_MANY = "too many"  # it has more tasks of one name than every request has
     EXPIRED = "expired"  # nobody took it before its limit, and the broker drops such a message without a word
     SOME_WAIT = "some wait"  # the broker only counts: some of these messages wait in the queue, the others are lost

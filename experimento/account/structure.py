@@ -25,7 +25,8 @@ def held_against(account: Account, parts: Sequence[Part], gaps: Sequence[Gap] = 
     """Call lost a request that ended well without all of its parts, and done twice one that has too much of them.
 
     A part counts as had if what followed it was seen, or if the request had its effect although a worker ended with the
-    part in its hands. Where the journals lack lines, or the beginning of a request, nobody knows.
+    part in its hands. Where the journals lack lines, or the beginning of a request, nobody knows. Nor is a part
+    missing that may be misnamed, or belong to another workflow: see `_misfits`.
     """
     had: dict[str, Counter[str]] = defaultdict(Counter)
     cut: dict[str, Counter[str]] = defaultdict(Counter)  # whose worker ended meanwhile: it may have come again
@@ -45,6 +46,7 @@ def held_against(account: Account, parts: Sequence[Part], gaps: Sequence[Gap] = 
             pending[request] = Ending(Fate.UNDER_WAY, task.stage, task_id)
         elif task.stage is Stage.FAILED:
             failed[request, task.name] = Ending(Fate.FAILED, task.stage, task_id)
+    misfits = _misfits(account.tasks, parts) if parts else set()
     wrong = {}
     for request, ending in account.of(*_WELL).items():
         before = ending.task
@@ -56,12 +58,34 @@ def held_against(account: Account, parts: Sequence[Part], gaps: Sequence[Gap] = 
                 start = first.get(request)
                 is_known = start is not None and not any(gap.may_hide(start) for gap in gaps)
                 missing = Ending(Fate.LOST if is_known else Fate.INCOMPLETE, Cause.TOO_FEW, before, part.task)
+                if is_known and (request, part.task) in misfits:
+                    missing = replace(missing, fate=Fate.INCOMPLETE, cause=Cause.HOP_UNSEEN)
                 wrong[request] = pending.get(request) or failed.get((request, part.task)) or missing
             else:
                 before = speaks.get((request, part.task), before)
                 continue
             break
     return replace(account, endings={**account.endings, **wrong})
+
+
+def _misfits(tasks: Mapping[str, Task], parts: Sequence[Part]) -> set[tuple[str, str]]:
+    """Return each request with an unlisted task, and the parts that no request with the same first task has."""
+    names: dict[str, set[str]] = defaultdict(set)
+    starts: dict[str, set[str]] = defaultdict(set)
+    for task_id, task in tasks.items():
+        request = request_of(task_id, tasks)
+        names[request].add(task.name)
+        if not task.parent:
+            starts[request].add(task.name)
+    seen = {(start, name) for request, own in starts.items() for start in own for name in names[request]}
+    listed = {part.task for part in parts}
+    return {
+        (request, part)
+        for request, own in starts.items()
+        if not names[request] <= listed
+        for part in listed
+        if all((start, part) not in seen for start in own)
+    }
 
 
 def ended(account: Account, tasks: Sequence[str]) -> Mapping[str, tuple[int, ...]]:

@@ -83,3 +83,21 @@ def test_what_may_stand_in_lines_that_are_gone_is_not_missing() -> None:
     ending = held_against(nobody, PARTS).endings["7"]
     assert ending.fate is Fate.INCOMPLETE
     assert where(ending, None) == "terminó bien sin todas las «reserve» que le corresponden"
+
+
+def test_a_misnamed_hop_is_no_loss() -> None:
+    ending = held_against(account_of("place", "ship"), [Part("place"), Part("shpi")]).endings["7"]
+    assert (ending.fate, ending.cause) == (Fate.INCOMPLETE, Cause.HOP_UNSEEN)
+    assert "shpi" in where(ending, None)
+
+
+@pytest.mark.parametrize(("start", "fate"), [("place", Fate.LOST), ("newsletter", Fate.INCOMPLETE)])
+def test_a_hop_is_missing_only_from_requests_of_its_own_workflow(start: str, fate: Fate) -> None:
+    tasks = {
+        "1": Task(name="place", request="whole", finished=1),
+        "2": Task(name="ship", request="whole", parent="1", finished=1),
+        "3": Task(name=start, request="short", finished=1),
+    }
+    account = Account({"whole": Ending(Fate.DONE), "short": Ending(Fate.DONE)}, tasks, strangers=0)
+    endings = held_against(account, [Part("ship")]).endings
+    assert (endings["whole"].fate, endings["short"].fate) == (Fate.DONE, fate)
