@@ -28,6 +28,7 @@ _ID_NAME = re.compile(
 ).fullmatch
 _LABEL = re.compile(r"(?:[^\W\d]|[ .:?*#()º°])+").fullmatch  # could be a column's name: no digit, no hyphen
 _MEASURE = re.compile(r"\d{1,4}[-/.]\d\d?[-/.]\d{1,4}(?:[ T].*)?|\d\d?:\d\d.*|-?\d+[.,]\d+").fullmatch
+_NUMBERED_COLUMN = re.compile(r"(?:col(?:umna?)?|field|campo)[ _]?\d", re.IGNORECASE).fullmatch
 _NUMBER = re.compile(r"\d+")
 _SEPARATOR = re.compile(r"[\s,;|\"']")
 _NO_VALUE = frozenset(("", "NULL", "null", "\\N"))
@@ -152,8 +153,20 @@ class _Reader:
             are_labels = not any(_NUMBER.match(cell) for cell in row)
             if is_named or (are_labels and any(_names(cell, _values(below, at)) for at, cell in enumerate(row))):
                 return (None, 0) if any(map(self._is_known, row)) else (row, index + 1)
+            if len(row) == 1 and self._is_word_above_known_codes(row[0], _values(below, 0)):
+                return row, index + 1
             break
         return None, 0
+
+    def _is_word_above_known_codes(self, cell: str, values: Sequence[str]) -> bool:
+        """Tell whether an unknown cell names a column of known ids: it alone has no digit."""
+        if _NUMBER.search(cell):  # only a generated name such as `col1`: `A-17` above numbers may be an id
+            is_unlike = bool(_NUMBERED_COLUMN(cell)) and not any(map(_NUMBERED_COLUMN, values))
+        else:
+            is_random_code = any(value.isalnum() and len(value) == len(cell) for value in values)
+            is_unlike = all(map(_NUMBER.search, values)) and not is_random_code
+        is_prefix = any(value.startswith(cell) for value in values)  # `base` and `base#2` are both ids
+        return is_unlike and not is_prefix and not self._is_known(cell) and any(map(self._is_known, values))
 
     def _column(
         self, header: Sequence[str], sample: Sequence[Sequence[str]], rows: Callable[[], Iterable[Sequence[str]]]

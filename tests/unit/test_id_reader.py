@@ -243,3 +243,21 @@ def test_sixteen_bytes_of_text_are_text():
 def test_the_known_spelling_wins_and_then_the_first():
     spell = Spellings([A.upper(), "Ab"])
     assert [spell(name) for name in (A, f"{{{B}}}", B, "ab")] == [A.upper(), f"{{{B}}}", f"{{{B}}}", "ab"]
+
+
+@pytest.mark.parametrize(
+    ("first", "known", "is_header"),
+    [
+        ("code", ["A-17"], True),
+        ("key", ["A-17", "ord-1003-x"], True),
+        ("order-no", ["A-17", "A-18"], True),
+        ("?column?", ["A-17"], True),
+        ("col1", ["17", "18"], True),
+        ("alice", ["bob", "carol7"], False),  # other ids are words too
+        ("qRsT", ["x9Kq"], False),  # a random code that happens to have no digit
+        ("base", ["base#2"], False),
+        ("A-17", ["17", "18"], False),
+    ],
+)
+def test_an_unfamiliar_word_above_known_ids_is_a_header_only_if_it_is_unlike_them(first, known, is_header):
+    assert read("\n".join([first, *known]), known) == (known if is_header else [first, *known])
