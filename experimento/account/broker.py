@@ -106,8 +106,8 @@ def _read_redis(address: BrokerAddress, queues: Collection[str]) -> Held:
             ids |= _messages(connection, place, queues)
             undeclared = {queue for queue in undeclared if not place.bound.has(queue)}
             is_used |= any(map(place.bound.has, queues or place.bound.queues))
-            if not is_used and not hint and (other := next(_neighbours(connection, queues), None)):
-                hint = _elsewhere(place, other)
+            if not is_used and not hint:
+                hint = _likeliest(place, _neighbours(connection, queues))
     if is_used and not undeclared:
         return Held(ids=ids)
     reason = _(
@@ -135,6 +135,12 @@ def _neighbours(connection: Connection, queues: Collection[str]) -> Iterator[_Pl
             for prefix, bound in bindings.by_prefix(reader, queues, own[1], channel.sep).items():
                 if (number, prefix) != own and any(map(bound.has, queues or bound.queues)):
                     yield _Place(reader, number, prefix, bound)
+
+
+def _likeliest(own: _Place, others: Iterator[_Place]) -> str:
+    """Name the place that differs in the fewest settings, on a server that several applications may share."""
+    other = min(others, key=lambda place: (place.database != own.database) + (place.prefix != own.prefix), default=None)
+    return _elsewhere(own, other) if other else ""
 
 
 def _elsewhere(own: _Place, other: _Place) -> str:

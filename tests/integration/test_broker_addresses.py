@@ -316,3 +316,11 @@ def test_a_task_for_a_deleted_queue_is_not_accepted_and_a_closed_connection_is_r
     publisher.publish(publisher.acquire(), "shop.pay", "fourth", [], {})
     publisher.close()
     assert broker.read(rabbit, ["deleted"]).counts == {"deleted": 2}
+
+
+def test_of_several_applications_the_one_with_the_given_prefix_is_named(server):
+    declare(f"{server}/1")
+    declare(f"{server}/2", global_keyprefix="shop:")
+    address = BrokerAddress(f"{server}/5", {"global_keyprefix": "shop:"})
+    (doubt,) = broker.read(address, ["celery"]).doubts
+    assert doubt.reason.endswith("en la base de datos 2, no en la 5")
