@@ -245,8 +245,9 @@ class Evidence:
     def _notes(self, found: Account) -> list[str]:
         """Return the account's notes, except those that the file explains, and why requests are unknown."""
         tables = self.system.tables
-        # We publish `[put] task` ourselves, and keep no journal.
-        gaps = [gap for gap in found.gaps if (gap.damage, gap.name) != (Damage.PUBLISHER, tables.put.task)]
+        # We publish `[put] task` ourselves, and keep no journal; so did earlier loads of other tasks.
+        own = {task.name for task_id, task in found.tasks.items() if request_of(task_id, found.tasks) in found.endings}
+        gaps = [gap for gap in found.gaps if gap.damage is not Damage.PUBLISHER or gap.name in own - {tables.put.task}]
         notes = told.notes(replace(found, gaps=gaps, strangers=found.strangers if tables.app else 0))
         unknown = told.places(found, Fate.INCOMPLETE)[:_CAUSES]
         return [*notes, *(joined(told.said(Fate.INCOMPLETE, len(ids)), ": ", cause) for cause, ids in unknown)]
