@@ -31,6 +31,7 @@ _REPEATED = re.compile("overwrite|twice|mutate|Duplicate")  # of what tomllib sa
 _LINE = re.compile(r"line (\d+)")
 _PASTED = re.compile("[\u00a0\u200b\u202f\u2018\u2019\u201c\u201d]")
 _UNQUOTED = re.compile(r"^[^\"'=]*=\s*[0-9][0-9.]*\s*[,%/a-z]")  # `duration = 30s`
+_UNQUOTED_TEXT = re.compile(r"^[^\"'=]*=\s*(?!(?i:true|false)\b)[A-Za-z$/]")  # `task = shop.ship`
 _OTHER = N_("no es del tipo que se espera")
 _WHY = {
     "missing": N_("falta"),
@@ -143,6 +144,8 @@ def _syntax_hint(line: str, error: str) -> str:
         return _("; una barra invertida va doble, o entre comillas simples")
     if pasted := _PASTED.search(line):
         return _("; lleva un espacio o unas comillas de un procesador de textos (U+{code:04X})", code=ord(pasted[0]))
+    if _UNQUOTED_TEXT.search(line) and "Invalid value" in error:
+        return _("; un texto va entre comillas")
     return _("; un valor con unidad o con coma va entre comillas") if _UNQUOTED.search(line) else ""
 
 

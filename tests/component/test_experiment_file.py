@@ -236,3 +236,11 @@ def test_a_first_file_can_be_read_however_little_was_seen(
     tables = read_text(tmp_path, written("a", "http://b", "redis://c", operation, workers)).tables
     assert tables.put.url.startswith("http://b")
     assert tables.app is None  # no journal was seen
+
+
+@pytest.mark.parametrize("value", ["shop.ship", "${TASK}"])
+def test_unquoted_text_is_named_as_the_cause(value, tmp_path):
+    path = tmp_path / "experiment.toml"
+    path.write_text(f'name = "shop"\n[put]\ntask = {value}\n')
+    with pytest.raises(ConfigurationError, match="línea 3: no es TOML; un texto va entre comillas"):
+        read(path, {}.get)
