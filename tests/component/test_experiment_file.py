@@ -15,7 +15,8 @@ from experimento.system.grammar import Experiment, Request, hop_name, hop_names
 from experimento.system.reading import System, read
 from tests.support.monitored import monitor_at
 
-FILES = [*sorted((ROOT / "examples").glob("*/experiment.toml")), *(ROOT / "experimento").rglob("*.toml")]
+EXPERIMENTS = [path for folder in ("system", "faults") for path in (ROOT / "experimento" / folder).rglob("*.toml")]
+FILES = [*sorted((ROOT / "examples").glob("*/experiment.toml")), *EXPERIMENTS]
 LEAST = """name = "shop"
 
 [put]
