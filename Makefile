@@ -8,7 +8,7 @@ BIN := venv/bin
 LOCK = $(BIN)/uv pip compile --quiet --universal --python-version 3.11 --generate-hashes --annotation-style line \
 	--custom-compile-command 'make lock' $(UPGRADE)
 
-# The language that is asked for, as comun/language.py chooses it: $(call say,en español,in English); $(,) is a comma.
+# The language that is asked for, as comun/i18n/language.py chooses it: $(call say,en español,in English); $(,) is a comma.
 , := ,
 ASKED := $(subst :, ,$(LANGUAGE):$(LC_ALL):$(LC_MESSAGES):$(LANG))
 SPOKEN := $(firstword $(filter es en,$(foreach each,$(ASKED),$(firstword $(subst _, ,$(subst ., ,$(each)))))) es)
@@ -56,8 +56,8 @@ assets: venv/.requirements-dev ## Hace de nuevo las imágenes del README con el 
 tour: ## Dice dónde se describe el camino de una consulta| Names the page that describes the path of a check
 	@echo docs/architecture.md
 
-catalogues: venv/.requirements-dev ## Recoge los textos del programa, para traducirlos en comun/locale, y compila lo traducido| Gathers the texts of the program, to be translated in comun/locale, and compiles them
-	@exec $(BIN)/python -m tests.support.catalogues
+catalogues: venv/.requirements-dev ## Recoge los textos del programa, para traducirlos en comun/i18n/locale, y compila lo traducido| Gathers the texts of the program, to be translated in comun/i18n/locale, and compiles them
+	@exec $(BIN)/python -m tools.catalogues
 
 faults: venv/.requirements-dev ## Ejecuta las pruebas largas (matar procesos una y otra vez) y deja la tabla de fallos| Runs the long tests (killing processes again and again) and leaves the table of faults
 	@exec $(BIN)/python -m pytest -m slow -rP tests/acceptance

@@ -26,17 +26,18 @@ from locust.env import Environment
 from locust.rpc import Message
 from locust.runners import MasterRunner, WorkerRunner
 
-from comun import files, language
-from comun.language import _
+from comun import files
+from comun.i18n import language
+from comun.i18n.language import _
 
 language.start([])  # that of the environment: before the modules whose texts are said as they are imported
 
 from comun.clock import Clock
+from comun.config.settings import Settings
 from comun.errors import AccessDenied
-from comun.settings import Settings
 from experimento.exits import Exit
-from experimento.judgement.report_text import render_text
 from experimento.progress import make_console
+from experimento.reports.text import render_text
 from experimento.runs import records
 from experimento.runs.records import RUNS, Outcome, Record
 from experimento.screen import painter

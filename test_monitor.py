@@ -16,18 +16,18 @@ environment.enter()
 import click
 from rich.text import Text
 
-from comun.language import _
-from comun.settings import Settings
+from comun.config.settings import Settings
+from comun.i18n.language import _
 from experimento.__main__ import OPTIONS, lang
 from experimento.__main__ import run as run_command
+from experimento.cli.options import common as common_options
+from experimento.cli.options import system as system_options
+from experimento.cli.options.requirements import outage, requirements
 from experimento.exits import Exit
-from experimento.judgement.options import outage, requirements
-from experimento.judgement.outage import Outage
 from experimento.progress import Bar
 from experimento.runs.records import Outcome, Record
-from experimento.system import option
+from experimento.stats.outage import Outage
 from experimento.system.reading import System
-from experimento.workload import options
 from experimento.workload.load import Closed
 from experimento.workload.run import Order, run_and_tell
 
@@ -70,15 +70,15 @@ MEANINGS = {
     orden está mal escrita, 69 si el monitor no responde, 77 si no deja entrar y 130 si se interrumpe.
     """),
 )
-@options.threads(default=threads_count)
-@options.each(default=thread_requests)
-@options.pause
-@options.lockstep
-@option.experiment
-@options.url
-@options.timeout
+@common_options.threads(default=threads_count)
+@common_options.each(default=thread_requests)
+@common_options.pause
+@common_options.lockstep
+@system_options.experiment
+@common_options.url
+@common_options.timeout
 @outage
-@options.out
+@common_options.out
 @lang
 def command(
     *,
@@ -95,7 +95,7 @@ def command(
     """Make the requests, judge the run, and print its lines."""
     settings = Settings.load()
     order = Order(
-        system=option.system_of(described, url, settings),
+        system=system_options.system_of(described, url, settings),
         model=Closed(threads, requests, pause, lockstep),
         timeout=timeout,
         outage=outage,

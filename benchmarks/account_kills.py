@@ -23,11 +23,11 @@ import psutil
 import redis
 
 from benchmarks.stand import Stand
-from comun.settings import ROOT
-from experimento.account import broker
+from comun.config.settings import ROOT
 from experimento.account.accounting import Account, Fate
+from experimento.account.brokers import snapshot as broker
+from experimento.account.collect import Asked, settled
 from experimento.account.journals import Journals
-from experimento.account.look import Asked, settled
 from experimento.account.tasks import Stage
 from experimento.account.witnesses import by_command
 from tests.support.rabbitmq import rabbitmq

@@ -22,8 +22,8 @@ import numpy as np
 import psutil
 from scipy.stats import t
 
-from comun.settings import ROOT
-from experimento.faults.places import free_port
+from comun.config.settings import ROOT
+from experimento.faults.sandbox import free_port
 from experimento.supervision import broker as embedded
 from experimento.supervision.probes import Probes
 

@@ -21,7 +21,7 @@ _TIMEOUT = 30.0  # seconds
 
 def generator(url: str, users: int, each: int) -> Codes:
     """Put the load on with the project's generator."""
-    from comun.settings import Settings  # noqa: PLC0415 - whichever project is on the path
+    from comun.config.settings import Settings  # noqa: PLC0415 - whichever project is on the path
     from experimento.system.suite import own  # noqa: PLC0415
     from experimento.workload.load import Closed, Generator  # noqa: PLC0415
 

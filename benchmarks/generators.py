@@ -11,7 +11,7 @@ from benchmarks import contestants
 from benchmarks.measure import Measured
 from benchmarks.scenarios import Plan, Say
 from benchmarks.stand import BenchmarkFailed, Stand
-from comun.settings import ROOT
+from comun.config.settings import ROOT
 
 SERVERS = ("ceiling", "suite")
 _DRIVE = ROOT / "benchmarks" / "drive.py"

@@ -10,9 +10,9 @@ from dataclasses import dataclass
 import numpy as np
 from numpy.typing import NDArray
 
-from experimento.judgement.intervals import Flags, Floats
 from experimento.judgement.measures import Measures
 from experimento.runs.latency import END_TO_END, GET, HOPS
+from experimento.stats.intervals import Flags, Floats
 from experimento.workload.load import TICK, Closed
 
 Rows = NDArray[np.bool_]

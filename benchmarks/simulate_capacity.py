@@ -17,10 +17,10 @@ sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
 from benchmarks.processes import Model, groups_of, independent
 from benchmarks.simulate_verdicts import shown
+from experimento.capacity.search import Probe, search
+from experimento.cli.capacity import enough
 from experimento.judgement.requirements import parse
-from experimento.judgement.verdict import Verdict, decide
-from experimento.workload.capacity import Probe, search
-from experimento.workload.cli_capacity import enough
+from experimento.stats.verdict import Verdict, decide
 
 LIMITS = 50, 4_000  # each search has a limit of its own between these, all orders of size equally likely
 TARGET = 0.99

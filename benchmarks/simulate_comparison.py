@@ -17,9 +17,9 @@ sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
 from benchmarks.processes import Model, drifting, gilbert_elliott, independent, scattered_outages, system, waves
 from benchmarks.simulate_verdicts import shown
-from experimento.judgement.comparison import compare
-from experimento.judgement.history import stretches
-from experimento.judgement.repetition import compare_runs, figures_of
+from experimento.comparison.history import stretches
+from experimento.comparison.repetition import compare_runs, figures_of
+from experimento.comparison.two_runs import compare
 
 SEED = 20_242
 PAIRS = 1_000

@@ -17,14 +17,14 @@ sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
 from benchmarks.processes import Durations, Times
 from benchmarks.simulate_verdicts import SEED, TARGET, Cell, print_table
-from experimento.judgement.intervals import ALPHA, Flags
 from experimento.judgement.judging import judge_all
 from experimento.judgement.measures import Measures
-from experimento.judgement.outage import parse as parse_outage
-from experimento.judgement.planning import aim_for
 from experimento.judgement.requirements import parse
-from experimento.judgement.sequential import in_order
 from experimento.runs.run_folder import Run
+from experimento.stats.intervals import ALPHA, Flags
+from experimento.stats.outage import parse as parse_outage
+from experimento.stats.planning import aim_for
+from experimento.stats.sequential import in_order
 
 Load = Mapping[str, Any]  # as in `run.json`
 SECOND = 1_000_000

@@ -18,15 +18,16 @@ sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
 from benchmarks import processes
 from benchmarks.processes import Durations, Model, Rows, bursts_of, drifting, independent, outages_of
-from experimento.judgement.comparison import RANKS, percentile_intervals
+from experimento.comparison.two_runs import RANKS, percentile_intervals
 from experimento.judgement.downtime import find_outages, judge_time
-from experimento.judgement.intervals import ALPHA, Flags, exact
 from experimento.judgement.judging import judge_all
 from experimento.judgement.measures import Measures
 from experimento.judgement.requirements import parse
-from experimento.judgement.sequential import InOrder, SequentialTest, in_order
-from experimento.judgement.several import judge_together, tell_refuting
-from experimento.judgement.verdict import (
+from experimento.runs.run_folder import Run
+from experimento.stats.intervals import ALPHA, Flags, exact
+from experimento.stats.multiple_testing import judge_together, tell_refuting
+from experimento.stats.sequential import InOrder, SequentialTest, in_order
+from experimento.stats.verdict import (
     Verdict,
     chance_of_failures,
     compare_with_target,
@@ -35,9 +36,8 @@ from experimento.judgement.verdict import (
     more_requests,
     requests_needed,
 )
-from experimento.runs.run_folder import Run
 from experimento.workload.load import Closed
-from monitor.showing.availability import Sample, Share, verdict
+from monitor.dashboard.availability import Sample, Share, verdict
 
 TARGET = 0.99
 SEED = 20_240

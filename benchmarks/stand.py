@@ -16,8 +16,8 @@ from typing import Self
 
 import psutil
 
+from comun.config.settings import ROOT, Settings
 from comun.errors import SuiteError
-from comun.settings import ROOT, Settings
 from experimento.supervision.broker import find_binary, port_is_free
 
 GRACE = 10.0  # seconds for killed processes to be gone

@@ -15,9 +15,9 @@ from statistics import median
 import click
 import psutil
 
-from comun.settings import Settings
+from comun.config.settings import Settings
 from experimento.faults.catalogue import Place
-from experimento.faults.places import READY, Sandbox, is_in_time, sandbox
+from experimento.faults.sandbox import READY, Sandbox, is_in_time, sandbox
 
 KILLED = ("platform", "logs", "api")
 

@@ -1,6 +1,6 @@
 """What Celery's signals say, one event each.
 
-Which of them tells of which end differs by pool and version; tests/integration/test_celery_accounting.py has the table.
+Which of them tells of which end differs by pool and version; tests/integration/celery_accounting/test_celery_accounting.py has the table.
 """
 
 from __future__ import annotations

@@ -1,1 +1,5 @@
-"""The shared kernel: settings, messages, bus, store. Every role imports it; it imports no role."""
+"""Code shared by all roles: settings, messages, the store and messaging. It imports no role."""
+
+from comun import aliases
+
+aliases.install()

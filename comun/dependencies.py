@@ -5,8 +5,8 @@ import sys
 from functools import lru_cache
 from importlib import metadata
 
+from comun.i18n.language import _
 from comun.installation import DISTRIBUTION, IS_INSTALLED, ROOT, install_command
-from comun.language import _
 
 UNAVAILABLE = 69  # exit code, as in `experimento.exits`
 

@@ -10,7 +10,7 @@ from functools import partial
 from pathlib import Path
 from typing import BinaryIO, TextIO, cast
 
-from comun.language import _
+from comun.i18n.language import _
 from comun.reasons import WORDS, reason
 
 if sys.platform != "win32":

@@ -1,7 +1,7 @@
 """Versions of the stored formats (docs/formats.md): data of a newer version is refused, never guessed at."""
 
 from comun.errors import ConfigurationError
-from comun.language import _
+from comun.i18n.language import _
 from comun.text import clean
 
 BROKER_VERSION = 1  # the version of the store's keys, unless `store.FORMAT` has another

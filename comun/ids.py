@@ -4,7 +4,7 @@ import re
 import uuid
 
 from comun.errors import MalformedMessage
-from comun.language import _
+from comun.i18n.language import _
 
 _SHAPE = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-7[0-3][0-9a-f]{2}-[89ab][0-9a-f]{3}-[0-9a-f]{12}").fullmatch
 

@@ -6,8 +6,8 @@ from functools import partial
 from typing import NamedTuple
 
 from comun.errors import MalformedMessage
+from comun.i18n.language import N_, _, ngettext
 from comun.ids import requested_at
-from comun.language import N_, _, ngettext
 
 MAX_BATCH = 5_000  # checks in one message; the publisher sends at most 1,000
 DEADLINE = 30.0  # seconds within which a check has to end, unless the setting says otherwise

@@ -4,7 +4,7 @@ import errno
 import socket
 import ssl
 
-from comun.language import N_, _
+from comun.i18n.language import N_, _
 
 WORDS = {
     errno.EACCES: N_("permiso denegado"),

@@ -11,8 +11,8 @@ from io import SEEK_END, BytesIO
 from itertools import islice
 from typing import BinaryIO, cast
 
+from comun.inputs.text_reader import MIB, decode_line, detect_encoding, stream_lines
 from comun.ledger_format import Committed, ends_a_line, has_ours
-from comun.text_reader import MIB, decode_line, detect_encoding, stream_lines
 
 CONVERSION_LIMIT = 256 * MIB  # bytes that the log manager converts; more could take so long that it is restarted
 _SAMPLE = MIB  # bytes examined at either end: an editor converts the whole file

@@ -2,7 +2,7 @@
 
 import re
 
-from comun.language import text_of
+from comun.i18n.language import text_of
 
 SHOWN = 500  # characters of one foreign text
 # What a terminal obeys, what ends or reorders a line, what nobody sees and what no encoding can write:

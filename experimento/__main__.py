@@ -20,48 +20,48 @@ environment.enter(make=True)
 
 import click
 
+from comun.config.settings import shut_out_others
 from comun.errors import AccessDenied, ConfigurationError, SuiteError
-from comun.language import LANGUAGES, OPTION, _
+from comun.i18n.language import LANGUAGES, OPTION, _
 from comun.log_lines import keep_clean
 from comun.reasons import reason
-from comun.settings import shut_out_others
 from comun.text import clean_lines
 from experimento.exits import Exit
 
 log = logging.getLogger(__name__)
 COMMANDS = {  # name: (module, help); the module has a click command called `command`
-    "up": ("experimento.supervision.cli_up", _("Arranca toda la suite: broker, trabajadores y API.")),
-    "status": ("experimento.supervision.cli_status", _("Muestra los procesos de la suite que está en marcha.")),
-    "restart": ("experimento.supervision.cli_restart", _("Reinicia un proceso de la suite que está en marcha.")),
+    "up": ("experimento.cli.up", _("Arranca toda la suite: broker, trabajadores y API.")),
+    "status": ("experimento.cli.status", _("Muestra los procesos de la suite que está en marcha.")),
+    "restart": ("experimento.cli.restart", _("Reinicia un proceso de la suite que está en marcha.")),
     "receptor": (
-        "experimento.supervision.cli_receptor",
+        "experimento.cli.receptor",
         _("Muestra qué receptor contesta, o pone otro simulado."),
     ),
     "broker": (
-        "experimento.supervision.cli_broker",
+        "experimento.cli.broker",
         _("Arranca solo el broker embebido, para el arranque en seis terminales."),
     ),
-    "plan": ("experimento.workload.cli_plan", _("Dice cuántas peticiones demuestran un requisito, antes de hacerlas.")),
+    "plan": ("experimento.cli.plan", _("Dice cuántas peticiones demuestran un requisito, antes de hacerlas.")),
     "init": (
-        "experimento.system.cli_init",
+        "experimento.cli.init",
         _("Mira otra aplicación en marcha y escribe el archivo que la describe."),
     ),
-    "check": ("experimento.workload.cli_check", _("Comprueba con una petición el archivo de otro sistema.")),
-    "load": ("experimento.workload.cli_load", _("Pone carga sobre el monitor y emite un veredicto.")),
-    "report": ("experimento.judgement.cli_report", _("Vuelve a juzgar una ejecución ya hecha.")),
-    "compare": ("experimento.judgement.cli_compare", _("Compara dos ejecuciones.")),
+    "check": ("experimento.cli.check", _("Comprueba con una petición el archivo de otro sistema.")),
+    "load": ("experimento.cli.load", _("Pone carga sobre el monitor y emite un veredicto.")),
+    "report": ("experimento.cli.report", _("Vuelve a juzgar una ejecución ya hecha.")),
+    "compare": ("experimento.cli.compare", _("Compara dos ejecuciones.")),
     "capacity": (
-        "experimento.workload.cli_capacity",
+        "experimento.cli.capacity",
         _("Busca la mayor carga con la que aún se cumplen los requisitos."),
     ),
-    "faults": ("experimento.faults.cli_faults", _("Hace fallos a propósito, con carga, y dice qué pasó.")),
+    "faults": ("experimento.cli.faults", _("Hace fallos a propósito, con carga, y dice qué pasó.")),
     "account": (
-        "experimento.system.cli_account",
+        "experimento.cli.account",
         _("Dice qué fue de cada petición de cualquier aplicación de Celery."),
     ),
-    "verify": ("experimento.reconciliation.cli_verify", _("Concilia outbox, libro de registro y archivos.")),
+    "verify": ("experimento.cli.verify", _("Concilia outbox, libro de registro y archivos.")),
     "dead-letters": (
-        "experimento.reconciliation.cli_dead_letters",
+        "experimento.cli.dead_letters",
         _("Muestra, reenvía o descarta los mensajes inválidos."),
     ),
 }

@@ -12,10 +12,11 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
-from comun import dependencies, language
+from comun import dependencies
 from comun.dependencies import UNAVAILABLE
+from comun.i18n import language
+from comun.i18n.language import _
 from comun.installation import IS_INSTALLED, ROOT
-from comun.language import _
 
 VENV = ROOT / "venv"
 PYTHON = VENV / ("Scripts/python.exe" if os.name == "nt" else "bin/python")

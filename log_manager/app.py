@@ -9,10 +9,10 @@ from comun import dependencies
 
 dependencies.require()
 
-from comun.bus import Bus
+from comun.config.settings import Settings
 from comun.messages import Role
-from comun.outbox import Outbox
-from comun.settings import Settings
+from comun.messaging.bus import Bus
+from comun.store.outbox import Outbox
 from log_manager.files import QUIET
 from log_manager.ledger import Ledger
 from log_manager.tasks import Retention, register

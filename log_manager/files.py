@@ -12,9 +12,9 @@ from pathlib import Path
 from typing import BinaryIO
 
 from comun import files
+from comun.inputs.text_reader import MIB, UnreadableText, detect_encoding
 from comun.ledger_format import PLACE, Committed, ends_a_line, is_on_its_way
 from comun.resaved import CONVERSION_LIMIT, converted, has_checks, is_blank, is_resaved, relocated
-from comun.text_reader import MIB, UnreadableText, detect_encoding
 
 log = logging.getLogger(__name__)
 QUIET = 0.25  # seconds without a change after which an editor is taken to have finished saving

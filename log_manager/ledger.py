@@ -11,8 +11,8 @@ from pathlib import Path
 
 from comun import files as own
 from comun.errors import FilesUnavailable
+from comun.i18n.language import _
 from comun.ids import from_bytes, new_id, to_bytes
-from comun.language import _
 from comun.ledger_format import (
     ANSWER_LINES,
     ANSWERS,

@@ -7,7 +7,7 @@ from functools import cache
 from typing import NamedTuple
 
 from comun.errors import MalformedMessage
-from comun.language import _
+from comun.i18n.language import _
 from comun.messages import Check, Hop, Status
 
 LONGEST = {"component": 200, "message": 10_000, "date": 64}  # characters of a plain event

@@ -7,12 +7,12 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
-from comun.bus import Bus
 from comun.errors import MalformedMessage, SuiteError
-from comun.language import _
-from comun.loop import insist
+from comun.i18n.language import _
 from comun.messages import Hop, Route, decode
-from comun.outbox import Outbox
+from comun.messaging.bus import Bus
+from comun.store.outbox import Outbox
+from comun.store.retry import insist
 from log_manager.ledger import LOOKED_AT, Ledger
 from log_manager.lines import plain_line
 

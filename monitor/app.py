@@ -11,18 +11,21 @@ from comun import dependencies, signals
 signals.of_a_server()  # importing what follows may take a second
 dependencies.require()
 
-from comun import heartbeat, queues, store, store_requirements
+from comun import store
 from comun.log_lines import speak
 from comun.messages import Role
-from monitor.door import guard, protect
-from monitor.front import flask_cli_app, front
+from comun.messaging import queues
+from comun.store import heartbeat
+from comun.store import requirements as store_requirements
+from monitor.dashboard import metrics, snapshot
+from monitor.dashboard.api import Sources, make_api
+from monitor.dashboard.panel import Panel
+from monitor.dashboard.run_process import RunProcess
+from monitor.dashboard.runs import Runs
+from monitor.dashboard.runs_api import RunSources, make_runs_api
+from monitor.middleware import guard, protect
+from monitor.serving.asgi import flask_cli_app, front
 from monitor.serving.shortcut import LateBound
-from monitor.showing import metrics, snapshot
-from monitor.showing.api import Sources, make_api
-from monitor.showing.panel import Panel
-from monitor.showing.run_process import RunProcess
-from monitor.showing.runs import Runs
-from monitor.showing.runs_api import RunSources, make_runs_api
 from monitor.web import create_app
 from monitor.worker import bus, celery, figures, intake, journal, outbox, results, settings
 

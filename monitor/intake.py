@@ -9,14 +9,14 @@ from collections import deque
 from contextlib import suppress
 from dataclasses import dataclass, field
 
-from comun.bus import Bus
+from comun.config.settings import Settings
 from comun.errors import AcceptanceUncertain, Overloaded, StoreUnavailable, SuiteError
 from comun.ids import new_id
-from comun.loop import Loop, insist, rest
 from comun.messages import Check, Hop, Route
-from comun.outbox import Outbox
-from comun.settings import Settings
+from comun.messaging.bus import Bus
 from comun.store import UNNUMBERED, Write, Writer
+from comun.store.outbox import Outbox
+from comun.store.retry import Loop, insist, rest
 from monitor.results import Counting
 
 log = logging.getLogger(__name__)

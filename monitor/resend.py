@@ -6,14 +6,15 @@ from collections.abc import Callable, Collection, Sequence
 from itertools import compress
 from typing import NamedTuple
 
-from comun import heartbeat, store
-from comun.bus import Bus
+from comun import store
+from comun.config.settings import Settings
 from comun.errors import StoreUnavailable
 from comun.ids import requested_at
-from comun.loop import Loop, every
 from comun.messages import Check, Hop, Route, Status, requested
-from comun.outbox import Outbox, Pending
-from comun.settings import Settings
+from comun.messaging.bus import Bus
+from comun.store import heartbeat
+from comun.store.outbox import Outbox, Pending
+from comun.store.retry import Loop, every
 from monitor.lease import Lease
 from monitor.results import Counting, Results
 

@@ -7,11 +7,11 @@ from typing import Protocol, cast
 import orjson
 import redis
 
-from comun import entries, store
+from comun import store
 from comun.ids import requested_at
 from comun.messages import WAY, Check, Status
-from comun.script import Script
-from comun.store import RUN, SET_ASIDE, UNNUMBERED, Command, Write
+from comun.store import RUN, SET_ASIDE, UNNUMBERED, Command, Write, entries
+from comun.store.script import Script
 
 
 class Counting(Protocol):

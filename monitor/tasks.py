@@ -3,9 +3,9 @@
 from collections.abc import Callable, Sequence
 from itertools import compress
 
-from comun.bus import Bus
-from comun.loop import insist
 from comun.messages import Check, Hop, Route, Status
+from comun.messaging.bus import Bus
+from comun.store.retry import insist
 from monitor.results import Results
 
 SAID: dict[Status | None, str] = {

@@ -12,12 +12,12 @@ from flask import Flask, Response, jsonify, request
 from werkzeug.exceptions import BadRequest, MethodNotAllowed, NotFound
 
 from comun.errors import ConfigurationError, MalformedMessage, StoreUnavailable
+from comun.i18n.language import _
 from comun.ids import parse_id
-from comun.language import _
 from comun.messages import Check, Status
-from comun.outbox import Outbox
-from monitor.door import accepted, handle_error, problem
+from comun.store.outbox import Outbox
 from monitor.intake import Intake
+from monitor.middleware import accepted, handle_error, problem
 from monitor.results import Results
 
 __all__ = ["LONGEST_WAIT", "WAITERS", "create_app", "only", "problem", "wait_for"]

@@ -1,20 +1,20 @@
 """The monitor's worker, which `up` starts from here: it does without Flask, which `app.py` adds."""
 
-from comun.bus import Bus
+from comun.config.settings import Settings
 from comun.messages import Role
-from comun.outbox import Outbox
-from comun.settings import Settings
+from comun.messaging.bus import Bus
+from comun.store.outbox import Outbox
 from monitor.intake import Intake
+from monitor.observability import notify
+from monitor.observability.count_buffer import Tally
+from monitor.observability.counter_store import CounterStore
+from monitor.observability.journal import Journal
+from monitor.observability.schedule import Scheduler
+from monitor.observability.telemetry import tracer
+from monitor.observability.watcher import Watcher
 from monitor.resend import Resender
 from monitor.results import Results
 from monitor.tasks import register
-from monitor.watching import notify
-from monitor.watching.count_buffer import Tally
-from monitor.watching.counter_store import CounterStore
-from monitor.watching.journal import Journal
-from monitor.watching.schedule import Scheduler
-from monitor.watching.telemetry import tracer
-from monitor.watching.watcher import Watcher
 
 settings = Settings.load_or_exit()
 bus = Bus(settings, Role.MONITOR)

@@ -9,10 +9,10 @@ from comun import dependencies
 
 dependencies.require()
 
-from comun.bus import Bus
+from comun.config.settings import Settings
 from comun.messages import Role
-from comun.receptor_choice import Chosen
-from comun.settings import Settings
+from comun.messaging.bus import Bus
+from comun.store.receptor_choice import Chosen
 from plataforma_de_mensajes.tasks import register
 
 settings = Settings.load_or_exit()

@@ -2,8 +2,8 @@
 
 from collections.abc import Callable
 
-from comun.bus import Bus
 from comun.messages import Check, Route
+from comun.messaging.bus import Bus
 
 
 def register(bus: Bus, portion: Callable[[], int | None]) -> None:

@@ -8,8 +8,8 @@ from functools import lru_cache
 from statistics import NormalDist
 from typing import NamedTuple
 
+from comun.config.receptor_model import Latency, Model
 from comun.messages import Status
-from comun.receptor_model import Latency, Model
 
 _DAY = 86_400.0  # seconds
 _NORMAL = NormalDist()

@@ -13,10 +13,10 @@ from urllib.parse import urlsplit
 
 import redis
 
+from comun.config.receptor_model import WEB, Component
 from comun.errors import ConfigurationError
+from comun.i18n.language import _
 from comun.installation import WORK_DIR
-from comun.language import _
-from comun.receptor_model import WEB, Component
 
 Ask = Callable[[str], bool]
 LARGEST = 65_536  # bytes of an answer's body that are read; nothing in them counts
@@ -40,8 +40,8 @@ def connect(component: Component, timeout: float, headers: Mapping[str, str]) ->
 
 
 def _web(component: Component, timeout: float, headers: Mapping[str, str]) -> Ask:
-    from comun import http_client  # noqa: PLC0415 aiohttp takes a fifth of a second to import
-    from comun.http_connection import Route  # noqa: PLC0415
+    from comun.http import client as http_client  # noqa: PLC0415 aiohttp takes a fifth of a second to import
+    from comun.http.connection import Route  # noqa: PLC0415
 
     Route(http_client.parse_url(component.target))  # a bad proxy or certificate variable stops the worker's start
     sent = {"User-Agent": "availability-experiment", "Accept": "*/*", "Connection": "close", **headers}

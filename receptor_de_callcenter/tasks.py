@@ -4,13 +4,13 @@ import time
 from collections import Counter
 from collections.abc import Callable, Sequence
 
-from comun.bus import Bus
+from comun.config.receptor_model import Component, Model
+from comun.config.settings import Settings
 from comun.errors import ConfigurationError
-from comun.language import _
+from comun.i18n.language import _
 from comun.messages import Check, Route, Status
-from comun.receptor_choice import Chosen
-from comun.receptor_model import Component, Model
-from comun.settings import Settings
+from comun.messaging.bus import Bus
+from comun.store.receptor_choice import Chosen
 from receptor_de_callcenter.asking import Answer, Asker
 from receptor_de_callcenter.availability import behave, bernoulli
 from receptor_de_callcenter.components import Ask, connect

@@ -7,12 +7,12 @@ from pathlib import Path
 from typing import cast
 
 from benchmarks.stand import Stand
-from comun.settings import Settings
+from comun.config.settings import Settings
 from experimento.supervision.descriptors import sockets_allowed
 from experimento.supervision.plan import plan
 from experimento.supervision.probes import Probes
 from experimento.supervision.running import url_of
-from monitor.front import THREADS
+from monitor.serving.asgi import THREADS
 
 CONTESTANTS = {  # name: module with `start(stand) -> Running`, which returns before the contestant is ready
     "naive": "benchmarks.contestants.naive",

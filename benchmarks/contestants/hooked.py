@@ -5,8 +5,8 @@ from pathlib import Path
 
 from benchmarks.contestants import Running, suite
 from benchmarks.stand import Stand
+from comun.config.settings import ROOT
 from comun.messages import Role
-from comun.settings import ROOT
 
 PACKAGES = {"celery_accounting", "comun", "experimento", *(role.module.partition(".")[0] for role in Role)}
 HOOK = "\napp.before_request(lambda: None)\n"

@@ -6,7 +6,7 @@ from dataclasses import replace
 from itertools import groupby
 from math import inf
 
-from comun.language import _
+from comun.i18n.language import _
 from experimento.account.endings import Account, Cause, Ending, Fate, Held, request_of
 from experimento.account.evidence import Doubt, Source, State
 from experimento.account.gaps import Damage, Gap, reads_other_queues

@@ -2,8 +2,8 @@
 
 from collections.abc import Mapping
 
-from comun.figures import count
-from comun.language import N_, _, joined
+from comun.i18n.figures import count
+from comun.i18n.language import N_, _, joined
 from comun.text import clean
 from experimento.account.endings import Cause, Ending, Fate
 from experimento.account.tasks import Stage, Task

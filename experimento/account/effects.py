@@ -6,8 +6,8 @@ from dataclasses import dataclass, field
 from heapq import nlargest
 from math import ceil
 
-from comun.id_spelling import Spellings
-from comun.language import _
+from comun.i18n.language import _
+from comun.inputs.id_spelling import Spellings
 from comun.text import clean
 from experimento.account.evidence import Doubt, Source
 

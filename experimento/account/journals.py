@@ -13,9 +13,9 @@ from celery_accounting.event import VERSION, Event, parse
 from comun import files
 from comun.errors import ConfigurationError
 from comun.formats import check_version
+from comun.i18n.language import _
+from comun.inputs.text_reader import LIST_LIMIT, UnreadableText, decode_line, detect_encoding, stream_lines
 from comun.installation import accounting_install_command
-from comun.language import _
-from comun.text_reader import LIST_LIMIT, UnreadableText, decode_line, detect_encoding, stream_lines
 from experimento.account.gaps import SKEW, Damage, Gap, inferred
 from experimento.account.tasks import Task
 

@@ -5,8 +5,8 @@
 
 # ruff: noqa: E402 - under `chaos run` this is the entry point: it chooses the language before the other imports
 
-from comun import language
-from comun.settings import Settings, shut_out_others, users_environment
+from comun.config.settings import Settings, shut_out_others, users_environment
+from comun.i18n import language
 
 language.use(language.choose([], users_environment()))
 
@@ -23,21 +23,22 @@ from chaoslib.exceptions import InterruptExecution
 from comun import files, store
 from comun.clock import Clock
 from comun.errors import StoreUnavailable, SuiteError
-from comun.language import _
+from comun.i18n.language import _
 from comun.messages import QUEUES
-from comun.outbox import Outbox
+from comun.store.outbox import Outbox
 from experimento.exits import Exit
-from experimento.faults import marks, table
+from experimento.faults import events
+from experimento.faults import report as table
 from experimento.faults.catalogue import Fault
 from experimento.faults.injections import FULL, INJECTIONS, QUIET, has_records, let_go, start_load
-from experimento.faults.places import is_in_time
-from experimento.faults.play import measure_fault
+from experimento.faults.runner import measure_fault
+from experimento.faults.sandbox import is_in_time
 from experimento.faults.target import Scope, is_there, running_suite
 from experimento.faults.trial import Trial
 from experimento.runs import run_folder
 from experimento.runs.events import Kind
 from experimento.runs.records import Outcome
-from experimento.supervision import undo
+from experimento.supervision import rollback
 from experimento.supervision.running import Running
 from experimento.system.reading import System
 from experimento.workload.client import ask_once
@@ -150,7 +151,7 @@ def inject(fault: str, configuration: Configuration = None) -> dict[str, int]:
         scope = Scope.of(configuration)
         row, target = scope.fault(fault), scope.target(fault)
         _going_on.add(fault)
-        marks.tell("" if scope.system else target.broker_url, target.history, fault, Kind.INJECTED)
+        events.tell("" if scope.system else target.broker_url, target.history, fault, Kind.INJECTED)
         trial.injected = Clock().now()
         INJECTIONS[row.action](target, **row.arguments)
     return {"at": trial.injected}
@@ -164,13 +165,13 @@ def end(fault: str, configuration: Configuration = None) -> dict[str, int | None
     trial = _trial(configuration if fault in _going_on else None)
     with trial.step():
         scope = Scope.of(configuration)
-        undo.replay(scope.history, fault, experiments=False)
+        rollback.replay(scope.history, fault, experiments=False)
         let_go()
         at = Clock().now()
         if fault in _going_on:
             _going_on.remove(fault)
             url = "" if scope.system else running_suite(scope.settings).store
-            marks.tell(url, scope.history, fault, Kind.UNDONE)
+            events.tell(url, scope.history, fault, Kind.UNDONE)
             trial.back, trial.undone = _wait_for_process(scope, scope.fault(fault), trial), at
     return {"at": at, "back": trial.back}
 

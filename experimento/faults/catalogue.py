@@ -5,8 +5,8 @@ from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from typing import Any
 
-from comun.figures import count
-from comun.language import _
+from comun.i18n.figures import count
+from comun.i18n.language import _
 
 PROCESSES = ("api", "monitor", "platform", "callcenter", "logs")
 LASTS = 5.0  # seconds of a fault that is not over at once

@@ -1,7 +1,7 @@
 """The experiment's own process: `python -m experimento.faults.engine EXPERIMENT JOURNAL` has Chaos Toolkit play it.
 
 A process of its own because the engine takes signals for itself, and because killing it is the surest way to stop it:
-whoever started it undoes the fault then (`experimento.supervision.undo`).
+whoever started it undoes the fault then (`experimento.supervision.rollback`).
 """
 
 import json
@@ -12,8 +12,9 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from chaoslib.experiment import run_experiment
 
-from comun import files, language
-from comun.settings import shut_out_others
+from comun import files
+from comun.config.settings import shut_out_others
+from comun.i18n import language
 
 
 def main(experiment: Path, journal: Path) -> None:

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from comun.language import _
+from comun.i18n.language import _
 from experimento.faults.catalogue import Fault
 
 ACTIONS = "experimento.faults.actions"

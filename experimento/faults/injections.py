@@ -14,17 +14,18 @@ from typing import Any
 
 import psutil
 
-from comun import files, receptor_choice, store
+from comun import files, store
+from comun.config.receptor_model import Model, parse
 from comun.errors import SuiteError
+from comun.i18n.language import _
 from comun.installation import WORK_DIR, python_command
-from comun.language import _
-from comun.receptor_model import Model, parse
 from comun.signals import ending_with
-from experimento.faults.link import taken
-from experimento.faults.places import CABLE, CLOCK, CONTROL, SLOW, is_in_time
+from comun.store import receptor_choice
+from experimento.faults.proxy import taken
+from experimento.faults.sandbox import CABLE, CLOCK, CONTROL, SLOW, is_in_time
 from experimento.faults.target import Target
 from experimento.runs import records
-from experimento.supervision import undo
+from experimento.supervision import rollback
 from experimento.supervision.descriptors import sockets_allowed
 
 QUIET = 5.0  # seconds to wait for a steady state, or for an injection to take effect
@@ -64,13 +65,13 @@ def _kill(target: Target, process: str) -> None:
     for pid in children:
         with suppress(psutil.NoSuchProcess):  # it ended with its parent
             psutil.Process(pid).kill()
-    if not is_in_time(lambda: all(undo.born(pid) is None for pid in pids), QUIET):
+    if not is_in_time(lambda: all(rollback.born(pid) is None for pid in pids), QUIET):
         raise SuiteError(_("«{name}» no termina.", name=process))
 
 
 def _pause(target: Target, process: str) -> None:
     main, *children = pids = target.pids(process)
-    target.undone_by(*map(undo.resume, pids))
+    target.undone_by(*map(rollback.resume, pids))
     with target.signalling(process):
         psutil.Process(main).suspend()
     for pid in children:
@@ -113,7 +114,7 @@ def _configure(target: Target, option: str, value: str) -> None:
 def _bend_link(target: Target, **mode: Any) -> None:
     control = target.place(CONTROL)
     before = files.read_text(control)
-    target.undone_by(undo.write(control, before))
+    target.undone_by(rollback.write(control, before))
     files.replace(control, json.dumps(mode))
     if not is_in_time(lambda: taken(control).exists() and json.loads(files.read_text(taken(control))) == mode, QUIET):
         raise SuiteError(_("El relé no contesta."))
@@ -121,7 +122,7 @@ def _bend_link(target: Target, **mode: Any) -> None:
 
 def _cut_cable(target: Target) -> None:
     cable = files.read_text(target.place(CABLE)).split()
-    target.undone_by(undo.run(*cable, "up"))
+    target.undone_by(rollback.run(*cable, "up"))
     subprocess.run([*cable, "down"], check=True, capture_output=True, timeout=10)
 
 
@@ -150,7 +151,7 @@ def _fill_disk(target: Target) -> None:
     room = os.statvfs(target.suite.logs_dir)
     if room.f_bavail * room.f_frsize > FULL:
         raise SuiteError(_("El disco de {path} no es uno pequeño que se pueda llenar.", path=target.suite.logs_dir))
-    target.undone_by(undo.remove(filler))
+    target.undone_by(rollback.remove(filler))
     try:
         with filler.open("xb", buffering=0) as file:
             while True:
@@ -162,18 +163,18 @@ def _fill_disk(target: Target) -> None:
 
 def _slow_disk(target: Target) -> None:
     delay = target.place(SLOW)
-    target.undone_by(undo.write(delay, "0"))
+    target.undone_by(rollback.write(delay, "0"))
     files.replace(delay, "1000")
 
 
 def _set_clock(target: Target, hours: int) -> None:
     offset = target.place(CLOCK)
-    target.undone_by(undo.write(offset, "0"))
+    target.undone_by(rollback.write(offset, "0"))
     files.replace(offset, str(hours * 3_600))
 
 
 def _overload(target: Target, rate: int) -> None:
-    out = target.settings.var_dir / undo.FOLDER / BURST
+    out = target.settings.var_dir / rollback.FOLDER / BURST
     shutil.rmtree(out, ignore_errors=True)
     words = ["--rate", f"{rate}/s", "--duration", "60s", "--out", str(out), "--name", "burst", "--settle", "0s"]
     burst = start_load([*words, "--url", f"{target.suite.url}/status"], target.environment)

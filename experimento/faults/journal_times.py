@@ -5,7 +5,7 @@ from contextlib import suppress
 
 from celery_accounting.event import Event, Kind, parse
 from comun import files
-from comun.id_spelling import Spellings
+from comun.inputs.id_spelling import Spellings
 from experimento.account.accounting import request_of
 from experimento.account.journals import Journals
 from experimento.system.application import Evidence

@@ -9,14 +9,14 @@ import numpy as np
 
 from experimento.exits import Exit
 from experimento.faults.catalogue import NOTHING, Fault
-from experimento.judgement.intervals import Flags, Floats
-from experimento.judgement.judge_folder import requirements_of
 from experimento.judgement.measures import Measures, measure, share_of_time, undecided
 from experimento.judgement.summary import summarize
-from experimento.judgement.verdict import Estimate, estimate
+from experimento.reports.judge_folder import requirements_of
 from experimento.runs.latency import END_TO_END
 from experimento.runs.records import Outcome, Record
 from experimento.runs.run_folder import Run
+from experimento.stats.intervals import Flags, Floats
+from experimento.stats.verdict import Estimate, estimate
 
 SERVICE = 0.99  # the share of requests that has to be served, overall and again after the fault, if a load names none
 WINDOW = 5_000_000  # microseconds after a fault that is over at once that count as "during"

@@ -20,18 +20,18 @@ from flask import Flask, Response, jsonify
 
 import celery_accounting
 from comun.clock import Clock
+from comun.config.settings import Settings
 from comun.ids import new_id
 from comun.installation import python_command
 from comun.messages import QUEUES
-from comun.settings import Settings
+from experimento.cli.up import supervise, welcome
 from experimento.exits import Exit
-from experimento.faults.places import free_port
+from experimento.faults.sandbox import free_port
 from experimento.supervision import broker as embedded
-from experimento.supervision.claims import claim, settled
-from experimento.supervision.cli_up import supervise, welcome
 from experimento.supervision.plan import API, WORKERS, ChildSpec, broker_spec
 from experimento.supervision.probes import Probes
 from experimento.supervision.running import url_of
+from experimento.supervision.startup_checks import claim, settled
 
 ANSWERS, JOURNAL = "stock.txt", "stock"  # in LOGS_DIR, as stock.toml says: a line an answer, and the journals
 _LATE = "late"

@@ -10,19 +10,19 @@ from typing import Any, Self
 import psutil
 
 from comun import store
+from comun.config.settings import Settings, users_environment, variable
 from comun.errors import SuiteError
-from comun.language import _
-from comun.settings import Settings, users_environment, variable
-from experimento.account.broker_connection import direct_url
+from comun.i18n.language import _
+from experimento.account.brokers.connection import direct_url
+from experimento.cli.restart import wait_for_another
 from experimento.faults.catalogue import FAULTS, Fault, faults_of
-from experimento.faults.places import READY, is_in_time
-from experimento.supervision import fault_history, undo
-from experimento.supervision.cli_restart import wait_for_another
+from experimento.faults.sandbox import READY, is_in_time
+from experimento.supervision import fault_history, rollback
 from experimento.supervision.probes import Probes
 from experimento.supervision.running import Running, supervised
 from experimento.system import processes
-from experimento.system.grammar import Process
 from experimento.system.reading import System, read
+from experimento.system.schema import Process
 from experimento.system.suite import variables
 
 STOCK = Path(__file__).resolve().with_name("stock.toml")  # a system whose processes are supervised as the suite's are
@@ -120,7 +120,7 @@ class Target:
     def is_running(self, name: str) -> bool:
         """Tell whether a process runs, and is ready as far as that is known. Raises SuiteError."""
         process = running_suite(self.settings).processes[name]
-        return process.state == "ready" and process.pid is not None and undo.born(process.pid) is not None
+        return process.state == "ready" and process.pid is not None and rollback.born(process.pid) is not None
 
     @contextmanager
     def signalling(self, name: str) -> Iterator[None]:
@@ -128,7 +128,7 @@ class Target:
         try:
             yield
         except (psutil.NoSuchProcess, psutil.AccessDenied) as exc:
-            undo.forget(self.history, self._fault)
+            rollback.forget(self.history, self._fault)
             if isinstance(exc, psutil.AccessDenied):
                 raise SuiteError(_("No hay permiso para enviar señales a «{name}».", name=name)) from exc
             raise SuiteError(_("«{name}» no está en marcha.", name=name)) from exc
@@ -159,19 +159,19 @@ class Target:
             return min(work.servers) if work and work.servers else pid
         return pid
 
-    def undone_by(self, *steps: undo.Step) -> None:
-        undo.keep(self.history, self._fault, steps)
+    def undone_by(self, *steps: rollback.Step) -> None:
+        rollback.keep(self.history, self._fault, steps)
 
     def store(self, *words: str) -> Any:
         return store.command(self.broker_url, *words)
 
     def undone_by_command(self, *words: str) -> None:
         """Keep a command of the broker's that will undo this fault."""
-        self.undone_by(undo.command(self.broker_url, *words))
+        self.undone_by(rollback.command(self.broker_url, *words))
 
     def place(self, name: str) -> Path:
         """Return a file that the surroundings were made with. Raises SuiteError where they were not."""
-        path = self.settings.var_dir / undo.FOLDER / name
+        path = self.settings.var_dir / rollback.FOLDER / name
         if not path.exists():
             raise SuiteError(_("Esta suite no se arrancó para eso: véase «faults list»."))
         return path
@@ -209,9 +209,9 @@ class Described(Target):
         """
         process = self._processes[name]
         if process.start and (ending or process.part != "child"):
-            before = [undo.wait(ending)] if ending else []
-            stale = [undo.remove(self._folder / process.pid_file)] if process.pid_file else []
-            self.undone_by(*before, *stale, undo.start(process.start, self._folder))
+            before = [rollback.wait(ending)] if ending else []
+            stale = [rollback.remove(self._folder / process.pid_file)] if process.pid_file else []
+            self.undone_by(*before, *stale, rollback.start(process.start, self._folder))
 
     def restart(self, name: str) -> None:
         process = self._processes[name]
@@ -219,7 +219,7 @@ class Described(Target):
         self.started_again(name, ending=main)
         with self.signalling(name):
             psutil.Process(main).terminate()
-        if not is_in_time(lambda: undo.born(main) is None, READY):
+        if not is_in_time(lambda: rollback.born(main) is None, READY):
             raise SuiteError(_("«{name}» no termina.", name=name))
 
 

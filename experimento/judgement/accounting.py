@@ -3,11 +3,11 @@
 from collections import Counter
 from typing import Any
 
-from comun.language import text_of
+from comun.i18n.language import text_of
 from comun.messages import Hop, Status
 from experimento.judgement.refusals import group_reasons
-from experimento.retold import retold
 from experimento.runs.latency import PERCENTILES
+from experimento.runs.legacy_messages import retold
 from experimento.runs.records import Outcome
 from experimento.runs.run_folder import ENDS, FINDINGS, Run
 

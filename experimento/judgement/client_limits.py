@@ -4,12 +4,12 @@ from dataclasses import replace
 
 import numpy as np
 
-from comun.figures import count
-from comun.language import _, ngettext
-from experimento.judgement.intervals import Flags
+from comun.i18n.figures import count
+from comun.i18n.language import _, ngettext
 from experimento.judgement.measures import Measures
 from experimento.runs.latency import END_TO_END, GET
 from experimento.runs.run_folder import Run
+from experimento.stats.intervals import Flags
 
 
 def unjudged_flags(run: Run) -> Flags:

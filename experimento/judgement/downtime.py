@@ -13,11 +13,11 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from experimento.judgement.intervals import ALPHA, Flags, Floats, Interval
 from experimento.judgement.measures import held
-from experimento.judgement.time_claim import gaps_of
-from experimento.judgement.verdict import Verdict, compare_with_target
 from experimento.runs.records import Outcome, Record
+from experimento.stats.intervals import ALPHA, Flags, Floats, Interval
+from experimento.stats.time_claim import gaps_of
+from experimento.stats.verdict import Verdict, compare_with_target
 
 REPAIRS = 5  # of fewer no mean time is told
 _LISTED = 100

@@ -5,8 +5,8 @@ from typing import Any
 
 import numpy as np
 
-from comun.figures import count
-from comun.language import _, ngettext
+from comun.i18n.figures import count
+from comun.i18n.language import _, ngettext
 from experimento.judgement.accounting import account_for_checks
 from experimento.judgement.client_limits import has_unjudged
 from experimento.judgement.measures import measure, untimed

@@ -7,21 +7,21 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-from comun.durations import spoken
-from comun.figures import count, percent
-from comun.language import _, ngettext
+from comun.config.durations import spoken
+from comun.i18n.figures import count, percent
+from comun.i18n.language import _, ngettext
 from experimento.judgement.client_limits import excuse_client
-from experimento.judgement.intervals import Flags, Floats, longest_failure_run
 from experimento.judgement.measures import Measures, share_of_time, undecided, untimed, with_served
-from experimento.judgement.outage import declared, requests_of
 from experimento.judgement.requirements import Kind, Requirement
-from experimento.judgement.sequential import in_order, outage_of
-from experimento.judgement.several import tell_refuting
-from experimento.judgement.time_claim import with_time_claim
-from experimento.judgement.verdict import Judgement, Verdict, judge, unproven_outage
 from experimento.judgement.wording import between, duration, too_few
 from experimento.runs.latency import GET
 from experimento.runs.run_folder import FINDINGS, Run
+from experimento.stats.intervals import Flags, Floats, longest_failure_run
+from experimento.stats.multiple_testing import tell_refuting
+from experimento.stats.outage import declared, requests_of
+from experimento.stats.sequential import in_order, outage_of
+from experimento.stats.time_claim import with_time_claim
+from experimento.stats.verdict import Judgement, Verdict, judge, unproven_outage
 
 Item = dict[str, Any]
 

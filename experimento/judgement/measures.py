@@ -6,11 +6,11 @@ import numpy as np
 from numpy.typing import NDArray
 
 from comun.messages import Status
-from experimento.judgement.intervals import Flags, Floats
 from experimento.runs.latency import END_TO_END, GET
 from experimento.runs.records import Outcome
 from experimento.runs.run_folder import Run
 from experimento.runs.trails import Trail
+from experimento.stats.intervals import Flags, Floats
 
 _MOMENT = 10_000  # microseconds: requests intended together, as in a volley, speak for their moment with one voice
 

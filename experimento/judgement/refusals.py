@@ -5,9 +5,9 @@ from collections import Counter
 from collections.abc import Iterable
 from typing import Any
 
-from comun.language import _
+from comun.i18n.language import _
 from comun.text import clean
-from experimento.retold import retold
+from experimento.runs.legacy_messages import retold
 from experimento.runs.records import Outcome, Record
 
 SHOWN = 10  # reasons

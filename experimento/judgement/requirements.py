@@ -5,11 +5,11 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from enum import Enum
 
-from comun import quantities
-from comun.durations import UNITS
+from comun.config.durations import UNITS
 from comun.errors import ConfigurationError
-from comun.figures import percent
-from comun.language import _
+from comun.i18n.figures import percent
+from comun.i18n.language import _
+from comun.inputs import quantities
 from experimento.runs.latency import END_TO_END, GET, HOPS
 
 DEFAULT = ("service>=99%", "lost==0")

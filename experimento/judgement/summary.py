@@ -16,17 +16,17 @@ from experimento.judgement.accounting import account_for_checks, account_for_req
 from experimento.judgement.client_limits import has_unjudged, unjudged_flags
 from experimento.judgement.downtime import Outages, find_outages, judge_time, list_outages
 from experimento.judgement.gaps import find_gaps
-from experimento.judgement.intervals import LEAST_WORTH, Flags, Floats, exact, lower_bounds, upper_bounds
 from experimento.judgement.judging import is_closed, judge_all
 from experimento.judgement.measures import Measures, measure, share_of_time, undecided, untimed
-from experimento.judgement.outage import declared, requests_of
 from experimento.judgement.requirements import Requirement
-from experimento.judgement.several import judge_together
-from experimento.judgement.verdict import Estimate, Verdict, estimate
-from experimento.retold import LONGEST, retold
 from experimento.runs.events import Event
 from experimento.runs.latency import END_TO_END, GET, PERCENTILES, percentile, percentiles
+from experimento.runs.legacy_messages import LONGEST, retold
 from experimento.runs.run_folder import Run
+from experimento.stats.intervals import LEAST_WORTH, Flags, Floats, exact, lower_bounds, upper_bounds
+from experimento.stats.multiple_testing import judge_together
+from experimento.stats.outage import declared, requests_of
+from experimento.stats.verdict import Estimate, Verdict, estimate
 
 VERSION = formats.SUMMARY_VERSION
 

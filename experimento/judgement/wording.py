@@ -3,16 +3,16 @@
 from collections.abc import Mapping
 from typing import Any
 
-from comun.figures import THIN, count, decimal, percent
-from comun.language import _, joined, ngettext
+from comun.i18n.figures import THIN, count, decimal, percent
+from comun.i18n.language import _, joined, ngettext
 from comun.messages import Hop
 from experimento.exits import Exit
-from experimento.judgement.intervals import LEAST_WORTH
-from experimento.judgement.verdict import Verdict
 from experimento.reconciliation.findings import END_TITLES
 from experimento.runs.latency import END_TO_END, GET
 from experimento.runs.records import Outcome
 from experimento.runs.run_folder import ENDS
+from experimento.stats.intervals import LEAST_WORTH
+from experimento.stats.verdict import Verdict
 
 STAGE_TITLES = {
     GET: "GET /status",

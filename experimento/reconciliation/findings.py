@@ -6,8 +6,8 @@ from enum import Enum
 from typing import Any
 
 from comun import ledger_format
-from comun.figures import count
-from comun.language import _
+from comun.i18n.figures import count
+from comun.i18n.language import _
 from comun.messages import Hop, Status
 from experimento.reconciliation.id_columns import Integers
 

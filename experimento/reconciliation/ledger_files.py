@@ -13,9 +13,9 @@ from pathlib import Path
 import numpy as np
 
 from comun import files
-from comun.figures import count
+from comun.i18n.figures import count
+from comun.i18n.language import _, ngettext
 from comun.ids import from_bytes, requested_at
-from comun.language import _, ngettext
 from comun.ledger_format import ANSWERS, LEDGER, LOGS, MARK, VERSION, Committed, has_ours, has_rotated
 from experimento.reconciliation.evidence import NO_LINE, Cut, Evidence, Rows
 from experimento.reconciliation.generations import Generations

@@ -2,7 +2,7 @@
 
 import numpy as np
 
-from comun.language import _
+from comun.i18n.language import _
 from comun.messages import Hop, Status
 from experimento.reconciliation.evidence import NO_LINE, Evidence, Rows
 from experimento.reconciliation.findings import Finding, Findings, Kind, Report, Witness

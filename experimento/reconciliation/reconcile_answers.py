@@ -4,7 +4,7 @@ from collections.abc import Iterable, Sequence
 
 import numpy as np
 
-from comun.language import N_, _
+from comun.i18n.language import N_, _
 from comun.messages import Hop, Status
 from experimento.reconciliation.alignment import Region, differences
 from experimento.reconciliation.evidence import NO_LINE, Evidence

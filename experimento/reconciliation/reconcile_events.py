@@ -6,7 +6,7 @@ from typing import NamedTuple, TypeVar
 
 import numpy as np
 
-from comun.language import _, ngettext
+from comun.i18n.language import _, ngettext
 from comun.messages import Hop
 from experimento.reconciliation.evidence import Evidence
 from experimento.reconciliation.findings import CANDIDATES_KEPT, Finding, Findings, Kind, Witness

@@ -3,7 +3,7 @@
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 
-from comun.language import _, ngettext
+from comun.i18n.language import _, ngettext
 from experimento.reconciliation.findings import Finding, Findings, Kind, Witness
 from experimento.reconciliation.scope import Scope
 

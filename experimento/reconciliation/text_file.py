@@ -10,11 +10,11 @@ from typing import BinaryIO
 import numpy as np
 
 from comun import files
-from comun.figures import count
-from comun.language import _, ngettext
+from comun.i18n.figures import count
+from comun.i18n.language import _, ngettext
+from comun.inputs.text_reader import LINE_LIMIT, MIB, UnreadableText
 from comun.ledger_format import Committed, ends_a_line, is_on_its_way
 from comun.resaved import converted, has_checks, is_blank, is_resaved, relocated
-from comun.text_reader import LINE_LIMIT, MIB, UnreadableText
 from experimento.reconciliation.log_lines import Bytes
 from experimento.runs.trails import LedgerUnreadable
 

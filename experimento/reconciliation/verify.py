@@ -9,7 +9,7 @@ import numpy as np
 
 from comun import store
 from comun.messages import Status
-from comun.outbox import Outbox
+from comun.store.outbox import Outbox
 from experimento.reconciliation.evidence import Evidence
 from experimento.reconciliation.findings import Report
 from experimento.reconciliation.id_columns import Ids

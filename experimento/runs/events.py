@@ -8,7 +8,7 @@ from signal import Signals
 from typing import NamedTuple, Self
 
 from comun import files
-from comun.language import N_, _
+from comun.i18n.language import N_, _
 from experimento.runs import records, shape, stored_messages
 
 EVENTS = "events.jsonl"

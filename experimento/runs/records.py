@@ -9,7 +9,7 @@ from typing import Any, NamedTuple, Self, TextIO, TypeVar
 
 from comun import files, formats, run_names
 from comun.errors import AccessDenied, ConfigurationError, SuiteError
-from comun.language import N_, _
+from comun.i18n.language import N_, _
 from comun.reasons import reason
 from comun.text import clean
 from experimento.runs import shape, stored_messages

@@ -6,8 +6,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from comun.figures import count
-from comun.language import _
+from comun.i18n.figures import count
+from comun.i18n.language import _
 from comun.messages import DEADLINE
 from experimento.runs import events, records, trails
 from experimento.runs.events import Event

@@ -2,7 +2,7 @@
 
 from typing import Any, get_args
 
-from comun.language import _
+from comun.i18n.language import _
 from comun.messages import LATEST
 
 NUMBER = int | float

@@ -10,9 +10,9 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
-from comun import figures
-from comun.language import AMOUNT, Message, _, joined, ngettext
-from experimento.retold import retold
+from comun.i18n import figures
+from comun.i18n.language import AMOUNT, Message, _, joined, ngettext
+from experimento.runs.legacy_messages import retold
 
 CODES = Path(__file__).with_name("message_codes.toml")
 _FIGURES: dict[str, Callable[..., str]] = {

@@ -10,8 +10,8 @@ from typing import NamedTuple
 
 from comun import files, formats
 from comun.errors import SuiteError
+from comun.i18n.language import N_, _
 from comun.ids import from_bytes, new_id, requested_at, to_bytes
-from comun.language import N_, _
 from comun.ledger_format import LEDGER, VERSION
 from comun.messages import Status
 from experimento.runs import records, shape

@@ -20,7 +20,7 @@ from urllib.parse import quote
 
 from comun import files
 from comun.errors import SuiteError
-from comun.language import _
+from comun.i18n.language import _
 
 OLDEST = (6, 2)  # appendonly files with timestamps and the commands that the store uses
 WAYS_OUT = _(

@@ -8,7 +8,7 @@ from asyncio.subprocess import Process
 from contextlib import suppress
 
 from experimento.supervision.console import Console
-from experimento.supervision.nursery import Forked, Nursery
+from experimento.supervision.forkserver import Forked, Nursery
 from experimento.supervision.plan import ChildSpec
 from experimento.supervision.policy import Progress
 from experimento.supervision.running import created

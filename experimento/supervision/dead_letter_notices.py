@@ -3,9 +3,9 @@
 import math
 from typing import NamedTuple
 
-from comun.language import _
+from comun.i18n.language import _
 from comun.text import clean
-from experimento.retold import retold_reason
+from experimento.runs.legacy_messages import retold_reason
 
 INTERVAL = 10.0  # seconds between two notices, at least
 _SHOWN = 200  # characters of a letter's field

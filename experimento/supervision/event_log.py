@@ -6,7 +6,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from comun import files
-from comun.language import _
+from comun.i18n.language import _
 from comun.reasons import reason
 from experimento.runs.events import EVENTS, Event, Kind
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from comun import files
 from comun.installation import ROOT
-from experimento.supervision import undo
+from experimento.supervision import rollback
 
 _BUILT_IN = ROOT / "experimento"  # the experiment files in here describe the supervised suite
 
@@ -20,7 +20,7 @@ def folder(var_dir: Path, experiment: Path | None) -> Path:
     """Return the history folder of an experiment file, which has the layout of VAR_DIR. The suite's own is VAR_DIR."""
     if experiment is None or experiment.resolve().is_relative_to(_BUILT_IN):
         return var_dir
-    return var_dir / undo.FOLDER / undo.EXPERIMENTS / key(experiment)
+    return var_dir / rollback.FOLDER / rollback.EXPERIMENTS / key(experiment)
 
 
 def create(var_dir: Path, experiment: Path | None) -> Path:

@@ -5,9 +5,9 @@ from pathlib import Path
 from typing import BinaryIO
 
 from comun import files
-from comun.language import _
+from comun.i18n.language import _
 from comun.reasons import reason
-from experimento.supervision.outlet import Outlet
+from experimento.supervision.background_writer import Outlet
 
 LINGER = 0.1  # seconds; for each line of a busy worker the file would be opened anew (decision 0020)
 LIMIT = 2_000_000  # bytes of a file; then it becomes the one before (`.1`), whose place it takes

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import psutil
 
-from comun.language import _
+from comun.i18n.language import _
 from comun.text import clean
 from experimento.supervision.running import LOCK, Process, created, is_alive
 

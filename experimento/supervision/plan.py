@@ -5,9 +5,9 @@ from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from comun.config.settings import Settings
 from comun.installation import IS_INSTALLED, ROOT, python_command
 from comun.messages import Role
-from comun.settings import Settings
 from comun.signals import PATIENCE
 from experimento.supervision.broker import Broker, address_of
 from experimento.supervision.probes import Probes

@@ -10,11 +10,13 @@ from urllib.parse import urlsplit
 
 import redis
 
-from comun import entries, heartbeat, queues, store
-from comun.dead_letters import DeadLetters
+from comun import store
 from comun.errors import StoreUnavailable
 from comun.messages import Role, Status
-from comun.outbox import Outbox
+from comun.messaging import queues
+from comun.messaging.dead_letters import DeadLetters
+from comun.store import entries, heartbeat
+from comun.store.outbox import Outbox
 from experimento.supervision.dead_letter_notices import Newest
 from experimento.supervision.running import is_alive
 

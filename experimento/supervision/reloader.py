@@ -11,7 +11,7 @@ from pathlib import Path
 
 from watchfiles import Change, awatch
 
-from comun.language import _
+from comun.i18n.language import _
 from comun.text import clean
 from experimento.screen import shown_path
 

@@ -12,11 +12,11 @@ from typing import Any, NamedTuple
 import psutil
 
 from comun import files, store
-from comun.addresses import store_of
-from comun.discovery import STATE_FILE, SUPERVISOR_LOCK, supervisor_is_running
+from comun.config.addresses import store_of
+from comun.config.discovery import STATE_FILE, SUPERVISOR_LOCK, supervisor_is_running
+from comun.config.settings import Settings, is_configured
 from comun.errors import StoreUnavailable, SuiteError
-from comun.language import _
-from comun.settings import Settings, is_configured
+from comun.i18n.language import _
 
 LOCK = "up.lock"
 

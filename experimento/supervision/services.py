@@ -14,11 +14,11 @@ from difflib import get_close_matches
 from pathlib import Path
 from typing import Any
 
-from comun import quantities, toml_reader
+from comun.config.settings import Settings
 from comun.errors import ConfigurationError
-from comun.language import N_, _
+from comun.i18n.language import N_, _
+from comun.inputs import quantities, toml_reader
 from comun.messages import Role
-from comun.settings import Settings
 from comun.text import clean
 from experimento.supervision.plan import WORKERS, ChildSpec
 

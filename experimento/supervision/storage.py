@@ -5,8 +5,8 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
-from comun.figures import decimal
-from comun.language import _
+from comun.i18n.figures import decimal
+from comun.i18n.language import _
 from experimento.screen import shown_path
 
 LARGE = 30_000_000  # bytes beyond which somebody is told: some 17,000 checks

@@ -10,8 +10,8 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Protocol, TypeVar
 
-from comun.figures import decimal
-from comun.language import _, ngettext
+from comun.i18n.figures import decimal
+from comun.i18n.language import _, ngettext
 from comun.reasons import reason
 from experimento.exits import Exit
 from experimento.runs.events import Kind, how_it_ended
@@ -19,9 +19,9 @@ from experimento.supervision import policy
 from experimento.supervision.child import Child
 from experimento.supervision.console import KEPT_LINES, Console
 from experimento.supervision.dead_letter_notices import Notices
-from experimento.supervision.ends import Ends
 from experimento.supervision.event_log import EventLog
-from experimento.supervision.nursery import Nursery
+from experimento.supervision.exit_events import Ends
+from experimento.supervision.forkserver import Nursery
 from experimento.supervision.plan import API, BROKER, LOGS, WORKERS, ChildSpec
 from experimento.supervision.probes import End, Work
 from experimento.supervision.running import Process, Running, publish, take_supervisor_lock, withdraw

@@ -9,9 +9,9 @@ from rich.console import Group
 from rich.table import Table
 from rich.text import Text
 
-from comun.durations import spoken
-from comun.figures import decimal
-from comun.language import _
+from comun.config.durations import spoken
+from comun.i18n.figures import decimal
+from comun.i18n.language import _
 from experimento.screen import literal_console
 from experimento.supervision.running import Process
 

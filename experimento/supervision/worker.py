@@ -12,7 +12,7 @@ from celery.app.utils import find_app
 from celery.concurrency import get_implementation
 from celery.utils.nodenames import default_nodename, host_format
 
-from comun.celery_app import SuiteCelery
+from comun.messaging.celery_app import SuiteCelery
 
 
 def main(application: str, queue: str, name: str) -> int:

@@ -6,10 +6,10 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any, NamedTuple
 
-from comun.language import _
+from comun.i18n.language import _
 from comun.text import clean
 from experimento.runs.records import Outcome
-from experimento.system.grammar import Id, Request, Scalar
+from experimento.system.schema import Id, Request, Scalar
 
 REASON_KEPT = 200  # characters
 ACCEPTED = 202  # RFC 9110: whatever its body says

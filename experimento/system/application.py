@@ -10,34 +10,34 @@ from typing import Any
 
 from rich.console import Console
 
+from comun.config.settings import Settings
 from comun.errors import ConfigurationError, StoreUnavailable
-from comun.figures import count
 from comun.files import in_words
-from comun.id_spelling import Spellings, canonical, id_text
-from comun.language import _, joined, text_of
+from comun.i18n.figures import count
+from comun.i18n.language import _, joined, text_of
+from comun.inputs.id_spelling import Spellings, canonical, id_text
 from comun.messages import Status
-from comun.settings import Settings
-from experimento.account import told
+from experimento.account import render as told
 from experimento.account.accounting import Account, Fate, request_of
+from experimento.account.collect import Asked, settled
 from experimento.account.effects import Effects
 from experimento.account.evidence import Source, State
 from experimento.account.gaps import Damage
 from experimento.account.hops import path_of
 from experimento.account.journals import Journals
-from experimento.account.look import Asked, settled
-from experimento.account.results import Results
 from experimento.account.structure import ended
 from experimento.account.witnesses import Ask, Together, rows
+from experimento.account.witnesses.result_backend import Results
 from experimento.interrupt import Interrupt
 from experimento.progress import Bar
 from experimento.runs import records, run_folder, trails
 from experimento.runs.events import Event
 from experimento.runs.records import UnreadableRun
 from experimento.runs.trails import Trail
-from experimento.supervision import event_log, fault_history, surroundings
+from experimento.supervision import event_log, fault_history, provenance
 from experimento.system import sources
-from experimento.system.grammar import Witness, hop_names
 from experimento.system.reading import System
+from experimento.system.schema import Witness, hop_names
 
 _SAMPLES = 20  # of each kind of disagreement
 _CAUSES = 5  # of unknown requests that a run reports, the most frequent first
@@ -72,7 +72,7 @@ class Evidence:
             "request": self.system.asked,
             "hops": self.system.hops,
             "deadline": tables.require.deadline,
-            "made_with": surroundings.of_load(),
+            "made_with": provenance.of_load(),
         }
 
     def gather(self, folder: Path, ids: Sequence[str], *, longest: float, console: Console) -> dict[str, Any]:

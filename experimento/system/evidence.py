@@ -6,7 +6,7 @@ from typing import Any, Protocol
 
 from rich.console import Console
 
-from comun.settings import Settings
+from comun.config.settings import Settings
 from experimento.runs.events import Event
 from experimento.system import application
 from experimento.system.reading import System

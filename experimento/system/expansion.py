@@ -5,7 +5,7 @@ import re
 from collections.abc import Callable, Mapping
 from urllib.parse import quote
 
-from comun.language import _
+from comun.i18n.language import _
 from experimento.system import shell
 from experimento.system.shell import VARIABLE, Lookup
 

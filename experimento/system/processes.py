@@ -6,11 +6,11 @@ from pathlib import Path
 
 import psutil
 
-from comun import quantities, text_reader
 from comun.errors import SuiteError
-from comun.language import _
-from comun.text_reader import UnreadableText
-from experimento.system.grammar import Process
+from comun.i18n.language import _
+from comun.inputs import quantities, text_reader
+from comun.inputs.text_reader import UnreadableText
+from experimento.system.schema import Process
 
 _WRITTEN = 60.0  # seconds after its file in which a process may seem to begin: clocks are set
 _PATIENCE = 10.0  # seconds for whoever knows the number of a unit or a container

@@ -14,14 +14,15 @@ from urllib.parse import urlsplit
 from pydantic import ValidationError
 from pydantic_core import ErrorDetails
 
-from comun import formats, toml_reader
+from comun import formats
 from comun.errors import ConfigurationError
-from comun.language import N_, _
+from comun.i18n.language import N_, _
+from comun.inputs import toml_reader
 from comun.text import clean
-from experimento.account.broker_address import BrokerAddress, with_prefix
+from experimento.account.brokers.address import BrokerAddress, with_prefix
 from experimento.account.structure import Part
 from experimento.system import expansion, shell
-from experimento.system.grammar import DEFAULT_BROKER, Experiment
+from experimento.system.schema import DEFAULT_BROKER, Experiment
 
 _ERRORS_SHOWN = 20
 _DATA = {("put", "body"), ("put", "args"), ("put", "kwargs")}  # sent as they are: only these may hold a NUL

@@ -8,7 +8,7 @@ import re
 import shlex
 from collections.abc import Callable
 
-from comun.language import _
+from comun.i18n.language import _
 
 VARIABLE = re.compile(r"\$\{(\w++)(?::-([^}]{0,4096}+))?\}")  # ${NAME} or ${NAME:-default}
 

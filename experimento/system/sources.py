@@ -5,29 +5,28 @@ from pathlib import Path
 from urllib.parse import quote, unquote
 
 from comun.errors import ConfigurationError
-from comun.language import _
-from experimento.account import results
-from experimento.account.broker_address import BrokerAddress
-from experimento.account.witnesses import Ask, by_command, by_file, by_redis, by_sql, by_url
+from comun.i18n.language import _
+from experimento.account.brokers.address import BrokerAddress
+from experimento.account.witnesses import Ask, by_command, by_file, by_redis, by_sql, by_url, result_backend
 from experimento.system.answers import stands
-from experimento.system.grammar import Witness
+from experimento.system.schema import Witness
 
 
 def reads_states(witness: Witness) -> bool:
     """Tell whether a witness is a result backend. Celery's result keys exist for failed tasks too."""
-    return bool(witness.result_backend or (witness.redis and witness.key.endswith(results.KEY)))
+    return bool(witness.result_backend or (witness.redis and witness.key.endswith(result_backend.KEY)))
 
 
-def backend_of(witness: Witness, folder: Path) -> results.Backend:
+def backend_of(witness: Witness, folder: Path) -> result_backend.Backend:
     """Return the reader of a result backend. Raises ConfigurationError for a kind that cannot be read."""
     url = witness.result_backend or witness.redis
     address = BrokerAddress(url, witness.transport_options, witness.ssl).within(folder)
     if address.is_redis:
-        return results.in_redis(address, witness.key)
+        return result_backend.in_redis(address, witness.key)
     if url.startswith(("db+", "database+")):
-        return results.in_database(database_of(url.partition("+")[2], folder), witness.table)
+        return result_backend.in_database(database_of(url.partition("+")[2], folder), witness.table)
     if url.startswith("file://"):
-        return results.in_folder(folder / unquote(url.removeprefix("file://").removeprefix("localhost")))
+        return result_backend.in_folder(folder / unquote(url.removeprefix("file://").removeprefix("localhost")))
     raise ConfigurationError(
         _(
             "de este backend de resultados no se sabe leer; se conocen redis://…, rediss://…, sentinel://…, file://… y "

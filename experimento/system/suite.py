@@ -12,21 +12,23 @@ from urllib.parse import urlsplit, urlunsplit
 
 from rich.console import Console
 
-from comun import receptor_choice, store
+from comun import store
+from comun.config.settings import Settings, variable
 from comun.errors import ConfigurationError, StoreUnavailable, SuiteError
-from comun.figures import count
-from comun.http_client import HttpError, fetch
-from comun.language import _, current
+from comun.http.client import HttpError, fetch
+from comun.i18n.figures import count
+from comun.i18n.language import _, current
 from comun.ledger_format import LEDGER
-from comun.outbox import Outbox
-from comun.settings import Settings, variable
+from comun.store import receptor_choice
+from comun.store.outbox import Outbox
 from comun.text import clean
 from experimento.interrupt import Interrupt
 from experimento.progress import Bar
 from experimento.reconciliation import verify
 from experimento.runs import records, run_folder, trails
 from experimento.runs.events import Event, Kind
-from experimento.supervision import event_log, found, running, surroundings
+from experimento.supervision import event_log, provenance, running
+from experimento.supervision import external_workers as found
 from experimento.supervision.running import Running
 from experimento.system.reading import System, read
 
@@ -172,13 +174,13 @@ class Ledger:
         """
         suite = running.supervised(self.settings.var_dir) if is_own(self.url, self.settings) else None
         if suite is None or not suite.made_with:
-            return surroundings.of_load()
-        found = {"of": "suite", **surroundings.of_machine(), **suite.made_with}
+            return provenance.of_load()
+        found = {"of": "suite", **provenance.of_machine(), **suite.made_with}
         with suppress(StoreUnavailable):
             choice = receptor_choice.read(store.connect(suite.store))
             if choice and choice.shown != choice.configured:  # `receptor set`, after the start
                 found["settings"] = {**found["settings"], "RECEPTOR_MODEL": choice.shown}
-        return {**found, "versions": {**found["versions"], "broker": surroundings.broker_version(suite.broker_url)}}
+        return {**found, "versions": {**found["versions"], "broker": provenance.broker_version(suite.broker_url)}}
 
     def _ask(self, path: str) -> Any:
         """Ask the monitor beside the load. Raises one of `_NO_ANSWER`, or ValueError."""

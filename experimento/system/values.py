@@ -7,11 +7,12 @@ from typing import Annotated, Any
 
 from pydantic import AfterValidator, BeforeValidator, Field, WithJsonSchema
 
-from comun import addresses, quantities
+from comun.config import addresses
 from comun.errors import ConfigurationError
-from comun.language import _
-from experimento.account.broker_address import BrokerAddress
-from experimento.quantities import FASTEST, SLOWEST
+from comun.i18n.language import _
+from comun.inputs import quantities
+from experimento.account.brokers.address import BrokerAddress
+from experimento.cli.options.quantities import FASTEST, SLOWEST
 
 _TEXT_OPTIONS = (
     *("sep", "global_keyprefix", "master_name", "queue_order_strategy", "client_name"),

@@ -8,10 +8,10 @@ from itertools import count
 from math import sqrt
 from typing import NamedTuple
 
-from comun import quantities
 from comun.errors import ConfigurationError
-from comun.language import _
-from experimento.quantities import FASTEST
+from comun.i18n.language import _
+from comun.inputs import quantities
+from experimento.cli.options.quantities import FASTEST
 
 LONGEST = 86_400  # seconds of a load at one rate
 LONGEST_PART = 365 * LONGEST

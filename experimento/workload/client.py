@@ -7,15 +7,15 @@ from types import TracebackType
 from typing import Protocol, Self, cast
 
 from comun.clock import Clock
-from comun.http_errors import ClientLimit, HttpError, describe, is_exhausted
-from comun.language import _
+from comun.http.errors import ClientLimit, HttpError, describe, is_exhausted
+from comun.i18n.language import _
 from comun.text import clean
 from experimento.judgement.wording import duration
 from experimento.runs.records import Outcome, Record
 from experimento.system.answers import REASON_KEPT, Answer, client_limit, read_answer
 from experimento.system.reading import System
-from experimento.workload.http_line import HttpLines
 from experimento.workload.stalls import Stalls
+from experimento.workload.transports.http import HttpLines
 
 LATE = 50_000  # microseconds after its intended time from which a start counts as late
 _ERRORS = (HttpError, OSError, ValueError)  # ValueError: an answer that cannot be decoded
@@ -114,7 +114,7 @@ def line_maker(system: System) -> Callable[[], Line]:
     """Return what makes lines to a system, as its file says it is asked. Raises ConfigurationError."""
     if system.tables.put.url:
         return HttpLines(system.tables.put, system.tables.request.status)
-    from experimento.workload.other_lines import CommandLines, TaskLines  # noqa: PLC0415 Celery takes a tenth of a second
+    from experimento.workload.transports.command_and_task import CommandLines, TaskLines  # noqa: PLC0415 Celery takes a tenth of a second
 
     return CommandLines(system) if system.tables.put.command else TaskLines(system)
 

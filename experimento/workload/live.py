@@ -3,8 +3,8 @@
 from collections import deque
 from collections.abc import Iterable
 
-from comun.figures import count, percent
-from comun.language import _
+from comun.i18n.figures import count, percent
+from comun.i18n.language import _
 from experimento.judgement.wording import duration
 from experimento.runs.latency import percentile
 from experimento.runs.records import Outcome, Record

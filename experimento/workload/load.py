@@ -13,7 +13,7 @@ from pathlib import Path
 
 from comun.clock import Clock
 from comun.errors import ConfigurationError
-from comun.language import _
+from comun.i18n.language import _
 from experimento.runs import records
 from experimento.runs.records import Record
 from experimento.supervision.descriptors import sockets_allowed

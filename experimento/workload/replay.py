@@ -4,12 +4,13 @@ import re
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from comun import files, quantities
+from comun import files
 from comun.errors import ConfigurationError
-from comun.language import _
-from comun.tables import find_table, unquoted
+from comun.i18n.language import _
+from comun.inputs import quantities
+from comun.inputs.tables import find_table, unquoted
+from comun.inputs.text_reader import UnreadableText, list_lines
 from comun.text import clean
-from comun.text_reader import UnreadableText, list_lines
 
 _PLAIN = re.compile(r"[0-9]{1,12}(?:\.[0-9]{1,20})?").fullmatch  # most lines: they need no further checks
 _THOUSANDS = re.compile(r"[1-9][0-9]{0,2},[0-9]{3}").fullmatch

@@ -12,31 +12,31 @@ from rich.console import Console
 
 from comun import files
 from comun.clock import Clock
+from comun.config.settings import Settings
 from comun.errors import ConfigurationError, StoreUnavailable
-from comun.figures import count, percent
-from comun.language import _, joined
-from comun.settings import Settings
+from comun.i18n.figures import count, percent
+from comun.i18n.language import _, joined
+from experimento.cli.options.common import Window
 from experimento.exits import Exit
-from experimento.judgement.judge_folder import judge, usual
-from experimento.judgement.outage import Outage, requests_of
-from experimento.judgement.report_text import render_text
 from experimento.judgement.requirements import Kind, Requirement
-from experimento.judgement.sequential import in_order, outage_of
-from experimento.judgement.verdict import requests_needed
 from experimento.judgement.wording import number
 from experimento.progress import make_console
+from experimento.reports.judge_folder import judge, usual
+from experimento.reports.text import render_text
 from experimento.runs import events, records
 from experimento.runs.records import Outcome
 from experimento.runs.run_folder import RECONCILIATION
 from experimento.runs.trails import LedgerUnreadable
 from experimento.screen import painter
+from experimento.stats.outage import Outage, requests_of
+from experimento.stats.sequential import in_order, outage_of
+from experimento.stats.verdict import requests_needed
 from experimento.system.evidence import Evidence, evidence_of
 from experimento.system.reading import System
 from experimento.system.suite import Elsewhere
-from experimento.workload.attack import Attack, Show, attack, warnings
+from experimento.workload.execution import Attack, Show, attack, warnings
 from experimento.workload.load import Closed, Generator, Open
-from experimento.workload.options import Window
-from experimento.workload.reach import check_reachable
+from experimento.workload.reachability import check_reachable
 
 SHUT = _("la carga se detuvo antes de tiempo porque al principio todas las respuestas fueron 401 o 403")
 

@@ -18,14 +18,14 @@ from flask.ctx import AppContext, RequestContext
 from flask.sessions import SecureCookieSessionInterface
 from werkzeug.exceptions import HTTPException
 
-from comun.language import _
-from monitor.door import CHECKS, Environ, Guard, Start, Wsgi
+from comun.i18n.language import _
 from monitor.intake import Intake
+from monitor.middleware import CHECKS, Environ, Guard, Start, Wsgi
 from monitor.serving.fingerprint import fingerprint, is_library
 
 log = logging.getLogger(__name__)
-# Fingerprint of the view, the middleware, the guard, the error handler and `Intake.accept`, as `monitor/front.py`
-# reproduces them. Update it only if the shortcut still answers as they do; `tests/component/test_shortcut.py` shows it.
+# Fingerprint of the view, the middleware, the guard, the error handler and `Intake.accept`, as `monitor/serving/asgi.py`
+# reproduces them. Update it only if the shortcut still answers as they do; `tests/unit/monitor/test_shortcut.py` shows it.
 VERIFIED_SOURCE = "ae9e5bfd86494bc2"
 
 # Attributes of the application that a plain check does not use, or that are examined separately.

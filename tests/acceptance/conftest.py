@@ -18,7 +18,7 @@ from comun import store
 from comun.errors import StoreUnavailable, SuiteError
 from comun.ids import from_bytes, requested_at
 from comun.ledger_format import LEDGER
-from comun.outbox import Outbox
+from comun.store.outbox import Outbox
 from experimento.supervision.broker import find_binary
 from experimento.supervision.running import Running, supervised
 from tests.support.waiting import free_port, missing, running_for, wait_until

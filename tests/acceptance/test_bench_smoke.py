@@ -13,7 +13,7 @@ import pytest
 from benchmarks.contestants import CONTESTANTS
 from benchmarks.figures import COLUMNS, RATIOS, Figures
 from benchmarks.generators import SERVERS
-from comun.settings import ROOT
+from comun.config.settings import ROOT
 from experimento.exits import Exit
 from tests.support.waiting import missing
 

@@ -13,12 +13,12 @@ from typing import cast
 import pytest
 import requests
 
-from comun.bus import Bus
+from comun.config.settings import Settings
 from comun.ids import new_id
 from comun.messages import Hop, Role, Route, requested
-from comun.outbox import Outbox
-from comun.settings import Settings
-from monitor.watching.counter_store import CounterStore, accepted
+from comun.messaging.bus import Bus
+from comun.store.outbox import Outbox
+from monitor.observability.counter_store import CounterStore, accepted
 from tests.acceptance.conftest import ROOT, Suite
 from tests.acceptance.test_faults import account, kill, settle
 from tests.support.fault_load import Load, Seen

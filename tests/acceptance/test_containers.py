@@ -15,8 +15,8 @@ import pytest
 import requests
 import yaml
 
+from comun.config.settings import ROOT
 from comun.messages import Role
-from comun.settings import ROOT
 from experimento.__main__ import Commands
 from tests.support.waiting import free_port, missing, wait_until
 

@@ -24,9 +24,12 @@ def project(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Project]:
 @pytest.mark.parametrize(
     ("name", "files"),
     [
-        ("api", ["monitor/web.py", "monitor/showing/api.py", "comun/settings.py", "comun/signals.py"]),
+        ("api", ["monitor/web.py", "monitor/dashboard/api.py", "comun/config/settings.py", "comun/signals.py"]),
         # The fork server itself imports signals.py and the last three.
-        ("platform", ["comun/bus.py", "comun/installation.py", "comun/__init__.py", "experimento/__init__.py"]),
+        (
+            "platform",
+            ["comun/messaging/bus.py", "comun/installation.py", "comun/__init__.py", "experimento/__init__.py"],
+        ),
         ("monitor", ["monitor/app.py"]),
     ],
 )
@@ -38,7 +41,7 @@ def test_restart_loads_edited_code(project: Project, name: str, files: list[str]
     wait_until(lambda: all(f"{name} loaded {file}" in project.read(f"var/logs/{name}.log") for file in files), 10)
 
 
-@pytest.mark.parametrize(("name", "file"), [("api", "monitor/web.py"), ("platform", "comun/bus.py")])
+@pytest.mark.parametrize(("name", "file"), [("api", "monitor/web.py"), ("platform", "comun/messaging/bus.py")])
 def test_restart_reports_a_syntax_error_and_works_once_it_is_fixed(project: Project, name: str, file: str) -> None:
     source = project.read(file)
     project.append(file, "def broken(:")

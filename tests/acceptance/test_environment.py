@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from comun.settings import ROOT
+from comun.config.settings import ROOT
 
 pytestmark = pytest.mark.elsewhere
 ENTER = "from experimento import environment\nenvironment.enter({})\nimport click\nprint('con click')\n"
@@ -22,10 +22,10 @@ def project(tmp_path: Path) -> Path:
     (tmp_path / "experimento").mkdir()
     shutil.copy(ROOT / "experimento" / "environment.py", tmp_path / "experimento")
     (tmp_path / "comun").mkdir()
-    for name in ("language.py", "installation.py", "dependencies.py"):
+    for name in ("__init__.py", "aliases.py", "installation.py", "dependencies.py"):
         shutil.copy(ROOT / "comun" / name, tmp_path / "comun")
     shutil.copy(ROOT / "pyproject.toml", tmp_path)
-    shutil.copytree(ROOT / "comun" / "locale", tmp_path / "comun" / "locale")
+    shutil.copytree(ROOT / "comun" / "i18n", tmp_path / "comun" / "i18n")
     (tmp_path / "experimento" / "__main__.py").write_text(ENTER.format("make=True"))
     (tmp_path / "prueba.py").write_text(ENTER.format(""))
     (tmp_path / "requirements.txt").write_text("")
@@ -92,6 +92,6 @@ def test_an_environment_that_could_not_be_made_is_not_left_half_done(project: Pa
 
 
 def test_an_older_python_can_read_what_tells_it_so() -> None:
-    first = ("experimento/environment.py", "test_monitor.py", "experimento/__main__.py", "comun/language.py")
-    for name in (*first, "comun/installation.py", "comun/dependencies.py"):
+    first = ("experimento/environment.py", "test_monitor.py", "experimento/__main__.py", "comun/i18n/language.py")
+    for name in (*first, "comun/aliases.py", "comun/installation.py", "comun/dependencies.py"):
         ast.parse((ROOT / name).read_text(), feature_version=(3, 9))

@@ -15,11 +15,11 @@ import psutil
 import pytest
 import requests
 
-from comun import heartbeat
+from comun.store import heartbeat
 from experimento.runs import events, records
 from experimento.runs.events import Kind
 from experimento.supervision import event_log
-from experimento.supervision.ends import NAME
+from experimento.supervision.exit_events import NAME
 from tests.acceptance.conftest import ROOT, Suite
 from tests.support.waiting import wait_until
 

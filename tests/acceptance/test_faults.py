@@ -17,13 +17,13 @@ import psutil
 import pytest
 import requests
 
-from comun import heartbeat
 from comun.ids import to_bytes
 from comun.ledger_format import LEDGER
 from comun.messages import Hop
+from comun.store import heartbeat
 from experimento.supervision import broker as embedded
 from experimento.supervision.running import Running
-from monitor.watching.counter_store import CounterStore
+from monitor.observability.counter_store import CounterStore
 from tests.acceptance.conftest import Suite, launching
 from tests.support.broker_process import BrokerProcess
 from tests.support.fault_load import Load, Seen

@@ -16,8 +16,8 @@ import requests
 from click.testing import CliRunner
 
 from comun import store
-from experimento.faults.cli_faults import command
-from experimento.supervision import undo
+from experimento.cli.faults import command
+from experimento.supervision import rollback
 from tests.acceptance.conftest import OURS, ROOT, Suite
 from tests.support.faulty_system import CHAOS
 from tests.support.waiting import running_for, wait_until
@@ -62,7 +62,7 @@ def test_three_faults_lose_nothing_and_leave_a_table_and_no_process(
         assert row["before"]["total"] > 0
         assert row["after"]["total"] > 0
     assert running_for(tmp_path / "var") == []
-    assert list((tmp_path / "var" / undo.FOLDER).iterdir()) == []
+    assert list((tmp_path / "var" / rollback.FOLDER).iterdir()) == []
 
 
 def stopped(suite: Suite, name: str) -> bool:
@@ -109,7 +109,7 @@ def test_interrupted_it_ends_the_suite_of_its_own_and_leaves_nothing_of_it(
         process.stdout.read()
     assert process.returncode == 130
     assert running_for(tmp_path / "var") == []
-    assert list((tmp_path / "var" / undo.FOLDER).iterdir()) == []
+    assert list((tmp_path / "var" / rollback.FOLDER).iterdir()) == []
 
 
 @pytest.mark.elsewhere
@@ -141,8 +141,8 @@ def test_a_receptor_that_a_fault_left_in_the_brokers_files_is_undone_once_the_br
     assert board
     before = str(first.store().get(store.RECEPTOR_MODEL))
     assert first.run("receptor", "set", "bernoulli?p=0").returncode == 0
-    path = undo.keep(
-        tmp_path / "var", "receptor-down", [undo.command(board.store, "SET", store.RECEPTOR_MODEL, before)]
+    path = rollback.keep(
+        tmp_path / "var", "receptor-down", [rollback.command(board.store, "SET", store.RECEPTOR_MODEL, before)]
     )
     path.write_text(json.dumps({**json.loads(path.read_text()), "born": None}))
     first.interrupt()

@@ -13,15 +13,15 @@ import click
 import pytest
 
 import test_monitor
-from comun.receptor_model import Component
-from comun.settings import Settings
+from comun.config.receptor_model import Component
+from comun.config.settings import Settings
 from experimento.__main__ import main
 from experimento.exits import Exit
 from experimento.faults.catalogue import FAULTS
 from receptor_de_callcenter.components import connect
 from tests.acceptance.conftest import ROOT, Suite
 
-PAGES = ("experiments.md", "experiments.es.md")
+PAGES = ("experiments.md", "es/experiments.md")
 SHORT = ("--seconds", "12s", "--threads", "50")  # with pauses of 1 s, still enough requests to prove 99 %
 OF_STOCK = (Exit.MET, Exit.NOT_MET, Exit.INCONCLUSIVE, Exit.BROKEN)  # what it loses is a matter of the moment
 

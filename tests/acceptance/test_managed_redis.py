@@ -8,8 +8,8 @@ import pytest
 import redis
 import requests
 
-from comun import store_requirements
 from comun.installation import ROOT
+from comun.store import requirements as store_requirements
 from experimento.exits import Exit
 from tests.support.packaging import user_environment
 from tests.support.servers import redis_server

@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 from playwright.sync_api import Browser, ConsoleMessage, Page, expect, sync_playwright
 
-from experimento.judgement.report import render
 from experimento.judgement.requirements import parse
 from experimento.judgement.summary import summarize
+from experimento.reports.formats import render
 from experimento.runs.events import Event, Kind
 from tests.support.browser import find_browser
 from tests.support.made_run import make_run

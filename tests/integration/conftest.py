@@ -5,9 +5,9 @@ from pathlib import Path
 import pytest
 from flask.testing import FlaskClient
 
+from comun.config.settings import Settings
 from comun.errors import SuiteError
-from comun.loop import Loop
-from comun.settings import Settings
+from comun.store.retry import Loop
 from experimento.supervision import broker as embedded
 from experimento.supervision.probes import Probes
 from log_manager.ledger import Ledger

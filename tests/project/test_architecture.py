@@ -131,7 +131,7 @@ def test_the_way_of_a_check_is_at_the_top_of_the_monitor_and_knows_neither_watch
     way = [module for module in modules if module.path.parent == ROOT / "monitor" and module.path.name != "__init__.py"]
     assert len(way) <= 10
     floors = [
-        ("monitor.showing", "monitor/watching/"),
+        ("monitor.dashboard", "monitor/observability/"),
         *((f"monitor.{f}", "monitor/") for f in ("showing", "watching")),
     ]
     upward = [
@@ -201,7 +201,7 @@ def test_the_environment_is_read_for_the_settings_and_for_the_language_only(modu
             and {a.name for a in node.names} & {"environ", "getenv"}
         )
     }
-    assert readers == {"comun/settings.py", "comun/language.py", "celery_accounting/settings.py"}
+    assert readers == {"comun/config/settings.py", "comun/i18n/language.py", "celery_accounting/settings.py"}
 
 
 def test_no_module_of_a_role_is_named_like_an_installed_one(modules: list[Module]) -> None:

@@ -5,7 +5,7 @@ import re
 import pytest
 
 from comun import store
-from comun.settings import ROOT
+from comun.config.settings import ROOT
 
 PAGE = (ROOT / "docs" / "architecture.md").read_text()
 CODE = ("comun", "monitor", "plataforma_de_mensajes", "receptor_de_callcenter", "log_manager", "experimento")

@@ -9,8 +9,8 @@ from typing import cast
 import pytest
 from babel.messages import Catalog, mofile
 
-from comun.settings import ROOT
-from tests.support.catalogues import KINDS, OURS, Kind, found, is_translated, kept
+from comun.config.settings import ROOT
+from tools.catalogues import KINDS, OURS, Kind, found, is_translated, kept
 
 Texts = tuple[str, ...]  # for one thing and for many; a text that has no numbers stands alone
 # A blank may stand before the letter of a format, but «95 % de» is a sentence.

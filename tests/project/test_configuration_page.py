@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from comun.settings import ROOT, Settings
+from comun.config.settings import ROOT, Settings
 
 VAR, RUNS, HERE = str(ROOT / "var"), str(ROOT / "runs"), str(Path())
 SAID = {  # defaults that a page puts in words
@@ -14,7 +14,7 @@ SAID = {  # defaults that a page puts in words
         RUNS: "`runs` in the project",
         HERE: "the working directory",
     },
-    "configuration.es.md": {
+    "es/configuration.md": {
         "": "vacío",
         VAR: "`var` del proyecto",
         RUNS: "`runs` del proyecto",

@@ -7,13 +7,18 @@ from pathlib import Path
 
 import pytest
 
-from comun.settings import ROOT
+from comun.config.settings import ROOT
 
-PAGES = [*sorted((ROOT / "docs").glob("*.md")), *ROOT.glob("README*.md"), *ROOT.glob("SECURITY*.md")]
+PAGES = [
+    *sorted((ROOT / "docs").glob("*.md")),
+    *sorted((ROOT / "docs" / "es").glob("*.md")),
+    *ROOT.glob("README*.md"),
+    *ROOT.glob("SECURITY*.md"),
+]
 PAGES += [ROOT / "CONTRIBUTING.md", *(ROOT / "examples").glob("README*.md")]
 CODE = (
     *("celery_accounting", "comun", "monitor", "plataforma_de_mensajes", "receptor_de_callcenter", "log_manager"),
-    *("experimento", "assets", "benchmarks", "deploy", "tests"),
+    *("experimento", "assets", "benchmarks", "deploy", "tests", "tools"),
 )
 MADE = ("dist/", "runs/", "var/", "VAR_DIR/", "benchmarks/results/")  # what the program makes is in no checkout
 PATH = re.compile(r"(?<![\w/.:-])(?:[\w.-]+/)+(?:[\w.-]*\.[a-z]\w*)?(?![\w/])")  # of no address; a folder ends in `/`

@@ -164,4 +164,4 @@ def test_both_languages_of_the_security_page_have_the_same_parts() -> None:
     spanish, english = ((ROOT / name).read_text() for name in ("SECURITY.md", "SECURITY.en.md"))
     assert spanish.count("\n## ") == english.count("\n## ") == 5
     said = re.compile(r"`[^`]+`|\]\((?!SECURITY)[^)]+\)")
-    assert said.findall(spanish.replace(".es.md", ".md")) == said.findall(english)
+    assert said.findall(spanish.replace("docs/es/", "docs/")) == said.findall(english)

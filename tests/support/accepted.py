@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 from comun.messages import Check
-from comun.outbox import Outbox
+from comun.store.outbox import Outbox
 from monitor.results import Results
 
 

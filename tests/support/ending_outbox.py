@@ -4,7 +4,7 @@ from collections.abc import Sequence
 
 from comun import store
 from comun.ids import requested_at
-from comun.outbox import Outbox
+from comun.store.outbox import Outbox
 
 
 class EndingOutbox(Outbox):

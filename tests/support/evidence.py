@@ -7,7 +7,7 @@ from celery import Celery
 from click.testing import CliRunner
 
 from celery_accounting.event import compose
-from experimento.system import cli_account
+from experimento.cli import account
 
 DONE = ("published", "received", "started", "finished")
 FAILED = ("published", "received", "started", "failed")
@@ -59,6 +59,6 @@ def run_account(folder, *words):
     """Return the exit code, the output, and each request's fate."""
     out = folder / "account.json"
     argv = [*map(str, words), "--out", str(out)]
-    result = CliRunner().invoke(cli_account.command, argv, standalone_mode=False, catch_exceptions=False)
+    result = CliRunner().invoke(account.command, argv, standalone_mode=False, catch_exceptions=False)
     document = json.loads(out.read_text())
     return result.return_value, result.output, {fate: n for fate, n in document["fates"].items() if n}

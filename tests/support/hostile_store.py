@@ -4,8 +4,9 @@ import json
 
 import redis
 
-from comun import entries, store
+from comun import store
 from comun.ids import new_id
+from comun.store import entries
 
 DEEP = "[" * 200_000
 BEAT = {"role": "logs", "host": "h", "pid": 1, "started": 1, "beat": 1, "done": 1}

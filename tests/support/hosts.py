@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 
-from experimento.faults.places import on_host
+from experimento.faults.sandbox import on_host
 from tests.support.waiting import missing
 
 HERE, THERE = "10.0.0.1", "10.0.0.2"

@@ -7,26 +7,26 @@ from typing import Any
 from flask import Flask
 from jsonschema import Draft202012Validator
 
-from comun import heartbeat
-from comun.bus import Bus
+from comun.config.settings import Settings
 from comun.ids import new_id
 from comun.messages import Check, Role, Status
-from comun.outbox import Outbox
-from comun.queues import Lists
-from comun.settings import Settings
-from monitor.door import guard, protect
+from comun.messaging.bus import Bus
+from comun.messaging.queues import Lists
+from comun.store import heartbeat
+from comun.store.outbox import Outbox
+from monitor.dashboard import metrics, snapshot
+from monitor.dashboard.api import Sources, make_api
+from monitor.dashboard.openapi import describe_api
+from monitor.dashboard.panel import Panel
+from monitor.dashboard.run_process import RunProcess
+from monitor.dashboard.runs import Runs
+from monitor.dashboard.runs_api import RunSources, make_runs_api
 from monitor.intake import Intake
-from monitor.showing import metrics, snapshot
-from monitor.showing.api import Sources, make_api
-from monitor.showing.openapi import describe_api
-from monitor.showing.panel import Panel
-from monitor.showing.run_process import RunProcess
-from monitor.showing.runs import Runs
-from monitor.showing.runs_api import RunSources, make_runs_api
-from monitor.watching.count_buffer import Tally
-from monitor.watching.counter_store import CounterStore
-from monitor.watching.journal import Journal
-from monitor.watching.time_buckets import Count
+from monitor.middleware import guard, protect
+from monitor.observability.count_buffer import Tally
+from monitor.observability.counter_store import CounterStore
+from monitor.observability.journal import Journal
+from monitor.observability.time_buckets import Count
 from monitor.web import create_app
 from tests.support.accepted import AcceptedResults
 

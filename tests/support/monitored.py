@@ -1,6 +1,6 @@
 """Addresses of stubs as systems under test."""
 
-from comun.settings import Settings
+from comun.config.settings import Settings
 from experimento.system.reading import System
 from experimento.system.suite import own
 

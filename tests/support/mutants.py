@@ -31,12 +31,12 @@ import scipy.optimize
 import scipy.stats  # noqa: F401 else each fork would import it
 from _pytest.runner import runtestprotocol
 
-from comun.intervals import exact
+from comun.stats.intervals import exact
 from tests.support.mutations import Mutant, functions, made, mutate
 
 ROOT = Path(__file__).parents[2]
 CORE = ("comun", "log_manager", "experimento/judgement", "experimento/reconciliation")
-TESTS = ("tests/unit", "tests/component", "tests/simulated")
+TESTS = ("tests/unit", "tests/simulated")
 SLOW = 5  # seconds of a processor; a test that takes longer is left out
 LONGEST = 60  # seconds that one may take, if it only waits
 

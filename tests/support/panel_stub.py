@@ -14,14 +14,14 @@ from typing import Any
 from flask import Flask, Response, jsonify, request
 from werkzeug.serving import BaseWSGIServer, make_server
 
+from comun.i18n.language import _, current
 from comun.ids import new_id
-from comun.language import _, current
 from comun.messages import Hop, Status
-from monitor.door import door
-from monitor.showing import pages
-from monitor.showing.panel_state import STATIONS
-from monitor.showing.run_process import BUSY
-from monitor.watching.events import noted, said
+from monitor.dashboard import pages
+from monitor.dashboard.panel_state import STATIONS
+from monitor.dashboard.run_process import BUSY
+from monitor.middleware import door
+from monitor.observability.events import noted, said
 
 MONITOR = Path(__file__).resolve().parents[2] / "monitor"
 MEDIANS = (0.8, 1.2, 1.4, 1.3, 1.9, 2.3)  # of the stations, in ms

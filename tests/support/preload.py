@@ -4,7 +4,7 @@ import shutil
 import sys
 from pathlib import Path
 
-from experimento.faults import places
+from experimento.faults import sandbox
 from tests.support.waiting import missing
 
 
@@ -12,7 +12,7 @@ def library(name: str, directory: Path) -> Path:
     """Compile `experimento/faults/preload/<name>.c` into a directory; skip where that cannot be."""
     if sys.platform != "linux" or shutil.which("gcc") is None:
         missing(f"{name} needs gcc and LD_PRELOAD")
-    return places.library(name, directory)
+    return sandbox.library(name, directory)
 
 
 class WallClock:

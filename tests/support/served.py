@@ -7,10 +7,10 @@ from typing import Any, NamedTuple
 from unittest.mock import Mock
 
 from comun.clock import Clock
-from comun.settings import Settings
-from monitor.door import guard, protect
-from monitor.front import front
+from comun.config.settings import Settings
 from monitor.intake import Intake
+from monitor.middleware import guard, protect
+from monitor.serving.asgi import front
 from monitor.serving.shortcut import LateBound
 from monitor.web import create_app
 

@@ -15,10 +15,11 @@ from pathlib import Path
 
 from celery.bin.celery import main as celery
 
-from comun import heartbeat, store
+from comun import store
+from comun.config.settings import Settings
 from comun.errors import StoreUnavailable
 from comun.messages import Role
-from comun.settings import Settings
+from comun.store import heartbeat
 from tests.support.waiting import wait_until
 
 ROOT = Path(__file__).parents[2]

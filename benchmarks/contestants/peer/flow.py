@@ -8,8 +8,8 @@ from functools import cache
 from flask import Flask, Response, jsonify
 from huey import RedisHuey
 
+from comun.config.settings import Settings
 from comun.messages import Hop, Status
-from comun.settings import Settings
 
 URL = Settings.load().broker_url
 logs, monitor, platform, callcenter = (

@@ -1,0 +1,118 @@
+"""Addresses as settings have them: which are allowed, and what they say."""
+
+import re
+from urllib.parse import SplitResult, urlsplit
+
+from comun.errors import ConfigurationError
+from comun.i18n.language import _
+
+_HOST = r"(?:[\w.-]+|\[[\da-fA-F:]+\])(?::\d{1,5})?"
+_OPTION = r"(?:primary=[\w.-]+|sentinel_(?:username|password)=[^&#@\s]+)"
+# Login, hosts, number of the database and options; https://valkey.io/topics/sentinel/
+SENTINELS = re.compile(rf"sentinel://([^/?#@]*@)?({_HOST}(?:,{_HOST})*)(/\d*)?(?:\?({_OPTION}(?:&{_OPTION})*))?")
+
+
+def is_rabbitmq(broker_url: str) -> bool:
+    """Tell whether this is the address of a RabbitMQ."""
+    return broker_url.startswith(("amqp://", "amqps://"))
+
+
+def store_of(broker_url: str, store_url: str) -> str:
+    """Return where all is that is no message: at the broker, unless another place is named.
+
+    Raises ConfigurationError if that is a RabbitMQ.
+    """
+    if not store_url and is_rabbitmq(broker_url):
+        raise ConfigurationError(
+            _("con un RabbitMQ en BROKER_URL hace falta STORE_URL: un Redis o Valkey para lo que no son mensajes")
+        )
+    return store_url or broker_url
+
+
+def broker(text: str) -> str:
+    """Return the address of a broker. Raises ValueError that says what is allowed, as the others do."""
+    if not is_rabbitmq(text):
+        return store(text)
+    parts = _parted(text)
+    if parts is None or parts.query or parts.fragment:
+        raise ValueError(_("una dirección amqp://usuario:contraseña@servidor:puerto/anfitrión-virtual"))
+    return text
+
+
+def store(text: str) -> str:
+    """Return the address of a Redis or Valkey."""
+    if text.startswith("unix://"):
+        return _socket_url(text)
+    if text.startswith("sentinel://"):
+        return _sentinels(text)
+    if not text.startswith(("redis://", "rediss://")):
+        raise ValueError(
+            _("una dirección redis://…, rediss://…, unix://… o sentinel://…; BROKER_URL, también amqp://…")
+        )
+    parts = _parted(text)
+    if (
+        parts is None
+        or parts.fragment
+        or "@" in parts.query
+        or not re.fullmatch(r"/?\d*", parts.path)
+        or not _has_known_options(text)
+    ):
+        raise ValueError(
+            _(
+                "una dirección redis://usuario:contraseña@servidor:puerto/número; en la contraseña, los signos "
+                "% / # ? @ : [ ] se escriben %25 %2F %23 %3F %40 %3A %5B %5D"
+            )
+        )
+    return text
+
+
+def _has_known_options(text: str) -> bool:
+    """Tell whether the client takes what stands after the `?`; nothing is connected."""
+    import redis  # noqa: PLC0415 a tenth of a second, for who has such an address only
+
+    try:
+        redis.Redis.from_url(text).connection_pool.make_connection()
+    except (redis.RedisError, TypeError, ValueError):
+        return False
+    return True
+
+
+def _socket_url(text: str) -> str:
+    if not re.fullmatch(r"unix://([^/?#@]*@)?/[^?#@]+(\?db=\d+)?", text):
+        raise ValueError(
+            _(
+                "una dirección unix://usuario:contraseña@/camino/del/socket?db=número; en la contraseña, los signos "
+                "% / # ? @ se escriben %25 %2F %23 %3F %40, y en el camino % # ? @ también"
+            )
+        )
+    return text
+
+
+def _sentinels(text: str) -> str:
+    ports = re.findall(r":(\d+)(?=[,/?]|$)", text.partition("?")[0].rpartition("@")[2])
+    if not SENTINELS.fullmatch(text) or any(int(port) > 65_535 for port in ports):
+        raise ValueError(
+            _(
+                "una dirección sentinel://usuario:contraseña@servidor:puerto,otro:puerto/número?primary=nombre, y "
+                "&sentinel_password=… si los Sentinel tienen otra contraseña; en las contraseñas, los signos "
+                "% / # ? @ & se escriben %25 %2F %23 %3F %40 %26"
+            )
+        )
+    return text
+
+
+def http(text: str) -> str:
+    """Return the address of a web server."""
+    if not text.startswith(("http://", "https://")) or _parted(text) is None:
+        raise ValueError(_("una dirección http://… o https://…"))
+    return text
+
+
+def _parted(url: str) -> SplitResult | None:
+    """Split an address; None if it has no host or a port that is none: Python's own error would quote a password."""
+    try:
+        parts = urlsplit(url)
+        (parts.hostname or "").encode("idna")  # as whoever connects will
+        return parts if parts.hostname and parts.port != 0 else None
+    except ValueError:
+        return None

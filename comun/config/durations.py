@@ -1,0 +1,33 @@
+"""Durations for display (pure), and lenient shortcuts to `comun.inputs.quantities`."""
+
+from contextlib import suppress
+
+from comun.inputs import quantities
+
+UNITS = {unit: quantities.MICROSECONDS[unit] for unit in ("us", "µs", "ms", "s", "min", "m", "h", "d")}
+"""Microseconds in each."""
+
+
+def seconds_of(text: str) -> float | None:
+    """Return the seconds of a time such as `500ms` or `30`, else None. `1.500` is read as a decimal."""
+    with suppress(quantities.QuantityError):
+        return quantities.duration(text, strict=False)
+    return None
+
+
+def rate_of(text: str) -> float | None:
+    """Return the events per second of a rate such as `600/min` or `200`, else None. `1.500` is read as a decimal."""
+    with suppress(quantities.QuantityError):
+        return quantities.rate(text, strict=False)
+    return None
+
+
+def spoken(seconds: float) -> str:
+    """Write a time in its two largest units, whole ones: `43 s`, `6 min 43 s`, `2 h 5 min`, `3 d 4 h`."""
+    left = max(0, int(seconds))
+    parts: list[tuple[int, str]] = []
+    for unit in ("d", "h", "min", "s"):
+        count, left = divmod(left, UNITS[unit] // 1_000_000)
+        if count or parts:
+            parts.append((count, unit))
+    return " ".join(f"{count} {unit}" for count, unit in parts[:2] if count) or "0 s"

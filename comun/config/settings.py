@@ -1,0 +1,261 @@
+"""The one place that reads the environment: a frozen object, every value checked when it is made."""
+
+import ipaddress
+import os
+from collections.abc import Callable, Mapping, MutableMapping
+from dataclasses import dataclass, field, fields, replace
+from pathlib import Path
+from typing import Any, TypeVar
+from urllib.parse import urlsplit
+
+from comun.config import addresses, discovery, parsers
+from comun.config.receptor_model import TIMEOUTS, Component, Model, parse
+from comun.errors import ConfigurationError
+from comun.i18n.language import _
+from comun.inputs import quantities, text_reader
+from comun.installation import ROOT as ROOT  # noqa: PLC0414 a public name of this module
+from comun.installation import WORK_DIR
+from comun.messages import DEADLINE
+
+LOOPBACK = ("localhost", "127.0.0.1", "127.0.0.0/8", "::1")
+T = TypeVar("T")
+_shut_out: dict[str, str] = {}  # what `shut_out_others` has taken out of the environment
+
+
+def is_loopback(host: str) -> bool:
+    try:
+        return ipaddress.ip_address(host).is_loopback
+    except ValueError:
+        return host == "localhost"
+
+
+def setting(variable: str, default: T, parse: Callable[[str], Any] = str, *, file: str = "") -> T:
+    """Declare a field of `Settings`: its environment variable, its default and its parser.
+
+    The parser raises ValueError with the sentence that says what is allowed. `file` is the variable that names a file
+    with the value instead, as Docker and Kubernetes hand secrets over.
+    """
+    return field(default=default, metadata={"variable": variable, "parse": parse, "file": file})
+
+
+def _given(variable: str, file: str, environ: Mapping[str, str]) -> str:
+    """Return what a variable says, or the file that another one names. Raises ConfigurationError."""
+    if not _is_set(file, environ):
+        return environ.get(variable, "").strip()
+    name = environ[file].strip()
+    if _is_set(variable, environ):
+        raise ConfigurationError(
+            _("{variable} y {file}: solo puede darse uno de los dos", variable=variable, file=file)
+        )
+    try:
+        text = text_reader.read_text(name).strip()
+    except FileNotFoundError:
+        raise ConfigurationError(_("{file}={name}: no existe ese archivo", file=file, name=name)) from None
+    except text_reader.UnreadableText as exc:
+        raise ConfigurationError(f"{file}={name}: {exc.cause}") from None
+    except (OSError, ValueError):  # no right to, or a folder: the error itself could quote the secret
+        raise ConfigurationError(_("{file}={name}: no se puede leer ese archivo", file=file, name=name)) from None
+    if len(text.splitlines()) != 1:
+        raise ConfigurationError(_("{file}={name}: debe contener una sola línea", file=file, name=name))
+    return text
+
+
+@dataclass(frozen=True, slots=True)
+class Settings:
+    """Everything that can be configured; `docs/configuration.md` is checked against this class."""
+
+    broker_url: str = setting("BROKER_URL", "redis://127.0.0.1:6379/0", addresses.broker, file="BROKER_URL_FILE")
+    store_url: str = setting("STORE_URL", "", addresses.store, file="STORE_URL_FILE")
+    store_replicas: int = setting("STORE_REPLICAS", 0, parsers.between(int, 0, 16))
+    broker_port: int = setting("BROKER_PORT", 0, parsers.between(int, 0, 65_535))
+    broker_fsync: str = setting("BROKER_FSYNC", "no", parsers.one_of("no", "always"))
+    var_dir: Path = setting("VAR_DIR", WORK_DIR / "var", Path)
+    logs_dir: Path = setting("LOGS_DIR", Path(), Path)
+    log_format: str = setting("LOG_FORMAT", "text", parsers.one_of("text", "json"))
+    runs_dir: Path = setting("RUNS_DIR", WORK_DIR / "runs", Path)
+    ledger_kept: float = setting("LEDGER_KEPT", 0.0, parsers.duration(3_600, 31_536_000))
+    monitor_host: str = setting("MONITOR_HOST", "127.0.0.1")
+    monitor_hosts: str = setting("MONITOR_HOSTS", "", parsers.names)
+    monitor_port: int = setting("MONITOR_PORT", 5000, parsers.between(int, 1, 65_535))
+    monitor_workers: int = setting("MONITOR_WORKERS", 2, parsers.between(int, 1, 64))
+    accept_timeout: float = setting("MONITOR_ACCEPT_TIMEOUT", 5.0, parsers.seconds(0.1, 60))
+    max_in_flight: int = setting("MONITOR_MAX_IN_FLIGHT", 100_000, parsers.between(int, 1, 10_000_000))
+    resend_grace: float = setting("MONITOR_RESEND_GRACE", 3.0, parsers.seconds(0.1, 3_600))
+    resend_limit: int = setting("MONITOR_RESEND_LIMIT", 10, parsers.between(int, 1, 1_000))
+    check_deadline: float = setting("CHECK_DEADLINE", DEADLINE, parsers.seconds(1, 3_600))
+    monitor_target: float = setting("MONITOR_TARGET", 0.99, parsers.share)
+    monitor_interval: float = setting("MONITOR_INTERVAL", 0.0, parsers.duration(0.1, 3_600))
+    monitor_token: str = setting("MONITOR_TOKEN", "", parsers.token, file="MONITOR_TOKEN_FILE")
+    monitor_allow_public: bool = setting("MONITOR_ALLOW_PUBLIC", False, parsers.yes_or_no)
+    traces_url: str = setting("MONITOR_TRACES_URL", "", addresses.http)
+    alert_webhook: str = setting("ALERT_WEBHOOK", "", addresses.http)
+    alert_command: str = setting("ALERT_COMMAND", "")
+    alert_failures: int = setting("ALERT_FAILURES", 10, parsers.between(int, 1, 1_000))
+    alert_successes: int = setting("ALERT_SUCCESSES", 3, parsers.between(int, 1, 1_000))
+    alert_reminder: float = setting("ALERT_REMINDER", 3_600.0, parsers.duration(1, 604_800))
+    results_kept: int = setting("MONITOR_RESULTS_KEPT", 100_000, parsers.between(int, 100, 100_000_000))
+    receptor_availability: float = setting("RECEPTOR_AVAILABILITY", 0.9, parsers.share)
+    receptor_seed: int = setting("RECEPTOR_SEED", 0, parsers.between(int, 0, 2**63 - 1))
+    receptor_model: str = setting("RECEPTOR_MODEL", "", parsers.receptor)
+    receptor_timeout: float = setting("RECEPTOR_TIMEOUT", 2.0, parsers.seconds(*TIMEOUTS))
+    receptor_concurrency: int = setting("RECEPTOR_CONCURRENCY", 16, parsers.between(int, 1, 256))
+    receptor_header: str = setting("RECEPTOR_HEADER", "", parsers.header, file="RECEPTOR_HEADER_FILE")
+    worker_control: bool = setting("WORKER_CONTROL", False, parsers.yes_or_no)
+    logs_max_size: int = setting("LOGS_MAX_SIZE", 0, quantities.size)
+    logs_kept: int = setting("LOGS_KEPT", 0, parsers.between(int, 0, 100_000))
+
+    @property
+    def has_store(self) -> bool:
+        """Whether there is a place for what is no message: a RabbitMQ is none."""
+        return bool(self.store_url) or not addresses.is_rabbitmq(self.broker_url)
+
+    @property
+    def store(self) -> str:
+        """The address of the Redis or Valkey with outbox, answers and figures. Raises ConfigurationError if none is."""
+        return addresses.store_of(self.broker_url, self.store_url)
+
+    @property
+    def receptor(self) -> Model | Component:
+        coin = f"bernoulli?p={quantities.spelled(self.receptor_availability)}&seed={self.receptor_seed}"
+        return parse(self.receptor_model or coin)
+
+    @property
+    def receptor_headers(self) -> dict[str, str]:
+        """The private header that a component is asked with, if any."""
+        name, _mark, value = self.receptor_header.partition(":")
+        return {name: value.strip()} if name else {}
+
+    @classmethod
+    def load(cls, environ: Mapping[str, str] = os.environ) -> "Settings":
+        """Read every setting from the environment.
+
+        Raises ConfigurationError naming the variable, its value and what is allowed.
+        """
+        values: dict[str, Any] = {}
+        for item in fields(cls):
+            variable = item.metadata["variable"]
+            text = _given(variable, item.metadata["file"], environ)
+            if text:
+                try:
+                    values[item.name] = item.metadata["parse"](text)
+                except quantities.AmbiguousQuantity as exc:
+                    raise ConfigurationError(f"{variable}: {exc}") from None
+                except ValueError as exc:
+                    secret = any(word in variable for word in ("TOKEN", "URL", "WEBHOOK", "HEADER"))
+                    secret = secret or "@" in text or "://" in text
+                    shown = "***" if secret else text
+                    where = variable if _is_set(variable, environ) else item.metadata["file"]
+                    raise ConfigurationError(
+                        _("{where}={shown}: debe ser {wanted}", where=where, shown=shown, wanted=exc)
+                    ) from None
+        return cls(**values).checked()
+
+    def checked(self) -> "Settings":
+        """Return these settings, unless one forbids another. Raises ConfigurationError."""
+        if not (self.monitor_token or self.monitor_allow_public or is_loopback(self.monitor_host)):
+            raise ConfigurationError(
+                _(
+                    "MONITOR_HOST={host}: para atender a otras máquinas, defina MONITOR_TOKEN, "
+                    "o MONITOR_ALLOW_PUBLIC=sí si de verdad debe estar abierto a todas",
+                    host=self.monitor_host,
+                )
+            )
+        return self
+
+    @classmethod
+    def load_or_exit(cls) -> "Settings":
+        """Read every setting; on a bad one end the process with the sentence that says what is allowed."""
+        try:
+            settings = cls.load().with_running_broker()
+            settings.store  # noqa: B018 raises if there is none
+            return settings
+        except ConfigurationError as exc:
+            raise SystemExit(_("Configuración: {why}", why=exc)) from None
+
+    def with_running_broker(self) -> "Settings":
+        """Return these settings with the running suite's broker, store and receptor, unless they are configured."""
+        is_given = is_configured("BROKER_URL")
+        found = None if is_given and self.has_store else discovery.running_addresses(self.var_dir)
+        if found is None or (is_given and found.broker_url != self.broker_url):
+            return self
+        receptor = found.inherited(is_configured)
+        joined = self.load(self.environment({}) | receptor) if receptor else self
+        return replace(joined, broker_url=found.broker_url, store_url=self.store_url or found.store_url)
+
+    def shown(self) -> dict[str, str]:
+        """Return each setting that is not its default, by its variable, with what may be secret in it masked."""
+        found = {item.metadata["variable"]: (getattr(self, item.name), item.default) for item in fields(self)}
+        return {
+            variable: _masked(variable, str(value))
+            for variable, (value, default) in found.items()
+            if (value.resolve() if isinstance(value, Path) else value)
+            != (default.resolve() if isinstance(default, Path) else default)
+        }
+
+    def environment(self, environ: Mapping[str, str] = os.environ) -> dict[str, str]:
+        """Return the environment from which a child process loads these very settings."""
+        read = {item.metadata["file"] for item in fields(self)}  # what they held is passed on as it was read
+        kept = {name: value for name, value in environ.items() if name not in read}
+        return {**kept, **{item.metadata["variable"]: _spelled(getattr(self, item.name)) for item in fields(self)}}
+
+
+def _spelled(value: object) -> str:
+    """Write a setting so that it is read back unchanged."""
+    text = str(value)
+    return quantities.spelled(value) if isinstance(value, float) and len(text.partition(".")[2]) == 3 else text
+
+
+def _masked(variable: str, text: str) -> str:
+    """Return what a setting says without its secrets: of an address, where it leads."""
+    if any(word in variable for word in ("TOKEN", "COMMAND", "HEADER")):
+        return "***"
+    if variable == "RECEPTOR_MODEL":
+        return parse(text).shown
+    if not any(word in variable for word in ("URL", "WEBHOOK")):
+        return text
+    parts = urlsplit(text)
+    user, _, host = parts.netloc.rpartition("@")
+    is_hook = variable not in ("BROKER_URL", "STORE_URL")
+    path = "/***" if is_hook and parts.path.strip("/") else parts.path  # a hook's is a secret
+    return f"{parts.scheme}://{'***@' if user else ''}{host}{path}"
+
+
+def shut_out_others(environ: MutableMapping[str, str] = os.environ) -> None:
+    """Keep what is in the environment for other programs away from this process.
+
+    Celery's own variables go before its configuration: `CELERY_BROKER_URL` of another project would part the broker
+    from the store, and `celery` makes one of them of each of RESULT_BACKEND, LOADER and CONFIG_MODULE. No proxy leads
+    to this machine itself. `CELERY_LOG_*` stay: a worker passes its log settings to spawned pool children in them.
+    """
+    for name in [name for name in environ if name.startswith("CELERY_") and not name.startswith("CELERY_LOG_")]:
+        _shut_out[name] = environ.pop(name)
+    direct = [name for name in (environ.get("no_proxy") or environ.get("NO_PROXY", "")).split(",") if name]
+    direct += [name for name in LOOPBACK if name not in direct]
+    environ["no_proxy"] = environ["NO_PROXY"] = ",".join(direct)
+
+
+def users_environment() -> dict[str, str]:
+    """Return the environment as it came from the user, for programs of theirs."""
+    return {**os.environ, **_shut_out}
+
+
+def variable(name: str) -> str | None:
+    """Return what a variable says that a file of a user's names, or the file that `NAME_FILE` names; None without any.
+
+    Raises ConfigurationError.
+    """
+    return _given(name, f"{name}_FILE", users_environment()) or None
+
+
+def is_configured(variable: str, environ: Mapping[str, str] = os.environ) -> bool:
+    """Tell whether a variable is set, even if to its default, or the one that names its file."""
+    return _is_set(variable, environ) or _is_set(f"{variable}_FILE", environ)
+
+
+def _is_set(variable: str, environ: Mapping[str, str]) -> bool:
+    return bool(environ.get(variable, "").strip())
+
+
+def bare_environment(environ: Mapping[str, str] = os.environ) -> dict[str, str]:
+    """Return what a foreign program needs of the environment, and none of its secrets."""
+    return {name: environ[name] for name in ("PATH", "HOME", "LANG") if name in environ}

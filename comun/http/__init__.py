@@ -1,0 +1,1 @@
+"""The HTTP client shared by the load generator, URL witnesses and the HTTP receptor."""

@@ -1,0 +1,161 @@
+"""The HTTP client of the load generator, URL witnesses and the HTTP receptor; docs/http-client.md gives its limits."""
+
+import asyncio
+from collections.abc import Container, Mapping, Sequence
+from http import HTTPStatus
+from typing import NamedTuple
+
+import aiohttp
+from yarl import URL
+
+from comun.errors import ConfigurationError
+from comun.http.body import BODY_LIMIT, CorruptBody, UnsupportedCoding, decompress, to_utf8
+from comun.http.connection import Connection, Destination
+from comun.http.errors import ClientLimit, HttpError
+from comun.i18n.language import _
+from comun.text import clean
+
+__all__ = ["REDIRECTS", "ClientLimit", "HttpError", "Response", "fetch", "fetch_all", "parse_url", "request"]
+
+REDIRECTS = (301, 302, 303, 307, 308)
+MOST_REDIRECTS = 20  # as in the Fetch standard
+_PERMANENT = (301, 308)
+
+
+class Response(NamedTuple):
+    """The final response to a request."""
+
+    status: int
+    headers: Mapping[str, str]
+    body: bytes  # decompressed, and transcoded to UTF-8 if it declares another charset
+    unread: str = ""  # why `body` is incomplete or empty: it is beyond this client's limits
+    diverted: str = ""  # the redirect that led to what may be another resource, such as a login page
+
+
+def parse_url(url: str) -> URL:
+    """Return a URL that can be requested. Raises ConfigurationError."""
+    try:
+        parsed = URL(url)
+        (parsed.raw_host or "").encode("idna")  # as resolving it will
+        if parsed.scheme not in ("http", "https") or not parsed.raw_host or parsed.port == 0:
+            raise ValueError(parsed.scheme or "—")
+    except ValueError as exc:
+        raise ConfigurationError(_("{url}: no es una dirección que se pueda pedir ({why})", url=url, why=exc)) from exc
+    return parsed
+
+
+def fetch(
+    url: str, *, timeout: float, headers: Mapping[str, str] | None = None, follow: bool = True, limit: int = BODY_LIMIT
+) -> Response:
+    """GET a URL on a new connection; see `fetch_all`."""
+    return fetch_all([url], timeout=timeout, headers=headers, follow=follow, limit=limit)[0]
+
+
+def fetch_all(
+    urls: Sequence[str],
+    *,
+    timeout: float,
+    headers: Mapping[str, str] | None = None,
+    follow: bool = True,
+    limit: int = BODY_LIMIT,
+    at_once: int = 32,
+) -> list[Response]:
+    """GET URLs of one service, `at_once` at a time, and return the responses in order.
+
+    `timeout` is seconds for each whole request, `limit` bytes of each body.
+    Raises the first TimeoutError, HttpError or ConfigurationError.
+    """
+    destination, waiting = Destination(), enumerate([parse_url(url) for url in urls])
+    responses: dict[int, Response] = {}
+    sent = {"Accept-Encoding": "identity", **(headers or {})}
+
+    async def work() -> None:
+        connection = Connection(destination, limit)
+        try:
+            for index, url in waiting:
+                async with asyncio.timeout(timeout):
+                    responses[index] = await request(connection, "GET", url, sent, final=() if follow else REDIRECTS)
+        finally:
+            await connection.close()
+
+    async def work_together() -> None:
+        await asyncio.gather(*(work() for _worker in range(min(at_once, len(urls)))))
+
+    asyncio.run(work_together())
+    return [responses[index] for index in range(len(urls))]
+
+
+async def request(
+    connection: Connection,
+    method: str,
+    url: URL,
+    headers: Mapping[str, str],
+    *,
+    body: str | None = None,
+    final: Container[int] = (),
+) -> Response:
+    """Make a request and follow redirects within its origin, except those whose status is in `final`.
+
+    A redirect loop returns its last redirect. Raises HttpError or ConfigurationError; the caller sets the timeout.
+    """
+    if url.raw_user is not None:
+        headers = _without(headers, "authorization")  # the credentials in the URL take its place
+    response, raw = await connection.exchange(method, url, headers, body)
+    cookies: aiohttp.CookieJar | None = None
+    diverted, visited = "", {(method, url, "")}
+    while response.status in REDIRECTS and response.status not in final and "Location" in response.headers:
+        target = _redirect_target(url, response.headers["Location"])
+        to_get = response.status == HTTPStatus.SEE_OTHER or (response.status in (301, 302) and method == "POST")
+        moved = response.status not in _PERMANENT and target.path.rstrip("/") != url.path.rstrip("/")
+        if moved or (to_get and method != "GET"):
+            diverted = f"{response.status} → {clean(target.raw_path, 60)}"
+        if to_get:
+            method, body, headers = "GET", None, _without(headers, "content-type", "content-length")
+        # Cookies last for one chain of redirects: the requests of a load are independent of each other.
+        cookies = aiohttp.CookieJar(unsafe=True) if cookies is None else cookies
+        cookies.update_cookies(response.cookies, url)
+        cookie = "; ".join(f"{each.key}={each.coded_value}" for each in cookies.filter_cookies(target).values())
+        if (method, target, cookie) in visited or len(visited) > MOST_REDIRECTS:
+            break
+        visited.add((method, target, cookie))
+        url = target
+        response, raw = await connection.exchange(method, url, _with_cookie(headers, cookie), body)
+    return _decode(response, raw, connection.limit, diverted)
+
+
+def _redirect_target(url: URL, location: str) -> URL:
+    """Resolve a Location header. Load and credentials go to no other origin, except the same host over HTTPS."""
+    try:
+        target = url.join(URL(location)).with_fragment(None)
+        same_origin = (target.scheme, target.port) == (url.scheme, url.port)
+    except ValueError as exc:
+        raise HttpError(_("redirige a algo que no es una dirección")) from exc
+    if target.raw_host != url.raw_host or not (same_origin or (url.scheme, target.scheme) == ("http", "https")):
+        origin = clean(f"{target.scheme}://{target.host_port_subcomponent or ''}", 80)
+        raise ClientLimit(_("no sigue la redirección a otro origen, {origin}", origin=origin))
+    return target.with_user(url.user).with_password(url.password)
+
+
+def _without(headers: Mapping[str, str], *names: str) -> dict[str, str]:
+    return {name: value for name, value in headers.items() if name.lower() not in names}
+
+
+def _with_cookie(headers: Mapping[str, str], cookie: str) -> Mapping[str, str]:
+    if not cookie:
+        return headers
+    given = [value for name, value in headers.items() if name.lower() == "cookie"]
+    return {**_without(headers, "cookie"), "Cookie": "; ".join([*given, cookie])}
+
+
+def _decode(response: aiohttp.ClientResponse, raw: bytes, limit: int, diverted: str) -> Response:
+    headers, body, unread = response.headers, raw, ""
+    if "Content-Encoding" in headers:
+        try:
+            body = decompress(raw, ",".join(headers.getall("Content-Encoding")))
+        except UnsupportedCoding as exc:
+            body, unread = b"", _("no descomprime {coding}", coding=clean(str(exc), 20))
+        except CorruptBody as exc:
+            raise HttpError(_("el cuerpo de la respuesta no es {coding} válido", coding=exc)) from exc
+    if len(raw) > limit or len(body) > BODY_LIMIT:
+        unread = _("no lee más de {n} MiB de una respuesta", n=format(limit / 2**20, "g"))
+    return Response(response.status, headers, to_utf8(body, headers.get("Content-Type", "")), unread, diverted)

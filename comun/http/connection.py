@@ -1,0 +1,193 @@
+"""One keep-alive HTTP connection on aiohttp's public API: no retries, no pool, no redirects."""
+
+import asyncio
+import socket
+import time
+from collections.abc import Callable, Mapping
+from http import HTTPStatus
+from typing import Any
+
+import aiohttp
+from aiohttp.abc import AbstractResolver, ResolveResult
+from yarl import URL
+
+from comun.http import keep_alive
+from comun.http.body import BODY_LIMIT
+from comun.http.errors import ClientLimit, translate
+from comun.http.network import proxy_for, tls_context
+from comun.i18n.language import _
+
+HEADER_LIMIT = 128 << 10  # bytes of one header
+MOST_HEADERS = 512
+_BUFFER = 65_536  # bytes
+_NAME_KEPT = 10.0  # seconds until a name is resolved again, so that a failover is followed
+_ERRORS = (aiohttp.ClientError, OSError, ValueError)
+
+
+class Destination:
+    """State that all connections to one service share: DNS results, proxy, TLS context and keep-alive estimate."""
+
+    def __init__(self) -> None:
+        self.resolver = _SharedResolver()
+        self.keep_alive = keep_alive.KeepAlive()
+        self._routes: dict[tuple[str, str | None, int | None], Route] = {}
+
+    def route(self, url: URL) -> "Route":
+        """Return how a URL is reached. Raises ConfigurationError for a bad proxy or certificate variable."""
+        key = url.scheme, url.raw_host, url.port
+        if key not in self._routes:
+            self._routes[key] = Route(url)
+        return self._routes[key]
+
+
+class Route:
+    """The proxy and the TLS context for one origin."""
+
+    def __init__(self, url: URL) -> None:
+        proxy = proxy_for(url.scheme, url.raw_host or "", url.port or 0)
+        self.proxy = URL(proxy) if proxy else None
+        uses_tls = url.scheme == "https" or (self.proxy is not None and self.proxy.scheme == "https")
+        self.tls = tls_context() if uses_tls else None
+
+
+class Connection:
+    """At most one open connection, replaced when it broke or was idle for too long. One request at a time."""
+
+    def __init__(self, destination: Destination, limit: int = BODY_LIMIT) -> None:
+        self.limit = limit  # bytes of a body that are read
+        self.reached = False  # set when a request has a connection; the caller resets it
+        self._destination = destination
+        self._session: aiohttp.ClientSession | None = None
+        self._transport: asyncio.Transport | None = None
+        self._reused = False
+        self._used = 0.0  # monotonic seconds of the last response
+        self._sent = 0.0
+
+    async def exchange(
+        self, method: str, url: URL, headers: Mapping[str, str], body: str | None
+    ) -> tuple[aiohttp.ClientResponse, bytes]:
+        """Send one request; return the response and its raw body, cut one byte beyond the limit.
+
+        Raises HttpError or ConfigurationError. The caller sets the timeout.
+        """
+        route = self._destination.route(url)
+        await self._drop_if_stale()
+        self._session = self._session or self._open_session()
+        self._reused, self._sent = False, time.monotonic()
+        try:
+            async with self._session.request(
+                method, url, headers=headers, data=body, allow_redirects=False, proxy=route.proxy, ssl=route.tls or True
+            ) as response:
+                self._destination.keep_alive.record_response(time.monotonic() - self._sent)
+                parts, room = [], self.limit + 1
+                # Small reads: aiohttp buffers as much as a read asks for.
+                while room and (part := await response.content.read(min(room, _BUFFER))):
+                    parts.append(part)
+                    room -= len(part)
+                if not response.content.at_eof():
+                    response.close()
+        except TimeoutError:
+            raise
+        except _ERRORS as exc:
+            raise translate(exc, proxied=route.proxy is not None) from exc
+        self._used = time.monotonic()
+        if route.proxy is not None and response.status == HTTPStatus.PROXY_AUTHENTICATION_REQUIRED:
+            raise ClientLimit(_("el proxy responde {code}", code=response.status))
+        return response, b"".join(parts)
+
+    async def close(self) -> None:
+        """Close the connection; the next request opens another."""
+        session, self._session = self._session, None
+        if session is not None:
+            await session.close()
+
+    async def _drop_if_stale(self) -> None:
+        idle = time.monotonic() - self._used
+        if self._session is None or idle <= keep_alive.SHORTEST:
+            return
+        for _turn in range(2):  # a busy event loop has yet to read the server's FIN
+            await asyncio.sleep(0)
+        if self._transport is not None and not self._transport.is_closing():
+            self._destination.keep_alive.record_open(idle)
+            if time.monotonic() - self._used > self._destination.keep_alive.limit:
+                await self.close()
+
+    def _open_session(self) -> aiohttp.ClientSession:
+        connector = _Connector(
+            self._on_connected,
+            limit=1,
+            resolver=self._destination.resolver,
+            use_dns_cache=False,
+            keepalive_timeout=2 * keep_alive.LONGEST,  # kept beyond its use, to see whether the server keeps it
+        )
+        return aiohttp.ClientSession(
+            connector=connector,
+            cookie_jar=aiohttp.DummyCookieJar(),
+            timeout=aiohttp.ClientTimeout(total=None),
+            auto_decompress=False,
+            read_bufsize=_BUFFER,
+            max_line_size=HEADER_LIMIT,
+            max_field_size=HEADER_LIMIT,
+            max_headers=MOST_HEADERS,
+            middlewares=(self._without_retry,),
+        )
+
+    def _on_connected(self, transport: asyncio.Transport | None) -> None:
+        self.reached, self._reused, self._transport = True, transport is self._transport, transport
+
+    async def _without_retry(
+        self, request: aiohttp.ClientRequest, send: aiohttp.ClientHandlerType
+    ) -> aiohttp.ClientResponse:
+        """Replace the errors after which aiohttp would repeat a request that no record knows of."""
+        try:
+            return await send(request)
+        except aiohttp.ClientConnectorError:
+            raise
+        except (aiohttp.ClientConnectionError, ConnectionError) as exc:
+            idle, elapsed = self._sent - self._used, time.monotonic() - self._sent
+            if self._reused and self._destination.keep_alive.record_close(idle, elapsed):
+                raise ClientLimit(_("reutilizó una conexión inactiva justo cuando el servicio la cerraba")) from exc
+            raise translate(exc) from exc
+
+
+class _Connector(aiohttp.TCPConnector):
+    """Reports the connection of each request. A TraceConfig would too, at a higher CPU cost for each request."""
+
+    def __init__(self, on_connected: Callable[[asyncio.Transport | None], None], **options: Any) -> None:
+        super().__init__(**options)
+        self.on_connected = on_connected
+
+    async def connect(self, *args: Any, **kwargs: Any) -> Any:
+        connection = await super().connect(*args, **kwargs)
+        self.on_connected(connection.transport)
+        return connection
+
+
+class _SharedResolver(AbstractResolver):
+    """Resolves a name once for all connections.
+
+    Hundreds of lookups would queue for asyncio's few threads, and that wait would count against the service.
+    """
+
+    def __init__(self) -> None:
+        self._lookups: dict[tuple[str, int], asyncio.Task[list[ResolveResult]]] = {}
+        self._until = 0.0
+
+    async def resolve(
+        self, host: str, port: int = 0, family: socket.AddressFamily = socket.AF_INET
+    ) -> list[ResolveResult]:
+        if (now := time.monotonic()) >= self._until:
+            self._lookups, self._until = {}, now + _NAME_KEPT
+        lookup = self._lookups.get((host, port))
+        if lookup is None or (lookup.done() and _failed(lookup)):
+            lookup = asyncio.create_task(aiohttp.ThreadedResolver().resolve(host, port, family))
+            lookup.add_done_callback(_failed)  # retrieves the error even if every request has timed out
+            self._lookups[host, port] = lookup
+        return await asyncio.shield(lookup)
+
+    async def close(self) -> None:
+        """Release nothing: lookups end by themselves."""
+
+
+def _failed(lookup: "asyncio.Task[list[ResolveResult]]") -> bool:
+    return lookup.cancelled() or lookup.exception() is not None

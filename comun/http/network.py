@@ -1,0 +1,78 @@
+"""TLS trust and proxy selection, as the environment configures them, for every HTTP client that measures a system."""
+
+import ipaddress
+import ssl
+from contextlib import suppress
+from functools import lru_cache
+from pathlib import Path
+from urllib.parse import urlsplit
+
+from comun.config.settings import is_loopback, users_environment
+from comun.errors import ConfigurationError
+from comun.i18n.language import _
+from comun.reasons import reason
+
+_BUNDLES = ("SSL_CERT_FILE", "REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE")
+
+
+def tls_context() -> ssl.SSLContext:
+    """Return a context that trusts the system's authorities, certifi's and those that the environment names.
+
+    Raises ConfigurationError if a variable names a file without certificates.
+    """
+    environment = users_environment()
+    bundles = tuple((name, environment[name]) for name in _BUNDLES if environment.get(name))
+    return _context(bundles, environment.get("SSL_CERT_DIR", ""))
+
+
+@lru_cache(maxsize=4)  # loading the certificates takes tens of milliseconds
+def _context(bundles: tuple[tuple[str, str], ...], _directories: str) -> ssl.SSLContext:
+    """OpenSSL reads SSL_CERT_DIR itself; the argument only keys the cache."""
+    import certifi  # noqa: PLC0415 needed for HTTPS only
+
+    context = ssl.create_default_context()
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # on since Python 3.13; it rejects chains that browsers accept
+    context.set_alpn_protocols(["http/1.1"])
+    context.load_verify_locations(certifi.where())
+    for name, path in bundles:
+        try:
+            if Path(path).is_dir():
+                context.load_verify_locations(capath=path)
+            else:
+                context.load_verify_locations(path)
+        except OSError as exc:
+            message = _("{name}={path}: no se pueden leer certificados ({why})", name=name, path=path, why=reason(exc))
+            raise ConfigurationError(message) from None
+    return context
+
+
+def proxy_for(scheme: str, host: str, port: int) -> str | None:
+    """Return the URL of the proxy for a destination, or None to connect directly, as always to this machine.
+
+    Raises ConfigurationError if HTTP_PROXY or HTTPS_PROXY is not the URL of an HTTP proxy.
+    """
+    host = host.lower().rstrip(".")
+    if is_loopback(host) or host.endswith(".localhost") or host in ("0.0.0.0", "::"):  # noqa: S104 nothing is bound
+        return None
+    environment = users_environment()
+    name = f"{scheme}_proxy" if f"{scheme}_proxy" in environment else f"{scheme}_proxy".upper()
+    proxy = environment.get(name, "").strip()
+    exceptions = environment.get("no_proxy") or environment.get("NO_PROXY", "")
+    if not proxy or any(_matches(entry, host, port) for entry in exceptions.lower().replace(",", " ").split()):
+        return None
+    proxy = proxy if "://" in proxy else f"http://{proxy}"
+    with suppress(ValueError):
+        parts = urlsplit(proxy)
+        if parts.scheme in ("http", "https") and parts.hostname and parts.port != 0:
+            return proxy
+    # The value is not shown: it may hold a password.
+    raise ConfigurationError(_("{name}: debe ser la dirección de un proxy HTTP, como http://proxy:3128", name=name))
+
+
+def _matches(entry: str, host: str, port: int) -> bool:
+    """Match one entry of NO_PROXY: `*`, a domain with its subdomains, an address or a network, with optional port."""
+    entry = entry.removesuffix(f":{port}").strip("[]")
+    with suppress(ValueError):
+        return ipaddress.ip_address(host) in ipaddress.ip_network(entry, strict=False)
+    domain = entry.lstrip("*").strip(".")
+    return entry == "*" or host == domain or host.endswith(f".{domain}")

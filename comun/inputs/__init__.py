@@ -1,0 +1,1 @@
+"""Readers for users' input: text files, TOML, id lists and quantities."""

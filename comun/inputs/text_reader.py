@@ -1,0 +1,179 @@
+"""Reads text as editors, shells and databases write it: any common encoding, any line ending, within size limits.
+
+A byte order mark selects UTF-8, UTF-16 or UTF-32. Without one, a line is UTF-8 if it is valid UTF-8 and Windows-1252
+otherwise, so a log that two programs append to stays readable. docs/inputs.md lists the forms and the limits.
+"""
+
+import codecs
+import io
+import os
+import re
+import stat
+from collections.abc import Iterator
+from contextlib import suppress
+from itertools import islice
+from pathlib import Path
+from typing import IO
+
+from comun.errors import ConfigurationError
+from comun.i18n.figures import count
+from comun.i18n.language import _
+from comun.text import clean
+
+MIB = 1 << 20
+DOCUMENT_LIMIT = 4 * MIB  # bytes of a file that is read whole: an experiment file, a services file, a secret
+LIST_LIMIT = 256 * MIB  # bytes of a list whose entries stay in memory: ids, replay times
+ENTRY_LIMIT = 5_000_000  # lines of such a list
+LINE_LIMIT = 16 * MIB  # characters of one line
+
+_BLOCK = 1 << 16
+_SAMPLE = 256  # bytes that tell UTF-16 without a byte order mark
+_BOMS = (
+    (codecs.BOM_UTF8, "utf-8"),
+    (codecs.BOM_UTF32_LE, "utf-32-le"),  # before UTF-16, whose mark it starts with
+    (codecs.BOM_UTF32_BE, "utf-32-be"),
+    (codecs.BOM_UTF16_LE, "utf-16-le"),
+    (codecs.BOM_UTF16_BE, "utf-16-be"),
+)
+# Windows reads the five bytes that cp1252 leaves undefined as Latin-1; Python's codec refuses them.
+_CP1252 = "".join(bytes([byte]).decode("cp1252", "ignore") or chr(byte) for byte in range(256))
+_NOT_UTF8 = re.compile("[\udc80-\udcff]")
+_END_OF_FILE = "\x1a"  # `copy` on Windows appends it
+
+
+class UnreadableText(ConfigurationError):
+    """Raised when input is not text or exceeds a limit; the message names the input and the cause."""
+
+    def __init__(self, name: object, cause: str) -> None:
+        super().__init__(f"{clean(name)}: {cause}" if name else cause)
+        self.cause = cause
+
+
+def detect_encoding(head: bytes) -> tuple[str, int]:
+    """Return the codec of a text that starts with `head`, and the length of its byte order mark.
+
+    `utf-8` also stands for Windows-1252: see `decode_line`.
+    """
+    for mark, codec in _BOMS:
+        if head.startswith(mark):
+            return codec, len(mark)
+    even, odd = head[0:_SAMPLE:2], head[1:_SAMPLE:2]
+    for high, low, codec in ((odd, even, "utf-16-le"), (even, odd, "utf-16-be")):
+        if 2 * high.count(0) > len(high) and 8 * low.count(0) < len(low):
+            return codec, 0
+    return "utf-8", 0
+
+
+def decode_line(line: bytes) -> str:
+    """Decode bytes as UTF-8 or, failing that, as Windows-1252. Never raises."""
+    try:
+        return line.decode()
+    except UnicodeDecodeError:
+        return codecs.charmap_decode(line, "strict", _CP1252)[0]
+
+
+def decode(data: bytes, name: object = "") -> str:
+    r"""Return the text of bytes, with `\n` for every line ending. Raises UnreadableText."""
+    return "".join(_blocks(io.BytesIO(data), name, None))
+
+
+def read_text(path: Path | str, limit: int = DOCUMENT_LIMIT) -> str:
+    r"""Return a file's text, with `\n` for every line ending. Follows links and reads pipes.
+
+    Raises OSError, and UnreadableText for a binary file or one of more than `limit` bytes.
+    """
+    with Path(path).open("rb") as stream:
+        return "".join(_blocks(stream, path, limit))
+
+
+def read_lines(path: Path | str, limit: int | None = LIST_LIMIT) -> Iterator[str]:
+    """Yield a file's lines as `stream_lines` does. Follows links and reads pipes. Also raises OSError."""
+    with Path(path).open("rb") as stream:
+        yield from stream_lines(stream, path, limit)
+
+
+def stream_lines(
+    stream: IO[bytes], name: object, limit: int | None = LIST_LIMIT, *, allow_nul: bool = False
+) -> Iterator[str]:
+    """Yield the lines of a binary stream without their endings, blank ones included, in constant memory.
+
+    Raises UnreadableText for binary data, a line over LINE_LIMIT, or more than `limit` bytes (None: any size).
+    `allow_nul` is for logs, in which a crash or a rotation in place leaves null bytes.
+    """
+    for block in _blocks(stream, name, limit, allow_nul=allow_nul):
+        yield from block.removesuffix("\n").split("\n")
+
+
+def list_lines(stream: IO[bytes], name: object) -> list[str]:
+    """Return all lines of a list. Raises UnreadableText as `stream_lines` does, and for more than ENTRY_LIMIT lines."""
+    lines = list(islice(stream_lines(stream, name), ENTRY_LIMIT + 1))
+    if len(lines) > ENTRY_LIMIT:
+        raise UnreadableText(name, _("supera el límite de {n} líneas", n=count(ENTRY_LIMIT)))
+    return lines
+
+
+def _blocks(stream: IO[bytes], name: object, limit: int | None, *, allow_nul: bool = False) -> Iterator[str]:
+    """Yield the text in runs of whole lines; only the last run may lack its line ending."""
+    pending: list[str] = []  # pieces of the line that has not ended yet
+    length, number = 0, 1  # of that line
+    for text in _decoded(stream, name, limit):
+        if not allow_nul and (nul := text.find("\0")) >= 0:
+            cause = _("no es texto: la línea {line} contiene un byte nulo", line=number + text.count("\n", 0, nul))
+            raise UnreadableText(name, cause)
+        if length + len(text.partition("\n")[0]) > LINE_LIMIT:
+            cause = _("la línea {line} supera el límite de {size}", line=number, size=_size(LINE_LIMIT))
+            raise UnreadableText(name, cause)
+        whole, ending, rest = text.rpartition("\n")
+        if ending:
+            yield _repaired("".join([*pending, whole, ending]))
+            pending, length, number = [], 0, number + text.count("\n")
+        pending.append(rest)
+        length += len(rest)
+    if last := _repaired("".join(pending).removesuffix(_END_OF_FILE)):
+        yield last
+
+
+def _decoded(stream: IO[bytes], name: object, limit: int | None) -> Iterator[str]:
+    """Yield the text in pieces of any length; bytes that are not UTF-8 become lone surrogates."""
+    chunks = _chunks(stream, name, limit)
+    head = b""
+    while len(head) < _SAMPLE and (chunk := next(chunks, b"")):
+        head += chunk
+    codec, mark = detect_encoding(head)
+    characters = codecs.getincrementaldecoder(codec)("surrogateescape" if codec == "utf-8" else "strict")
+    decoder = io.IncrementalNewlineDecoder(characters, translate=True)
+    try:
+        yield decoder.decode(head[mark:])
+        for chunk in chunks:
+            yield decoder.decode(chunk)
+        yield decoder.decode(b"", final=True)
+    except UnicodeDecodeError as exc:
+        cause = _("empieza como {encoding}, pero está cortado o mezcla codificaciones", encoding=codec[:6].upper())
+        raise UnreadableText(name, cause) from exc
+
+
+def _chunks(stream: IO[bytes], name: object, limit: int | None) -> Iterator[bytes]:
+    """Yield the bytes. A regular file over the limit is refused before it is read, a pipe when it passes the limit."""
+    known = total = 0
+    with suppress(OSError, AttributeError):  # not backed by a file
+        status = os.fstat(stream.fileno())
+        known = status.st_size - stream.tell() if stat.S_ISREG(status.st_mode) else 0
+    while chunk := stream.read(_BLOCK):
+        total += len(chunk)
+        if limit is not None and max(known, total) > limit:
+            raise UnreadableText(name, _("supera el límite de {size}", size=_size(limit)))
+        yield chunk
+
+
+def _repaired(text: str) -> str:
+    """Decode non-UTF-8 lines as Windows-1252, and drop the byte order marks that joining files leaves."""
+    if text.isascii():
+        return text
+    text = text.removeprefix("\ufeff").replace("\n\ufeff", "\n")
+    if not _NOT_UTF8.search(text):
+        return text
+    return "\n".join(map(decode_line, text.encode(errors="surrogateescape").split(b"\n")))
+
+
+def _size(limit: int) -> str:
+    return f"{limit // MIB} MiB" if limit % MIB == 0 else f"{limit} B"

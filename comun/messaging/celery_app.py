@@ -1,0 +1,250 @@
+"""The suite's Celery application: its options, its consumer, and dead letters for messages that cannot be run."""
+
+import logging
+import os
+import sys
+import threading
+from functools import partial
+from typing import Any
+
+import celery
+import kombu
+from billiard import pool as prefork
+from celery import Celery, Task, signals
+from celery.exceptions import TimeLimitExceeded, WorkerShutdown
+from celery.utils.imports import import_from_cwd
+from celery.utils.nodenames import NODENAME_DEFAULT, default_nodename, nodename, nodesplit
+from celery.worker import state
+from celery.worker.consumer import Consumer
+from celery.worker.control import Panel
+from celery.worker.request import Request
+from kombu.asynchronous import get_event_loop
+
+from comun import store
+from comun.config.settings import Settings, shut_out_others
+from comun.errors import ConfigurationError, MalformedMessage
+from comun.i18n.language import _
+from comun.log_lines import JsonLines, keep_clean
+from comun.messages import Route
+from comun.messaging import queues, remote_control
+from comun.messaging.dead_letters import DeadLetters
+from comun.messaging.envelope import ENTRY, REFUSED
+from comun.messaging.queues import Queues
+from comun.store import entries
+from comun.store import requirements as store_requirements
+from comun.store.retry import Loop, insist
+
+log = logging.getLogger(__name__)
+# Tenths of a second that a child of the pool `prefork` waits at its end until its parent has read its results. One that
+# is told to stop reads none any more: it would be 30 s.
+prefork.GUARANTEE_MESSAGE_CONSUMPTION_RETRY_LIMIT = 10
+
+SERIES = "5.7."  # of Celery and kombu: the private names in docs/architecture.md are tested with this one
+KEPT = 20.0  # seconds between two renewals of unacknowledged messages: a third of the visibility timeout
+BAD_CONFIGURATION = 64  # exit code, as in `experimento.exits`
+SUITE_TASKS = frozenset(route.task for route in Route)
+CELERY_OPTIONS: dict[str, Any] = {
+    # JSON only: a pickle is never opened, it goes to the dead letters.
+    "task_serializer": "json",
+    "accept_content": ["json"],
+    "task_routes": {route.task: {"queue": route.queue} for route in Route},
+    # A message is acknowledged after its work, so a killed worker's messages come back.
+    "task_acks_late": True,
+    "task_reject_on_worker_lost": True,
+    # 2 or more, with remote control on: with both off kombu 5.7 hangs for ever after a broker restart.
+    "worker_prefetch_multiplier": 2,
+    "broker_connection_retry": True,
+    "broker_connection_retry_on_startup": True,
+    "broker_connection_max_retries": None,  # never give up
+    "broker_channel_error_retry": True,  # nor on a broker that refuses writes for now, its disk being full
+    "worker_consumer": "comun.messaging.celery_app:SuiteConsumer",
+    "worker_proc_alive_timeout": 60,  # a spawned child imports the launcher, which can take longer than Celery's 4 s
+    "worker_redirect_stdouts": False,
+}
+
+
+class SuiteConsumer(Consumer):
+    """Celery's consumer, except that what it would drop becomes a dead letter and it reconnects within 2 s."""
+
+    _keeper: Loop | None = None
+
+    def ensure_connected(self, conn: Any) -> Any:
+        """Connect, trying again every 0.5 to 2 seconds (kombu's own pace grows to 30 s)."""
+        conn.ensure_connection = partial(conn.ensure_connection, interval_start=0.5, interval_step=0.5, interval_max=2)
+        connected = super().ensure_connected(conn)
+        if not self.restart_count:
+            try:
+                insist(lambda: store_requirements.check(self.app.settings))
+            except ConfigurationError as exc:
+                log.critical(_("Configuración: {why}", why=exc))
+                raise WorkerShutdown(BAD_CONFIGURATION) from None
+        # Before the first heartbeat does it: with a key of the wrong type in its way a worker would never get there.
+        insist(lambda: entries.put_right(self.app.store))
+        return connected
+
+    def create_task_handler(self, *args: Any) -> Any:
+        """Turn on validation in the channel that carries tasks; Celery calls this once for each connection."""
+        self._held = self.task_consumer.channel.carry_tasks(self.task_consumer)
+        self._keeper = self._keeper or Loop("keeper", self._keep, lambda: KEPT).start()
+        return super().create_task_handler(*args)
+
+    def _keep(self) -> None:
+        keep_in_work(self.app.queues, *self._held)
+
+    def on_unknown_task(self, body: Any, message: Any, exc: Exception) -> None:
+        """Keep the message as a dead letter. One that the transport refused arrives here too, with its reason."""
+        if letter := message.headers.get(REFUSED):
+            self.app.bury(**letter)
+            message.ack()
+            for request in tuple(state.reserved_requests):  # if Celery's tracer raised, the task still counts as active
+                if request.message.delivery_tag == message.delivery_tag:
+                    state.task_ready(request)
+            signals.task_rejected.send(sender=self, message=message, exc=letter["exc"])
+            return
+        name = message.headers["task"]
+        unknown = MalformedMessage(_("tarea desconocida: {task}", task=repr(name[:64])))
+        self.app.bury(unknown, **_letter(message, name, message.headers["id"]))
+        super().on_unknown_task(body, message, exc)
+
+    def on_invalid_task(self, body: Any, message: Any, exc: Exception) -> None:
+        """Have a message refused whose headers Celery finds invalid."""
+        raise exc
+
+
+class SuiteRequest(Request):
+    """Celery's request. A task that is killed at its time limit cannot write its own dead letter."""
+
+    def on_timeout(self, soft: bool, timeout: float) -> None:
+        if not soft:
+            self.app.bury(TimeLimitExceeded(timeout), **_letter(self.message, self.type, self.id))
+        super().on_timeout(soft, timeout)
+
+
+class SuiteTask(Task):
+    """A task whose final failure is kept as a dead letter."""
+
+    Request = SuiteRequest
+
+    def on_failure(self, exc: Exception, task_id: str, args: Any, kwargs: Any, einfo: Any) -> None:
+        """Keep the message with the reason, unless the task lists the error in `throws` or was run locally."""
+        if ENTRY in (self.request.properties or ()) and not isinstance(exc, tuple(self.throws)):
+            self.app.bury(exc, **_letter(self.request, self.name, task_id))
+
+
+class SuiteCelery(Celery):
+    """Celery's application with the suite's configuration; it keeps what its workers cannot handle."""
+
+    def __init__(self, settings: Settings, name: str) -> None:
+        """`name` is also its default queue. Nothing connects yet. Exits with another series of Celery or kombu."""
+        for library in (celery, kombu):
+            if not library.__version__.startswith(SERIES):
+                text = _("Hace falta {name} {series}x y hay {found}. Se arregla con: pip install -r requirements.txt")
+                raise SystemExit(text.format(name=library.__name__, series=SERIES, found=library.__version__))
+        shut_out_others()
+        keep_clean()
+        super().__init__(name, task_cls=SuiteTask, set_as_current=False)
+        self.conf.update(CELERY_OPTIONS | queues.celery_options(settings.broker_url), task_default_queue=name)
+        signals.worker_shutting_down.connect(_wake)
+        if settings.log_format == "json":
+            _have_workers_log(JsonLines(name))
+        self.settings = settings
+        self.store = store.connect(settings.store)
+        self.queues = queues.connect(settings.broker_url, self.store)
+
+    @property
+    def store_url(self) -> str:
+        """The store's address in Celery's spelling, for use as `result_backend`."""
+        return self.settings.store.replace("unix://", "redis+socket://").replace("?db=", "?virtual_host=")
+
+    def has_user_tasks(self) -> bool:
+        """Tell whether any task is registered besides the suite's and Celery's own."""
+        return any(name not in SUITE_TASKS and not name.startswith("celery.") for name in self.tasks)
+
+    def Worker(self, *, hostname: str | None = None, **options: Any) -> Any:
+        """Make a worker as Celery does, but called by its role and process unless it is given a name.
+
+        Celery calls all of them by the machine alone, and warns of each whenever it asks who is there. Mingle and
+        gossip stay off: the suite does not need them, and their messages are not validated.
+        """
+        name, host = nodesplit(default_nodename(hostname))
+        name = f"{self.main}-{os.getpid()}" if name == NODENAME_DEFAULT else name
+        options |= {"hostname": nodename(name, host), "without_mingle": True, "without_gossip": True}
+        worker = self.subclass_with_self("celery.apps.worker:Worker")(**options)
+        remote_control.restrict(Panel, control=self.settings.worker_control)
+        if options.get("quiet"):
+            _omit_task_lines(keep_users=self.has_user_tasks())
+        return worker
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """Pickle by reference, like a function: a spawned pool child imports the launcher, and so has every task."""
+        places = [
+            (module_name, name)
+            for module_name, module in tuple(sys.modules.items())
+            for name, value in tuple(getattr(module, "__dict__", {}).items())
+            if value is self
+        ]
+        if not places:
+            return type(self), (self.settings, self.main)
+        # The transport options can hold a class that cannot be pickled; the launcher sets them again.
+        changes = {key: value for key, value in self.conf.changes.items() if key != "broker_transport_options"}
+        return _import_app, (places, changes)
+
+    def bury(self, exc: Exception, **letter: Any) -> None:
+        """Put an entry of a queue among the dead letters, waiting for the store if need be."""
+        letter["reason"] = f"{type(exc).__name__}: {exc}"
+        log.warning("dead_letter queue=%(queue)s task=%(task)s reason=%(reason)s", letter)
+        insist(lambda: DeadLetters(self.store).bury(**letter))
+
+
+def keep_in_work(queues: Queues, *held: str) -> None:
+    """Renew the visibility timeout of running tasks and of other `held` delivery tags, such as those of ETA tasks."""
+    if tags := [*held, *(request.message.delivery_tag for request in tuple(state.reserved_requests))]:
+        queues.keep(tags)
+
+
+def _letter(delivered: Any, task: str, message_id: str) -> dict[str, Any]:
+    """Return the fields of a dead letter for a kombu message or a task's request."""
+    entry, length = delivered.properties.get(ENTRY, (b"", 0))
+    queue = delivered.delivery_info["routing_key"]
+    return {"queue": queue, "task": task, "message_id": message_id, "entry": entry, "length": length}
+
+
+def _import_app(places: list[tuple[str, str]], changes: dict[str, Any]) -> SuiteCelery:
+    """Import each module that holds the application (any of them may add tasks), and apply the parent's settings."""
+    apps: list[Any] = [getattr(import_from_cwd(module), name, None) for module, name in places]
+    app: SuiteCelery = next(filter(None, apps))
+    app.conf.update(changes)
+    return app
+
+
+def _omit_task_lines(*, keep_users: bool) -> None:
+    """Drop Celery's "received" and "succeeded" lines. By level, which is cheaper, unless a user's tasks keep theirs."""
+    for logger in map(logging.getLogger, ("celery.worker.strategy", "celery.app.trace")):
+        if keep_users:
+            logger.addFilter(_is_shown)
+        else:
+            logger.setLevel(logging.WARNING)
+
+
+def _is_shown(record: logging.LogRecord) -> bool:
+    return record.levelno > logging.INFO or getattr(record, "data", {}).get("name") not in SUITE_TASKS
+
+
+def _wake(**_: Any) -> None:
+    """Let a worker that is told to stop look at once: its loop waits up to a second for the next message.
+
+    From another thread, because the loop's own is in a signal handler here and may hold the lock that this takes.
+    """
+    if loop := get_event_loop():
+        threading.Thread(target=loop.call_soon, args=(bool,), daemon=True).start()
+
+
+def _have_workers_log(formatter: logging.Formatter) -> None:
+    """Give the loggers that Celery sets up when a worker starts another format."""
+
+    def change(logger: logging.Logger, **_: Any) -> None:
+        for handler in logger.handlers:
+            handler.setFormatter(formatter)
+
+    for ready in (signals.after_setup_logger, signals.after_setup_task_logger):
+        ready.connect(change, weak=False)

@@ -1,0 +1,243 @@
+"""The envelope of a Celery message (protocol 2): written as Celery does, and validated before kombu sees it.
+
+kombu and Celery trust every entry of a queue, and a malformed one can stop a worker. Each field that they interpret is
+therefore checked here; any other header or property is passed on unchanged.
+"""
+
+import base64
+import bz2
+import json
+import lzma
+import zlib
+from datetime import MAXYEAR, MINYEAR, datetime
+from itertools import chain
+from typing import Any
+
+import orjson
+from kombu.compression import decompress
+from kombu.utils.json import loads
+
+from comun.errors import MalformedMessage
+from comun.i18n.language import N_, _
+from comun.messages import QUEUES, Route
+
+REFUSED = "suite_refused"  # the task of a message that only carries a refused entry, and the header with its letter
+ENTRY = "suite_entry"  # the property with the start of the original entry and its length, for a dead letter
+TASKS = {queue: {route.task for route in Route if route.queue == queue} for queue in QUEUES}
+Payload = dict[str, Any]  # a message as kombu's channels pass it on
+# kombu and Celery decode no body of this type: what was read once goes as it is to the pool, and to the task.
+AS_IT_IS = {"content-type": "application/data", "content-encoding": "binary"}
+LONGEST_ID = 255  # characters
+LARGEST = 8_000_000  # bytes of an entry, and of a decompressed body
+ENTRY_KEPT = 65_536  # bytes of an entry in a dead letter; a longer one is cut and cannot be replayed
+DEEPEST = 200  # levels of nesting. At about 600 Celery cannot pickle a message for its pool, and the worker exits
+NO_MESSAGE, NO_BODY = N_("no es un mensaje: {kind}"), N_("el cuerpo no es JSON: {kind}")
+NO_BASE64, NOT_COMPRESSED = N_("el cuerpo no es base64"), N_("el cuerpo no se puede descomprimir: {kind}")
+WHOLE, OPTIONS = N_("mensaje"), N_("opciones")  # what a field is one of
+_NESTING = frozenset((dict, list))
+_DECOMPRESSORS: dict[str, Any] = {
+    "application/x-gzip": zlib.decompressobj,
+    "application/x-bz2": bz2.BZ2Decompressor,
+    "application/x-lzma": lzma.LZMADecompressor,
+}
+
+
+def is_name(text: str) -> bool:
+    return 0 < len(text) <= LONGEST_ID and text.isprintable()
+
+
+def _is_time(text: str) -> bool:
+    try:
+        return MINYEAR < datetime.fromisoformat(text).year < MAXYEAR  # else a change of time zone can overflow
+    except ValueError:
+        return False
+
+
+def _are_limits(limits: list[Any]) -> bool:
+    return len(limits) == 2 and all(s is None or (type(s) in (int, float) and 0 <= s < 2**31) for s in limits)
+
+
+# The values allowed for each type: `...` for any, a container, a predicate or, of an object, its fields.
+Kinds = dict[Any, Any]
+Fields = dict[str, Kinds]  # a missing field counts as None
+NONE = type(None)
+TEXT: Kinds = {str: ...}
+ZERO: Kinds = {int: (0,), NONE: ...}  # a released name
+TEXT_OR_NONE: Kinds = {str: ..., NONE: ...}
+FLAG: Kinds = {bool: ..., NONE: ...}
+NUMBER: Kinds = {int: range(256), NONE: ...}
+COUNT: Kinds = {int: range(2**31), NONE: ...}
+TIME: Kinds = {str: _is_time, NONE: ...}
+NOTHING: Kinds = {NONE: ...}
+
+PROPERTIES: Fields = {
+    "body_encoding": {str: ("base64",)},
+    "correlation_id": TEXT_OR_NONE,
+    "delivery_info": {dict: {"exchange": TEXT, "routing_key": TEXT}},
+    "delivery_mode": NUMBER,
+    "delivery_tag": {str: is_name},
+    "priority": NUMBER,
+    "reply_to": TEXT_OR_NONE,
+}
+# https://docs.celeryq.dev/en/stable/internals/protocol.html
+HEADERS: Fields = {
+    "task": TEXT,
+    "id": {str: is_name},
+    **dict.fromkeys(("argsrepr", "kwargsrepr", "lang", "origin", "shadow", "compression"), TEXT_OR_NONE),
+    **dict.fromkeys(("group", "parent_id", "root_id"), TEXT_OR_NONE),
+    **dict.fromkeys(("group_index", "replaced_task_nesting", "retries"), COUNT),
+    "eta": TIME,
+    "expires": TIME,
+    "ignore_result": FLAG,
+    "stamped_headers": {list: lambda names: all(type(name) is str for name in names), NONE: ...},
+    "stamps": {dict: ..., NONE: ...},
+    "timelimit": {list: _are_limits, NONE: ...},
+    # Celery copies headers onto the task's request, where these would replace a method.
+    **dict.fromkeys(("get", "update", "as_execution_options", REFUSED), NOTHING),
+}
+ENVELOPE: Fields = {
+    "body": TEXT,
+    "content-type": {str: ("application/json",)},
+    "content-encoding": {str: ("utf-8", "UTF-8", "utf8")},
+    "properties": {dict: PROPERTIES},
+    "headers": {dict: HEADERS},
+}
+SIGNATURE: Fields = {"task": TEXT, "args": {list: ...}, "kwargs": {dict: ...}, "options": {dict: ...}}
+SIGNATURES: Kinds = {list: lambda found: all(check_fields(OPTIONS, each, SIGNATURE) for each in found), NONE: ...}
+EMBEDDED: Fields = {
+    **dict.fromkeys(("callbacks", "chain", "errbacks"), SIGNATURES),
+    "chord": {dict: SIGNATURE, NONE: ...},
+}
+
+
+def wrap(route: Route, message_id: str, *args: object, headers: dict[str, Any] | None = None) -> bytes:
+    """Write the message that calls a task, as Celery's publisher leaves it in the task's queue."""
+    return enclose(route, message_id, orjson.dumps([args, {}, {}]), headers)
+
+
+def enclose(route: Route, message_id: str, body: bytes, headers: dict[str, Any] | None = None) -> bytes:
+    """Write the same of a body that is JSON already: arguments, named arguments and options."""
+    return orjson.dumps(
+        {
+            "body": base64.b64encode(body).decode(),
+            "content-type": "application/json",
+            "content-encoding": "utf-8",
+            "headers": headers or task_headers(route, message_id),
+            "properties": {
+                "body_encoding": "base64",
+                "correlation_id": message_id,
+                "delivery_info": {"exchange": "", "routing_key": route.queue},
+                "delivery_mode": 2,
+                "delivery_tag": message_id,
+                "priority": 0,
+            },
+        },
+        default=str,  # for headers that a signal handler added
+    )
+
+
+def task_headers(route: Route, message_id: str) -> dict[str, Any]:
+    """Return the headers of one of the suite's messages. Without `argsrepr` Celery would format the whole batch."""
+    ids = {"id": message_id, "root_id": message_id, "parent_id": None}
+    return {"lang": "py", "task": route.task, **ids, "retries": 0, "eta": None, "argsrepr": "(…)", "kwargsrepr": "{}"}
+
+
+def unwrap(raw: bytes, queue: str, tag: str) -> Payload:
+    """Validate an entry of a queue and return its message, with the body decoded. Raises MalformedMessage.
+
+    `tag` is the name under which the entry is recorded as taken.
+    """
+    if not queue:
+        raise MalformedMessage(_("no es un mensaje que un trabajador tomara de una cola"))
+    wrong = NO_MESSAGE
+    try:
+        entry = check_fields(WHOLE, _decode(raw), ENVELOPE)
+        wrong = NO_BASE64
+        text = base64.b64decode(entry["body"], validate=True)
+        wrong = NOT_COMPRESSED
+        if compression := entry["headers"].pop("compression", None):
+            text = _decompress(text, compression)
+        wrong = NO_BODY
+        body = _decode(text)
+    except MalformedMessage:
+        raise
+    except Exception as exc:  # each decompressor and each of kombu's JSON types has its own errors
+        raise MalformedMessage(_(wrong, kind=type(exc).__name__)) from exc
+    if not isinstance(body, list) or len(body) != 3 or [type(part) for part in body[:2]] != [list, dict]:
+        raise MalformedMessage(_("el cuerpo no es [argumentos, argumentos con nombre, opciones] como lo envía Celery"))
+    embedded = dict.fromkeys(EMBEDDED) | check_fields(OPTIONS, body[2] or {}, {})  # all four, or a header would fill in
+    if len(embedded) > len(EMBEDDED):
+        raise MalformedMessage(_("el cuerpo trae opciones desconocidas"))
+    body[2] = check_fields(OPTIONS, {name: value or None for name, value in embedded.items()}, EMBEDDED)
+    redelivered = entry["properties"]["delivery_info"].get("redelivered") is True
+    properties = entry["properties"] | _delivery(queue, tag, redelivered) | {ENTRY: (raw[:ENTRY_KEPT], len(raw))}
+    del properties["body_encoding"]
+    return {"headers": entry["headers"], "properties": properties, "body": body, **AS_IT_IS}
+
+
+def refused(raw: bytes, queue: str, tag: str, exc: Exception, length: int) -> Payload:
+    """Make the message that brings a refused entry to where it is kept: for a task that nobody has, with its letter.
+
+    The letter (see `DeadLetters.bury`) has what is legible of the entry's task and id.
+    """
+    try:
+        headers = json.loads(raw)["headers"]
+        task, message_id = (text if isinstance(text := headers.get(name), str) else "" for name in ("task", "id"))
+    except (ValueError, LookupError, TypeError, AttributeError, RecursionError):
+        task = message_id = ""
+    letter = {"exc": exc, "queue": queue, "task": task, "message_id": message_id, "entry": raw, "length": length}
+    headers = {"task": REFUSED, REFUSED: letter}
+    return {"headers": headers, "properties": _delivery(queue, tag), "body": None, **AS_IT_IS}
+
+
+def _delivery(queue: str, tag: str, redelivered: bool = False) -> dict[str, Any]:
+    """Name the queue that the message really came from: a retry is sent there."""
+    return {"delivery_tag": tag, "delivery_info": {"exchange": "", "routing_key": queue, "redelivered": redelivered}}
+
+
+def _decompress(body: bytes, compression: str) -> bytes:
+    """Decompress at most LARGEST bytes; kombu sets no limit."""
+    if compression not in _DECOMPRESSORS:  # an optional library's, or one that the user registered
+        return bytes(decompress(body, compression))  # type: ignore[no-untyped-call]
+    text: bytes = _DECOMPRESSORS[compression]().decompress(body, LARGEST + 1)
+    if len(text) > LARGEST:
+        raise MalformedMessage(_("el cuerpo descomprimido pasa de {n} bytes", n=LARGEST))
+    return text
+
+
+def _decode(text: bytes) -> Any:
+    """Decode JSON with kombu's types (datetime, Decimal, UUID, bytes), and limit its depth."""
+    value = loads(text)  # type: ignore[no-untyped-call]
+    if text.count(b"[") + text.count(b"{") <= DEEPEST:
+        return value
+    level = [value]
+    for _down in range(DEEPEST + 1):
+        if _NESTING.isdisjoint(map(type, level)):
+            return value
+        nested = (each.values() if type(each) is dict else each for each in level if type(each) in _NESTING)
+        level = list(chain.from_iterable(nested))
+    raise MalformedMessage(_("el cuerpo anida más de {n} niveles", n=DEEPEST))
+
+
+def check_fields(name: str, found: object, fields: Fields) -> dict[str, Any]:
+    """Return an object whose fields have allowed values. Raises MalformedMessage, which names the field."""
+    if not isinstance(found, dict):
+        raise MalformedMessage(
+            _("no es un mensaje de Celery: {name} no es un objeto sino {shown}", name=_(name), shown=_shown(found))
+        )
+    for field, allowed in fields.items():
+        value = found.get(field)
+        values = allowed.get(type(value), ())
+        if values is ...:
+            continue
+        if isinstance(values, dict):
+            check_fields(field, value, values)
+        elif not (values(value) if callable(values) else value in values):
+            text = _("no es un mensaje de Celery: {name} con {field} inválido: {shown}")
+            raise MalformedMessage(text.format(name=_(name), field=field, shown=_shown(value)))
+    return found
+
+
+def _shown(value: object) -> str:
+    """Show the beginning of a value; one of any depth or length may stand here."""
+    return repr(value[:64]) if isinstance(value, str) else type(value).__name__

@@ -1,0 +1,1 @@
+"""Statistics shared by the panel and the run reports."""

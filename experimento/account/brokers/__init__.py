@@ -1,0 +1,1 @@
+"""Access to another application's broker."""

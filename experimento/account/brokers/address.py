@@ -1,0 +1,145 @@
+"""An application's broker address and settings, translated into kombu connections."""
+
+import json
+import re
+import ssl
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+from typing import Any
+from urllib.parse import parse_qsl, urlencode
+
+from kombu.connection import Connection
+from kombu.transport.redis import SentinelChannel
+from kombu.utils.url import parse_ssl_cert_reqs
+from redis.connection import URL_QUERY_ARGUMENT_PARSERS
+
+from comun.errors import ConfigurationError
+from comun.i18n.language import _
+
+REDIS = ("redis://", "rediss://", "unix://", "redis+socket://", "socket://", "sentinel://")
+RABBITMQ = ("amqp://", "amqps://", "pyamqp://", "librabbitmq://")
+_TLS_FILES = ("ca_certs", "certfile", "keyfile")  # Redis spells them with the prefix `ssl_`
+_ALIASES = {"unix": "redis+socket", "socket": "redis+socket", "librabbitmq": "pyamqp"}
+_KOMBU_QUERY = ("virtual_host", "userid", "password", "login_method", "credential_provider")
+_REDIS_PY_QUERY = {"username": "userid", "db": "virtual_host"}  # redis-py's name → kombu's
+# Tuning of the application's own client.
+_IGNORED_QUERY = {*URL_QUERY_ARGUMENT_PARSERS, "heartbeat", "connect_timeout", "decode_responses", "encoding"}
+_DEFAULT_MASTER = "mymaster"
+
+
+@dataclass(frozen=True, slots=True)
+class BrokerAddress:
+    """Celery's `broker_url`, `broker_transport_options` and `broker_use_ssl`."""
+
+    url: str = field(repr=False)
+    options: Mapping[str, Any] = field(default_factory=dict, repr=False)
+    tls: Mapping[str, Any] | bool = False
+
+    @property
+    def is_redis(self) -> bool:
+        return self.url.lower().startswith(REDIS)
+
+    @property
+    def is_rabbitmq(self) -> bool:
+        return self.url.lower().startswith(RABBITMQ)
+
+    def within(self, folder: Path) -> "BrokerAddress":
+        """Return the address with the certificate paths of `tls` counted from a folder."""
+        if isinstance(self.tls, bool):
+            return self
+        paths = {name: value for name, value in self.tls.items() if name.removeprefix("ssl_") in _TLS_FILES}
+        return replace(self, tls={**self.tls, **{name: str(folder / str(path)) for name, path in paths.items()}})
+
+    def connections(self, timeout: float) -> list[Connection]:
+        """Return one unopened connection for each server of a failover list; a list of sentinels is one server.
+
+        `timeout` (seconds) bounds connecting and each reply. Raises ConfigurationError, which never quotes the address.
+        """
+        urls = [url.strip() for url in self.url.split(";") if url.strip()]
+        try:
+            if not (self.is_redis or self.is_rabbitmq):
+                return [self._connection([url], dict(self.options), self.tls, timeout) for url in urls]
+            if self.url.startswith("sentinel://"):
+                return [self._translated([single for url in urls for single in _one_per_host(url)], timeout)]
+            return [self._translated([url], timeout) for url in urls]
+        except (ValueError, TypeError, LookupError, ImportError):
+            raise ConfigurationError(
+                _(
+                    "kombu no entiende la dirección del broker; en la contraseña, los signos % / # ? @ ; se escriben "
+                    "%25 %2F %23 %3F %40 %3B"
+                )
+            ) from None
+
+    def _translated(self, urls: list[str], timeout: float) -> Connection:
+        """Sort the query of an address into what kombu parses itself, transport options and TLS settings."""
+        options = dict(self.options)
+        tls = dict(self.tls) if isinstance(self.tls, Mapping) else {}
+        cleaned = []
+        for url in urls:
+            scheme, _slashes, rest = url.partition("://")
+            location, _mark, query = rest.partition("?")
+            if "@" in query.partition("=")[0] or "#" in location:
+                raise ValueError("unencoded password")
+            kept = {}
+            for name, value in parse_qsl(query):
+                if name.startswith("ssl_"):
+                    tls[name] = value
+                elif name in ("sentinel_username", "sentinel_password"):  # the suite's own spelling
+                    options["sentinel_kwargs"] = {name.partition("_")[2]: value, **options.get("sentinel_kwargs", {})}
+                elif name in _KOMBU_QUERY or (self.is_redis and name in _REDIS_PY_QUERY):
+                    kept[_REDIS_PY_QUERY.get(name, name)] = value
+                elif name in ("primary", *SentinelChannel.from_transport_options) and name not in _IGNORED_QUERY:
+                    options.setdefault("master_name" if name == "primary" else name, _option(name, value))
+                elif name not in _IGNORED_QUERY:
+                    raise ConfigurationError(_("la dirección del broker tiene una opción que kombu no conoce"))
+            scheme = _ALIASES.get(scheme.lower(), scheme.lower())
+            if scheme in ("redis", "rediss") and "virtual_host" in kept:  # kombu takes it from the path alone
+                location = f"{location.partition('/')[0]}/{kept.pop('virtual_host')}"
+            cleaned.append(f"{scheme}://{location}" + (f"?{urlencode(kept)}" if kept else ""))
+        timeouts = ("socket_timeout", "socket_connect_timeout") if self.is_redis else ("read_timeout", "write_timeout")
+        options |= dict.fromkeys(timeouts, timeout)
+        if self.url.startswith("sentinel://"):
+            options.setdefault("master_name", _DEFAULT_MASTER)
+            options["sentinel_kwargs"] = {**dict.fromkeys(timeouts, timeout), **options.get("sentinel_kwargs", {})}
+            options["sentinel_kwargs"].setdefault("retry", None)
+        if self.is_redis and self.tls is True and not tls:
+            tls["ssl_cert_reqs"] = ssl.CERT_NONE  # as kombu does for rediss:// without options
+        return self._connection(cleaned, options, dict(self._tls(tls)) or self.tls is True, timeout)
+
+    def _tls(self, settings: Mapping[str, Any]) -> Iterator[tuple[str, Any]]:
+        """Yield TLS settings as the transport spells them; files and addresses hold text where Python has constants."""
+        for name, given in settings.items():
+            bare, value = name.removeprefix("ssl_"), given
+            if bare == "cert_reqs" and isinstance(given, str):
+                try:
+                    value = parse_ssl_cert_reqs(given.removeprefix("ssl."))
+                except KeyError:
+                    message = _("{name} debe ser CERT_REQUIRED, CERT_OPTIONAL o CERT_NONE", name=name)
+                    raise ConfigurationError(message) from None
+            elif bare == "check_hostname" and isinstance(given, str):
+                value = given.lower() != "false"
+            yield f"ssl_{bare}" if self.is_redis else name if bare == "version" else bare, value
+
+    @staticmethod
+    def _connection(urls: list[str], options: dict[str, Any], tls: Any, timeout: float) -> Connection:
+        return Connection(  # type: ignore[no-untyped-call]
+            ";".join(urls), transport_options=options, ssl=tls, connect_timeout=timeout
+        )
+
+
+def with_prefix(options: Mapping[str, Any], prefix: str) -> dict[str, Any]:
+    """Return transport options with this `global_keyprefix`, unless it is empty."""
+    return {**options, "global_keyprefix": prefix} if prefix else dict(options)
+
+
+def _one_per_host(url: str) -> list[str]:
+    """Expand the suite's own spelling, `sentinel://one,two/0`, into kombu's."""
+    match = re.fullmatch(r"(sentinel://(?:[^/?#]*@)?)([^/?#]*)(.*)", url)
+    return [f"{match[1]}{host}{match[3]}" for host in match[2].split(",")] if match else [url]
+
+
+def _option(name: str, text: str) -> Any:
+    """Read a transport option of a query: names and prefixes are text, the others JSON."""
+    is_text = name in ("primary", "sep", "queue_order_strategy") or name.endswith(("_name", "_key", "keyprefix"))
+    return text if is_text else json.loads(text)

@@ -1,0 +1,34 @@
+"""An account as a page that needs no network: the path as a picture, and where each request ended."""
+
+from experimento.account import render
+from experimento.account.accounting import Account
+from experimento.account.diagram import HIGH, WIDE, draw
+from experimento.account.hops import Path as Way
+from experimento.reports.html import make_environment
+
+_NAMED = 200  # ids of a place on the page; account.json has them all
+
+
+def as_page(account: Account, way: Way) -> str:
+    """Return the page."""
+    return (
+        make_environment()
+        .get_template("account.html")
+        .render(
+            name="account",
+            headline=render.headline(account),
+            state=render.VERDICTS[render.exit_of(account)],
+            counted=render.counted(account),
+            notes=render.notes(account),
+            picture=draw(way),
+            wide=WIDE,
+            high=HIGH,
+            titles=render.titles(),
+            rows=[render.row(hop) for hop in way.hops],
+            troubles=[
+                (render.said(fate, sum(len(ids) for _text, ids in places)), places)
+                for fate, places in render.troubles(account)
+            ],
+            named=_NAMED,
+        )
+    )

@@ -1,0 +1,267 @@
+"""What an account says: sentences, tables, and documents for machines. Pure."""
+
+from collections import defaultdict
+from collections.abc import Sequence
+from dataclasses import replace
+from datetime import datetime
+from typing import Any
+from xml.etree import ElementTree as ET
+
+from rich import box
+from rich.table import Table
+
+from comun.i18n.figures import count
+from comun.i18n.language import N_, _, ngettext
+from comun.text import clean, markdown
+from experimento.account.accounting import Account, Fate
+from experimento.account.causes import where as where  # noqa: PLC0414 - re-exported
+from experimento.account.gaps import Damage, Gap
+from experimento.account.hops import Hop, Path
+from experimento.account.tasks import Stage, Task
+from experimento.exits import Exit
+from experimento.reports.junit import written
+
+SHOWN = 10  # ids of each kind in a text
+FATES = {  # one and many, the worst first
+    Fate.LOST: (N_("{n} perdida"), N_("{n} perdidas")),
+    Fate.EFFECT_TWICE: (N_("{n} con efecto repetido"), N_("{n} con efecto repetido")),
+    Fate.INCOMPLETE: (N_("{n} sin saberse"), N_("{n} sin saberse")),
+    Fate.UNDER_WAY: (N_("{n} en curso"), N_("{n} en curso")),
+    Fate.FAILED: (N_("{n} fallida"), N_("{n} fallidas")),
+    Fate.STARTED_TWICE: (N_("{n} hecha y empezada de nuevo"), N_("{n} hechas y empezadas de nuevo")),
+    Fate.DONE: (N_("{n} hecha"), N_("{n} hechas")),
+}
+_GAPS = {
+    Damage.CORRUPT: N_("los diarios de {names} tienen líneas ilegibles o que no concuerdan entre sí"),
+    Damage.TRUNCATED: N_("el diario de {names} está truncado o le falta un archivo"),
+    Damage.PARENT: N_("falta el diario del trabajador que publicó {names}"),
+    Damage.PUBLISHER: N_("falta la publicación de {names} en los diarios: ¿están los de todas las máquinas?"),
+    Damage.WORKER: N_("falta el diario del trabajador {names}: lo que pudo tomar no se da por perdido"),
+}
+VERDICTS = {Exit.MET: "met", Exit.BROKEN: "broken", Exit.INCONCLUSIVE: "inconclusive"}
+
+
+def said(fate: Fate, n: int) -> str:
+    """Say how many requests ended in a way."""
+    return _(FATES[fate][n != 1], n=count(n))
+
+
+def counted(account: Account) -> str:
+    """Say how many requests there are, and how many ended in each way: one line that adds up."""
+    numbers = {fate: len(account.of(fate)) for fate in FATES}
+    parts = [said(fate, n) for fate, n in reversed(numbers.items()) if n or fate is Fate.DONE]
+    return _("Peticiones: {n} = {parts}", n=count(len(account.endings)), parts=" + ".join(parts))
+
+
+def headline(account: Account) -> str:
+    """Say the worst of it in a few words."""
+    if n := len(account.of(Fate.LOST)):
+        return ngettext("Se perdió {n} petición", "Se perdieron {n} peticiones", n, n=count(n))
+    if n := len(account.of(Fate.EFFECT_TWICE)):
+        return ngettext("{n} petición tuvo efecto dos veces", "{n} peticiones tuvieron efecto dos veces", n, n=count(n))
+    if n := len(account.contradictions):
+        return ngettext(
+            "Las fuentes se contradicen en {n} petición", "Las fuentes se contradicen en {n} peticiones", n, n=count(n)
+        )
+    if exit_of(account) is Exit.INCONCLUSIVE:
+        return _("Aún no se sabe todo")
+    if n := len(account.of(Fate.FAILED)):
+        return ngettext(
+            "No se perdió nada, pero falló {n} petición",
+            "No se perdió nada, pero fallaron {n} peticiones",
+            n,
+            n=count(n),
+        )
+    return _("No se perdió nada")
+
+
+def notes(account: Account, gaps: Sequence[Gap] = (), unreadable: int = 0) -> list[str]:
+    """Say what a reader has to know beside the account itself."""
+    gaps = gaps or account.gaps
+    found = list(dict.fromkeys(clean(doubt.reason, 500) for doubt in account.doubts))
+    if not account.endings:
+        found.append(_("no hay ninguna petición de la que dar cuenta"))
+    if account.is_partial:
+        found.append(_("los diarios no están completos: puede haber peticiones o ejecuciones que no aparecen aquí"))
+    for damage, text in _GAPS.items():
+        if names := sorted({gap.name or gap.host for gap in gaps if gap.damage is damage}):
+            found.append(_(text, names=clean(", ".join(names), 200)))
+    gaps = [gap for gap in gaps if gap.damage is Damage.LINES]
+    if lines := sum(gap.last - gap.first + 1 for gap in gaps if gap.first):
+        hosts = ", ".join(sorted({gap.host for gap in gaps}))
+        found.append(
+            ngettext(
+                "falta {n} línea en los diarios de {hosts}: lo que pudiera decir no se da por perdido",
+                "faltan {n} líneas en los diarios de {hosts}: lo que pudieran decir no se da por perdido",
+                lines,
+                n=count(lines),
+                hosts=clean(hosts),
+            )
+        )
+    if shortened := sorted({gap.host for gap in gaps if gap.made_way}):
+        found.append(
+            _(
+                "en {hosts} lo más antiguo del diario ya dejó sitio a lo nuevo: lo que dijera no se da por perdido",
+                hosts=clean(", ".join(shortened)),
+            )
+        )
+    if silent := sorted({gap.host for gap in gaps if not gap.first and not gap.made_way}):
+        found.append(
+            _(
+                "en {hosts} hubo un momento en que no se pudo escribir el diario (disco lleno o sin permiso), o está "
+                "cortado",
+                hosts=clean(", ".join(silent)),
+            )
+        )
+    if unreadable:
+        found.append(
+            ngettext(
+                "{n} línea de los diarios no se entiende",
+                "{n} líneas de los diarios no se entienden",
+                unreadable,
+                n=count(unreadable),
+            )
+        )
+    if account.strangers:
+        found.append(
+            ngettext(
+                "el testigo conoce {n} petición que no está en los diarios",
+                "el testigo conoce {n} peticiones que no están en los diarios",
+                account.strangers,
+                n=count(account.strangers),
+            )
+        )
+    return found
+
+
+def exit_of(account: Account) -> Exit:
+    """Return what the command ends with: broken for a loss, duplicate or contradiction; met if all is known."""
+    if account.of(Fate.LOST, Fate.EFFECT_TWICE) or account.contradictions:
+        return Exit.BROKEN
+    is_open = account.is_partial or not account.endings or account.of(Fate.UNDER_WAY, Fate.INCOMPLETE)
+    return Exit.INCONCLUSIVE if is_open else Exit.MET
+
+
+def places(account: Account, *fates: Fate) -> list[tuple[str, list[str]]]:
+    """Return each place at which requests ended in these ways, with their ids; the fullest first."""
+    found: dict[str, list[str]] = defaultdict(list)
+    for request, ending in account.of(*fates).items():
+        found[where(ending, account.tasks.get(ending.task))].append(request)
+    return sorted(found.items(), key=lambda place: -len(place[1]))
+
+
+def troubles(account: Account) -> list[tuple[Fate, list[tuple[str, list[str]]]]]:
+    """Return the places of all that is not simply done, the worst kind first."""
+    return [(fate, found) for fate in FATES if fate is not Fate.DONE and (found := places(account, fate))]
+
+
+def titles() -> tuple[str, ...]:
+    """Return the heads of the table of hops."""
+    return (
+        *(_("Tarea"), _("Cola"), _("Enviadas"), _("Empezadas"), _("Terminadas"), _("Fallidas")),
+        *(_("Pendientes"), _("Perdidas")),
+    )
+
+
+def row(hop: Hop) -> tuple[str, ...]:
+    """Return a hop's cells: messages and runs as often as they came, tasks by how they ended, requests lost there."""
+    pending = sum(times for stage, times in hop.stages.items() if stage.is_pending)
+    ends = hop.stages[Stage.FINISHED], hop.stages[Stage.FAILED], pending, hop.vanished.total()
+    queues = ", ".join(sorted(hop.queues))
+    return clean(hop.name), clean(queues), *(count(n) for n in (hop.published, hop.started, *ends))
+
+
+def table(path: Path) -> Table:
+    """Return the hops for a terminal."""
+    shown = Table(box=box.SIMPLE_HEAD, pad_edge=False, show_edge=False)
+    for place, title in enumerate(titles()):
+        shown.add_column(title, justify="left" if place < 2 else "right")
+    for hop in path.hops:
+        shown.add_row(*row(hop))
+    return shown
+
+
+def as_markdown(account: Account, path: Path) -> str:
+    """Return the account for a pull request or a CI's summary."""
+    rows = [titles(), ["---", "---", *["---:"] * 6], *([markdown(cell) for cell in row(hop)] for hop in path.hops)]
+    lines = [f"### {markdown(headline(account))}", "", f"**{markdown(counted(account))}**", ""]
+    lines += [*(f"| {' | '.join(cells)} |" for cells in rows), ""]
+    for text, ids in (place for _fate, found in troubles(account) for place in found):
+        lines.append(
+            f"- **{count(len(ids))}** {markdown(text)}: {', '.join(markdown(each, 64) for each in ids[:SHOWN])}"
+        )
+    lines += [f"- {markdown(_('Nota: {note}', note=note), 600)}" for note in notes(account)]
+    return "\n".join([*lines, ""])
+
+
+def as_document(account: Account, path: Path) -> dict[str, Any]:
+    """Return all of it for machines: every request by its id."""
+    return {
+        "version": 1,
+        "verdict": VERDICTS[exit_of(account)],
+        "exit_code": int(exit_of(account)),
+        "headline": headline(account),
+        "partial": account.is_partial,
+        "contradictions": len(account.contradictions),
+        "notes": notes(account),
+        "requests": len(account.endings),
+        "fates": {fate.value: len(account.of(fate)) for fate in Fate},
+        "strangers": account.strangers,
+        "tasks": [
+            {
+                "name": hop.name,
+                "queues": sorted(hop.queues),
+                "published": hop.published,
+                "started": hop.started,
+                **{stage.value.replace(" ", "_"): hop.stages[stage] for stage in Stage},
+            }
+            for hop in path.hops
+        ],
+        "endings": {
+            request: {
+                "fate": ending.fate.value,
+                "cause": ending.cause.value,
+                **({"missing": ending.missing} if ending.missing else {}),
+                **_told(account.tasks.get(ending.task)),
+            }
+            for request, ending in account.endings.items()
+        },
+    }
+
+
+def _told(task: Task | None) -> dict[str, Any]:
+    if task is None:
+        return {}
+    fields: dict[str, Any] = {"task": task.name, "queue": task.queue, "process": task.process, "why": task.why}
+    if max(task.published, task.received, task.started) > 1:
+        fields["runs"] = {
+            **{name: getattr(task, name) for name in ("published", "received", "started", "finished", "requeued")},
+            "continued": task.continued,
+            "failed": max(0, min(task.failed + task.rejected, task.started - task.finished - task.continued)),
+        }
+    return fields
+
+
+def as_junit(account: Account, made: datetime) -> str:
+    """Return a case for each thing that has to be true: a CI comes to the same end by them as by the exit code."""
+    suite = ET.Element("testsuite", name="account", timestamp=f"{made:%Y-%m-%dT%H:%M:%S}", time="0")
+    unknown = places(account, Fate.UNDER_WAY, Fate.INCOMPLETE)
+    if account.is_partial or not account.endings:
+        unknown.append(("; ".join(notes(account)), []))
+    for name, element, found in (
+        (_("nada se perdió"), "error", places(account, Fate.LOST)),
+        (_("nada tuvo efecto dos veces"), "error", places(account, Fate.EFFECT_TWICE)),
+        (_("de todo se sabe cómo terminó"), "skipped", unknown),
+        (_("las fuentes concuerdan"), "error", places(replace(account, endings=account.contradictions), Fate.FAILED)),
+    ):
+        case = ET.SubElement(suite, "testcase", classname="experimento.account", name=name)
+        if found:
+            requests = sum(len(ids) for _text, ids in found)
+            told = ET.SubElement(
+                case, element, message=f"{count(requests)}: {found[0][0]}" if requests else found[0][0]
+            )
+            lines = (f"{text}: {', '.join(clean(each, 64) for each in ids[:SHOWN])}" for text, ids in found if ids)
+            told.text = "\n".join([*lines, *notes(account)])
+        elif unknown and name == _("nada se perdió"):  # no loss was found, which is no proof that there is none
+            ET.SubElement(case, "skipped", message=_("Aún no se sabe todo"))
+    return written(suite)

@@ -1,0 +1,28 @@
+"""Witnesses: sources that confirm the effect of a request. Add one here, and build it in `system/sources.py`."""
+
+from experimento.account.effects import Ask, Together
+from experimento.account.witnesses.databases import (
+    by_command,
+    by_file,
+    by_redis,
+    by_sql,
+    by_url,
+    redis_at,
+    rows,
+    slices,
+    sql_connection,
+)
+
+__all__ = [
+    "Ask",
+    "Together",
+    "by_command",
+    "by_file",
+    "by_redis",
+    "by_sql",
+    "by_url",
+    "redis_at",
+    "rows",
+    "slices",
+    "sql_connection",
+]

@@ -1,0 +1,143 @@
+"""The witnesses that answer in text: a command's output and a file."""
+
+import glob
+import re
+import subprocess
+import threading
+import time
+from collections import Counter, deque
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from concurrent.futures import Future
+from contextlib import suppress
+from pathlib import Path
+from typing import IO
+
+import psutil
+
+from comun import files
+from comun.config.settings import users_environment
+from comun.errors import ConfigurationError, StoreUnavailable
+from comun.i18n.figures import count
+from comun.i18n.language import _
+from comun.inputs.id_reader import AmbiguousIds, read_ids
+from comun.inputs.text_reader import ENTRY_LIMIT, UnreadableText, decode_line, list_lines, stream_lines
+from comun.text import clean
+from experimento.account.effects import Ask, Effects
+
+ANY_LIST = r"(\S+)"  # the default of `line`: the file is a list of ids in any form
+_PATIENCE = 60.0  # seconds for the whole output
+_ERRORS_KEPT = 4_096  # bytes at the end of stderr, at least
+
+
+def by_command(command: str, folder: Path | None = None, patience: float = _PATIENCE) -> Ask:
+    """Ask a program that writes a list of ids, for `patience` seconds at most. It is not given the ids.
+
+    When it is asked: raises StoreUnavailable if it takes longer, and ConfigurationError if it fails.
+    """
+    return lambda ids: _listed(_output(command, folder, patience), _("la salida del testigo"), ids)
+
+
+def _output(command: str, folder: Path | None, patience: float) -> list[str]:
+    end = time.monotonic() + patience
+    process = subprocess.Popen(  # noqa: S602 a user's
+        command, shell=True, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE, cwd=folder,
+        env=users_environment(),
+    )  # fmt: skip
+    output = _read_in_thread(process.stdout, lambda stream: list_lines(stream, _("la salida del testigo")))
+    errors = _read_in_thread(process.stderr, _last_line)
+    try:
+        lines = output.result(patience)
+        if code := process.wait(max(0.0, end - time.monotonic())):
+            why = clean(errors.result(max(0.0, end - time.monotonic()))[0])
+            raise ConfigurationError(_("el testigo terminó con {code}: {why}", code=code, why=why or "—"))
+    except (TimeoutError, subprocess.TimeoutExpired):
+        raise StoreUnavailable(_("El testigo no contestó en {n} s.", n=round(patience))) from None
+    finally:
+        _kill(process)
+    return lines
+
+
+def _read_in_thread(pipe: IO[bytes] | None, read: Callable[[IO[bytes]], list[str]]) -> Future[list[str]]:
+    """Read and close a pipe in a daemon thread: an orphan of the command may hold it open for ever."""
+    assert pipe is not None  # noqa: S101 narrows the type
+    result = Future[list[str]]()
+
+    def work() -> None:
+        with pipe:
+            try:
+                result.set_result(read(pipe))
+            except Exception as exc:  # noqa: BLE001 raised again in the caller's thread
+                result.set_exception(exc)
+
+    threading.Thread(target=work, daemon=True).start()
+    return result
+
+
+def _last_line(stream: IO[bytes]) -> list[str]:
+    tail = b"".join(deque(iter(lambda: stream.read(_ERRORS_KEPT), b""), maxlen=2))
+    return [decode_line(tail.replace(b"\0", b"").strip().rpartition(b"\n")[2])]
+
+
+def _kill(process: subprocess.Popen[bytes]) -> None:
+    """End a command that still runs, with its descendants. It shares our process group, to keep the terminal."""
+    if process.poll() is None:
+        descendants = []
+        with suppress(psutil.Error):
+            descendants = psutil.Process(process.pid).children(recursive=True)
+        process.kill()
+        for descendant in descendants:
+            with suppress(psutil.Error):
+                descendant.kill()
+        process.wait()
+
+
+def by_file(path: Path, line: str = ANY_LIST) -> Ask:
+    """Read a list of ids or, with a pattern, a log in which each matching line is an effect of its first group.
+
+    A missing file is a doubt, not an error: the first effect may still create it.
+    """
+    pattern = re.compile(line)
+
+    def ask(ids: Collection[str]) -> Mapping[str, int]:
+        try:
+            with files.open_bytes(path.resolve(), "rb") as stream:
+                if line == ANY_LIST:
+                    effects = _listed(list_lines(stream, path), path, ids, first_word=True)
+                else:
+                    effects = _matched(stream_lines(stream, path, None, allow_nul=True), path, pattern)
+        except FileNotFoundError:
+            return Effects(doubt=_("el archivo {path} no existe", path=path))
+        except OSError as exc:
+            raise ConfigurationError(files.in_words(exc)) from exc
+        effects.complete_since = _last_rotation(path), _("el archivo {path} se rotó", path=path)
+        return effects
+
+    return ask
+
+
+def _listed(lines: Sequence[str], name: object, ids: Collection[str], *, first_word: bool = False) -> Effects:
+    try:
+        return Effects(Counter(read_ids(lines, name, lambda: ids, witness=True, first_word=first_word)))
+    except AmbiguousIds as exc:
+        if exc.has_known:
+            raise
+        return Effects(doubt=exc.cause)  # the first effect of these requests may still show the column
+
+
+def _matched(lines: Iterable[str], path: Path, pattern: re.Pattern[str]) -> Effects:
+    effects, group = Effects(), min(pattern.groups, 1)
+    for match in filter(None, map(pattern.search, lines)):
+        if name := match[group]:
+            effects[name] = effects.get(name, 0) + 1
+            if len(effects) > ENTRY_LIMIT:
+                raise UnreadableText(path, _("supera el límite de {n} ids", n=count(ENTRY_LIMIT)))
+    return effects
+
+
+def _last_rotation(path: Path) -> float:
+    """Return when the newest rotated copy (`log.1`, `log-20260101.gz`) was written, 0 without any."""
+    times = [0.0]
+    for copy in path.parent.glob(f"{glob.escape(path.name)}[.-][0-9]*"):
+        with suppress(OSError):
+            times.append(copy.stat().st_mtime)
+    return max(times)

@@ -1,0 +1,121 @@
+"""The witness that asks a URL for each request."""
+
+import json
+import re
+import uuid
+from collections.abc import Callable, Collection, Mapping
+from http import HTTPStatus
+from math import ceil
+from typing import TYPE_CHECKING
+from urllib.parse import quote
+
+from comun.errors import StoreUnavailable
+from comun.i18n.language import _
+from comun.inputs.id_spelling import TEXT_FORMS, Form, as_uuid, canonical
+from experimento.account.effects import Ask, Effects
+
+if TYPE_CHECKING:
+    from comun.http.client import Response
+
+_TIMEOUT = 60.0  # seconds for one answer
+_AT_ONCE = 32  # concurrent requests
+_PROBES = 20  # ids on which a spelling of UUIDs is tried until it confirms one
+_DOT_SEGMENTS = ("", ".", "..")  # no escape keeps a server from reading them as a path
+_NOT_YET = (HTTPStatus.NOT_FOUND, HTTPStatus.ACCEPTED, HTTPStatus.NO_CONTENT)  # clear answers without an effect
+_MALFORMED = (HTTPStatus.BAD_REQUEST, HTTPStatus.UNPROCESSABLE_ENTITY)  # may mean: not in this spelling
+_DENIED = (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN)
+_HTML = re.compile(rb"\s*<(?:!doctype html|html|head|body|form)", re.IGNORECASE)
+
+
+def by_url(url: str, is_there: Callable[[bytes], bool], headers: Mapping[str, str] | None = None) -> Ask:
+    """Ask an address for each request; it had its effect if the answer is a 200 in which stands what has to.
+
+    An answer that says neither yes nor no, such as 401, 503 or a login page, leaves that request unknown.
+    """
+    confirmed = set[str]()  # an effect stays: a slow witness is not asked for it again
+    in_use = set[Form]()  # spellings of UUIDs in which the witness has confirmed a request
+
+    def fetch(ids: Collection[str]) -> "dict[str, Response]":
+        from comun.http.client import HttpError, fetch_all  # noqa: PLC0415 aiohttp takes a tenth of a second
+
+        urls = [url.replace("{id}", quote(request, safe="")) for request in ids]
+        try:
+            responses = fetch_all(urls, headers=headers or {}, timeout=_TIMEOUT, at_once=_AT_ONCE)
+        except TimeoutError:
+            raise StoreUnavailable(_("El testigo no contestó en {n} s.", n=round(_TIMEOUT))) from None
+        except HttpError as exc:
+            raise StoreUnavailable(_("El testigo no contesta: {why}.", why=exc)) from None
+        return dict(zip(ids, responses, strict=True))
+
+    def says_yes(response: "Response") -> bool:
+        is_readable = response.status == HTTPStatus.OK and not response.unread and not response.diverted
+        return is_readable and is_there(response.body)
+
+    def respell(responses: "dict[str, Response]") -> None:
+        """Ask again for the unconfirmed UUIDs in the other spellings, and keep the answers of those that are in use."""
+        missing = [request for request, response in responses.items() if as_uuid(request) and not says_yes(response)]
+        for form in TEXT_FORMS:
+            names = {name: request for request in missing if (name := form(canonical(request))) != request}
+            answers = {}
+            if names and form not in in_use:
+                answers = fetch(list(names)[:: ceil(len(names) / _PROBES)])
+                # An address that the application does not route may be answered with 200, whatever the id.
+                if any(map(says_yes, answers.values())) and not any(map(says_yes, fetch([form(_new_id())]).values())):
+                    in_use.add(form)
+            if names and form in in_use:
+                for name, response in (answers | fetch(names.keys() - answers.keys())).items():
+                    if says_yes(response) or _trouble(response) or responses[names[name]].status in _MALFORMED:
+                        responses[names[name]] = response
+                missing = [request for request in missing if not says_yes(responses[request])]
+
+    def ask(ids: Collection[str]) -> Mapping[str, int]:
+        unaskable = set(ids).intersection(_DOT_SEGMENTS) if "/{id}" in url.partition("?")[0] else set()
+        responses = fetch([request for request in ids if request not in confirmed and request not in unaskable])
+        respell(responses)
+        positive = {request for request, response in responses.items() if says_yes(response)}
+        unanswered = {request: _trouble(responses[request]) for request in responses.keys() - positive}
+        # A login page or a single-page application answers 200 to every id, even to one that no request has.
+        pages = {request for request in positive if _is_page(responses[request])}
+        if pages and all(map(says_yes, fetch([_new_id()]).values())):
+            why = _("responde 200 con una página HTML a cualquier id; ¿es una página de inicio de sesión?")
+            unanswered |= dict.fromkeys(pages, why)
+            positive -= pages
+        unanswered |= dict.fromkeys(unaskable, _("ese id no se puede escribir en la ruta de una URL"))
+        confirmed.update(positive)
+        effects = Effects({request: int(request in confirmed) for request in ids}, counts=False)
+        effects.unanswered = {request: why for request, why in unanswered.items() if why}
+        effects.hint = _("no confirma ninguna de las peticiones; revise «url» y «where»")
+        return effects
+
+    return ask
+
+
+def _new_id() -> str:
+    return str(uuid.uuid4())
+
+
+def _is_page(response: "Response") -> bool:
+    if _is_json(response.body):
+        return False
+    return "html" in response.headers.get("Content-Type", "") or bool(_HTML.match(response.body))
+
+
+def _trouble(response: "Response") -> str:
+    """Return why an answer that confirms nothing does not deny the effect either; empty if it does."""
+    if response.diverted or HTTPStatus.MULTIPLE_CHOICES <= response.status < HTTPStatus.BAD_REQUEST:
+        return _("redirige a otra página, quizá de inicio de sesión; revise «url», «token» y «headers»")
+    if response.status in _DENIED:
+        return _("responde {code}; revise «token» y «headers»", code=response.status)
+    if response.status in _NOT_YET:
+        return ""
+    if response.status != HTTPStatus.OK:
+        return _("responde {code}", code=response.status)
+    return response.unread or ("" if _is_json(response.body) else _("responde 200, pero no con JSON"))
+
+
+def _is_json(body: bytes) -> bool:
+    try:
+        json.loads(body)
+    except (ValueError, RecursionError):
+        return False
+    return True

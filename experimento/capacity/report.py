@@ -1,0 +1,192 @@
+"""What the probes of a capacity search say together: sentences, a table, a document and a page. Pure."""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import asdict
+from typing import Any
+
+import numpy as np
+from rich import box
+from rich.table import Table
+from rich.text import Text
+
+from comun.i18n.figures import count, percent
+from comun.i18n.language import N_, _, ngettext
+from experimento.capacity.scalability import LEAST, Scalability, fit
+from experimento.capacity.search import TOLERANCE, Capacity, End, Probe
+from experimento.exits import Exit
+from experimento.judgement.wording import HEADLINES, latency, stage_title
+from experimento.reports.html import make_environment
+from experimento.reports.text import EXIT_COLOURS
+from experimento.runs.latency import END_TO_END, GET
+from experimento.workload.run import Done
+
+_POINTS = 120  # of the curve on the page
+_STATES = {Exit.MET: "met", Exit.NOT_MET: "not_met", Exit.BROKEN: "broken"}
+_ENDS = {  # the others have a sentence of their own
+    End.BRACKETED: N_("La búsqueda terminó: lo más probable es que el límite esté como mucho un {share} por encima."),
+    End.HIGHEST: N_("La búsqueda terminó en la mayor carga permitida (--highest)."),
+    End.LOWEST: N_("La búsqueda terminó: tampoco cumple la menor carga posible."),
+    End.PROBES: N_("Se acabaron las pruebas (--probes): lo más probable es que el límite esté entre {low} y {high}."),
+}
+
+
+def spoken_load(by: str, load: int) -> str:
+    """Say a load in what it is sought by: threads or rate."""
+    if by == "rate":
+        return ngettext("{n} petición por segundo", "{n} peticiones por segundo", load, n=count(load))
+    return ngettext("{n} hilo a la vez", "{n} hilos a la vez", load, n=count(load))
+
+
+def outcome(done: Done) -> str:
+    """Say what came of a probe in a word or two."""
+    return HEADLINES.get(done.exit, _("Interrumpida"))
+
+
+def conclusion(found: Capacity, by: str, done: Sequence[Done] = ()) -> list[str]:
+    """Say in sentences what a search found, as far as it came."""
+    lines = []
+    if not found.probes:
+        lines.append(_("Capacidad: no se completó ninguna prueba."))
+    elif found.is_unknown or (done and all(each.exit is Exit.INCONCLUSIVE for each in done)):
+        lines.append(_("Capacidad: no se sabe; con ninguna carga se pudo juzgar lo que se exige."))
+    elif found.proven is None:
+        lines.append(_("Capacidad: ninguna de las cargas probadas cumple los requisitos."))
+    elif found.refuted is None:
+        proven = spoken_load(by, found.proven)
+        lines.append(_("Capacidad: al menos {load}; no se llegó a una carga que no cumpla.", load=proven))
+    else:
+        proven, refuted = spoken_load(by, found.proven), count(found.refuted)
+        lines.append(_("Capacidad: {load}; con {more} ya no queda demostrado.", load=proven, more=refuted))
+    if found.moved_from:
+        lines.append(
+            _(
+                "El límite se mueve: {load} cumplía y al final ya no. Algo se agota o se acumula con la carga (una "
+                "fuga, un disco, una cola): la cifra vale para el final y puede seguir bajando.",
+                load=count(found.moved_from),
+            )
+        )
+    elif found.proven is not None and not found.confirmed:
+        lines.append(_("Esa cifra está sin confirmar: no se repitió al final."))
+    if hop := found.saturated_hop:
+        title = stage_title(hop, done[0].summary["run"]["plan"].get("request") or "" if done else "")
+        lines.append(_("Se satura primero el salto «{hop}»: es donde más creció la espera.", hop=title))
+    if found.generator_limited:
+        lines.append(_("El propio generador fue el límite: la capacidad del sistema puede ser mayor."))
+    if found.end in _ENDS and not found.is_unknown:
+        low, high = found.likely
+        lines.append(_(_ENDS[found.end], share=percent(TOLERANCE), low=count(low), high=count(high)))
+    elif found.end is None:
+        lines.append(_("La búsqueda se detuvo antes de acotar la capacidad."))
+    return lines
+
+
+def table(done: Sequence[Done], found: Capacity) -> Table:
+    """Return a row a probe, the lightest first."""
+    shown = Table(*_titles(), box=box.SIMPLE_HEAD, pad_edge=False, show_edge=False)
+    for probe, run in sorted(zip(found.probes, done, strict=True), key=lambda pair: pair[0].load):
+        load, verdict, *figures = _cells(probe, run)
+        shown.add_row(load, Text(verdict, EXIT_COLOURS.get(run.exit, "")), *figures)
+    return shown
+
+
+def _titles() -> tuple[str, ...]:
+    return _("Carga"), _("Veredicto"), _("Servicio"), "p99 GET", _("p99 total"), _("Servidas/s"), _("Generador")
+
+
+def _cells(probe: Probe, run: Done) -> tuple[str, ...]:
+    service, stages = run.summary["service"], run.summary["latency"]
+    return (
+        count(probe.load),
+        outcome(run),
+        percent(service["ratio"]),
+        p99(stages[GET]),
+        p99(stages[END_TO_END]),
+        count(_served(run)),
+        _("al límite") if probe.generator_limited else _("holgado"),
+    )
+
+
+def p99(stage: Mapping[str, Any]) -> str:
+    """Write a stage's percentile; none is known where nothing was measured."""
+    return latency(stage["p99"]) if "p99" in stage else "—"
+
+
+def _served(run: Done) -> float:
+    """Return how many requests a second were served."""
+    seconds = run.summary["run"]["seconds"]
+    return run.summary["service"]["good"] / seconds if seconds else 0.0
+
+
+def scalability(done: Sequence[Done], found: Capacity, by: str) -> Scalability | None:
+    """Fit the throughput by users; None for a search by rate, of which the law says nothing, or of too few loads."""
+    return fit([probe.load for probe in found.probes], [_served(run) for run in done]) if by == "threads" else None
+
+
+def document(done: Sequence[Done], found: Capacity, law: Scalability | None, unit: str) -> dict[str, Any]:
+    """Return the same for machines; each probe's folder has the rest."""
+    names = ("alone", "contention", "coherency", "knee")
+    return {
+        "version": 1,
+        "unit": unit,
+        "proven": found.proven,
+        "refuted": found.refuted,
+        "confirmed": found.confirmed,
+        "moved_from": found.moved_from,
+        "saturated_hop": found.saturated_hop,
+        "generator_limited": found.generator_limited,
+        "end": found.end,
+        "likely": found.likely,
+        "scalability": law and {name: getattr(law, name) for name in names},
+        "requirements": [item["text"] for item in done[0].summary["requirements"]] if done else [],
+        "probes": [
+            {**asdict(probe), "served": _served(run), "folder": run.folder.name}
+            for probe, run in zip(found.probes, done, strict=True)
+        ],
+    }
+
+
+def page(name: str, done: Sequence[Done], found: Capacity, law: Scalability | None, by: str) -> str:
+    """Return the page: each requirement's intervals and the throughput by load, and the probes in the order made."""
+    probes = list(zip(found.probes, done, strict=True))
+    highest = max((probe.load for probe in found.probes), default=1)
+    loads = np.linspace(1, highest, _POINTS)
+    knee = law.knee if law and law.knee <= highest else None
+    failed = (
+        (_("Nada se pudo juzgar"), "inconclusive")
+        if found.is_unknown
+        else (_("Ninguna carga probada cumple"), "not_met")
+    )
+    headline, state = (spoken_load(by, found.proven), "met") if found.proven else failed
+    template = make_environment().get_template("capacity.html")
+    return template.render(
+        name=name,
+        headline=headline,
+        state=state,
+        told=conclusion(found, by, done),
+        titles=_titles(),
+        rows=[(run.folder.name, _STATES.get(run.exit, "inconclusive"), _cells(probe, run)) for probe, run in probes],
+        by=by,
+        law=law,
+        least=LEAST,
+        knee=knee and spoken_load(by, round(knee)),
+        data={
+            "probes": [{"load": probe.load, "served": _served(run)} for probe, run in probes],
+            "curve": law and [each.tolist() for each in (loads, *law.throughput(loads))],
+            "knee": knee,
+            "requirements": _intervals(done),
+        },
+    )
+
+
+def _intervals(done: Sequence[Done]) -> list[dict[str, Any]]:
+    """Return, of each requirement that is judged by an interval, what every probe said of it."""
+    judged = list(zip(*(run.summary["requirements"] for run in done), strict=False))
+    return [
+        {"text": items[0]["text"], "target": items[0]["target"], "probes": [_interval(item) for item in items]}
+        for items in judged
+        if any(item["low"] is not None for item in items)
+    ]
+
+
+def _interval(item: Mapping[str, Any]) -> dict[str, Any]:
+    return {name: item[name] for name in ("verdict", "low", "high")}

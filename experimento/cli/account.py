@@ -1,0 +1,226 @@
+"""`python -m experimento account`: what became of each request of any Celery application."""
+
+import json
+from collections.abc import Callable, Iterator
+from dataclasses import replace
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Any
+
+import click
+from click.core import ParameterSource
+from rich.console import Console
+from rich.text import Text
+
+from comun.config.settings import Settings
+from comun.errors import ConfigurationError, SuiteError
+from comun.files import in_words
+from comun.i18n.figures import count
+from comun.i18n.language import _
+from comun.text import clean
+from experimento.account import render
+from experimento.account.accounting import Account
+from experimento.account.collect import Asked, settled
+from experimento.account.diagram import mermaid
+from experimento.account.hops import Path as Way
+from experimento.account.hops import path_of
+from experimento.account.html import as_page
+from experimento.account.journals import Journals
+from experimento.account.witnesses import Together, by_command
+from experimento.account.witnesses.result_backend import Results
+from experimento.cli.options import system as system_options
+from experimento.cli.options.ids import IdLines, IdsFile
+from experimento.cli.options.quantities import Seconds
+from experimento.exits import Exit
+from experimento.progress import Bar, make_console
+from experimento.reports.formats import write_report
+from experimento.screen import make_screen
+from experimento.system import sources
+from experimento.system.application import Evidence
+from experimento.system.reading import System
+from experimento.system.schema import Witness
+
+JOURNALS = Path("celery-accounting")  # where the package writes unless it is told otherwise
+FORMS: dict[str, Callable[[Account, Way], str]] = {  # by the end of a file's name
+    ".html": as_page,
+    ".json": lambda account, way: json.dumps(render.as_document(account, way), indent=1),
+    ".md": render.as_markdown,
+    ".mmd": lambda _account, way: mermaid(way),
+    ".xml": lambda account, _way: render.as_junit(account, datetime.now(UTC)),
+}
+
+
+@click.command(
+    help=_("""Dice qué fue de cada petición de una aplicación de Celery: hecha, fallida, perdida y dónde, o en curso.
+
+    Une los diarios que lleva celery_accounting en cada proceso (docs/es/accounting.md) con lo que hay en el broker,
+    donde solo mira, y con un testigo, si se le dice uno. FOLDERS son las carpetas de los diarios.
+
+    \b
+    Ejemplos:
+      python -m experimento account
+      python -m experimento account --broker redis://localhost:6379/0 --out account.html --out account.json
+      python -m experimento account --witness "sqlite3 shop.db 'SELECT request FROM orders'"
+      python -m experimento account --wait 5min diarios-de-otra-maquina/
+      python -m experimento account --experiment examples/store/experiment.toml
+
+    Termina con 0 si no se perdió ni repitió nada, con 3 si sí, y con 2 si de algo no se sabe todavía.
+    """)
+)
+@click.argument("folders", metavar=_("[CARPETA]..."), nargs=-1, type=click.Path(path_type=Path))
+@system_options.experiment
+@click.option(
+    "--broker",
+    "url",
+    envvar="BROKER_URL",
+    default="redis://127.0.0.1:6379/0",
+    metavar="URL",
+    help=_("Broker de la aplicación; por omisión, el de BROKER_URL."),
+)
+@system_options.prefix
+@system_options.transport_options
+@click.option(
+    "--result-backend",
+    default="",
+    metavar="URL",
+    help=_("Backend de resultados de la aplicación (Redis, db+… o file://): se lee el estado de cada tarea."),
+)
+@click.option(
+    "--witness",
+    default="",
+    metavar=_("ORDEN"),
+    help=_("Escribe, por cada efecto, el id de su petición o de una de sus tareas: es lo que demuestra que terminó."),
+)
+@click.option(
+    "--ids",
+    type=IdsFile(deferred=True),
+    metavar=_("ARCHIVO"),
+    help=_("Solo estas peticiones, las que se aceptaron: un id por línea; «-» es stdin."),
+)
+@click.option(
+    "--longest",
+    type=Seconds(1, 86_400 * 7),
+    default="10min",
+    metavar=_("TIEMPO"),
+    help=_("Lo que tarda como mucho una tarea: de otra máquina no se sabe qué procesos viven. Por omisión, 10min."),
+)
+@click.option(
+    "--wait",
+    type=Seconds(0, 86_400 * 7),
+    default="0",
+    metavar=_("TIEMPO"),
+    help=_("Cuánto esperar a lo que está en curso; por omisión, nada."),
+)
+@click.option(
+    "--out",
+    "outs",
+    multiple=True,
+    type=click.Path(dir_okay=False, path_type=Path),
+    callback=lambda _ctx, _param, paths: _formed(paths),
+    help=_("Archivo en que se escribe también, con la forma que diga su nombre: {forms}.", forms=", ".join(FORMS)),
+)
+def command(
+    *,
+    folders: tuple[Path, ...],
+    described: System | None,
+    url: str,
+    prefix: str,
+    witness: str,
+    ids: list[str] | None,
+    longest: float,
+    wait: float,
+    outs: tuple[Path, ...],
+    transport_options: dict[str, Any] | None = None,
+    result_backend: str = "",
+) -> Exit:
+    """Account for the application, and tell it."""
+    extra = [("--witness", 1, by_command(witness))] if witness else []
+    if described:
+        evidence = Evidence(described, Settings.load(), extra=extra)
+        journals, asked = evidence.question(None, wait)
+        # The command line overrides the file. BROKER_URL does not: the file reads it where it wants it.
+        journals = Journals(folders or journals.folders, journals.ignore)
+        if _is_typed("url") or (journals.folders and described.tables.app is None):
+            asked = replace(asked, broker_url=url)
+        if _is_typed("longest"):
+            asked = replace(asked, longest=longest)
+    else:
+        journals = Journals(folders or (JOURNALS,))
+        asked = Asked(url, "", Together(extra) if extra else None, None, longest, wait)
+    asked = _with_broker_options(asked, prefix, transport_options or {})
+    if result_backend:
+        backend = sources.backend_of(Witness(result_backend=result_backend, times=1), Path.cwd())
+        others = asked.results.backends if asked.results else []
+        asked = replace(asked, results=Results([*others, ("--result-backend", backend)]))
+    try:
+        if journals.folders:
+            journals.check()
+        elif ids is None or not (asked.witness or asked.results):
+            raise ConfigurationError(_("el archivo no tiene [app]: hacen falta diarios, o bien --ids y un testigo"))
+        if isinstance(ids, IdLines):
+            ids = ids.ids(lambda: _known_ids(journals))
+        if described and ids is not None:
+            ids = list(evidence.known_as(ids, wait).values())
+        found = _account(journals, replace(asked, accepted=ids))
+    except OSError as exc:
+        raise SuiteError(in_words(exc)) from exc
+    way = path_of(found)
+    _show(found, way, journals, make_screen())
+    for path in outs:
+        write_report(path, FORMS[path.suffix](found, way))
+    return render.exit_of(found)
+
+
+def _known_ids(journals: Journals) -> Iterator[str]:
+    journals.read()
+    return journals.ids()
+
+
+def _is_typed(name: str) -> bool:
+    context = click.get_current_context(silent=True)
+    return context is not None and context.get_parameter_source(name) is ParameterSource.COMMANDLINE
+
+
+def _with_broker_options(asked: Asked, prefix: str, options: dict[str, Any]) -> Asked:
+    """Apply `--prefix` and `--transport-options`. Raises ConfigurationError where they would have no effect."""
+    if (prefix or options) and not asked.broker_url:
+        raise ConfigurationError(_("--prefix y --transport-options necesitan un broker (--broker)"))
+    if prefix and asked.broker.is_rabbitmq:
+        raise ConfigurationError(_("--prefix solo vale para Redis; en RabbitMQ el vhost va en la dirección"))
+    prefix = prefix or ("" if _is_typed("prefix") else options.get("global_keyprefix", asked.prefix))
+    return replace(asked, prefix=prefix, transport_options={**asked.transport_options, **options})
+
+
+def _account(journals: Journals, asked: Asked) -> Account:
+    read = 0
+    with Bar(make_console(), _("Leyendo los diarios"), journals.size()) as bar:
+
+        def reading(length: int) -> None:
+            nonlocal read
+            read += length
+            bar.update(read, _("{n} eventos", n=count(journals.events)))
+
+        return settled(journals, asked, reading=reading, waiting=lambda found: bar.update(read, render.counted(found)))
+
+
+def _formed(paths: tuple[Path, ...]) -> tuple[Path, ...]:
+    """Refuse a file whose name says no form, before anything is read."""
+    for path in paths:
+        if path.suffix not in FORMS:
+            raise click.BadParameter(_("«{path}» debe terminar en {forms}.", path=path, forms=", ".join(FORMS)))
+    return paths
+
+
+def _show(found: Account, way: Way, journals: Journals, screen: Console) -> None:
+    screen.print(render.table(way))
+    screen.print()
+    for fate, places in render.troubles(found):
+        for text, ids in places:
+            named = ", ".join(clean(each, 64) for each in ids[: render.SHOWN])
+            more = f", … (+{count(len(ids) - render.SHOWN)})" if len(ids) > render.SHOWN else ""
+            screen.print(Text.assemble((render.said(fate, len(ids)), "bold"), f" · {text}"), soft_wrap=True)
+            screen.print(Text(f"  {named}{more}"), soft_wrap=True)
+    for note in render.notes(found, unreadable=journals.unreadable):
+        screen.print(Text(_("Nota: {note}", note=note)), soft_wrap=True)
+    screen.print(Text(render.headline(found), "bold"), soft_wrap=True)
+    screen.print(Text(render.counted(found), "bold"), soft_wrap=True)

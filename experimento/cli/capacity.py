@@ -1,0 +1,190 @@
+"""`python -m experimento capacity`: the highest load at which the requirements are still proven."""
+
+from collections.abc import Sequence
+from datetime import datetime
+from math import ceil, log
+from pathlib import Path
+
+import click
+
+from comun import files
+from comun.config.durations import spoken
+from comun.config.settings import Settings
+from comun.i18n.figures import count
+from comun.i18n.language import _
+from experimento.capacity.probing import Prober, Stopped
+from experimento.capacity.report import conclusion, document, page, scalability, spoken_load, table
+from experimento.capacity.search import MAX_PROBES, Capacity, search
+from experimento.cli.options import common as common_options
+from experimento.cli.options import load as load_options
+from experimento.cli.options import system as system_options
+from experimento.cli.options.quantities import Choice, Count, Seconds
+from experimento.cli.options.requirements import outage, require, requirements
+from experimento.exits import Exit
+from experimento.judgement.requirements import Requirement
+from experimento.progress import make_console
+from experimento.reports.judge_folder import usual
+from experimento.runs import records
+from experimento.runs.latency import HOPS
+from experimento.screen import make_screen, painter
+from experimento.stats.intervals import ALPHA
+from experimento.stats.outage import Outage
+from experimento.system.reading import System
+from experimento.workload.arrivals import Arrivals
+from experimento.workload.load import Closed, Open
+from experimento.workload.run import Order, Run, requests_to_prove
+
+_RESERVE = 3  # times the requests that would prove a share if none failed: a few failures must not hide the capacity
+_MARGIN = 1.2  # times the requests that prove a share against a declared outage
+_LEAST = 100  # requests of a probe
+_AFTERWARDS = 2.0  # seconds in which a probe's last answers come and it is reconciled and judged
+_ANSWER = 0.01  # seconds an answer takes at least, so that no pause at all does not mean no requests at all
+
+
+@click.command(
+    help=_("""Busca la mayor carga con la que los requisitos aún quedan demostrados.
+
+    Tras una prueba de calentamiento, prueba cada vez la carga que deja el límite igual de probable por encima que por
+    debajo, hasta acotarlo en un 10\u202f%, y repite la respuesta. Si se acaban las pruebas, dice entre qué cargas
+    estará; si una carga que cumplía ya no cumple, que el límite se mueve. Cada prueba es una ejecución completa, con
+    peticiones bastantes para demostrar los requisitos y con su conciliación. La carpeta guarda capacity.html, que
+    dibuja las pruebas.
+
+    \b
+    Ejemplos:
+      python -m experimento capacity --require 'p99<500ms' --require 'service>=99%'
+      python -m experimento capacity --by rate --start 100 --highest 3000
+    """)
+)
+@click.option(
+    "--by",
+    type=Choice(["threads", "rate"]),
+    help=_(
+        "Qué se busca: hilos a la vez, o peticiones por segundo. Por omisión, hilos, salvo que el archivo dé un ritmo."
+    ),
+)
+@common_options.number("--start", type=Count(1, 100_000), default=25, help=_("Primera carga."))
+@common_options.number("--highest", type=Count(1, 100_000), default=5_000, help=_("Mayor carga."))
+@click.option(
+    "--duration",
+    type=Seconds(1, 3_600),
+    default="10s",
+    show_default=True,
+    help=_("Lo que dura una prueba al menos."),
+)
+@common_options.pause
+@common_options.lockstep
+@load_options.arrivals
+@load_options.seed
+@system_options.experiment
+@common_options.url
+@common_options.timeout
+@common_options.settle
+@require
+@outage
+@common_options.number("--probes", type=Count(1, 40), default=MAX_PROBES, help=_("Pruebas como mucho."))
+@common_options.out
+def command(
+    *,
+    by: str | None,
+    start: int,
+    highest: int,
+    duration: float,
+    pause: float,
+    described: System | None,
+    url: str | None,
+    timeout: float,
+    settle: float | None,
+    texts: tuple[str, ...],
+    probes: int,
+    out: Path,
+    lockstep: bool = False,
+    arrivals: str = Arrivals.CONSTANT,
+    seed: int = 0,
+    outage: Outage | None = None,
+) -> Exit:
+    """Search, and tell what was found."""
+    if start > highest:
+        raise click.UsageError(_("--start {start} es mayor que --highest {highest}.", start=start, highest=highest))
+    settings = Settings.load()
+    wanted = requirements(texts, described.hops if described else HOPS)
+    system = system_options.system_of(described, url, settings)
+    by = by or _default_by(system)
+
+    def model_of(load: int, least: int) -> Closed | Open:
+        if by == "rate":
+            return Open(load, max(duration, ceil(least / load)), Arrivals(arrivals), seed)
+        return Closed(load, max(ceil(duration / (pause + _ANSWER)), ceil(least / load)), pause, lockstep, seed)
+
+    def order(load: int) -> Order:
+        least = enough(wanted or usual())
+        if outage is not None:
+            least = max(least, ceil(_MARGIN * requests_to_prove(wanted or usual(), model_of(load, least), outage)))
+        model = model_of(load, least)
+        return Order(system=system, model=model, timeout=timeout, settle=settle, requirements=wanted, outage=outage)
+
+    console = make_console()
+    each = _seconds(order(start).model)
+    Run(order(start), settings, console)  # says now, before there is a folder, if nobody is there
+    folder = records.make_folder(out, _("capacidad"), datetime.now().astimezone(), is_run=False)
+    prober = Prober(lambda load: Run(order(load), settings, console), folder, by, probes, painter())
+    click.echo(_forecast(each, probes, spoken_load(by, start)))
+    found = None
+    try:
+        prober.warm_up(start)
+        found = search(prober, start=start, highest=highest, most=probes)
+        if found.proven:
+            return Exit.MET
+        is_refuted = any(done.exit is Exit.NOT_MET for done in prober.done) and not found.generator_limited
+        return Exit.NOT_MET if is_refuted else Exit.INCONCLUSIVE
+    except Stopped as exc:
+        return exc.code
+    finally:
+        _tell(prober, found or Capacity(tuple(prober.probes)), folder, by)
+
+
+def _default_by(system: System) -> str:
+    """Search in the load model of the experiment file, unless options of the other model are typed."""
+    ctx = click.get_current_context()
+    if load_options.typed(ctx, ("pause", "lockstep")):
+        return "threads"
+    is_open = load_options.typed(ctx, ("arrivals",)) or any(
+        getattr(system.tables.load, way) for way in load_options.WAYS
+    )
+    return "rate" if is_open else "threads"
+
+
+def _seconds(model: Closed | Open) -> float:
+    """Return how long a probe lasts if each answer comes at once."""
+    load = model.duration if isinstance(model, Open) else model.requests * (model.pause + _ANSWER)
+    return load + _AFTERWARDS
+
+
+def _forecast(each: float, probes: int, start: str) -> str:
+    """Say how long a search takes at most whose probes last so many seconds."""
+    return _(
+        "Cada prueba dura unos {each}: con {n} como mucho y el calentamiento, {most}. Duran más si el sistema tarda en "
+        "contestar, o por debajo de {start}.",
+        each=spoken(each),
+        n=count(probes),
+        most=spoken(each * (probes + 1)),
+        start=start,
+    )
+
+
+def enough(wanted: Sequence[Requirement]) -> int:
+    """Return how many requests prove the most demanding share with something in reserve.
+
+    n successes in a row prove a share s at level alpha when s^n <= alpha.
+    """
+    shares = [requirement.share for requirement in wanted if requirement.share < 1]
+    return max([_LEAST, *(ceil(_RESERVE * log(ALPHA) / log(share)) for share in shares)])
+
+
+def _tell(prober: Prober, found: Capacity, folder: Path, by: str) -> None:
+    law = scalability(prober.done, found, by)
+    records.write_document(folder / "capacity.json", document(prober.done, found, law, by))
+    files.replace(folder / "capacity.html", page(folder.name, prober.done, found, law, by))
+    if found.probes:
+        make_screen().print(table(prober.done, found))
+    click.echo("\n".join([*conclusion(found, by, prober.done), _("Informe: {path}", path=folder / "capacity.html")]))

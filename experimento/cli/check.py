@@ -1,0 +1,164 @@
+"""`python -m experimento check`: one request, followed to its end, shows whether a file fits its system."""
+
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+import click
+from rich.console import Console
+
+from comun.config.durations import spoken
+from comun.config.settings import Settings
+from comun.errors import ConfigurationError, StoreUnavailable, SuiteError
+from comun.i18n.figures import count
+from comun.i18n.language import _
+from comun.installation import accounting_install_command
+from comun.text import clean
+from experimento.account import render
+from experimento.account.accounting import Account, Fate, request_of
+from experimento.account.evidence import Source
+from experimento.account.structure import ended
+from experimento.cli.options.quantities import Seconds
+from experimento.exits import Exit
+from experimento.judgement.wording import duration
+from experimento.runs import trails
+from experimento.runs.records import Outcome, Record
+from experimento.screen import painter
+from experimento.supervision import running
+from experimento.system import processes, suite
+from experimento.system.application import Evidence
+from experimento.system.reading import System, read
+from experimento.workload.client import ask_once
+from experimento.workload.reachability import Unreachable, check_reachable
+
+_SHOWN = 200  # characters of an answer
+_PATIENCE = 5.0  # seconds for a connection
+Said = tuple[bool, str]  # whether it fits, and the sentence
+
+
+@click.command(
+    help=_("""Hace una sola petición a un sistema, la sigue hasta el final y dice qué parte de su archivo no encaja.
+
+    \b
+    Ejemplos:
+      python -m experimento check experiment.toml
+      python -m experimento check examples/store/experiment.toml --wait 1min
+
+    Termina con 0 si todo encaja, con 1 si algo no, con 64 si el archivo está mal escrito y con 69 si no hay nadie.
+    """)
+)
+@click.argument("file", metavar=_("ARCHIVO"), type=click.Path(path_type=Path))
+@click.option(
+    "--wait",
+    type=Seconds(0, 3_600),
+    default="30s",
+    show_default=True,
+    help=_("Espera máxima a que el sistema atienda, y otra vez a que la petición termine."),
+)
+def command(file: Path, wait: float) -> Exit:
+    """Say line by line what fits."""
+    settings, paint, fits = Settings.load(), painter(), True
+    system = read(file, suite.variables(settings))
+    for good, sentence in _told(system, settings, wait):
+        fits &= good
+        click.echo(f"{paint('✓', 'green') if good else paint('✕', 'red')} {clean(sentence, 1_000)}")
+    return Exit.MET if fits else Exit.NOT_MET
+
+
+def _told(system: System, settings: Settings, wait: float) -> Iterator[Said]:
+    yield True, _("{path}: bien escrito", path=system.file)
+    _await(system, wait)
+    record, body = ask_once(system)
+    answer = clean(body.decode(errors="replace"), _SHOWN)
+    if record.outcome is not Outcome.ACCEPTED or record.id is None:
+        why = record.reason or _("no lleva el id donde dice [request.id]")
+        yield False, _("[put] {asked}: {why}. Respuesta: {answer}", asked=system.asked, why=why, answer=answer or "—")
+        return
+    yield True, _("[put] {asked}: aceptada, con el id {id}", asked=system.asked, id=record.id)
+    yield from (_in_ledger if system.is_suite else _followed)(system, settings, record, wait)
+    for process in system.tables.process:
+        try:
+            pids = processes.find(process, system.folder)
+            yield True, _("[[process]] {name}: es el {pid}", name=process.name, pid=pids[0])
+        except SuiteError as exc:
+            yield False, f"[[process]] {exc}"
+
+
+def _await(system: System, wait: float) -> None:
+    """Give a system that is being started the time to be there. Raises Unreachable."""
+    end = time.monotonic() + wait
+    while True:
+        try:
+            return check_reachable(system, _PATIENCE)
+        except Unreachable:
+            if time.monotonic() >= end:
+                raise
+        time.sleep(0.2)
+
+
+def _in_ledger(system: System, settings: Settings, record: Record, wait: float) -> Iterator[Said]:
+    """Follow a check of the suite's own call center."""
+    own, check = running.find(settings), [record.id or ""]
+    try:
+        suite.wait(own, check, longest=wait, console=Console(quiet=True))
+        trail = next(iter(trails.from_ledger(own.logs_dir, check).values()), None)
+    except SuiteError as exc:
+        yield False, f"[[witness]] {system.tables.witness[0].title}: {exc}"
+        return
+    if trail and trail.complete:
+        took = duration(trail.complete[-1] - record.intended)
+        yield True, _("terminada en {time}, en {n} saltos", time=took, n=len(trail.times))
+    else:
+        yield False, _("no terminó en {time}", time=spoken(wait))
+
+
+def _followed(system: System, settings: Settings, record: Record, wait: float) -> Iterator[Said]:
+    evidence, tables = Evidence(system, settings), system.tables
+    if tables.app is None and not tables.witness:
+        yield False, _("ni [app] ni [[witness]]: de una petición no se sabrá más que su respuesta")
+        return
+    request_id = record.id or ""
+    try:
+        name = evidence.known_as([request_id], wait)[request_id]
+        found = evidence.account([name], wait)
+    except (ConfigurationError, StoreUnavailable) as exc:
+        yield False, str(exc)
+        return
+    request = found.request(name)
+    own = {task_id: task for task_id, task in found.tasks.items() if request_of(task_id, found.tasks) == request}
+    if tables.app is not None and not own:
+        yield False, _("[app] {journals}: ningún diario conoce «{id}»; {instead}", journals=tables.app.journals,
+                       id=name, instead=_latest(found))  # fmt: skip
+    ending = found.endings[request]
+    is_done = ending.fate in (Fate.DONE, Fate.STARTED_TWICE)
+    for doubt in found.doubts:
+        if doubt.source is Source.BROKER and (doubt.only is None or not is_done):
+            yield False, f"[app] {doubt.reason}"
+    seen = list(dict.fromkeys(task.name for task in own.values()))
+    for hop in tables.hop:
+        if hop.task in seen:
+            yield True, f"[[hop]] {hop.task}"
+        elif not hop.optional:
+            yield False, _("[[hop]] {task}: no la hubo; hubo {seen}", task=hop.task, seen=", ".join(seen) or "—")
+    for witness, trouble in evidence.silent(name, own):
+        said = trouble or _("la conoce")
+        yield not trouble, f"[[witness]] {witness}: {said}"
+    times = ended(found, seen).get(request)
+    took = duration(times[-1] - record.intended) if times else "—"
+    if is_done:
+        yield True, _("terminada en {time}, en {n} tareas", time=took, n=count(len(own)))
+    else:
+        yield False, f"{render.said(ending.fate, 1)}: {render.where(ending, found.tasks.get(ending.task))}"
+
+
+def _latest(found: Account) -> str:
+    """Say which request the journals heard of last: its id shows what they go by."""
+    latest = max(found.tasks.items(), key=lambda item: item[1].at, default=None)
+    if latest is None:
+        return _(
+            "están vacíos: instale celery_accounting en el entorno de la aplicación ({command}) y arranque sus "
+            "procesos con CELERY_LOADER=celery_accounting.loader:Loader",
+            command=accounting_install_command(),
+        )
+    request = request_of(latest[0], found.tasks)
+    return _("la última petición que conocen es «{id}» (véase CELERY_ACCOUNTING_ID, o [request.known_as])", id=request)

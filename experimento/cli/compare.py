@@ -1,0 +1,191 @@
+"""`python -m experimento compare`: two runs side by side, several a side, or a folder of them over time."""
+
+from collections.abc import Callable, Mapping, Sequence
+from pathlib import Path
+
+import click
+
+from comun.errors import AccessDenied
+from comun.i18n.language import LANGUAGES, _, speaking
+from comun.text import clean
+from experimento.cli.options.quantities import Choice
+from experimento.cli.options.requirements import form, written
+from experimento.comparison import comparability, history_report
+from experimento.comparison import report as comparison_report
+from experimento.comparison.comparability import Aspect
+from experimento.comparison.folder import read_history
+from experimento.comparison.history import SHORTEST, latest
+from experimento.comparison.repetition import LEAST, compare_runs
+from experimento.comparison.two_runs import Change, compare, untold
+from experimento.exits import Exit
+from experimento.judgement.gaps import has_unknowns
+from experimento.judgement.measures import measure
+from experimento.reports import formats as report
+from experimento.runs import records, run_folder
+from experimento.runs.run_folder import Run
+from experimento.screen import painter
+
+_LONGEST = 4_000  # characters of what is said of one aspect
+_AFTER = "experimento.after"  # how many arguments stand after `--`
+
+
+class _Aspects(Choice):
+    """Aspects by their names, which are taken in every language: what a script says goes on in another one."""
+
+    def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> str:
+        for language in LANGUAGES:
+            with speaking(language):
+                known = {aspect.text: aspect.value for aspect in Aspect}
+            if value in known:
+                return known[value]
+        return super().convert(value, param, ctx)
+
+
+class _Sides(click.Command):
+    """Remembers how many arguments stand after `--`, which click itself drops."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        if "--" in args:
+            ctx.meta[_AFTER] = len(args) - args.index("--") - 1
+        return super().parse_args(ctx, args)
+
+
+@click.command(
+    cls=_Sides,
+    help=_("""Compara dos ejecuciones, A y B, o varias por lado: disponibilidad y cada percentil, por salto.
+
+    De dos ejecuciones sueltas dice qué difiere más de lo que explica el muestreo, nunca qué es peor: no se sabe cuánto
+    cambia la propia máquina de una a otra. Con tres o más por lado, o dos carpetas que las contengan, cada ejecución
+    cuenta como una observación y el cambio se juzga. De una sola carpeta con ocho ejecuciones o más dice desde cuál, y
+    desde qué commit, algo es mejor o peor; deja fuera, y nombra, las que no son comparables con la última. Entre
+    ejecuciones del mismo sistema, en 19 de cada 20 comparaciones no aparece ningún cambio. Una petición sin respuesta
+    tardó más que cualquier tiempo (∞).
+
+    \b
+    Ejemplos:
+      python -m experimento compare runs/20241118-101500-antes runs/latest
+      python -m experimento compare A1 A2 A3 -- B1 B2 B3
+      python -m experimento compare --changed código antes/ despues/
+      python -m experimento compare runs/
+      python -m experimento compare antes/ despues/ --format markdown --out cambio.md
+
+    Termina con 0 si nada cambia a peor, con 1 si algo empeora (tres o más por lado, o una carpeta) y con 2 si dos
+    ejecuciones sueltas difieren en la disponibilidad del servicio o en algún tiempo. También con 2 si de la
+    disponibilidad del servicio o del p50 o p99 no se puede decir nada: la muestra equivale a muy pocas peticiones
+    independientes, o un solo lado dejó tantas sin respuesta que el percentil es ∞. Con 4, sin comparar nada, si fueron
+    distintos la carga, los ajustes, el código o la máquina y no se dice con --changed que eso es lo que se cambió: la
+    diferencia podría venir de ahí. También si de una carpeta quedan menos de ocho comparables.
+    """),
+)
+@click.argument("runs", metavar="A... [--] B...", type=click.Path(path_type=Path), nargs=-1, required=True)
+@form(type=Choice(list(comparison_report.FORMATS)))
+@click.option(
+    "--changed",
+    multiple=True,
+    type=_Aspects([aspect.text for aspect in Aspect]),
+    help=_("Lo que se cambió adrede entre A y B y no impide comparar; se dice igualmente. Se puede repetir."),
+)
+@click.option(
+    "--anyway", is_flag=True, help=_("Compara aunque difieran en cualquiera de esas cosas; se dice igualmente.")
+)
+@written
+@click.pass_context
+def command(
+    ctx: click.Context, *, runs: tuple[Path, ...], form: str, changed: tuple[str, ...], anyway: bool, out: Path | None
+) -> Exit:
+    allowed = set(Aspect) if anyway else {Aspect(each) for each in changed}
+    if len(runs) == 1 and len(history := _expand(runs)) > 1:
+        return _tell_history(history, allowed, form, out)
+    if len(runs) == 1:
+        raise click.UsageError(_("{path}: no hay dos ejecuciones que comparar.", path=runs[0]))
+    split = len(runs) - ctx.meta.get(_AFTER, len(runs) // 2)
+    before, after = _expand(runs[:split]), _expand(runs[split:])
+    if _AFTER not in ctx.meta and len(runs) != 2:
+        raise click.UsageError(_("Separe los dos lados con --: compare A1 A2 A3 -- B1 B2 B3."))
+    single = len(before) == len(after) == 1
+    if not single and min(len(before), len(after)) < LEAST:
+        raise click.UsageError(_("Hace falta una ejecución por lado, o al menos {n} por lado.", n=LEAST))
+    read = [[run_folder.read(path) for path in side] for side in (before, after)]
+    every = [run for side in read for run in side]
+    if denied := [run.name for run in every if records.is_denied(run.records)]:
+        raise AccessDenied(_("No se dejó entrar a nadie (401 o 403) en: {names}.", names=", ".join(denied)))
+    hindering = _tell_differences(every) - allowed
+    if hindering:
+        _tell_ways_out(hindering)
+        return Exit.INCOMPARABLE
+    measured = [[measure(run) for run in side] for side in read]
+    (name_a, name_b), ([*one], [*other]) = [", ".join(run.name for run in side) for side in (before, after)], measured
+    figures = compare(one[0], other[0]) if single else compare_runs(one, other)
+    is_cut = _tell_abandoned(every)
+    _write(comparison_report.FORMATS, form, out, name_a, name_b, figures)
+    if names := [run.name for run in every if has_unknowns(run)]:
+        told = _(
+            "No concluyente: de algunas peticiones no se sabe cómo o cuándo terminaron en {names}.",
+            names=", ".join(names),
+        )
+        click.echo(clean(told, _LONGEST), err=True)
+        return Exit.INCONCLUSIVE
+    if any(figure.change is Change.WORSE for figure in figures):
+        return Exit.NOT_MET
+    is_empty = not figures or not all(len(each.intended) for each in (*one, *other))  # nobody asked, in one of them
+    differs = any(figure.change is Change.SHIFTED and figure.subject != "reported" for figure in figures)
+    return Exit.INCONCLUSIVE if differs or is_empty or untold(figures) or is_cut else Exit.MET
+
+
+def _tell_history(paths: Sequence[Path], changed: set[Aspect], form: str, out: Path | None) -> Exit:
+    runs, found = read_history(paths, changed | {Aspect.CODE})
+    _tell_unknown(runs)
+    if not found:
+        told = _("Hacen falta al menos {n} ejecuciones comparables, y hay {found}.", n=SHORTEST, found=len(runs))
+        click.echo(told, err=True)
+        return Exit.INCOMPARABLE
+    _write(history_report.FORMATS, form, out, runs, found)
+    return Exit.NOT_MET if Change.WORSE in latest(found).values() else Exit.MET
+
+
+def _write(formats: Mapping[str, Callable[..., str]], form: str, out: Path | None, *found: object) -> None:
+    """Write what was found to a file, or to the standard output with its colour."""
+    if out is not None:
+        report.write_report(out, formats[form](*found))
+    else:
+        click.echo(formats[form](*found, *([painter()] if form == "text" else [])), nl=False)
+
+
+def _tell_differences(runs: Sequence[Run]) -> set[Aspect]:
+    """Say in what else than the system runs differ or may differ, and return the aspects in which they do."""
+    differences = comparability.differences(runs)
+    for aspect, values in differences.items():
+        click.echo(clean(f"{aspect.differs}: {'; '.join(values)}.", _LONGEST), err=True)
+    _tell_unknown(runs)
+    return set(differences)
+
+
+def _tell_abandoned(runs: Sequence[Run]) -> bool:
+    """Say whose requests under way, which may have hung, left no record; return whether there is such a run."""
+    if names := [run.name for run in runs if run.plan.get("abandoned")]:
+        told = _(
+            "La carga no ha llegado a su final, y faltan las peticiones en curso: {names}.", names=", ".join(names)
+        )
+        click.echo(clean(told, _LONGEST), err=True)
+    return bool(names)
+
+
+def _tell_unknown(runs: Sequence[Run]) -> None:
+    if unknown := comparability.untold(runs):
+        parts = "; ".join(f"{aspect.text} ({', '.join(names)})" for aspect, names in unknown.items())
+        click.echo(clean(_("Sin comprobar, porque no consta del todo: {parts}.", parts=parts), _LONGEST), err=True)
+
+
+def _tell_ways_out(hindering: set[Aspect]) -> None:
+    options = " ".join(f"--changed {aspect.text}" for aspect in Aspect if aspect in hindering)
+    told = _("No se comparan. Si eso se cambió adrede: {options}. De todos modos: --anyway", options=options)
+    click.echo(told, err=True)
+
+
+def _expand(paths: tuple[Path, ...]) -> list[Path]:
+    """Return the runs' folders; one that is no run stands for the runs in it. Raises UnreadableRun."""
+    found: list[Path] = []
+    for folder in map(records.find_folder, paths):
+        inside = {each.parent.resolve() for each in folder.glob("*/records*.jsonl")}
+        found += [folder] if any(folder.glob("records*.jsonl")) or not inside else sorted(inside)
+    return found

@@ -1,0 +1,161 @@
+"""`python -m experimento dead-letters`: see the messages no worker could handle, send them again or drop them."""
+
+import json
+import sys
+from datetime import datetime
+from typing import Any
+
+import click
+from rich.table import Table
+from rich.text import Text
+
+from comun import store
+from comun.config.settings import Settings
+from comun.i18n.figures import count
+from comun.i18n.language import _, ngettext
+from comun.messages import QUEUES
+from comun.messaging import queues
+from comun.messaging.dead_letters import DeadLetters, exported, is_cut
+from comun.messaging.queues import Queues
+from comun.store import entries
+from comun.store.requirements import check_format
+from comun.text import clean
+from experimento.exits import Exit
+from experimento.runs.legacy_messages import retold_reason
+from experimento.screen import make_screen
+from experimento.supervision.running import explained, find
+
+Letter = dict[str, Any]
+
+
+@click.command(
+    help=_("""Muestra los mensajes inválidos que se apartaron, con su motivo; los reenvía o los descarta.
+
+    Un mensaje reenviado que vuelva a fallar aparece aquí de nuevo.
+
+    \b
+    Ejemplos:
+      python -m experimento dead-letters
+      python -m experimento dead-letters --json
+      python -m experimento dead-letters --replay
+      python -m experimento dead-letters --drop --yes
+    """)
+)
+@click.option("--replay", "replaying", is_flag=True, help=_("Devuelve cada mensaje a su cola, tal como era."))
+@click.option("--drop", "dropping", is_flag=True, help=_("Elimina los mensajes."))
+@click.option("--yes", is_flag=True, help=_("No pide confirmación, como tampoco sin terminal."))
+@click.option("--json", "as_json", is_flag=True, help=_("Escribe la lista como JSON, con los cuerpos en base64."))
+def command(replaying: bool, dropping: bool, yes: bool, as_json: bool) -> Exit:
+    if replaying + dropping + as_json > 1:
+        raise click.UsageError(_("Elija una sola opción: --replay, --drop o --json."))
+    settings = Settings.load()
+    suite = find(settings)
+    client = store.connect(suite.store, timeout=10)
+    box = DeadLetters(client)
+    with explained(suite, settings), entries.noted() as unreadable:
+        check_format(client)
+        letters = box.peek()
+    if unreadable and not dropping:
+        others = unreadable.total()
+        told = ngettext(
+            "En la lista hay {n} entrada que no es un mensaje; --drop también la quita.",
+            "En la lista hay {n} entradas que no son mensajes; --drop también las quita.",
+            others,
+            n=count(others),
+        )
+        click.echo(told, err=True)
+    if as_json:
+        click.echo(json.dumps([*map(exported, letters)], indent=1))  # ASCII: \u for whatever a terminal would obey
+    elif not letters and not (dropping and unreadable):
+        click.echo(_("No hay mensajes inválidos."))
+    elif replaying:
+        _replay(queues.connect(suite.broker_url, client), letters, box, yes)
+    elif dropping:
+        _drop(letters, box, yes, unreadable.total())
+    else:
+        make_screen().print(_table(letters))
+    return Exit.MET
+
+
+def _replay(queues: Queues, letters: list[Letter], box: DeadLetters, yes: bool) -> None:
+    oldest_first = letters[::-1]
+    good = [letter for letter in oldest_first if _obstacle(letter) is None]
+    for letter in oldest_first:
+        if reason := _obstacle(letter):
+            click.echo(
+                _(
+                    "Se conserva el de las {time} (cola «{queue}»): {reason}.",
+                    time=_time(letter),
+                    queue=clean(letter["queue"]),
+                    reason=reason,
+                )
+            )
+    if good and _confirmed(
+        ngettext("¿Reenviar {n} mensaje?", "¿Reenviar {n} mensajes?", len(good), n=count(len(good))), yes
+    ):
+        sent = 0
+        try:
+            for letter in good:
+                box.put_back(letter, queues)
+                sent += 1
+        finally:
+            click.echo(_("Reenviados: {sent} de {all}.", sent=count(sent), all=count(len(letters))))
+
+
+def _obstacle(letter: Letter) -> str | None:
+    """Say why a letter cannot be sent again, or None."""
+    if is_cut(letter):
+        return _("se guardó recortado")
+    if letter["queue"] not in QUEUES:
+        return _("su cola no es de la suite")
+    return None
+
+
+def _drop(letters: list[Letter], box: DeadLetters, yes: bool, unreadable: int) -> None:
+    what = ngettext("{n} mensaje", "{n} mensajes", len(letters), n=count(len(letters)))
+    if unreadable:
+        others = ngettext(
+            "{n} entrada que no es un mensaje",
+            "{n} entradas que no son mensajes",
+            unreadable,
+            n=count(unreadable),
+        )
+        what = _("{what} y {others}", what=what, others=others)
+    if _confirmed(_("¿Eliminar {what} para siempre?", what=what), yes):
+        for letter in reversed(letters):  # those listed: one that arrives now stays
+            box.remove(letter)
+        dropped = len(letters) + (box.drop_unreadable() if unreadable else 0)
+        click.echo(_("Eliminados: {n}.", n=count(dropped)))
+
+
+def _confirmed(question: str, yes: bool) -> bool:
+    if yes or not sys.stdin.isatty():
+        return True
+    answer: str = click.prompt(" ".join((question, _("[s/N]"))), default="n", show_default=False)
+    return answer.strip().lower() in _("s si sí").split()
+
+
+def _time(letter: Letter) -> str:
+    return f"{datetime.fromtimestamp(letter['at']).astimezone():%Y-%m-%d %H:%M:%S}"
+
+
+def _table(letters: list[Letter]) -> Table:
+    titles = (_("Hora"), _("Motivo"), _("Cola"), _("Tarea"), _("Bytes"))
+    table = Table(*titles, title=_("Mensajes inválidos: {n}", n=count(len(letters))))
+    table.title_justify, table.columns[-1].justify = "left", "right"
+    for letter in letters:
+        reason = _cell(retold_reason(str(letter["reason"])))
+        note = _obstacle(letter)
+        told = _("No se puede reenviar: {note}", note=note)
+        table.add_row(
+            _time(letter),
+            Text.assemble(reason, "\n", (told, "yellow")) if note else reason,
+            _cell(letter["queue"]),
+            _cell(letter["task"]),
+            count(letter["bytes"]),
+        )
+    return table
+
+
+def _cell(value: object) -> Text:
+    return Text(clean(value) or "—")

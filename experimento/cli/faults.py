@@ -1,0 +1,290 @@
+"""`python -m experimento faults`: do a fault on purpose, under load, and say what it did."""
+
+import json
+import os
+import shutil
+import sys
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import replace
+from datetime import datetime
+from itertools import groupby
+from pathlib import Path
+from typing import Any
+
+import click
+from rich.table import Table
+
+from comun import files
+from comun.config.durations import spoken
+from comun.config.settings import Settings
+from comun.i18n import language
+from comun.i18n.figures import decimal
+from comun.i18n.language import _
+from comun.installation import shell_join
+from experimento.cli.options import common as common_options
+from experimento.cli.options import system as system_options
+from experimento.cli.options.fault_load import OTHER_PAUSE, plan_load
+from experimento.cli.options.load import load_options
+from experimento.cli.options.quantities import Seconds
+from experimento.cli.status import supervised_or_fail
+from experimento.exits import Exit
+from experimento.faults import report as table
+from experimento.faults import sandbox as places
+from experimento.faults.catalogue import FAULTS, Fault, Place
+from experimento.faults.experiment import STOCK_PAUSE, Load, experiment
+from experimento.faults.runner import Played, interruptible, needs, play
+from experimento.faults.sandbox import Sandbox, sandbox
+from experimento.faults.target import STOCK, Scope, faults_for
+from experimento.runs import records
+from experimento.screen import make_screen
+from experimento.supervision import fault_history, rollback
+from experimento.supervision.running import is_alive, supervised
+from experimento.system.reading import System
+
+_LONG = 60  # seconds of load from which its length is announced
+PLACES = {
+    Place.PLAIN: _("como la arranca «up»"),
+    Place.LINKED: _("un relé entre la suite y su broker"),
+    Place.PRELOADED: _("relojes y discos que se doblan"),
+    Place.HOSTS: _("dos máquinas"),
+}
+
+
+@click.group(
+    subcommand_metavar=_("ORDEN [ARGUMENTOS]..."),
+    help=_("""Hace fallos a propósito, con carga, y dice qué pasó: disponibilidad, pérdidas y recuperación.
+
+    Cada fallo es un experimento de Chaos Toolkit sobre una suite propia, que empieza y termina con él.
+
+    \b
+    Ejemplos:
+      python -m experimento faults list
+      python -m experimento faults run platform-kill
+      python -m experimento faults run broker-kill --here
+      python -m experimento faults suite
+      python -m experimento faults show broker-kill > broker-kill.json
+    """),
+)
+def command() -> None:
+    """Choose what to do with faults."""
+
+
+def _load_options(function: Callable[..., Any]) -> Callable[..., Any]:
+    told = _(
+        "Lo que dura la carga de cada fallo. Si ni esto, ni --requests, ni --duration, ni el archivo lo dicen: lo "
+        "bastante para decidir los requisitos, y al menos {least}\u202fs.",
+        least=decimal(Load().seconds, 0),
+    )
+    seconds = click.option("--seconds", type=Seconds(10, 3_600), help=told)
+    shown = {"pause": decimal(Load().pause, 2), "stock": decimal(STOCK_PAUSE, 0), "other": decimal(OTHER_PAUSE, 0)}
+    told = _(
+        "Pausa media entre dos peticiones de un hilo; por omisión, {pause}\u202fs, con --stock {stock}\u202fs y con "
+        "otro sistema {other}\u202fs.",
+        **shown,
+    )
+    pause = click.option("--pause", type=Seconds(0, 3_600), help=told)
+    for each in (
+        click.pass_context,
+        common_options.out,
+        seconds,
+        load_options(requests=None, duration=None, pause=pause),
+    ):
+        function = each(function)
+    return function
+
+
+def _stock_options(function: Callable[..., Any]) -> Callable[..., Any]:
+    late = click.option("--acks-late", "late", is_flag=True,
+                        help=_("Con --stock: las tareas se confirman al terminar."))  # fmt: skip
+    told = _("Sobre el mismo sistema con Celery tal cual: ni outbox, ni libro, ni reenvío.")
+    stock = click.option("--stock", is_flag=True, help=told)
+    return stock(late(function))
+
+
+@command.command("list", options_metavar=_("[OPCIONES]"), help=_("Muestra los fallos que hay y qué pide cada uno."))
+@system_options.experiment
+def list_command(described: System | None) -> Exit:
+    if (described := _other(described)) is not None:
+        shown = Table(_("Fallo"), _("Qué se hace"))
+        for fault in faults_for(described).values():
+            shown.add_row(fault.name, fault.title)
+        make_screen().print(shown)
+        return Exit.MET
+    shown = Table(_("Fallo"), _("Qué se hace"), _("Suite"), _("Aquí"))
+    for fault in FAULTS.values():
+        shown.add_row(fault.name, fault.title, PLACES[fault.place], places.missing(fault.place) or _("sí"))
+    make_screen().print(shown)
+    return Exit.MET
+
+
+@command.command("show", options_metavar=_("[OPCIONES]"),
+                 help=_("Escribe un fallo como experimento de Chaos Toolkit, para «chaos run»."))  # fmt: skip
+@click.argument("name", metavar=_("NOMBRE"))
+@_load_options
+def show_command(ctx: click.Context, *, name: str, described: System | None, out: Path, **_load: Any) -> Exit:
+    system = _other(described)
+    (fault,), load = plan_load(ctx, [_known(name, system)], system)
+    file = system.file.resolve() if system else None
+    folder = out / (f"faults-{name}-{fault_history.key(file)}" if file else f"faults-{name}")
+    document = experiment(fault, load, str(folder.resolve()), file=file, var_dir=Settings.load().var_dir.resolve())
+    click.echo(json.dumps(document, ensure_ascii=False, indent=1))
+    return Exit.MET
+
+
+@command.command("run", options_metavar=_("[OPCIONES]"), help=_("""Hace uno o varios fallos y escribe la tabla.
+
+    La carga y los requisitos son los de «load», con sus opciones y su archivo; además, el sistema debe recuperarse.
+    Termina con 0 si todo cumple, 1 si algo no, 2 si no es concluyente, 3 si la contabilidad no cuadra, 69 si un fallo
+    no se pudo hacer y 130 si se interrumpe: entonces se deshace antes.
+    """))  # fmt: skip
+@click.argument("names", metavar=_("NOMBRE..."), nargs=-1, required=True)
+@click.option("--here", is_flag=True, help=_("Sobre la suite que está en marcha, a la vista en su panel."))
+@_stock_options
+@_load_options
+def run_command(
+    ctx: click.Context,
+    *,
+    names: Sequence[str],
+    here: bool,
+    stock: bool,
+    late: bool,
+    described: System | None,
+    out: Path,
+    **_load: Any,
+) -> Exit:
+    program, system = _program(stock=stock, late=late), _other(described)
+    chosen = [_known(name, system) for name in names]
+    if system is not None:
+        if here or stock:
+            raise click.UsageError(_("--experiment no va con --here ni con --stock."))
+        return _do(*plan_load(ctx, chosen, system), out, system=system)
+    for fault in chosen:
+        if here and not fault.here:
+            raise click.UsageError(_("«{name}» pide una suite propia: sin --here.", name=fault.name))
+        if stock and not fault.of_any:
+            raise click.UsageError(_("«{name}» no se puede hacer con --stock.", name=fault.name))
+        if why := places.missing(fault.place):
+            raise needs(fault, why)
+    if here and stock:
+        raise click.UsageError(_("--here y --stock no van juntas."))
+    return _do(*plan_load(ctx, chosen, None, stock=stock), out, here=here, program=program)
+
+
+@command.command("suite", options_metavar=_("[OPCIONES]"),
+                 help=_("Hace todos los fallos que se pueden hacer aquí: unos 20 minutos."))  # fmt: skip
+@_stock_options
+@_load_options
+def suite_command(
+    ctx: click.Context, *, stock: bool, late: bool, described: System | None, out: Path, **_load: Any
+) -> Exit:
+    program = _program(stock=stock, late=late)
+    if (system := _other(described)) is not None:
+        if stock:
+            raise click.UsageError(_("--experiment no va con --here ni con --stock."))
+        return _do(*plan_load(ctx, list(faults_for(system).values()), system), out, system=system)
+    lacking = {place: places.missing(place) for place in Place}
+    wanted = [fault for fault in FAULTS.values() if fault.of_any or not stock]
+    for fault in wanted:
+        if lacking[fault.place]:
+            click.echo(_("Se omite «{name}»: {why}.", name=fault.name, why=lacking[fault.place]))
+    chosen = [fault for fault in wanted if not lacking[fault.place]]
+    return _do(*plan_load(ctx, chosen, None, stock=stock), out, program=program)
+
+
+def _other(described: System | None) -> System | None:
+    """Return the system of a file, None if it is the suite's own."""
+    return None if described is None or described.is_suite else described
+
+
+def _program(*, stock: bool, late: bool) -> tuple[str, ...]:
+    if late and not stock:
+        raise click.UsageError(_("--acks-late solo va con --stock."))
+    return ("experimento.faults.stock", *(["late"] if late else [])) if stock else places.UP
+
+
+def _known(name: str, described: System | None) -> Fault:
+    known = faults_for(described)
+    if name not in known:
+        raise click.UsageError(_("No hay ningún fallo «{name}»: véase «faults list».", name=name))
+    return known[name]
+
+
+def _do(
+    chosen: Sequence[Fault],
+    load: Load,
+    out: Path,
+    *,
+    here: bool = False,
+    program: Sequence[str] = places.UP,
+    system: System | None = None,
+) -> Exit:
+    settings = Settings.load()
+    settings = replace(settings, var_dir=settings.var_dir.resolve())  # child processes start in another folder
+    own = fault_history.folder(settings.var_dir, system.file if system else None)
+    for history in dict.fromkeys((settings.var_dir, own)):
+        for sentence in rollback.replay(history, experiments=False):
+            click.echo(sentence)
+    folder = records.make_folder(out.resolve(), _("fallos"), datetime.now().astimezone(), is_run=False)
+    if load.seconds > _LONG:
+        click.echo(_("La carga de cada fallo dura unos {time}.", time=spoken(load.seconds)))
+    done: list[Played] = []
+    with interruptible():
+        for place, group in groupby(chosen, key=lambda fault: fault.place):
+            with _suite(place, settings, here=here, program=program, system=system) as made:
+                for fault in group:
+                    click.echo(_("{name}: {title}…", name=fault.name, title=fault.title))
+                    times = 1 + sum(before.fault.name == fault.name for before in done)
+                    played = play(fault, load, made, folder / (fault.name if times == 1 else f"{fault.name}-{times}"))
+                    done.append(played)
+                    click.echo(f"  {table.line(played)}")
+                    _keep(done, load, folder, system)
+    click.echo(_("Tabla: {path}", path=folder / "faults.html"))
+    return table.exit_code(done)
+
+
+@contextmanager
+def _suite(
+    place: Place, settings: Settings, *, here: bool, program: Sequence[str], system: System | None
+) -> Iterator[Sandbox]:
+    if system:  # it is up, in the environment of whoever started it
+        history = fault_history.create(settings.var_dir, system.file)
+        with places.alone(history):
+            yield Sandbox(history, settings, variables=Scope(settings, system.file.resolve()).environment)
+        return
+    if here:
+        suite = supervised_or_fail(settings)
+        own = replace(settings, logs_dir=suite.logs_dir)
+        with places.alone(settings.var_dir):
+            yield Sandbox(settings.var_dir, own)
+        return
+    folder = settings.var_dir / rollback.FOLDER / f"suite-{os.getpid()}-{place.value}"
+    _sweep(settings)
+    try:
+        with sandbox(place, settings, folder, program) as made:
+            if program != places.UP:
+                made.variables["EXPERIMENT"] = str(STOCK)
+            click.echo(_("Suite del experimento: {url}/", url=made.suite().url))
+            yield made
+    except KeyboardInterrupt:
+        shutil.rmtree(folder, ignore_errors=True)
+        raise
+    shutil.rmtree(folder, ignore_errors=True)  # after an error it stays, to be looked into: the next run sweeps it
+
+
+def _sweep(settings: Settings) -> None:
+    """Remove the directories of suites that killed experiments left, once those have ended."""
+    for folder in (settings.var_dir / rollback.FOLDER).glob("suite-*"):
+        if not is_alive(int(folder.name.split("-")[1])) and supervised(folder) is None:
+            shutil.rmtree(folder, ignore_errors=True)
+
+
+def _keep(done: Sequence[Played], load: Load, folder: Path, system: System | None) -> None:
+    made = f"{language.command()} {shell_join(*sys.argv[1:])}"
+    source = {"name": system.tables.name, "file": str(system.file.resolve())} if system else None
+    files.replace(folder / "faults.md", table.as_markdown(done))
+    files.replace(folder / "faults.html", table.as_page(done, load, made, system.tables.name if system else ""))
+    rows = [table.as_document(played) for played in done]
+    records.write_document(
+        folder / "faults.json", {"experiment": source, "exit": table.exit_code(done), "faults": rows}
+    )

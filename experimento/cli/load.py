@@ -1,0 +1,88 @@
+"""`python -m experimento load`: one run, judged."""
+
+from pathlib import Path
+from typing import Any
+
+import click
+
+from comun.config.settings import Settings
+from comun.i18n.language import _
+from experimento.cli.options import common as common_options
+from experimento.cli.options import system as system_options
+from experimento.cli.options.load import chosen_way, load_options, model_of
+from experimento.cli.options.quantities import Seconds
+from experimento.cli.options.requirements import requirements, service_target
+from experimento.exits import Exit
+from experimento.reports.judge_folder import usual
+from experimento.runs.latency import HOPS
+from experimento.stats.outage import Outage
+from experimento.system.reading import System
+from experimento.workload.run import Order, run_and_tell
+
+
+@click.command(
+    help=_("""Pone carga sobre el monitor, concilia cada consulta y emite un veredicto.
+
+    \b
+    Ejemplos:
+      python -m experimento load --threads 100 --requests 10
+      python -m experimento load --rate 200/s --duration 30s --arrivals poisson
+      python -m experimento load --require 'service>=99.9%' --require 'p99<500ms' --require 'lost==0'
+      python -m experimento load --threads 50 --requests 1000 --pause 0 --until-decided
+      python -m experimento load --rate 100/s --duration 80s --outage 20
+      python -m experimento load --shape '10/s..200/s 30s, 200/s 1min, 1000/s 5s'
+      python -m experimento load --experiment examples/store/experiment.toml
+
+    Termina con 0 si cumple, 1 si no cumple, 2 si no es concluyente, 3 si la contabilidad no cuadra, 64 si la orden
+    está mal escrita, 69 si no hay servicio, 77 si no deja entrar y 130 si se interrumpe.
+    """)
+)
+@load_options()
+@common_options.url
+@click.option(
+    "--until-decided", is_flag=True, help=_("Termina en cuanto el requisito sobre el servicio está decidido.")
+)
+@click.option(
+    "--name",
+    type=common_options.Name(),
+    default=_("carga"),
+    show_default=True,
+    help=_("Parte del nombre de la carpeta."),
+)
+@common_options.out
+@click.option("--folder-in", "told", type=click.Path(path_type=Path), hidden=True)  # the panel follows its runs by it
+@click.option("--clock-step", type=Seconds(60, 86_400), hidden=True)  # `faults` sets the suite's clock by so much
+@click.pass_context
+def command(
+    ctx: click.Context,
+    /,
+    *,
+    described: System | None,
+    url: str | None,
+    timeout: float,
+    settle: float | None,
+    texts: tuple[str, ...],
+    outage: Outage | None,
+    maintenance: tuple[str, ...],
+    until_decided: bool,
+    name: str,
+    out: Path,
+    told: Path | None,
+    clock_step: float | None = None,
+    **model: Any,
+) -> Exit:
+    way = chosen_way(ctx)
+    settings = Settings.load()
+    wanted = requirements(texts, described.hops if described else HOPS)
+    order = Order(
+        model=model_of(way, model),
+        system=system_options.system_of(described, url, settings),
+        timeout=timeout,
+        settle=settle,
+        requirements=wanted,
+        outage=outage,
+        until_decided=service_target(wanted or usual()) if until_decided else None,
+        maintenance=tuple(map(common_options.parse_window, maintenance)),
+        clock_step=clock_step,
+    )
+    return run_and_tell(order, settings, out=out, name=name, told=told).exit

@@ -1,0 +1,1 @@
+"""Options and parameter types shared by several commands."""

@@ -1,0 +1,88 @@
+"""Options that several commands share: rates, times and requirements as a person types them."""
+
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import click
+
+from comun import run_names
+from comun.errors import ConfigurationError
+from comun.i18n.language import _
+from comun.inputs import quantities
+from experimento.cli.options.quantities import Count, Seconds
+from experimento.runs.records import NAME_RULE, RUNS
+from experimento.workload.arrivals import LONGEST, LONGEST_PART
+
+Window = tuple[float, float]  # seconds from the first request of a load
+
+
+class Name(click.ParamType[str]):
+    """A name that can be part of a folder's."""
+
+    name = _("nombre")
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
+        name = run_names.normalized(str(value))
+        if name is None:
+            self.fail(_("«{name}»: {rule}.", name=value, rule=NAME_RULE))
+        return name
+
+
+number = partial(click.option, metavar="N", show_default=True)
+
+
+# A command gives these two its own default.
+threads = partial(number, "--threads", type=Count(1, 10_000), help=_("Hilos a la vez."))
+each = partial(number, "--requests", type=Count(1, 10**6), help=_("Peticiones de cada hilo."))
+pause = click.option(
+    "--pause",
+    type=Seconds(0, 3_600),
+    default="1s",
+    show_default=True,
+    help=_("Pausa media entre dos peticiones de un hilo."),
+)
+lockstep = click.option(
+    "--lockstep",
+    is_flag=True,
+    help=_(
+        "Pausas siempre iguales: todos los hilos piden a la vez, en ráfagas. Sin ella, cada pausa varía ±50\u202f%."
+    ),
+)
+url = click.option(
+    "--url",
+    metavar="URL",
+    help=_("Dirección a la que se pide; por omisión, la suite que está en marcha en este equipo."),
+)
+timeout = click.option(
+    "--timeout", type=Seconds(0.1, 300), default="10s", show_default=True, help=_("Espera máxima de una petición.")
+)
+settle = click.option(
+    "--settle",
+    type=Seconds(0, 3_600),
+    help=_("Espera máxima a las respuestas; por omisión, 60s o lo que diga CHECK_DEADLINE si es más."),
+)
+out = click.option(
+    "--out",
+    type=click.Path(path_type=Path),
+    metavar=_("CARPETA"),
+    default=RUNS,
+    envvar="RUNS_DIR",
+    show_default=True,
+    help=_("Dónde va la carpeta de la ejecución."),
+)
+
+
+def parse_window(text: str) -> Window:
+    """Read a stretch of a load, as `30s-40s`. Raises ConfigurationError."""
+    try:
+        window = quantities.time_range(text, high=LONGEST)
+    except quantities.AmbiguousQuantity as exc:
+        raise ConfigurationError(_("mantenimiento: {why}", why=exc)) from None
+    except quantities.QuantityError:
+        raise ConfigurationError(
+            _("mantenimiento «{window}»: se espera desde cuándo hasta cuándo, como 30s-40s", window=text)
+        ) from None
+    if window[1] > LONGEST_PART:
+        raise ConfigurationError(_("mantenimiento: {why}", why=_("puede ser un año como máximo")))
+    return window

@@ -1,0 +1,125 @@
+"""Turns the options of `load` into the load of a fault experiment, long enough to decide its requirements."""
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
+from math import ceil
+from pathlib import Path
+from typing import Any
+
+import click
+import numpy as np
+from click.core import ParameterSource
+
+from comun.i18n.figures import count
+from comun.i18n.language import _
+from comun.inputs.quantities import spelled
+from experimento.cli.options import load as load_options
+from experimento.cli.options.common import parse_window
+from experimento.cli.options.requirements import requirements
+from experimento.faults.catalogue import Fault
+from experimento.faults.experiment import STOCK_PAUSE, Load, excused_window
+from experimento.reports.judge_folder import usual
+from experimento.runs.latency import HOPS
+from experimento.system.reading import System
+from experimento.workload.load import Closed, Open
+from experimento.workload.run import requests_to_prove
+
+LONGEST = 3_600  # seconds: the limit of a computed length
+OTHER_PAUSE = 1.0  # seconds, for another system: the default of `load`
+_SPARE = 2  # failures that a computed length leaves room for
+_ANSWER = 0.01  # seconds between a user's requests at least, for estimates
+_PASSED_ON = ("seed", "timeout", "settle")
+
+
+def plan_load(
+    ctx: click.Context, faults: Sequence[Fault], system: System | None, *, stock: bool = False
+) -> tuple[list[Fault], Load]:
+    """Return the faults as they will be judged, and their load. `system` is None for the suite.
+
+    Warns if the load is too short to decide. Raises UsageError or ConfigurationError.
+    """
+    values = dict(ctx.params)
+    way = load_options.chosen_way(ctx)
+    wanted = requirements(values["texts"], system.hops if system else HOPS)
+    if wanted or values["maintenance"]:  # the user's own terms have no exceptions
+        faults = [replace(fault, excuse="") for fault in faults]
+    if values["pause"] is None:
+        values["pause"] = STOCK_PAUSE if stock else OTHER_PAUSE if system else Load().pause
+    interval = max(values["pause"], _ANSWER)
+    length = "duration" if way else "requests"
+    seconds = values["seconds"]
+    if seconds is not None:
+        for name in (*load_options.typed(ctx, [length]), *({way} - {"", "rate"})):
+            raise click.UsageError(_("--{option} no va con --{other}.", option="seconds", other=name))
+
+    def model_for(duration: float) -> Closed | Open:
+        requests = max(1, round(duration / interval))
+        return load_options.model_of(way, {**values, "duration": duration, "requests": requests})
+
+    def needed(model: Closed | Open, failures: int) -> int:
+        return requests_to_prove(wanted or usual(), model, values["outage"], failures)
+
+    windows = [parse_window(text) for text in values["maintenance"]]
+    if seconds is None and values[length] is None and way in ("", "rate"):
+        rate = values["rate"] if way else values["threads"] / interval
+        excused = max((end - start for start, end in _excused(faults, Load())), default=0.0)
+        uncounted = excused + sum(end - start for start, end in windows)
+        enough = needed(model_for(LONGEST), _SPARE) / rate + uncounted
+        # Poisson arrivals fall short of their mean, and a closed load rounds its requests down.
+        seconds = min(LONGEST, max(Load().seconds, ceil(1.1 * enough + (0 if way else interval))))
+    model = load_options.model_of(way, values) if seconds is None else model_for(seconds)
+    if seconds is None:
+        seconds = model.duration if isinstance(model, Open) else model.requests * interval
+    options = (*_model_options(model), *_judge_options(ctx, is_suite=system is None))
+    load = Load(values["threads"], values["pause"], seconds, options, model.rate if isinstance(model, Open) else None)
+    counted = _counted(model.planned, seconds, [*windows, *_excused(faults, load)])
+    if counted < (least := needed(model, 0)):
+        warning = _(
+            "Aviso: {n} peticiones no demostrarán los requisitos aunque no falle ninguna: hacen falta unas {needed}.",
+            n=count(counted),
+            needed=count(least),
+        )
+        click.echo(warning, err=True)
+    return list(faults), load
+
+
+def _excused(faults: Sequence[Fault], load: Load) -> list[tuple[float, float]]:
+    return [excused_window(fault, load) for fault in faults if fault.excuse]
+
+
+def _counted(planned: int, seconds: float, windows: Sequence[tuple[float, float]]) -> int:
+    """Estimate how many of the planned requests lie outside the windows."""
+    moments = np.linspace(0, seconds, 1_000, endpoint=False)
+    outside = np.ones(len(moments), bool)
+    for start, end in windows:
+        outside &= (moments < start) | (moments >= end)
+    return round(planned * float(outside.mean()))
+
+
+def _model_options(model: Closed | Open) -> Iterator[str]:
+    if isinstance(model, Closed):
+        yield from ("--threads", str(model.threads), "--requests", str(model.requests), "--pause", spelled(model.pause))
+        yield from ["--lockstep"] if model.lockstep else []
+    elif model.replay:
+        yield from ("--replay", str(Path(model.replay).resolve()))
+    else:
+        if model.shape:
+            yield from ("--shape", model.shape)
+        else:
+            yield from ("--rate", f"{spelled(model.rate)}/s", "--duration", f"{spelled(model.duration)}s")
+        yield from ("--arrivals", model.arrivals.value)
+
+
+def _judge_options(ctx: click.Context, *, is_suite: bool) -> Iterator[str]:
+    """Yield the remaining options. Another system's file also goes to `load`, which reads its defaults there."""
+    values: Mapping[str, Any] = ctx.params
+    sources = (ParameterSource.COMMANDLINE, *([ParameterSource.DEFAULT_MAP] if is_suite else []))
+    for name in _PASSED_ON:
+        if ctx.get_parameter_source(name) in sources:
+            yield from (f"--{name}", spelled(values[name]))
+    for text in values["texts"]:
+        yield from ("--require", text)
+    for text in values["maintenance"]:
+        yield from ("--maintenance", text)
+    if values["outage"] is not None:
+        yield from ("--outage", values["outage"].text)

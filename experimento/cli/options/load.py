@@ -1,0 +1,122 @@
+"""The options that describe a load and its requirements, shared by every command that runs one."""
+
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any, TypeVar
+
+import click
+from click.core import ParameterSource
+
+from comun.i18n.language import _
+from comun.messages import LATEST
+from experimento.cli.options import common as common_options
+from experimento.cli.options import system as system_options
+from experimento.cli.options.quantities import Choice, Count, Rate, Seconds
+from experimento.cli.options.requirements import outage, require
+from experimento.workload.arrivals import Arrivals
+from experimento.workload.load import Closed, Open, opened
+
+F = TypeVar("F", bound=Callable[..., Any])
+
+_CLOSED, _OPEN = ("threads", "requests", "pause", "lockstep"), ("duration", "arrivals")
+_IGNORED = {"": _OPEN, "shape": ("duration",), "replay": _OPEN}  # the way → what it says itself, or has no use for
+WAYS = ("rate", "shape", "replay")  # to say when requests arrive
+
+arrivals = click.option(
+    "--arrivals",
+    type=Choice([kind.value for kind in Arrivals]),
+    default=Arrivals.CONSTANT.value,
+    show_default=True,
+    help=_("Con --rate: a ritmo constante, o como usuarios independientes (Poisson)."),
+)
+# A run cannot store a larger number.
+seed = common_options.number(
+    "--seed", type=Count(0, LATEST - 1), default=0, help=_("Semilla de las pausas o de las llegadas.")
+)
+
+
+def load_options(
+    *, requests: int | None = 10, duration: str | None = "30s", pause: Callable[[Any], Any] = common_options.pause
+) -> Callable[[F], F]:
+    """Add the options to a command. A command that computes the length of its load passes None for both defaults."""
+    declared = (
+        common_options.threads(default=100),
+        common_options.each(default=requests),
+        pause,
+        common_options.lockstep,
+        click.option("--rate", type=Rate(), help=_("Modelo abierto: peticiones que llegan por segundo, como 200/s.")),
+        click.option(
+            "--shape",
+            metavar=_("PERFIL"),
+            help=_(
+                "Ritmos y lo que dura cada uno, separados por comas: «50/s 30s» es un tramo, «10/s..200/s 30s» una "
+                "rampa."
+            ),
+        ),
+        click.option(
+            "--replay",
+            type=click.Path(exists=True),
+            metavar=_("ARCHIVO"),
+            help=_(
+                "Repite los momentos de otra ejecución (su carpeta), o de un archivo con un número de segundos por "
+                "línea."
+            ),
+        ),
+        click.option(
+            "--duration",
+            type=Seconds(0.1, 86_400),
+            default=duration,
+            show_default=True,
+            help=_("Lo que dura la carga con --rate."),
+        ),
+        arrivals,
+        seed,
+        system_options.experiment,
+        common_options.timeout,
+        common_options.settle,
+        require,
+        outage,
+        click.option(
+            "--maintenance",
+            multiple=True,
+            metavar=_("DE-A"),
+            help=_("Tramo cuyas peticiones no cuentan, como 30s-40s desde la primera; se puede repetir."),
+        ),
+    )
+
+    def decorate(function: F) -> F:
+        for add in reversed(declared):
+            function = add(function)
+        return function
+
+    return decorate
+
+
+def chosen_way(ctx: click.Context) -> str:
+    """Return the option that schedules the arrivals, or "" for the closed model. Raises UsageError.
+
+    The command line overrides the experiment file. Options that would be ignored are refused.
+    """
+    candidates = typed(ctx, WAYS) if typed(ctx, (*_CLOSED, *WAYS)) else [way for way in WAYS if ctx.params[way]]
+    if len(ways := typed(ctx, WAYS)) > 1:
+        raise click.UsageError(_("--{option} no va con --{other}.", option=ways[0], other=ways[1]))
+    way = next((each for each in reversed(candidates) if ctx.params[each]), "")
+    for name in typed(ctx, _CLOSED if way else ()):
+        raise click.UsageError(
+            _("--{option} no va con --rate: en el modelo abierto no hay hilos que pausen.", option=name)
+        )
+    for name in typed(ctx, _IGNORED.get(way, ())):
+        raise click.UsageError(_("--{option} solo va con --rate.", option=name))
+    return way
+
+
+def model_of(way: str, values: Mapping[str, Any]) -> Closed | Open:
+    """Return the load model for the values of these options. Raises ConfigurationError or UnreadableRun."""
+    if not way:
+        return Closed(**{name: values[name] for name in (*_CLOSED, "seed")})
+    schedule = {"rate": None, "shape": "", "replay": "", way: values[way]}
+    return opened(**schedule, duration=values["duration"], arrivals=Arrivals(values["arrivals"]), seed=values["seed"])
+
+
+def typed(ctx: click.Context, names: Iterable[str]) -> list[str]:
+    """Return those of the options that are on the command line."""
+    return [name for name in names if ctx.get_parameter_source(name) is ParameterSource.COMMANDLINE]

@@ -1,0 +1,51 @@
+"""Options about requirements, shared by the commands that judge."""
+
+from collections.abc import Collection, Sequence
+from functools import partial
+from pathlib import Path
+
+import click
+
+from comun.i18n.language import _
+from experimento.judgement.requirements import Kind, Requirement, parse
+from experimento.runs.latency import HOPS
+from experimento.stats.outage import parse as parse_outage
+
+require = click.option(
+    "--require",
+    "texts",
+    multiple=True,
+    metavar=_("REQUISITO"),
+    help=_("Como 'service>=99%', 'p99<500ms' o 'lost==0'; se puede repetir."),
+)
+
+outage = click.option(
+    "--outage",
+    callback=lambda ctx, param, value: None if value is None else parse_outage(value),
+    metavar=_("CORTE"),
+    help=_("El mayor corte frente al que debe valer el veredicto: peticiones, como 20, o tiempo, como 5s."),
+)
+
+form = partial(
+    click.option, "--format", "form", default="text", show_default=True, help=_("Forma en que se escribe.")
+)  # a command gives it its own choice
+written = click.option(
+    "--out",
+    type=click.Path(dir_okay=False, path_type=Path),
+    help=_("Archivo en que se escribe; por omisión, la salida."),
+)
+
+
+def requirements(texts: tuple[str, ...], hops: Collection[str] = HOPS) -> tuple[Requirement, ...]:
+    """Read the requirements that were given, on a system with such hops. Raises ConfigurationError."""
+    return tuple(parse(text, hops) for text in texts)
+
+
+def service_target(wanted: Sequence[Requirement]) -> float:
+    """Return the share of the first requirement on the service, which is what a run can be stopped early for."""
+    found = next((r.value for r in wanted if r.kind is Kind.SHARE and r.subject == "service"), None)
+    if found is None:
+        raise click.UsageError(
+            _("--until-decided necesita un requisito sobre el servicio, como --require 'service>=99%'.")
+        )
+    return found

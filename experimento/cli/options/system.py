@@ -1,0 +1,62 @@
+"""The options by which a command is given the file of another system, or the settings of its broker."""
+
+import json
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+import click
+
+from comun.config.settings import Settings
+from comun.i18n.language import _
+from experimento.system.reading import System, read
+from experimento.system.suite import own, variables
+
+
+def _read(ctx: click.Context, _param: click.Parameter, path: Path | None) -> System | None:
+    """Read the file before the other options: what it says of them goes before their own defaults."""
+    if path is None:
+        return None
+    system = read(path, variables(Settings.load()))
+    ctx.default_map = {**(ctx.default_map or {}), **system.defaults()}
+    return system
+
+
+experiment = click.option(
+    "--experiment",
+    "described",
+    type=click.Path(path_type=Path, dir_okay=False),
+    envvar="EXPERIMENT",
+    metavar=_("ARCHIVO"),
+    is_eager=True,
+    callback=_read,
+    help=_("Archivo que describe otro sistema (docs/es/your-own-system.md); por omisión, la propia suite."),
+)
+
+
+def _json_object(_ctx: click.Context, _param: click.Parameter, text: str | None) -> dict[str, Any]:
+    with suppress(ValueError):
+        if isinstance(options := json.loads(text or "{}"), dict):
+            return options
+    raise click.BadParameter(_("se espera un objeto JSON, como {example}", example='{"master_name": "main"}'))
+
+
+prefix = click.option(
+    "--prefix",
+    default="",
+    metavar=_("TEXTO"),
+    help=_("Prefijo de las claves de la aplicación en Redis (global_keyprefix)."),
+)
+transport_options = click.option(
+    "--transport-options",
+    metavar="JSON",
+    callback=_json_object,
+    help=_("Las broker_transport_options de la aplicación, como objeto JSON."),
+)
+
+
+def system_of(described: System | None, url: str | None, settings: Settings) -> System:
+    """Return the system to put under load, of a file or the suite's own, at another address if one is given."""
+    if described is None:
+        return own(settings, url)
+    return described.at(url) if url else described

@@ -1,0 +1,205 @@
+"""`python -m experimento plan`: how long a run has to be, and what a run of some length can prove."""
+
+from collections.abc import Iterable, Mapping
+from math import ceil
+from typing import Any
+
+import click
+from click.core import ParameterSource
+from rich import box
+from rich.table import Table
+
+from comun.config.durations import spoken
+from comun.errors import ConfigurationError
+from comun.i18n.figures import count, figure, percent
+from comun.i18n.language import _, ngettext
+from experimento.cli.options import common as common_options
+from experimento.cli.options import system as option
+from experimento.cli.options.quantities import Choice, Count, Rate
+from experimento.cli.options.requirements import outage
+from experimento.exits import Exit
+from experimento.judgement.requirements import parse
+from experimento.screen import make_screen
+from experimento.stats.outage import Outage
+from experimento.stats.planning import Aim, aim_for
+from experimento.system.reading import System
+from experimento.workload.arrivals import Arrivals
+
+_PARTS = (1, 0.7, 0.5, 0.3, 0.2, 0.1, 0.05, 0)  # of the failures that the target allows: the points of the curve
+_TARGETS = (0.9, 0.95, 0.99, 0.995, 0.999, 0.9999)
+_WIDTH = 30  # columns of a whole bar
+_DIGITS = 5  # of a share: 99.995 % is neither 99.99 % nor 100 %
+
+
+class Share(click.ParamType[float]):
+    """A share as a requirement has it: `99%` or `0.99`."""
+
+    name = _("porcentaje")
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> float:
+        try:
+            return value if isinstance(value, float) else parse(f"service>={value}").value
+        except ConfigurationError:
+            self.fail(_("«{value}» debe ser un porcentaje mayor que 0 y menor que 100, como 99%.", value=value))
+
+
+@click.command(
+    help=_("""Dice cuántas peticiones demuestran un requisito, antes de hacerlas, o qué pueden demostrar unas cuantas.
+
+    \b
+    Ejemplos:
+      python -m experimento plan
+      python -m experimento plan --requests 1000
+      python -m experimento plan --target 99.9% --expected 99.99% --outage 20
+      python -m experimento plan --outage 5s --rate 100/s
+      python -m experimento plan --outage 5s --rate 100/s --arrivals poisson
+
+    Termina con 0, o con 64 si la orden está mal escrita.
+    """)
+)
+@option.experiment
+@click.option("--target", type=Share(), default="99%", show_default=True, help=_("Disponibilidad que se exige."))
+@click.option("--expected", type=Share(), help=_("La que se espera que tenga; por omisión, un nueve más."))
+@click.option(
+    "--power", type=Share(), default="80%", show_default=True, help=_("Probabilidad de que entonces salga «cumple».")
+)
+@click.option(
+    "--confidence", type=Share(), default="95%", show_default=True, help=_("La del intervalo con que se juzga.")
+)
+@outage
+@click.option("--requests", type=Count(1, 10**9), metavar="N", help=_("Qué pueden demostrar N peticiones."))
+@click.option("--rate", type=Rate(), help=_("Peticiones que llegan por segundo, como 200/s."))
+@click.option(
+    "--arrivals",
+    type=Choice([kind.value for kind in Arrivals]),
+    default=Arrivals.CONSTANT.value,
+    show_default=True,
+    help=_("Con --rate: a ritmo constante, o como usuarios independientes (Poisson)."),
+)
+@common_options.threads(default=100)
+@common_options.pause
+@click.pass_context
+def command(
+    ctx: click.Context,
+    *,
+    described: System | None,
+    target: float,
+    expected: float | None,
+    power: float,
+    confidence: float,
+    outage: Outage | None,
+    requests: int | None,
+    rate: float | None,
+    threads: int,
+    pause: float,
+    arrivals: str = Arrivals.CONSTANT.value,
+) -> Exit:
+    if described and not _is_given(ctx, "requests"):
+        requests = None  # those of the file are of each user
+    _refuse_mixture(ctx, "rate", "threads", "pause")
+    _refuse_mixture(ctx, "requests", "expected", "power")
+    if _is_given(ctx, "threads") or _is_given(ctx, "pause"):
+        rate = None  # that of the file
+    elif not _is_given(ctx, "rate") and {"shape", "replay"} & set(ctx.default_map or ()):
+        click.echo(_("Aviso: este plan no vale para el perfil o la carga grabada del archivo."), err=True)
+    if _is_given(ctx, "arrivals") and not rate:
+        raise click.UsageError(_("--arrivals necesita --rate."))
+    pace = rate or (threads / pause if pause else None)
+    if outage and outage.seconds and pace is None:
+        raise click.UsageError(_("Un corte en tiempo necesita un ritmo: --rate, o una pausa mayor que cero."))
+    model = {"rate": rate, "arrivals": arrivals} if rate else {"threads": threads, "pause": pause}
+    load = {"outage": outage.text if outage else None, **model}
+    aim = aim_for(target, (1 - confidence) / 2, load)
+    if requests is None:
+        requests = _tell_needed(aim, expected or 1 - (1 - target) / 10, power, pace)
+    else:
+        _tell_proven(aim, load, requests, pace)
+    if aim.allowed(requests) is not None:
+        _draw(aim, requests)
+    return Exit.MET
+
+
+def _is_given(ctx: click.Context, name: str) -> bool:
+    return ctx.get_parameter_source(name) is ParameterSource.COMMANDLINE
+
+
+def _refuse_mixture(ctx: click.Context, option: str, *others: str) -> None:
+    """Refuse options that another one leaves without a meaning."""
+    given = [name for name in (option, *others) if _is_given(ctx, name)]
+    if given[:1] == [option] and given[1:]:
+        raise click.UsageError(_("--{option} no va con --{other}.", option=given[1], other=option))
+
+
+def _tell_needed(aim: Aim, expected: float, power: float, pace: float | None) -> int:
+    """Show the shortest runs that prove the target, and return the requests of the one that has the power wanted."""
+    told = {"target": percent(aim.target, _DIGITS), "expected": percent(expected, _DIGITS)}
+    outages = aim.outages_to_expect(expected, power) if expected > aim.target else None
+    if outages is None:
+        raise click.UsageError(
+            _("Con una disponibilidad del {expected} no hay cantidad razonable que demuestre el {target}.", **told)
+        )
+    rows = []
+    for seen in sorted({0, 1, outages}):
+        needed = aim.needed(seen)
+        rows.append((count(seen), count(needed), _lasting(needed, pace), percent(aim.chance(needed, expected), 0)))
+    titles = (_allows(aim), _("Peticiones"), _lasts(pace), _("«Cumple» con un {expected}", **told))
+    _show(aim, _("Para demostrar el {target}", **told), titles, rows)
+    return aim.needed(outages)
+
+
+def _tell_proven(aim: Aim, load: Mapping[str, Any], requests: int, pace: float | None) -> None:
+    """Show which targets so many requests can prove."""
+    rows = []
+    for target in sorted({*_TARGETS, aim.target}):
+        one = aim_for(target, aim.alpha, load)
+        needed, allowed = one.needed(0), one.allowed(requests)
+        proven = _("no bastan") if allowed is None else count(allowed)
+        rows.append((percent(target, _DIGITS), count(needed), _lasting(needed, pace), proven))
+    titles = (_("Requisito"), _("Mínimo, si nada falla"), _lasts(pace), _allows(aim))
+    purpose = ngettext("Lo que demuestra {n} petición", "Lo que demuestran {n} peticiones", requests, n=count(requests))
+    _show(aim, purpose, titles, rows)
+
+
+def _show(aim: Aim, purpose: str, titles: Iterable[str], rows: Iterable[Iterable[str]]) -> None:
+    click.echo(
+        ngettext(
+            "{purpose}, con un {sure} de confianza, si los fallos llegan sueltos:",
+            "{purpose}, con un {sure} de confianza y frente a cortes de hasta {n} peticiones:",
+            aim.outage,
+            purpose=purpose,
+            sure=percent(1 - 2 * aim.alpha, _DIGITS),
+            n=count(aim.outage),
+        )
+    )
+    table = Table(box=box.SIMPLE_HEAD, pad_edge=False, show_edge=False)
+    for title in titles:
+        table.add_column(title, justify="right")
+    for row in rows:
+        table.add_row(*row)
+    make_screen().print(table)
+
+
+def _allows(aim: Aim) -> str:
+    return _("Cortes que admite") if aim.outage > 1 else _("Fallos que admite")
+
+
+def _lasts(pace: float | None) -> str:
+    return _("Duración a {n}/s", n=figure(pace)) if pace else _("Duración")
+
+
+def _lasting(requests: int, pace: float | None) -> str:
+    if not pace:
+        return "—"
+    seconds = ceil(requests / pace)
+    unit = 1 if seconds < 3_600 else 60 if seconds < 86_400 else 3_600  # `spoken` would round down to it
+    return spoken(ceil(seconds / unit) * unit)
+
+
+def _draw(aim: Aim, requests: int) -> None:
+    """Draw with which chance a run of so many requests is met, by how available the service really is."""
+    told = {"n": count(requests), "target": percent(aim.target, _DIGITS)}
+    click.echo(_("\nProbabilidad de que {n} peticiones demuestren el {target}, según la disponibilidad real:", **told))
+    for part in _PARTS:
+        real = 1 - part * (1 - aim.target)
+        chance = aim.chance(requests, real)
+        click.echo(f"{percent(real, _DIGITS):>10}  {'█' * round(chance * _WIDTH):<{_WIDTH}}{percent(chance, 0):>6}")

@@ -1,0 +1,56 @@
+"""`python -m experimento report`: judge a run again, from what its folder holds."""
+
+from pathlib import Path
+
+import click
+
+from comun.i18n.language import _
+from experimento.cli.options.quantities import Choice
+from experimento.cli.options.requirements import form, outage, require, requirements, written
+from experimento.exits import Exit
+from experimento.reports import formats
+from experimento.reports.judge_folder import judge
+from experimento.reports.text import render_text
+from experimento.runs import records
+from experimento.runs.latency import HOPS
+from experimento.runs.records import RUNS
+from experimento.screen import painter
+from experimento.stats.outage import Outage
+
+
+@click.command(
+    help=_("""Vuelve a juzgar una ejecución ya hecha, también con otros requisitos; por omisión, runs/latest.
+
+    Une todos los records*.jsonl de su carpeta y renueva en ella summary.json y report.html. No necesita que la suite
+    esté en marcha.
+
+    \b
+    Ejemplos:
+      python -m experimento report
+      python -m experimento report runs/latest --require 'service>=99.9%' --require 'end_to_end_p99<1s'
+      python -m experimento report runs/latest --outage 5s
+      python -m experimento report runs/latest --format junit --out junit.xml
+      python -m experimento report runs/latest --format markdown >> "$GITHUB_STEP_SUMMARY"
+
+    Termina con 0 si cumple, 1 si no cumple, 2 si no es concluyente, 3 si la contabilidad no cuadra y 77 si el
+    servicio no dejó entrar a nadie.
+    """)
+)
+@click.argument("run", type=click.Path(path_type=Path), required=False)
+@click.option("--runs", type=click.Path(path_type=Path), default=RUNS, envvar="RUNS_DIR", hidden=True)
+@require
+@outage
+@form(type=Choice(list(formats.FORMATS)))
+@written
+def command(
+    *, run: Path | None, runs: Path, texts: tuple[str, ...], outage: Outage | None, form: str, out: Path | None
+) -> Exit:
+    folder = records.find_folder(run or runs / "latest")
+    plan = records.read_plan(folder)
+    wanted = requirements(texts, (*plan.get("hops", HOPS), *plan.get("declared_hops", ())))
+    summary = judge(folder, wanted, outage)
+    if out is not None:
+        formats.write_report(out, formats.render(summary, form))
+    else:
+        click.echo(render_text(summary, painter()) if form == "text" else formats.render(summary, form), nl=False)
+    return Exit(summary["exit"])

@@ -1,0 +1,1 @@
+"""Comparison of runs: two runs, repeated runs, or a history."""

@@ -1,0 +1,71 @@
+"""`compare` with one folder: the runs in it as a history, those left out that are not like the last one."""
+
+from collections.abc import Iterable
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+import click
+
+from comun.i18n.language import _
+from comun.text import clean
+from experimento.comparison import comparability
+from experimento.comparison.comparability import Aspect
+from experimento.comparison.history import SHORTEST, Stretch, stretches
+from experimento.comparison.repetition import Key, figures_of, in_common
+from experimento.judgement.gaps import has_unknowns
+from experimento.judgement.measures import measure
+from experimento.runs import records, run_folder
+from experimento.runs.run_folder import Run
+
+_LONGEST = 4_000  # characters of what is said of one aspect
+
+
+@dataclass(frozen=True, slots=True)
+class _Made:
+    started: int
+    run: Run  # without its requests: a history may have hundreds of runs
+    figures: dict[Key, list[float]]
+    has_unknowns: bool
+
+
+def read_history(folders: Iterable[Path], changed: set[Aspect]) -> tuple[list[Run], list[Stretch]]:
+    """Return the runs that are like the last one but for `changed`, in the order of time, and where they changed.
+
+    Says which are left out and why. Nothing is compared, and no stretch returned, if fewer than SHORTEST remain.
+    Raises UnreadableRun.
+    """
+    read = [(folder.name, _read(folder)) for folder in folders]
+    if useless := [name for name, each in read if each is None]:
+        told = _(
+            "Fuera de la comparación: {names}. Nadie preguntó, no se dejó entrar a nadie o la carga se abandonó.",
+            names=", ".join(useless),
+        )
+        click.echo(clean(told, _LONGEST), err=True)
+    if doubtful := [name for name, each in read if each and each.has_unknowns]:
+        told = _(
+            "Fuera de la comparación: {names}. De algunas peticiones no se sabe cómo o cuándo terminaron.",
+            names=", ".join(doubtful),
+        )
+        click.echo(clean(told, _LONGEST), err=True)
+    made = sorted((each for _name, each in read if each and not each.has_unknowns), key=lambda each: each.started)
+    kept, left_out = [], dict[Aspect, list[str]]()
+    for each in made:
+        differing = comparability.differences([made[-1].run, each.run]).keys() - changed
+        if differing:
+            left_out.setdefault(min(differing, key=list(Aspect).index), []).append(each.run.name)
+        else:
+            kept.append(each)
+    for aspect, names in left_out.items():
+        told = _("Fuera de la comparación: {names}. {why} que la última.", names=", ".join(names), why=aspect.differs)
+        click.echo(clean(told, _LONGEST), err=True)
+    runs = [each.run for each in kept]
+    return runs, stretches(in_common([each.figures for each in kept])) if len(kept) >= SHORTEST else []
+
+
+def _read(folder: Path) -> _Made | None:
+    run = run_folder.read(folder)
+    if not run.counted or records.is_denied(run.records) or run.plan.get("abandoned"):
+        return None
+    return _Made(
+        run.records[0].intended, replace(run, records=[], trails={}), figures_of([measure(run)]), has_unknowns(run)
+    )

@@ -1,0 +1,100 @@
+"""What changed over a history of runs, for a terminal and for a pull request. Pure; called by `compare`."""
+
+from collections.abc import Callable, Iterator, Sequence
+from itertools import pairwise
+from math import isfinite
+
+from comun.i18n.figures import count, percent
+from comun.i18n.language import N_, _
+from comun.text import clean, markdown
+from experimento.comparison.history import Stretch, latest
+from experimento.comparison.repetition import Key
+from experimento.comparison.report import SIGNS, aligned, points, title, value
+from experimento.comparison.two_runs import Change
+from experimento.judgement.wording import stage_title
+from experimento.reports.provenance import commit
+from experimento.runs.latency import END_TO_END, GET
+from experimento.runs.run_folder import Run
+from experimento.screen import Paint, plain
+
+_FIGURES = {
+    "service": N_("la disponibilidad del servicio"),
+    "reported": N_("lo que el receptor da por disponible"),
+    GET: N_("el {rank} de {request}"),
+    END_TO_END: N_("el {rank} de extremo a extremo"),
+}
+_CHANGES = {Change.WORSE: N_("{figure} es {amount} peor"), Change.BETTER: N_("{figure} es {amount} mejor")}
+
+
+def render_text(runs: Sequence[Run], found: Sequence[Stretch], paint: Paint = plain) -> str:
+    """Return the table of what stayed the same for how long, and a sentence a change, the last one in its colour."""
+    *earlier, last = _sentences(runs, found)
+    lines = [*aligned(list(_table(runs, found)), (0, 1)), "", _scope(runs), *earlier, paint(last, _colour(found))]
+    return "\n".join(lines) + "\n"
+
+
+def render_markdown(runs: Sequence[Run], found: Sequence[Stretch]) -> str:
+    """Return the same as a comment for a pull request, the last change first."""
+    *earlier, last = _sentences(runs, found)
+    titles, *rows = ([markdown(cell) for cell in row] for row in _table(runs, found))
+    table = [titles, ["---", "---", *["---:"] * (len(titles) - 2)], *rows]
+    lines = [f"## {markdown(last)}", "", *(f"| {' | '.join(row)} |" for row in table), ""]
+    return "\n".join([*lines, *(f"{markdown(each)}  " for each in earlier), _scope(runs)]) + "\n"
+
+
+FORMATS: dict[str, Callable[..., str]] = {"text": render_text, "markdown": render_markdown}
+
+
+def _table(runs: Sequence[Run], found: Sequence[Stretch]) -> Iterator[Sequence[str]]:
+    keys, request = list(found[0].means), runs[-1].plan.get("request") or ""
+    yield _("Desde la ejecución"), _("Commit"), _("Ejecuciones"), *(title(key, request) for key in keys)
+    for stretch in found:
+        run, signs = runs[stretch.first], {key: f"{SIGNS[change]} " for key, change in stretch.changes.items()}
+        figures = (signs.get(key, "") + value(key, stretch.means[key]) for key in keys)
+        yield clean(run.name), _commit(run) or "—", count(stretch.size), *figures
+
+
+def _sentences(runs: Sequence[Run], found: Sequence[Stretch]) -> list[str]:
+    told, request = [], stage_title(GET, runs[-1].plan.get("request") or "")
+    for before, after in pairwise(found):
+        changes = (
+            _change(key, change, before.means[key], after.means[key], request) for key, change in after.changes.items()
+        )
+        told.append(f"{_since(runs[after.first - 1], runs[after.first])}, {'; '.join(changes)}.")
+    return told or [_("Sin cambio real")]
+
+
+def _since(before: Run, after: Run) -> str:
+    code = _commit(after)
+    if code and code == _commit(before):
+        return _("Desde la ejecución {run}, que es del mismo commit que la anterior", run=clean(after.name))
+    return _("Desde el commit {commit}", commit=code) if code else _("Desde la ejecución {run}", run=clean(after.name))
+
+
+def _commit(run: Run) -> str | None:
+    made_with = run.plan.get("made_with") or {}
+    return commit(made_with) if made_with.get("commit") else None
+
+
+def _change(key: Key, change: Change, before: float, after: float, request: str) -> str:
+    subject, rank = key
+    figure = _(_FIGURES[subject], rank=rank, request=request)
+    if change not in _CHANGES or not (isfinite(before) and isfinite(after)):
+        told = {"before": value(key, before), "after": value(key, after)}
+        return _("{figure} pasa de {before} a {after}", figure=figure, **told)
+    amount = _("un {share}", share=percent(round(abs(after / before - 1), 2), 0)) if rank else points(after - before)
+    return _(_CHANGES[change], figure=figure, amount=amount)
+
+
+def _colour(found: Sequence[Stretch]) -> str:
+    return "red" if Change.WORSE in latest(found).values() else "green"
+
+
+def _scope(runs: Sequence[Run]) -> str:
+    return _(
+        "{n} ejecuciones, de {first} a {last}; cada una cuenta como una observación. Entre historiales de un mismo "
+        "sistema, en 19 de cada 20 no aparece ningún cambio.",
+        n=count(len(runs)),
+        first=clean(runs[0].name),
+        last=clean(runs[-1].name),
+    )

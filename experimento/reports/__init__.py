@@ -1,0 +1,1 @@
+"""Run reports. Add a format as a module here, and register it in `formats`."""

@@ -1,0 +1,49 @@
+"""The forms of a report, each made from a summary: one table says which function makes which; and where it goes."""
+
+import json
+from collections.abc import Callable, Mapping
+from pathlib import Path
+from typing import Any
+
+from comun.errors import SuiteError
+from comun.i18n.language import _
+from comun.reasons import reason
+from experimento.reports.html import render_html
+from experimento.reports.junit import render_junit
+from experimento.reports.text import render_csv, render_markdown, render_text
+
+SUMMARY = "summary.json"
+Summary = Mapping[str, Any]
+
+
+def render_json(summary: Summary) -> str:
+    """Return the summary as `summary.json` has it."""
+    return json.dumps(summary, ensure_ascii=False, indent=1) + "\n"
+
+
+FORMATS: dict[str, Callable[[Summary], str]] = {
+    "text": render_text,
+    "html": render_html,
+    "markdown": render_markdown,
+    "junit": render_junit,
+    "csv": render_csv,
+    "json": render_json,
+}
+
+
+class ReportUnwritable(SuiteError):
+    """Raised when a report cannot be written where it should go."""
+
+
+def render(summary: Summary, form: str) -> str:
+    return FORMATS[form](summary)
+
+
+def write_report(path: Path, text: str) -> None:
+    """Write a report to a file. Raises ReportUnwritable."""
+    try:
+        path.write_text(text, encoding="utf-8")
+    except OSError as exc:
+        raise ReportUnwritable(
+            _("{path}: no se puede escribir el informe ({why})", path=path, why=reason(exc))
+        ) from exc

@@ -1,0 +1,111 @@
+"""What happened during a run, in sentences: which process ended, was killed or started, and when."""
+
+from collections.abc import Iterator, Mapping, Sequence
+from datetime import UTC, datetime
+from itertools import groupby
+from typing import Any, NamedTuple
+
+from comun.i18n.figures import count
+from comun.i18n.language import _, ngettext
+from experimento.judgement.wording import OUTCOME_TITLES, duration
+from experimento.runs.events import Kind, how_it_ended
+from experimento.runs.legacy_messages import retold
+from experimento.runs.records import Outcome
+
+SHOWN = 10  # times in a sentence
+UNKNOWN = _("de los procesos de la suite no se sabe nada: ni su supervisor ni su monitor lo dicen desde aquí")
+OTHERS = _("de los procesos de este sistema no se sabe nada; de lo que se le hizo a propósito, sí, y no fue nada")
+NONE = _("nada: ningún proceso terminó y el broker contestó siempre")
+_NONE_NOTED = _("nada que el monitor anotara; sin supervisor, de cada proceso no se sabe más")
+
+_WORDS = {
+    Kind.ENDED: _("«{name}» terminó {times}{how}"),
+    Kind.STOPPED: _("«{name}» se detuvo como se pidió {times}{how}"),
+    Kind.KILLED: _("el supervisor mató a «{name}» {times}, porque no avanzaba o no terminaba"),
+    Kind.GIVEN_UP: _("se abandonó «{name}» {times}, porque no se sostenía"),
+    Kind.STARTED: _("«{name}» arrancó {times}"),
+    Kind.READY: _("«{name}» volvió a estar listo {times}"),
+    Kind.LOST: _("el broker dejó de contestar {times}"),
+    Kind.BACK: _("el broker volvió a contestar {times}"),
+    Kind.INJECTED: _("el experimento hizo el fallo «{name}» {times}"),
+    Kind.UNDONE: _("el experimento deshizo el fallo «{name}» {times}"),
+    Kind.NOTED: "{detail} ({times})",
+}
+_ORDER = tuple(_WORDS)
+
+
+class Fault(NamedTuple):
+    """What happened, how often, and when."""
+
+    text: str
+    at: Sequence[int] = ()  # microseconds; the first SHOWN
+    lasted: Sequence[str] = ()  # how long each of them, where it lasted
+    more: int = 0  # times that are not shown
+
+    @property
+    def sentence(self) -> str:
+        """All of it, in the zone of this machine."""
+        lasted = self.lasted or [""] * len(self.at)
+        times = [f"{clock(at)} {how_long}".rstrip() for at, how_long in zip(self.at, lasted, strict=True)]
+        more = " " + _("y {n} más", n=count(self.more)) if self.more else ""
+        return f"{self.text}: {', '.join(times)}{more}" if times else self.text
+
+
+def tell(summary: Mapping[str, Any]) -> list[Fault]:
+    """Say what happened to each process, one sentence for each kind of event, and when requests were not served."""
+    found, source = summary["events"]["list"], summary["events"]["source"]
+    told = [_fault(list(group)) for _, group in groupby(sorted(found, key=_kind), key=_kind)]
+    if not told:
+        told = [
+            Fault(
+                OTHERS
+                if "experiment" in summary["run"]["plan"]
+                else UNKNOWN
+                if source is None
+                else NONE
+                if source == "supervisor"
+                else _NONE_NOTED
+            )
+        ]
+    return [*told, *_outages(summary)]
+
+
+def clock(microseconds: int) -> str:
+    """Write a time of the day, of this machine's zone."""
+    return f"{datetime.fromtimestamp(microseconds / 1e6, UTC).astimezone():%H:%M:%S}"
+
+
+def _kind(event: Mapping[str, Any]) -> tuple[str, int, int, str]:
+    """Return what tells events apart that are told apart: whose, which, how it ended, what the monitor said."""
+    return event["name"], _ORDER.index(Kind(event["kind"])), event["code"] or 0, event["detail"]
+
+
+def _fault(events: Sequence[Mapping[str, Any]]) -> Fault:
+    first = events[0]
+    times = ngettext("una vez", "{n} veces", len(events), n=count(len(events)))
+    how = "" if first["code"] is None else f" ({how_it_ended(first['code'])})"
+    text = _WORDS[Kind(first["kind"])].format(name=retold(first["name"]), times=times, how=how, detail=first["detail"])
+    return Fault(text, [event["at"] for event in events[:SHOWN]], more=max(0, len(events) - SHOWN))
+
+
+def _outages(summary: Mapping[str, Any]) -> Iterator[Fault]:
+    """Tell the longest ones, and how the requests of all of them ended."""
+    requests, service, number = summary["requests"], summary["service"], summary["downtime"]["outages"]
+    stretches = summary["events"]["stretches"]
+    if not number:
+        return
+    if len(stretches) == number:  # all are listed, and no request of a maintenance window is among theirs
+        requests = {name: sum(each[name] for each in stretches) for name in OUTCOME_TITLES if name != Outcome.ACCEPTED}
+    hit = {title: requests[name] for name, title in OUTCOME_TITLES.items() if name != Outcome.ACCEPTED}
+    hit[_("Aceptadas sin respuesta a tiempo")] = max(0, service["total"] - service["good"] - sum(hit.values()))
+    parts = ", ".join(f"{title.lower()} {count(requests)}" for title, requests in hit.items() if requests)
+    longest = sorted(stretches, key=lambda each: each["from"] - each["to"])[:SHOWN]
+    shown = sorted(longest, key=lambda each: each["from"])
+    text = ngettext("un corte del servicio ({parts})", "{n} cortes del servicio ({parts})", number, n=count(number),
+        parts=parts)  # fmt: skip
+    yield Fault(text, [each["from"] for each in shown], [_lasted(each) for each in shown], number - len(shown))
+
+
+def _lasted(outage: Mapping[str, int]) -> str:
+    time, hit = duration(outage["to"] - outage["from"]), outage["requests"]
+    return ngettext("durante {time} ({n} petición)", "durante {time} ({n} peticiones)", hit, time=time, n=count(hit))

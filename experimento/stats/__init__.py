@@ -1,0 +1,1 @@
+"""Confidence intervals, verdicts, sequential tests and sample size planning."""

@@ -1,0 +1,105 @@
+"""The outage duration that a "met" holds against, proven by time and not by counting requests. Pure.
+
+Users who wait for a service that hangs send few requests, and an outage between two requests meets none. So against
+outages of at most D each request stands for the time until the next one, up to D: docs/statistics.md, "Claims about
+time". Times are microseconds.
+"""
+
+from collections.abc import Mapping
+from math import ceil, sqrt
+from typing import Any
+
+import numpy as np
+from numpy.typing import NDArray
+
+from comun.config.durations import spoken
+from comun.i18n.language import _
+from comun.stats.sequential import Evidence
+from experimento.judgement.wording import duration
+from experimento.stats.intervals import ALPHA, Flags, Floats
+from experimento.stats.outage import declared
+from experimento.stats.verdict import Verdict
+
+_SHORTEST = 0.1  # of the time that the tolerated requests take; a claim about less would tell nothing
+_STEPS = 12  # of the bisection: three digits
+_ROUNDING = 1 + 1e-6  # intended times are whole microseconds
+
+
+def gaps_of(times: NDArray[np.int64]) -> Floats:
+    """Return the time from each request to the next; the last one gets the mean."""
+    gaps = np.diff(times).astype(float)
+    return np.append(gaps, gaps.mean() if len(gaps) else 0.0)[: len(times)]
+
+
+def bets_prove(observed: float, down: float, size: float, target: float) -> bool:
+    """Test the target against outages of at most `size`; the test may be repeated at any time of a run."""
+    evidence = Evidence(1 - target, ceil(size))
+    evidence.add(ceil(size), down / size)
+    return evidence.is_met(ceil(observed * _ROUNDING))
+
+
+def with_time_claim(
+    item: dict[str, Any], times: NDArray[np.int64], good: Flags, plan: Mapping[str, Any], pace: float
+) -> dict[str, Any]:
+    """Add `groups_time` to a met requirement, or make it inconclusive if a declared duration is not proven.
+
+    `times` are the intended times of the judged requests, in order, and `pace` the run's mean gap.
+    Without a declared duration the verdict is by request and stands; it then names a duration only if one is proven.
+    """
+    if item["verdict"] != Verdict.MET:
+        return item
+    outage, target, gaps = declared(plan), item["target"], gaps_of(times)
+    wanted = outage.seconds * 1e6 if outage and outage.seconds else 0.0
+    by_requests = item["groups"] * pace
+    low = max(wanted or _SHORTEST * by_requests, _longest_outage(times, good), 1.0)
+
+    def proves(size: float) -> bool:
+        observed, down = _observed_and_down(gaps, good, size)
+        if item["decided_after"]:  # the data chose when the run stopped
+            return bets_prove(observed, down, size, target) or (
+                size == wanted and _suffices(observed, down, size, target)
+            )
+        return _suffices(observed, down, size, target)
+
+    high = max(low, by_requests)
+    if proves(high):
+        return {**item, "groups_time": round(high)}
+    if proves(low):
+        for _step in range(_STEPS):
+            middle = sqrt(low * high)
+            low, high = (middle, high) if proves(middle) else (low, middle)
+        return {**item, "groups_time": int(low)}
+    if not wanted:
+        return {**item, "groups_time": None}
+    observed, down = _observed_and_down(gaps, good, low)
+    reason = _(
+        "{reason}; por tiempo no se demuestra frente a cortes de hasta {outage}: se observaron {observed} y hacen "
+        "falta al menos {needed}",
+        reason=item["reason"],
+        outage=duration(low),
+        observed=spoken(observed / 1e6),
+        needed=spoken(ceil(_needed(down, low, target) / 1e6)),
+    )
+    return {**item, "verdict": Verdict.INCONCLUSIVE.value, "reason": reason, "groups": None}
+
+
+def _longest_outage(times: NDArray[np.int64], good: Flags) -> float:
+    """Return the longest time from the first to the last of consecutive failures."""
+    first, after = np.flatnonzero(np.diff(~good, prepend=False, append=False)).reshape(-1, 2).T
+    return float((times[after - 1] - times[first]).max(initial=0))
+
+
+def _observed_and_down(gaps: Floats, good: Flags, size: float) -> tuple[float, float]:
+    weights = np.minimum(gaps, size)
+    return float(weights.sum()), float(weights[~good].sum())
+
+
+def _suffices(observed: float, down: float, size: float, target: float) -> bool:
+    return observed * _ROUNDING >= _needed(down, size, target)
+
+
+def _needed(down: float, size: float, target: float) -> float:
+    """Return the observed time T from which Q(down / size + 1, T (1 - target) / size) <= ALPHA (Garwood 1936)."""
+    from scipy.special import gammainccinv  # noqa: PLC0415
+
+    return size * float(gammainccinv(down / size + 1, ALPHA)) / (1 - target)

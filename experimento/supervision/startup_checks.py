@@ -1,0 +1,147 @@
+"""What a suite needs for itself before it starts: directories that can be written, the lock of one, and a port."""
+
+import errno
+import os
+import sys
+import tempfile
+import time
+from dataclasses import replace
+from pathlib import Path
+
+import click
+
+from comun import files
+from comun.config.settings import Settings
+from comun.errors import SuiteError
+from comun.i18n.language import _
+from comun.reasons import reason
+from experimento.supervision import orphans
+from experimento.supervision.broker import port_is_free
+from experimento.supervision.running import LOCK, left_behind, supervised, take_lock
+
+LEFTOVERS = 30.0  # seconds that the processes of a killed supervisor have to end: granian may wait 10 for its own
+AIRPLAY_PORT = 5000  # macOS 12 and later listen on it by default
+
+
+def settled(settings: Settings, port: int | None = None, host: str | None = None, *, logs: bool = True) -> Settings:
+    """Return the settings with what the command line says and with directories that exist and can be written.
+
+    `logs`: whether the log manager is among what starts; nobody else writes into LOGS_DIR.
+    Raises SuiteError for a directory that cannot be, ConfigurationError for an address that needs a token.
+    """
+    return replace(
+        settings,
+        monitor_port=port or settings.monitor_port,
+        monitor_host=host or settings.monitor_host,
+        var_dir=_writable(settings.var_dir, "VAR_DIR"),
+        logs_dir=_writable(settings.logs_dir, "LOGS_DIR") if logs else settings.logs_dir.resolve(),
+    ).checked()
+
+
+def require_posix() -> None:
+    """Raise SuiteError on Windows, which lacks the sessions, signals and locks that the supervisor needs."""
+    if sys.platform == "win32":
+        raise SuiteError(
+            _(
+                "En Windows la suite entera se arranca dentro de WSL con «make run»; "
+                "sin WSL, en seis terminales, como dice el README."
+            )
+        )
+
+
+def claim(settings: Settings, *, patience: float = LEFTOVERS) -> int:
+    """Take the lock of VAR_DIR and return its descriptor, after stopping the orphans of a killed supervisor.
+
+    Raises SuiteError naming the suite that has it, or the processes that still hold it after `patience` seconds.
+    """
+    require_posix()
+    orphans.stop(settings.var_dir, left_behind(settings.var_dir), click.echo)
+    began, said = time.monotonic(), False
+    while (lock := _lock(settings.var_dir)) is None:
+        if running := supervised(settings.var_dir):
+            raise SuiteError(
+                _(
+                    "Ya hay una suite en marcha con VAR_DIR={var_dir}: {url}, proceso {pid}. "
+                    "Se detiene con Ctrl-C en su terminal, o con kill {pid}; "
+                    "otra a la vez necesita otro VAR_DIR y otro puerto.",
+                    var_dir=settings.var_dir,
+                    url=running.url,
+                    pid=running.pid,
+                )
+            )
+        waited = time.monotonic() - began
+        if waited > patience:
+            raise SuiteError(
+                _(
+                    "Quedan procesos de una suite anterior que usan {var_dir} y no terminan: {names}. "
+                    "Deténgalos con kill.",
+                    var_dir=settings.var_dir,
+                    names=", ".join(orphans.lock_holders(settings.var_dir)) or _("de otro usuario o contenedor"),
+                )
+            )
+        if waited > 1 and not said:
+            said = True
+            click.echo(
+                _(
+                    "Se espera a que terminen los procesos de una suite anterior que usan {var_dir}…",
+                    var_dir=settings.var_dir,
+                )
+            )
+        time.sleep(0.05)
+    return lock
+
+
+def _lock(var_dir: Path) -> int | None:
+    try:
+        return take_lock(var_dir)
+    except OSError as exc:
+        raise SuiteError(_("No se puede abrir {path}: {reason}.", path=var_dir / LOCK, reason=reason(exc))) from exc
+
+
+def claim_port(settings: Settings) -> None:
+    """Keep the port for the API until this program ends. Raises SuiteError unless it can listen there."""
+    host, port = settings.monitor_host, settings.monitor_port
+    try:
+        free = port_is_free(port, host, keep=True)
+    except OSError as exc:
+        raise SuiteError(
+            _("No se puede escuchar en {host}:{port}: {reason}.", host=host, port=port, reason=reason(exc))
+        ) from exc
+    if not free:
+        raise SuiteError(busy_port(host, port))
+
+
+def busy_port(host: str, port: int) -> str:
+    """Return the error message for a port that is in use."""
+    message = _(
+        "El puerto {port} de {host} ya está ocupado. Otro: python -m experimento up --port {other}",
+        port=port,
+        host=host,
+        other=port % 65_535 + 1,
+    )
+    if sys.platform == "darwin" and port == AIRPLAY_PORT:
+        message += "\n" + _(
+            "En macOS suele ocuparlo el Receptor AirPlay (AirPlay Receiver): se desactiva en Ajustes del Sistema > "
+            "General > AirDrop y Handoff."
+        )
+    return message
+
+
+def _writable(directory: Path, variable: str) -> Path:
+    """Return the directory as an absolute path after writing to it: permissions alone do not tell (full, read-only)."""
+    path = directory.resolve()
+    try:
+        if str(path).encode(errors="ignore").decode() != str(path):  # it has to stand in addresses and in records
+            raise OSError(errno.EILSEQ, os.strerror(errno.EILSEQ))
+        path.mkdir(mode=files.OWN_DIRECTORY, parents=True, exist_ok=True)
+        files.check_directory(path, shared=variable == "LOGS_DIR")
+        with tempfile.TemporaryFile(dir=path) as file:
+            file.write(b"\n")
+            os.fsync(file.fileno())
+    except files.NotOwned as exc:
+        raise SuiteError(f"{variable}={path}: {exc.strerror}.") from exc
+    except OSError as exc:
+        raise SuiteError(
+            _("No se puede escribir en {variable}={path}: {reason}.", variable=variable, path=path, reason=reason(exc))
+        ) from exc
+    return path

@@ -1,0 +1,163 @@
+"""Writes the first experiment file of an application from what was seen of it (pure); comments say what was guessed."""
+
+import json
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any, NamedTuple
+
+from comun.i18n.language import _
+from comun.installation import accounting_install_command
+
+_METHODS = ("post", "put", "get")  # the first that is there is what the application is for
+_DEEP = 5  # schemas within schemas
+
+
+class Operation(NamedTuple):
+    """One request that an application takes, as its OpenAPI document has it."""
+
+    method: str
+    path: str
+    body: Any = None
+    status: int = 200
+    pointer: str = ""  # where the id probably is
+
+
+class Worker(NamedTuple):
+    """A running worker: how its process can be found again, and where its journals are, if it keeps any."""
+
+    key: str  # `pid_file` or `command`
+    value: str
+    journals: str = ""
+    names_ids: bool = False  # CELERY_ACCOUNTING_ID is set
+
+
+def operation_of(document: Mapping[str, Any]) -> Operation | None:
+    """Return the request that an OpenAPI document describes first: one that makes something, if there is any."""
+    paths = document.get("paths") or {}
+    for method in _METHODS:
+        for path, methods in paths.items():
+            if method in methods and "{" not in path:
+                return _operation(document, method, path, methods[method])
+    return None
+
+
+def _operation(document: Mapping[str, Any], method: str, path: str, told: Mapping[str, Any]) -> Operation:
+    code = next((code for code in told.get("responses", {}) if code.startswith("2")), "200")
+    answer = _schema(document, told.get("responses", {}).get(code))
+    names = [name for name in answer.get("properties", {}) if name == "id" or name.endswith(("_id", "Id"))]
+    sent = _schema(document, told.get("requestBody"))
+    pointer = f"/{min(names, key=len)}" if names else ""
+    return Operation(method.upper(), path, _example(document, sent) if sent else None, int(code), pointer)
+
+
+def _schema(document: Mapping[str, Any], part: Mapping[str, Any] | None) -> Mapping[str, Any]:
+    content = (part or {}).get("content") or {}
+    return _resolved(document, (content.get("application/json") or {}).get("schema") or {})
+
+
+def _resolved(document: Mapping[str, Any], schema: Mapping[str, Any]) -> Mapping[str, Any]:
+    found: Any = document
+    for step in schema.get("$ref", "").split("/")[1:]:
+        found = found.get(step, {})
+    return found if "$ref" in schema else schema
+
+
+def _example(document: Mapping[str, Any], schema: Mapping[str, Any], deep: int = _DEEP) -> Any:
+    """Return a value that a schema allows, the one that it names itself if it does."""
+    schema = _resolved(document, schema)
+    for key in ("example", "default", "const"):
+        if key in schema:
+            return schema[key]
+    for key in ("examples", "enum"):
+        if schema.get(key):
+            return schema[key][0]
+    if schema.get("anyOf") and deep:
+        return _example(document, schema["anyOf"][0], deep - 1)
+    if "properties" in schema and deep:
+        parts = schema["properties"].items()
+        return {name: _example(document, inner, deep - 1) for name, inner in parts}
+    return {"integer": 1, "number": 1, "boolean": True, "array": [], "object": {}}.get(schema.get("type", ""), "x")
+
+
+def written(
+    name: str,
+    url: str,
+    broker: str,
+    operation: Operation | None,
+    workers: Sequence[Worker],
+    *,
+    transport_options: Mapping[str, Any] | None = None,
+) -> str:
+    """Return the file; `broker` is its address as it may stand there."""
+    app = [f"broker = {_text(broker)}"]
+    app += [f"transport_options = {_value(dict(transport_options))}"] if transport_options else []
+    return "\n".join(_lines(name, url, app, operation, workers)) + "\n"
+
+
+def _lines(
+    name: str, url: str, app: list[str], operation: Operation | None, workers: Sequence[Worker]
+) -> Iterator[str]:
+    yield _("# Lo escribió «experimento init»; lo comprueba, con una petición, «experimento check».")
+    yield f"name = {_text(name)}"
+    yield from ("", "[put]")
+    if operation is None:
+        yield _("# Supuesto: la aplicación no dice qué pide (no tiene /openapi.json).")
+        yield f"url = {_text(url)}"
+    else:
+        yield f"method = {_text(operation.method)}"
+        yield f"url = {_text(url.rstrip('/') + operation.path)}"
+        if operation.body is not None:
+            yield _("# Supuesto: un cuerpo que su esquema admite.")
+            yield f"body = {_value(operation.body)}"
+    yield from ("", "[request]")
+    if operation and operation.pointer:
+        yield f"status = [{operation.status}]"
+        yield _("# Supuesto, por el nombre: dónde está en la respuesta el id de la petición.")
+        yield f"id = {{ json = {_text(operation.pointer)} }}"
+    else:
+        yield _("# Falta decir dónde está en la respuesta el id de la petición.")
+        yield 'id = { json = "/id" }'
+    yield from _about_workers(app, workers)
+    yield ""
+    yield _("# Quien sabe que una petición tuvo efecto; sin nadie, vale que terminen sus tareas.")
+    yield from (
+        "# [[witness]]",
+        "# sql = \"SELECT id FROM orders WHERE state = 'shipped'\"",
+        '# database = "sqlite:///…"',
+    )
+    yield from ("", "[require]", 'that = ["service>=99%", "lost==0"]')
+
+
+def _about_workers(app: list[str], workers: Sequence[Worker]) -> Iterator[str]:
+    journals = next((worker.journals for worker in workers if worker.journals), "")
+    yield ""
+    if journals:
+        yield from ("[app]", *app, f"journals = {_text(journals)}")
+        if not any(worker.names_ids for worker in workers):
+            yield _("# Si el id de la respuesta es el primer argumento de la primera tarea, todos sus procesos llevan")
+            yield "# CELERY_ACCOUNTING_ID=0"
+    elif workers:
+        yield _("# Los trabajadores no llevan diario. Con él se sabe qué fue de cada petición (docs/es/accounting.md):")
+        yield f"# {accounting_install_command()}"
+        yield "# CELERY_LOADER=celery_accounting.loader:Loader"
+        yield from (f"# {line}" for line in ("[app]", *app))
+    for number, worker in enumerate(workers, 1):
+        yield from ("", "[[process]]", f'name = "worker{number if number > 1 else ""}"')
+        yield f"{worker.key} = {_text(worker.value)}"
+        yield _('# Falta lo que lo arranca otra vez después de un fallo, si no hay quien lo haga: start = "…"')
+
+
+def _text(text: str) -> str:
+    """Write a TOML string. TOML escapes as JSON does, but it also forbids DEL and has no lone surrogates."""
+    return json.dumps(text, ensure_ascii=False).replace("\x7f", "\\u007f").encode(errors="replace").decode()
+
+
+def _value(value: Any) -> str:
+    """Write a value as TOML has it, which knows no null: what is null is left out."""
+    if isinstance(value, dict):
+        parts = (f"{_text(name)} = {_value(inner)}" for name, inner in value.items() if inner is not None)
+        return f"{{ {', '.join(parts)} }}"
+    if isinstance(value, list):
+        return f"[{', '.join(_value(inner) for inner in value if inner is not None)}]"
+    if isinstance(value, str):
+        return _text(value)
+    return str(value) if isinstance(value, float) else json.dumps(value)  # TOML has `nan` and `inf`

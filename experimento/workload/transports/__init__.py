@@ -1,0 +1,1 @@
+"""Ways to send one request: HTTP, a command, or a Celery task."""

@@ -1,0 +1,104 @@
+"""Publish Celery tasks to another application's broker without changing its queues."""
+
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from queue import Empty, SimpleQueue
+from typing import Any
+
+from amqp.exceptions import MessageNacked
+from celery import Celery
+from kombu.connection import Connection
+from kombu.messaging import Producer
+
+from celery_accounting.identity import HEADER
+from comun.errors import SuiteError
+from comun.i18n.language import _
+from experimento.account.brokers import snapshot as broker
+from experimento.account.brokers.address import BrokerAddress
+from experimento.account.brokers.connection import CLIENT_ERRORS, close, opened, translated
+
+_TIMEOUT = 30.0  # seconds without a reply from the broker: the program cannot end while a thread waits
+
+
+class NotPublished(SuiteError):
+    """Raised when the broker answers that it has not queued a message."""
+
+
+class Publisher:
+    """Sends tasks to one queue from any number of threads, each over a connection of its own. Nothing is retried."""
+
+    def __init__(self, address: BrokerAddress, queue: str) -> None:
+        """Raises ConfigurationError for a bad address; nothing is connected yet."""
+        confirms = {"confirm_publish": True} if address.is_rabbitmq else {}
+        self._address = BrokerAddress(address.url, {**address.options, **confirms}, address.tls)
+        self._address.connections(_TIMEOUT)
+        self._queue = queue
+        # Only builds messages. Its own connections would follow CELERY_BROKER_URL and CELERY_RESULT_BACKEND.
+        self._amqp = Celery(set_as_current=False).amqp
+        self._idle: SimpleQueue[Producer] = SimpleQueue()
+
+    def acquire(self) -> Producer:
+        """Return a connected producer for `publish`. Raises StoreUnavailable or ConfigurationError."""
+        with suppress(Empty):
+            while not self._is_open(producer := self._idle.get_nowait()):
+                close(producer.connection)
+            return producer
+        connection = next(opened(self._address, _TIMEOUT))
+        try:
+            with translated():
+                self._declare_if_missing(connection)
+                returned = _returned if self._address.is_rabbitmq else None
+                return Producer(connection.default_channel, auto_declare=False, on_return=returned)  # type: ignore[no-untyped-call]
+        except SuiteError:
+            close(connection)
+            raise
+
+    def publish(
+        self, producer: Producer, name: str, task_id: str, args: Sequence[Any], kwargs: Mapping[str, Any]
+    ) -> None:
+        """Send one task and wait for the broker's confirmation; the producer is released. Raises SuiteError."""
+        message = self._amqp.create_task_message(task_id, name, args, kwargs, root_id=task_id)
+        try:
+            with translated():
+                self._amqp.send_task_message(
+                    producer, name, message, queue=self._queue, headers={HEADER: task_id}, declare=[], retry=False,
+                    mandatory=self._address.is_rabbitmq, confirm_timeout=_TIMEOUT,
+                )  # fmt: skip
+        except (SuiteError, MessageNacked) as exc:
+            close(producer.connection)
+            if isinstance(exc, MessageNacked):
+                raise NotPublished(_("el broker rechazó el mensaje (nack)")) from exc
+            raise
+        self._idle.put(producer)
+
+    def close(self) -> None:
+        """Close the idle connections."""
+        with suppress(Empty):
+            while True:
+                close(self._idle.get_nowait().connection)
+
+    def _declare_if_missing(self, connection: Connection) -> None:
+        """Create the queue only if nobody has: declaring a quorum or priority queue without its arguments fails.
+
+        Redis needs no declaration, and one would leave a binding that makes a wrong address look like the right one.
+        """
+        if self._address.is_redis:
+            return
+        if not self._address.is_rabbitmq or broker.count(connection, self._queue) is None:
+            self._amqp.queues[self._queue](connection.default_channel).declare()
+
+    def _is_open(self, producer: Producer) -> bool:
+        """Tell whether RabbitMQ has kept an idle connection; redis-py checks its own."""
+        if not self._address.is_rabbitmq:
+            return True
+        try:
+            producer.connection.drain_events(timeout=0)
+        except (TimeoutError, BlockingIOError):
+            return True
+        except CLIENT_ERRORS:
+            return False
+        return bool(producer.connection.connected)
+
+
+def _returned(*_details: object) -> None:
+    raise NotPublished(_("el broker no tiene la cola del mensaje"))

@@ -1,0 +1,142 @@
+"""Metrics: what Prometheus scrapes, read from the store at that moment, so all processes tell the same."""
+
+import time
+from collections import Counter
+from collections.abc import Iterator, Mapping
+from functools import partial
+from itertools import accumulate
+from math import nan
+from typing import Any
+
+from prometheus_client import CollectorRegistry
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
+from prometheus_client.registry import Collector
+
+from comun import store
+from comun.errors import StoreUnavailable
+from comun.messages import DEADLINE, LEGS, Status
+from comun.store.heartbeat import running
+from monitor.dashboard import budget
+from monitor.dashboard.panel import Read
+from monitor.dashboard.snapshot import Snapshot, queue_age, refused
+from monitor.observability.events import ROLES
+from monitor.observability.histogram_bins import BINS, BOUNDS
+
+LIMITS = [*(f"{bound:g}" for bound in BOUNDS), "+Inf"]
+
+
+class StoreCollector(Collector):
+    """Reads the facts at a scrape. Every label has a fixed, small set of values; docs/operations.md says how many."""
+
+    def __init__(self, read: Read, target: float, deadline: float) -> None:
+        self._read = read
+        self._target = target
+        self._deadline = deadline
+
+    def describe(self) -> list[Metric]:
+        """Name no metric beforehand, so that registering reads nothing."""
+        return []
+
+    def collect(self) -> Iterator[Metric]:
+        """Yield every metric; only that the broker is down when it is."""
+        now = time.time()
+        wanted = budget.plan(int(now), self._deadline)
+        try:
+            facts = self._read(wanted.chunks, now)
+        except StoreUnavailable:
+            yield GaugeMetricFamily("suite_broker_up", "Whether the broker's store answers.", 0)
+            return
+        yield GaugeMetricFamily("suite_broker_up", "Whether the broker's store answers.", 1)
+        totals = Counter(facts.totals)  # what was never counted is 0
+        yield from _counters(totals)
+        yield from _histograms(totals)
+        yield from _gauges(facts, now)
+        yield from _budgets(budget.compose(wanted, facts.chunks, facts.watched_since, self._target))
+
+
+def registry(read: Read, target: float, deadline: float = DEADLINE) -> CollectorRegistry:
+    """Make a registry with nothing but the suite's metrics."""
+    made = CollectorRegistry(auto_describe=False)
+    made.register(StoreCollector(read, target, deadline))
+    return made
+
+
+def _counters(totals: Mapping[str, int]) -> Iterator[Metric]:
+    ended = [status.name.lower() for status in (Status.AVAILABLE, Status.UNAVAILABLE, Status.UNANSWERED)]
+    checks, requests = ({name: totals[name] for name in names} for names in (ended, ("accepted", "refused")))
+    restarts = {role: totals[f"restarts:{role}"] for role in ROLES}
+    taken = "Checks asked for: accepted into the outbox, or refused with a 503."
+    yield _counters_by("suite_checks", "Checks that ended, by class.", "status", checks)
+    yield _counters_by("suite_requests", taken, "outcome", requests)
+    told = "Workers that took the place of a silent one."
+    yield _counters_by("suite_worker_restarts", told, "role", restarts)
+    yield CounterMetricFamily("suite_checks_resent", "Checks sent again for want of an answer.", totals["resent"])
+    yield CounterMetricFamily("suite_checks_late", "Answers that came after the deadline.", totals["late"])
+    yield CounterMetricFamily("suite_duplicates_dropped", "Ends of checks that had ended.", totals["duplicates"])
+    yield CounterMetricFamily("suite_watched_seconds", "Seconds the monitor was at work.", totals["watched"])
+
+
+def _labelled(
+    kind: type[CounterMetricFamily | GaugeMetricFamily], name: str, told: str, label: str, values: Mapping[str, float]
+) -> Metric:
+    family = kind(name, told, labels=[label])
+    for value, figure in values.items():
+        family.add_metric([value], figure)
+    return family
+
+
+_counters_by, _gauges_by = partial(_labelled, CounterMetricFamily), partial(_labelled, GaugeMetricFamily)
+
+
+def _histograms(totals: Mapping[str, int]) -> Iterator[Metric]:
+    whole = HistogramMetricFamily("suite_check_seconds", "From the request to the answer.")
+    whole.add_metric([], *_histogram(totals, "check"))
+    yield whole
+    hops = HistogramMetricFamily("suite_hop_seconds", "From the hop before to this one.", labels=["hop"])
+    for hop in LEGS:
+        hops.add_metric([hop.name.lower()], *_histogram(totals, str(int(hop))))
+    yield hops
+
+
+def _histogram(totals: Mapping[str, int], name: str) -> tuple[list[tuple[str, float]], float]:
+    counts = accumulate(totals[f"{name}:{place}"] for place in range(BINS))
+    return list(zip(LIMITS, map(float, counts), strict=True)), totals[f"{name}:us"] / 1e6
+
+
+def _gauges(facts: Snapshot, now: float) -> Iterator[Metric]:
+    ages = {queue: queue_age(facts, queue, now) for queue in facts.depths}
+    told = "Messages waiting, each a batch of checks."
+    yield _gauges_by("suite_queue_messages", told, "queue", facts.depths)
+    yield _gauges_by("suite_queue_oldest_seconds", "Age of the oldest message waiting.", "queue", ages)
+    alive = Counter(beat["role"] for beat in running(facts.workers, now))
+    workers = {role: alive[role] for role in ROLES}
+    yield _gauges_by("suite_workers", "Processes that say they are alive.", "role", workers)
+    taken = facts.unacknowledged if facts.queue_ages else nan  # a RabbitMQ tells neither
+    yield GaugeMetricFamily("suite_unacknowledged_messages", "Messages taken and not yet done.", taken)
+    yield GaugeMetricFamily("suite_outbox_checks", "Checks accepted and not yet ended.", facts.outbox)
+    oldest = max(0.0, now - facts.oldest / 1e6) if facts.oldest else 0
+    yield GaugeMetricFamily("suite_outbox_oldest_seconds", "Age of the check in the outbox that is due first.", oldest)
+    yield GaugeMetricFamily("suite_dead_letters", "Malformed messages kept.", facts.dead_letters)
+    counts = refused(facts)
+    codes = {code: counts[code] for code in sorted(store.PASSING)}
+    told = "Commands that the broker refused for now."
+    yield _gauges_by("suite_broker_refusals", told, "code", codes)
+    skipped = sum(facts.unreadable.values())
+    yield GaugeMetricFamily("suite_unreadable_entries", "Entries of the store that make no sense: skipped.", skipped)
+    if facts.receptor.status is not None:
+        up = facts.receptor.status is Status.AVAILABLE
+        yield GaugeMetricFamily("suite_receptor_available", "What is believed of the receptor.", up)
+
+
+def _budgets(told: Mapping[str, Any]) -> Iterator[Metric]:
+    yield GaugeMetricFamily("suite_target_ratio", "The share of requests that has to be served.", told["target"])
+    windows = told["windows"]
+    allowed, spent = ({each["window"]: each[name] for each in windows} for name in ("allowed", "spent"))
+    ends = {each["window"]: each["runs_out"][0] if each["runs_out"] else nan for each in windows}
+    rates = {each["window"]: nan if each["rate"] is None else each["rate"] for each in told["burn_rates"]}
+    yield _gauges_by("suite_error_budget_requests", "Failures allowed in a window.", "window", allowed)
+    yield _gauges_by("suite_error_budget_spent_requests", "Failures in a window.", "window", spent)
+    yield _gauges_by(
+        "suite_error_budget_runs_out_timestamp_seconds", "When it is spent at the soonest, if it is.", "window", ends
+    )
+    yield _gauges_by("suite_error_budget_burn_rate", "Failures for each one allowed.", "window", rates)

@@ -1,0 +1,191 @@
+"""OpenAPI (pure): the description of the HTTP API, and what the page at /docs shows of it."""
+
+from collections.abc import Sequence
+from functools import cache
+from typing import Any
+
+from comun.i18n.language import LANGUAGES, N_, _, current, speaking
+from comun.messages import Status
+from monitor.dashboard.history import WINDOW_PATTERN
+from monitor.dashboard.query import FARTHEST
+from monitor.dashboard.runs import FOLDER
+from monitor.dashboard.schemas import COUNT, STRING, components, id_schema, one_of, ref
+from monitor.observability.counter_store import RECENT
+from monitor.web import WAITERS
+
+Json = dict[str, Any]
+
+WINDOW = N_("un número y s, m, h, d, w o y")
+INTRODUCTION = N_(
+    "Consulta el estado del receptor de call center a través de la plataforma de mensajes. Cada consulta aceptada "
+    "termina exactamente en una clase: disponible, no disponible o sin respuesta. Los errores son problem+json. "
+    "Los textos están en el idioma que pide Accept-Language, español o inglés; los de /status, siempre en español."
+)
+WAITING = N_(
+    "HEAD no hace ninguna consulta: 405. Con wait esperan {waiters} a la vez por proceso; las demás reciben 202 "
+    "enseguida, y también quien espera cuando el broker deja de responder."
+)
+PROBLEMS = {
+    400: N_("Un parámetro desconocido, repetido o imposible."),
+    401: N_("Falta el token, en la cabecera Authorization: Bearer."),
+    403: N_(
+        "Sin token solo se atiende a esta máquina; ni nombres ajenos en Host, ni consultas de otro sitio o precargas."
+    ),
+    404: N_("No se conoce, o ya no se conserva."),
+    409: N_("Ahora no: ya hay una en marcha, o esa ya terminó."),
+    413: N_("El cuerpo es demasiado largo, o no dice cuánto mide."),
+    415: N_("El cuerpo no es de tipo application/json."),
+    503: N_("El broker no responde o hay demasiadas consultas en curso; Retry-After dice cuándo volver."),
+}
+
+
+def document() -> Json:
+    """Return the document in the language in use, made once for each."""
+    return _document(current())
+
+
+@cache
+def _document(language: str) -> Json:
+    with speaking(language):
+        return describe_api()
+
+
+def describe_api() -> Json:
+    """Return the whole document, OpenAPI 3.1 (https://spec.openapis.org/oas/v3.1.1)."""
+    return {
+        "openapi": "3.1.0",
+        "info": {
+            "title": _("Monitor del experimento de disponibilidad"),
+            "version": "1.2.0",
+            "description": _(INTRODUCTION),
+        },
+        "servers": [{"url": "/"}],
+        "security": [{"token": []}, {}],
+        "paths": _paths(),
+        "components": {
+            "schemas": components(),
+            "securitySchemes": {
+                "token": {"type": "http", "scheme": "bearer", "description": _("MONITOR_TOKEN, si lo hay.")}
+            },
+        },
+    }
+
+
+def allowed(schema: Json) -> str:
+    if "enum" in schema:
+        return ", ".join(schema["enum"])
+    if "maximum" in schema:
+        return _("{low} a {high}", low=schema["minimum"], high=schema["maximum"])
+    return str(schema["description"])
+
+
+def _paths() -> Json:
+    length = {"type": "string", "pattern": WINDOW_PATTERN, "default": "24h", "description": _(WINDOW)}
+    window = _parameter("window", length, _("Cuánto tiempo hasta ahora, un año como máximo."))
+    second = {**COUNT, "maximum": FARTHEST}
+    since = _parameter("from", second, _("Desde; segundos desde 1970. Por omisión, la longitud de window antes de to."))
+    until = _parameter("to", second, _("Hasta, sin incluirlo; por omisión, ahora."))
+    wait = _parameter("wait", {"type": "number", "minimum": 0, "maximum": 30}, _("Segundos que esperar la respuesta."))
+    many = {"type": "integer", "minimum": 1, "maximum": RECENT, "default": 20}
+    limit = _parameter("limit", many, _("Cuántas como máximo."))
+    status = _parameter("status", one_of(*(each.name.lower() for each in Status)), _("Solo las de esta clase."))
+    identifier = _parameter("id", id_schema(), _("El id de la consulta."), "path")
+    language = _parameter("lang", one_of(*LANGUAGES), _("El idioma; por omisión, el que prefiera el navegador."))
+    accepted = _answer(_("Encolada; con wait, su resultado."), {"oneOf": [ref("Accepted"), ref("Check")]})
+    pending = _answer(_("Aceptada, aún sin terminar."), ref("Check"))
+    ended, away = _answer(_("Terminada."), ref("Check")), _answer(_("El broker no responde."), ref("Health"))
+    state = {200: _ok("State"), 304: {"description": _("No ha cambiado desde ese ETag.")}}
+    budget = _("Cuántos fallos permite el requisito, cuántos hubo y cuándo se acaban")
+    svg, html, text = ({200: _answer(media, STRING, media)} for media in ("image/svg+xml", "text/html", "text/plain"))
+    asked = _get(_("Pide el estado del receptor"), {200: accepted, 202: pending}, [wait], 503)
+    asked["get"]["description"] = _(WAITING, waiters=WAITERS)
+    return {
+        "/status": asked,
+        "/status/{id}": _get(_("Dice cómo terminó una consulta"), {200: ended, 202: pending}, [identifier], 404, 503),
+        "/health/live": _public(_("Dice si el proceso vive"), {200: _ok("Health")}),
+        "/health/ready": _public(_("Dice si puede aceptar consultas"), {200: _ok("Health"), 503: away}),
+        "/api/state": _get(_("Todo lo que muestra el panel"), state),
+        "/api/history": _get(
+            _("La disponibilidad de cualquier tramo, hasta un año"), {200: _ok("History")}, [window, since, until], 503
+        ),
+        "/api/budget": _get(budget, {200: _ok("Budget")}, [], 503),
+        "/api/checks": _get(_("Las últimas consultas"), {200: _ok("Checks")}, [status, limit], 503),
+        "/badge/availability.svg": _get(_("La disponibilidad como insignia"), svg, [window], 503),
+        "/badge/availability.json": _get(_("La disponibilidad para shields.io"), {200: _ok("Shields")}, [window], 503),
+        **_run_paths(html),
+        "/metrics": _get(_("Métricas para Prometheus"), text),
+        "/openapi.json": _get(_("Este documento"), {200: _answer("OpenAPI 3.1.", {"type": "object"})}),
+        "/docs": _get(_("Este documento, para leer"), html, [language]),
+        "/": _get(_("El panel"), html, [language]),
+    }
+
+
+def _run_paths(html: dict[int, Json]) -> Json:
+    folder = {"type": "string", "pattern": f"^{FOLDER.pattern}$", "description": _("la carpeta de una ejecución")}
+    one, other = _parameter("a", folder, _("La primera.")), _parameter("b", folder, _("La otra."))
+    sides = [{**each, "required": True} for each in (one, other)]
+    word = {**STRING, "description": _("un texto")}
+    by_name = _parameter("name", word, _("La carpeta de la ejecución."), "path")
+    by_id = _parameter("id", word, _("El que dio al iniciarse."), "path")
+    flag = {"type": "integer", "minimum": 0, "maximum": 1}
+    anyway = _parameter("anyway", flag, _("1: también con cargas distintas."))
+    started = {202: _answer(_("Se hará."), ref("Started"))}
+    compared = {200: _ok("Comparison")}
+    return {
+        "/api/runs": {
+            **_get(_("Las ejecuciones, y cómo va la iniciada desde el panel"), {200: _ok("Runs")}),
+            **_post(_("Inicia una ejecución contra esta suite"), started, "Order"),
+        },
+        "/api/runs/{id}/stop": _post(_("La detiene en orden, como Ctrl-C"), started, "Nothing", by_id),
+        "/api/comparison": _get(_("Compara dos ejecuciones"), compared, [*sides, anyway], 404, 409),
+        "/runs/{name}/report.html": _get(_("El informe de una ejecución"), html, [by_name], 404),
+    }
+
+
+def _get(summary: str, answers: dict[int, Json], parameters: Sequence[Json] = (), *problems: int) -> Json:
+    """Describe a GET; the `problems` are those that not every route has."""
+    answers = {**{code: _problem(code) for code in (400, 401, 403, *problems)}, **answers}
+    operation = {"summary": summary, "responses": {str(code): answers[code] for code in sorted(answers)}}
+    return {"get": {**operation, "parameters": list(parameters)} if parameters else operation}
+
+
+def _public(summary: str, answers: dict[int, Json]) -> Json:
+    """Describe a GET that needs no token."""
+    operation = _get(summary, answers)["get"]
+    for code in ("401", "403"):
+        del operation["responses"][code]
+    return {"get": {**operation, "security": []}}
+
+
+def _post(summary: str, answers: dict[int, Json], body: str, *parameters: Json) -> Json:
+    operation = _get(summary, answers, parameters, 409, 413, 415)["get"]
+    return {"post": {**operation, "requestBody": {"required": True, **_json(ref(body))}}}
+
+
+def _parameter(name: str, schema: Json, text: str, where: str = "query") -> Json:
+    return {"name": name, "in": where, "required": where == "path", "schema": schema, "description": text}
+
+
+def _json(schema: Json, media: str = "application/json") -> Json:
+    return {"content": {media: {"schema": schema}}}
+
+
+def _answer(text: str, schema: Json, media: str = "application/json") -> Json:
+    return {"description": text, **_json(schema, media)}
+
+
+def _problem(code: int) -> Json:
+    return _answer(_(PROBLEMS[code]), ref("Problem"), "application/problem+json")
+
+
+def _ok(component: str) -> Json:
+    return _answer(components()[component]["description"], ref(component))
+
+
+def kind(answer: Json) -> str:
+    """Say what an answer consists of: schemas or a media type."""
+    for media, content in answer.get("content", {}).items():
+        schema = content["schema"]
+        names = [each.get("$ref", "").rpartition("/")[2] for each in schema.get("oneOf", [schema])]
+        return " | ".join(filter(None, names)) or media
+    return ""

@@ -1,0 +1,33 @@
+"""Pages: the two that a person opens, in the language in use, which their scripts and their other language know."""
+
+from typing import Any
+
+from flask import Response, after_this_request, render_template
+
+from comun.i18n.figures import percent
+from comun.i18n.language import LANGUAGES, _, command, current, entries
+from monitor.dashboard.openapi import allowed, document, kind
+from monitor.dashboard.panel_state import STATIONS
+from monitor.middleware import HEADERS
+
+NAMES = {"es": "Español", "en": "English"}  # as each calls itself
+
+
+def panel() -> str:
+    return _page("panel.html", stations=STATIONS, percent=percent, catalogue=entries(current()), command=command())
+
+
+def docs() -> str:
+    return _page("docs.html", document=document(), allowed=allowed, kind=kind)
+
+
+def _page(template: str, **values: Any) -> str:
+    others = [(each, NAMES[each]) for each in LANGUAGES if each != current()]
+    page = render_template(template, _=_, language=current(), others=others, **values)
+    after_this_request(_restrict)
+    return page
+
+
+def _restrict(response: Response) -> Response:
+    response.headers.update(HEADERS)
+    return response

@@ -1,0 +1,105 @@
+"""Count buffer: what is counted in memory for a moment, and kept until the store has it."""
+
+import threading
+from collections import Counter, deque
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
+
+from comun.errors import Overloaded, StoreUnavailable, SuiteError
+from comun.ids import requested_at
+from comun.messages import DEADLINE, Check
+from comun.store import UNNUMBERED, Command, Write, Writer
+from comun.store.retry import Loop
+from monitor.observability.counter_store import CounterStore, accepted, ended
+from monitor.observability.time_buckets import Count, Increments
+
+PERIOD = 0.5  # seconds between two writes; a killed process forgets what it counted since the last
+LONGEST = 3_600  # seconds of counts kept while the broker is away
+_REASONS: dict[type[SuiteError], Count] = {Overloaded: Count.OVERLOADED, StoreUnavailable: Count.UNCONFIRMED}
+
+Counted = tuple[Write, Increments, Mapping[str, int]]
+
+
+class CountBuffer:
+    """What has been counted and is not in the store yet.
+
+    What was once tried stays as it is until it is confirmed, under one identity: the store counts it once.
+    """
+
+    def __init__(self, figures: CounterStore) -> None:
+        self._figures = figures
+        self._writer = Writer()
+        self._increments: Increments = {}
+        self._totals: Counter[str] = Counter()
+        self._instead: deque[Counted] = deque()  # each counts only if its write, which is another's, was not done
+        self._tried: Counted | None = None
+        self._lock = threading.Lock()
+        self._writing = threading.Lock()
+
+    def add(self, increments: Increments, totals: Mapping[str, int], unless: Write = UNNUMBERED) -> None:
+        """Count, in memory alone; the oldest seconds go beyond LONGEST, the totals stay.
+
+        `unless`: only if that write was not done, and then it never will be; of the oldest beyond LONGEST nobody asks.
+        """
+        with self._lock:
+            if unless.number:
+                self._instead.append((unless, increments, totals))
+                if len(self._instead) <= LONGEST:
+                    return
+                _, increments, totals = self._instead.popleft()
+            self._totals.update(totals)
+            for second, counters in increments.items():
+                mine = self._increments.setdefault(second, {})
+                for counter, count in counters.items():
+                    mine[counter] = mine.get(counter, 0) + count
+            while len(self._increments) > LONGEST:
+                del self._increments[min(self._increments)]
+
+    def flush(self) -> None:
+        """Write what has been counted; what cannot be written now is kept. Raises StoreUnavailable."""
+        with self._writing:
+            while (tried := self._tried or self._try_next()) is not None:
+                write, increments, totals = tried
+                self._figures.count(increments, totals, write)
+                self._tried = None
+
+    def _try_next(self) -> Counted | None:
+        with self._lock:
+            if self._instead:
+                self._tried = self._instead.popleft()
+            elif self._totals:
+                self._tried = (self._writer.next(), self._increments, self._totals)
+                self._increments, self._totals = {}, Counter()
+        return self._tried
+
+
+class Tally:
+    """All that is counted on the way, see `Counting`; a thread writes what has gathered in memory."""
+
+    accepted = staticmethod(accepted)
+
+    def __init__(self, figures: CounterStore, deadline: float = DEADLINE) -> None:
+        """`deadline`: seconds after whose end an answer counts as late."""
+        self.counts = CountBuffer(figures)
+        self._deadline = deadline
+        self._loop = Loop("tally", self.counts.flush, lambda: PERIOD)
+
+    def ended(self, checks: Sequence[Check], duplicates: int) -> list[Command]:
+        return ended(checks, duplicates, self._deadline)
+
+    def refused(self, ids: Iterable[str], why: BaseException, *, unless: Write = UNNUMBERED) -> None:
+        """Count checks refused with a 503 by the second of their request, also while the broker is away."""
+        seconds = Counter(requested_at(check_id) // 1_000_000 for check_id in ids)
+        counters = [Count.REFUSED, *(counter for kind, counter in _REASONS.items() if isinstance(why, kind))]
+        increments: Increments = {second: dict.fromkeys(counters, count) for second, count in seconds.items()}
+        self._add(increments, {"refused": seconds.total()}, unless)
+
+    def resent(self, count: int) -> None:
+        """Count checks that were sent again, at once if the store is there."""
+        self._add({}, {"resent": count})
+        with suppress(StoreUnavailable):
+            self.counts.flush()
+
+    def _add(self, increments: Increments, totals: Mapping[str, int], unless: Write = UNNUMBERED) -> None:
+        self.counts.add(increments, totals, unless)
+        self._loop.start()  # with the first count: nothing runs before

@@ -1,0 +1,170 @@
+"""Data that earlier releases wrote (tests/fixtures) opens whole, and data of a newer format is refused."""
+
+import base64
+import json
+import os
+import subprocess
+import sys
+
+import pytest
+
+from comun import store
+from comun.config.settings import ROOT, Settings
+from comun.formats import NewerFormat
+from comun.ids import new_id
+from comun.messages import Check, Status
+from comun.messaging import legacy_unacked
+from comun.messaging.dead_letters import DeadLetters
+from comun.messaging.envelope import unwrap
+from comun.store import requirements as store_requirements
+from comun.store.outbox import Outbox
+from experimento.exits import Exit
+from monitor.dashboard import history
+from monitor.observability import counter_store
+from tests.support import releases
+from tests.support.monitor import Monitor
+from tests.support.releases import FIRST, RELEASES, SECOND
+from tests.support.waiting import wait_until
+from tests.support.workers import APPS, workers
+
+each_release = pytest.mark.parametrize("release", RELEASES)
+
+
+@pytest.fixture
+def data(release, tmp_path, broker_url):
+    """The release's files; its keys are in the broker."""
+    releases.fill_broker(release, broker_url)
+    return releases.copy(release, tmp_path)
+
+
+@pytest.fixture
+def run(data, broker_url):
+    folders = {"VAR_DIR": str(data / "var"), "LOGS_DIR": str(data / "logs")}
+    environment = os.environ | folders | {"BROKER_URL": broker_url, "TZ": "UTC", "COLUMNS": "200"}
+
+    def run(*words, code=0):
+        argv = [sys.executable, "-m", "experimento", *map(str, words)]
+        done = subprocess.run(argv, cwd=ROOT, env=environment, input="", capture_output=True, text=True, check=False)
+        assert done.returncode == code, done.stdout + done.stderr
+        return done.stdout + done.stderr
+
+    return run
+
+
+@each_release
+def test_the_workers_finish_pending_checks_and_messages_once(release, data, run, broker_url, monkeypatch):
+    monkeypatch.setenv("TZ", "UTC")
+    expected, logs = releases.document(release, "expected.json"), data / "logs" / "logs.txt"
+    before = logs.read_bytes()
+    answers = len((data / "logs" / "call_center_status.txt").read_text().splitlines())
+    client = store.connect(broker_url)
+    assert sorted(Outbox(client).all_ids()) == sorted(expected["pending"])
+    for tag in client.zrange(store.UNACKED_INDEX, 0, -1):  # taken long ago, whatever today's date is
+        client.zadd(store.UNACKED_INDEX, {tag: 0})
+
+    def is_finished():
+        return not Outbox(client).size() and logs.read_text().count("Facturas - línea") >= 3
+
+    settings = Settings(broker_url=broker_url, logs_dir=data / "logs", resend_grace=0.5)
+    with workers(settings, *APPS, output=data):
+        wait_until(is_finished, timeout=90)
+    assert logs.read_bytes().startswith(before)
+    assert [logs.read_text().count(f"Facturas - línea {number}\n") for number in range(3)] == [1, 1, 1]
+    report = json.loads(run("verify", "--json"))
+    assert report["clean"]
+    assert report["checks"] == report["available"] + report["unavailable"] == answers + len(expected["pending"])
+    assert DeadLetters(client).count() == 3
+
+
+@pytest.mark.parametrize("release", [FIRST])
+def test_unacknowledged_messages_of_another_application_stay(data, broker_url):
+    client = store.connect(broker_url)
+    ours, queued = client.hlen("unacked"), client.llen("logs")
+    foreign = {"a": json.dumps([{"headers": {"task": "shop.ship"}}, "", "logs"]), "b": "no JSON"}
+    client.hset("unacked", mapping=foreign)
+    for _ in range(2):
+        legacy_unacked.requeue(client)
+    assert ours > 0
+    assert (client.hgetall("unacked"), client.llen("logs")) == (foreign, queued + ours)
+
+
+@each_release
+def test_dead_letters_are_listed_with_the_fields_of_both_releases(release, run, broker_url):
+    listed = json.loads(run("dead-letters", "--json"))
+    for letter, released in zip(listed, releases.document(release, "expected.json")["dead_letters"], strict=True):
+        assert letter.items() >= released.items()
+        assert letter.keys() == {"at", "reason", "queue", "task", "id", "bytes", "entry", "body", "content_type"}
+    bodies = {letter["id"]: (letter["content_type"], base64.b64decode(letter["body"])) for letter in listed}
+    assert bodies[""] == ("application/octet-stream", b"\xff no es un mensaje")
+    assert bodies["unknown-task"][0] == "application/json"
+    assert json.loads(bodies["unknown-task"][1])[0] == ["A-1"]
+    assert "Mensajes inválidos: 3" in run("dead-letters")
+    assert Monitor(broker_url).app.test_client().get("/api/state").json["dead_letters"] == 3
+
+
+@each_release
+def test_dead_letters_are_replayed_as_the_messages_they_were(run, broker_url):
+    assert "Reenviados: 3 de 3" in run("dead-letters", "--replay")
+    client = store.connect(broker_url)
+    messages = [unwrap(entry.encode(), "platform", "tag") for entry in client.lrange("platform", 0, 1)]
+    assert {(each["headers"]["task"], each["headers"]["id"], *each["body"][0]) for each in messages} == {
+        ("invoice.print", "unknown-task", "A-1"),
+        ("platform_request", "bad-batch", "no es un lote"),
+    }
+    assert DeadLetters(client).count() == 0
+
+
+@pytest.mark.parametrize("release", [FIRST])
+def test_dead_letters_are_dropped(run, broker_url):
+    assert run("dead-letters", "--drop") == "Eliminados: 3.\n"
+    assert DeadLetters(store.connect(broker_url)).count() == 0
+
+
+def latency_of_a_day(broker_url, now):
+    """Return the percentiles of `/api/history?window=24h` at a given time."""
+    counters, plan = counter_store.CounterStore(store.connect(broker_url)), history.plan(now - 86_400, now, now)
+    sketches = counters.sketches(plan.sketched)
+    return history.compose(plan, counters.chunks(plan.chunks), [], None, sketches=sketches)["latency_ms"]
+
+
+@each_release
+def test_the_latency_history_has_the_percentiles_that_the_release_showed(release, data, broker_url):
+    released = releases.document(release, "expected.json")["history"]
+    assert latency_of_a_day(broker_url, released["to"] + 7_200) == pytest.approx(released["latency_ms"], rel=0.021)
+
+
+@pytest.mark.parametrize("release", [FIRST])
+def test_one_slow_check_after_the_upgrade_does_not_become_the_median(release, data, broker_url):
+    released = releases.document(release, "expected.json")["history"]
+    start = released["to"] * 1_000_000
+    slow = Check(new_id(start, 0), Status.AVAILABLE, (*[start] * 4, start + 35_000_000))
+    for command in counter_store.ended([slow], 0, 30):
+        if command[0] != "EXPIREAT":  # the fixture's date may be long past
+            store.connect(broker_url).execute_command(*command)
+    found = latency_of_a_day(broker_url, released["to"] + 60)
+    assert found["p50"] == pytest.approx(released["latency_ms"]["p50"], rel=0.2)
+    assert found["p99"] == pytest.approx(35_000, rel=0.02)
+
+
+@pytest.mark.parametrize("release", [SECOND])
+def test_the_journal_and_the_experiment_file_give_the_same_account(release, data, run):
+    (requests,) = data.glob("runs/*-carga/records.jsonl")
+    ids = [json.loads(line)["id"] for line in requests.read_text().splitlines()]
+    (data / "shop.py").write_text(f"print(*{ids}, sep='\\n')")  # the file's witness
+    # Inconclusive: `load` published the first tasks, and it keeps no journal.
+    run("account", "--experiment", data / "experiment.toml", "--out", data / "now.json", code=Exit.INCONCLUSIVE)
+    now, released = json.loads((data / "now.json").read_text()), releases.document(release, "account.json")
+    assert (now["requests"], now["fates"]["done"]) == (released["requests"], released["fates"]["done"]) == (3, 3)
+    assert {task["name"]: task["finished"] for task in now["tasks"]} == {
+        task["name"]: task["finished"] for task in released["tasks"]
+    }
+
+
+@pytest.mark.parametrize("release", [SECOND])
+def test_a_broker_of_a_newer_format_is_refused(run, broker_url):
+    store_requirements.check(Settings(broker_url=broker_url))
+    store.connect(broker_url).set(store.FORMAT, 99)
+    with pytest.raises(NewerFormat, match=r"suite:format.*versión 99"):
+        store_requirements.check(Settings(broker_url=broker_url))
+    assert "versión 99" in run("dead-letters", "--drop", code=Exit.USAGE)
+    assert DeadLetters(store.connect(broker_url)).count() == 3

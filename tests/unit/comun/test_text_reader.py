@@ -1,0 +1,127 @@
+"""The text reader gives the same text for every encoding and line ending, and refuses the rest by name."""
+
+import codecs
+import gzip
+import io
+import random
+
+import pytest
+
+from comun.inputs import text_reader
+from comun.inputs.text_reader import LINE_LIMIT, UnreadableText, decode, read_lines, read_text, stream_lines
+
+ENCODINGS = {
+    "utf-8": b"",
+    "utf-8-sig": b"",
+    "cp1252": b"",
+    "utf-16-le": codecs.BOM_UTF16_LE,  # PowerShell's `>`
+    "utf-16-be": codecs.BOM_UTF16_BE,
+    "utf-32-le": codecs.BOM_UTF32_LE,
+}
+WORDS = ["campaña", "9,5 €", "“id”", "a\tb", "", " ", "Disponible :)", "x" * 300, "\x0c"]
+
+
+class Trickle(io.RawIOBase):
+    """A pipe that delivers a few bytes at a time."""
+
+    def __init__(self, data, rng):
+        self.data, self.rng = io.BytesIO(data), rng
+
+    def read(self, _size=-1):
+        return self.data.read(self.rng.randint(1, 9))
+
+
+class Endless(io.RawIOBase):
+    def __init__(self, piece):
+        self.piece = piece
+
+    def read(self, size=-1):
+        return self.piece * (size // len(self.piece))
+
+
+@pytest.mark.parametrize("seed", range(60))
+def test_encoding_line_endings_and_chunk_sizes_do_not_change_the_text(seed):
+    rng = random.Random(seed)
+    codec = rng.choice(list(ENCODINGS))
+    words = WORDS if codec == "cp1252" else [*WORDS, "日本語", "🙂", "a\u2028b"]
+    lines = [" ".join(rng.choices(words, k=rng.randint(1, 4))) + "." for _ in range(rng.randint(1, 30))]
+    endings = rng.choice([["\n"], ["\r\n"], ["\r"], ["\n", "\r\n", "\r"]])
+    data = ENCODINGS[codec] + "".join(line + rng.choice(endings) for line in lines).encode(codec)
+
+    assert decode(data) == "\n".join(lines) + "\n"
+    assert list(stream_lines(Trickle(data, rng), "pipe")) == lines
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_arbitrary_bytes_are_text_or_a_refusal(seed):
+    rng = random.Random(seed)
+    for _ in range(50):
+        data = rng.choice(list(ENCODINGS.values())) + rng.randbytes(rng.randint(0, 40))
+        try:
+            text = decode(data, "input")
+        except UnreadableText as exc:
+            text = str(exc)
+            assert text.startswith("input: ")
+        assert not {"\r", "\0"} & set(text.encode().decode())
+
+
+@pytest.mark.parametrize(
+    ("data", "lines"),
+    [
+        (b"", []),
+        (codecs.BOM_UTF8, []),
+        (b"a\n\nb", ["a", "", "b"]),
+        (b"\n", [""]),
+        ("año\r\nb\r\n".encode("utf-16-le"), ["año", "b"]),  # no byte order mark
+        ("año\nb".encode("utf-16-be"), ["año", "b"]),
+        ("a\n".encode("utf-8-sig") + "b\n".encode("utf-8-sig"), ["a", "b"]),  # joined with cat
+        ("a\n".encode("utf-16") + "b\n".encode("utf-16"), ["a", "b"]),
+        ("ñ\n".encode() + "ñ€\n".encode("cp1252"), ["ñ", "ñ€"]),  # two programs append to one file
+        (b"a\r\n\x1a", ["a"]),
+    ],
+)
+def test_lines_of_a_file(tmp_path, data, lines):
+    (path := tmp_path / "list.txt").write_bytes(data)
+    assert list(read_lines(path)) == lines
+
+
+def test_a_link_is_followed(tmp_path):
+    (tmp_path / "secret").write_text("clave\n")
+    (tmp_path / "link").symlink_to("secret")
+    assert read_text(tmp_path / "link") == "clave\n"
+
+
+@pytest.mark.parametrize(
+    ("data", "cause"),
+    [
+        (gzip.compress(b"a\n", mtime=0), "la línea 1 contiene un byte nulo"),
+        (b"a" * 400 + b"\n" + "b\n".encode("utf-16-le"), "la línea 2 contiene un byte nulo"),
+        ("abc".encode("utf-16")[:-1], "empieza como UTF-16, pero está cortado"),
+    ],
+)
+def test_binary_data_is_refused_with_the_cause(data, cause):
+    with pytest.raises(UnreadableText, match=f"^ids.txt: .*{cause}"):
+        decode(data, "ids.txt")
+
+
+def test_a_huge_file_is_refused_by_its_size(tmp_path):
+    with (path := tmp_path / "huge").open("wb") as file:
+        file.truncate(3 << 30)  # sparse
+    with pytest.raises(UnreadableText, match="huge: supera el límite de 4 MiB"):
+        read_text(path)
+    with pytest.raises(UnreadableText, match="huge: supera el límite de 256 MiB"):
+        next(read_lines(path))
+
+
+def test_an_endless_stream_is_refused_at_the_limit():
+    with pytest.raises(UnreadableText, match="stdin: supera el límite de 1 MiB"):
+        list(stream_lines(Endless(b"0123456\n"), "stdin", text_reader.MIB))
+
+
+def test_an_endless_line_is_refused_without_a_size_limit():
+    with pytest.raises(UnreadableText, match="stdin: la línea 1 supera el límite de 16 MiB"):
+        list(stream_lines(Endless(b"x"), "stdin", None))
+
+
+def test_a_line_at_the_limit_is_read():
+    assert list(map(len, stream_lines(io.BytesIO(b"x" * LINE_LIMIT + b"\ny"), "stdin"))) == [LINE_LIMIT, 1]

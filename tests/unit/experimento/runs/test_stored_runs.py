@@ -1,0 +1,166 @@
+"""Run folders: those of earlier releases open whole, messages are stored as codes, newer formats are refused."""
+
+import json
+import re
+import sqlite3
+import unicodedata
+from contextlib import closing
+from datetime import UTC, datetime
+
+import pytest
+from babel.messages import mofile
+from click.testing import CliRunner
+
+from comun.errors import StoreUnavailable
+from comun.i18n.figures import count, percent
+from comun.i18n.language import LOCALE, OURS, _, ngettext, speaking
+from experimento.cli import report as cli_report
+from experimento.reports.judge_folder import judge
+from experimento.runs import records, run_folder, stored_messages, trails
+from experimento.runs.records import Outcome, Record, UnreadableRun
+from experimento.workload.client import read_error
+from monitor.dashboard.runs import Runs
+from tests.support import releases
+from tests.support.releases import FIRST, FIXTURES, SECOND
+
+RUNS = sorted(path.relative_to(FIXTURES) for path in FIXTURES.glob("*/runs/*"))
+
+
+@pytest.fixture
+def folder(tmp_path):
+    (found,) = (releases.copy(SECOND, tmp_path) / "runs").glob("*-es")
+    return found
+
+
+def fields(value, path=""):
+    """Return the path of every field of a JSON value."""
+    if isinstance(value, list):
+        return set().union(*(fields(item, f"{path}[]") for item in value))
+    if isinstance(value, dict):
+        return {path}.union(*(fields(item, f"{path}.{key}") for key, item in value.items()))
+    return {path}
+
+
+@pytest.mark.parametrize("language", ["es", "en"])
+@pytest.mark.parametrize("path", RUNS, ids=str)
+def test_a_released_run_keeps_its_fields_and_its_figures(tmp_path, path, language):
+    releases.copy(path.parts[0], tmp_path)
+    released = json.loads((tmp_path / path / "summary.json").read_text(encoding="utf-8"))
+    with speaking(language):
+        summary = judge(tmp_path / path, ())
+    assert fields(released) - fields(json.loads(json.dumps(summary))) == set()
+    assert (summary["verdict"], summary["exit"]) == (released["verdict"], released["exit"])
+    assert all(summary["latency"][stage].items() >= shown.items() for stage, shown in released["latency"].items())
+    for part, names in {"service": ("good", "total"), "accounting": ("accepted", "available", "clean")}.items():
+        assert [summary[part][name] for name in names] == [released[part][name] for name in names]
+
+
+@pytest.mark.parametrize("written", ["es", "en"])
+def test_the_sentences_of_a_released_run_open_in_both_languages(tmp_path, written):
+    (folder,) = (releases.copy(SECOND, tmp_path) / "runs").glob(f"*-{written}")
+    for language, start in {"es": "las peticiones de las ventanas", "en": "the requests of the maintenance"}.items():
+        with speaking(language):
+            assert judge(folder, ())["run"]["warnings"][0].startswith(start)
+
+
+def test_the_panel_lists_and_serves_a_run_with_an_accented_name(tmp_path):
+    runs = Runs(releases.copy(FIRST, tmp_path) / "runs")
+    (listed,) = runs.latest()
+    assert unicodedata.normalize("NFC", listed["name"]).endswith("-campaña")
+    judge(runs.folder(listed["name"]), ())
+    assert b"<html" in runs.report(listed["name"])
+
+
+@pytest.mark.parametrize("name", ["campaña", "campan\u0303a", "負荷", "ñ" * 64])
+def test_a_name_may_have_letters_of_any_script(tmp_path, name):
+    folder = records.make_folder(tmp_path, name, datetime(2026, 1, 2, tzinfo=UTC))
+    assert folder.name == f"20260102-000000-{unicodedata.normalize('NFC', name)}"
+    assert records.find_folder(tmp_path / "latest") == folder.resolve()
+
+
+@pytest.mark.parametrize("form", ["json", "JSON"])
+def test_report_prints_the_summary_as_json(folder, form):
+    printed = CliRunner().invoke(cli_report.command, [str(folder), "--format", form]).stdout
+    assert json.loads(printed) == json.loads((folder / "summary.json").read_text(encoding="utf-8"))
+
+
+@pytest.mark.parametrize("name", ["run.json", "summary.json"])
+def test_a_newer_version_is_refused_by_name_and_left_unchanged(folder, name):
+    (folder / name).write_text('{"version": 99, "warnings": {"another": "shape"}}')
+    before = {path: path.read_bytes() for path in folder.iterdir()}
+    with pytest.raises(UnreadableRun, match=rf"{re.escape(name)}: tiene la versión 99 del formato"):
+        judge(folder, ())
+    assert {path: path.read_bytes() for path in folder.iterdir()} == before
+
+
+def test_trails_are_not_read_from_a_ledger_of_a_newer_version(tmp_path):
+    logs = releases.copy(SECOND, tmp_path) / "logs"
+    assert len(trails.requested_between(logs, 0, 2**52)) == 25
+    with closing(sqlite3.connect(logs / "ledger.sqlite3")) as ledger:
+        ledger.execute("PRAGMA user_version = 99")
+    with pytest.raises(trails.LedgerUnreadable, match=r"ledger\.sqlite3: tiene la versión 99"):
+        trails.requested_between(logs, 0, 2**52)
+
+
+def messages():
+    one, many = stored_messages.sources()["load.unsent"]
+    return [
+        read_error(TimeoutError(), 2.5, reached=True)[1],
+        read_error(ConnectionRefusedError(111, "refused"), 1, reached=False)[1],
+        ngettext(one, many, 1, n=count(1)),
+        ngettext(one, many, 1234, n=count(1234)),
+        _(stored_messages.sources()["load.generator_busy"], share=percent(0.975, 1)),
+        _(stored_messages.sources()["load.not_reconciled"], why=StoreUnavailable(_("disco lleno"))),
+    ]
+
+
+def write_messages(folder):
+    said = messages()
+    records.write_document(folder / records.PLAN, {"warnings": said})
+    records.write_document(folder / records.RECONCILIATION, {"notes": said})
+    with (folder / records.RECORDS).open("w", encoding="utf-8") as file:
+        records.write(file, (Record(None, 1, 1, 2, Outcome.FAILED, None, reason) for reason in said))
+    return {path.name: path.read_text(encoding="utf-8") for path in folder.iterdir()}
+
+
+def test_a_run_stores_the_same_codes_in_both_languages_and_opens_in_either(tmp_path):
+    stored = write_messages(tmp_path)
+    with speaking("en"):
+        assert write_messages(tmp_path) == stored
+    plan = json.loads(stored[records.PLAN])
+    assert plan["warnings"][1] == {
+        "code": "request.connect_failed",
+        "args": {"why": {"code": "os.connection_refused", "args": {}}},
+    }
+    for language in ("es", "en"):
+        with speaking(language):
+            run = run_folder.read(tmp_path)
+            assert run.plan["warnings"] == run.reconciliation["notes"] == messages()
+            assert [record.reason for record in run.records] == messages()
+
+
+def test_outside_text_in_an_argument_is_not_translated():
+    stored = {"code": "reconciliation.plain_missing", "args": {"shown": "No disponible :( {n}"}}
+    with speaking("en"):
+        assert "No disponible :( {n}" in stored_messages.decode(stored)
+
+
+@pytest.mark.parametrize(
+    ("code", "args"),
+    [
+        ("load.of_another_release", {"n": 1}),
+        ("request.status", {"other": 1}),
+        ("request.status", [1]),
+        ("load.unsent", {"n": 1, "plural": "many"}),
+        ("decimal", {"value": 1, "places": 10**12}),
+        ("joined", [1]),
+    ],
+)
+def test_an_unknown_code_or_unfit_arguments_are_shown_as_they_are(code, args):
+    assert stored_messages.decode({"code": code, "args": args}) == f"{code} {args}"
+
+
+def test_every_code_names_one_message_of_the_catalogue():
+    with (LOCALE / "en" / "LC_MESSAGES" / f"{OURS}.mo").open("rb") as file:
+        known = {each.id if isinstance(each.id, str) else tuple(each.id) for each in mofile.read_mo(file)}
+    assert [code for code, source in stored_messages.sources().items() if source not in known] == []

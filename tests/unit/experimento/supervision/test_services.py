@@ -1,0 +1,115 @@
+import socket
+import sys
+from pathlib import Path
+
+import pytest
+
+from comun.config.settings import Settings
+from comun.errors import ConfigurationError
+from experimento.supervision import services
+from experimento.supervision.services import Service
+
+MINE = '[services.mine]\ncommand = "sh"\n'
+
+
+def read(folder: Path, text: str) -> list[Service]:
+    (folder / "services.toml").write_text(text, errors="surrogateescape")
+    return services.read(folder / "services.toml", services.base_environment(Settings()))
+
+
+def test_a_file_declares_services_relative_to_its_own_folder(tmp_path: Path) -> None:
+    (tmp_path / "sub").mkdir()
+    (tmp_path / "sub" / "run").touch(0o700)
+    text = """\ufeff
+        [services.first]
+        command = "python -c 'a; b' '|'"
+        [services.second]
+        command = ["./run", "a b"]
+        directory = "sub"
+        env = { A = "1" }
+        ready_text = "ready."
+        ready_port = 8000
+        reload = false
+    """
+    assert read(tmp_path, text) == [
+        Service("first", ("python", "-c", "a; b", "|"), tmp_path),
+        Service("second", ("./run", "a b"), tmp_path / "sub", {"A": "1"}, "ready.", 8000, reload=False),
+    ]
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        ("[services", "no es TOML válido"),
+        ("\udcff", "no es TOML válido"),
+        (MINE + MINE, "line 3"),
+        ('[service.mine]\ncommand = "sh"', "clave desconocida «service»"),
+        ('[[services]]\ncommand = "sh"', "debe ser una tabla"),
+        ('[services]\nmine = "sh"', "debe ser una tabla"),
+        ('[services."../x"]\ncommand = "sh"', "el nombre lleva"),
+        *((MINE.replace("mine", name), "de la suite") for name in ("api", "broker", "suite", "callcenter-2")),
+        ("[services.mine]", "[services.mine]: falta command"),
+        ("[services.mine]\ncommand = []", "falta command"),
+        ('[services.mine]\ncommand = ["sh", 1]', "command debe ser"),
+        ('[services.mine]\ncommand = "sh \\u0000"', "command debe ser"),
+        ('[services.mine]\ncommand = "sh \'x"', "comillas sin cerrar"),
+        ('[services.mine]\ncommand = "sh a && sh b"', "no pasa por un shell"),
+        ('[services.mine]\ncommand = "no-such-program"', "«no-such-program»"),
+        ('[services.mine]\ncommand = "./services.toml"', "no es ejecutable"),
+        pytest.param(MINE + "env = " + "[" * 600 + "]" * 600, "100 niveles como máximo", id="nested"),
+        (MINE + "comand = 1", "¿quiso decir command?"),
+        (MINE + 'directory = "missing"', "no existe el directorio"),
+        (MINE + "env = { A = 1 }", "env debe ser"),
+        (MINE + 'env = { "A=B" = "1" }', "env debe ser"),
+        (MINE + "ready_port = true", "ready_port debe ser"),
+        (MINE + "ready_port = 65536", "ready_port debe ser"),
+        (MINE + 'ready_text = ""', "ready_text debe ser"),
+        (MINE + 'reload = "maybe"', "reload debe ser"),
+    ],
+)
+def test_a_bad_file_is_refused_with_its_path_and_the_cause(tmp_path: Path, text: str, message: str) -> None:
+    with pytest.raises(ConfigurationError) as caught:
+        read(tmp_path, text)
+    assert str(caught.value).startswith(str(tmp_path / "services.toml"))
+    assert message in str(caught.value)
+
+
+def test_a_missing_file_is_refused(tmp_path: Path) -> None:
+    with pytest.raises(ConfigurationError, match=r"missing\.toml"):
+        services.read(tmp_path / "missing.toml", {})
+
+
+@pytest.mark.parametrize(
+    ("url", "for_celery"),
+    [
+        ("unix://:secret@/var/broker.sock", "redis+socket://:secret@/var/broker.sock"),
+        ("unix:///var/broker.sock?db=2", "redis+socket:///var/broker.sock?virtual_host=2"),
+        ("redis://host/1", "redis://host/1"),
+        ("amqp://host", "amqp://host"),
+        ("sentinel://a,b/0?primary=main", None),
+    ],
+)
+def test_a_service_gets_the_broker_in_both_spellings(url: str, for_celery: str | None) -> None:
+    base = services.base_environment(Settings(broker_url=url))
+    environment = services.spec(Service("mine", ("sh",), Path()), base).environment
+    assert (environment["BROKER_URL"], environment.get("CELERY_BROKER_URL")) == (url, for_celery)
+    assert environment["PATH"].startswith(str(Path(sys.executable).parent))
+
+
+@pytest.mark.parametrize("variable", ["BROKER_URL", "CELERY_BROKER_URL"])
+def test_a_service_may_name_another_broker(variable: str) -> None:
+    service = Service("mine", ("sh",), Path(), {variable: "redis://other.invalid"})
+    environment = services.spec(service, services.base_environment(Settings())).environment
+    assert {value for name, value in environment.items() if name.startswith("CELERY_BROKER")} == {
+        "redis://other.invalid"
+    }
+
+
+def test_a_service_with_a_port_is_ready_when_it_listens(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(services, "SETTLE", 0)
+    with socket.socket() as server:
+        server.bind(("127.0.0.1", 0))
+        spec = services.spec(Service("mine", ("sh",), Path(), ready_port=server.getsockname()[1]), {"BROKER_URL": ""})
+        assert not spec.ready(1)
+        server.listen()
+        assert spec.ready(1)

@@ -1,0 +1,247 @@
+"""The file of a system under test: what it may say, and what is said of one that is wrong."""
+
+import json
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from comun.config.settings import ROOT
+from comun.errors import ConfigurationError
+from experimento.runs.records import Outcome
+from experimento.system.answers import Answer, at, read_answer
+from experimento.system.reading import System, read
+from experimento.system.scaffold import Operation, Worker, operation_of, written
+from experimento.system.schema import Experiment, Request, hop_name, hop_names
+from tests.support.monitored import monitor_at
+
+EXPERIMENTS = [path for folder in ("system", "faults") for path in (ROOT / "experimento" / folder).rglob("*.toml")]
+FILES = [*sorted((ROOT / "examples").glob("*/experiment.toml")), *EXPERIMENTS]
+LEAST = """name = "shop"
+
+[put]
+url = "http://shop/orders/{id}"
+"""
+WITNESS = "[[witness]]\nfile = 'a'\n"
+ONE = "hace falta una de estas claves, y solo una: "
+
+
+def read_text(tmp_path: Path, text: str, **variables: str) -> System:
+    path = tmp_path / "experiment.toml"
+    path.write_text(text)
+    return read(path, variables.get)
+
+
+def refusal(tmp_path: Path, text: str) -> str:
+    with pytest.raises(ConfigurationError) as caught:
+        read_text(tmp_path, text)
+    return str(caught.value).replace(f"{tmp_path}/experiment.toml", "FILE")
+
+
+@pytest.mark.parametrize("path", FILES, ids=lambda path: str(path.relative_to(ROOT)))
+def test_every_file_of_the_project_is_one(path: Path) -> None:
+    known = {"SUITE_URL": "http://suite", "SUITE_STATUS": "http://suite/status", "SUITE_LOGS": "logs"}
+    assert read(path, {**known, "SUITE_BROKER": "redis://broker"}.get).tables.name
+
+
+def test_the_published_schema_is_that_of_the_program() -> None:
+    """`make schemas` is not worth a target: what this prints when it fails is the file."""
+    published = ROOT / "docs" / "schemas" / "experiment-1.json"
+    assert json.loads(published.read_text()) == Experiment.model_json_schema()
+
+
+@pytest.mark.parametrize(
+    ("text", "line", "said"),
+    [
+        (LEAST + "metod = 'GET'\n", 5, "put.metod: no se conoce; ¿será «method»?"),
+        (LEAST + "method = 'FETCH'\n", 5, "put.method: debe ser 'GET', 'POST', 'PUT', 'PATCH', 'DELETE'"),
+        (LEAST + "[witnes]\nsql = 1\n", 5, "witnes: no se conoce; ¿será «witness»?"),
+        (LEAST + "[load-test]\nrate = 1\n", 5, "load-test: no se conoce; ¿será «load»?"),
+        (LEAST + "[[process]]\nname = 'a'\npid-file = 'a'\n", 7, "process.0.pid-file: no se conoce; ¿será «pid_file»?"),
+        ("[put]\nurl = 'http://shop/{id}'\n", 1, "name: falta"),
+        ("version = 2\nnew = 1\n" + LEAST, 0, "tiene la versión 2 del formato, y esta suite lee hasta la 1"),
+        ("version = 0\n" + LEAST, 1, "version: debe ser 1"),
+        (LEAST + f"{WITNESS}[[witness]]\ntimes = 0\nfile = 'b'\n", 8, "witness.1.times: debe ser mayor que cero"),
+        (LEAST + f"{WITNESS}sql = 'b'\n", 5, f"witness.0: {ONE}command, file, sql, redis, url, ledger, result_backend"),
+        (LEAST + f"{WITNESS}token = 'b'\n", 5, "witness.0: «token» necesita «url»"),
+        (LEAST + "[app]\nprefix = 'a'\ntransport_options = { global_keyprefix = 'b' }\n", 5, "app: «prefix» y"),
+        (LEAST + "[load]\npause = 'soon'\n", 6, "load.pause: se espera un tiempo, como 500ms, 30s o 2min"),
+        (LEAST + f"{WITNESS}line = 'Order ('\n", 7, "witness.0.line: no es una expresión regular: missing ), unter"),
+        (LEAST + "[request.id]\njson = 'id'\n", 6, "request.id.json: un puntero empieza por «/», como /id"),
+        (LEAST + "[request.where]\nstate = 'new'\n", 6, "request.where.state: un puntero empieza por «/», como /state"),
+        (LEAST + "task = 'shop.place'\n", 3, f"put: {ONE}url, task, command"),
+        (LEAST.replace("{id}", "new"), 0, "nada lleva el id de la petición: o se toma de la respuesta"),
+        (LEAST + "[require]\nthat = ['p99']\n", 0, "requisito «p99»: se espera MÉTRICA OPERADOR VALOR"),
+        (LEAST + "[[hop]]\ntask = 'a.pay'\n[[hop]]\ntask = 'b.pay'\n", 0, "el salto «pay» necesita otro «name»"),
+        (LEAST + "headers = { A = '${SECRET}' }\n", 5, "falta la variable de entorno SECRET"),
+        (LEAST + "headers = {\n", 5, "no es TOML"),
+        (LEAST + "method = 'GET'\nmethod = 'POST'\n", 6, "repite lo que ya está dicho"),
+        (LEAST.replace("http://", ""), 4, "put.url: se espera una dirección http://… o https://…"),
+        (LEAST.replace("shop", "shop:abc"), 4, "put.url: se espera una dirección http://… o https://…"),
+        (
+            LEAST + "[[witness]]\nredis = 'localhost:1'\nkey = 'a'\n",
+            6,
+            "witness.0.redis: se espera una dirección redis://",
+        ),
+    ],
+)
+def test_what_is_wrong_is_said_with_its_line_its_key_and_the_nearest_one(
+    tmp_path: Path, text: str, line: int, said: str
+) -> None:
+    where = f"FILE, línea {line}" if line else "FILE"  # what concerns several lines names none
+    assert refusal(tmp_path, text).startswith(f"{where}: {said}")
+
+
+def test_a_file_may_be_written_on_windows(tmp_path: Path) -> None:
+    assert read_text(tmp_path, "\ufeff" + LEAST.replace("\n", "\r\n")).tables.name == "shop"
+
+
+def test_all_mistakes_of_a_file_are_said_at_once(tmp_path: Path) -> None:
+    said = refusal(tmp_path, LEAST + "metod = 'GET'\nqueu = 'a'\n")
+    assert [line.rpartition(": ")[2] for line in said.splitlines()] == [
+        "no se conoce; ¿será «method»?",
+        "no se conoce; ¿será «queue»?",
+    ]
+
+
+def test_a_variable_stands_for_what_the_environment_says_or_for_its_default_and_is_shown_nowhere(
+    tmp_path: Path,
+) -> None:
+    text = 'name = "shop"\n[put]\nurl = "http://${USER}:${KEY}@shop:${PORT:-80}/orders?key=${KEY}"\nbody = "{id}"\n'
+    system = read_text(tmp_path, text, USER="ana", KEY="hidden")
+    assert system.tables.put.url == "http://ana:hidden@shop:80/orders?key=hidden"
+    assert (system.shown_url, system.asked) == ("http://shop:80/orders", "GET /orders")
+    assert monitor_at("http://ana:hidden@localhost/status").shown_url == "http://localhost/status"
+
+
+def test_app_without_a_broker_uses_the_environment_or_the_local_redis(tmp_path: Path) -> None:
+    assert read_text(tmp_path, LEAST + "[app]\n").broker.url == "redis://127.0.0.1:6379/0"
+    assert read_text(tmp_path, LEAST + "[app]\n", BROKER_URL="amqp://there").broker.url == "amqp://there"
+
+
+def test_certificates_and_replayed_runs_count_from_the_file(tmp_path: Path) -> None:
+    (tmp_path / "run").mkdir()
+    system = read_text(tmp_path, LEAST + "[app]\nssl = { ca_certs = 'ca.pem' }\n[load]\nreplay = 'run'\n")
+    assert system.broker.tls == {"ca_certs": str(tmp_path / "ca.pem")}
+    assert system.defaults()["replay"] == str(tmp_path / "run")
+
+
+def test_what_a_file_says_of_the_load_goes_before_the_options_own_defaults(tmp_path: Path) -> None:
+    system = read_text(tmp_path, LEAST + "[load]\nrate = '5/s'\npause = '2min'\n")
+    assert system.defaults() == {
+        "rate": "5/s",
+        "pause": 120.0,
+        "settle": 60.0,
+    }  # the usual requirements, as far as can be judged
+    system = read_text(tmp_path, LEAST + "[require]\nthat = ['service >= 99.9%', 'lost==0']\noutage = '5s'\n")
+    told = {"texts": ("service >= 99.9%", "lost==0"), "outage": "5s", "target": "99.9%"}
+    assert system.defaults() == {**told, "settle": 60.0}
+    system = read_text(tmp_path, LEAST + "[require]\ndeadline = '5min'\n")
+    assert system.defaults()["settle"] == 300.0  # who is given that long is waited for
+
+
+@pytest.mark.parametrize(
+    ("request_", "answer", "made", "outcome", "request_id"),
+    [
+        ({}, Answer(201), "7", Outcome.ACCEPTED, "7"),
+        ({}, Answer(None), "7", Outcome.ACCEPTED, "7"),  # a task that the broker has
+        ({}, Answer(500), "7", Outcome.REFUSED, "7"),  # it may have been made all the same
+        ({"status": [0]}, Answer(1), "7", Outcome.REFUSED, "7"),
+        ({"id": {"json": "/order/id"}}, Answer(200, b'{"order": {"id": 7}}'), "", Outcome.ACCEPTED, "7"),
+        ({"id": {"json": "/0/a~1b"}}, Answer(200, b'[{"a/b": "7"}]'), "", Outcome.ACCEPTED, "7"),
+        ({"id": {"json": "/id"}}, Answer(200, b'{"id": true}'), "", Outcome.REFUSED, None),
+        ({"id": {"json": "/id", "like": "[a-z]+"}}, Answer(200, b'{"id": "a7"}'), "", Outcome.REFUSED, None),
+        ({"id": {"header": "X-Id"}}, Answer(200, b"", {"x-id": "7"}), "", Outcome.ACCEPTED, "7"),
+        ({"id": {"text": "order (\\d+)"}}, Answer(200, b"your order 7 is placed"), "", Outcome.ACCEPTED, "7"),
+        ({"where": {"/ok": True}}, Answer(200, b'{"ok": false}'), "7", Outcome.REFUSED, "7"),
+    ],
+)  # fmt: skip
+def test_a_file_says_what_is_accepted_and_which_id_it_has(
+    request_: dict[str, Any], answer: Answer, made: str, outcome: Outcome, request_id: str | None
+) -> None:
+    assert read_answer(answer, Request.model_validate(request_), made)[:2] == (outcome, request_id)
+
+
+def test_nothing_stands_where_a_pointer_leads_nowhere() -> None:
+    assert [at({"a": [1]}, pointer) for pointer in ("/a/0", "/a/1", "/a/x", "/b/c", "/a/0/d", "")] == [
+        *(1, None, None, None, None),
+        {"a": [1]},
+    ]
+
+
+def test_a_task_has_a_name_that_requirements_can_use() -> None:
+    assert [hop_name(task) for task in ("shop.tasks.charge", "Ship-It2", "9")] == ["charge", "ship_it", "task"]
+
+
+def test_tasks_that_no_file_names_are_told_apart() -> None:
+    assert hop_names(["shop.charge", "a.send", "b.send", "weather.get"]) == {
+        "shop.charge": "charge",
+        **{task: task for task in ("a.send", "b.send", "weather.get")},
+    }
+
+
+OPENAPI = {
+    "paths": {
+        "/health": {"get": {"responses": {"200": {}}}},
+        "/orders/{id}": {"put": {}},
+        "/orders": {
+            "post": {
+                "requestBody": {"content": {"application/json": {"schema": {"$ref": "#/components/schemas/Order"}}}},
+                "responses": {
+                    "201": {"content": {"application/json": {"schema": {"$ref": "#/components/schemas/Placed"}}}},
+                    "422": {},
+                },
+            }
+        },
+    },
+    "components": {
+        "schemas": {
+            "Order": {
+                "properties": {
+                    "item": {"type": "string", "examples": ["lamp"]},
+                    "number": {"type": "integer"},
+                    "gift": {"anyOf": [{"type": "boolean"}, {"type": "null"}]},
+                    "note": {"type": "string", "default": None},
+                    "tags": {"default": [None, "a"]},
+                    "again": {"$ref": "#/components/schemas/Order"},
+                }
+            },
+            "Placed": {"properties": {"state": {}, "order_id": {}, "customer_id": {}}},
+        }
+    },
+}
+
+
+def test_the_first_file_of_an_application_has_what_its_openapi_and_its_workers_say(tmp_path: Path) -> None:
+    operation = operation_of(OPENAPI)
+    assert operation is not None
+    assert operation[:2] == ("POST", "/orders")
+    assert (operation.status, operation.pointer) == (201, "/order_id")
+    worker = Worker("command", "celery -A shop", "journals")
+    text = written("shop", "http://shop:80/", "${BROKER_URL}", operation, [worker, worker])
+    tables = read_text(tmp_path, text, BROKER_URL="redis://there").tables
+    assert (tables.put.url, tables.put.method) == ("http://shop:80/orders", "POST")
+    assert isinstance(tables.put.body, dict)
+    assert (tables.put.body["item"], tables.put.body["number"], tables.put.body["gift"]) == ("lamp", 1, True)
+    assert "note" not in tables.put.body  # TOML has no null
+    assert tables.put.body["tags"] == ["a"]
+    assert tables.app is not None
+    assert (tables.app.broker, tables.app.journals) == ("redis://there", "journals")
+    assert [process.name for process in tables.process] == ["worker", "worker2"]
+
+
+@pytest.mark.parametrize(("operation", "workers"), [(None, []), (Operation("GET", "/"), [Worker("pid_file", "a.pid")])])
+def test_a_first_file_can_be_read_however_little_was_seen(
+    tmp_path: Path, operation: Operation | None, workers: list[Worker]
+) -> None:
+    tables = read_text(tmp_path, written("a", "http://b", "redis://c", operation, workers)).tables
+    assert tables.put.url.startswith("http://b")
+    assert tables.app is None  # no journal was seen
+
+
+@pytest.mark.parametrize("value", ["shop.ship", "${TASK}"])
+def test_unquoted_text_is_named_as_the_cause(value, tmp_path):
+    path = tmp_path / "experiment.toml"
+    path.write_text(f'name = "shop"\n[put]\ntask = {value}\n')
+    with pytest.raises(ConfigurationError, match="línea 3: no es TOML; un texto va entre comillas"):
+        read(path, {}.get)
