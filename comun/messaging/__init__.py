@@ -1,1 +1,4 @@
-"""The Celery application and its brokers. Add a broker as a transport here, and select it in `queues`."""
+"""The Celery application and its brokers.
+
+To add a broker, write a module with its kombu transport and its `interface.Queues`, and select it in `queues`.
+"""

@@ -16,7 +16,7 @@ from comun.messaging.celery_app import KEPT as KEPT  # noqa: PLC0414 a released 
 from comun.messaging.celery_app import SUITE_TASKS, SuiteCelery, keep_in_work
 from comun.messaging.delayed_hops import UnderWay
 from comun.messaging.envelope import task_headers, wrap
-from comun.messaging.queues import Put
+from comun.messaging.interface import Put
 from comun.store import heartbeat
 from comun.store.outbox import Outbox
 from comun.store.retry import Loop, insist, retries

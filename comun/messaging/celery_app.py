@@ -29,7 +29,7 @@ from comun.messages import Route
 from comun.messaging import queues, remote_control
 from comun.messaging.dead_letters import DeadLetters
 from comun.messaging.envelope import ENTRY, REFUSED
-from comun.messaging.queues import Queues
+from comun.messaging.interface import Queues
 from comun.store import entries
 from comun.store import requirements as store_requirements
 from comun.store.retry import Loop, insist

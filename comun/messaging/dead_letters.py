@@ -9,7 +9,7 @@ import redis
 
 from comun import store
 from comun.messaging.envelope import ENTRY_KEPT
-from comun.messaging.queues import Queues
+from comun.messaging.interface import Queues
 from comun.store import entries
 
 KEPT = 10_000  # letters; older ones fall off

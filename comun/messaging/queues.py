@@ -1,44 +1,21 @@
 """The suite's queues, for who puts messages in and who looks at them: lists in the store, unless RabbitMQ has them."""
 
 from collections.abc import Sequence
-from typing import Any, Protocol, cast
+from typing import Any
 
 import redis
 
 from comun import store
 from comun.config.addresses import is_rabbitmq
 from comun.messages import QUEUES
-from comun.messaging.envelope import ENTRY
+from comun.messaging.interface import Put, Queues
 from comun.store import entries
 from comun.store.script import Script
 
-Put = tuple[str, str | bytes]  # a queue, and the entry for it as `envelope.wrap` writes it
+__all__ = ["Lists", "Put", "Queues", "celery_options", "connect"]
 
 # Arguments: of each message its queue and itself.
 _PUT = "for place = 1, #ARGV, 2 do redis.call('LPUSH', ARGV[place], ARGV[place + 1]) end"
-
-
-class Queues(Protocol):
-    """Every method raises StoreUnavailable while the broker is away."""
-
-    def put(self, messages: Sequence[Put]) -> None:
-        """Put messages into their queues; when it returns, the broker has them. Some may be there if it raises."""
-
-    def waiting(self) -> dict[str, int]:
-        """Count the messages that wait, by queue; what workers have taken is not among them."""
-
-    def is_busy(self) -> bool:
-        """Tell whether any message waits in any queue."""
-
-    def oldest(self) -> dict[str, str | None]:
-        """Return the entry that waits longest in each queue, None for an empty one; nothing of queues that hide it."""
-
-    def taken(self, request: Any) -> bytes:
-        """Return the entry that a task was called with, by its Celery request; a long one is cut."""
-        return cast(bytes, request.properties[ENTRY][0])
-
-    def keep(self, tags: Sequence[str]) -> None:
-        """Say that these messages are being worked on, so that they are not put back as a dead worker's."""
 
 
 class Lists(Queues):
@@ -81,7 +58,7 @@ def connect(broker_url: str, client: redis.Redis, **patience: float) -> Queues:
     Nothing connects yet.
     """
     if is_rabbitmq(broker_url):
-        from comun.messaging.rabbitmq import Exchanged  # noqa: PLC0415 only for who uses it
+        from comun.messaging.rabbitmq import Exchanged  # noqa: PLC0415 load only the transport in use
 
         return Exchanged(broker_url, **patience)
     return Lists(client)
@@ -90,7 +67,9 @@ def connect(broker_url: str, client: redis.Redis, **patience: float) -> Queues:
 def celery_options(broker_url: str) -> dict[str, Any]:
     """Return what Celery has to be told to work with the broker."""
     if is_rabbitmq(broker_url):
-        from comun.messaging import rabbitmq as way  # noqa: PLC0415 only for who uses it
-    else:
-        from comun.messaging import redis_transport as way  # type: ignore[no-redef]  # noqa: PLC0415 nor is this for who only looks
-    return way.options(broker_url)
+        from comun.messaging import rabbitmq  # noqa: PLC0415 load only the transport in use
+
+        return rabbitmq.options(broker_url)
+    from comun.messaging import redis_transport  # noqa: PLC0415 load only the transport in use
+
+    return redis_transport.options(broker_url)

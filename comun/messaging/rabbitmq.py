@@ -28,7 +28,7 @@ from comun.i18n.language import _
 from comun.messages import QUEUES
 from comun.messaging import remote_control
 from comun.messaging.envelope import ENTRY_KEPT, Payload, refused, unwrap
-from comun.messaging.queues import Put, Queues
+from comun.messaging.interface import Put, Queues
 from comun.reasons import reason
 from comun.store.entries import BAD
 from comun.store.retry import insist

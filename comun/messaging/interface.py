@@ -1,0 +1,31 @@
+"""The `Queues` interface, which each broker implements."""
+
+from collections.abc import Sequence
+from typing import Any, Protocol, cast
+
+from comun.messaging.envelope import ENTRY
+
+Put = tuple[str, str | bytes]  # a queue name, and an entry serialised by `envelope.wrap`
+
+
+class Queues(Protocol):
+    """Publish to and inspect the suite's queues. Broker operations raise StoreUnavailable while it is unreachable."""
+
+    def put(self, messages: Sequence[Put]) -> None:
+        """Publish messages and return once the broker has them. After an error, some may have been published."""
+
+    def waiting(self) -> dict[str, int]:
+        """Return the length of each queue, excluding unacknowledged messages."""
+
+    def is_busy(self) -> bool:
+        """Return whether any queue has a waiting message."""
+
+    def oldest(self) -> dict[str, str | None]:
+        """Return the oldest entry of each queue (None if it is empty), or `{}` if the broker cannot peek."""
+
+    def taken(self, request: Any) -> bytes:
+        """Return the raw queue entry behind a Celery request, truncated to `envelope.ENTRY_KEPT` bytes."""
+        return cast(bytes, request.properties[ENTRY][0])
+
+    def keep(self, tags: Sequence[str]) -> None:
+        """Renew the visibility timeout of these delivery tags, so that the messages are not redelivered."""
