@@ -7,9 +7,9 @@ import click
 from comun.config.settings import Settings
 from comun.i18n.language import _
 from experimento.cli.options.quantities import Count
-from experimento.cli.up import supervise
 from experimento.exits import Exit
 from experimento.supervision import broker as embedded
+from experimento.supervision.foreground import supervise
 from experimento.supervision.plan import broker_spec
 from experimento.supervision.probes import Probes
 from experimento.supervision.running import url_of

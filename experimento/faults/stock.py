@@ -24,10 +24,10 @@ from comun.config.settings import Settings
 from comun.ids import new_id
 from comun.installation import python_command
 from comun.messages import QUEUES
-from experimento.cli.up import supervise, welcome
 from experimento.exits import Exit
 from experimento.faults.sandbox import free_port
 from experimento.supervision import broker as embedded
+from experimento.supervision.foreground import supervise, welcome
 from experimento.supervision.plan import API, WORKERS, ChildSpec, broker_spec
 from experimento.supervision.probes import Probes
 from experimento.supervision.running import url_of

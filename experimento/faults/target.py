@@ -14,11 +14,11 @@ from comun.config.settings import Settings, users_environment, variable
 from comun.errors import SuiteError
 from comun.i18n.language import _
 from experimento.account.brokers.connection import direct_url
-from experimento.cli.restart import wait_for_another
 from experimento.faults.catalogue import FAULTS, Fault, faults_of
 from experimento.faults.sandbox import READY, is_in_time
 from experimento.supervision import fault_history, rollback
 from experimento.supervision.probes import Probes
+from experimento.supervision.restart import wait_for_another
 from experimento.supervision.running import Running, supervised
 from experimento.system import processes
 from experimento.system.reading import System, read

@@ -21,9 +21,9 @@ from comun.errors import StoreUnavailable, SuiteError
 from comun.ledger_format import LOGS
 from comun.messaging.celery_app import SuiteCelery
 from comun.messaging.redis_transport import Transport
-from experimento.cli.up import _lacking_replicas
 from experimento.supervision import broker as embedded
 from experimento.supervision.broker import Broker, find_binary, prepare
+from experimento.supervision.foreground import _lacking_replicas
 from experimento.supervision.probes import Probes
 from tests.support import tls
 from tests.support.broker_process import BrokerProcess

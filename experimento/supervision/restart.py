@@ -1,0 +1,67 @@
+"""Signal a supervised process from another terminal, and wait for its replacement."""
+
+import signal
+import time
+from contextlib import suppress
+from pathlib import Path
+
+import psutil
+
+from comun.config.discovery import supervisor_is_running
+from comun.errors import SuiteError
+from comun.i18n.language import _
+from experimento.supervision.running import Running, supervised
+
+POLITE = 10.0  # seconds to end by itself
+LONGEST = 40.0  # seconds until the new process is ready
+
+
+def wait_for_another(var_dir: Path, name: str, old: int | None, *, restarts: int | None = None) -> int:
+    """Wait until the process is ready under another number, killing the old one if it does not end, and return it.
+
+    Raises SuiteError when the suite ends or the time is over. With `restarts`, the process's count before, it also
+    skips the supervisor's backoff, and raises SuiteError with the process's output if the next start fails.
+    """
+    began = time.monotonic()
+    to_kill = old
+    while time.monotonic() - began < LONGEST:
+        running = supervised(var_dir)
+        if running is None:
+            raise SuiteError(_("La suite ha terminado entretanto."))
+        process = running.processes[name]
+        if process.state == "ready" and process.pid is not None and process.pid != old:
+            return process.pid
+        if restarts is not None:
+            _follow_next_start(var_dir, running, name, restarts)
+        if to_kill is not None and process.pid == to_kill and time.monotonic() - began > POLITE:
+            send_signal(to_kill, signal.SIGKILL)
+            to_kill = None
+        time.sleep(0.05)
+    raise SuiteError(
+        _(
+            "«{name}» no ha vuelto a estar listo en {seconds:.0f} s: véase {path}.",
+            name=name,
+            seconds=LONGEST,
+            path=(var_dir / "logs" / name).with_suffix(".log"),
+        )
+    )
+
+
+def _follow_next_start(var_dir: Path, running: Running, name: str, restarts: int) -> None:
+    process = running.processes[name]
+    ended_starts = process.restarts - restarts - (process.pid is not None)
+    if ended_starts > 0 and process.failure:
+        raise SuiteError(
+            _(
+                "«{name}» no arranca. La suite sigue y lo vuelve a intentar. {cause}",
+                name=name,
+                cause=process.failure,
+            )
+        )
+    if process.pid is None and ended_starts == 0 and running.pid and supervisor_is_running(var_dir):
+        send_signal(running.pid, signal.SIGUSR1)
+
+
+def send_signal(pid: int, number: signal.Signals) -> None:
+    with suppress(psutil.NoSuchProcess):
+        psutil.Process(pid).send_signal(number)
