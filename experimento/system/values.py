@@ -12,7 +12,7 @@ from comun.errors import ConfigurationError
 from comun.i18n.language import _
 from comun.inputs import quantities
 from experimento.account.brokers.address import BrokerAddress
-from experimento.cli.options.quantities import FASTEST, SLOWEST
+from experimento.limits import FASTEST, SLOWEST
 
 _TEXT_OPTIONS = (
     *("sep", "global_keyprefix", "master_name", "queue_order_strategy", "client_name"),

@@ -11,10 +11,12 @@ from typing import NamedTuple
 from comun.errors import ConfigurationError
 from comun.i18n.language import _
 from comun.inputs import quantities
-from experimento.cli.options.quantities import FASTEST
+from experimento.limits import FASTEST
 
 LONGEST = 86_400  # seconds of a load at one rate
 LONGEST_PART = 365 * LONGEST
+
+Window = tuple[float, float]  # start and end, in seconds from the first request of a load
 
 
 class Arrivals(StrEnum):

@@ -16,7 +16,6 @@ from comun.config.settings import Settings
 from comun.errors import ConfigurationError, StoreUnavailable
 from comun.i18n.figures import count, percent
 from comun.i18n.language import _, joined
-from experimento.cli.options.common import Window
 from experimento.exits import Exit
 from experimento.judgement.requirements import Kind, Requirement
 from experimento.judgement.wording import number
@@ -34,6 +33,7 @@ from experimento.stats.verdict import requests_needed
 from experimento.system.evidence import Evidence, evidence_of
 from experimento.system.reading import System
 from experimento.system.suite import Elsewhere
+from experimento.workload.arrivals import Window
 from experimento.workload.execution import Attack, Show, attack, warnings
 from experimento.workload.load import Closed, Generator, Open
 from experimento.workload.reachability import check_reachable

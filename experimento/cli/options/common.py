@@ -12,9 +12,7 @@ from comun.i18n.language import _
 from comun.inputs import quantities
 from experimento.cli.options.quantities import Count, Seconds
 from experimento.runs.records import NAME_RULE, RUNS
-from experimento.workload.arrivals import LONGEST, LONGEST_PART
-
-Window = tuple[float, float]  # seconds from the first request of a load
+from experimento.workload.arrivals import LONGEST, LONGEST_PART, Window
 
 
 class Name(click.ParamType[str]):

@@ -9,10 +9,9 @@ import click
 from comun.i18n.figures import THIN, count, decimal
 from comun.i18n.language import _
 from comun.inputs import quantities
+from experimento.limits import FASTEST, SLOWEST
 
 T = TypeVar("T")
-
-SLOWEST, FASTEST = 0.001, 100_000  # requests a second
 
 
 class Seconds(click.ParamType[float]):
