@@ -20,13 +20,17 @@ def levels(page: str) -> list[int]:
     return [len(marks) for marks in re.findall(r"^(#+) ", BLOCK.sub("", page), re.MULTILINE)]
 
 
+def untranslated(kind: str, text: str) -> str:
+    """Return the part of a code block that is the same in both languages: no comments, output or diagram labels."""
+    if kind == "console":
+        return "\n".join(line for line in text.splitlines() if line.startswith("$ "))
+    if kind in COMMENTED:
+        return re.sub(r" *# .*", "", text)
+    return text if kind else "a drawing"
+
+
 def blocks(page: str) -> list[tuple[str, str]]:
-    """Return the language and the text of each block: without comments; of a drawing, that it is one."""
-    found = BLOCK.findall(page)
-    return [
-        (kind, re.sub(r" *# .*", "", text) if kind in COMMENTED else text if kind else "a drawing")
-        for kind, text in found
-    ]
+    return [(kind, untranslated(kind, text)) for kind, text in BLOCK.findall(page)]
 
 
 def sections(page: str) -> list[str]:
