@@ -30,8 +30,8 @@ test test-unit: export PYTHONDONTWRITEBYTECODE :=
 test: venv/.requirements-dev ## Ejecuta las pruebas de la suite: unos cinco minutos en dos núcleos (ALL=1, también con otros brokers, máquinas, aplicaciones y herramientas)| Runs the tests of the suite: some five minutes on two cores (ALL=1: also with other brokers, hosts, applications and tools)
 	@exec $(BIN)/python -m pytest -m "not slow$(if $(ALL),, and not elsewhere)" -n $(JOBS) --dist worksteal --durations=15
 
-test-unit: venv/.requirements-dev ## Ejecuta solo las pruebas unitarias: uno o dos segundos, sin broker| Runs the unit tests only: a second or two, no broker
-	@exec $(BIN)/python -m pytest tests/unit --disable-plugin-autoload -p timeout
+test-unit: venv/.requirements-dev ## Ejecuta solo las pruebas unitarias: sin broker| Runs the unit tests only: no broker
+	@exec $(BIN)/python -m pytest tests/unit -n auto
 
 coverage: venv/.requirements-dev ## Ejecuta todas esas pruebas y dice qué líneas no pasa ninguna| Runs all those tests and says which lines none of them passes
 	@$(BIN)/python -m coverage erase
@@ -39,12 +39,13 @@ coverage: venv/.requirements-dev ## Ejecuta todas esas pruebas y dice qué líne
 		$(BIN)/python -m coverage combine --quiet; $(BIN)/python -m coverage report; exit $$ended
 
 mutants: venv/.requirements-dev ## Cambia el núcleo en un lugar cada vez y dice qué cambios no nota ninguna prueba (una muestra; ALL=1, todos)| Changes the core in one place at a time and names the changes that no test notices (a sample; ALL=1: all)
-	@exec nice -n 15 $(BIN)/python -m tests.support.mutants $(if $(ALL),--sample 0) $(if $(SEED),--seed $(SEED)) $(FILES)
+	@exec nice -n 15 $(BIN)/python -m tools.mutants $(if $(ALL),--sample 0) $(if $(SEED),--seed $(SEED)) $(FILES)
 
-lint: venv/.requirements-dev ## Revisa estilo y tipos: ruff, mypy y hadolint| Checks style and types: ruff, mypy and hadolint
+lint: venv/.requirements-dev ## Revisa estilo, tipos e importaciones: ruff, mypy, import-linter y hadolint| Checks style, types and imports: ruff, mypy, import-linter and hadolint
 	$(BIN)/ruff check
 	$(BIN)/ruff format --check
 	$(BIN)/mypy
+	$(BIN)/lint-imports --no-cache
 	$(BIN)/hadolint Dockerfile
 
 bench: venv/.requirements-dev ## Mide el rendimiento: las cifras del README| Measures the performance: the figures of the README
@@ -66,8 +67,8 @@ lock: venv/.requirements-dev ## Fija de nuevo cada paquete con sus sumas (make l
 	$(LOCK) -o requirements.txt pyproject.toml
 	$(LOCK) -c requirements.txt --no-strip-extras --extra chaos --group dev -o requirements-dev.txt pyproject.toml
 
-sbom: | venv/bin/python ## Escribe sbom.cdx.json: qué paquetes y archivos ajenos se distribuyen (CycloneDX)| Writes sbom.cdx.json: which packages and files of others are distributed (CycloneDX)
-	$(BIN)/python deploy/sbom.py > sbom.cdx.json
+sbom: venv/.requirements-dev ## Escribe sbom.cdx.json: qué paquetes y archivos ajenos se distribuyen (CycloneDX)| Writes sbom.cdx.json: which packages and files of others are distributed (CycloneDX)
+	$(BIN)/python tools/sbom.py > sbom.cdx.json
 
 clean: ## Borra venv/ y lo que dejan las herramientas; los datos (var/, runs/, logs.txt) se quedan| Removes venv/ and what the tools leave; the data (var/, runs/, logs.txt) stays
 	rm -rf venv dist .mypy_cache .pytest_cache .ruff_cache .hypothesis .coverage*

@@ -1,25 +1,22 @@
-"""The rules of import and layout, read from the source: nothing is imported or run."""
+"""Rules about the source that import-linter cannot express; the import rules are in .importlinter."""
 
 import ast
-import re
 import sys
 from collections.abc import Iterator
+from configparser import ConfigParser
 from importlib.machinery import PathFinder
 from pathlib import Path
 from typing import NamedTuple
 
 import pytest
 
+from comun.aliases import MOVED
 from comun.messages import Role
 
 ROOT = Path(__file__).parents[2]
 ROLES = ("monitor", "plataforma_de_mensajes", "receptor_de_callcenter", "log_manager")
 LAUNCHERS = {role.module for role in Role}
 PACKAGES = ("celery_accounting", "comun", "experimento", *ROLES)
-IO = {
-    *("asyncio", "celery", "flask", "kombu", "logging", "multiprocessing", "os", "redis", "requests", "secrets"),
-    *("shutil", "signal", "socket", "sqlite3", "subprocess", "tempfile", "threading", "time", "urllib"),
-}
 CLOCKS = {"now", "utcnow", "today"}
 CHANCE = {"random.Random"}  # what a pure module may know of it: the type of an argument
 # What connects, opens, starts or reads the clock as soon as it is called.
@@ -86,88 +83,13 @@ def calls_at_import(tree: ast.Module) -> Iterator[str]:
             waiting += ast.iter_child_nodes(node)
 
 
-def strangers(modules: list[Module], importer: str, *allowed: str) -> list[str]:
-    """Imports between the project's packages that are not among the allowed ones."""
-    return [
-        f"{module} imports {name}"
-        for module in modules
-        if module.package == importer
-        for name in module.imports()
-        if name.split(".")[0] in {*PACKAGES, "tests", "benchmarks"} - {importer, *allowed}
-    ]
-
-
 def test_there_are_modules_to_look_at(modules: list[Module]) -> None:
     assert {module.package for module in modules} == set(PACKAGES)
 
 
-@pytest.mark.parametrize("role", ROLES)
-def test_a_role_imports_no_other_role(modules: list[Module], role: str) -> None:
-    assert strangers(modules, role, "comun") == []
-
-
-def test_the_kernel_imports_nothing_of_the_project(modules: list[Module]) -> None:
-    assert strangers(modules, "comun") == []
-
-
-def test_what_other_applications_install_imports_nothing_of_the_project(modules: list[Module]) -> None:
-    assert strangers(modules, "celery_accounting") == []
-
-
-def test_the_experiment_imports_the_kernel_only_and_the_formats_of_a_journal(modules: list[Module]) -> None:
-    """The variant for comparison is an application like anybody's."""
-    found = strangers(modules, "experimento", "comun")
-    allowed = (
-        *(" imports celery_accounting.event.", " imports celery_accounting.identity.HEADER"),
-        "experimento/faults/stock.py imports celery_accounting",
-    )
-    assert [each for each in found if not any(words in each for words in allowed)] == []
-
-
-def test_the_way_of_a_check_is_at_the_top_of_the_monitor_and_knows_neither_watching_nor_showing(
-    modules: list[Module],
-) -> None:
-    """Who counts is handed in (`Counting`); the launcher alone knows all three floors."""
-    way = [module for module in modules if module.path.parent == ROOT / "monitor" and module.path.name != "__init__.py"]
-    assert len(way) <= 10
-    floors = [
-        ("monitor.dashboard", "monitor/observability/"),
-        *((f"monitor.{f}", "monitor/") for f in ("showing", "watching")),
-    ]
-    upward = [
-        f"{module} imports {name}"
-        for above, below in floors
-        for module in modules
-        if str(module.path.parent.relative_to(ROOT)) + "/" == below and not module.is_launcher
-        for name in module.imports()
-        if name.startswith(above)
-    ]
-    assert upward == []
-
-
-FLOORS = (
-    "runs",
-    "supervision",
-    "reconciliation",
-    "judgement",
-    "account",
-    "system",
-    "workload",
-    "faults",
-)  # each may import those before it
-
-
-def test_no_package_of_the_experiment_imports_one_above_it(modules: list[Module]) -> None:
-    above = {floor: FLOORS[place + 1 :] for place, floor in enumerate(FLOORS)}
-    assert {path.parent.name for path in (ROOT / "experimento").glob("*/__init__.py")} == set(FLOORS)
-    upward = [
-        f"{module} imports {name}"
-        for module in modules
-        for name in module.imports()
-        for floor in above.get(module.path.parent.name, ())
-        if name.startswith(f"experimento.{floor}")
-    ]
-    assert upward == []
+def test_project_code_uses_no_old_import_path(modules: list[Module]) -> None:
+    old = [name for module in modules for name in module.imports() if {name, name.rpartition(".")[0]} & MOVED.keys()]
+    assert old == []
 
 
 def test_what_another_package_uses_says_what_it_does(modules: list[Module]) -> None:
@@ -259,18 +181,12 @@ def test_nobody_imports_a_launcher(modules: list[Module]) -> None:
     assert importers == {"log_manager/__init__.py", "monitor/app.py"}
 
 
-def is_pure(module: Module) -> bool:
-    """Whether the module's docstring says so, or it is one of the kernel's that everything pure rests on."""
-    says_so = re.search(r"\bpure\b", ast.get_docstring(module.tree) or "", re.IGNORECASE)
-    return bool(says_so) or str(module) in {"comun/ids.py", "comun/messages.py", "comun/errors.py"}
-
-
-def test_pure_modules_know_no_outside_no_clock_and_no_chance(modules: list[Module]) -> None:
-    pure = [module for module in modules if is_pure(module)]
-    assert {"comun/messages.py", "log_manager/lines.py", "receptor_de_callcenter/availability.py"} <= set(
-        map(str, pure)
-    )
-    imports = [f"{module} imports {name}" for module in pure for name in module.imports() if name.split(".")[0] in IO]
+def test_pure_modules_read_no_clock_and_draw_no_random_numbers(modules: list[Module]) -> None:
+    contracts = ConfigParser()
+    contracts.read(ROOT / ".importlinter")
+    names = contracts["importlinter:contract:pure"]["source_modules"].split()
+    pure = [module for module in modules if module.name in names]
+    assert len(pure) == len(names)
     clocks = [
         f"{module} calls {ast.unparse(node)}"
         for module in pure
@@ -283,4 +199,4 @@ def test_pure_modules_know_no_outside_no_clock_and_no_chance(modules: list[Modul
         for node in module.nodes
         if isinstance(node, ast.Attribute) and (used := ast.unparse(node)).startswith("random.") and used not in CHANCE
     ]
-    assert imports + clocks + chance == []
+    assert clocks + chance == []

@@ -1,19 +1,18 @@
 """What ships is known to the byte: packages locked with hashes, files of others with checksums, one list of both."""
 
 import hashlib
-import importlib.util
 import json
 import re
 import sys
 import tomllib
-from functools import cache
 from importlib.metadata import PackageNotFoundError, packages_distributions, requires
 from pathlib import Path
-from types import ModuleType
 
 import pytest
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
+
+from tools import sbom
 
 ROOT = Path(__file__).parents[2]
 CODE = (
@@ -27,15 +26,6 @@ CODE = (
 )
 LOCKS = ("requirements", "requirements-dev")
 NEEDED_BY_HAND = {"locust"}  # the load of several machines; `locustfile.py` is for those who have it
-
-
-@cache
-def sbom() -> ModuleType:
-    spec = importlib.util.spec_from_file_location("sbom", ROOT / "deploy" / "sbom.py")
-    assert spec and spec.loader
-    module = importlib.util.module_from_spec(spec)
-    spec.loader.exec_module(module)
-    return module
 
 
 def locked(name: str) -> dict[str, str]:
@@ -132,14 +122,19 @@ def test_every_vendored_file_is_the_one_that_was_taken() -> None:
 def test_a_vendored_library_says_its_own_version() -> None:
     heads = {"uplot": ROOT / "monitor/static/vendor/uPlot.iife.min.js", "axe-core": ROOT / "tests/vendor/axe.min.js"}
     text = (ROOT / "deploy" / "vendored.sha256").read_text()
-    libraries = {each["name"]: each["version"] for each in sbom().vendored(text)}
+    libraries = {each["name"]: each["version"] for each in sbom.vendored(text)}
     assert libraries.keys() == heads.keys()
     assert [name for name, version in libraries.items() if version not in heads[name].read_text()[:100]] == []
 
 
-def test_the_bill_of_materials_holds_every_package_and_vendored_file_and_is_always_the_same() -> None:
-    document = json.loads(text := sbom().bill())
-    assert text == sbom().bill()
+@pytest.fixture(scope="module")
+def bill():
+    return sbom.bill()
+
+
+def test_the_bill_of_materials_holds_every_package_and_vendored_file_and_is_always_the_same(bill) -> None:
+    document = json.loads(bill)
+    assert bill == sbom.bill()
     packages = {each["name"]: each for each in document["components"] if each["purl"].startswith("pkg:pypi/")}
     assert {name: each["version"] for name, each in packages.items()} == locked("requirements")
     hashes = [each["content"] for found in packages.values() for each in found["externalReferences"][0]["hashes"]]
@@ -147,11 +142,11 @@ def test_the_bill_of_materials_holds_every_package_and_vendored_file_and_is_alwa
     assert {each["purl"] for each in document["components"]} >= {"pkg:npm/uplot@1.6.32", "pkg:npm/axe-core@4.14.1"}
 
 
-def test_the_bill_of_materials_keeps_to_its_schema() -> None:
+def test_the_bill_of_materials_keeps_to_its_schema(bill) -> None:
     from cyclonedx.schema import SchemaVersion
     from cyclonedx.validation.json import JsonStrictValidator
 
-    assert JsonStrictValidator(SchemaVersion.V1_6).validate_str(sbom().bill()) is None
+    assert JsonStrictValidator(SchemaVersion.V1_6).validate_str(bill) is None
 
 
 def test_the_licence_is_the_originals_line_and_grants_nothing() -> None:

@@ -32,10 +32,17 @@ import scipy.stats  # noqa: F401 else each fork would import it
 from _pytest.runner import runtestprotocol
 
 from comun.stats.intervals import exact
-from tests.support.mutations import Mutant, functions, made, mutate
+from tools.mutations import Mutant, functions, made, mutate
 
-ROOT = Path(__file__).parents[2]
-CORE = ("comun", "log_manager", "experimento/judgement", "experimento/reconciliation")
+ROOT = Path(__file__).parents[1]
+CORE = (
+    "comun",
+    "log_manager",
+    "experimento/stats",
+    "experimento/judgement",
+    "experimento/comparison",
+    "experimento/reconciliation",
+)
 TESTS = ("tests/unit", "tests/simulated")
 SLOW = 5  # seconds of a processor; a test that takes longer is left out
 LONGEST = 60  # seconds that one may take, if it only waits
