@@ -58,7 +58,7 @@ def run(directory: Path, *words: str) -> subprocess.CompletedProcess[str]:
         ("slow:0.1", "--threads 3 --requests 1", Exit.INCONCLUSIVE, "las pruebas no bastan"),  # three prove nothing
         ("error:500", "--threads 29 --requests 1", Exit.INCONCLUSIVE, "las pruebas no bastan"),  # nor refute
         ("error:500", "--threads 6 --requests 5", Exit.NOT_MET, "el requisito no se cumple"),
-        ("hang", "--threads 30 --requests 1 --timeout 300ms", Exit.NOT_MET, "el requisito no se cumple"),
+        ("hang", "--threads 30 --requests 1 --timeout 3s", Exit.NOT_MET, "el requisito no se cumple"),
     ],
 )
 def test_each_way_a_service_behaves_leads_to_its_exit_code(

@@ -1,6 +1,7 @@
 """A simulated Celery application: random canvases with one planted outcome each, and the evidence that they leave.
 
-The lines are those of the real writer; tests/integration/experimento/account/test_account_canvases.py checks the same outcomes on a worker.
+The lines are those of the real writer; tests/integration/experimento/account/test_account_canvases.py
+checks the same outcomes on a worker.
 """
 
 import uuid

@@ -113,6 +113,7 @@ def test_in_an_idle_system_a_lost_check_is_sent_again_after_the_grace_period(sta
 def test_it_is_not_sent_again_before_its_next_attempt_is_due(stand: Stand) -> None:
     lost = stand.accept()
     assert stand.look_after(2 * GRACE) == [lost]
+    wait_until(lambda: stand.broker.sent("logs"), timeout=20)  # its first hop follows a moment later
     stand.take_all_messages()
     assert stand.look_after(GRACE) == []  # twice the grace period this time
     assert stand.look_after(2 * GRACE) == [lost]

@@ -1,6 +1,7 @@
 """Traces on their way to a collector."""
 
 import json
+import socket
 import threading
 import time
 from collections.abc import Iterator
@@ -11,7 +12,7 @@ import pytest
 from comun.ids import new_id
 from comun.messages import Check, Status
 from monitor.observability.telemetry import WAITING, tracer
-from tests.support.waiting import free_port, wait_until
+from tests.support.waiting import wait_until
 
 
 class Collector(HTTPServer):
@@ -65,7 +66,17 @@ def test_each_check_becomes_one_trace_of_five_spans(collector: Collector) -> Non
     assert collector.traces == {check.id.replace("-", ""): 5 for check in checks}
 
 
-def test_a_collector_that_is_not_there_never_holds_up_a_check() -> None:
-    trace = tracer(f"http://127.0.0.1:{free_port()}")
-    for _ in range(3 * WAITING):
+def test_a_collector_that_hangs_never_holds_up_a_check() -> None:
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        server.settimeout(60)
+        trace = tracer(f"http://127.0.0.1:{server.getsockname()[1]}")
         trace(make_checks(1))
+        connection, _address = server.accept()  # the exporter now waits for an answer that never comes
+        with connection:
+            for _ in range(3 * WAITING):  # more than its queue holds
+                trace(make_checks(1))
+            # Every call returned while the first export was still waiting: the exporter has not closed it.
+            connection.setblocking(False)
+            with pytest.raises(BlockingIOError):
+                while connection.recv(65_536):
+                    pass

@@ -1,7 +1,7 @@
 """A stall and an outage to the microsecond: what they weigh for users who wait, for arrivals, and by time.
 
-`tests/integration/experimento/workload/test_coordinated_omission.py` meets them with a real server, where nothing lasts exactly as long as
-it was meant to.
+`tests/integration/experimento/workload/test_coordinated_omission.py` meets them with a real server,
+where nothing lasts exactly as long as it was meant to.
 """
 
 from collections.abc import Callable, Iterable, Iterator

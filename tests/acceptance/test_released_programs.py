@@ -1,0 +1,57 @@
+"""Scripts, launchers and an exported fault file of release a53dd44 run unchanged on today's code."""
+
+import json
+import shutil
+
+import pytest
+
+from comun.installation import ROOT
+from experimento.exits import Exit
+from tests.support.edited_project import copied
+
+pytestmark = pytest.mark.elsewhere
+PROGRAMS = ROOT / "tests" / "fixtures" / "a53dd44" / "programs"
+COPIES = ("test_monitor.py", "locustfile.py", "monitor/app.py", "plataforma_de_mensajes/app.py")
+
+
+@pytest.fixture(scope="module")
+def project(tmp_path_factory):
+    """A running suite whose monitor and platform start from the released launchers."""
+    with copied(tmp_path_factory.mktemp("released")) as project:
+        for name in COPIES:
+            shutil.copy(PROGRAMS / f"{name.replace('/', '.')}.txt", project.folder / name)
+        project.env["PYTHONPATH"] = str(project.folder)  # for `chaos`, which does not search the working directory
+        project.up()
+        yield project
+
+
+def latest_accounting(runs):
+    return json.loads((runs / "summary.json").read_text())["accounting"]
+
+
+def test_the_released_availability_test_passes(project):
+    done = project.run("python test_monitor.py --threads 20 --requests 20 --pause 0")
+    assert done.returncode in (Exit.MET, Exit.INCONCLUSIVE), done.stdout + done.stderr
+    assert "Número de peticiones con éxito: 400\n" in done.stdout
+    assert "El sistema cumple con la disponibilidad esperada" in done.stdout
+    assert project.run("python -m experimento verify").returncode == Exit.MET
+
+
+def test_the_released_locustfile_writes_a_judged_run(project):
+    options = f"--headless -H http://127.0.0.1:{project.port} -u 4 -r 4 -t 3s --run-folder locust-run"
+    done = project.run(f"python -m locust -f locustfile.py {options}")
+    assert done.returncode in (Exit.MET, Exit.INCONCLUSIVE), done.stdout + done.stderr
+    assert '"accepted"' in project.read("locust-run/records.jsonl")
+    assert latest_accounting(project.folder / "locust-run")["lost"]["count"] == 0
+
+
+def test_the_released_fault_file_kills_the_platform_and_loses_nothing(project):
+    document = (PROGRAMS / "platform-kill.json").read_text().replace("/srv/suite", str(project.folder))
+    (project.folder / "fault.json").write_text(document)
+    before = project.processes()["platform"].pid
+    done = project.run("chaos --no-version-check --settings none.yaml run fault.json")
+    journal = json.loads(project.read("journal.json"))
+    assert journal["status"] == "completed", done.stdout + done.stderr
+    assert {step["status"] for step in journal["run"]} == {"succeeded"}
+    assert project.processes()["platform"].pid != before
+    assert latest_accounting(project.folder / "runs" / "faults-platform-kill" / "latest")["lost"]["count"] == 0
