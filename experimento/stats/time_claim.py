@@ -15,7 +15,7 @@ from numpy.typing import NDArray
 from comun.config.durations import spoken
 from comun.i18n.language import _
 from comun.stats.sequential import Evidence
-from experimento.judgement.wording import duration
+from experimento.stats.formatting import duration
 from experimento.stats.intervals import ALPHA, Flags, Floats
 from experimento.stats.outage import declared
 from experimento.stats.verdict import Verdict

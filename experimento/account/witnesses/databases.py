@@ -22,11 +22,7 @@ from comun.installation import install_command
 from comun.text import clean
 from experimento.account.brokers.address import BrokerAddress
 from experimento.account.brokers.connection import connected, redis_client, translated
-from experimento.account.effects import Ask, Effects, Together
-from experimento.account.witnesses.text import by_command, by_file
-from experimento.account.witnesses.url import by_url
-
-__all__ = ["Ask", "Together", "by_command", "by_file", "by_redis", "by_sql", "by_url", "rows"]
+from experimento.account.effects import Ask, Effects
 
 _PATIENCE = 60.0  # seconds for all that a witness has to say
 _SLICE = 500  # ids in one query: SQLite takes 999 parameters in its oldest builds

@@ -14,7 +14,7 @@ from comun.text import clean
 from experimento.account.brokers.address import BrokerAddress
 from experimento.account.brokers.connection import TIMEOUT
 from experimento.account.evidence import State
-from experimento.account.witnesses import redis_at, slices, sql_connection
+from experimento.account.witnesses.databases import redis_at, slices, sql_connection
 
 KEY = "celery-task-meta-{id}"
 TABLES = ("celery_taskmeta", "django_celery_results_taskresult")
