@@ -1,3 +1,3 @@
-"""The experiment's tools: start the suite, put load on it, account for every check, judge."""
+"""The experiment tools: start the suite, generate load, inject faults, reconcile requests and judge the results."""
 
 import comun  # noqa: F401 registers the old import paths

@@ -1,4 +1,4 @@
-"""`python -m experimento COMMAND`: the one table of commands; each is imported only when it is asked for."""
+"""Entry point of `python -m experimento COMMAND`: the command table and the mapping of errors to exit codes."""
 
 import atexit
 import errno
@@ -65,8 +65,8 @@ COMMANDS = {  # name: (module, help); the module has a click command called `com
         _("Muestra, reenvía o descarta los mensajes inválidos."),
     ),
 }
-OPTIONS = _("[OPCIONES]")  # as a usage line names them
-# Declared only: what asks for a language has been taken out of the words before click sees them.
+OPTIONS = _("[OPCIONES]")  # placeholder in the usage line
+# Declared for `--help` only: `language.start` removes a valid `--lang` from the arguments before click parses them.
 lang = click.option(
     OPTION,
     type=click.Choice(LANGUAGES),
@@ -76,7 +76,7 @@ lang = click.option(
 
 
 class Commands(click.Group):
-    """A click group that imports a command's module only when the command is used (scipy takes a second)."""
+    """A click group that imports each command's module on first use, because scipy is slow to import."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         return list(COMMANDS)
@@ -87,12 +87,12 @@ class Commands(click.Group):
         command: click.Command = importlib.import_module(COMMANDS[cmd_name][0]).command
         command.options_metavar = OPTIONS
         if all(OPTION not in param.opts for param in command.params):
-            refusal = click.Option([OPTION], type=click.Choice(LANGUAGES), expose_value=False, hidden=True)
-            command.params.append(refusal)  # of another language: the two that there are do not come as far
+            lang_option = click.Option([OPTION], type=click.Choice(LANGUAGES), expose_value=False, hidden=True)
+            command.params.append(lang_option)  # only an unsupported language reaches click, which rejects it
         return command
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """List the commands from the table, importing none of them."""
+        """List the commands from the table without importing them."""
         with formatter.section(_("Órdenes")):
             formatter.write_dl([(name, text) for name, (__, text) in COMMANDS.items()])
 
@@ -113,26 +113,26 @@ class Commands(click.Group):
 )
 @lang
 def main() -> None:
-    """Choose the command."""
+    """Dispatch to a subcommand."""
 
 
 def run(command: Callable[..., Any] = main) -> int:
-    """Run one command and map every error to a sentence and an exit code."""
-    if signal.getsignal(signal.SIGINT) is signal.SIG_DFL:  # environment.enter()
+    """Run a command and return its exit code. Errors are printed and mapped to an `Exit` code."""
+    if signal.getsignal(signal.SIGINT) is signal.SIG_DFL:  # set by environment.enter()
         signal.signal(signal.SIGINT, signal.default_int_handler)
-    atexit.register(gc.freeze)  # else Python looks through all there is before it ends: 0.2 s
+    atexit.register(gc.freeze)  # skips a slow garbage collection at exit
     shut_out_others()
     keep_clean()
     try:
         code = command(standalone_mode=False)
     except click.ClickException as exc:
-        shown = io.StringIO()
-        exc.show(shown)
-        click.echo(clean_lines(shown.getvalue()), err=True, nl=False)
+        output = io.StringIO()
+        exc.show(output)
+        click.echo(clean_lines(output.getvalue()), err=True, nl=False)
         return Exit.USAGE
     except (click.Abort, KeyboardInterrupt, SystemExit) as exc:
         if isinstance(exc, SystemExit) and exc.code != 1:
-            raise  # 1 is click's once nobody reads (`| head`), and would mean "not met"
+            raise  # click exits with 1 on a broken pipe (`| head`), which would mean "not met"
         return Exit.INTERRUPTED
     except ConfigurationError as exc:
         click.echo(clean_lines(_("Configuración: {why}", why=exc)), err=True)
@@ -141,8 +141,8 @@ def run(command: Callable[..., Any] = main) -> int:
         click.echo(clean_lines(str(exc)), err=True)
         return Exit.DENIED if isinstance(exc, AccessDenied) else Exit.UNAVAILABLE
     except Exception as exc:
-        code = Exit.INTERNAL  # an uncaught error would end with 1, which means "not met"
-        if isinstance(exc, OSError) and exc.errno == errno.ENOSPC:  # the disk of a load's records, or of `> file`
+        code = Exit.INTERNAL  # an uncaught error would exit with 1, which means "not met"
+        if isinstance(exc, OSError) and exc.errno == errno.ENOSPC:  # writing the records or redirected output
             click.echo(_("No se puede seguir: {why}.", why=reason(exc)), err=True)
             code = Exit.UNAVAILABLE
         else:

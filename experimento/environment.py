@@ -1,4 +1,7 @@
-"""The project's own environment, `venv/`: what is typed without it goes on in it. Needs nothing but an old Python."""
+"""Re-execute a command inside the project's `venv/`, creating it if necessary.
+
+This module runs before the dependencies are installed, so it must work on an old Python with only the standard library.
+"""
 
 import codecs
 import os
@@ -21,18 +24,18 @@ from comun.installation import IS_INSTALLED, ROOT
 VENV = ROOT / "venv"
 PYTHON = VENV / ("Scripts/python.exe" if os.name == "nt" else "bin/python")
 OLDEST, NEWEST = (3, 11), (3, 14)  # `requires-python` in pyproject.toml
-NEEDED = ("celery", "click", "granian")  # of all packages: a machine's own Python may well have one of them
+NEEDED = ("celery", "click", "granian")  # check several: a system Python may well have one of them
 
 
 def enter(make: bool = False) -> None:
-    """Return if this interpreter has the packages; otherwise run the same command with that of `venv/` and end.
+    """Return if this interpreter has the dependencies; otherwise re-execute the command with the Python of `venv/`.
 
-    First of all the program gets the streams that it was started without, and the language in which the rest is said.
-    Without `venv/` it is made first, as `make run` does, if `make` says so; else the program ends with a sentence.
-    A stale environment ends it with the command that reinstalls the packages.
+    Closed standard streams are reopened and the language is selected first. If `venv/` is missing and `make` is true,
+    it is created as `make run` would create it; otherwise the program exits with a message. If the installed packages
+    are out of date, the program exits and prints the command that reinstalls them.
     """
     if signal.getsignal(signal.SIGINT) is signal.default_int_handler:
-        signal.signal(signal.SIGINT, signal.SIG_DFL)  # Ctrl-C among the imports ends without a traceback, until `run`
+        signal.signal(signal.SIGINT, signal.SIG_DFL)  # no traceback on Ctrl-C during imports; `run` undoes this
     _open_streams()
     language.start(sys.argv)
     if IS_INSTALLED or Path(sys.prefix) == VENV or _is_usable():
@@ -42,60 +45,60 @@ def enter(make: bool = False) -> None:
         return
     if not PYTHON.exists():
         if not make:
-            _end(_("Faltan los paquetes del proyecto. Antes, una vez: make run (o python -m experimento up)."))
-        _make()
-    spec = sys.modules["__main__"].__spec__  # of `python -m package`
+            _abort(_("Faltan los paquetes del proyecto. Antes, una vez: make run (o python -m experimento up)."))
+        _create_venv()
+    spec = sys.modules["__main__"].__spec__  # set when run as `python -m package`
     command = [str(PYTHON), *(["-m", spec.parent] if spec else sys.argv[:1]), *sys.argv[1:]]
-    if os.name == "nt":  # there, exec gives the terminal back before the program has ended
+    if os.name == "nt":  # on Windows, exec returns to the shell before the program has finished
         sys.exit(subprocess.run(command, check=False).returncode)
     os.execv(PYTHON, command)  # noqa: S606 no shell is wanted
 
 
 def _open_streams() -> None:
-    """Read nothing from a stream that is closed (`>&-`), and write to nobody: the next file would get its number.
+    """Point closed standard streams (`>&-`) at the null device, or the next file opened would take their descriptor.
 
-    What the terminal or file of another encoding than UTF-8 has no character for (on Windows, `> out.txt`) is replaced.
+    Also replace characters that the output encoding cannot represent, as with `> out.txt` on Windows.
     """
-    codecs.register_error("likest", _likest)
+    codecs.register_error("likest", _closest_ascii)
     for name, mode in (("stdin", "r"), ("stdout", "w"), ("stderr", "w")):
         if getattr(sys, name) is None:
-            descriptor = os.open(os.devnull, os.O_RDWR)  # the lowest number that is free: the stream's own
+            descriptor = os.open(os.devnull, os.O_RDWR)  # gets the lowest free descriptor, which is this stream's
             os.set_inheritable(descriptor, True)
             setattr(sys, name, os.fdopen(descriptor, mode, encoding="utf-8"))
         elif mode == "w":
             getattr(sys, name).reconfigure(errors="likest")
 
 
-def _likest(exc: Any) -> tuple[str, int]:
-    """Return the likest characters of ASCII, as a space for a narrow one, or question marks."""
-    likest = unicodedata.normalize("NFKD", exc.object[exc.start : exc.end])
-    return likest.encode("ascii", "replace").decode(), exc.end
+def _closest_ascii(exc: Any) -> tuple[str, int]:
+    """Codec error handler: substitute the closest ASCII characters (a space for a narrow space) or question marks."""
+    decomposed = unicodedata.normalize("NFKD", exc.object[exc.start : exc.end])
+    return decomposed.encode("ascii", "replace").decode(), exc.end
 
 
 def _is_usable() -> bool:
-    """Tell whether to stay in this interpreter, which is not that of `venv/`."""
+    """Return whether this interpreter, which is outside `venv/`, can run the command."""
     if sys.version_info < OLDEST or not all(map(find_spec, NEEDED)):
         return False
     return not (PYTHON.exists() and dependencies.stale_packages())
 
 
 def _refuse_python() -> None:
-    _end(_("Hace falta Python 3.11 a 3.14, y este es {version}.", version="{}.{}".format(*sys.version_info[:2])))
+    _abort(_("Hace falta Python 3.11 a 3.14, y este es {version}.", version="{}.{}".format(*sys.version_info[:2])))
 
 
-def _make() -> None:
+def _create_venv() -> None:
     if not OLDEST <= sys.version_info[:2] <= NEWEST:
         _refuse_python()
     print(_("Se crea venv/ y se instalan los paquetes; puede tardar un par de minutos…"), file=sys.stderr)
     if not (_run(sys.executable, "-m", "venv", "--clear", "venv") and _install()):
-        shutil.rmtree(VENV, ignore_errors=True)  # else it would pass for one that is whole
-        _end(_("No se pudo crear venv/; la causa está en las líneas de arriba."))
+        shutil.rmtree(VENV, ignore_errors=True)  # a partial venv would be mistaken for a complete one
+        _abort(_("No se pudo crear venv/; la causa está en las líneas de arriba."))
     _run(str(PYTHON), "-m", __name__)
     (VENV / ".requirements").touch()  # so that make does not install again
 
 
 def _install() -> bool:
-    """Install the lock as the Makefile does: with uv if it is present and works, else with pip."""
+    """Install the locked requirements like the Makefile: with uv if it is present and works, otherwise with pip."""
     lock = ("--quiet", "--require-hashes", "-r", "requirements.txt")
     if shutil.which("uv") and _run("uv", "pip", "install", "--python", str(PYTHON), *lock):
         return True
@@ -106,16 +109,16 @@ def _run(*command: str) -> bool:
     return subprocess.run(command, cwd=ROOT, check=False).returncode == 0
 
 
-def _end(text: str) -> None:
+def _abort(text: str) -> None:
     print(text, file=sys.stderr)
     sys.exit(UNAVAILABLE)
 
 
 def link_checkout() -> None:
-    """Make the checkout importable by this interpreter from any folder, as `chaos run` needs it."""
+    """Add a `.pth` file so that the checkout is importable from any directory, which `chaos run` requires."""
     site_packages = Path(sysconfig.get_path("purelib"))
     (site_packages / "experimento.pth").write_text(os.path.relpath(ROOT, site_packages) + "\n")
 
 
-if __name__ == "__main__":  # run with the Python of venv/, once it is made
+if __name__ == "__main__":  # run by the Python of venv/ after it is created
     link_checkout()

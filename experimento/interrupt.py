@@ -1,4 +1,4 @@
-"""Ctrl-C in two steps: the first asks to stop in order, the second ends the program."""
+"""Two-step Ctrl-C: the first requests a graceful stop, the second aborts."""
 
 import signal
 from types import FrameType, TracebackType
@@ -8,9 +8,10 @@ _SIGNALS = (signal.SIGINT, signal.SIGTERM)
 
 
 class Interrupt:
-    """While it is entered, the first signal only sets `asked`; look at it often.
+    """Context manager in which the first SIGINT or SIGTERM only sets `asked`, which the caller must poll.
 
-    A plain flag, since a handler that took a lock could wait for the very code it interrupted.
+    A second signal raises KeyboardInterrupt. `asked` is a plain flag because a handler that took a lock could deadlock
+    with the code it interrupted.
     """
 
     def __init__(self) -> None:

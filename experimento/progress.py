@@ -1,4 +1,4 @@
-"""A progress bar on a terminal, a plain line every second anywhere else."""
+"""Progress reporting: a bar on a terminal, otherwise at most one plain line per second."""
 
 import sys
 import time
@@ -16,22 +16,22 @@ _PERIOD = 1.0  # seconds between two plain lines
 
 
 def make_console() -> Console:
-    """Return where progress goes: standard output if that is a terminal, else standard error as plain lines.
+    """Return the console for progress: stdout if it is a terminal, otherwise stderr with plain lines.
 
-    What follows a pipe often ends on the same terminal (`| tee`), where a moving bar would spoil it.
+    Piped output often ends up on the same terminal (`| tee`), where an animated bar would garble it.
     """
     terminal = sys.stdout.isatty()
     return literal_console(stderr=not terminal, force_terminal=None if terminal else False)
 
 
 class Bar:
-    """Shows how far something has come; use it as a context manager."""
+    """A progress bar. Use it as a context manager."""
 
     def __init__(self, console: Console, title: str, total: int) -> None:
         self._console = console
         self._title = title
         self._total = total
-        self._shown = self._printed = (0, "")  # the latest state, and what the last plain line said
+        self._shown = self._printed = (0, "")  # the latest state and the last one printed
         self._next_line = 0.0
         self._progress = Progress(
             TextColumn("{task.description}", markup=False),
@@ -56,7 +56,7 @@ class Bar:
     def update(self, done: int, text: str) -> None:
         text = clean(text)
         self._shown = (done, text)
-        self._total = max(self._total, done)  # there may be more than was known at the start
+        self._total = max(self._total, done)  # the initial total may be an underestimate
         if self._console.is_interactive:
             self._progress.update(self._task, completed=done, total=self._total, text=text, refresh=True)
         elif self._shown != self._printed and time.monotonic() >= self._next_line:

@@ -1,4 +1,4 @@
-"""`python -m experimento account`: what became of each request of any Celery application."""
+"""`python -m experimento account`: report the outcome of each request to a Celery application."""
 
 import json
 from collections.abc import Callable, Iterator
@@ -40,8 +40,8 @@ from experimento.system.application import Evidence
 from experimento.system.reading import System
 from experimento.system.schema import Witness
 
-JOURNALS = Path("celery-accounting")  # where the package writes unless it is told otherwise
-FORMS: dict[str, Callable[[Account, Way], str]] = {  # by the end of a file's name
+JOURNALS = Path("celery-accounting")  # default journal directory of celery_accounting
+FORMS: dict[str, Callable[[Account, Way], str]] = {  # renderers by file extension
     ".html": as_page,
     ".json": lambda account, way: json.dumps(render.as_document(account, way), indent=1),
     ".md": render.as_markdown,
@@ -116,7 +116,7 @@ FORMS: dict[str, Callable[[Account, Way], str]] = {  # by the end of a file's na
     "outs",
     multiple=True,
     type=click.Path(dir_okay=False, path_type=Path),
-    callback=lambda _ctx, _param, paths: _formed(paths),
+    callback=lambda _ctx, _param, paths: _check_extensions(paths),
     help=_("Archivo en que se escribe también, con la forma que diga su nombre: {forms}.", forms=", ".join(FORMS)),
 )
 def command(
@@ -133,12 +133,12 @@ def command(
     transport_options: dict[str, Any] | None = None,
     result_backend: str = "",
 ) -> Exit:
-    """Account for the application, and tell it."""
-    extra = [("--witness", 1, by_command(witness))] if witness else []
+    """Account for the application's requests and print the report."""
+    extra_witnesses = [("--witness", 1, by_command(witness))] if witness else []
     if described:
-        evidence = Evidence(described, Settings.load(), extra=extra)
+        evidence = Evidence(described, Settings.load(), extra=extra_witnesses)
         journals, asked = evidence.question(None, wait)
-        # The command line overrides the file. BROKER_URL does not: the file reads it where it wants it.
+        # The command line overrides the file. BROKER_URL does not, because the file can refer to that variable itself.
         journals = Journals(folders or journals.folders, journals.ignore)
         if _is_typed("url") or (journals.folders and described.tables.app is None):
             asked = replace(asked, broker_url=url)
@@ -146,12 +146,12 @@ def command(
             asked = replace(asked, longest=longest)
     else:
         journals = Journals(folders or (JOURNALS,))
-        asked = Asked(url, "", Together(extra) if extra else None, None, longest, wait)
+        asked = Asked(url, "", Together(extra_witnesses) if extra_witnesses else None, None, longest, wait)
     asked = _with_broker_options(asked, prefix, transport_options or {})
     if result_backend:
         backend = sources.backend_of(Witness(result_backend=result_backend, times=1), Path.cwd())
-        others = asked.results.backends if asked.results else []
-        asked = replace(asked, results=Results([*others, ("--result-backend", backend)]))
+        backends = asked.results.backends if asked.results else []
+        asked = replace(asked, results=Results([*backends, ("--result-backend", backend)]))
     try:
         if journals.folders:
             journals.check()
@@ -161,14 +161,14 @@ def command(
             ids = ids.ids(lambda: _known_ids(journals))
         if described and ids is not None:
             ids = list(evidence.known_as(ids, wait).values())
-        found = _account(journals, replace(asked, accepted=ids))
+        account = _account(journals, replace(asked, accepted=ids))
     except OSError as exc:
         raise SuiteError(in_words(exc)) from exc
-    way = path_of(found)
-    _show(found, way, journals, make_screen())
+    request_path = path_of(account)
+    _show(account, request_path, journals, make_screen())
     for path in outs:
-        write_report(path, FORMS[path.suffix](found, way))
-    return render.exit_of(found)
+        write_report(path, FORMS[path.suffix](account, request_path))
+    return render.exit_of(account)
 
 
 def _known_ids(journals: Journals) -> Iterator[str]:
@@ -203,8 +203,8 @@ def _account(journals: Journals, asked: Asked) -> Account:
         return settled(journals, asked, reading=reading, waiting=lambda found: bar.update(read, render.counted(found)))
 
 
-def _formed(paths: tuple[Path, ...]) -> tuple[Path, ...]:
-    """Refuse a file whose name says no form, before anything is read."""
+def _check_extensions(paths: tuple[Path, ...]) -> tuple[Path, ...]:
+    """Reject output files with an unknown extension before any journal is read."""
     for path in paths:
         if path.suffix not in FORMS:
             raise click.BadParameter(_("«{path}» debe terminar en {forms}.", path=path, forms=", ".join(FORMS)))
@@ -216,10 +216,10 @@ def _show(found: Account, way: Way, journals: Journals, screen: Console) -> None
     screen.print()
     for fate, places in render.troubles(found):
         for text, ids in places:
-            named = ", ".join(clean(each, 64) for each in ids[: render.SHOWN])
+            listed = ", ".join(clean(request_id, 64) for request_id in ids[: render.SHOWN])
             more = f", … (+{count(len(ids) - render.SHOWN)})" if len(ids) > render.SHOWN else ""
             screen.print(Text.assemble((render.said(fate, len(ids)), "bold"), f" · {text}"), soft_wrap=True)
-            screen.print(Text(f"  {named}{more}"), soft_wrap=True)
+            screen.print(Text(f"  {listed}{more}"), soft_wrap=True)
     for note in render.notes(found, unreadable=journals.unreadable):
         screen.print(Text(_("Nota: {note}", note=note)), soft_wrap=True)
     screen.print(Text(render.headline(found), "bold"), soft_wrap=True)

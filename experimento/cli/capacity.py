@@ -1,4 +1,4 @@
-"""`python -m experimento capacity`: the highest load at which the requirements are still proven."""
+"""`python -m experimento capacity`: find the highest load at which the requirements are still proven."""
 
 from collections.abc import Sequence
 from datetime import datetime
@@ -34,11 +34,11 @@ from experimento.workload.arrivals import Arrivals
 from experimento.workload.load import Closed, Open
 from experimento.workload.run import Order, Run, requests_to_prove
 
-_RESERVE = 3  # times the requests that would prove a share if none failed: a few failures must not hide the capacity
-_MARGIN = 1.2  # times the requests that prove a share against a declared outage
-_LEAST = 100  # requests of a probe
-_AFTERWARDS = 2.0  # seconds in which a probe's last answers come and it is reconciled and judged
-_ANSWER = 0.01  # seconds an answer takes at least, so that no pause at all does not mean no requests at all
+_RESERVE = 3  # multiplies the zero-failure sample size, so that a few failures do not hide the capacity
+_MARGIN = 1.2  # multiplies the sample size needed with a declared outage
+_LEAST = 100  # minimum requests per probe
+_AFTERWARDS = 2.0  # estimated seconds to drain, reconcile and judge a probe
+_ANSWER = 0.01  # assumed minimum response time in seconds; avoids dividing by a zero pause
 
 
 @click.command(
@@ -103,7 +103,7 @@ def command(
     seed: int = 0,
     outage: Outage | None = None,
 ) -> Exit:
-    """Search, and tell what was found."""
+    """Run the search and report its result."""
     if start > highest:
         raise click.UsageError(_("--start {start} es mayor que --highest {highest}.", start=start, highest=highest))
     settings = Settings.load()
@@ -124,27 +124,27 @@ def command(
         return Order(system=system, model=model, timeout=timeout, settle=settle, requirements=wanted, outage=outage)
 
     console = make_console()
-    each = _seconds(order(start).model)
-    Run(order(start), settings, console)  # says now, before there is a folder, if nobody is there
+    probe_seconds = _seconds(order(start).model)
+    Run(order(start), settings, console)  # fails before the folder is created if the system is unreachable
     folder = records.make_folder(out, _("capacidad"), datetime.now().astimezone(), is_run=False)
     prober = Prober(lambda load: Run(order(load), settings, console), folder, by, probes, painter())
-    click.echo(_forecast(each, probes, spoken_load(by, start)))
-    found = None
+    click.echo(_forecast(probe_seconds, probes, spoken_load(by, start)))
+    capacity = None
     try:
         prober.warm_up(start)
-        found = search(prober, start=start, highest=highest, most=probes)
-        if found.proven:
+        capacity = search(prober, start=start, highest=highest, most=probes)
+        if capacity.proven:
             return Exit.MET
-        is_refuted = any(done.exit is Exit.NOT_MET for done in prober.done) and not found.generator_limited
+        is_refuted = any(done.exit is Exit.NOT_MET for done in prober.done) and not capacity.generator_limited
         return Exit.NOT_MET if is_refuted else Exit.INCONCLUSIVE
     except Stopped as exc:
         return exc.code
     finally:
-        _tell(prober, found or Capacity(tuple(prober.probes)), folder, by)
+        _report(prober, capacity or Capacity(tuple(prober.probes)), folder, by)
 
 
 def _default_by(system: System) -> str:
-    """Search in the load model of the experiment file, unless options of the other model are typed."""
+    """Return the load model to search by: the experiment file's, unless the command line implies the other."""
     ctx = click.get_current_context()
     if load_options.typed(ctx, ("pause", "lockstep")):
         return "threads"
@@ -155,13 +155,13 @@ def _default_by(system: System) -> str:
 
 
 def _seconds(model: Closed | Open) -> float:
-    """Return how long a probe lasts if each answer comes at once."""
+    """Estimate a probe's duration in seconds, assuming immediate responses."""
     load = model.duration if isinstance(model, Open) else model.requests * (model.pause + _ANSWER)
     return load + _AFTERWARDS
 
 
 def _forecast(each: float, probes: int, start: str) -> str:
-    """Say how long a search takes at most whose probes last so many seconds."""
+    """Return a message that estimates the search's duration, given `each` seconds per probe."""
     return _(
         "Cada prueba dura unos {each}: con {n} como mucho y el calentamiento, {most}. Duran más si el sistema tarda en "
         "contestar, o por debajo de {start}.",
@@ -173,15 +173,15 @@ def _forecast(each: float, probes: int, start: str) -> str:
 
 
 def enough(wanted: Sequence[Requirement]) -> int:
-    """Return how many requests prove the most demanding share with something in reserve.
+    """Return the number of requests that proves the strictest required share, with a margin for a few failures.
 
-    n successes in a row prove a share s at level alpha when s^n <= alpha.
+    n consecutive successes prove a share s at level alpha when s^n <= alpha.
     """
     shares = [requirement.share for requirement in wanted if requirement.share < 1]
     return max([_LEAST, *(ceil(_RESERVE * log(ALPHA) / log(share)) for share in shares)])
 
 
-def _tell(prober: Prober, found: Capacity, folder: Path, by: str) -> None:
+def _report(prober: Prober, found: Capacity, folder: Path, by: str) -> None:
     law = scalability(prober.done, found, by)
     records.write_document(folder / "capacity.json", document(prober.done, found, law, by))
     files.replace(folder / "capacity.html", page(folder.name, prober.done, found, law, by))

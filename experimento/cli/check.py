@@ -1,4 +1,4 @@
-"""`python -m experimento check`: one request, followed to its end, shows whether a file fits its system."""
+"""`python -m experimento check`: validate an experiment file by following one request through the system."""
 
 import time
 from collections.abc import Iterator
@@ -31,9 +31,9 @@ from experimento.system.reading import System, read
 from experimento.workload.client import ask_once
 from experimento.workload.reachability import Unreachable, check_reachable
 
-_SHOWN = 200  # characters of an answer
-_PATIENCE = 5.0  # seconds for a connection
-Said = tuple[bool, str]  # whether it fits, and the sentence
+_SHOWN = 200  # characters of the response body to show
+_CONNECT_TIMEOUT = 5.0  # connection timeout in seconds
+Said = tuple[bool, str]  # (passed, message)
 
 
 @click.command(
@@ -56,18 +56,18 @@ Said = tuple[bool, str]  # whether it fits, and the sentence
     help=_("Espera máxima a que el sistema atienda, y otra vez a que la petición termine."),
 )
 def command(file: Path, wait: float) -> Exit:
-    """Say line by line what fits."""
-    settings, paint, fits = Settings.load(), painter(), True
+    """Print one line per check, marked as passed or failed."""
+    settings, paint, all_passed = Settings.load(), painter(), True
     system = read(file, suite.variables(settings))
-    for good, sentence in _told(system, settings, wait):
-        fits &= good
-        click.echo(f"{paint('✓', 'green') if good else paint('✕', 'red')} {clean(sentence, 1_000)}")
-    return Exit.MET if fits else Exit.NOT_MET
+    for passed, message in _run_checks(system, settings, wait):
+        all_passed &= passed
+        click.echo(f"{paint('✓', 'green') if passed else paint('✕', 'red')} {clean(message, 1_000)}")
+    return Exit.MET if all_passed else Exit.NOT_MET
 
 
-def _told(system: System, settings: Settings, wait: float) -> Iterator[Said]:
+def _run_checks(system: System, settings: Settings, wait: float) -> Iterator[Said]:
     yield True, _("{path}: bien escrito", path=system.file)
-    _await(system, wait)
+    _wait_until_reachable(system, wait)
     record, body = ask_once(system)
     answer = clean(body.decode(errors="replace"), _SHOWN)
     if record.outcome is not Outcome.ACCEPTED or record.id is None:
@@ -75,7 +75,7 @@ def _told(system: System, settings: Settings, wait: float) -> Iterator[Said]:
         yield False, _("[put] {asked}: {why}. Respuesta: {answer}", asked=system.asked, why=why, answer=answer or "—")
         return
     yield True, _("[put] {asked}: aceptada, con el id {id}", asked=system.asked, id=record.id)
-    yield from (_in_ledger if system.is_suite else _followed)(system, settings, record, wait)
+    yield from (_follow_in_ledger if system.is_suite else _follow_in_application)(system, settings, record, wait)
     for process in system.tables.process:
         try:
             pids = processes.find(process, system.folder)
@@ -84,24 +84,24 @@ def _told(system: System, settings: Settings, wait: float) -> Iterator[Said]:
             yield False, f"[[process]] {exc}"
 
 
-def _await(system: System, wait: float) -> None:
-    """Give a system that is being started the time to be there. Raises Unreachable."""
+def _wait_until_reachable(system: System, wait: float) -> None:
+    """Wait up to `wait` seconds for the system to accept connections. Raises Unreachable."""
     end = time.monotonic() + wait
     while True:
         try:
-            return check_reachable(system, _PATIENCE)
+            return check_reachable(system, _CONNECT_TIMEOUT)
         except Unreachable:
             if time.monotonic() >= end:
                 raise
         time.sleep(0.2)
 
 
-def _in_ledger(system: System, settings: Settings, record: Record, wait: float) -> Iterator[Said]:
-    """Follow a check of the suite's own call center."""
-    own, check = running.find(settings), [record.id or ""]
+def _follow_in_ledger(system: System, settings: Settings, record: Record, wait: float) -> Iterator[Said]:
+    """Follow a request to the suite's own call center through its ledger."""
+    running_suite, ids = running.find(settings), [record.id or ""]
     try:
-        suite.wait(own, check, longest=wait, console=Console(quiet=True))
-        trail = next(iter(trails.from_ledger(own.logs_dir, check).values()), None)
+        suite.wait(running_suite, ids, longest=wait, console=Console(quiet=True))
+        trail = next(iter(trails.from_ledger(running_suite.logs_dir, ids).values()), None)
     except SuiteError as exc:
         yield False, f"[[witness]] {system.tables.witness[0].title}: {exc}"
         return
@@ -112,7 +112,8 @@ def _in_ledger(system: System, settings: Settings, record: Record, wait: float) 
         yield False, _("no terminó en {time}", time=spoken(wait))
 
 
-def _followed(system: System, settings: Settings, record: Record, wait: float) -> Iterator[Said]:
+def _follow_in_application(system: System, settings: Settings, record: Record, wait: float) -> Iterator[Said]:
+    """Follow a request to another system through its journals, broker and witnesses."""
     evidence, tables = Evidence(system, settings), system.tables
     if tables.app is None and not tables.witness:
         yield False, _("ni [app] ni [[witness]]: de una petición no se sabrá más que su respuesta")
@@ -120,39 +121,41 @@ def _followed(system: System, settings: Settings, record: Record, wait: float) -
     request_id = record.id or ""
     try:
         name = evidence.known_as([request_id], wait)[request_id]
-        found = evidence.account([name], wait)
+        account = evidence.account([name], wait)
     except (ConfigurationError, StoreUnavailable) as exc:
         yield False, str(exc)
         return
-    request = found.request(name)
-    own = {task_id: task for task_id, task in found.tasks.items() if request_of(task_id, found.tasks) == request}
-    if tables.app is not None and not own:
+    request = account.request(name)
+    request_tasks = {
+        task_id: task for task_id, task in account.tasks.items() if request_of(task_id, account.tasks) == request
+    }
+    if tables.app is not None and not request_tasks:
         yield False, _("[app] {journals}: ningún diario conoce «{id}»; {instead}", journals=tables.app.journals,
-                       id=name, instead=_latest(found))  # fmt: skip
-    ending = found.endings[request]
+                       id=name, instead=_latest_request_hint(account))  # fmt: skip
+    ending = account.endings[request]
     is_done = ending.fate in (Fate.DONE, Fate.STARTED_TWICE)
-    for doubt in found.doubts:
+    for doubt in account.doubts:
         if doubt.source is Source.BROKER and (doubt.only is None or not is_done):
             yield False, f"[app] {doubt.reason}"
-    seen = list(dict.fromkeys(task.name for task in own.values()))
+    task_names = list(dict.fromkeys(task.name for task in request_tasks.values()))
     for hop in tables.hop:
-        if hop.task in seen:
+        if hop.task in task_names:
             yield True, f"[[hop]] {hop.task}"
         elif not hop.optional:
-            yield False, _("[[hop]] {task}: no la hubo; hubo {seen}", task=hop.task, seen=", ".join(seen) or "—")
-    for witness, trouble in evidence.silent(name, own):
-        said = trouble or _("la conoce")
-        yield not trouble, f"[[witness]] {witness}: {said}"
-    times = ended(found, seen).get(request)
+            yield False, _("[[hop]] {task}: no la hubo; hubo {seen}", task=hop.task, seen=", ".join(task_names) or "—")
+    for witness, trouble in evidence.silent(name, request_tasks):
+        message = trouble or _("la conoce")
+        yield not trouble, f"[[witness]] {witness}: {message}"
+    times = ended(account, task_names).get(request)
     took = duration(times[-1] - record.intended) if times else "—"
     if is_done:
-        yield True, _("terminada en {time}, en {n} tareas", time=took, n=count(len(own)))
+        yield True, _("terminada en {time}, en {n} tareas", time=took, n=count(len(request_tasks)))
     else:
-        yield False, f"{render.said(ending.fate, 1)}: {render.where(ending, found.tasks.get(ending.task))}"
+        yield False, f"{render.said(ending.fate, 1)}: {render.where(ending, account.tasks.get(ending.task))}"
 
 
-def _latest(found: Account) -> str:
-    """Say which request the journals heard of last: its id shows what they go by."""
+def _latest_request_hint(found: Account) -> str:
+    """Return a hint that names the journals' latest request, which shows the kind of id they use."""
     latest = max(found.tasks.items(), key=lambda item: item[1].at, default=None)
     if latest is None:
         return _(

@@ -1,4 +1,4 @@
-"""`python -m experimento compare`: two runs side by side, several a side, or a folder of them over time."""
+"""`python -m experimento compare`: compare two runs, two groups of runs, or a folder of runs over time."""
 
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
@@ -25,12 +25,12 @@ from experimento.runs import records, run_folder
 from experimento.runs.run_folder import Run
 from experimento.screen import painter
 
-_LONGEST = 4_000  # characters of what is said of one aspect
-_AFTER = "experimento.after"  # how many arguments stand after `--`
+_LONGEST = 4_000  # maximum characters per message
+_AFTER = "experimento.after"  # context key: the number of arguments after `--`
 
 
 class _Aspects(Choice):
-    """Aspects by their names, which are taken in every language: what a script says goes on in another one."""
+    """An aspect name in any supported language, so that scripts keep working when the language changes."""
 
     def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> str:
         for language in LANGUAGES:
@@ -42,7 +42,7 @@ class _Aspects(Choice):
 
 
 class _Sides(click.Command):
-    """Remembers how many arguments stand after `--`, which click itself drops."""
+    """A command that records how many arguments follow `--`, because click drops the separator."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         if "--" in args:
@@ -93,9 +93,9 @@ class _Sides(click.Command):
 def command(
     ctx: click.Context, *, runs: tuple[Path, ...], form: str, changed: tuple[str, ...], anyway: bool, out: Path | None
 ) -> Exit:
-    allowed = set(Aspect) if anyway else {Aspect(each) for each in changed}
+    allowed = set(Aspect) if anyway else {Aspect(item) for item in changed}
     if len(runs) == 1 and len(history := _expand(runs)) > 1:
-        return _tell_history(history, allowed, form, out)
+        return _report_history(history, allowed, form, out)
     if len(runs) == 1:
         raise click.UsageError(_("{path}: no hay dos ejecuciones que comparar.", path=runs[0]))
     split = len(runs) - ctx.meta.get(_AFTER, len(runs) // 2)
@@ -105,87 +105,87 @@ def command(
     single = len(before) == len(after) == 1
     if not single and min(len(before), len(after)) < LEAST:
         raise click.UsageError(_("Hace falta una ejecución por lado, o al menos {n} por lado.", n=LEAST))
-    read = [[run_folder.read(path) for path in side] for side in (before, after)]
-    every = [run for side in read for run in side]
-    if denied := [run.name for run in every if records.is_denied(run.records)]:
+    sides = [[run_folder.read(path) for path in side] for side in (before, after)]
+    all_runs = [run for side in sides for run in side]
+    if denied := [run.name for run in all_runs if records.is_denied(run.records)]:
         raise AccessDenied(_("No se dejó entrar a nadie (401 o 403) en: {names}.", names=", ".join(denied)))
-    hindering = _tell_differences(every) - allowed
-    if hindering:
-        _tell_ways_out(hindering)
+    blocking = _report_differences(all_runs) - allowed
+    if blocking:
+        _suggest_overrides(blocking)
         return Exit.INCOMPARABLE
-    measured = [[measure(run) for run in side] for side in read]
+    measured = [[measure(run) for run in side] for side in sides]
     (name_a, name_b), ([*one], [*other]) = [", ".join(run.name for run in side) for side in (before, after)], measured
     figures = compare(one[0], other[0]) if single else compare_runs(one, other)
-    is_cut = _tell_abandoned(every)
+    is_cut = _warn_abandoned(all_runs)
     _write(comparison_report.FORMATS, form, out, name_a, name_b, figures)
-    if names := [run.name for run in every if has_unknowns(run)]:
-        told = _(
+    if names := [run.name for run in all_runs if has_unknowns(run)]:
+        message = _(
             "No concluyente: de algunas peticiones no se sabe cómo o cuándo terminaron en {names}.",
             names=", ".join(names),
         )
-        click.echo(clean(told, _LONGEST), err=True)
+        click.echo(clean(message, _LONGEST), err=True)
         return Exit.INCONCLUSIVE
     if any(figure.change is Change.WORSE for figure in figures):
         return Exit.NOT_MET
-    is_empty = not figures or not all(len(each.intended) for each in (*one, *other))  # nobody asked, in one of them
+    is_empty = not figures or not all(len(item.intended) for item in (*one, *other))  # a run has no requests
     differs = any(figure.change is Change.SHIFTED and figure.subject != "reported" for figure in figures)
     return Exit.INCONCLUSIVE if differs or is_empty or untold(figures) or is_cut else Exit.MET
 
 
-def _tell_history(paths: Sequence[Path], changed: set[Aspect], form: str, out: Path | None) -> Exit:
-    runs, found = read_history(paths, changed | {Aspect.CODE})
-    _tell_unknown(runs)
-    if not found:
-        told = _("Hacen falta al menos {n} ejecuciones comparables, y hay {found}.", n=SHORTEST, found=len(runs))
-        click.echo(told, err=True)
+def _report_history(paths: Sequence[Path], changed: set[Aspect], form: str, out: Path | None) -> Exit:
+    runs, changes = read_history(paths, changed | {Aspect.CODE})
+    _warn_unknown(runs)
+    if not changes:
+        message = _("Hacen falta al menos {n} ejecuciones comparables, y hay {found}.", n=SHORTEST, found=len(runs))
+        click.echo(message, err=True)
         return Exit.INCOMPARABLE
-    _write(history_report.FORMATS, form, out, runs, found)
-    return Exit.NOT_MET if Change.WORSE in latest(found).values() else Exit.MET
+    _write(history_report.FORMATS, form, out, runs, changes)
+    return Exit.NOT_MET if Change.WORSE in latest(changes).values() else Exit.MET
 
 
 def _write(formats: Mapping[str, Callable[..., str]], form: str, out: Path | None, *found: object) -> None:
-    """Write what was found to a file, or to the standard output with its colour."""
+    """Write the report to `out`, or to stdout (in colour for the text format)."""
     if out is not None:
         report.write_report(out, formats[form](*found))
     else:
         click.echo(formats[form](*found, *([painter()] if form == "text" else [])), nl=False)
 
 
-def _tell_differences(runs: Sequence[Run]) -> set[Aspect]:
-    """Say in what else than the system runs differ or may differ, and return the aspects in which they do."""
+def _report_differences(runs: Sequence[Run]) -> set[Aspect]:
+    """Print the known and possible differences between the runs' conditions; return the aspects that differ."""
     differences = comparability.differences(runs)
     for aspect, values in differences.items():
         click.echo(clean(f"{aspect.differs}: {'; '.join(values)}.", _LONGEST), err=True)
-    _tell_unknown(runs)
+    _warn_unknown(runs)
     return set(differences)
 
 
-def _tell_abandoned(runs: Sequence[Run]) -> bool:
-    """Say whose requests under way, which may have hung, left no record; return whether there is such a run."""
+def _warn_abandoned(runs: Sequence[Run]) -> bool:
+    """Warn about aborted runs, whose in-flight requests (possibly hung) have no record. Return whether any exist."""
     if names := [run.name for run in runs if run.plan.get("abandoned")]:
-        told = _(
+        message = _(
             "La carga no ha llegado a su final, y faltan las peticiones en curso: {names}.", names=", ".join(names)
         )
-        click.echo(clean(told, _LONGEST), err=True)
+        click.echo(clean(message, _LONGEST), err=True)
     return bool(names)
 
 
-def _tell_unknown(runs: Sequence[Run]) -> None:
+def _warn_unknown(runs: Sequence[Run]) -> None:
     if unknown := comparability.untold(runs):
         parts = "; ".join(f"{aspect.text} ({', '.join(names)})" for aspect, names in unknown.items())
         click.echo(clean(_("Sin comprobar, porque no consta del todo: {parts}.", parts=parts), _LONGEST), err=True)
 
 
-def _tell_ways_out(hindering: set[Aspect]) -> None:
+def _suggest_overrides(hindering: set[Aspect]) -> None:
     options = " ".join(f"--changed {aspect.text}" for aspect in Aspect if aspect in hindering)
-    told = _("No se comparan. Si eso se cambió adrede: {options}. De todos modos: --anyway", options=options)
-    click.echo(told, err=True)
+    message = _("No se comparan. Si eso se cambió adrede: {options}. De todos modos: --anyway", options=options)
+    click.echo(message, err=True)
 
 
 def _expand(paths: tuple[Path, ...]) -> list[Path]:
-    """Return the runs' folders; one that is no run stands for the runs in it. Raises UnreadableRun."""
-    found: list[Path] = []
+    """Return the run folders, replacing a folder of runs with the runs inside it. Raises UnreadableRun."""
+    folders: list[Path] = []
     for folder in map(records.find_folder, paths):
-        inside = {each.parent.resolve() for each in folder.glob("*/records*.jsonl")}
-        found += [folder] if any(folder.glob("records*.jsonl")) or not inside else sorted(inside)
-    return found
+        inside = {path.parent.resolve() for path in folder.glob("*/records*.jsonl")}
+        folders += [folder] if any(folder.glob("records*.jsonl")) or not inside else sorted(inside)
+    return folders

@@ -1,4 +1,4 @@
-"""`python -m experimento dead-letters`: see the messages no worker could handle, send them again or drop them."""
+"""`python -m experimento dead-letters`: list, replay or drop the messages that no worker could handle."""
 
 import json
 import sys
@@ -51,27 +51,27 @@ def command(replaying: bool, dropping: bool, yes: bool, as_json: bool) -> Exit:
     settings = Settings.load()
     suite = find(settings)
     client = store.connect(suite.store, timeout=10)
-    box = DeadLetters(client)
+    dead_letters = DeadLetters(client)
     with explained(suite, settings), entries.noted() as unreadable:
         check_format(client)
-        letters = box.peek()
+        letters = dead_letters.peek()
     if unreadable and not dropping:
         others = unreadable.total()
-        told = ngettext(
+        message = ngettext(
             "En la lista hay {n} entrada que no es un mensaje; --drop también la quita.",
             "En la lista hay {n} entradas que no son mensajes; --drop también las quita.",
             others,
             n=count(others),
         )
-        click.echo(told, err=True)
+        click.echo(message, err=True)
     if as_json:
-        click.echo(json.dumps([*map(exported, letters)], indent=1))  # ASCII: \u for whatever a terminal would obey
+        click.echo(json.dumps([*map(exported, letters)], indent=1))  # ASCII only: escapes terminal control codes
     elif not letters and not (dropping and unreadable):
         click.echo(_("No hay mensajes inválidos."))
     elif replaying:
-        _replay(queues.connect(suite.broker_url, client), letters, box, yes)
+        _replay(queues.connect(suite.broker_url, client), letters, dead_letters, yes)
     elif dropping:
-        _drop(letters, box, yes, unreadable.total())
+        _drop(letters, dead_letters, yes, unreadable.total())
     else:
         make_screen().print(_table(letters))
     return Exit.MET
@@ -79,7 +79,7 @@ def command(replaying: bool, dropping: bool, yes: bool, as_json: bool) -> Exit:
 
 def _replay(queues: Queues, letters: list[Letter], box: DeadLetters, yes: bool) -> None:
     oldest_first = letters[::-1]
-    good = [letter for letter in oldest_first if _obstacle(letter) is None]
+    replayable = [letter for letter in oldest_first if _obstacle(letter) is None]
     for letter in oldest_first:
         if reason := _obstacle(letter):
             click.echo(
@@ -90,12 +90,12 @@ def _replay(queues: Queues, letters: list[Letter], box: DeadLetters, yes: bool) 
                     reason=reason,
                 )
             )
-    if good and _confirmed(
-        ngettext("¿Reenviar {n} mensaje?", "¿Reenviar {n} mensajes?", len(good), n=count(len(good))), yes
+    if replayable and _confirmed(
+        ngettext("¿Reenviar {n} mensaje?", "¿Reenviar {n} mensajes?", len(replayable), n=count(len(replayable))), yes
     ):
         sent = 0
         try:
-            for letter in good:
+            for letter in replayable:
                 box.put_back(letter, queues)
                 sent += 1
         finally:
@@ -103,7 +103,7 @@ def _replay(queues: Queues, letters: list[Letter], box: DeadLetters, yes: bool) 
 
 
 def _obstacle(letter: Letter) -> str | None:
-    """Say why a letter cannot be sent again, or None."""
+    """Return the reason a dead letter cannot be replayed, or None."""
     if is_cut(letter):
         return _("se guardó recortado")
     if letter["queue"] not in QUEUES:
@@ -122,7 +122,7 @@ def _drop(letters: list[Letter], box: DeadLetters, yes: bool, unreadable: int) -
         )
         what = _("{what} y {others}", what=what, others=others)
     if _confirmed(_("¿Eliminar {what} para siempre?", what=what), yes):
-        for letter in reversed(letters):  # those listed: one that arrives now stays
+        for letter in reversed(letters):  # only those listed: later arrivals are kept
             box.remove(letter)
         dropped = len(letters) + (box.drop_unreadable() if unreadable else 0)
         click.echo(_("Eliminados: {n}.", n=count(dropped)))
@@ -146,10 +146,10 @@ def _table(letters: list[Letter]) -> Table:
     for letter in letters:
         reason = _cell(retold_reason(str(letter["reason"])))
         note = _obstacle(letter)
-        told = _("No se puede reenviar: {note}", note=note)
+        warning = _("No se puede reenviar: {note}", note=note)
         table.add_row(
             _time(letter),
-            Text.assemble(reason, "\n", (told, "yellow")) if note else reason,
+            Text.assemble(reason, "\n", (warning, "yellow")) if note else reason,
             _cell(letter["queue"]),
             _cell(letter["task"]),
             count(letter["bytes"]),

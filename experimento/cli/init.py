@@ -1,4 +1,4 @@
-"""`python -m experimento init`: looks at an application that runs, and writes its first experiment file."""
+"""`python -m experimento init`: inspect a running application and write a starter experiment file."""
 
 import json
 import os
@@ -28,7 +28,7 @@ from experimento.runs.records import NAME
 from experimento.system.scaffold import Operation, Worker, operation_of, written
 from experimento.system.suite import OWN, is_own
 
-_PATIENCE = 5.0  # seconds for the application's own words
+_TIMEOUT = 5.0  # seconds to wait for the application or its broker
 _JOURNALS = "celery-accounting"
 
 
@@ -57,14 +57,14 @@ _JOURNALS = "celery-accounting"
 def command(
     url: str, broker: str | None, out: Path, prefix: str = "", transport_options: dict[str, Any] | None = None
 ) -> Exit:
-    """Look, write, and say what is next."""
+    """Inspect the application, write the file and print the next step."""
     if out.exists():
         raise ConfigurationError(_("{path}: ya existe; elija otro con --out", path=out))
     if is_own(url, Settings.load()):
         text = files.read_text(OWN)
     else:
         address = broker or variable("BROKER_URL") or "redis://127.0.0.1:6379/0"
-        shown = address if broker or variable("BROKER_URL") is None else "${BROKER_URL}"  # it may have a password
+        shown = address if broker or variable("BROKER_URL") is None else "${BROKER_URL}"  # may hold a password
         folder = out.resolve().parent
         name = re.sub(r"[^\w.-]", "-", folder.name, flags=re.ASCII)
         options = with_prefix(transport_options or {}, prefix)
@@ -90,10 +90,10 @@ def command(
 
 
 def _operation(url: str) -> Operation | None:
-    """Return what the application takes, None if it does not say. Raises SuiteError if nobody is there."""
+    """Return an operation from the application's OpenAPI document, or None. Raises SuiteError if unreachable."""
     parts = urlsplit(url)
     try:
-        answer = fetch(f"{parts.scheme}://{parts.netloc}/openapi.json", timeout=_PATIENCE, follow=False)
+        answer = fetch(f"{parts.scheme}://{parts.netloc}/openapi.json", timeout=_TIMEOUT, follow=False)
     except (HttpError, TimeoutError) as exc:
         why = str(exc) or _("sin respuesta a tiempo")
         shown = parts._replace(netloc=parts.netloc.rpartition("@")[2], query="").geturl()
@@ -109,44 +109,46 @@ def _warn(text: str) -> None:
 
 
 def _workers(broker: BrokerAddress, folder: Path) -> Iterator[Worker]:
-    """Yield the workers that answer over this broker and run on this machine. Raises ConfigurationError."""
+    """Yield the workers on this machine that respond through the broker. Raises ConfigurationError."""
     try:
-        found = _stats(broker)
-        if not found and broker.is_redis:
+        stats = _stats(broker)
+        if not stats and broker.is_redis:
             for doubt in brokers.read(broker, ()).doubts:
                 _warn(doubt.reason)
     except StoreUnavailable as exc:
         _warn(str(exc))
         return
-    if not found:
+    if not stats:
         _warn(_("ningún trabajador responde en ese broker"))
-    for node, told in found.items():
+    for node, worker_stats in stats.items():
         try:
-            process = psutil.Process(told["pid"])
-            words = " ".join(process.cmdline())
-            # The number of a worker on another machine, or in a container, is somebody else's here.
-            if words and (node.partition("@")[2] == socket.gethostname() or "celery" in words):
+            process = psutil.Process(worker_stats["pid"])
+            command_line = " ".join(process.cmdline())
+            # The PID of a worker on another machine or in a container may belong to an unrelated process here.
+            if command_line and (node.partition("@")[2] == socket.gethostname() or "celery" in command_line):
                 yield _worker(process, folder)
         except (psutil.Error, LookupError, TypeError):
             continue
 
 
 def _stats(broker: BrokerAddress) -> dict[str, Any]:
-    """Ask the workers for their statistics, over our connection: Celery's own would follow CELERY_BROKER_URL."""
-    with connected(broker, _PATIENCE) as connection:
+    """Return the workers' statistics. Uses our own connection, because Celery's would obey CELERY_BROKER_URL."""
+    with connected(broker, _TIMEOUT) as connection:
         control = Celery(set_as_current=False).control
         control.mailbox.producer_pool = None
         return control.inspect(timeout=2, connection=connection).stats() or {}
 
 
 def _worker(process: psutil.Process, folder: Path) -> Worker:
-    words, variables, where = process.cmdline(), process.environ(), Path(process.cwd())
-    journals = where / (variables.get("CELERY_ACCOUNTING_DIR") or _JOURNALS)
-    keeps = journals.is_dir() or "celery_accounting" in variables.get("CELERY_LOADER", "")  # from its first task on
-    kept = os.path.relpath(journals, folder) if keeps else ""
+    words, variables, cwd = process.cmdline(), process.environ(), Path(process.cwd())
+    journals = cwd / (variables.get("CELERY_ACCOUNTING_DIR") or _JOURNALS)
+    has_journals = journals.is_dir() or "celery_accounting" in variables.get(
+        "CELERY_LOADER", ""
+    )  # created by the first task
+    journals_path = os.path.relpath(journals, folder) if has_journals else ""
     pid_file = next((word.partition("=")[2] for word in words if word.startswith("--pidfile=")), "")
-    if pid_file and (where / pid_file).exists():
-        key, value = "pid_file", os.path.relpath(where / pid_file, folder)
+    if pid_file and (cwd / pid_file).exists():
+        key, value = "pid_file", os.path.relpath(cwd / pid_file, folder)
     else:
         key, value = "command", re.escape(" ".join(words[1:]))
-    return Worker(key, value, kept, "CELERY_ACCOUNTING_ID" in variables)
+    return Worker(key, value, journals_path, "CELERY_ACCOUNTING_ID" in variables)

@@ -1,4 +1,4 @@
-"""`python -m experimento load`: one run, judged."""
+"""`python -m experimento load`: run one load test and judge it."""
 
 from pathlib import Path
 from typing import Any
@@ -50,8 +50,8 @@ from experimento.workload.run import Order, run_and_tell
     help=_("Parte del nombre de la carpeta."),
 )
 @common_options.out
-@click.option("--folder-in", "told", type=click.Path(path_type=Path), hidden=True)  # the panel follows its runs by it
-@click.option("--clock-step", type=Seconds(60, 86_400), hidden=True)  # `faults` sets the suite's clock by so much
+@click.option("--folder-in", "told", type=click.Path(path_type=Path), hidden=True)  # lets the panel find the run
+@click.option("--clock-step", type=Seconds(60, 86_400), hidden=True)  # passed by `faults` for a clock jump
 @click.pass_context
 def command(
     ctx: click.Context,

@@ -1,4 +1,4 @@
-"""`python -m experimento plan`: how long a run has to be, and what a run of some length can prove."""
+"""`python -m experimento plan`: compute the sample size for a target, or the targets a sample size can prove."""
 
 from collections.abc import Iterable, Mapping
 from math import ceil
@@ -25,14 +25,14 @@ from experimento.stats.planning import Aim, aim_for
 from experimento.system.reading import System
 from experimento.workload.arrivals import Arrivals
 
-_PARTS = (1, 0.7, 0.5, 0.3, 0.2, 0.1, 0.05, 0)  # of the failures that the target allows: the points of the curve
+_PARTS = (1, 0.7, 0.5, 0.3, 0.2, 0.1, 0.05, 0)  # points of the power curve, as fractions of the allowed failure rate
 _TARGETS = (0.9, 0.95, 0.99, 0.995, 0.999, 0.9999)
-_WIDTH = 30  # columns of a whole bar
-_DIGITS = 5  # of a share: 99.995 % is neither 99.99 % nor 100 %
+_WIDTH = 30  # columns of a full bar
+_DIGITS = 5  # enough to tell 99.995 % from 99.99 % and 100 %
 
 
 class Share(click.ParamType[float]):
-    """A share as a requirement has it: `99%` or `0.99`."""
+    """A proportion written as in a requirement: `99%` or `0.99`."""
 
     name = _("porcentaje")
 
@@ -95,11 +95,11 @@ def command(
     arrivals: str = Arrivals.CONSTANT.value,
 ) -> Exit:
     if described and not _is_given(ctx, "requests"):
-        requests = None  # those of the file are of each user
+        requests = None  # the file's value is per user, not a total
     _refuse_mixture(ctx, "rate", "threads", "pause")
     _refuse_mixture(ctx, "requests", "expected", "power")
     if _is_given(ctx, "threads") or _is_given(ctx, "pause"):
-        rate = None  # that of the file
+        rate = None  # ignore the file's rate
     elif not _is_given(ctx, "rate") and {"shape", "replay"} & set(ctx.default_map or ()):
         click.echo(_("Aviso: este plan no vale para el perfil o la carga grabada del archivo."), err=True)
     if _is_given(ctx, "arrivals") and not rate:
@@ -111,11 +111,11 @@ def command(
     load = {"outage": outage.text if outage else None, **model}
     aim = aim_for(target, (1 - confidence) / 2, load)
     if requests is None:
-        requests = _tell_needed(aim, expected or 1 - (1 - target) / 10, power, pace)
+        requests = _print_sample_sizes(aim, expected or 1 - (1 - target) / 10, power, pace)
     else:
-        _tell_proven(aim, load, requests, pace)
+        _print_provable_targets(aim, load, requests, pace)
     if aim.allowed(requests) is not None:
-        _draw(aim, requests)
+        _plot_power(aim, requests)
     return Exit.MET
 
 
@@ -124,38 +124,45 @@ def _is_given(ctx: click.Context, name: str) -> bool:
 
 
 def _refuse_mixture(ctx: click.Context, option: str, *others: str) -> None:
-    """Refuse options that another one leaves without a meaning."""
+    """Raise UsageError if `option` is combined with any of `others`."""
     given = [name for name in (option, *others) if _is_given(ctx, name)]
     if given[:1] == [option] and given[1:]:
         raise click.UsageError(_("--{option} no va con --{other}.", option=given[1], other=option))
 
 
-def _tell_needed(aim: Aim, expected: float, power: float, pace: float | None) -> int:
-    """Show the shortest runs that prove the target, and return the requests of the one that has the power wanted."""
-    told = {"target": percent(aim.target, _DIGITS), "expected": percent(expected, _DIGITS)}
+def _print_sample_sizes(aim: Aim, expected: float, power: float, pace: float | None) -> int:
+    """Print the smallest sample sizes that prove the target; return the one with the requested power."""
+    shares = {"target": percent(aim.target, _DIGITS), "expected": percent(expected, _DIGITS)}
     outages = aim.outages_to_expect(expected, power) if expected > aim.target else None
     if outages is None:
         raise click.UsageError(
-            _("Con una disponibilidad del {expected} no hay cantidad razonable que demuestre el {target}.", **told)
+            _("Con una disponibilidad del {expected} no hay cantidad razonable que demuestre el {target}.", **shares)
         )
     rows = []
     for seen in sorted({0, 1, outages}):
         needed = aim.needed(seen)
-        rows.append((count(seen), count(needed), _lasting(needed, pace), percent(aim.chance(needed, expected), 0)))
-    titles = (_allows(aim), _("Peticiones"), _lasts(pace), _("«Cumple» con un {expected}", **told))
-    _show(aim, _("Para demostrar el {target}", **told), titles, rows)
+        rows.append(
+            (count(seen), count(needed), _duration_text(needed, pace), percent(aim.chance(needed, expected), 0))
+        )
+    titles = (
+        _allowed_heading(aim),
+        _("Peticiones"),
+        _duration_heading(pace),
+        _("«Cumple» con un {expected}", **shares),
+    )
+    _show(aim, _("Para demostrar el {target}", **shares), titles, rows)
     return aim.needed(outages)
 
 
-def _tell_proven(aim: Aim, load: Mapping[str, Any], requests: int, pace: float | None) -> None:
-    """Show which targets so many requests can prove."""
+def _print_provable_targets(aim: Aim, load: Mapping[str, Any], requests: int, pace: float | None) -> None:
+    """Print the targets that this number of requests can prove."""
     rows = []
     for target in sorted({*_TARGETS, aim.target}):
-        one = aim_for(target, aim.alpha, load)
-        needed, allowed = one.needed(0), one.allowed(requests)
+        target_aim = aim_for(target, aim.alpha, load)
+        needed, allowed = target_aim.needed(0), target_aim.allowed(requests)
         proven = _("no bastan") if allowed is None else count(allowed)
-        rows.append((percent(target, _DIGITS), count(needed), _lasting(needed, pace), proven))
-    titles = (_("Requisito"), _("Mínimo, si nada falla"), _lasts(pace), _allows(aim))
+        rows.append((percent(target, _DIGITS), count(needed), _duration_text(needed, pace), proven))
+    titles = (_("Requisito"), _("Mínimo, si nada falla"), _duration_heading(pace), _allowed_heading(aim))
     purpose = ngettext("Lo que demuestra {n} petición", "Lo que demuestran {n} peticiones", requests, n=count(requests))
     _show(aim, purpose, titles, rows)
 
@@ -179,15 +186,15 @@ def _show(aim: Aim, purpose: str, titles: Iterable[str], rows: Iterable[Iterable
     make_screen().print(table)
 
 
-def _allows(aim: Aim) -> str:
+def _allowed_heading(aim: Aim) -> str:
     return _("Cortes que admite") if aim.outage > 1 else _("Fallos que admite")
 
 
-def _lasts(pace: float | None) -> str:
+def _duration_heading(pace: float | None) -> str:
     return _("Duración a {n}/s", n=figure(pace)) if pace else _("Duración")
 
 
-def _lasting(requests: int, pace: float | None) -> str:
+def _duration_text(requests: int, pace: float | None) -> str:
     if not pace:
         return "—"
     seconds = ceil(requests / pace)
@@ -195,10 +202,12 @@ def _lasting(requests: int, pace: float | None) -> str:
     return spoken(ceil(seconds / unit) * unit)
 
 
-def _draw(aim: Aim, requests: int) -> None:
-    """Draw with which chance a run of so many requests is met, by how available the service really is."""
-    told = {"n": count(requests), "target": percent(aim.target, _DIGITS)}
-    click.echo(_("\nProbabilidad de que {n} peticiones demuestren el {target}, según la disponibilidad real:", **told))
+def _plot_power(aim: Aim, requests: int) -> None:
+    """Plot the power curve: the probability of a "met" verdict against the true availability."""
+    values = {"n": count(requests), "target": percent(aim.target, _DIGITS)}
+    click.echo(
+        _("\nProbabilidad de que {n} peticiones demuestren el {target}, según la disponibilidad real:", **values)
+    )
     for part in _PARTS:
         real = 1 - part * (1 - aim.target)
         chance = aim.chance(requests, real)

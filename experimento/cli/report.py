@@ -1,4 +1,4 @@
-"""`python -m experimento report`: judge a run again, from what its folder holds."""
+"""`python -m experimento report`: judge a finished run again from the files in its folder."""
 
 from pathlib import Path
 

@@ -1,4 +1,4 @@
-"""`python -m experimento verify`: hold outbox, ledger and both text files against one another."""
+"""`python -m experimento verify`: reconcile the outbox, the ledger and both text logs."""
 
 import json
 from dataclasses import replace
@@ -62,7 +62,7 @@ def command(ids: list[str] | None, logs_dir: Path | None, as_json: bool) -> Exit
     except MalformedMessage as exc:
         raise click.UsageError(f"--ids: {exc}") from exc
     if as_json:
-        click.echo(json.dumps(report.as_dict(), indent=1))  # ASCII: it quotes lines of files
+        click.echo(json.dumps(report.as_dict(), indent=1))  # ASCII only: it quotes lines from files
     else:
         _show(report, make_screen())
     return Exit.MET if report.clean else Exit.BROKEN
@@ -75,15 +75,15 @@ def _show(report: Report, console: Console) -> None:
     for note in report.notes:
         console.print(Text(_("Nota: {note}", note=clean(note))))
     if report.clean:
-        said = Text.from_markup(_("[bold green]Todo cuadra:[/] nada se perdió, se duplicó, se alteró ni sobra."))
+        message = Text.from_markup(_("[bold green]Todo cuadra:[/] nada se perdió, se duplicó, se alteró ni sobra."))
         if report.archived:
-            said += " " + ngettext(
+            message += " " + ngettext(
                 "{n} línea está en archivos rotados o borrados y no se compara.",
                 "{n} líneas están en archivos rotados o borrados y no se comparan.",
                 report.archived,
                 n=count(report.archived),
             )
-        console.print(said, highlight=False)
+        console.print(message, highlight=False)
     else:
         console.print(Text.from_markup(_("[bold red]No cuadra:[/] {counts}.", counts=report.told())))
 
@@ -111,11 +111,11 @@ def _samples(report: Report) -> Table:
         title=_("Hallazgos"),
         title_justify="left",
     )
-    table.columns[3].overflow = "fold"  # an id is of use only if it is whole
+    table.columns[3].overflow = "fold"  # a truncated id is useless
     for kind, style in COLOURS.items():
         title = FINDING_TITLES[kind.value]
-        found = [finding for finding in report.findings if finding.kind is kind]
-        for finding in found[:SHOWN]:
+        findings = [finding for finding in report.findings if finding.kind is kind]
+        for finding in findings[:SHOWN]:
             others = len(finding.ids) - 1
             more = (
                 ngettext("y {n} candidata más", "y {n} candidatas más", others, n=count(others)) if others > 0 else ""
@@ -125,7 +125,7 @@ def _samples(report: Report) -> Table:
             name = f"{finding.ids[0]}\n{more}".rstrip() if finding.ids else "—"
             detail = Text(clean(finding.detail))
             table.add_row(Text(f"{title}{times}", style), finding.witness.value, hop, name, detail)
-        rest = report.counts[kind] - sum(finding.count for finding in found[:SHOWN])
+        rest = report.counts[kind] - sum(finding.count for finding in findings[:SHOWN])
         if rest > 0:
             table.add_row(Text(title, style), "", "", "", _("… y {rest} más", rest=count(rest)))
     return table

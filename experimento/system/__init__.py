@@ -1,1 +1,1 @@
-"""The system under test: what its file says, how it is asked, and who knows what became of each request."""
+"""The system under test: the experiment file that describes it, and the evidence about its requests."""

@@ -1,4 +1,4 @@
-"""What an answer says (pure): whether a request was accepted, and its id."""
+"""Interpret a response: decide whether the request was accepted and extract its id."""
 
 import json
 import re
@@ -12,25 +12,25 @@ from experimento.runs.records import Outcome
 from experimento.system.schema import Id, Request, Scalar
 
 REASON_KEPT = 200  # characters
-ACCEPTED = 202  # RFC 9110: whatever its body says
-_USUAL = (0, 200, 201, ACCEPTED, 204)  # 0: what a command ends with
+ACCEPTED = 202  # RFC 9110: accepted even if the response has no id
+_USUAL = (0, 200, 201, ACCEPTED, 204)  # 0 is a command's exit code
 
 
 class Answer(NamedTuple):
-    """What came back: an HTTP status, or what a command ended with; None where there is neither."""
+    """A response. `code` is the HTTP status or the command's exit code, and None for a published task."""
 
     code: int | None
     body: bytes = b""
     headers: Mapping[str, str] = {}
-    unread: str = ""  # why the body is incomplete: it is beyond the client's limits
-    diverted: str = ""  # the redirect that led to what may be another resource, such as a login page
+    unread: str = ""  # why the body is incomplete, if it exceeded the client's limits
+    diverted: str = ""  # a redirect that may have led to another resource, such as a login page
 
 
 def read_answer(answer: Answer, asked: Request, made: str = "") -> tuple[Outcome, str | None, str | None]:
-    """Judge an answer: its outcome, the id of the request, and why it was refused.
+    """Return a response's outcome, the request id and the reason if it was not accepted.
 
-    `made` is the id that we gave the request; else it is in the answer, also in that of one that was refused.
-    UNKNOWN means that a limit of the client keeps it from judging.
+    `made` is the client-generated id. Without one, the id is read from the response, even if the request was refused.
+    The outcome is UNKNOWN when a client-side limit prevents a decision.
     """
     code, document = answer.code, _json(answer.body)
     request_id = made or _id(asked.id, answer, document) or None
@@ -41,18 +41,18 @@ def read_answer(answer: Answer, asked: Request, made: str = "") -> tuple[Outcome
         if request_id or code == ACCEPTED:
             return Outcome.ACCEPTED, request_id, None
         return Outcome.REFUSED, None, _("{code} sin el id de una consulta", code=code)
-    detail = next((found for key in ("detail", "title") if (found := at(document, f"/{key}"))), None)
+    detail = next((value for key in ("detail", "title") if (value := at(document, f"/{key}"))), None)
     why = clean(f"{code}: {detail}", REASON_KEPT) if detail else _("respuesta {code}", code=code)
     return Outcome.REFUSED, request_id, why
 
 
 def client_limit(why: object) -> str:
-    """Return the reason of a request that says nothing about the service."""
+    """Return the reason recorded for a request that ended at a client-side limit."""
     return clean(_("límite del cliente: {why}", why=why), REASON_KEPT)
 
 
 def _doubt(answer: Answer, asked: Request, request_id: str | None) -> str:
-    """Return why a good status is no evidence either way; empty if the answer can be judged."""
+    """Return why a response with a success status cannot be judged, or "" if it can."""
     lacks_id = asked.id is not None and not asked.id.header and not request_id and answer.code != ACCEPTED
     if answer.unread and (asked.where or lacks_id):
         return answer.unread
@@ -62,13 +62,13 @@ def _doubt(answer: Answer, asked: Request, request_id: str | None) -> str:
 
 
 def stands(where: Mapping[str, Scalar], answer: Any) -> bool:
-    """Tell whether an answer, as bytes or as what was read from them, has these values at these JSON pointers."""
+    """Return whether a JSON response, raw or parsed, has the expected value at each JSON pointer in `where`."""
     document = _json(answer) if isinstance(answer, bytes) else answer
     return all(at(document, pointer) == value for pointer, value in where.items())
 
 
 def at(document: Any, pointer: str) -> Any:
-    """Return what stands at a JSON pointer (RFC 6901), None if nothing does."""
+    """Return the value at a JSON pointer (RFC 6901), or None if there is none."""
     for part in pointer.split("/")[1:]:
         step = part.replace("~1", "/").replace("~0", "~")
         if isinstance(document, dict):
@@ -100,5 +100,5 @@ def _id(asked: Id | None, answer: Answer, document: Any) -> str:
     else:
         match = re.search(asked.text, answer.body.decode(errors="replace"))
         text = "" if match is None else match[1] if match.re.groups else match[0]
-    text = text.encode(errors="backslashreplace").decode()  # no file could hold half a character
+    text = text.encode(errors="backslashreplace").decode()  # lone surrogates cannot be written as UTF-8
     return text if not asked.like or re.fullmatch(asked.like, text) else ""

@@ -1,4 +1,4 @@
-"""Another system's evidence: the journals of its processes, its broker, and whoever knows the effects of a request."""
+"""Gather evidence about an external system from its journals, broker and witnesses."""
 
 import time
 from collections import Counter, defaultdict
@@ -39,11 +39,11 @@ from experimento.system import sources
 from experimento.system.reading import System
 from experimento.system.schema import Witness, hop_names
 
-_SAMPLES = 20  # of each kind of disagreement
-_CAUSES = 5  # of unknown requests that a run reports, the most frequent first
-_POLL = 0.5  # seconds between two queries for ids that have no name yet
+_SAMPLES = 20  # examples kept per kind of finding
+_CAUSES = 5  # most frequent causes of unknown requests to report
+_POLL = 0.5  # seconds between `known_as` queries for unmapped ids
 _FINDINGS = {Fate.LOST: "lost", Fate.EFFECT_TWICE: "duplicated"}
-_ENDS = {  # of a request → in a reconciliation, and in a trail
+_ENDS = {  # fate → (reconciliation counter, trail status)
     Fate.DONE: ("available", Status.AVAILABLE),
     Fate.STARTED_TWICE: ("available", Status.AVAILABLE),
     Fate.EFFECT_TWICE: ("available", Status.AVAILABLE),
@@ -56,16 +56,16 @@ _ENDS = {  # of a request → in a reconciliation, and in a trail
 
 @dataclass
 class Evidence:
-    """The evidence about the requests of a load that went to another system than the suite."""
+    """Evidence about the requests sent to a system other than the suite itself."""
 
     system: System
     settings: Settings
-    lacking: Callable[[], Mapping[str, str]] = field(default=dict)  # which witness does not know a request
-    extra: Sequence[tuple[str, int, Ask]] = ()  # witnesses beside those of the file: name, effects a request, reader
+    lacking: Callable[[], Mapping[str, str]] = field(default=dict)  # request id → the witness that lacks it
+    extra: Sequence[tuple[str, int, Ask]] = ()  # extra witnesses: (name, effects per request, reader)
     started: float = 0.0  # when the first request was made, epoch seconds; 0: unknown
 
     def told(self) -> dict[str, Any]:
-        """Return what `run.json` says of the system."""
+        """Return the `run.json` fields that describe the system."""
         tables = self.system.tables
         return {
             "experiment": tables.name,
@@ -76,14 +76,13 @@ class Evidence:
         }
 
     def gather(self, folder: Path, ids: Sequence[str], *, longest: float, console: Console) -> dict[str, Any]:
-        """Wait until no request of the load is under way, at most `longest` seconds, and account for each of them.
+        """Wait up to `longest` seconds for the requests to finish, then write their trails and reconciliation.
 
-        Trails and reconciliation go into the folder. Returns what more there is to say in `run.json`: which hops there
-        are, if the file does not. Raises ConfigurationError or StoreUnavailable if it cannot be done, after recording
-        every request as unknown.
+        Returns further `run.json` fields, including the hops (inferred if the file declares none). On failure, records
+        every request as unknown and raises ConfigurationError or StoreUnavailable.
         """
         if self.system.tables.app is None and not self.system.tables.witness:
-            return {}  # nobody knows more than the client
+            return {}  # the client's records are the only evidence
         with suppress(UnreadableRun):
             self.started = records.read_plan(folder).get("started", 0) / 1e6
         try:
@@ -114,13 +113,15 @@ class Evidence:
         )
         times = ended(found, list(tasks))
         hops = list(tasks.values()) if times or self.system.tables.app else []
-        ways = {each: _trail(found, found.request(name), times, len(hops)) for each, name in names.items()}
-        trails.write(folder, ways)
+        request_trails = {
+            request_id: _trail(found, found.request(name), times, len(hops)) for request_id, name in names.items()
+        }
+        trails.write(folder, request_trails)
         records.write_document(folder / run_folder.RECONCILIATION, self._reconciled(found, names, ids, list(tasks)))
         return {"interrupted": interrupt.asked and bool(found.of(Fate.UNDER_WAY)), "hops": hops}
 
     def account(self, accepted: Collection[str], wait: float, **told_to: Any) -> Account:
-        """Account for these requests. Raises as `settled` does, but ConfigurationError for a journal out of reach."""
+        """Account for these requests. Raises like `settled`, but ConfigurationError for an unreadable journal."""
         journals, asked = self.question(accepted, wait)
         try:
             return settled(journals, asked, **told_to)
@@ -128,7 +129,7 @@ class Evidence:
             raise ConfigurationError(in_words(exc)) from exc
 
     def question(self, accepted: Collection[str] | None, wait: float) -> tuple[Journals, Asked]:
-        """Return what accounts for these requests, or for all that the journals know, as the file says."""
+        """Return the journals and query for `settled`. If `accepted` is None, cover every journalled request."""
         app, put, broker = self.system.tables.app, self.system.tables.put, self.system.broker
         witness, results = self._witnesses()
         if app is None:
@@ -139,25 +140,33 @@ class Evidence:
         )  # fmt: skip
 
     def happened(self, start: int, end: int) -> tuple[str | None, list[Event]]:
-        """Return what was done to the system from `start` to `end` (microseconds); of its own nobody tells."""
-        found = event_log.between(fault_history.folder(self.settings.var_dir, self.system.file), start, end)
-        return ("supervisor" if found else None), found
+        """Return the source and the faults injected between `start` and `end` (microseconds).
+
+        An external system's own events, such as restarts, are not visible here.
+        """
+        events = event_log.between(fault_history.folder(self.settings.var_dir, self.system.file), start, end)
+        return ("supervisor" if events else None), events
 
     def unknown(self, accepted: Collection[str], start: int, end: int) -> int:
-        """Count the requests that went on from `start` to `end` (microseconds), and that no client had accepted."""
+        """Count the requests with journal activity between `start` and `end` (microseconds) not in `accepted`."""
         if (app := self.system.tables.app) is None:
             return 0
         journals = Journals((self._path(app.journals),), app.ignore)
         journals.read()
         spelled = Spellings(journals.ids())
         known = {request_of(spelled(name), journals.tasks) for name in self.known_as(list(accepted)).values()}
-        made = {request_of(each, journals.tasks) for each, task in journals.tasks.items() if start <= task.at <= end}
-        return len(made - known)
+        active = {
+            request_of(task_id, journals.tasks) for task_id, task in journals.tasks.items() if start <= task.at <= end
+        }
+        return len(active - known)
 
     def known_as(
         self, ids: Sequence[str], wait: float = 0.0, is_stopped: Callable[[], bool] = lambda: False
     ) -> dict[str, str]:
-        """Return by which id journals and witnesses know each request; a task may write that row within `wait` s."""
+        """Map each response id to the id that journals and witnesses use; an unmapped id maps to itself.
+
+        Polls for up to `wait` seconds, because a task may write the mapping row later.
+        """
         names: dict[str, str] = {}
         query, end = self.system.tables.request.known_as, time.monotonic() + wait
         while query and (missing := set(ids) - names.keys()):
@@ -172,7 +181,7 @@ class Evidence:
         return {request: names.get(request, request) for request in ids}
 
     def silent(self, request: str, tasks: Collection[str] = ()) -> Iterator[tuple[str, str]]:
-        """Ask each witness for one request, which has these `tasks`; yield its name, and what is wrong, if anything."""
+        """Query each witness about a request and its `tasks`; yield its name and the problem, or "" if none."""
         for witness in self.system.tables.witness:
             try:
                 trouble = (self._no_result if sources.reads_states(witness) else self._no_effect)(
@@ -216,12 +225,12 @@ class Evidence:
     def _reconciled(
         self, found: Account, names: Mapping[str, str], ids: Sequence[str], tasks: Sequence[str]
     ) -> dict[str, Any]:
-        """Return the account in the shape that every run's reconciliation has."""
+        """Convert an account to the reconciliation document that every run stores."""
         counts = Counter[str]()
         findings: dict[str, list[dict[str, Any]]] = defaultdict(list)
         lacking, contradictions = self.lacking(), found.contradictions
         is_misdirected = self._is_misdirected(found)
-        for each, name in names.items():
+        for request_id, name in names.items():
             request = found.request(name)
             ending = found.endings[request]
             is_stray = is_misdirected and ending.fate is Fate.UNDER_WAY
@@ -233,11 +242,11 @@ class Evidence:
             hop = tasks.index(task.name) + 1 if task and task.name in tasks else 0
             witness = lacking.get(request, "celery-accounting")
             detail = told.where(ending, task)
-            findings[kind].append({"id": each, "hop": hop, "detail": detail, "witness": witness, "count": 1})
+            findings[kind].append({"id": request_id, "hop": hop, "detail": detail, "witness": witness, "count": 1})
         return {**_reconciliation(ids, counts, findings, self._notes(found)), "partial": found.is_partial}
 
     def _is_misdirected(self, found: Account) -> bool:
-        """Tell whether our tasks may wait on a broker that the application does not use: that is no outage."""
+        """Return whether our tasks may be queued on a broker the application does not use, which is not an outage."""
         if not self.system.tables.put.task or not any(doubt.source is Source.BROKER for doubt in found.doubts):
             return False
         return found.tasks.keys().isdisjoint(found.endings)
@@ -245,7 +254,8 @@ class Evidence:
     def _notes(self, found: Account) -> list[str]:
         """Return the account's notes, except those that the file explains, and why requests are unknown."""
         tables = self.system.tables
-        # We publish `[put] task` ourselves, and keep no journal; so did earlier loads of other tasks.
+        # The load generator publishes `[put] task` without a journal, as did earlier loads with other tasks, so those
+        # publisher gaps are expected.
         own = {task.name for task_id, task in found.tasks.items() if request_of(task_id, found.tasks) in found.endings}
         gaps = [gap for gap in found.gaps if gap.damage is not Damage.PUBLISHER or gap.name in own - {tables.put.task}]
         notes = told.notes(replace(found, gaps=gaps, strangers=found.strangers if tables.app else 0))

@@ -1,4 +1,4 @@
-"""Who knows what became of the requests of a load: the suite's own witnesses, or those that a file names."""
+"""The interface to server-side evidence about a load's requests, and the choice of its implementation."""
 
 from collections.abc import Sequence
 from pathlib import Path
@@ -14,23 +14,23 @@ from experimento.system.suite import Ledger
 
 
 class Evidence(Protocol):
-    """What is known of a system beside what its clients saw."""
+    """Server-side evidence that complements the client's records."""
 
     def told(self) -> dict[str, Any]:
-        """Return what `run.json` says of the system."""
+        """Return the `run.json` fields that describe the system."""
 
     def gather(self, folder: Path, ids: Sequence[str], *, longest: float, console: Console) -> dict[str, Any]:
-        """Wait at most `longest` seconds until the requests have ended, and keep in the folder what became of each.
+        """Wait up to `longest` seconds for the requests to finish and write their outcomes to `folder`.
 
-        Returns what more there is to say in `run.json`.
+        Returns further `run.json` fields.
         """
 
     def happened(self, start: int, end: int) -> tuple[str | None, list[Event]]:
-        """Return what happened to the system meanwhile (microseconds), and who tells it."""
+        """Return the source of events and the events between `start` and `end` (microseconds)."""
 
 
 def evidence_of(system: System, settings: Settings) -> Evidence:
-    """Return who knows what became of a system's requests."""
+    """Return the evidence for a system: the suite's ledger, or the journals and witnesses in its file."""
     if system.is_suite:
         return Ledger(system.tables.put.url, settings)
     return application.Evidence(system, settings)

@@ -9,7 +9,7 @@ from comun.i18n.language import _
 from experimento.system import shell
 from experimento.system.shell import VARIABLE, Lookup
 
-Escape = Callable[[str, str, str], str]  # a value, the expanded text before it and the template after it
+Escape = Callable[[str, str, str], str]  # (value, expanded text before it, template after it)
 
 MAX_VARIABLES = 1_000  # in one value
 _SHELL = {("put", "command"), ("witness", "command"), ("process", "start")}

@@ -1,4 +1,4 @@
-"""The processes of another system that faults may be done to, as its file says how to find them."""
+"""Find the PIDs of the `[[process]]` entries of an experiment file, for fault injection."""
 
 import re
 import subprocess
@@ -12,18 +12,18 @@ from comun.inputs import quantities, text_reader
 from comun.inputs.text_reader import UnreadableText
 from experimento.system.schema import Process
 
-_WRITTEN = 60.0  # seconds after its file in which a process may seem to begin: clocks are set
-_PATIENCE = 10.0  # seconds for whoever knows the number of a unit or a container
+_CLOCK_TOLERANCE = 60.0  # seconds a process may appear younger than its PID file, to allow for clock changes
+_TIMEOUT = 10.0  # seconds to wait for systemctl or docker
 
 
 def find(process: Process, folder: Path) -> list[int]:
-    """Return the numbers of those that a fault hits: the process itself, one that it started, or all of them.
+    """Return the PIDs that a fault targets: the main process, one child or the whole tree, according to `part`.
 
-    Raises SuiteError if it is not there.
+    Raises SuiteError if the process is not running.
     """
     try:
-        main = psutil.Process(_main(process, folder))
-        if main.status() == psutil.STATUS_ZOMBIE:  # it was killed, and nobody has asked for it
+        main = psutil.Process(_main_pid(process, folder))
+        if main.status() == psutil.STATUS_ZOMBIE:  # exited but not yet reaped
             raise psutil.NoSuchProcess(main.pid)
         children = main.children(recursive=True)
     except (psutil.Error, OSError, OverflowError, UnreadableText, ValueError, subprocess.SubprocessError) as exc:
@@ -35,34 +35,34 @@ def find(process: Process, folder: Path) -> list[int]:
     return [main.pid, *(child.pid for child in children if process.part == "group")]
 
 
-def _main(process: Process, folder: Path) -> int:
+def _main_pid(process: Process, folder: Path) -> int:
     if process.pid_file:
         path = folder / process.pid_file
-        number = quantities.count(text_reader.read_text(path))
-        if psutil.Process(number).create_time() > path.stat().st_mtime + _WRITTEN:
+        pid = quantities.count(text_reader.read_text(path))
+        if psutil.Process(pid).create_time() > path.stat().st_mtime + _CLOCK_TOLERANCE:
             raise SuiteError(
                 _(
                     "{path} es de antes de que empezara el proceso {pid}: otro tiene ahora ese número. "
                     "Si es el mismo y solo cambió el reloj, basta con un touch.",
                     path=path,
-                    pid=number,
+                    pid=pid,
                 )
             )
-        return number
+        return pid
     if process.unit:
-        return _asked("systemctl", "show", "--property", "MainPID", "--value", process.unit)
+        return _query_pid("systemctl", "show", "--property", "MainPID", "--value", process.unit)
     if process.container:
-        return _asked("docker", "inspect", "--format", "{{.State.Pid}}", process.container)
+        return _query_pid("docker", "inspect", "--format", "{{.State.Pid}}", process.container)
     own = {os_process.pid for os_process in (psutil.Process(), *psutil.Process().parents())}
-    shape = re.compile(process.command)
-    for each in psutil.process_iter(["cmdline"]):  # in the order of their numbers: a parent comes before its children
-        if each.pid not in own and shape.search(" ".join(each.info["cmdline"] or ())):
-            return int(each.pid)
+    pattern = re.compile(process.command)
+    for candidate in psutil.process_iter(["cmdline"]):  # in PID order, so a parent normally precedes its children
+        if candidate.pid not in own and pattern.search(" ".join(candidate.info["cmdline"] or ())):
+            return int(candidate.pid)
     raise ValueError(process.command)
 
 
-def _asked(*argv: str) -> int:
-    number = int(subprocess.run(argv, capture_output=True, text=True, check=True, timeout=_PATIENCE).stdout)
-    if number <= 0:
-        raise ValueError(number)
-    return number
+def _query_pid(*argv: str) -> int:
+    pid = int(subprocess.run(argv, capture_output=True, text=True, check=True, timeout=_TIMEOUT).stdout)
+    if pid <= 0:
+        raise ValueError(pid)
+    return pid

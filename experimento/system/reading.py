@@ -1,4 +1,4 @@
-"""Reads an experiment file; what is wrong with it is said with its line, its key and the nearest one that there is."""
+"""Load an experiment file. Errors give the line, the key and, for a misspelled key, the closest valid one."""
 
 import os
 import re
@@ -25,10 +25,10 @@ from experimento.system import expansion, shell
 from experimento.system.schema import DEFAULT_BROKER, Experiment
 
 _ERRORS_SHOWN = 20
-_DATA = {("put", "body"), ("put", "args"), ("put", "kwargs")}  # sent as they are: only these may hold a NUL
+_DATA = {("put", "body"), ("put", "args"), ("put", "kwargs")}  # sent verbatim; only these may contain a NUL
 _HEAD = re.compile(r"\s*\[\[?\s*([\w.-]+)\s*\]\]?")
 _KEY = re.compile(r"\s*([\w.-]+)\s*=")
-_REPEATED = re.compile("overwrite|twice|mutate|Duplicate")  # of what tomllib says of a key or a table
+_REPEATED = re.compile("overwrite|twice|mutate|Duplicate")  # tomllib's messages for a duplicate key or table
 _LINE = re.compile(r"line (\d+)")
 _PASTED = re.compile("[\u00a0\u200b\u202f\u2018\u2019\u201c\u201d]")
 _UNQUOTED = re.compile(r"^[^\"'=]*=\s*[0-9][0-9.]*\s*[,%/a-z]")  # `duration = 30s`
@@ -44,19 +44,19 @@ _WHY = {
     "greater_than": N_("debe ser mayor que cero"),
     "greater_than_equal": N_("debe ser mayor que cero"),
 }
-Place = Sequence[str | int]  # the way to a value: names of tables and keys, numbers of items
+Place = Sequence[str | int]  # path to a value: table names, keys and list indices
 
 
 @dataclass(frozen=True, slots=True)
 class System:
-    """A system under test: what its file says, the variables of the environment filled in."""
+    """A system under test: its validated experiment file, with environment variables expanded."""
 
     file: Path
     tables: Experiment
 
     @property
     def folder(self) -> Path:
-        """From which the file's paths count, and in which its commands run."""
+        """The file's directory: the base of relative paths and the working directory of commands."""
         return self.file.resolve().parent
 
     @property
@@ -72,7 +72,7 @@ class System:
 
     @property
     def parts(self) -> list[Part]:
-        """What each request consists of."""
+        """The tasks that each request is expected to run."""
         return [Part(hop.task, hop.times, hop.optional) for hop in self.tables.hop]
 
     @property
@@ -82,7 +82,7 @@ class System:
 
     @property
     def shown_url(self) -> str | None:
-        """The address that is asked, without what may be secret in it: user, password and query."""
+        """The request URL without the parts that may hold secrets: user, password, query and fragment."""
         url = self.tables.put.url
         if not url:
             return None
@@ -90,39 +90,39 @@ class System:
         return parts._replace(netloc=parts.netloc.rpartition("@")[2], query="", fragment="").geturl()
 
     def at(self, url: str) -> "System":
-        """Return the same system, asked at another address."""
+        """Return a copy of the system with another request URL."""
         put = self.tables.put.model_copy(update={"url": url})
         return replace(self, tables=self.tables.model_copy(update={"put": put}))
 
     @property
     def asked(self) -> str:
-        """What a request asks, in a word or two and without any secret."""
+        """A short label for the request, without secrets: method and path, task name or program."""
         put = self.tables.put
         return f"{put.method} {urlsplit(put.url).path or '/'}" if put.url else put.task or shell.program(put.command)
 
     def defaults(self) -> dict[str, Any]:
-        """Return the values that the file gives to the options of a command line, by their names."""
+        """Return the file's values as defaults for command-line options, by parameter name."""
         require, load = self.tables.require, self.tables.load.model_dump(exclude_none=True)
-        # Without any of its own the usual requirements hold, as far as they can be judged.
-        own = require.that if "that" in require.model_fields_set else ()
-        shares = [text.partition(">=")[2].strip() for text in own if text.replace(" ", "").startswith("service>=")]
+        # If the file lists no requirements, the default ones apply where they can be judged.
+        declared = require.that if "that" in require.model_fields_set else ()
+        shares = [text.partition(">=")[2].strip() for text in declared if text.replace(" ", "").startswith("service>=")]
         if replay := load.get("replay"):
-            # A path that exists only from the working directory is taken from there.
+            # Resolve against the file's directory, unless the path exists only in the working directory.
             beside = self.folder / replay
             load["replay"] = replay if os.path.lexists(replay) and not os.path.lexists(beside) else str(beside)
         load.setdefault("settle", max(60.0, require.deadline))
-        told = {"texts": own or None, "outage": require.outage, "target": next(iter(shares), None)}
-        return {**load, **{name: value for name, value in told.items() if value is not None}}
+        from_require = {"texts": declared or None, "outage": require.outage, "target": next(iter(shares), None)}
+        return {**load, **{name: value for name, value in from_require.items() if value is not None}}
 
 
 def read(path: Path, variable: Callable[[str], str | None]) -> System:
-    """Read a file; `variable` looks up what `${NAME}` stands for. Raises ConfigurationError."""
+    """Load and validate an experiment file. `variable` looks up `${NAME}`. Raises ConfigurationError."""
     text = toml_reader.read(path)
     try:
         data = toml_reader.parse(text, path)
     except tomllib.TOMLDecodeError as exc:
-        found = _LINE.search(str(exc))
-        line = found[1] if found else text.count("\n") + 1
+        match = _LINE.search(str(exc))
+        line = match[1] if match else text.count("\n") + 1
         if _REPEATED.search(str(exc)):
             raise ConfigurationError(
                 _("{path}, línea {line}: repite lo que ya está dicho", path=path, line=line)
@@ -131,12 +131,12 @@ def read(path: Path, variable: Callable[[str], str | None]) -> System:
         raise ConfigurationError(message + _syntax_hint(text.split("\n")[int(line) - 1], str(exc))) from exc
     formats.check_version(path, data.get("version"), 1)
     if isinstance(app := data.get("app"), dict):
-        app.setdefault("broker", DEFAULT_BROKER)  # before the variables are filled in: it has one
+        app.setdefault("broker", DEFAULT_BROKER)  # before expansion, because the default contains a variable
     try:
         return System(path, Experiment.model_validate(_Variables(variable, path, text, data).filled(data, ())))
     except ValidationError as exc:
-        wrong = dict.fromkeys(_told(error, path, text) for error in exc.errors()[:_ERRORS_SHOWN])
-        raise ConfigurationError("\n".join(wrong)) from None  # pydantic's own text would quote what was filled in
+        messages = dict.fromkeys(_error_message(error, path, text) for error in exc.errors()[:_ERRORS_SHOWN])
+        raise ConfigurationError("\n".join(messages)) from None  # pydantic's message could reveal expanded secrets
 
 
 def _syntax_hint(line: str, error: str) -> str:
@@ -167,7 +167,7 @@ class _Variables:
             return [self.filled(inner, (*place, number)) for number, inner in enumerate(value)]
         if not isinstance(value, str):
             return value
-        # The number of a [[witness]] or [[process]] is left out; an item of a JSON body keeps its own.
+        # Drop the index of a [[witness]] or [[process]] table, but keep indices inside a JSON body.
         keys = tuple(str(key) for depth, key in enumerate(place) if depth != 1 or isinstance(key, str))
         try:
             if "\0" in value and keys[:2] not in _DATA:
@@ -191,12 +191,13 @@ class _Variables:
         return next((str(value) for name, value in given if name.lower() == "content-type"), "")
 
 
-def _told(error: ErrorDetails, path: Path, text: str) -> str:
-    own = error["loc"][-1:] if error["type"] == "extra_forbidden" else ()  # the user's word, whatever is in it
-    place = [each for each in error["loc"] if not isinstance(each, str) or each.isidentifier() or each in own]
+def _error_message(error: ErrorDetails, path: Path, text: str) -> str:
+    # an unknown key is kept, whatever its characters
+    unknown_key = error["loc"][-1:] if error["type"] == "extra_forbidden" else ()
+    place = [step for step in error["loc"] if not isinstance(step, str) or step.isidentifier() or step in unknown_key]
     where = ".".join(map(str, place))
-    told = _("{path}, línea {line}", path=path, line=line_of(text, place)) if place else str(path)
-    return f"{told}: {where}: {_why(error, place)}" if where else f"{told}: {_why(error, place)}"
+    location = _("{path}, línea {line}", path=path, line=line_of(text, place)) if place else str(path)
+    return f"{location}: {where}: {_why(error, place)}" if where else f"{location}: {_why(error, place)}"
 
 
 def _why(error: ErrorDetails, place: Place) -> str:
@@ -204,7 +205,7 @@ def _why(error: ErrorDetails, place: Place) -> str:
     if kind == "value_error":
         return str(context["error"])
     if kind == "extra_forbidden":
-        near = get_close_matches(str(place[-1]), _known(place[:-1]), n=1, cutoff=0.5)
+        near = get_close_matches(str(place[-1]), _valid_keys(place[:-1]), n=1, cutoff=0.5)
         return _("no se conoce; ¿será «{near}»?", near=near[0]) if near else _("no se conoce")
     if kind == "less_than_equal":
         return _("puede ser {most} como máximo", most=context["le"])
@@ -213,34 +214,34 @@ def _why(error: ErrorDetails, place: Place) -> str:
     return _(_WHY.get(kind, _OTHER))
 
 
-def _known(place: Place) -> Iterator[str]:
-    """Yield the keys that the table at a place may have."""
+def _valid_keys(place: Place) -> Iterator[str]:
+    """Yield the valid keys of the table at `place`."""
     schema = Experiment.model_json_schema()
     node: dict[str, Any] = schema
     for step in place:
         node = node["properties"][step] if isinstance(step, str) else node["items"]
-        node = next((each for each in node.get("anyOf", ()) if "$ref" in each), node)
+        node = next((variant for variant in node.get("anyOf", ()) if "$ref" in variant), node)
         if "$ref" in node:
             node = schema["$defs"][node["$ref"].rpartition("/")[2]]
     yield from node.get("properties", ())
 
 
 def line_of(text: str, place: Place) -> int:
-    """Return the line on which a key stands, else that of the innermost table around it that is there; else 1."""
-    names = [each for each in place if isinstance(each, str)]
-    item = next((each for each in place if isinstance(each, int)), 0)  # which of the tables of one name
+    """Return the line number of a key, or else of its innermost enclosing table, or else 1."""
+    names = [step for step in place if isinstance(step, str)]
+    item = next((step for step in place if isinstance(step, int)), 0)  # index in an array of tables
     best, line, table, seen = 0, 1, list[str](), Counter[str]()
     for number, content in enumerate(text.split("\n"), 1):
         if head := _HEAD.match(content):
             table = head[1].split(".")
             seen[head[1]] += 1
-            found = table
+            key_path = table
         elif key := _KEY.match(content):
-            found = table + key[1].split(".")
+            key_path = table + key[1].split(".")
         else:
             continue
-        deep = next((n for n, pair in enumerate(zip(found, names, strict=False)) if pair[0] != pair[1]),
-                    min(len(found), len(names)))  # fmt: skip
-        if deep > best and (not table or table[0] != names[0] or seen[table[0]] in (0, item + 1)):
-            best, line = deep, number
+        depth = next((n for n, pair in enumerate(zip(key_path, names, strict=False)) if pair[0] != pair[1]),
+                    min(len(key_path), len(names)))  # fmt: skip
+        if depth > best and (not table or table[0] != names[0] or seen[table[0]] in (0, item + 1)):
+            best, line = depth, number
     return line

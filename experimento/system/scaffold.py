@@ -1,4 +1,4 @@
-"""Writes the first experiment file of an application from what was seen of it (pure); comments say what was guessed."""
+"""Generate a starter experiment file for `init`. Comments in the output mark the guessed values."""
 
 import json
 from collections.abc import Iterator, Mapping, Sequence
@@ -7,22 +7,22 @@ from typing import Any, NamedTuple
 from comun.i18n.language import _
 from comun.installation import accounting_install_command
 
-_METHODS = ("post", "put", "get")  # the first that is there is what the application is for
-_DEEP = 5  # schemas within schemas
+_METHODS = ("post", "put", "get")  # in order of preference
+_MAX_DEPTH = 5  # maximum schema nesting
 
 
 class Operation(NamedTuple):
-    """One request that an application takes, as its OpenAPI document has it."""
+    """An operation from the application's OpenAPI document."""
 
     method: str
     path: str
     body: Any = None
     status: int = 200
-    pointer: str = ""  # where the id probably is
+    pointer: str = ""  # guessed JSON pointer to the request id
 
 
 class Worker(NamedTuple):
-    """A running worker: how its process can be found again, and where its journals are, if it keeps any."""
+    """A running worker: the `[[process]]` key and value that locate it, and its journal directory, if any."""
 
     key: str  # `pid_file` or `command`
     value: str
@@ -31,7 +31,7 @@ class Worker(NamedTuple):
 
 
 def operation_of(document: Mapping[str, Any]) -> Operation | None:
-    """Return the request that an OpenAPI document describes first: one that makes something, if there is any."""
+    """Return the first operation without path parameters, preferring POST, then PUT, then GET."""
     paths = document.get("paths") or {}
     for method in _METHODS:
         for path, methods in paths.items():
@@ -55,14 +55,14 @@ def _schema(document: Mapping[str, Any], part: Mapping[str, Any] | None) -> Mapp
 
 
 def _resolved(document: Mapping[str, Any], schema: Mapping[str, Any]) -> Mapping[str, Any]:
-    found: Any = document
+    node: Any = document
     for step in schema.get("$ref", "").split("/")[1:]:
-        found = found.get(step, {})
-    return found if "$ref" in schema else schema
+        node = node.get(step, {})
+    return node if "$ref" in schema else schema
 
 
-def _example(document: Mapping[str, Any], schema: Mapping[str, Any], deep: int = _DEEP) -> Any:
-    """Return a value that a schema allows, the one that it names itself if it does."""
+def _example(document: Mapping[str, Any], schema: Mapping[str, Any], deep: int = _MAX_DEPTH) -> Any:
+    """Return a value that satisfies a schema, preferring the schema's own example or default."""
     schema = _resolved(document, schema)
     for key in ("example", "default", "const"):
         if key in schema:
@@ -87,7 +87,7 @@ def written(
     *,
     transport_options: Mapping[str, Any] | None = None,
 ) -> str:
-    """Return the file; `broker` is its address as it may stand there."""
+    """Return the text of the file. `broker` is written verbatim, so it may be a `${VARIABLE}`."""
     app = [f"broker = {_text(broker)}"]
     app += [f"transport_options = {_value(dict(transport_options))}"] if transport_options else []
     return "\n".join(_lines(name, url, app, operation, workers)) + "\n"
@@ -152,7 +152,7 @@ def _text(text: str) -> str:
 
 
 def _value(value: Any) -> str:
-    """Write a value as TOML has it, which knows no null: what is null is left out."""
+    """Format a value as TOML. Nulls are omitted because TOML has none."""
     if isinstance(value, dict):
         parts = (f"{_text(name)} = {_value(inner)}" for name, inner in value.items() if inner is not None)
         return f"{{ {', '.join(parts)} }}"

@@ -1,4 +1,7 @@
-"""What may stand in an experiment file, table by table. Pure; published as docs/schemas/experiment-1.json."""
+"""The schema of an experiment file, with one model per TOML table.
+
+It is published as docs/schemas/experiment-1.json, including the class and field docstrings.
+"""
 
 import re
 from collections import Counter
@@ -32,7 +35,7 @@ from experimento.system.values import (
     any_case,
 )
 
-MARK = "{id}"  # stands for the id of a request wherever one is sent or asked for
+MARK = "{id}"  # placeholder for the request id in requests and witness queries
 DEFAULT_BROKER = "${BROKER_URL:-redis://127.0.0.1:6379/0}"
 _KINDS = ("command", "file", "sql", "redis", "url", "ledger", "result_backend")  # of witnesses
 _ONLY_FOR = {  # key of a witness → the kinds that use it
@@ -40,7 +43,7 @@ _ONLY_FOR = {  # key of a witness → the kinds that use it
     **dict.fromkeys(("transport_options", "ssl"), ("redis", "result_backend")),
     "table": ("result_backend",),
 }
-_NO_LETTER = re.compile(r"[^a-z]+")  # what the grammar of requirements has in no name
+_NO_LETTER = re.compile(r"[^a-z]+")  # characters that a hop name in a requirement cannot contain
 
 
 Scalar = str | int | float | bool
@@ -50,7 +53,7 @@ _Part = Literal["main", "child", "group"]
 
 
 class Table(BaseModel):
-    """A table of the file; a key that it does not know is an error."""
+    """Base class of the file's tables. Unknown keys are rejected."""
 
     model_config = ConfigDict(extra="forbid", frozen=True, use_attribute_docstrings=True)
 
@@ -60,22 +63,22 @@ class Table(BaseModel):
 
 
 class Application(Table):
-    """A Celery application whose processes keep journals (celery_accounting). Without it, only witnesses speak."""
+    """A Celery application that writes celery_accounting journals. Without it, witnesses are the only evidence."""
 
     broker: str = DEFAULT_BROKER
-    """Its `broker_url`: any Redis or AMQP form that kombu takes."""
+    """The application's `broker_url`: any Redis or AMQP URL that kombu accepts."""
     transport_options: TransportOptions = {}
-    """Its `broker_transport_options`, such as `master_name`, `sep` and `priority_steps`."""
+    """The application's `broker_transport_options`, such as `master_name`, `sep` and `priority_steps`."""
     ssl: bool | dict[str, Scalar] = False
-    """Its `broker_use_ssl`, with names such as `"CERT_REQUIRED"` for Python's constants."""
+    """The application's `broker_use_ssl`, with names such as `"CERT_REQUIRED"` for Python's constants."""
     prefix: str = ""
-    """What its keys in Redis begin with (`global_keyprefix`)."""
+    """The application's Redis key prefix (`global_keyprefix`)."""
     journals: str = "celery-accounting"
-    """Folder of its journals."""
+    """Directory of the application's journals."""
     ignore: tuple[str, ...] = ()
-    """Tasks that belong to no request, as those of beat."""
+    """Tasks that belong to no request, such as Celery beat tasks."""
     longest: Time = 600.0
-    """What a task takes at the most."""
+    """Maximum duration of a task."""
 
     @model_validator(mode="after")
     def _has_one_prefix(self) -> "Application":
@@ -85,23 +88,23 @@ class Application(Table):
 
 
 class Put(Table):
-    """What is put on the system for each request: one of `url`, `task` and `command`. `{id}` stands for its id."""
+    """How to send a request: exactly one of `url`, `task` and `command`. `{id}` is replaced by the request id."""
 
     url: Address = ""
-    """Address that is asked."""
+    """URL to request."""
     method: Annotated[_Method, any_case(*get_args(_Method))] = "GET"
     headers: dict[str, str] = {}
     token: str = ""
-    """Goes as `Authorization: Bearer …`; empty: nothing does."""
+    """Sent as `Authorization: Bearer …` unless empty."""
     body: str | dict[str, Any] | list[Any] = ""
-    """A text, or what is sent as JSON."""
+    """Request body: a string is sent verbatim, a table or list as JSON."""
     task: str = ""
-    """Name of a Celery task, which is sent to the broker of `[app]`."""
+    """Name of a Celery task to publish to the `[app]` broker."""
     args: list[Any] = []
     kwargs: dict[str, Any] = {}
     queue: str = "celery"
     command: Command = ""
-    """Program that makes one request."""
+    """Shell command that makes one request."""
 
     @model_validator(mode="after")
     def _is_one(self) -> "Put":
@@ -110,12 +113,12 @@ class Put(Table):
 
     @property
     def sends_id(self) -> bool:
-        """Whether a request carries an id that we make; that of a task always does."""
+        """Whether requests carry a client-generated id. A task always does."""
         return bool(self.task) or MARK in self.model_dump_json()
 
 
 class Id(Table):
-    """Where in the answer the id of a request is: one of `json`, `header` and `text`."""
+    """Where to find the request id in the response: exactly one of `json`, `header` and `text`."""
 
     pointer: Pointer = Field("", alias="json")
     """JSON pointer (RFC 6901), such as `/order/id`."""
@@ -123,7 +126,7 @@ class Id(Table):
     text: Expression = ""
     """Regular expression; its first group is the id."""
     like: Expression = ""
-    """Regular expression that the whole of an id matches."""
+    """Regular expression that the whole id must match."""
 
     @model_validator(mode="after")
     def _is_one(self) -> "Id":
@@ -133,40 +136,40 @@ class Id(Table):
 
 
 class Names(Table):
-    """By which id journals and witnesses know a request, if not by the one of its answer."""
+    """Maps the id in the response to the id that journals and witnesses use, if they differ."""
 
     sql: str
-    """Query of two columns: the id of the answer, and theirs."""
+    """Query that returns two columns: the id in the response and the id that journals and witnesses use."""
     database: str
-    """Address as SQLAlchemy has it."""
+    """SQLAlchemy database URL."""
 
 
 class Request(Table):
-    """What counts as accepted, and which id a request has."""
+    """How to recognise an accepted request and find its id."""
 
     status: tuple[Count, ...] = ()
-    """Codes that mean accepted; by default 200, 201, 202 and 204, and of a command 0."""
+    """Status or exit codes that mean accepted. Default: 200, 201, 202 and 204, or 0 for a command."""
     where: dict[Pointer, Scalar] = {}
-    """What else has to stand in the answer, by JSON pointer."""
+    """Values that the JSON response must contain, by JSON pointer."""
     id: Id | None = None
-    """Without it we make the id, and `[put]` sends it."""
+    """If omitted, the load generator creates the id and `[put]` must send it."""
     known_as: Names | None = None
 
 
 class Hop(Table):
-    """A task that each request has to pass, in the order of the file."""
+    """A task that each request must run. List the hops in execution order."""
 
     task: str
     name: str = ""
-    """As requirements call it (`NAME_p99<1s`): small letters and `_`; by default the last part of the task's."""
+    """Name in requirements (`NAME_p99<1s`): lowercase letters and `_`. Default: the last part of the task name."""
     times: Times = 1
-    """Tasks of this name that one request sends. Retries do not count."""
+    """Number of these tasks per request, not counting retries."""
     optional: Boolean = False
-    """Some requests do without it."""
+    """Whether a request may skip this task."""
 
     @property
     def title(self) -> str:
-        """What it is called."""
+        """The hop's name in reports and requirements."""
         return self.name or hop_name(self.task)
 
 
@@ -175,22 +178,22 @@ class Witness(Table):
 
     name: str = ""
     command: Command = ""
-    """Program that writes, for each effect, the id of its request or of one of its tasks."""
+    """Shell command that prints the request id or a task id of each effect."""
     file: str = ""
     line: Expression = r"(\S+)"
-    """Regular expression of a line of `file` that is an effect; its first group is the id."""
+    """Regular expression that matches each line of `file` that records an effect; its first group is the id."""
     sql: str = ""
-    """Query that returns the id of each effect; where it says `:ids`, of these requests only."""
+    """Query that returns the id of each effect. Use `:ids` to restrict it to the requests being checked."""
     database: str = ""
-    """Address for `sql`, as SQLAlchemy has it."""
+    """For `sql`: SQLAlchemy database URL."""
     redis: Store = ""
-    """Address of a Redis or Valkey."""
+    """URL of a Redis or Valkey server."""
     key: str = ""
-    """For `redis`: a list, set or stream of ids; with `{id}`, a key that is there if the request had its effect."""
+    """For `redis`: a list, set or stream of ids; with `{id}`, a key that exists once the request has taken effect."""
     url: Address = ""
-    """Address that is asked for each request, with `{id}` in it; 200 means that it had its effect."""
+    """URL containing `{id}`, fetched for each request; status 200 means that the request took effect."""
     where: dict[Pointer, Scalar] = {}
-    """For `url`: what has to stand in that answer, by JSON pointer."""
+    """For `url`: values that the JSON response must contain, by JSON pointer."""
     headers: dict[str, str] = {}
     """For `url`: request headers."""
     token: str = ""
@@ -204,9 +207,9 @@ class Witness(Table):
     ssl: bool | dict[str, Scalar] = False
     """For `redis` and `result_backend`: `redis_backend_use_ssl`."""
     ledger: str = ""
-    """Folder of the log manager of this suite's own call center."""
+    """Log directory of this suite's own call center."""
     times: Times = 1
-    """Effects that one request has; more of them are a duplicate, fewer a loss."""
+    """Expected effects per request. More count as a duplicate, fewer as a loss."""
 
     @model_validator(mode="after")
     def _is_one(self) -> "Witness":
@@ -223,12 +226,12 @@ class Witness(Table):
 
     @property
     def title(self) -> str:
-        """What it is called."""
+        """The witness's name in reports."""
         return self.name or next(kind for kind in _KINDS if getattr(self, kind))
 
 
 class Load(Table):
-    """The load, as the options of `load` say it; those of the command line go before these."""
+    """Defaults for the options of the `load` command. The command line overrides them."""
 
     threads: Count | None = None
     requests: Count | None = None
@@ -246,20 +249,20 @@ class Load(Table):
 
 
 class Process(Table):
-    """A process that faults may be done to, found by one of `pid_file`, `command`, `unit` and `container`."""
+    """A target for fault injection, located by exactly one of `pid_file`, `command`, `unit` and `container`."""
 
     name: str
     pid_file: str = ""
     command: Expression = ""
-    """Regular expression of its command line."""
+    """Regular expression that matches the process's command line."""
     unit: str = ""
-    """Of systemd."""
+    """Name of a systemd unit."""
     container: str = ""
-    """Of Docker or Podman."""
+    """Name of a Docker or Podman container."""
     part: Annotated[_Part, any_case(*get_args(_Part))] = "main"
-    """Who is hit: the process itself, one of those that it started, or all of them."""
+    """Target of the fault: the main process, one of its children, or the process and all its descendants."""
     start: Command = ""
-    """Command that starts it again after a fault; needed where nobody else does."""
+    """Shell command that restarts the process after a fault; needed unless a supervisor restarts it."""
 
     @model_validator(mode="after")
     def _is_one(self) -> "Process":
@@ -270,14 +273,14 @@ class Process(Table):
 
 
 class Require(Table):
-    """What has to hold."""
+    """The requirements that a run must meet."""
 
     that: tuple[str, ...] = requirements.DEFAULT
-    """Requirements as `--require` takes them."""
+    """Requirements, in the syntax of `--require`."""
     outage: Outage | None = None
-    """The longest outage that the verdict has to hold against, as `--outage` takes it."""
+    """The longest outage that the verdict must allow for, in the syntax of `--outage`."""
     deadline: PositiveTime = DEADLINE
-    """Within which a request has to end to count as served."""
+    """Time within which a request must finish to count as served."""
 
 
 class Experiment(Table):
@@ -296,11 +299,11 @@ class Experiment(Table):
 
     @model_validator(mode="after")
     def _fits_together(self) -> "Experiment":
-        for why in self._faults():
+        for why in self._errors():
             raise ValueError(why)
         return self
 
-    def _faults(self) -> Iterator[str]:
+    def _errors(self) -> Iterator[str]:
         if not NAME.fullmatch(self.name):
             yield _("«{name}»: {rule}", name=self.name, rule=NAME_RULE)
         if self.request.id is None and not self.put.sends_id:
@@ -323,11 +326,11 @@ class Experiment(Table):
 
 
 def hop_name(task: str) -> str:
-    """Return what a task is called where only small letters and `_` can stand."""
+    """Return a task's default hop name: its last dotted part, reduced to lowercase letters and `_`."""
     return _NO_LETTER.sub("_", task.rpartition(".")[2].lower()).strip("_") or "task"
 
 
 def hop_names(tasks: Sequence[str]) -> dict[str, str]:
-    """Return what tasks that no file names are called: by their last part, where that tells them apart."""
+    """Name undeclared tasks: by `hop_name` where that is unique, otherwise by the full task name."""
     names = Counter([*map(hop_name, tasks), GET, END_TO_END])
     return {task: hop_name(task) if names[hop_name(task)] == 1 else task for task in tasks}

@@ -1,7 +1,7 @@
-"""Expands `${NAME}` in a POSIX shell command without turning a value into shell source. Pure.
+"""Expand `${NAME}` in a POSIX shell command without allowing shell injection.
 
-A value is assigned, quoted, to a shell variable in front of the command, and the command refers to that variable. The
-shell never parses the result of an expansion, so a mistake about the quoting context cannot execute a value.
+Each value is quoted and assigned to a shell variable before the command, which then refers to that variable. The shell
+never parses the result of an expansion, so misjudging the quoting context cannot execute a value.
 """
 
 import re
@@ -31,10 +31,10 @@ _BOUNDARY = " \t\n;&|("
 
 
 def expand(command: str, lookup: Lookup) -> str:
-    """Return a command in which each variable stands for its value, as one word and unchanged.
+    """Return the command with each variable replaced so that its value reaches the program as one literal word.
 
-    A variable in the place of a program may bring arguments, and one that is the whole command is shell source, as a
-    default is. Raises ValueError for a value that cannot be passed.
+    There are two exceptions. A variable in the program position may include arguments. A default, or a variable that is
+    the whole command, is treated as shell source. Raises ValueError for a value that cannot be passed.
     """
     if whole := VARIABLE.fullmatch(command.strip()):
         return lookup(whole) or whole[2]
@@ -42,7 +42,7 @@ def expand(command: str, lookup: Lookup) -> str:
 
 
 def program(command: str) -> str:
-    """Return the first word of an expanded command that is no assignment, which could hold a secret."""
+    """Return the program name of an expanded command, skipping leading assignments, which may hold secrets."""
     words = _ASSIGNMENTS.sub("", command).split()
     return words[0] if words else "sh"
 
@@ -66,7 +66,7 @@ class _Expansion:
         return "".join([*(f"{name}={value}; " for name, value in quoted.items()), *parts])
 
     def _step(self, place: int) -> tuple[str, int]:
-        """Return the text for the token at `place`, and the place after it."""
+        """Return the expanded token at offset `place` and the offset after it."""
         command, inside = self._command, self._open[-1]
         char = command[place]
         if variable := VARIABLE.match(command, place):
@@ -122,7 +122,7 @@ class _Expansion:
         return "".join(lines), place
 
     def _document_line(self, line: str, delimiter: str, *, is_literal: bool) -> str:
-        """With a quoted delimiter the shell expands nothing: a value goes in as it is, unless it would end it."""
+        """Expand a here-document line. With a quoted delimiter, insert values literally unless they would end it."""
         if not is_literal:
             return VARIABLE.sub(lambda variable: self._reference(variable, "${%s}"), line)
         filled = VARIABLE.sub(lambda variable: self._lookup(variable) or variable[2] or "", line)
@@ -131,7 +131,7 @@ class _Expansion:
         return filled
 
     def _is_program(self, variable: re.Match[str]) -> bool:
-        """Tell whether a variable is the whole first word of a command."""
+        """Return whether a variable is the whole first word of a command."""
         start, end = variable.span()
         before = self._command[start - _LOOKBACK : start] if start > _LOOKBACK else f";{self._command[:start]}"
         return self._command[end : end + 1] in " \t\n;&|)`<>" and _PROGRAM_FOLLOWS(before) is not None

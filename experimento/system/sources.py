@@ -13,7 +13,7 @@ from experimento.system.schema import Witness
 
 
 def reads_states(witness: Witness) -> bool:
-    """Tell whether a witness is a result backend. Celery's result keys exist for failed tasks too."""
+    """Return whether a witness is a result backend. Its keys do not prove success: failed tasks have them too."""
     return bool(witness.result_backend or (witness.redis and witness.key.endswith(result_backend.KEY)))
 
 
@@ -54,7 +54,7 @@ def effects_of(witness: Witness, folder: Path) -> Ask:
 
 
 def database_of(address: str, folder: Path) -> str:
-    """Return a database address; an SQLite file counts from `folder` and is opened read-only.
+    """Return a database URL. An SQLite path is resolved against `folder` and opened read-only.
 
     Raises ConfigurationError if that file is missing.
     """
@@ -64,5 +64,5 @@ def database_of(address: str, folder: Path) -> str:
     path, _mark, options = path.partition("?")
     if not os.path.exists(folder / path):  # noqa: PTH110 - Path.exists raises for a name that is too long
         raise ConfigurationError(_("la base de datos del testigo no existe: {path}", path=folder / path))
-    file = quote(quote(str(folder / path)))  # SQLAlchemy reads it, and then SQLite
+    file = quote(quote(str(folder / path)))  # decoded twice: by SQLAlchemy, then by SQLite
     return f"{kind}:///file:{file}?mode=ro&uri=true&{options}"

@@ -1,4 +1,4 @@
-"""This suite's own call center as a system under test: where it is, and what its ledger, outbox and supervisor know."""
+"""The suite's own call center as a system under test, with evidence from its ledger, outbox and supervisor."""
 
 import ipaddress
 import json
@@ -33,22 +33,22 @@ from experimento.supervision.running import Running
 from experimento.system.reading import System, read
 
 OWN = Path(__file__).with_name("callcenter.toml")
-_PATIENCE = 2.0  # seconds for a look at the monitor that is not part of the load
+_TIMEOUT = 2.0  # timeout in seconds for monitor queries outside the load
 _NO_ANSWER = (HttpError, TimeoutError, ConfigurationError)
-_PERIOD = 0.2  # seconds between two looks at the outbox
+_PERIOD = 0.2  # seconds between outbox polls
 
 
 class Elsewhere(SuiteError):
-    """Raised when the suite under load cannot be looked into from here, so that only the client's view is left."""
+    """Raised when the suite's ledger or outbox is not accessible from here, leaving only the client's records."""
 
 
 def own(settings: Settings, url: str | None = None) -> System:
-    """Return the suite's own system, at this address or where the suite that is up on this machine listens."""
+    """Return the suite as a system under test, at `url` or at the address of the locally running suite."""
     return read(OWN, variables(settings, url))
 
 
 def status_url(url: str) -> str:
-    """Return the address to ask: `/status` is added to one that has no path. Raises ConfigurationError."""
+    """Return the URL to request, adding `/status` if it has no path. Raises ConfigurationError."""
     try:
         parts = urlsplit(url)
         usable = parts.scheme in ("http", "https") and (parts.hostname or "").encode("idna") and parts.port != 0
@@ -60,9 +60,9 @@ def status_url(url: str) -> str:
 
 
 def variables(settings: Settings, url: str | None = None) -> Callable[[str], str | None]:
-    """Return what looks up the variables of a file: those of the environment, and those of the suite that is up.
+    """Return the variable lookup for experiment files: `SUITE_*` from the running suite, others from the environment.
 
-    `url` is the address of the suite's monitor, if it is to be another one.
+    `url` overrides the address of the suite's monitor.
     """
 
     def look_up(name: str) -> str | None:
@@ -73,7 +73,7 @@ def variables(settings: Settings, url: str | None = None) -> Callable[[str], str
         return {
             "SUITE_URL": suite.url,
             "SUITE_STATUS": address,
-            "SUITE_TOKEN": settings.monitor_token if is_own(address, settings) else "",  # it is nobody else's to see
+            "SUITE_TOKEN": settings.monitor_token if is_own(address, settings) else "",  # never sent to other hosts
             "SUITE_BROKER": suite.broker_url,
             "SUITE_LOGS": str(suite.logs_dir),
         }.get(name)
@@ -83,33 +83,33 @@ def variables(settings: Settings, url: str | None = None) -> Callable[[str], str
 
 @dataclass(frozen=True, slots=True)
 class Ledger:
-    """The evidence of the suite's own witnesses about the checks of a load that went to `url`."""
+    """Evidence from the suite's ledger, outbox and logs about a load sent to `url`."""
 
     url: str
     settings: Settings
 
     def told(self) -> dict[str, Any]:
-        """Return what `run.json` says of the system."""
+        """Return the `run.json` fields that describe the system."""
         return {"deadline": self.settings.check_deadline, "made_with": self._made_with()}
 
     def gather(self, folder: Path, ids: Sequence[str], *, longest: float, console: Console) -> dict[str, Any]:
-        """Wait until no check of the load is in flight, at most `longest` seconds, and join it with every witness.
+        """Wait up to `longest` seconds for in-flight checks, then write their trails and reconciliation.
 
-        Trails and reconciliation go into the folder. Returns what more there is to say in `run.json`. Raises Elsewhere,
-        LedgerUnreadable or StoreUnavailable if it cannot be done.
+        Returns further `run.json` fields. Raises Elsewhere, LedgerUnreadable or StoreUnavailable.
         """
         suite = self._locate()
         interrupted = wait(suite, ids, longest=longest, console=console)
         self._check_known(suite, ids)
-        found = run_folder.with_repeated(verify.reconcile_run(suite, ids), ids)
+        reconciliation = run_folder.with_repeated(verify.reconcile_run(suite, ids), ids)
         trails.write(folder, trails.from_ledger(suite.logs_dir, ids))
-        records.write_document(folder / run_folder.RECONCILIATION, found)
+        records.write_document(folder / run_folder.RECONCILIATION, reconciliation)
         return {"interrupted": interrupted, "receptor_availability": self._receptor_setting()}
 
     def happened(self, start: int, end: int) -> tuple[str | None, list[Event]]:
-        """Return who tells what happened from `start` to `end` (microseconds): the supervisor, else the monitor.
+        """Return the source of events and the events between `start` and `end` (microseconds).
 
-        Only the suite's own are asked: of what is under load elsewhere, and if neither tells, it is None.
+        The source is the supervisor, or else the monitor. It is None if neither is available or the load went to
+        another suite.
         """
         if not is_own(self.url, self.settings):
             return None, []
@@ -117,9 +117,9 @@ class Ledger:
             with suppress(OSError):
                 return "supervisor", event_log.between(self.settings.var_dir, start, end)
         try:
-            within = f"/api/history?from={start // 1_000_000}&to={end // 1_000_000 + 1}"
-            told = [_noted(each) for each in self._ask(within)["events"]]
-            return "monitor", [event for event in told if start <= event.at <= end]
+            path = f"/api/history?from={start // 1_000_000}&to={end // 1_000_000 + 1}"
+            events = [_noted(entry) for entry in self._ask(path)["events"]]
+            return "monitor", [event for event in events if start <= event.at <= end]
         except (*_NO_ANSWER, ValueError, KeyError, TypeError, OverflowError):
             return None, []
 
@@ -139,10 +139,11 @@ class Ledger:
         return suite
 
     def _check_known(self, suite: Running, ids: Collection[str]) -> None:
-        """Raise Elsewhere if no witness knows a single id, unless its supervisor or its broker knows the address.
+        """Raise Elsewhere if the load appears to have gone to a different suite.
 
-        An API that was started by hand has any port, and without a supervisor the settings are a guess: what belongs
-        to this suite is known by its broker or its ledger.
+        An API started by hand may use any port, and without a supervisor the settings are only a guess. So the load
+        counts as this suite's if the supervised suite has that address, or if the ledger or outbox holds any of its
+        ids.
         """
         own = found.monitor_url(suite) or suite.url
         if (suite.pid is not None and _address(own) == _address(self.url)) or trails.from_ledger(suite.logs_dir, ids):
@@ -161,41 +162,44 @@ class Ledger:
             )
 
     def _receptor_setting(self) -> float | None:
-        """Ask the monitor which availability its receptor was set to; None if it does not say."""
+        """Return the receptor's configured availability as the monitor reports it, or None."""
         try:
             return float(self._ask("/api/state")["receptor"]["setting"])
         except (*_NO_ANSWER, ValueError, KeyError, TypeError):
             return None
 
     def _made_with(self) -> dict[str, Any]:
-        """Return with what the run is made: of the suite, as its supervisor says, or of the load alone.
+        """Return the run's provenance: the suite's as its supervisor recorded it, or else only the generator's.
 
-        The machine and its clock are those of the load; what nobody says is left out.
+        The machine and clock details are always the generator's. Unknown fields are omitted.
         """
         suite = running.supervised(self.settings.var_dir) if is_own(self.url, self.settings) else None
         if suite is None or not suite.made_with:
             return provenance.of_load()
-        found = {"of": "suite", **provenance.of_machine(), **suite.made_with}
+        made_with = {"of": "suite", **provenance.of_machine(), **suite.made_with}
         with suppress(StoreUnavailable):
             choice = receptor_choice.read(store.connect(suite.store))
-            if choice and choice.shown != choice.configured:  # `receptor set`, after the start
-                found["settings"] = {**found["settings"], "RECEPTOR_MODEL": choice.shown}
-        return {**found, "versions": {**found["versions"], "broker": provenance.broker_version(suite.broker_url)}}
+            if choice and choice.shown != choice.configured:  # changed by `receptor set` since startup
+                made_with["settings"] = {**made_with["settings"], "RECEPTOR_MODEL": choice.shown}
+        return {
+            **made_with,
+            "versions": {**made_with["versions"], "broker": provenance.broker_version(suite.broker_url)},
+        }
 
     def _ask(self, path: str) -> Any:
-        """Ask the monitor beside the load. Raises one of `_NO_ANSWER`, or ValueError."""
+        """Fetch a JSON document from the monitor. Raises one of `_NO_ANSWER`, or ValueError."""
         parts = urlsplit(self.url)
         headers = {"Accept-Language": current()}
         if self.settings.monitor_token and is_own(self.url, self.settings):
             headers["Authorization"] = f"Bearer {self.settings.monitor_token}"
         url = f"{parts.scheme}://{parts.netloc}{path}"
-        return json.loads(fetch(url, timeout=_PATIENCE, headers=headers, follow=False).body)
+        return json.loads(fetch(url, timeout=_TIMEOUT, headers=headers, follow=False).body)
 
 
 def wait(suite: Running, ids: Collection[str], *, longest: float, console: Console) -> bool:
-    """Wait at most `longest` seconds until none of the ids is in flight; tell whether Ctrl-C ended the wait early.
+    """Wait up to `longest` seconds until none of the ids is in flight; return whether Ctrl-C cut the wait short.
 
-    Raises StoreUnavailable if the outbox cannot be read at the end.
+    Raises StoreUnavailable if the outbox is still unreadable at the end.
     """
     outbox = Outbox(store.connect(suite.store))
     wanted = frozenset(ids)
@@ -221,7 +225,7 @@ def _noted(event: Any) -> Event:
 
 
 def is_own(url: str, settings: Settings) -> bool:
-    """Tell whether an address is that of the suite that is up on this machine, or that its settings say."""
+    """Return whether a URL points to the locally running suite or, if none runs, to the configured address."""
     own = running.find(settings).url
     return (urlsplit(own).scheme, *_address(own)) == (urlsplit(url).scheme, *_address(url))
 

@@ -1,4 +1,4 @@
-"""Values of an experiment file that are more than a text or a number: each says what is wrong with it. Pure."""
+"""Validated pydantic types for the values of an experiment file: durations, rates, URLs and patterns."""
 
 import re
 from collections.abc import Callable
@@ -23,7 +23,7 @@ _USUAL_TIME = 3_600  # seconds; so `1.500h` is a decimal, while `1.500s` is ambi
 
 
 def _quantity(read: Callable[[object], object]) -> BeforeValidator:
-    """Return a validator that reads a quantity and says what was expected."""
+    """Return a validator that parses a quantity and reports the expected format on error."""
 
     def checked(value: object) -> object:
         try:
@@ -50,7 +50,7 @@ def _rate(value: object) -> object:
 
 
 def _as_text(value: object) -> object:
-    """Return a number as the text that an option takes."""
+    """Convert a number to the text that the corresponding option accepts."""
     return quantities.spelled(value) if isinstance(value, int | float) and not isinstance(value, bool) else value
 
 
@@ -73,7 +73,7 @@ def _expression(value: str) -> str:
 
 
 def _as(check: Callable[[str], str]) -> AfterValidator:
-    """Return what checks an address as a setting's is checked; none at all will do."""
+    """Return a validator that applies a settings address check. An empty address is allowed."""
 
     def checked(value: str) -> str:
         try:

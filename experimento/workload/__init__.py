@@ -1,1 +1,1 @@
-"""Put load on the monitor and record what became of each request."""
+"""The load generator: send requests to the system under test and record the outcome of each."""

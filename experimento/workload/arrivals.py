@@ -1,4 +1,4 @@
-"""When the requests of an open load are meant to start: at a constant pace or by a Poisson process. Pure."""
+"""Arrival schedules for the open load model: constant rate or Poisson process, with steps and ramps."""
 
 import random
 from collections.abc import Iterator, Sequence
@@ -13,7 +13,7 @@ from comun.i18n.language import _
 from comun.inputs import quantities
 from experimento.limits import FASTEST
 
-LONGEST = 86_400  # seconds of a load at one rate
+LONGEST = 86_400  # maximum seconds of a single-rate load
 LONGEST_PART = 365 * LONGEST
 
 Window = tuple[float, float]  # start and end, in seconds from the first request of a load
@@ -27,7 +27,7 @@ class Arrivals(StrEnum):
 
 
 class Part(NamedTuple):
-    """A stretch of a load whose rate goes in a straight line from one to another; both are requests a second."""
+    """A segment of a load whose rate changes linearly from `first` to `last` requests per second."""
 
     seconds: float
     first: float
@@ -39,24 +39,24 @@ class Part(NamedTuple):
 
 
 def parse_shape(text: str) -> tuple[Part, ...]:
-    """Read a shape such as `10/s..200/s 30s, 200/s 1min`. Raises ConfigurationError."""
+    """Parse a load shape such as `10/s..200/s 30s, 200/s 1min`. Raises ConfigurationError."""
     try:
         parts = quantities.listed(text, _part)
     except quantities.AmbiguousQuantity as exc:
         raise ConfigurationError(_("perfil «{shape}»: {why}", shape=text, why=exc)) from None
     except quantities.QuantityError:
-        told = _("perfil «{shape}»: se espera un ritmo y lo que dura, como «50/s 30s»", shape=text)
-        raise ConfigurationError(told) from None
+        message = _("perfil «{shape}»: se espera un ritmo y lo que dura, como «50/s 30s»", shape=text)
+        raise ConfigurationError(message) from None
     if any(max(part.first, part.last) > FASTEST or part.seconds > LONGEST_PART for part in parts):
-        told = _("perfil «{shape}»: un tramo llega a {rate}/s y a un año como máximo", shape=text, rate=FASTEST)
-        raise ConfigurationError(told)
+        message = _("perfil «{shape}»: un tramo llega a {rate}/s y a un año como máximo", shape=text, rate=FASTEST)
+        raise ConfigurationError(message)
     if not sum(part.requests for part in parts) >= 1:
         raise ConfigurationError(_("perfil «{shape}»: no llega a una petición", shape=text))
     return tuple(parts)
 
 
 def _part(text: str) -> Part:
-    """Read one step or ramp and its duration. Raises QuantityError."""
+    """Parse one step or ramp and its duration. Raises QuantityError."""
     (first, last), seconds = quantities.pair(
         " ".join(text.split()), " ", _rates, partial(quantities.duration, high=LONGEST)
     )
@@ -66,28 +66,30 @@ def _part(text: str) -> Part:
 
 
 def _rates(text: str) -> tuple[float, float]:
-    """Read a rate, or the two ends of a ramp."""
+    """Parse a single rate or the two ends of a ramp."""
     return quantities.rate_range(text) if ".." in text else (quantities.rate(text), quantities.rate(text))
 
 
 def offsets(arrivals: Arrivals, parts: Sequence[Part], rng: random.Random) -> Iterator[int]:
-    """Yield the microseconds from the start of the load to each intended request, increasing.
+    """Yield each request's scheduled start, in increasing microseconds from the start of the load.
 
-    A constant pace gives as many as the rates add up to, rounded; in a Poisson process that number is only the mean.
+    The expected number of requests is the integral of the rate. Constant arrivals yield exactly that number, rounded;
+    for Poisson arrivals it is the mean.
     """
-    # Counted in requests, one comes at 0, 1, 2, … or after exponential gaps; the rate says when that many are due.
-    whole = sum(part.requests for part in parts)
+    # Generate arrivals at unit rate (0, 1, 2, … or exponential gaps), then map them to times by inverting the
+    # cumulative rate.
+    total = sum(part.requests for part in parts)
     if arrivals is Arrivals.CONSTANT:
-        due: Iterator[float] = iter(range(round(whole)))
+        due: Iterator[float] = iter(range(round(total)))
     else:
         due = _gaps(rng)
-    before, started = 0.0, 0.0  # requests and microseconds of the parts that are over
-    left = iter(parts)
-    part = next(left)
+    before, started = 0.0, 0.0  # requests and microseconds of the finished segments
+    remaining = iter(parts)
+    part = next(remaining)
     for number in due:
-        if number >= whole:
+        if number >= total:
             return
-        while number - before >= part.requests and (following := next(left, None)) is not None:
+        while number - before >= part.requests and (following := next(remaining, None)) is not None:
             before, started, part = before + part.requests, started + part.seconds * 1e6, following
         yield round(started + _when(part, number - before))
 
@@ -100,7 +102,7 @@ def _gaps(rng: random.Random) -> Iterator[float]:
 
 
 def _when(part: Part, requests: float) -> float:
-    """Return after how many microseconds of a part so many of its requests are due: the root of a quadratic."""
+    """Return the microseconds into a segment at which `requests` arrivals are due, by solving a quadratic."""
     slope = (part.last - part.first) / part.seconds
     root = sqrt(max(0.0, part.first**2 + 2 * slope * requests))
     return 2 * requests * 1e6 / (part.first + root) if requests else 0.0

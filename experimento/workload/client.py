@@ -1,4 +1,4 @@
-"""One request to a system, and how what came back (or did not) becomes a record."""
+"""Send one request and turn its response or error into a `Record`."""
 
 import asyncio
 import uuid
@@ -17,34 +17,34 @@ from experimento.system.reading import System
 from experimento.workload.stalls import Stalls
 from experimento.workload.transports.http import HttpLines
 
-LATE = 50_000  # microseconds after its intended time from which a start counts as late
-_ERRORS = (HttpError, OSError, ValueError)  # ValueError: an answer that cannot be decoded
+LATE = 50_000  # a request is late if it starts more than this many microseconds after schedule
+_ERRORS = (HttpError, OSError, ValueError)  # ValueError: an undecodable response
 
 
 class Line(Protocol):
-    """One request at a time to a system."""
+    """A connection to the system that carries one request at a time."""
 
     @property
     def reached(self) -> bool:
-        """Whether the latest request got as far as the system, so that it may know of it."""
+        """Whether the latest request may have reached the system."""
 
     async def ask(self, request_id: str) -> Answer:
-        """Make one request; `request_id` is the one that it carries, if it carries any."""
+        """Send one request. `request_id` is the client-generated id, or empty if the system assigns it."""
 
     async def close(self) -> None:
-        """Let go of what it holds."""
+        """Release the connection's resources."""
 
 
 class Client:
-    """Makes requests through a bounded set of lines, so that no more of them than that are ever under way.
+    """Send requests through a fixed pool of connections, which bounds the number in flight.
 
-    Use it as an asynchronous context manager, in the loop that makes the requests.
+    Use it as an async context manager, in the event loop that sends the requests.
     """
 
     def __init__(self, system: System, *, timeout: float, lines: "asyncio.Queue[Line]", count: int) -> None:
-        """`timeout` is seconds for the whole request; `count` lines go into `lines`.
+        """Prepare a pool `lines` of `count` connections. `timeout` is in seconds and covers the whole request.
 
-        Raises ConfigurationError for an address that is none.
+        Raises ConfigurationError for an invalid address.
         """
         self._make_line = line_maker(system)
         self._asked = system.tables.request
@@ -71,36 +71,38 @@ class Client:
             await line.close()
 
     async def attempt(self, intended: int, now: Callable[[], int], is_stopped: Callable[[], bool]) -> Record | None:
-        """Make one request that was meant to start at `intended`; never raises for what the system does.
+        """Send the request scheduled for `intended` (microseconds). Failures are recorded, never raised.
 
-        None if the load was stopped while it waited for a line: it is then not made.
+        Return None without sending if the load was stopped while waiting for a free connection.
         """
         line = await self._free.get()
-        made = uuid.uuid4().hex if self._makes_id else ""  # of 32 digits, as a `traceparent` has it
+        generated_id = uuid.uuid4().hex if self._makes_id else ""  # 32 hex digits, like a `traceparent` trace id
         try:
             if is_stopped():
                 return None
             sent, stalled = now(), self._stalls.total()
             try:
                 async with asyncio.timeout(self._timeout):
-                    answer = self.latest = await line.ask(made)
+                    answer = self.latest = await line.ask(generated_id)
             except _ERRORS as exc:
                 stalled = self._stalls.total() - stalled
                 error = _as_stall(exc, stalled, self._timeout)
                 outcome, reason = read_error(error, self._timeout, reached=line.reached)
-                record = Record(made or None, intended, sent if line.reached else None, now(), outcome, None, reason)
+                record = Record(
+                    generated_id or None, intended, sent if line.reached else None, now(), outcome, None, reason
+                )
                 return record._replace(client_limit=_is_client_limit(error))
         finally:
             self._free.put_nowait(line)
         done = now()
         lag = sent - intended + round((self._stalls.total() - stalled) * 1e6)
-        outcome, request_id, why = read_answer(answer, self._asked, made)
+        outcome, request_id, why = read_answer(answer, self._asked, generated_id)
         limited, lag = outcome is Outcome.UNKNOWN, lag if lag > LATE else 0
         return Record(request_id, intended, sent, done, outcome, answer.code, why, client_limit=limited, lag=lag)
 
 
 def ask_once(system: System, timeout: float = 10.0) -> tuple[Record, bytes]:
-    """Make one request; return how it ended and what was answered. Raises ConfigurationError for a bad address."""
+    """Send one request; return its record and the response body. Raises ConfigurationError for a bad address."""
 
     async def ask() -> tuple[Record | None, bytes]:
         async with Client(system, timeout=timeout, lines=in_turn(), count=1) as client:
@@ -111,16 +113,20 @@ def ask_once(system: System, timeout: float = 10.0) -> tuple[Record, bytes]:
 
 
 def line_maker(system: System) -> Callable[[], Line]:
-    """Return what makes lines to a system, as its file says it is asked. Raises ConfigurationError."""
+    """Return a connection factory for the transport in the system's `[put]` table. Raises ConfigurationError."""
     if system.tables.put.url:
         return HttpLines(system.tables.put, system.tables.request.status)
-    from experimento.workload.transports.command_and_task import CommandLines, TaskLines  # noqa: PLC0415 Celery takes a tenth of a second
+    # Celery is slow to import
+    from experimento.workload.transports.command_and_task import CommandLines, TaskLines  # noqa: PLC0415
 
     return CommandLines(system) if system.tables.put.command else TaskLines(system)
 
 
 def read_error(exc: Exception, timeout: float, *, reached: bool) -> tuple[Outcome, str]:
-    """Judge a request without a complete answer, which may have `reached` the service: its outcome, and why."""
+    """Return the outcome and reason of a request that got no complete response.
+
+    `reached` is whether the request may have reached the service.
+    """
     if isinstance(exc, TimeoutError):
         if reached:
             return Outcome.UNKNOWN, _("sin respuesta en {time}", time=duration(timeout * 1e6))
@@ -128,12 +134,12 @@ def read_error(exc: Exception, timeout: float, *, reached: bool) -> tuple[Outcom
     why = describe(exc)
     if _is_client_limit(exc):
         return Outcome.UNKNOWN if reached else Outcome.FAILED, client_limit(why)
-    said = _("conexión cortada: {why}", why=why) if reached else _("no se pudo conectar: {why}", why=why)
-    return Outcome.FAILED, clean(said, REASON_KEPT)
+    message = _("conexión cortada: {why}", why=why) if reached else _("no se pudo conectar: {why}", why=why)
+    return Outcome.FAILED, clean(message, REASON_KEPT)
 
 
 def _as_stall(exc: Exception, stalled: float, timeout: float) -> Exception:
-    """Blame a timeout on the generator if its event loop stood still for most of it."""
+    """Attribute a timeout to the generator if its event loop was stalled for most of the wait."""
     if isinstance(exc, TimeoutError) and stalled > timeout / 2:
         return ClientLimit(_("el generador estuvo parado la mayor parte de la espera"))
     return exc
@@ -144,10 +150,10 @@ def _is_client_limit(exc: Exception) -> bool:
 
 
 def in_turn() -> "asyncio.Queue[Line]":
-    """Return a pool that uses all its lines evenly, as so many users with one each would."""
+    """Return a FIFO pool, which uses all connections evenly, like users with one connection each."""
     return asyncio.Queue()
 
 
 def warmest_first() -> "asyncio.Queue[Line]":
-    """Return a pool that opens only as many connections as are needed at a time."""
+    """Return a LIFO pool, which opens only as many connections as are needed concurrently."""
     return asyncio.LifoQueue()

@@ -1,4 +1,4 @@
-"""The attack: put the load on, show how it goes, and keep every record in the run's folder as it comes in."""
+"""Run a load, show its progress and append each record to the run folder as it arrives."""
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
@@ -19,21 +19,23 @@ from experimento.stats.sequential import InOrder
 from experimento.workload.live import Live
 from experimento.workload.load import LATE, Closed, Fared, Generator, Open
 
-Show = Callable[[list[Record], Bar], None]  # is told of new records as they come in
-_KNOCKS = 5  # requests, or one of each user, after which a door that opened for none of them is taken to be shut
-_UNDER_WAY = 100  # requests of an open load that may be before the first is answered, for all that is known
+Show = Callable[[list[Record], Bar], None]  # callback for each batch of new records
+_MIN_DENIALS = 5  # minimum requests before a load is stopped because access is denied
+_OPEN_CONCURRENCY = 100  # assumed concurrency of an open load, for that decision
 STOPPING = _("terminan las que están en curso (un segundo Ctrl-C lo corta de inmediato)")
 
 
 @dataclass(frozen=True, slots=True)
 class Attack:
-    records: list[Record]  # in the order in which they ended
+    """The records of a finished load and the reason it ended."""
+
+    records: list[Record]  # in order of completion
     fared: Fared
     started: int  # microseconds
     ended: int
     interrupted: bool
     decided: bool  # a sequential test ended it
-    shut: bool = False  # it was ended as nobody seemed to be let in
+    shut: bool = False  # stopped because every response denied access
 
 
 def attack(
@@ -46,13 +48,14 @@ def attack(
     maintenance: Sequence[tuple[float, float]] = (),
     show: Show | None = None,
 ) -> Attack:
-    """Run the generator to its end, to the first Ctrl-C, to the decision of `test`, or until nobody is let in.
+    """Run the generator until it finishes, Ctrl-C is pressed, `test` decides, or access is denied.
 
-    What is refused answers soonest: a door is shut if it opened for none of as many requests as there are `users`.
+    Denials (401 or 403) tend to arrive before other responses, so access counts as denied only after at least as many
+    requests as there are concurrent users.
     """
-    clock, made, decided, shut = Clock(), list[Record](), False, False
+    clock, completed, decided, shut = Clock(), list[Record](), False, False
     codes = set[int]()
-    users = model.threads if isinstance(model, Closed) else _UNDER_WAY
+    users = model.threads if isinstance(model, Closed) else _OPEN_CONCURRENCY
     started = clock.now()
     live = Live(started)
     with (
@@ -62,14 +65,14 @@ def attack(
     ):
 
         def counts(record: Record) -> bool:
-            at = record.intended - generator.first  # the same requests as when the run is judged, to the last one
+            at = record.intended - generator.first  # must select exactly the requests that the verdict counts
             return not any(round(start * 1e6) <= at < round(end * 1e6) for start, end in maintenance)
 
         def collect(new: list[Record]) -> None:
             nonlocal decided, shut
             records.write(file, new)
             file.flush()
-            made.extend(new)
+            completed.extend(new)
             live.add(new, clock.now())
             if show is not None:
                 show(new, bar)
@@ -77,20 +80,20 @@ def attack(
                 ended = ((record.intended, record.outcome is Outcome.ACCEPTED) for record in new if counts(record))
                 decided = test.update(ended, generator.ended_before()) is not None
             codes.update(record.code for record in new if record.code is not None)
-            shut = len(made) >= max(_KNOCKS, users) and are_refusals(codes)
+            shut = len(completed) >= max(_MIN_DENIALS, users) and are_refusals(codes)
             if interrupt.asked or decided or shut:
                 generator.stop()
             bar.update(live.made, STOPPING if interrupt.asked else live.text())
 
         fared = generator.run(collect)
-    return Attack(made, fared, started, clock.now(), interrupt.asked, decided, shut)
+    return Attack(completed, fared, started, clock.now(), interrupt.asked, decided, shut)
 
 
 def warnings(fared: Fared, model: Closed | Open) -> list[str]:
-    """Say in sentences what a reader of the verdict has to know about how the load was put on."""
-    found = []
+    """Return warnings about how the load was generated that affect the reading of the verdict."""
+    messages = []
     if isinstance(model, Closed) and model.lockstep:
-        found.append(
+        messages.append(
             ngettext(
                 "--lockstep: los hilos piden a la vez, así que la muestra vale lo que {n} ráfaga y no lo que {all} "
                 "peticiones repartidas; lo que falla antes o después de ella no se ve",
@@ -102,14 +105,14 @@ def warnings(fared: Fared, model: Closed | Open) -> list[str]:
             )
         )
     if fared.busy:
-        found.append(
+        messages.append(
             _(
                 "el generador usó el {share} de un núcleo: pudo ser él, y no el servicio, el límite",
                 share=percent(fared.cpu, 0),
             )
         )
     if fared.tardy:
-        found.append(
+        messages.append(
             ngettext(
                 "{n} petición salió más de {late} tarde ({worst}): el generador no llevó el ritmo pedido",
                 "{n} peticiones salieron más de {late} tarde (hasta {worst}): el generador no llevó el ritmo pedido",
@@ -120,7 +123,7 @@ def warnings(fared: Fared, model: Closed | Open) -> list[str]:
             )
         )
     if fared.unjudged:
-        found.append(
+        messages.append(
             ngettext(
                 "{n} petición no dice nada del servicio ({why}): no cuenta como servida ni puede refutar un requisito",
                 "{n} peticiones no dicen nada del servicio ({why}): no cuentan como servidas ni pueden refutar un "
@@ -131,13 +134,15 @@ def warnings(fared: Fared, model: Closed | Open) -> list[str]:
             )
         )
     if fared.proxy:
-        found.append(
+        messages.append(
             _("las peticiones pasaron por el proxy {proxy}, que también se mide (NO_PROXY lo evita)", proxy=fared.proxy)
         )
     if fared.stepped:
-        found.append(_("el reloj de esta máquina se cambió durante la carga: los tiempos de los saltos no se juzgan"))
+        messages.append(
+            _("el reloj de esta máquina se cambió durante la carga: los tiempos de los saltos no se juzgan")
+        )
     if fared.unsent:
-        found.append(
+        messages.append(
             ngettext(
                 "{n} petición esperaba aún una conexión cuando se detuvo la carga y no se hizo: era la que más "
                 "tardaba, y falta en las cifras",
@@ -147,4 +152,4 @@ def warnings(fared: Fared, model: Closed | Open) -> list[str]:
                 n=count(fared.unsent),
             )
         )
-    return found
+    return messages

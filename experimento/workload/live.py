@@ -1,4 +1,4 @@
-"""The figures of a load while it runs: how many are done, how many were accepted, how fast, how slow. Pure."""
+"""Live statistics of a running load: request count, accepted share, rate and p99 latency."""
 
 from collections import deque
 from collections.abc import Iterable
@@ -15,11 +15,11 @@ _WINDOW = 3_000_000  # microseconds that the live rate is taken over
 
 class Live:
     def __init__(self, started: int) -> None:
-        """Start with nothing made at `started` (microseconds)."""
+        """Start counting at `started` (microseconds)."""
         self.made = 0
         self.accepted = 0
         self._latencies: deque[int] = deque(maxlen=_RECENT)
-        self._seen = deque([(started, 0)])  # (time, made by then), the last _WINDOW
+        self._seen = deque([(started, 0)])  # (time, cumulative requests) over the last _WINDOW
 
     def add(self, records: Iterable[Record], now: int) -> None:
         """Count the records that came in up to `now` (microseconds)."""
@@ -34,7 +34,7 @@ class Live:
 
     @property
     def availability(self) -> float | None:
-        """The share accepted so far, None before the first."""
+        """The share of requests accepted so far, or None before the first."""
         return self.accepted / self.made if self.made else None
 
     @property
@@ -44,7 +44,7 @@ class Live:
 
     @property
     def p99(self) -> int | None:
-        """The latency in microseconds that 99 % of the recent requests did not exceed, None before the first."""
+        """The p99 latency of recent requests in microseconds, or None before the first."""
         return percentile(sorted(self._latencies), 990) if self._latencies else None
 
     def text(self) -> str:

@@ -1,4 +1,4 @@
-"""The load generator: a closed model (so many users, one request at a time each) and an open one (arrivals)."""
+"""The load generator and its two models: closed (a fixed number of users) and open (scheduled arrivals)."""
 
 import asyncio
 import random
@@ -23,37 +23,37 @@ from experimento.workload.arrivals import Arrivals, Part, offsets, parse_shape
 from experimento.workload.client import Client, in_turn, warmest_first
 from experimento.workload.replay import read_times
 
-TICK = 0.1  # seconds between two looks at what has come in
-BREAKING_OFF = 2.0  # seconds that what is under way has to end when nobody waits for it any more
+TICK = 0.1  # seconds between polls for completed requests
+BREAKING_OFF = 2.0  # seconds to wait for the event loop to stop after an abort
 LATE = client.LATE
-JITTER = 0.5  # a pause is this share shorter or longer at most: a span of one whole pause, so no phase is left out
+JITTER = 0.5  # pauses vary by ±50 %: the spread is one whole pause, so requests cover every phase
 _BUSY = 0.85  # share of one core from which the event loop, not the service, sets the pace
 _LATE_SHARE = 0.01
-_SET = 500_000  # microseconds between a stopwatch and the wall clock from which on that was set
-_DISPATCHER = -1  # stands among the arrivals that are under way for the next one
+_CLOCK_STEP = 500_000  # drift in microseconds from the monotonic clock that indicates a wall-clock step
+_DISPATCHER = -1  # key in `_pending` for the next request to be scheduled
 _OPEN_CONNECTIONS = 2_000  # more requests at once than this only slow each other down
 
 
 @dataclass(frozen=True, slots=True)
 class Closed:
-    """So many users; each waits for its answer, pauses, and asks again.
+    """Closed load model: each user sends a request, waits for the response, pauses and repeats.
 
-    They start together and then drift apart: each pause is drawn anew, `pause` on average. In lock-step it never
-    varies, and the users ask in volleys.
+    Users start together and drift apart, because each pause is random with mean `pause`. With `lockstep` the pause is
+    constant and the requests arrive in bursts.
     """
 
     threads: int
-    requests: int  # of each user
+    requests: int  # per user
     pause: float  # seconds
     lockstep: bool = False
-    seed: int = 0  # of the pauses
+    seed: int = 0  # for the pauses
 
     @property
     def planned(self) -> int:
         return self.threads * self.requests
 
     def pauses(self, user: int) -> Iterator[int]:
-        """Yield the microseconds of one user's pauses, always the same ones."""
+        """Yield one user's pauses in microseconds. The sequence depends only on the model and the user."""
         rng = random.Random(f"{self.seed}:{user}")
         while True:
             share = 1.0 if self.lockstep else rng.uniform(1 - JITTER, 1 + JITTER)
@@ -62,14 +62,14 @@ class Closed:
 
 @dataclass(frozen=True, slots=True)
 class Open:
-    """Requests that arrive whether or not the earlier ones were answered."""
+    """Open load model: requests start on schedule, whether or not earlier ones have been answered."""
 
-    rate: float  # requests a second, on average
+    rate: float  # mean requests per second
     duration: float  # seconds
     arrivals: Arrivals = Arrivals.CONSTANT
-    seed: int = 0  # of the Poisson process
-    shape: str = ""  # of the rate, if it is not always the same
-    replay: str = ""  # a file or a run's folder whose times are taken instead
+    seed: int = 0  # for the Poisson process
+    shape: str = ""  # steps and ramps of the rate; empty for a constant rate
+    replay: str = ""  # a file or run folder whose arrival times are replayed
 
     @property
     def planned(self) -> int:
@@ -77,11 +77,11 @@ class Open:
 
     @property
     def is_uneven(self) -> bool:
-        """Tell whether `rate` is only the mean of one that changes."""
+        """Whether the rate varies, so that `rate` is only its mean."""
         return bool(self.shape or self.replay)
 
     def offsets(self) -> Iterator[int]:
-        """Yield the microseconds from the start to each request, always the same ones."""
+        """Yield each request's start in microseconds from the start of the load. The sequence is reproducible."""
         if self.replay:
             return iter(recorded(Path(self.replay)))
         parts = parse_shape(self.shape) if self.shape else (Part(self.duration, self.rate, self.rate),)
@@ -89,7 +89,7 @@ class Open:
 
 
 def opened(*, rate: float | None, duration: float, shape: str, replay: str, arrivals: Arrivals, seed: int) -> Open:
-    """Return the open load of one of a rate, a shape and a recorded one. Raises ConfigurationError or UnreadableRun."""
+    """Build an open load from a replay, else a shape, else a rate. Raises ConfigurationError or UnreadableRun."""
     if replay:
         times = recorded(Path(replay))
         duration = max(times[-1] / 1e6, 0.001)
@@ -105,9 +105,9 @@ def opened(*, rate: float | None, duration: float, shape: str, replay: str, arri
 
 @cache
 def recorded(path: Path) -> tuple[int, ...]:
-    """Return the times of a recorded load: of a run's requests, or of a file with a number of seconds a line.
+    """Return the arrival times of a run folder, or of a file with one time in seconds per line.
 
-    In microseconds from the first one, in order. Raises UnreadableRun or ConfigurationError.
+    Times are sorted, in microseconds from the first. Raises UnreadableRun or ConfigurationError.
     """
     times = [record.intended for record in records.read(path)] if path.is_dir() else read_times(path)
     if not times:
@@ -118,20 +118,20 @@ def recorded(path: Path) -> tuple[int, ...]:
 
 @dataclass(frozen=True, slots=True)
 class Fared:
-    """How the generator itself fared: whether the load that was asked for was the load that was put on."""
+    """The generator's own health during a run, which shows whether it delivered the requested load."""
 
     seconds: float
     cpu: float  # share of one core
-    late: int  # starts more than LATE after their time
-    worst: int  # microseconds of the latest start
-    connections: int  # the most it could have open at once
-    busy: bool  # the event loop may have set the pace
-    tardy: bool  # more starts were late than can be neglected
-    stepped: bool = False  # the wall clock was set meanwhile: what others say of the time cannot be held against ours
-    unsent: int = 0  # were due, still waited for a connection when the load was stopped, and were not made
-    unjudged: int = 0  # were ended by a limit of the client
-    unjudged_reason: str = ""  # the most frequent one
-    proxy: str = ""  # that the requests went through
+    late: int  # requests that started more than LATE behind schedule
+    worst: int  # longest start delay, in microseconds
+    connections: int  # size of the connection pool
+    busy: bool  # the event loop may have been the bottleneck
+    tardy: bool  # more than _LATE_SHARE of the requests started late
+    stepped: bool = False  # the wall clock was stepped, so other processes' timestamps are not comparable
+    unsent: int = 0  # requests still waiting for a connection when the load was stopped
+    unjudged: int = 0  # requests ended by a client-side limit
+    unjudged_reason: str = ""  # the most frequent such limit
+    proxy: str = ""  # the proxy that the requests went through
 
     @property
     def limited(self) -> bool:
@@ -139,7 +139,7 @@ class Fared:
 
 
 class Watch:
-    """Tells microseconds since the epoch by a stopwatch: a wall clock that is set moves no request."""
+    """Epoch microseconds derived from the monotonic clock, so that a wall-clock step does not shift the schedule."""
 
     def __init__(self) -> None:
         self._from = Clock().now() - time.monotonic_ns() // 1000
@@ -148,25 +148,25 @@ class Watch:
         return self._from + time.monotonic_ns() // 1000
 
     def is_off(self) -> bool:
-        """Tell whether the wall clock was set since."""
-        return abs(time.time_ns() // 1000 - self.now()) > _SET
+        """Return whether the wall clock has been stepped since this object was created."""
+        return abs(time.time_ns() // 1000 - self.now()) > _CLOCK_STEP
 
 
 class Generator:
-    """Runs one load in an event loop of its own; the caller's thread collects what is recorded."""
+    """Run one load on an event loop in a background thread while the calling thread collects the records."""
 
     def __init__(self, system: System, model: Closed | Open, *, timeout: float) -> None:
-        """Prepare the load; nothing starts. `timeout` is seconds. Raises ConfigurationError for a bad address."""
+        """Prepare the load. `timeout` is in seconds. Raises ConfigurationError for a bad address."""
         self._clock = Watch()
         self._model = model
         self._stop = threading.Event()
         self._loop: asyncio.AbstractEventLoop | None = None
         self._main: asyncio.Task[None] | None = None
         self._pausing: set[asyncio.Event] = set()
-        self._done: deque[Record] = deque()  # appending and taking are atomic: no count is ever lost
-        self._pending: dict[int, int] = {}  # intended times of what is scheduled or under way; written by the loop
+        self._done: deque[Record] = deque()  # append and popleft are thread-safe
+        self._pending: dict[int, int] = {}  # start times of scheduled and in-flight requests; written by the loop
         self._ended_before = 0
-        self.first = 0  # the intended time of the first request (microseconds), known as soon as it has ended
+        self.first = 0  # scheduled start of the first request (microseconds); set before it completes
         self._unsent = 0
         self._defect: BaseException | None = None
         wanted = model.threads if isinstance(model, Closed) else _OPEN_CONNECTIONS
@@ -175,20 +175,20 @@ class Generator:
         self._client = Client(system, timeout=timeout, lines=lines, count=self._connections)
 
     def run(self, collect: Callable[[list[Record]], None]) -> Fared:
-        """Put the load on until it ends or `stop` is called, handing over new records every TICK seconds.
+        """Run the load until it ends or `stop` is called, passing new records to `collect` every TICK seconds.
 
-        What is under way is waited for, at most the timeout.
+        In-flight requests are awaited for at most the timeout.
         """
         started, cpu_before = time.monotonic(), time.process_time()
         tally = Tally()
-        self._pending[_DISPATCHER] = self._clock.now()  # until the first is scheduled: nothing is intended earlier
+        self._pending[_DISPATCHER] = self._clock.now()  # lower bound until the first request is scheduled
         thread = threading.Thread(target=self._work, daemon=True)
         thread.start()
         try:
-            while self._take(thread, tally, collect):
+            while self._drain(thread, tally, collect):
                 time.sleep(TICK)
         except BaseException:
-            self._break_off(thread)
+            self._abort(thread)
             raise
         finally:
             self.stop()
@@ -199,10 +199,11 @@ class Generator:
         fared = tally.result(seconds, cpu, self._connections, unsent=self._unsent, stepped=self._clock.is_off())
         return replace(fared, proxy=self._client.proxy)
 
-    def _take(self, thread: threading.Thread, tally: "Tally", collect: Callable[[list[Record]], None]) -> bool:
-        """Hand over what has come in; tell whether more may come."""
+    def _drain(self, thread: threading.Thread, tally: "Tally", collect: Callable[[list[Record]], None]) -> bool:
+        """Pass the completed records to `collect`; return whether more may follow."""
         running = thread.is_alive()
-        # Looked at before the records are taken: what ends in between is handed over, and judged with the next ones.
+        # Compute the watermark before draining the queue. A request that completes in between is collected now and
+        # judged with the next batch.
         self._ended_before = min((self._clock.now(), *self._pending.copy().values()))
         records = [self._done.popleft() for _ in range(len(self._done))]
         tally.add(records)
@@ -210,18 +211,18 @@ class Generator:
         return running
 
     def ended_before(self) -> int:
-        """Return the time before which every intended request has ended and was handed over (microseconds)."""
+        """Return a watermark in microseconds: every request scheduled before it has been collected."""
         return self._ended_before
 
     def stop(self) -> None:
-        """Let no further request start; may be called from any thread, and again."""
+        """Stop starting new requests. Thread-safe and idempotent."""
         self._stop.set()
         with suppress(RuntimeError):  # the loop has ended already
             if self._loop is not None:
                 self._loop.call_soon_threadsafe(self._wake)
 
-    def _break_off(self, thread: threading.Thread) -> None:
-        """Wait for nothing that is under way; the programs that were run for requests end."""
+    def _abort(self, thread: threading.Thread) -> None:
+        """Cancel the in-flight requests, which also kills any commands started for them."""
         with suppress(RuntimeError):  # the loop has ended already
             if self._loop is not None and self._main is not None:
                 self._loop.call_soon_threadsafe(self._main.cancel)
@@ -233,11 +234,11 @@ class Generator:
 
     def _work(self) -> None:
         try:
-            asyncio.run(self._put_on())
-        except BaseException as exc:  # noqa: BLE001 - handed to the caller of run(), which raises it
+            asyncio.run(self._generate())
+        except BaseException as exc:  # noqa: BLE001 re-raised by run()
             self._defect = exc
 
-    async def _put_on(self) -> None:
+    async def _generate(self) -> None:
         self._loop, self._main = asyncio.get_running_loop(), asyncio.current_task()
         async with self._client:
             try:
@@ -246,18 +247,18 @@ class Generator:
                         await self._dispatch(self._model, tasks)
                     else:
                         for user in range(self._model.threads):
-                            tasks.create_task(self._use(self._model, user))
-                        await asyncio.sleep(0)  # each has said now when it begins
+                            tasks.create_task(self._simulate_user(self._model, user))
+                        await asyncio.sleep(0)  # lets every user register its start in `_pending`
                         del self._pending[_DISPATCHER]
             except BaseExceptionGroup as group:
                 raise group.exceptions[0] from None
 
-    async def _use(self, model: Closed, user: int) -> None:
-        """Be one user. Being late to start after the pause counts as late: it is the generator's doing."""
+    async def _simulate_user(self, model: Closed, user: int) -> None:
+        """Simulate one user. A delay after the pause is the generator's fault and counts as lateness."""
         intended = self._clock.now()
         pauses = model.pauses(user)
         for number in range(model.requests):
-            self._pending[user] = intended  # before the last one is handed over: nothing later overtakes it
+            self._pending[user] = intended  # set before the previous record is collected, to hold the watermark
             if number and await self._is_stopped_before(intended):
                 return
             await self._attempt(intended, user)
@@ -272,7 +273,7 @@ class Generator:
             if await self._is_stopped_before(first + offset):
                 return
             tasks.create_task(self._serve(number, first + offset))
-            await asyncio.sleep(0)  # one that is behind must let the requests go on
+            await asyncio.sleep(0)  # yield to the requests even when behind schedule
         del self._pending[_DISPATCHER]
 
     async def _serve(self, number: int, intended: int) -> None:
@@ -281,7 +282,7 @@ class Generator:
         del self._pending[number]
 
     async def _is_stopped_before(self, moment: int) -> bool:
-        """Wait until that moment; tell whether the load was stopped."""
+        """Sleep until `moment` or until the load is stopped; return whether it was stopped."""
         delay = (moment - self._clock.now()) / 1e6
         if delay > 0 and not self._stop.is_set():
             awake = asyncio.Event()
@@ -301,6 +302,8 @@ class Generator:
 
 
 class Tally:
+    """Counts of late and client-limited requests."""
+
     def __init__(self) -> None:
         self._total = self._late = self._worst = 0
         self._unjudged = Counter[str]()
@@ -314,7 +317,7 @@ class Tally:
                 self._unjudged[record.reason or ""] += 1
 
     def result(self, seconds: float, cpu: float, connections: int, *, unsent: int = 0, stepped: bool = False) -> Fared:
-        """Judge the generator by what it counted and by its share of one core."""
+        """Return the generator's health from these counts and its CPU use (share of one core)."""
         tardy = self._late > _LATE_SHARE * self._total
         return Fared(
             seconds,

@@ -1,4 +1,4 @@
-"""Whether a system can be asked at all."""
+"""Check that a system accepts connections before sending load to it."""
 
 import socket
 import ssl
@@ -13,15 +13,15 @@ from experimento.system.reading import System
 
 
 class Unreachable(SuiteError):
-    """Raised when nobody listens at the address that is to be put under load."""
+    """Raised when the system under test cannot be connected to."""
 
 
 def check_reachable(system: System, timeout: float) -> None:
-    """Open a connection and close it: no request is made. Raises Unreachable or ConfigurationError."""
+    """Open and close a connection without sending a request. Raises Unreachable or ConfigurationError."""
     if system.tables.put.task:
         _check_broker(system, timeout)
     if not system.tables.put.url:
-        return  # the first request of a command will tell
+        return  # a command can only be tested by running it
     url = parse_url(system.tables.put.url)
     route = Route(url)
     first_hop = route.proxy or url
@@ -37,15 +37,15 @@ def check_reachable(system: System, timeout: float) -> None:
         if route.proxy is not None:
             why = _("no se llega al proxy: {why}", why=why)
         if system.is_suite and route.proxy is None and not isinstance(exc, ssl.SSLError):
-            told = _(
+            message = _(
                 "No se puede conectar con {url}: {why}. "
                 "¿Está en marcha el monitor? Se arranca con: python -m experimento up",
                 url=system.shown_url,
                 why=why,
             )
         else:
-            told = _("No se puede conectar con {url}: {why}.", url=system.shown_url, why=why)
-        raise Unreachable(told) from exc
+            message = _("No se puede conectar con {url}: {why}.", url=system.shown_url, why=why)
+        raise Unreachable(message) from exc
 
 
 def _check_broker(system: System, timeout: float) -> None:
@@ -59,7 +59,7 @@ def _check_broker(system: System, timeout: float) -> None:
 
 
 def _check_certificate(connection: socket.socket, context: ssl.SSLContext, host: str) -> None:
-    """Raise the error of an untrusted certificate, which would fail every request whatever the service does."""
+    """Raise if the certificate is untrusted, which would fail every request regardless of the service."""
     try:
         context.wrap_socket(connection, server_hostname=host.rstrip(".")).close()
     except ssl.SSLCertVerificationError:

@@ -1,4 +1,4 @@
-"""One run from start to end: attack, gather the evidence, judge, report."""
+"""Orchestrate a run: generate the load, gather evidence, judge it and write the report."""
 
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass
@@ -43,36 +43,38 @@ SHUT = _("la carga se detuvo antes de tiempo porque al principio todas las respu
 
 @dataclass(frozen=True, slots=True)
 class Order:
-    """What is to be run and how it is to be judged."""
+    """The specification of a run: its system, load model and requirements."""
 
     system: System
     model: Closed | Open
     timeout: float  # seconds
-    settle: float | None = None  # seconds to wait at most until no check of the run is in flight; None: see `patience`
-    requirements: tuple[Requirement, ...] = ()  # none: the usual ones, as far as they can be judged
-    outage: Outage | None = None  # the longest that the verdict has to hold against
-    until_decided: float | None = None  # the service share to decide on; None: make every request
-    maintenance: tuple[Window, ...] = ()  # whose requests do not count
-    clock_step: float | None = None  # seconds by which a fault sets the system's clock during the run
+    settle: float | None = None  # maximum seconds to wait for in-flight requests; None: `patience()`
+    requirements: tuple[Requirement, ...] = ()  # empty: the default ones that can be judged
+    outage: Outage | None = None  # the longest outage that the verdict must allow for
+    until_decided: float | None = None  # target for the sequential test; None: send every request
+    maintenance: tuple[Window, ...] = ()  # requests in these windows are excluded
+    clock_step: float | None = None  # seconds by which a fault steps the system's clock during the run
 
 
 @dataclass(frozen=True, slots=True)
 class Done:
+    """A finished run."""
+
     folder: Path
     attack: Attack
     summary: dict[str, Any]
 
     @property
     def exit(self) -> Exit:
-        """The exit code: an interrupted run says so, whatever the part that was made shows."""
+        """The exit code: INTERRUPTED for an interrupted run, regardless of its partial verdict."""
         return Exit.INTERRUPTED if self.summary["run"]["interrupted"] else Exit(self.summary["exit"])
 
 
 class Run:
-    """One order, ready to be carried out."""
+    """A run that is ready to execute."""
 
     def __init__(self, order: Order, settings: Settings, console: Console) -> None:
-        """Prepare; no check is made. Raises ConfigurationError for a bad address, Unreachable if nobody is there."""
+        """Check the connection without sending requests. Raises ConfigurationError or Unreachable."""
         self._order = order
         self._settings = settings
         self._console = console
@@ -80,12 +82,13 @@ class Run:
         check_reachable(order.system, order.timeout)
 
     def carry_out(self, folder: Path, show: Show | None = None) -> Done:
-        """Attack, reconcile and judge; the folder holds everything afterwards, whatever happens on the way."""
+        """Generate the load, reconcile and judge. Results go to `folder` as they appear, so they survive a crash."""
         order = self._order
         evidence = evidence_of(order.system, self._settings)
-        # Who is killed, or pressed twice, leaves this one: what it was for, and that the last requests are missing.
-        left = {**_asked(order), **evidence.told(), "interrupted": True, "abandoned": True}
-        records.write_document(folder / records.PLAN, left)
+        # This provisional plan remains if the process is killed or Ctrl-C is pressed twice. It describes the run and
+        # marks its last requests as missing.
+        provisional = {**_initial_plan(order), **evidence.told(), "interrupted": True, "abandoned": True}
+        records.write_document(folder / records.PLAN, provisional)
         test = None if order.until_decided is None else in_order(order.until_decided, _load(order))
         done = attack(
             self._generator, order.model, folder, self._console, test=test, maintenance=order.maintenance, show=show
@@ -97,7 +100,7 @@ class Run:
 
 
 def patience(settings: Settings) -> float:
-    """Return for how many seconds answers are waited for unless somebody says: until each has missed its deadline."""
+    """Return the default seconds to wait for in-flight requests: at least 60, and at least the check deadline."""
     return max(60.0, settings.check_deadline)
 
 
@@ -110,36 +113,40 @@ def conclude(
     longest: float,
     requirements: Sequence[Requirement] = (),
 ) -> dict[str, Any]:
-    """Join the records in the folder with what others know of them, judge them, and write all of it down.
+    """Reconcile the folder's records with the system's evidence, write the results and return the summary.
 
-    Waits at most `longest` seconds for the run's requests to end. Any generator's records will do. Raises AccessDenied.
+    Waits at most `longest` seconds for in-flight requests. The records may come from any load generator. Raises
+    AccessDenied.
     """
     plan |= evidence.told()
     # If the process dies while it gathers the evidence, `report` must not judge the client's view alone.
     records.write_document(folder / records.PLAN, {**plan, "evidence": True})
-    made = records.read(folder)
-    plan["recorded"] = len(made)
-    records.check_allowed(made)
-    accepted = [record.id for record in made if record.outcome is Outcome.ACCEPTED]
-    ids = [each for each in accepted if each]
+    run_records = records.read(folder)
+    plan["recorded"] = len(run_records)
+    records.check_allowed(run_records)
+    accepted = [record.id for record in run_records if record.outcome is Outcome.ACCEPTED]
+    ids = [request_id for request_id in accepted if request_id]
     try:
-        told = _("sin un id donde lo dice [request.id]: {n} de {all} respuestas aceptadas",
+        missing_ids = _("sin un id donde lo dice [request.id]: {n} de {all} respuestas aceptadas",
                  n=count(len(accepted) - len(ids)), all=count(len(accepted)))  # fmt: skip
         if accepted and not ids:
-            raise ConfigurationError(told)
+            raise ConfigurationError(missing_ids)
         if len(ids) < len(accepted):
-            plan["warnings"].append(told)
-        more = evidence.gather(folder, ids, longest=longest, console=console)
-        if declared := [hop for hop in plan.get("hops", ()) if hop not in more.get("hops", plan["hops"])]:
+            plan["warnings"].append(missing_ids)
+        plan_updates = evidence.gather(folder, ids, longest=longest, console=console)
+        if declared := [hop for hop in plan.get("hops", ()) if hop not in plan_updates.get("hops", plan["hops"])]:
             plan["declared_hops"] = declared
-        plan |= more | {"joined": Clock().now(), "interrupted": plan["interrupted"] or more.get("interrupted", False)}
+        plan |= plan_updates | {
+            "joined": Clock().now(),
+            "interrupted": plan["interrupted"] or plan_updates.get("interrupted", False),
+        }
         plan["evidence"] = (folder / RECONCILIATION).exists()
     except (ConfigurationError, Elsewhere, LedgerUnreadable, StoreUnavailable) as exc:
         plan["evidence"] = not isinstance(exc, Elsewhere)
         if not (folder / RECONCILIATION).exists():  # otherwise its notes name the cause
             plan["warnings"].append(_("no se concilia, se juzga solo lo que vio el cliente: {why}", why=exc))
-    start = min([plan["started"], *(record.intended for record in made)])
-    plan["events_from"], happened = evidence.happened(start, Clock().now())  # until its last request has ended
+    start = min([plan["started"], *(record.intended for record in run_records)])
+    plan["events_from"], happened = evidence.happened(start, Clock().now())  # includes the wait for late requests
     events.write(folder, happened)
     records.write_document(folder / records.PLAN, plan)
     return judge(folder, requirements)
@@ -148,9 +155,9 @@ def conclude(
 def run_and_tell(
     order: Order, settings: Settings, *, out: Path, name: str, show: Show | None = None, told: Path | None = None
 ) -> Done:
-    """Carry out one order in a new folder below `out`, and print the verdict and what it rests on.
+    """Execute a run in a new folder under `out` and print its report.
 
-    The path of that folder is written into the file `told` before the first request.
+    If `told` is given, the folder's path is written to that file before the first request.
     """
     run = Run(order, settings, make_console())
     if warning := too_short(order):
@@ -172,13 +179,15 @@ def run_and_tell(
 
 
 def too_short(order: Order) -> str:
-    """Say so if a load cannot prove its requirement against the outage that it declares, even if nothing fails."""
-    wanted = next((each.value for each in order.requirements or usual() if each.kind is Kind.SHARE), None)
+    """Return a warning if even a flawless run is too short to prove its target given the declared outage, or ""."""
+    wanted = next(
+        (requirement.value for requirement in order.requirements or usual() if requirement.kind is Kind.SHARE), None
+    )
     model = order.model
     if order.outage is None or wanted is None:
         return ""
     if order.outage.seconds and isinstance(model, Closed) and not model.pause:
-        return ""  # how many requests it hits depends on the answers
+        return ""  # the number of requests affected depends on the response times
     needed = requests_needed(0, wanted, outage_of(_load(order)))
     if needed <= model.planned:
         return ""
@@ -195,11 +204,14 @@ def too_short(order: Order) -> str:
 def requests_to_prove(
     wanted: Sequence[Requirement], model: Closed | Open, outage: Outage | None, failures: int = 0
 ) -> int:
-    """Return the number of requests that proves the most demanding share if so many of them fail."""
+    """Return the number of requests needed to prove the strictest required share despite `failures`."""
     if outage and outage.seconds and isinstance(model, Closed) and not model.pause:
-        outage = None  # how many requests it hits depends on the answers
+        outage = None  # the number of requests affected depends on the response times
     hit = outage_of(_model_plan(model, outage))
-    return max((requests_needed(failures, each.share, hit) for each in wanted if each.share < 1), default=1)
+    return max(
+        (requests_needed(failures, requirement.share, hit) for requirement in wanted if requirement.share < 1),
+        default=1,
+    )
 
 
 def _load(order: Order) -> dict[str, Any]:
@@ -207,18 +219,18 @@ def _load(order: Order) -> dict[str, Any]:
 
 
 def _model_plan(model: Closed | Open, outage: Outage | None) -> dict[str, Any]:
-    """Return what `run.json` says of the load that is known before its first request."""
+    """Return the `run.json` fields that describe the load model."""
     kind = "closed" if isinstance(model, Closed) else "open"
-    told = {name: value for name, value in asdict(model).items() if value != ""}
-    if "replay" in told:
-        del told["arrivals"]  # they are those of another run
+    fields = {name: value for name, value in asdict(model).items() if value != ""}
+    if "replay" in fields:
+        del fields["arrivals"]  # a replay has its own arrival times
     if outage and isinstance(model, Open) and model.is_uneven:
-        told["outage_requests"] = requests_of(outage, np.fromiter(model.offsets(), np.int64))
-    return {"model": kind, **told, "outage": outage and outage.text}
+        fields["outage_requests"] = requests_of(outage, np.fromiter(model.offsets(), np.int64))
+    return {"model": kind, **fields, "outage": outage and outage.text}
 
 
-def _asked(order: Order) -> dict[str, Any]:
-    """Return what `run.json` says before the first request."""
+def _initial_plan(order: Order) -> dict[str, Any]:
+    """Return the `run.json` fields that are known before the first request."""
     return {
         "version": records.VERSION,
         "url": order.system.shown_url,
@@ -235,7 +247,7 @@ def _asked(order: Order) -> dict[str, Any]:
 
 def _plan(order: Order, done: Attack) -> dict[str, Any]:
     return {
-        **_asked(order),
+        **_initial_plan(order),
         "started": done.started,
         "ended": done.ended,
         "interrupted": done.interrupted,

@@ -1,13 +1,13 @@
-"""Time during which the load generator's event loop could not run: a starved, suspended or overloaded process."""
+"""Measure how long the generator's event loop was stalled because its process was starved or suspended."""
 
 import asyncio
 
 _BEAT = 0.02  # seconds
-_NOTICEABLE = 0.03  # seconds that a beat is late; less is the resolution of timers
+_NOTICEABLE = 0.03  # seconds; shorter delays are timer jitter
 
 
 class Stalls:
-    """Adds up the delays of a periodic timer. Use it inside the running loop."""
+    """Sum the delays of a periodic timer. Create it inside the running event loop."""
 
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()

@@ -1,4 +1,4 @@
-"""Options that several commands share: rates, times and requirements as a person types them."""
+"""Options shared by the commands that generate load."""
 
 from functools import partial
 from pathlib import Path
@@ -16,7 +16,7 @@ from experimento.workload.arrivals import LONGEST, LONGEST_PART, Window
 
 
 class Name(click.ParamType[str]):
-    """A name that can be part of a folder's."""
+    """A run name that is safe to use in a folder name."""
 
     name = _("nombre")
 
@@ -30,7 +30,7 @@ class Name(click.ParamType[str]):
 number = partial(click.option, metavar="N", show_default=True)
 
 
-# A command gives these two its own default.
+# Each command sets its own default for these two.
 threads = partial(number, "--threads", type=Count(1, 10_000), help=_("Hilos a la vez."))
 each = partial(number, "--requests", type=Count(1, 10**6), help=_("Peticiones de cada hilo."))
 pause = click.option(
@@ -72,7 +72,7 @@ out = click.option(
 
 
 def parse_window(text: str) -> Window:
-    """Read a stretch of a load, as `30s-40s`. Raises ConfigurationError."""
+    """Parse a maintenance window such as `30s-40s`. Raises ConfigurationError."""
     try:
         window = quantities.time_range(text, high=LONGEST)
     except quantities.AmbiguousQuantity as exc:

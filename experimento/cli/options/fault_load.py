@@ -1,4 +1,4 @@
-"""Turns the options of `load` into the load of a fault experiment, long enough to decide its requirements."""
+"""Build the load of a fault experiment from the `load` options, long enough to decide its requirements."""
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
@@ -24,10 +24,10 @@ from experimento.system.reading import System
 from experimento.workload.load import Closed, Open
 from experimento.workload.run import requests_to_prove
 
-LONGEST = 3_600  # seconds: the limit of a computed length
+LONGEST = 3_600  # maximum computed duration in seconds
 OTHER_PAUSE = 1.0  # seconds, for another system: the default of `load`
-_SPARE = 2  # failures that a computed length leaves room for
-_ANSWER = 0.01  # seconds between a user's requests at least, for estimates
+_SPARE = 2  # failures that a computed duration allows for
+_ANSWER = 0.01  # minimum seconds between a user's requests, for estimates
 _PASSED_ON = ("seed", "timeout", "settle")
 
 
@@ -41,7 +41,7 @@ def plan_load(
     values = dict(ctx.params)
     way = load_options.chosen_way(ctx)
     wanted = requirements(values["texts"], system.hops if system else HOPS)
-    if wanted or values["maintenance"]:  # the user's own terms have no exceptions
+    if wanted or values["maintenance"]:  # explicit requirements or windows disable the built-in exemptions
         faults = [replace(fault, excuse="") for fault in faults]
     if values["pause"] is None:
         values["pause"] = STOCK_PAUSE if stock else OTHER_PAUSE if system else Load().pause
@@ -111,7 +111,7 @@ def _model_options(model: Closed | Open) -> Iterator[str]:
 
 
 def _judge_options(ctx: click.Context, *, is_suite: bool) -> Iterator[str]:
-    """Yield the remaining options. Another system's file also goes to `load`, which reads its defaults there."""
+    """Yield the remaining `load` options. Defaults from another system's file are omitted: `load` reads them."""
     values: Mapping[str, Any] = ctx.params
     sources = (ParameterSource.COMMANDLINE, *([ParameterSource.DEFAULT_MAP] if is_suite else []))
     for name in _PASSED_ON:

@@ -1,4 +1,4 @@
-"""The option `--ids FILE`: a list of ids in any form that docs/inputs.md names, or `-` for stdin."""
+"""The `--ids FILE` option: a list of ids in any format described in docs/inputs.md, or `-` for stdin."""
 
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any
@@ -14,21 +14,21 @@ from comun.text import clean
 
 
 class IdLines(list[str]):
-    """The lines of a list of ids, for a command that learns only later which ids exist."""
+    """The unparsed lines of an id list, for commands that learn the known ids only later."""
 
     def __init__(self, lines: Sequence[str], source: str) -> None:
         super().__init__(lines)
         self.source = source
 
     def ids(self, known: Callable[[], Iterable[str]] = tuple) -> list[str]:
-        """Return each id once, as it is first spelled. `known` is as for `read_ids`. Raises click.BadParameter."""
+        """Return the unique ids, each in its first spelling. See `read_ids` for `known`. Raises click.BadParameter."""
         ids: dict[str, str] = {}
         try:
             for name in read_ids(self, self.source, known):
                 ids.setdefault(canonical(name), name)
         except UnreadableText as exc:
             raise click.BadParameter(str(exc), param_hint="'--ids'") from exc
-        if not ids:  # often the output of a command that failed; checking no request would pass
+        if not ids:  # often the output of a failed command; an empty check would pass
             cause = _("{path}: no contiene ningún id", path=self.source)
             if first := next(filter(str.strip, self), ""):
                 cause += _("; empieza con «{line}»", line=clean(first, 60))
@@ -37,7 +37,7 @@ class IdLines(list[str]):
 
 
 class IdsFile(click.ParamType[list[str]]):
-    """A file that becomes its ids, each once and UUIDs in their canonical spelling; if `deferred`, its `IdLines`."""
+    """A file of ids, converted to a list of unique ids with canonical UUIDs, or to `IdLines` if `deferred`."""
 
     name = _("ARCHIVO")
 

@@ -18,8 +18,8 @@ from experimento.workload.load import Closed, Open, opened
 F = TypeVar("F", bound=Callable[..., Any])
 
 _CLOSED, _OPEN = ("threads", "requests", "pause", "lockstep"), ("duration", "arrivals")
-_IGNORED = {"": _OPEN, "shape": ("duration",), "replay": _OPEN}  # the way → what it says itself, or has no use for
-WAYS = ("rate", "shape", "replay")  # to say when requests arrive
+_IGNORED = {"": _OPEN, "shape": ("duration",), "replay": _OPEN}  # arrival option → the options it would ignore
+WAYS = ("rate", "shape", "replay")  # the options that schedule arrivals
 
 arrivals = click.option(
     "--arrivals",
@@ -28,7 +28,7 @@ arrivals = click.option(
     show_default=True,
     help=_("Con --rate: a ritmo constante, o como usuarios independientes (Poisson)."),
 )
-# A run cannot store a larger number.
+# The upper limit is the largest integer that a run can store.
 seed = common_options.number(
     "--seed", type=Count(0, LATEST - 1), default=0, help=_("Semilla de las pausas o de las llegadas.")
 )
@@ -99,7 +99,7 @@ def chosen_way(ctx: click.Context) -> str:
     candidates = typed(ctx, WAYS) if typed(ctx, (*_CLOSED, *WAYS)) else [way for way in WAYS if ctx.params[way]]
     if len(ways := typed(ctx, WAYS)) > 1:
         raise click.UsageError(_("--{option} no va con --{other}.", option=ways[0], other=ways[1]))
-    way = next((each for each in reversed(candidates) if ctx.params[each]), "")
+    way = next((option for option in reversed(candidates) if ctx.params[option]), "")
     for name in typed(ctx, _CLOSED if way else ()):
         raise click.UsageError(
             _("--{option} no va con --rate: en el modelo abierto no hay hilos que pausen.", option=name)
@@ -118,5 +118,5 @@ def model_of(way: str, values: Mapping[str, Any]) -> Closed | Open:
 
 
 def typed(ctx: click.Context, names: Iterable[str]) -> list[str]:
-    """Return those of the options that are on the command line."""
+    """Return the options among `names` that were given on the command line."""
     return [name for name in names if ctx.get_parameter_source(name) is ParameterSource.COMMANDLINE]

@@ -15,7 +15,7 @@ T = TypeVar("T")
 
 
 class Seconds(click.ParamType[float]):
-    """A time such as `30s`, `500ms`, `2min` or plainly `30`; becomes seconds."""
+    """A duration such as `30s`, `500ms`, `2min` or `30`, converted to seconds."""
 
     name = _("tiempo")
 
@@ -23,7 +23,7 @@ class Seconds(click.ParamType[float]):
         self._low, self._high = low, high
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> float:
-        if isinstance(value, float):  # already read, as from an experiment file
+        if isinstance(value, float):  # already parsed, for example from an experiment file
             return value
         seconds = _read(partial(quantities.duration, high=self._high), value)
         if seconds is None or not self._low <= seconds <= self._high:
@@ -40,7 +40,7 @@ class Seconds(click.ParamType[float]):
 
 
 class Rate(click.ParamType[float]):
-    """A rate such as `200/s`, `600/min` or plainly `200`; becomes requests a second."""
+    """A rate such as `200/s`, `600/min` or `200`, converted to requests per second."""
 
     name = _("ritmo")
 
@@ -70,7 +70,7 @@ class Count(click.IntRange):
 
 
 class Choice(click.Choice[str]):
-    """One of some words, in any case."""
+    """A case-insensitive choice."""
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
         return super().convert(quantities.or_none(quantities.choice, value, self.choices) or value, param, ctx)

@@ -1,4 +1,4 @@
-"""Options about requirements, shared by the commands that judge."""
+"""Requirement and output options shared by the commands that give a verdict."""
 
 from collections.abc import Collection, Sequence
 from functools import partial
@@ -28,7 +28,7 @@ outage = click.option(
 
 form = partial(
     click.option, "--format", "form", default="text", show_default=True, help=_("Forma en que se escribe.")
-)  # a command gives it its own choice
+)  # each command supplies its own choices
 written = click.option(
     "--out",
     type=click.Path(dir_okay=False, path_type=Path),
@@ -37,15 +37,15 @@ written = click.option(
 
 
 def requirements(texts: tuple[str, ...], hops: Collection[str] = HOPS) -> tuple[Requirement, ...]:
-    """Read the requirements that were given, on a system with such hops. Raises ConfigurationError."""
+    """Parse the requirements for a system with the given hops. Raises ConfigurationError."""
     return tuple(parse(text, hops) for text in texts)
 
 
 def service_target(wanted: Sequence[Requirement]) -> float:
-    """Return the share of the first requirement on the service, which is what a run can be stopped early for."""
-    found = next((r.value for r in wanted if r.kind is Kind.SHARE and r.subject == "service"), None)
-    if found is None:
+    """Return the target of the first `service` requirement, which `--until-decided` tests. Raises UsageError."""
+    target = next((r.value for r in wanted if r.kind is Kind.SHARE and r.subject == "service"), None)
+    if target is None:
         raise click.UsageError(
             _("--until-decided necesita un requisito sobre el servicio, como --require 'service>=99%'.")
         )
-    return found
+    return target

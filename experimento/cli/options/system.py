@@ -1,4 +1,4 @@
-"""The options by which a command is given the file of another system, or the settings of its broker."""
+"""Options that select the system under test and configure its broker."""
 
 import json
 from contextlib import suppress
@@ -14,7 +14,7 @@ from experimento.system.suite import own, variables
 
 
 def _read(ctx: click.Context, _param: click.Parameter, path: Path | None) -> System | None:
-    """Read the file before the other options: what it says of them goes before their own defaults."""
+    """Read the experiment file before the other options, so that its values replace their defaults."""
     if path is None:
         return None
     system = read(path, variables(Settings.load()))
@@ -56,7 +56,7 @@ transport_options = click.option(
 
 
 def system_of(described: System | None, url: str | None, settings: Settings) -> System:
-    """Return the system to put under load, of a file or the suite's own, at another address if one is given."""
+    """Return the system under test: `described`, or by default the suite itself. `url` overrides its address."""
     if described is None:
         return own(settings, url)
     return described.at(url) if url else described

@@ -1,4 +1,4 @@
-"""Requests that are no HTTP: a program that is run, or a Celery task that is sent, for each."""
+"""Non-HTTP transports: run a command or publish a Celery task for each request."""
 
 import asyncio
 import json
@@ -20,12 +20,12 @@ from experimento.system.reading import System
 from experimento.system.schema import MARK
 from experimento.workload.transports.publisher import Publisher
 
-_THREADS = 64  # that send tasks at once
-_KEPT = 1 << 20  # bytes of what a program writes
+_THREADS = 64  # publisher threads
+_KEPT = 1 << 20  # bytes of a command's output to keep
 
 
 class CommandLines:
-    """Makes lines that run a program."""
+    """Factory of `CommandLine` transports."""
 
     def __init__(self, system: System) -> None:
         self._system = system
@@ -35,7 +35,7 @@ class CommandLines:
 
 
 class CommandLine:
-    """Runs a program for each request: it was accepted if it ends with 0."""
+    """Run a shell command for each request. By default, exit code 0 means accepted."""
 
     reached = False
 
@@ -43,7 +43,7 @@ class CommandLine:
         self._command, self._folder = command, folder
 
     async def ask(self, request_id: str) -> Answer:
-        """Return what it ended with and what it wrote; one that takes too long is killed, and what it started."""
+        """Return the command's exit code and output. On timeout or cancellation, kill its process group."""
         self.reached = False
         process = await asyncio.create_subprocess_shell(
             self._command.replace(MARK, request_id), cwd=self._folder, env=users_environment(),
@@ -51,20 +51,20 @@ class CommandLine:
         )  # fmt: skip
         self.reached = True
         try:
-            came, _errors = await process.communicate()
+            output, _errors = await process.communicate()
         finally:
             if process.returncode is None:
-                with suppress(ProcessLookupError):  # it ended just now
+                with suppress(ProcessLookupError):  # it has just exited
                     os.killpg(process.pid, signal.SIGKILL)
                 await process.wait()
-        return Answer(process.returncode, came[:_KEPT])
+        return Answer(process.returncode, output[:_KEPT])
 
     async def close(self) -> None:
-        """Nothing is held."""
+        """Do nothing: there is no connection to close."""
 
 
 class TaskLines:
-    """Makes lines that send a task, from threads: Celery's producers know no event loop."""
+    """Factory of `TaskLine` transports. They publish from a thread pool because Celery's producers block."""
 
     def __init__(self, system: System) -> None:
         """Raises ConfigurationError for a bad broker address."""
@@ -76,7 +76,7 @@ class TaskLines:
         return TaskLine(self)
 
     def send(self, request_id: str, connected: Callable[[], object] = lambda: None) -> None:
-        """Send the task of a request under the request's id; call `connected` first. Raises SuiteError."""
+        """Publish a task whose id is `request_id`, calling `connected` just before. Raises SuiteError."""
         args, kwargs = json.loads(json.dumps([self._put.args, self._put.kwargs], default=str).replace(MARK, request_id))
         producer = self._publisher.acquire()
         connected()
@@ -90,7 +90,7 @@ class TaskLines:
 
 
 class TaskLine:
-    """Sends a task for each request: it is accepted when the broker has confirmed it."""
+    """Publish a task for each request. The request is accepted once the broker confirms the message."""
 
     reached = False
 
@@ -98,8 +98,8 @@ class TaskLine:
         self._lines = lines
 
     async def ask(self, request_id: str) -> Answer:
-        """Return an answer without a code."""
-        self.reached = True  # after a timeout the thread goes on, and may still send it
+        """Publish the task and return an answer with no status code."""
+        self.reached = True  # after a timeout the thread keeps running and may still publish
         connected = threading.Event()
         try:
             await self._lines.in_thread(request_id, connected.set)
@@ -111,5 +111,5 @@ class TaskLine:
         return Answer(None)
 
     async def close(self) -> None:
-        """Close the connections that all lines share."""
+        """Close the shared broker connections."""
         self._lines.close()

@@ -1,4 +1,4 @@
-"""Requests over HTTP: one connection a line, and one look-up of a name for all of them."""
+"""HTTP transport: one connection per `HttpLine`, with DNS lookups shared between them."""
 
 import json
 
@@ -13,7 +13,7 @@ __all__ = ["BODY_READ", "HttpLine", "HttpLines", "prepare"]
 
 
 class HttpLines:
-    """Makes lines to an address, which share what is known of its name."""
+    """Factory of `HttpLine` transports that share their DNS results."""
 
     def __init__(self, put: Put, accepted: tuple[int, ...] = ()) -> None:
         """A redirect whose status is among the `accepted` ones is not followed.
@@ -31,7 +31,7 @@ class HttpLines:
 
 
 class HttpLine:
-    """One connection at most, made anew when it broke."""
+    """A single HTTP connection, reopened after a failure."""
 
     def __init__(self, put: Put, names: Destination, accepted: tuple[int, ...] = ()) -> None:
         self._put = put

@@ -17,7 +17,7 @@ from experimento.account.brokers import snapshot as broker
 from experimento.account.brokers.address import BrokerAddress
 from experimento.account.brokers.connection import CLIENT_ERRORS, close, opened, translated
 
-_TIMEOUT = 30.0  # seconds without a reply from the broker: the program cannot end while a thread waits
+_TIMEOUT = 30.0  # seconds to wait for the broker; a blocked thread would keep the program from exiting
 
 
 class NotPublished(SuiteError):
@@ -25,7 +25,7 @@ class NotPublished(SuiteError):
 
 
 class Publisher:
-    """Sends tasks to one queue from any number of threads, each over a connection of its own. Nothing is retried."""
+    """Thread-safe publisher to one queue, with one connection per concurrent call and no retries."""
 
     def __init__(self, address: BrokerAddress, queue: str) -> None:
         """Raises ConfigurationError for a bad address; nothing is connected yet."""
@@ -78,9 +78,9 @@ class Publisher:
                 close(self._idle.get_nowait().connection)
 
     def _declare_if_missing(self, connection: Connection) -> None:
-        """Create the queue only if nobody has: declaring a quorum or priority queue without its arguments fails.
+        """Declare the queue only if it is missing: redeclaring a quorum or priority queue without its arguments fails.
 
-        Redis needs no declaration, and one would leave a binding that makes a wrong address look like the right one.
+        Redis needs no declaration, and the binding it would leave could make a wrong address look like the right one.
         """
         if self._address.is_redis:
             return
@@ -88,7 +88,7 @@ class Publisher:
             self._amqp.queues[self._queue](connection.default_channel).declare()
 
     def _is_open(self, producer: Producer) -> bool:
-        """Tell whether RabbitMQ has kept an idle connection; redis-py checks its own."""
+        """Return whether an idle RabbitMQ connection is still open. redis-py checks its own connections."""
         if not self._address.is_rabbitmq:
             return True
         try:
