@@ -1,4 +1,7 @@
-"""Launcher of the monitor: `flask run` takes `app`, `celery -A app.celery worker` `celery`, and `up` `server`."""
+"""The monitor's entry point.
+
+`flask run` serves `app`, `celery -A app.celery worker` runs `celery`, and the `up` command serves `server` (ASGI).
+"""
 
 import sys
 from functools import partial
@@ -8,7 +11,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
 from comun import dependencies, signals
 
-signals.of_a_server()  # importing what follows may take a second
+signals.of_a_server()  # the imports below may take a second
 dependencies.require()
 
 from comun import store
@@ -31,8 +34,8 @@ from monitor.worker import bus, celery, figures, intake, journal, outbox, result
 
 __all__ = ["app", "application", "celery", "server"]
 
-speak(settings.log_format, Role.API.id)  # a worker's log is Celery's, which takes this one's place
-client = store.connect(settings.store, timeout=0.5)  # the panel gives up after 2.5 s
+speak(settings.log_format, Role.API.id)  # in a worker, Celery's logging setup replaces this one
+client = store.connect(settings.store, timeout=0.5)  # the panel's requests time out after 2.5 s
 read = partial(snapshot.read, client, queues.connect(settings.broker_url, client, patience=1.0))
 app = create_app(
     intake=intake,
@@ -68,6 +71,6 @@ beat = heartbeat.of_server(bus.store, Role.API.id)
 protect(app, refusal=refusal, beat=beat)
 # Both look up `app` for each request, so that `app = Middleware(app)` takes effect.
 server = front(LateBound(lambda: app), refusal=refusal, accept=intake.accept_async, beat=beat)
-application = flask_cli_app(LateBound(lambda: app))  # `flask run` takes it if `app` is no longer a Flask object
+application = flask_cli_app(LateBound(lambda: app))  # `flask run` uses this if `app` is no longer a Flask object
 
 # Add your own routes, hooks, middleware and tasks here.

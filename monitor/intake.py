@@ -1,4 +1,7 @@
-"""Intake: a check is accepted once it is in the outbox (group commit, P1), then sent on its way in a batch."""
+"""Accept checks: write them to the outbox with group commit, then publish them in batches.
+
+A check is accepted only when the store has confirmed its outbox entry. Concurrent requests share one write.
+"""
 
 import asyncio
 import logging
@@ -20,23 +23,24 @@ from comun.store.retry import Loop, insist, rest
 from monitor.results import Counting
 
 log = logging.getLogger(__name__)
-CROWDED = 2_000  # checks in flight beyond which newcomers are slowed down: a fifth of a second at full speed
-SLOWED = 0.25  # seconds a group is slowed down at the most, and no longer than half of a request's budget
-FRESH = 0.05  # seconds for which the last known number of checks in flight refuses newcomers
-RETRY_PAUSE = 0.05  # seconds between two tries of a write
-BATCH = 1_000  # checks in one message at the most
-LINGER = 0.25  # seconds a check waits for others at the most while any queue is not empty
-LOOK_AGAIN = 0.005  # seconds between two looks at queues that are not empty
-REST, LONGEST_REST = 0.003, 0.1  # seconds from one message to the next: for each check that it had, and at the most
-QUICK = 0.01  # seconds for which the event loop may stand still for the write of a request that is alone
-HEAD_START = 0.0003  # seconds for the answer to reach its client, before the workers want the processors
-NOBODY = Check(new_id(0, 0), None, (0,))  # stands for a request that came while the clock was absurd
+CROWDED = 2_000  # checks in flight above which new requests are throttled; 0.2 s of work at full speed
+SLOWED = 0.25  # maximum seconds of throttling per group, also capped at half the accept timeout
+FRESH = 0.05  # seconds for which the cached in-flight count may be used to refuse requests
+RETRY_PAUSE = 0.05  # maximum seconds between retries of a write
+BATCH = 1_000  # maximum checks per message
+LINGER = 0.25  # maximum seconds to wait for a fuller batch while any queue has messages
+LOOK_AGAIN = 0.005  # seconds between polls of busy queues or a crowded outbox
+REST, LONGEST_REST = 0.003, 0.1  # seconds of pause after a message: per check in it, and the maximum
+QUICK = 0.01  # maximum seconds that an inline write may block the event loop
+HEAD_START = 0.0003  # seconds for the HTTP response to reach the client before workers compete for CPU
+NOBODY = Check(new_id(0, 0), None, (0,))  # placeholder for a request refused because the clock is wrong
 
 
 class InFlight:
-    """How many checks are in flight, as last heard; when they are too many, newcomers wait, and then are refused.
+    """Backpressure based on the cached number of checks in flight.
 
-    Only the writer looks at the store: its client may wait for longer than the budget of a request.
+    Above CROWDED, new requests are throttled; at `limit`, they are refused. Only the writer thread queries the store,
+    because a query can block for longer than a request's accept timeout.
     """
 
     def __init__(self, outbox: Outbox, limit: int, slowed: float = SLOWED) -> None:
@@ -46,9 +50,10 @@ class InFlight:
         self.count, self.heard_at = 0, 0.0  # monotonic seconds
 
     def refuse(self, look_until: float | None = None) -> None:
-        """Raise Overloaded if there are too many, as far as was heard a moment ago.
+        """Raise Overloaded if a recent count has reached the limit.
 
-        The writer looks again before it believes that, until a moment (monotonic seconds); raises StoreUnavailable.
+        The writer thread passes `look_until` (monotonic seconds) to refresh the count first. The query is retried until
+        then, and raises StoreUnavailable if it never succeeds.
         """
         if look_until is not None:
             insist(self._look, until=look_until, longest=RETRY_PAUSE)
@@ -58,7 +63,7 @@ class InFlight:
             raise Overloaded(f"hay {self.count} consultas en curso, el máximo es {self.limit}")
 
     def wait_while_crowded(self) -> None:
-        """Slow the clients down a little while too much is in flight, instead of letting the queues grow."""
+        """Delay the next write briefly while too many checks are in flight, to limit queue growth."""
         until = time.monotonic() + self._slowed
         try:
             while CROWDED < self.count < self.limit and time.monotonic() < until:
@@ -66,19 +71,20 @@ class InFlight:
                 if self.count > CROWDED:
                     time.sleep(LOOK_AGAIN)
         except StoreUnavailable:
-            pass  # the write has its own patience
+            pass  # the write has its own retries
         except Exception:
-            log.exception("looking at the outbox failed")  # and turns nobody away
+            log.exception("looking at the outbox failed")  # no request is refused because of this
 
     def _look(self) -> None:
         self.count, self.heard_at = self._outbox.size(), time.monotonic()
 
 
 class Publisher(Loop):
-    """Nagle's algorithm (RFC 896) for batches: what gathers while the workers are busy goes as one message.
+    """Publishes accepted checks in batches, like Nagle's algorithm (RFC 896).
 
-    Whoever hears first that its check is `pending` wakes it. A check that this process cannot send any more is in the
-    outbox and is re-sent by the monitor worker.
+    Checks that accumulate in `pending` while the workers are busy are sent as one message. Requests wake the publisher
+    once their write is confirmed. If this process fails to send a check, the monitor worker re-sends it from the
+    outbox.
     """
 
     def __init__(self, bus: Bus, in_flight: InFlight, linger: float = LINGER) -> None:
@@ -89,19 +95,19 @@ class Publisher(Loop):
         self._linger = linger
 
     def _publish(self) -> None:
-        if not self.pending:  # several woke it
+        if not self.pending:  # an earlier wake-up already sent them
             return
         rest(HEAD_START)
         until = time.monotonic() + self._linger
-        with suppress(StoreUnavailable):  # sending has its own patience
-            # Whoever is alone waits for nobody.
+        with suppress(StoreUnavailable):  # sending has its own retries
+            # Stop waiting once every check in flight is in this batch, so a lone check is sent at once.
             while len(self.pending) < min(BATCH, self._in_flight.count) and self._bus.queues.is_busy():
                 if time.monotonic() >= until:
                     break
                 time.sleep(LOOK_AGAIN)
         checks = [self.pending.popleft() for _ in range(min(BATCH, len(self.pending)))]
         self._bus.send(checks, Hop.REQUESTED, Route.PLATFORM_REQUEST)
-        if len(self.pending) < BATCH:  # a message costs the workers far more than one more check in it (decision 0033)
+        if len(self.pending) < BATCH:  # workers pay mostly per message, not per check (decision 0033)
             rest(min(len(checks) * REST, LONGEST_REST))
 
 
@@ -110,70 +116,71 @@ class _Group:
     """The requests that share one write."""
 
     checks: list[Check] = field(default_factory=list)
-    deadline: float = 0.0  # monotonic seconds: that of the request that came last
-    write: Write = UNNUMBERED  # from the first try on
+    deadline: float = 0.0  # monotonic seconds; the deadline of the latest request
+    write: Write = UNNUMBERED  # assigned at the first attempt and reused by retries
     is_done: bool = False
-    # On an event loop they wait for this: it is done then, or when the first of them has waited for long enough.
-    told: asyncio.Future[None] | None = None
-    error: BaseException | None = None  # once it is done
+    # Awaited by async requests. Resolved when the write ends or the first of them times out.
+    future: asyncio.Future[None] | None = None
+    error: BaseException | None = None  # valid once `is_done` is set
 
 
 class Intake:
-    """Accepts checks for one API process; one thread writes them, the publisher's sends them."""
+    """Accepts checks in one API process. One thread writes them to the outbox, and another publishes them."""
 
     def __init__(self, settings: Settings, bus: Bus, outbox: Outbox, counting: Counting) -> None:
         self._budget = settings.accept_timeout
         self._grace = int(settings.resend_grace * 1e6)
         self._clock = bus.clock
         self._outbox = outbox
-        # A store without its replicas has what it turns away, so that all would count as accepted: it counts as both.
+        # A write that the replicas did not confirm is still on the primary, where it was counted as accepted. Its
+        # checks must then be counted as refused too, or the refusals would be invisible.
         self._has_replicas = settings.store_replicas > 0
         self._counting = counting
         self._in_flight = InFlight(outbox, settings.max_in_flight, min(SLOWED, self._budget / 2))
         self._writer = Writer()
         self._publisher = Publisher(bus, self._in_flight)
         self._open = _Group()
-        self._closed: _Group | None = None  # what the event loop began to write: the store takes writes in order
-        self._is_calm = False  # the last write had one check, and was quick
+        self._closed: _Group | None = None  # an unfinished inline write; it goes first, to keep writes in order
+        self._is_calm = False  # the last write was fast and had a single check
         self._is_answering = False
         self._joining, self._writing = threading.Lock(), threading.Lock()
         self._written = threading.Condition()
         self._loop = Loop("intake", self._write_next, lambda: 0.0 if self._open.checks else None)
 
     def accept(self) -> str:
-        """Accept one check and return its id; the outbox has it. It takes no longer than the request budget.
+        """Accept one check and return its id once it is in the outbox. Blocks for at most the accept timeout.
 
-        Raises Overloaded beyond the limit of checks in flight, WrongClock while this machine's clock is absurd, and
-        AcceptanceUncertain if the broker stayed away for the request budget.
+        Raises Overloaded if too many checks are in flight, WrongClock if the system clock is implausible, and
+        AcceptanceUncertain if the broker does not confirm the write in time.
         """
         group, check, deadline = self._join()
         self._loop.wake()
         with self._written:
             self._written.wait_for(lambda: group.is_done, deadline - time.monotonic())
-        self._publisher.wake()  # only now: it would have the interpreter while the request waits for it
+        self._publisher.wake()  # not earlier: the publisher would compete with this request for the GIL
         return self._outcome(group, check)
 
     async def accept_async(self) -> str:
-        """Do the same on the process's event loop, which goes on meanwhile."""
+        """Like `accept`, but for requests served on the process's event loop."""
         loop = asyncio.get_running_loop()
         group, check, deadline = self._join()
         if self._is_calm and not self._is_answering and self._write_alone(group):
-            self._is_answering = True  # whoever comes in this turn of the loop is not alone
+            self._is_answering = True  # later requests in this loop iteration use group commit
             loop.call_soon(self._answered)
             return check.id
-        if group.told is None:
-            group.told = loop.create_future()
-            loop.call_later(self._budget, _end, group.told)
+        if group.future is None:
+            group.future = loop.create_future()
+            loop.call_later(self._budget, _resolve, group.future)
         self._loop.wake()
-        if group.is_done:  # before there was anybody to tell
-            self._tell(group.told)
-        await group.told
-        while not group.is_done and time.monotonic() < deadline:  # it joined later than the first
+        if group.is_done:  # the write ended before the future existed
+            self._resume(group.future)
+        await group.future
+        while not group.is_done and time.monotonic() < deadline:  # its deadline is later than the first request's
             await asyncio.sleep(RETRY_PAUSE)
         return self._outcome(group, check)
 
     def _join(self) -> tuple[_Group, Check, float]:
-        """Put a new check into the group that is written next; return both, and until when its request waits."""
+        """Add a new check to the open group. Return the group, the check and the request's deadline."""
         deadline = time.monotonic() + self._budget
         check = NOBODY
         try:
@@ -191,11 +198,11 @@ class Intake:
         return group, check, deadline
 
     def _outcome(self, group: _Group, check: Check) -> str:
-        """Return the id of a check that was accepted, or raise why it was not."""
+        """Return the check's id if it was accepted; otherwise raise the reason for the failure."""
         if not group.is_done:
-            late = AcceptanceUncertain("el broker no confirmó la escritura a tiempo", check.id)
-            self._withdraw(group, check, late)
-            raise late
+            timeout = AcceptanceUncertain("el broker no confirmó la escritura a tiempo", check.id)
+            self._withdraw(group, check, timeout)
+            raise timeout
         if isinstance(group.error, Overloaded):
             raise Overloaded(str(group.error)) from group.error
         if group.error is not None:
@@ -203,7 +210,10 @@ class Intake:
         return check.id
 
     def _withdraw(self, group: _Group, check: Check, why: SuiteError) -> None:
-        """Take a check out of a group that nobody writes yet. What is being written is counted by how that ends."""
+        """Remove a timed-out check from its group and count it as refused, if the write has not begun.
+
+        Otherwise the outcome of the write decides how the check is counted.
+        """
         with self._joining:
             withdrawn = group is self._open
             if withdrawn:
@@ -212,9 +222,9 @@ class Intake:
             self._counting.refused([check.id], why)
 
     def _write_alone(self, group: _Group) -> bool:
-        """Write a request that is alone right here, which saves waking the thread and being woken by it.
+        """Write a single-check group inline on the event loop, which saves two thread switches.
 
-        Tells whether that was done; if not, the thread goes on with the same write, and says what is wrong.
+        Returns whether the write succeeded. If not, the writer thread takes over the same write and reports any error.
         """
         if len(group.checks) > 1 or not self._writing.acquire(blocking=False):
             return False
@@ -234,14 +244,14 @@ class Intake:
         self._publisher.wake()
 
     def _close(self) -> _Group:
-        """Return the group that is to be written; the next request opens another."""
+        """Close the open group and return it for writing. Later requests join a new group."""
         if self._closed is None:
             with self._joining:
                 self._closed, self._open = self._open, _Group()
         return self._closed
 
     def _try(self, group: _Group, within: float | None = None) -> None:
-        """Write a group with one round trip, and leave its checks to the publisher. Raises StoreUnavailable."""
+        """Write a group in one round trip and queue its checks for the publisher. Raises StoreUnavailable."""
         self._is_calm, began = False, time.monotonic()
         if not group.write.number:
             group.write = self._writer.next()
@@ -253,7 +263,7 @@ class Intake:
             self._is_calm = self._in_flight.heard_at - began < QUICK
 
     def _write_next(self) -> None:
-        """Wait for a crowded system to catch up, while the group fills; then close and write it."""
+        """Close and write the next group, after throttling if too many checks are in flight."""
         with self._writing:
             if self._in_flight.count > CROWDED:
                 self._in_flight.wait_while_crowded()
@@ -262,9 +272,9 @@ class Intake:
                 self._write(group)
 
     def _write(self, group: _Group) -> None:
-        """Refuse a group if there is no room, or else try until the budget of its last request is used up.
+        """Write a group, retrying until its deadline, or refuse it if the in-flight limit is reached.
 
-        Then wake the requests, and they the publisher.
+        Then wake the group's requests, which in turn wake the publisher.
         """
         try:
             if self._in_flight.count >= self._in_flight.limit:
@@ -274,28 +284,28 @@ class Intake:
             group.error = exc
         except BaseException as exc:
             group.error = exc
-            raise  # the loop says it, and goes on
+            raise  # the loop logs it and keeps running
         finally:
             if group.error is not None:
                 ids, write = [check.id for check in group.checks], group.write
                 self._counting.refused(ids, group.error, unless=UNNUMBERED if self._has_replicas else write)
-                if write.number:  # it may still be done: its writer's number goes on telling
+                if write.number:  # the write may still arrive, so its writer's sequence number must stay unchanged
                     self._writer = Writer()
             with self._written:
                 group.is_done = True
                 self._written.notify_all()
-            if time.monotonic() >= group.deadline:  # nobody waits any more
+            if time.monotonic() >= group.deadline:  # no request is left to wake the publisher
                 self._publisher.wake()
-            if group.told:
-                with suppress(RuntimeError):  # the event loop has ended
-                    group.told.get_loop().call_soon_threadsafe(self._tell, group.told)
+            if group.future:
+                with suppress(RuntimeError):  # the event loop is closed
+                    group.future.get_loop().call_soon_threadsafe(self._resume, group.future)
 
-    def _tell(self, waiting: asyncio.Future[None]) -> None:
-        """Let requests on the event loop go on, and the publisher after them."""
-        _end(waiting)
+    def _resume(self, waiting: asyncio.Future[None]) -> None:
+        """Resume the waiting async requests, then wake the publisher."""
+        _resolve(waiting)
         waiting.get_loop().call_soon(self._publisher.wake)
 
 
-def _end(waiting: asyncio.Future[None]) -> None:
+def _resolve(waiting: asyncio.Future[None]) -> None:
     if not waiting.done():
         waiting.set_result(None)

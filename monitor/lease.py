@@ -1,4 +1,4 @@
-"""Lease: at most one monitor worker leads at a time; another takes over when it falls silent."""
+"""Leader election among monitor workers, based on a lease that expires unless it is renewed."""
 
 import time
 import uuid
@@ -7,14 +7,14 @@ import redis
 
 from comun import store
 
-DURATION = 5_000  # milliseconds a leader stays leader without renewing
+DURATION = 5_000  # milliseconds until an unrenewed lease expires
 
 
 class Lease:
-    """A key in the store with an expiry (https://redis.io/docs/latest/commands/set/).
+    """A lease held as a Redis key with an expiry (https://redis.io/docs/latest/commands/set/).
 
-    The store's wall clock decides about expiries. Set back, it would keep a dead leader's lease for as long as it was
-    set back, so whoever sees one that is longer than any leader asks for cuts it.
+    Expiry follows the Redis server's wall clock. Setting that clock back would extend a dead leader's lease, so `renew`
+    shortens any lease that has more than DURATION left.
     """
 
     def __init__(self, client: redis.Redis, key: str) -> None:
@@ -25,18 +25,18 @@ class Lease:
 
     @property
     def held(self) -> bool:
-        """Whether the last renewal still holds."""
+        """Whether this process's last renewal is still valid."""
         return time.monotonic() < self._until
 
     def renew(self) -> bool:
-        """Become or stay the leader; tell whether that worked. Raises StoreUnavailable."""
-        asked = time.monotonic()
+        """Acquire or extend the lease, and return whether this process holds it. Raises StoreUnavailable."""
+        started = time.monotonic()
         with store.translated():
-            # Two commands: NX together with GET needs Redis 7. Only the holder of the name prolongs it.
+            # SET and GET are separate commands because `SET NX GET` needs Redis 7. Only the holder extends the lease.
             taken = self._client.set(self._key, self._name, nx=True, px=DURATION)
             if not taken and self._client.get(self._key) == self._name:
                 taken = self._client.pexpire(self._key, DURATION)
-            elif not taken and not 0 <= self._client.pttl(self._key) <= DURATION:  # -1: it has no end
+            elif not taken and not 0 <= self._client.pttl(self._key) <= DURATION:  # -1 means no expiry
                 self._client.pexpire(self._key, DURATION)
-        self._until = asked + DURATION / 1_000 if taken else 0.0
+        self._until = started + DURATION / 1_000 if taken else 0.0
         return self.held

@@ -1,4 +1,4 @@
-"""What surrounds the routes: the language, the response headers, the access guard and the error responses."""
+"""Request handling shared by all routes: language, response headers, access control and error responses."""
 
 import hmac
 import ipaddress
@@ -26,13 +26,13 @@ Guard = Callable[[Environ], HTTPException | None]
 Start = Callable[..., Any]
 Wsgi = Callable[[Environ, Start], Iterable[bytes]]
 ACCEPTED = Hop.REQUESTED.message()
-CHECKS = "/status"  # whose answers are Spanish, whoever asks
-PAGES = ("/", "/docs")  # whose address may say the language
-LONGEST_HOST = 255 + len(":65535")  # characters; what is longer is no name, and nothing to remember
-OPEN = "/health/"  # probes have no token
-CACHED = ("/static/", "/badge/")  # what a cache may keep, while it is not an error
-REPORTS = "/runs/"  # what may have a narrower policy of its own
-ALIKE = ("/static/", "/metrics", REPORTS)  # what is the same for every reader, while it is not an error
+CHECKS = "/status"  # always answered in Spanish
+PAGES = ("/", "/docs")  # these accept a `lang` query parameter
+LONGEST_HOST = 255 + len(":65535")  # characters; a longer Host header is invalid and must not be cached
+OPEN = "/health/"  # health probes need no token
+CACHED = ("/static/", "/badge/")  # cacheable, except for error responses
+REPORTS = "/runs/"  # reports set their own Content-Security-Policy
+ALIKE = ("/static/", "/metrics", REPORTS)  # independent of the language, except for error responses
 PROBLEM = "application/problem+json"
 # The monitor's own routes and static files. Those that a user adds get none of our headers.
 OWN_PATHS = re.compile(
@@ -50,20 +50,20 @@ HEADERS = [
     ("Referrer-Policy", "no-referrer"),
     ("Cross-Origin-Opener-Policy", "same-origin"),
 ]
-NO_STORE = [*HEADERS, ("Cache-Control", "no-store")]  # a cache with a default time would answer GET /status
+NO_STORE = [*HEADERS, ("Cache-Control", "no-store")]  # stops a proxy from caching GET /status
 
 _DETAILS = {
     404: N_("No existe esa dirección."),
     405: N_("Esa dirección no admite ese método."),
-}  # instead of Werkzeug's English
+}  # these replace Werkzeug's English descriptions
 _UNEXPECTED = N_("Error inesperado; consta en el registro del servidor.")
 
 
 def protect(app: Flask, *, refusal: Guard, beat: Callable[[object], object]) -> None:
-    """Install the guard and the middleware on an application.
+    """Install the access guard and the WSGI middleware on an application.
 
-    The guard is the first `before_request` hook: no other hook can answer in its place, and error handlers,
-    `after_request` hooks and signals see a refused request as they see any other.
+    The guard is the first `before_request` hook, so no other hook can respond before it. Error handlers,
+    `after_request` hooks and signals still run for a refused request.
     """
 
     def refuse() -> None:
@@ -79,9 +79,9 @@ def door(
 ) -> Wsgi:
     """Return WSGI middleware that selects the language and adds our headers to the responses of our routes.
 
-    The first request starts this process's heartbeat, not before a server has forked. With `refusal`, refused requests
-    never reach `flask`. Without `restrict_html`, HTML gets no `HEADERS` here: our pages set them themselves, and any
-    other page, such as the login form of a user's hook, is not ours to restrict.
+    The first request starts the process's heartbeat, so that it starts after the server has forked. With `refusal`,
+    refused requests never reach `flask`. If `restrict_html` is false, HTML responses get no `HEADERS` here: our pages
+    set them themselves, and other pages, such as a login form from a user's hook, must not be restricted.
     """
 
     def answer(environ: Environ, start_response: Start) -> Iterable[bytes]:
@@ -92,7 +92,7 @@ def door(
             # As Flask does, omit the optional argument: a user's middleware may not accept it.
             return start_response(status, completed, exc_info) if exc_info else start_response(status, completed)
 
-        with speaking(language) if language else nullcontext():  # nothing is worded any more while it is sent
+        with speaking(language) if language else nullcontext():  # all text is translated before streaming
             if refusal and (refused := refusal(environ)):
                 return problem(refused)(environ, start)
             beat(environ.get("SERVER_PORT"))
@@ -104,33 +104,36 @@ def door(
 def with_our_headers(
     path: str, status: str, headers: list[tuple[str, str]], language: str | None, *, restrict_html: bool = True
 ) -> list[tuple[str, str]]:
-    """Complete the headers of one of our responses; a header that a view or a hook has set takes precedence."""
+    """Add the security, cache and language headers to one of our responses.
+
+    A header that a view or a hook has set takes precedence.
+    """
     present = {name.lower(): value for name, value in headers}
     content_type = present.get("content-type", "")
     if content_type != PROBLEM and not OWN_PATHS.fullmatch(path):
         return headers
-    fine = status[0] in "23"
-    added = HEADERS if fine and path.startswith(CACHED) else NO_STORE
+    is_success = status[0] in "23"
+    added = HEADERS if is_success and path.startswith(CACHED) else NO_STORE
     if not restrict_html and content_type.startswith("text/html"):
         added = [header for header in added if header not in HEADERS]
-    if language and not (fine and path.startswith(ALIKE)):
+    if language and not (is_success and path.startswith(ALIKE)):
         headers = [("Vary", "Accept-Language"), *headers]
         added = [("Content-Language", language), *added]
     return [*headers, *(header for header in added if header[0].lower() not in present)]
 
 
 def accepted(check_id: str) -> tuple[bytes, list[tuple[str, str]]]:
-    """Return the body and the headers of the answer to `GET /status`."""
+    """Return the body and headers of a successful `GET /status` response."""
     body = f'{{"status":"{ACCEPTED}","id":"{check_id}"}}\n'.encode()
     length, location = str(len(body)), f"/status/{check_id}"
     return body, [("Content-Type", "application/json"), ("Content-Length", length), ("Location", location)]
 
 
 def handle_error(error: Exception) -> Response:
-    """Answer an error as the application's handler of last resort.
+    """Handle any exception that has no more specific Flask error handler.
 
-    An unexpected exception is raised again, so that Flask logs it, sends `got_request_exception` and looks for a
-    handler for 500, which is this one again unless a user has registered another.
+    An unexpected exception is re-raised, so that Flask logs it, sends `got_request_exception` and calls the handler for
+    500. That is this function again, unless the user has registered another.
     """
     if isinstance(error, HTTPException) or (isinstance(error, SuiteError) and error.retry_after is not None):
         return problem(error)
@@ -138,7 +141,7 @@ def handle_error(error: Exception) -> Response:
 
 
 def problem(error: Exception) -> Response:
-    """Map any error to problem+json (RFC 9457) with the code it deserves; never a stack trace."""
+    """Convert an exception to a problem+json response (RFC 9457), which never includes a stack trace."""
     retry_after = None
     detail: str | None
     if isinstance(error, InternalServerError) and error.original_exception:  # Flask has logged it
@@ -153,7 +156,7 @@ def problem(error: Exception) -> Response:
         code, title, detail = 500, "Internal Server Error", _(_UNEXPECTED)
     body = {"type": "about:blank", "title": title, "status": code, "detail": detail}
     if isinstance(error, AcceptanceUncertain):
-        body["id"] = error.check_id  # ask for it later: the check is there once or not at all
+        body["id"] = error.check_id  # the check may have been stored, so the client can poll for it
     response = Response(json.dumps(body, ensure_ascii=False), code, mimetype=PROBLEM)
     if isinstance(error, HTTPException):
         response.headers.extend(h for h in error.get_headers() if h[0] not in ("Content-Type", "Content-Length"))
@@ -163,21 +166,24 @@ def problem(error: Exception) -> Response:
 
 
 def language_of(environ: dict[str, Any]) -> str | None:
-    """Return the language of an answer, as the address of a page or else the browser asks; None if nobody has a say."""
+    """Return the response language, from a page's `lang` parameter or else from Accept-Language.
+
+    Returns None for the `/status` routes, which are always in Spanish.
+    """
     path = environ["PATH_INFO"]
     if path == CHECKS or path.startswith(f"{CHECKS}/"):
         return None
-    asked = Request(environ)
-    chosen = asked.args.get("lang") if path in PAGES else None
-    return chosen if chosen in LANGUAGES else asked.accept_languages.best_match(LANGUAGES, LANGUAGES[0])
+    incoming = Request(environ)
+    chosen = incoming.args.get("lang") if path in PAGES else None
+    return chosen if chosen in LANGUAGES else incoming.accept_languages.best_match(LANGUAGES, LANGUAGES[0])
 
 
 def guard(*, token: str, allow_public: bool, hosts: Iterable[str] = ()) -> Guard:
-    """Return what tells why a request is refused, None if it is not.
+    """Return the access guard: a function that returns the HTTP error for a refused request, or None.
 
-    Every request but health needs the token; without one, only this machine is let in unless told otherwise. The
-    address is looked at for each request because `flask run --host` does not tell where it listens. `hosts` are the
-    names besides localhost under which the monitor is known.
+    All routes except the health probes require the token. Without a token, only local clients are served, unless
+    `allow_public` is set. The client address is checked on every request because the application cannot know which
+    address `flask run --host` listens on. `hosts` are the accepted host names besides localhost.
     """
     names = {"localhost", *(host.lower() for host in hosts)}
 
@@ -204,20 +210,24 @@ def guard(*, token: str, allow_public: bool, hosts: Iterable[str] = ()) -> Guard
 
 
 def knows(token: str, authorization: str | None) -> bool:
-    """Tell whether a request has the token: as Bearer, or as the password of Basic, which browsers can ask for."""
-    kind, _space, secret = (authorization or "").partition(" ")
-    if kind.lower() == "bearer":
-        secret = secret.strip()  # not Werkzeug's `token`: it takes one that holds a "=" for parameters
+    """Return whether an Authorization header carries the token.
+
+    The token may be a Bearer token or the password of Basic authentication, which browsers can prompt for.
+    """
+    scheme, _space, secret = (authorization or "").partition(" ")
+    if scheme.lower() == "bearer":
+        secret = secret.strip()  # Werkzeug would parse a token that contains "=" as parameters
     else:
-        given = Authorization.from_header(authorization) if (authorization or "").isascii() else None
-        secret = (given.password or "") if given is not None and given.type == "basic" else ""
+        credentials = Authorization.from_header(authorization) if (authorization or "").isascii() else None
+        secret = (credentials.password or "") if credentials is not None and credentials.type == "basic" else ""
     return hmac.compare_digest(secret.encode(errors="replace"), token.encode())
 
 
 def names_us(host: str, names: Container[str]) -> bool:
-    """Tell whether a Host header is one of our names or an address: DNS rebinding needs a name of its own.
+    """Return whether a Host header is one of `names` or an IP address.
 
-    A request without the header comes from no browser.
+    This prevents DNS rebinding, which needs a host name that the attacker controls. A missing header is accepted,
+    because browsers always send one.
     """
     name = host.lower()
     name = name[1:].partition("]")[0] if name.startswith("[") else name.partition(":")[0]
@@ -231,10 +241,10 @@ def names_us(host: str, names: Container[str]) -> bool:
 
 
 def is_unasked(environ: Environ) -> bool:
-    """Tell whether a browser sends this for another site's page, or before its user has asked for it.
+    """Return whether the request is a browser's cross-site request, prefetch or WebSocket handshake.
 
-    See https://www.w3.org/TR/fetch-metadata/ and https://wicg.github.io/nav-speculation/prefetch.html. Chromium
-    does not say for whose page it opens a WebSocket; ours open none.
+    See https://www.w3.org/TR/fetch-metadata/ and https://wicg.github.io/nav-speculation/prefetch.html. Every WebSocket
+    handshake counts, because Chromium sends no fetch metadata with it and our pages open no WebSocket.
     """
     return (
         environ.get("HTTP_SEC_FETCH_SITE") == "cross-site"
@@ -245,15 +255,16 @@ def is_unasked(environ: Environ) -> bool:
 
 
 def why_not_act(environ: Environ, *, has_token: bool) -> HTTPException | None:
-    """Return why a request may change nothing, None if it may; `has_token`: it has shown the monitor's token.
+    """Return the HTTP error for a request that may not start or stop runs, or None if it may.
 
-    A browser says whose page sends it; that of another site, or of another port of this machine, is nobody's wish.
-    Without a token it has to come from this machine, whoever else may ask.
+    Browser requests from another origin are refused, including those from another port of this machine. `has_token`
+    means that the request was authenticated with the monitor's token. Without a token the client must be local, even if
+    the monitor allows public access.
     """
     origin, host = environ.get("HTTP_ORIGIN"), environ.get("HTTP_HOST", "")
     try:
         is_foreign = origin is not None and urlsplit(origin).hostname != urlsplit(f"//{host}").hostname
-    except ValueError:  # an address that is none, as "http://["
+    except ValueError:  # a malformed URL, such as "http://["
         is_foreign = True
     if is_foreign or environ.get("HTTP_SEC_FETCH_SITE", "same-origin") != "same-origin":
         return Forbidden(_("Solo la página del propio monitor inicia o detiene ejecuciones."))
@@ -267,13 +278,13 @@ def challenges() -> Iterable[WWWAuthenticate]:
     yield WWWAuthenticate("basic", {"realm": "monitor", "charset": "UTF-8"})
 
 
-@lru_cache(1024)  # the guard asks for every request
+@lru_cache(1024)  # the guard calls this for every request
 def is_local(address: str | None) -> bool:
-    """Tell whether a client is on this machine; one without an address came over a local socket."""
+    """Return whether a client address is loopback. An empty address means a Unix socket, which is local too."""
     if not address:
         return True
     try:
         parsed = ipaddress.ip_address(address)
     except ValueError:
         return False
-    return (getattr(parsed, "ipv4_mapped", None) or parsed).is_loopback  # ::ffff:127.0.0.1 is this machine too
+    return (getattr(parsed, "ipv4_mapped", None) or parsed).is_loopback  # also accepts ::ffff:127.0.0.1

@@ -1,4 +1,7 @@
-"""Re-sending: one leader among the monitor workers re-sends what got lost and gives up in the end (P2)."""
+"""Re-send lost checks from the outbox, and abandon them after too many attempts.
+
+Only the monitor worker that holds the leader lease does this.
+"""
 
 import logging
 import time
@@ -19,21 +22,21 @@ from monitor.lease import Lease
 from monitor.results import Counting, Results
 
 log = logging.getLogger(__name__)
-TICK = 0.5  # seconds between two looks
-LOOK_AT = 2_000  # pending checks looked at in one tick
+TICK = 0.5  # seconds between polls of the outbox
+LOOK_AT = 2_000  # maximum pending checks examined per poll
 LONGEST_BACKOFF = 60_000_000  # microseconds, unless the grace period itself is longer
-LONGEST_STEP = 2.0  # seconds the outbox's clock goes on at the most between two looks
+LONGEST_STEP = 2.0  # maximum seconds that the outbox clock advances per poll
 
 
 class Decision(NamedTuple):
-    """What one look at the outbox leads to."""
+    """The checks to re-send and to abandon after one poll of the outbox."""
 
     resend: list[Pending]
     abandon: list[Pending]
 
 
 def backoff(attempts: int, grace: int) -> int:
-    """Return the microseconds to wait after the given number of attempts: grace × 2^attempts, bounded."""
+    """Return the delay after `attempts` attempts, in microseconds: grace × 2^attempts, capped."""
     return max(grace, int(min(grace * 2 ** min(attempts, 32), LONGEST_BACKOFF)))
 
 
@@ -46,13 +49,17 @@ def decide(
     limit: int,
     in_hand: Collection[str] = (),
 ) -> Decision:
-    """Tell which due checks are overdue, and what to do with each; all times are the outbox's.
+    """Select the due checks that are lost, and decide whether to re-send or abandon each.
 
-    A check is overdue when one that was accepted at least `grace` (microseconds) after its last sending
-    has ended already (the first attempt of that one would have been due at `latest_ended`), or when the
-    system is `idle` (all queues empty for the grace period): a mere backlog never causes re-sending, nor does a
-    worker that has it `in_hand` and takes longer with it than another did with a later one. After `limit` attempts it
-    is abandoned.
+    Times are microseconds on the outbox clock. A check counts as lost in either of two cases, so a backlog alone never
+    causes a re-send:
+
+    - A check accepted at least `grace` after this one was last sent has already ended. `latest_ended` is the time at
+      which the first retry of the newest ended check would have been due.
+    - The system is `idle`: all queues have been empty for the grace period.
+
+    Checks in `in_hand` are still being processed by a worker, and are never lost. A lost check is abandoned after
+    `limit` attempts.
     """
     decision = Decision([], [])
     for check in pending:
@@ -63,7 +70,7 @@ def decide(
 
 
 class Resender:
-    """The loop around `decide`, in a thread of the monitor worker."""
+    """Polls the outbox in a thread of the monitor worker, and applies `decide`."""
 
     def __init__(
         self,
@@ -75,7 +82,7 @@ class Resender:
         *,
         trace: Callable[[Sequence[Check]], object] = lambda ended: None,
     ) -> None:
-        """`trace` is given the checks that end here."""
+        """`trace` is called with the checks that end by being abandoned."""
         self._settings = settings
         self._bus = bus
         self._outbox = outbox
@@ -85,10 +92,10 @@ class Resender:
         self._lease = Lease(bus.store, store.LEADER)
         self._in_hand = heartbeat.InHand(bus.store, settings.resend_grace)
         self._idle_since: float | None = None
-        self._looked_at: float | None = None  # monotonic seconds of the last look as the leader
+        self._looked_at: float | None = None  # monotonic seconds; the last poll made as leader
 
     def start(self, tick: float = TICK) -> Loop:
-        """Look every `tick` seconds for as long as the process lives."""
+        """Start a background thread that polls every `tick` seconds."""
         return every(tick, self._look_if_leader, name="resender")
 
     def _look_if_leader(self) -> None:
@@ -96,13 +103,13 @@ class Resender:
             if self._lease.renew():
                 self.look()
             else:
-                self._looked_at = None  # the other leader's time is not ours
+                self._looked_at = None  # the current leader advances the outbox clock meanwhile
         except StoreUnavailable:
             self._idle_since = None
             raise
 
     def look(self) -> Decision:
-        """Look once: re-send and abandon what is overdue. Raises StoreUnavailable."""
+        """Poll the outbox once, and re-send or abandon the lost checks. Raises StoreUnavailable."""
         grace = int(self._settings.resend_grace * 1e6)
         now = self._outbox_time()
         in_hand = self._in_hand.ids()
@@ -131,26 +138,28 @@ class Resender:
         return decision
 
     def _outbox_time(self) -> int:
-        """Set the outbox's clock on by what has passed since the last look as the leader, and return its time."""
-        at = time.monotonic()
-        passed = 0.0 if self._looked_at is None else min(at - self._looked_at, LONGEST_STEP)
-        self._looked_at = at
-        return self._outbox.clock(start=self._bus.clock.now(), step=int(passed * 1e6))
+        """Advance the outbox clock by the time since this leader's last poll, and return its new value."""
+        now = time.monotonic()
+        elapsed = 0.0 if self._looked_at is None else min(now - self._looked_at, LONGEST_STEP)
+        self._looked_at = now
+        return self._outbox.clock(start=self._bus.clock.now(), step=int(elapsed * 1e6))
 
     def _abandon(self, pending: Sequence[Pending], now: int) -> None:
-        """End checks as unanswered, except those whose answer is known and only its log message was lost."""
+        """End checks as unanswered. If a check already has an answer, re-send only its lost log message."""
         at = self._bus.clock.now()
-        ends, new = self._results.settle([Check(c.id, Status.UNANSWERED, (requested_at(c.id), at)) for c in pending])
-        self._trace(list(compress(ends, new)))
+        outcomes, is_new = self._results.settle(
+            [Check(c.id, Status.UNANSWERED, (requested_at(c.id), at)) for c in pending]
+        )
+        self._trace(list(compress(outcomes, is_new)))
         self._outbox.postpone([Pending(c.id, now + LONGEST_BACKOFF, c.attempts + 1) for c in pending])
-        if unanswered := [end._replace(status=None) for end in ends if end.status is Status.UNANSWERED]:
+        if unanswered := [outcome._replace(status=None) for outcome in outcomes if outcome.status is Status.UNANSWERED]:
             self._bus.send(unanswered, Hop.ABANDONED)
             log.error("Consultas sin respuesta, abandonadas: %d", len(unanswered))
-        if answered := [end for end in ends if end.status is not Status.UNANSWERED]:
+        if answered := [outcome for outcome in outcomes if outcome.status is not Status.UNANSWERED]:
             self._bus.send(answered, Hop.RECEIVED)
 
     def _idle_for(self, in_hand: Collection[str]) -> float:
-        """Return for how many seconds all queues have been empty, and nothing in hand, at every look."""
+        """Return the seconds for which every poll has found the queues empty and no check being processed."""
         if in_hand or self._bus.queues.is_busy():
             self._idle_since = None
             return 0.0

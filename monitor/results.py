@@ -1,4 +1,4 @@
-"""Results: how each check ended, first one wins, kept in the store for the last `MONITOR_RESULTS_KEPT` checks."""
+"""Check results in Redis. The first result of a check wins, and the last `MONITOR_RESULTS_KEPT` are retained."""
 
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
@@ -15,30 +15,30 @@ from comun.store.script import Script
 
 
 class Counting(Protocol):
-    """What those on the way tell those who watch: all that they know of figures."""
+    """The interface through which the request path reports counts to `monitor.observability`."""
 
     def accepted(self, checks: Iterable[Check]) -> list[Command]:
-        """Return the commands that count checks taken in; they run in the step that writes them."""
+        """Return the Redis commands that count accepted checks; they run atomically with the outbox write."""
 
     def ended(self, checks: Sequence[Check], duplicates: int) -> list[Command]:
-        """Return the commands that count checks which ended for the first time; they run as those are kept."""
+        """Return the Redis commands that count newly ended checks; they run atomically with storing the results."""
 
     def refused(self, ids: Iterable[str], why: BaseException, *, unless: Write = UNNUMBERED) -> None:
-        """Count requests that were answered 503 because of an error, also while the store is away.
+        """Count requests that were refused with a 503. Must work while the store is unavailable.
 
-        `unless`: the write that was to take them in, which may still reach the store. The first of both counts.
+        `unless` is the failed write of these checks, which may still reach the store. Only the first of the two to
+        arrive is counted.
         """
 
     def resent(self, count: int) -> None:
-        """Count checks that were sent again."""
+        """Count re-sent checks."""
 
 
-# One atomic step, so that a worker killed in between neither forgets nor repeats a count. Arguments: the keys of the
-# outbox and of the batch (empty: none), how many parts, each a bucket's key, how many checks, their ids, their ends;
-# then the commands that count them. A check is new if it is in flight and no end of it is kept. If any is not, nothing
-# happens; the answer tells the place and the end kept (or nothing) of each of those. What comes again under the key of
-# a batch is not counted again.
-# Cost: decision 0011.
+# Stores and counts results atomically, so that a killed worker neither loses nor repeats a count (cost: decision 0011).
+# Arguments: the outbox key; the batch key (may be empty); the number of parts; for each part a bucket key, the number
+# of checks, their ids and their results; then the counting commands. A check is new if it is in the outbox and has no
+# stored result. If any check is not new, nothing is stored, and the script returns the index and stored result (or '')
+# of each such check. A batch that is repeated under the same batch key is not counted again.
 _SETTLE = f"""{RUN}
 local known, parts, place = {{}}, {{}}, 4
 local seen = 0
@@ -70,8 +70,9 @@ if ARGV[2] == '' or redis.call('SET', ARGV[2], 1, 'NX', 'EX', 86400) then run(AR
 return known
 """
 
-# Drops what is kept of one second, except of checks that are in flight. Arguments: the keys of outbox, count and index,
-# how the buckets' keys begin, how many results to keep, how many seconds to pass over. Answers whether to look further.
+# Deletes one second's results, except those of checks still in the outbox. Arguments: the outbox, count and index keys;
+# the prefix of bucket keys; the number of results to keep; the number of seconds to skip. Returns 'enough' (nothing to
+# trim), 'pinned' (some results had to stay) or 'dropped'.
 _TRIM = f"""{SET_ASIDE}
 local outbox, count, index = unpack(ARGV, 1, 3)
 local seconds = redis.call('ZRANGE', index, ARGV[6], ARGV[6] + 1)
@@ -91,12 +92,12 @@ if #ended < #ids then return 'pinned' end
 redis.call('ZREM', index, seconds[1])
 return 'dropped'
 """
-_PART = 1_000  # checks in one command; Lua's stack holds 8,000 words
-_LOOKED_AT = 1_000  # seconds looked at in one trimming
+_PART = 1_000  # checks per Redis command; Lua's stack holds 8,000 values
+_MAX_TRIM_STEPS = 1_000  # maximum one-second buckets examined per trim
 
 
 class Results:
-    """One hash per second of request time: id → status and times. 133 bytes a check under load."""
+    """Stores one Redis hash per second of request time: id → status and hop times. 133 bytes per check under load."""
 
     def __init__(self, client: redis.Redis, counting: Counting) -> None:
         self._client = client
@@ -105,47 +106,47 @@ class Results:
         self._trim = Script(client, _TRIM)
 
     def settle(self, checks: Sequence[Check]) -> tuple[list[Check], list[bool]]:
-        """Keep and count how these checks ended unless it is known already; one round trip, two for duplicates.
+        """Store and count the results of checks that have none yet. One round trip, or two with duplicates.
 
-        Returns, for each check, the end that counts (the first one) and whether it is this one. Safe to repeat with the
-        same checks: an end that is kept and is the very same, to the microsecond, is the one that was sent before.
-        Raises StoreUnavailable.
+        Returns two lists parallel to `checks`: the winning (first) result, and whether the given check is that result.
+        Safe to retry: a stored result that is identical to the microsecond is recognised as this call's own. Raises
+        StoreUnavailable.
         """
-        ends = {check.id: check for check in reversed(checks)}  # the first of those with one id
-        mine, open_ = set(ends), list(ends.values())[::-1]
-        while known := self._try(open_, checks[0], len(checks) - len(mine)):
+        outcomes = {check.id: check for check in reversed(checks)}  # the first occurrence of each id wins
+        winners, unsettled = set(outcomes), list(outcomes.values())[::-1]
+        while known := self._try(unsettled, checks[0], len(checks) - len(winners)):
             unreadable = set()
             for check_id, packed in known.items():
-                kept = _kept(check_id, packed) if packed else None
-                if packed and kept is None:
+                stored = _decode_result(check_id, packed) if packed else None
+                if packed and stored is None:
                     with store.translated():
-                        self._client.hdel(_bucket(check_id), check_id)  # no end that anybody could be told of
+                        self._client.hdel(_bucket(check_id), check_id)  # corrupt, so the new result replaces it
                     unreadable.add(check_id)
-                elif kept != ends[check_id]:
-                    mine.discard(check_id)
-                    ends[check_id] = kept or ends[check_id]
-            open_ = [check for check in open_ if check.id not in known or check.id in unreadable]
-            if not open_ and len(mine) == len(checks):
+                elif stored != outcomes[check_id]:
+                    winners.discard(check_id)
+                    outcomes[check_id] = stored or outcomes[check_id]
+            unsettled = [check for check in unsettled if check.id not in known or check.id in unreadable]
+            if not unsettled and len(winners) == len(checks):
                 break
-        is_this_one = []
+        is_winner = []
         for check in checks:
-            is_this_one.append(check.id in mine)
-            mine.discard(check.id)  # what comes twice in a batch is this one once
-        return [ends[check.id] for check in checks], is_this_one
+            is_winner.append(check.id in winners)
+            winners.discard(check.id)  # an id that is repeated in the batch wins only once
+        return [outcomes[check.id] for check in checks], is_winner
 
     def _try(self, checks: Sequence[Check], first: Check, duplicates: int) -> dict[str, str]:
-        """Settle checks if all are new; return those that are not, with the end that is kept if any.
+        """Store the checks if all are new. Otherwise return id → stored result (or "") for those that are not.
 
-        The first of the batch, whose last time no other batch has, names it: its duplicates are counted once.
+        The id and last timestamp of `first` identify the batch, so that a retry does not count its duplicates again.
         """
         batch = f"{store.WRITERS}{first.id}:{first.trail[-1]}" if duplicates else ""
         buckets: dict[int, list[tuple[str, str]]] = defaultdict(list)
         for check in checks:
             buckets[check.trail[0] // 1_000_000].append((check.id, write_end(check)))
         parts = [
-            (f"{store.RESULTS}{second}", each[n : n + _PART])
-            for second, each in buckets.items()
-            for n in range(0, len(each), _PART)
+            (f"{store.RESULTS}{second}", bucket[n : n + _PART])
+            for second, bucket in buckets.items()
+            for n in range(0, len(bucket), _PART)
         ]
         args: list[str | bytes | int] = [store.OUTBOX, batch, len(parts)]
         for key, part in parts:
@@ -153,47 +154,50 @@ class Results:
             args += (key, len(part), *names, *ends)
         ids = [check_id for _, part in parts for check_id, _ in part]
         index: list[Command] = [("ZADD", store.RESULTS_INDEX, second, second) for second in buckets]
-        kept: Command = ("INCRBY", store.RESULTS_COUNT, len(checks))
-        args.append(orjson.dumps([*index, kept, *self._counting.ended(checks, duplicates)]))
+        increment: Command = ("INCRBY", store.RESULTS_COUNT, len(checks))
+        args.append(orjson.dumps([*index, increment, *self._counting.ended(checks, duplicates)]))
         with store.translated():
-            answer = cast("list[str]", self._settle(*args))
-        return {ids[int(place)]: packed for place, packed in zip(answer[::2], answer[1::2], strict=True)}
+            reply = cast("list[str]", self._settle(*args))
+        return {ids[int(place)]: packed for place, packed in zip(reply[::2], reply[1::2], strict=True)}
 
     def get(self, check_id: str) -> Check | None:
-        """Return how the check ended, or None if it has not or is no longer kept."""
+        """Return a check's result, or None if it has not ended or its result was trimmed."""
         pipe = self._client.pipeline(transaction=False)
         pipe.hget(_bucket(check_id), check_id)
         packed = entries.answers(pipe)[0]
-        return _kept(check_id, packed) if packed else None
+        return _decode_result(check_id, packed) if packed else None
 
     def trim(self, kept: int) -> None:
-        """Drop the oldest seconds until at most `kept` results remain (or one second), but none of checks in flight."""
+        """Delete the oldest results, a second at a time, until at most `kept` remain.
+
+        The newest second and the results of checks still in the outbox are never deleted.
+        """
         keys = (store.OUTBOX, store.RESULTS_COUNT, store.RESULTS_INDEX, store.RESULTS)
         pinned = 0
         with store.translated():
-            for _ in range(_LOOKED_AT):
-                found = cast(str, self._trim(*keys, kept, pinned))
-                if found == "enough":
+            for _ in range(_MAX_TRIM_STEPS):
+                outcome = cast(str, self._trim(*keys, kept, pinned))
+                if outcome == "enough":
                     return
-                pinned += found == "pinned"
+                pinned += outcome == "pinned"
 
 
 def _bucket(check_id: str) -> str:
     return f"{store.RESULTS}{requested_at(check_id) // 1_000_000}"
 
 
-def _kept(check_id: str, packed: str) -> Check | None:
-    """Decode an end that is kept; None if it is none."""
+def _decode_result(check_id: str, packed: str) -> Check | None:
+    """Decode a stored result; return None if it is corrupt."""
     return entries.first(store.RESULTS, packed, lambda packed: read_end(check_id, packed))
 
 
 def write_end(check: Check) -> str:
-    """Write what is kept of a check besides its id: its status and the times after the first, with commas between."""
+    """Encode a result as comma-separated integers: the status, then the hop times after the first."""
     return orjson.dumps((check.status, *check.trail[1:]))[1:-1].decode()
 
 
 def read_end(check_id: str, packed: str) -> Check:
-    """Read what is kept of a check besides its id, believing nothing. Raises ValueError or OverflowError."""
+    """Decode and validate the output of `write_end`. Raises ValueError or OverflowError."""
     status, *times = map(int, packed.split(","))
     check = Check(check_id, Status(status), (requested_at(check_id), *times))
     for microseconds in check.trail:

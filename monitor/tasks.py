@@ -1,4 +1,4 @@
-"""The monitor worker's task: receive answers, keep the first for each check, show it, send it to the log."""
+"""The monitor worker's Celery task, which stores the receptor's answers and forwards them to the log manager."""
 
 from collections.abc import Callable, Sequence
 from itertools import compress
@@ -14,10 +14,11 @@ SAID: dict[Status | None, str] = {
 
 
 def register(bus: Bus, results: Results, trace: Callable[[Sequence[Check]], None]) -> None:
+    """Register the task on the bus. `trace` is called with the checks that have just ended."""
 
     @bus.task(Route.MONITOR_CALLBACK)
     def monitor_callback(checks: list[Check]) -> tuple[list[Check], str]:
-        """Keep the first end of each check, and show it; the log is told of those that were answered."""
+        """Store and trace the first result of each check; forward the answered checks for logging."""
         ends, new = insist(lambda: results.settle(checks))
         trace(list(compress(ends, new)))
         answered = [check for check in ends if check.status in SAID]

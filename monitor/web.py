@@ -1,4 +1,4 @@
-"""The monitor's HTTP API: a few lines a route over intake, results and outbox; every error is problem+json."""
+"""The monitor's Flask routes for checks and health probes. Errors are returned as problem+json."""
 
 import math
 import threading
@@ -23,7 +23,7 @@ from monitor.results import Results
 __all__ = ["LONGEST_WAIT", "WAITERS", "create_app", "only", "problem", "wait_for"]
 
 LONGEST_WAIT = 30.0  # seconds
-WAITERS = 16  # requests of one process that may wait for a result; each holds a thread
+WAITERS = 16  # requests per process that may wait for a result; each occupies a thread
 
 
 def create_app(
@@ -34,22 +34,22 @@ def create_app(
     given_up: Callable[[], list[str]] = list,
     check_store: Callable[[], None] = lambda: None,
 ) -> Flask:
-    """Assemble the Flask application from its collaborators; nothing connects yet.
+    """Build the Flask application from its collaborators, without opening any connection.
 
-    `given_up` names the processes that the supervisor gave up on. `check_store` raises ConfigurationError if the
-    store lacks something that the suite needs; once it has passed, it is not called again.
+    `given_up` returns the names of the processes that the supervisor has stopped restarting. `check_store` raises
+    ConfigurationError if the store does not meet the suite's requirements; once it passes, it is not called again.
     """
     app = Flask(__name__)
     app.json.ensure_ascii = False  # type: ignore[attr-defined]
-    app.json.sort_keys = False  # type: ignore[attr-defined]  # hops keep the order of the way
-    app.url_map.merge_slashes = False  # a doubled slash would be redirected to wherever Host says
+    app.json.sort_keys = False  # type: ignore[attr-defined]  # keep hops in path order
+    app.url_map.merge_slashes = False  # merging would redirect to a URL built from the client's Host header
     app.register_error_handler(Exception, handle_error)
     check_store_once = cache(check_store)  # an exception is not cached
     seats = threading.Semaphore(WAITERS)
 
     @app.get("/status")
     def request_check() -> Response:
-        if request.method == "HEAD":  # Flask takes it for GET, but whoever only looks asks for no check
+        if request.method == "HEAD":  # Flask routes HEAD to GET views, but HEAD must not create a check
             raise MethodNotAllowed(valid_methods=["GET"])
         wait = _wait_asked_for()
         check_id = intake.accept()
@@ -60,7 +60,7 @@ def create_app(
             return _answer(check_id, None)
         try:
             return _answer(check_id, wait_for(results, check_id, wait))
-        except StoreUnavailable:  # it is accepted all the same: the id lets the client ask again
+        except StoreUnavailable:  # the check is already accepted, so the client can poll with its id
             return _answer(check_id, None)
         finally:
             seats.release()
@@ -71,7 +71,7 @@ def create_app(
         check_id = _valid(check_id)
         check = results.get(check_id)
         if check is None and not outbox.holds(check_id):
-            check = results.get(check_id)  # it may have ended between the two looks
+            check = results.get(check_id)  # it may have ended between the two reads
             if check is None:
                 raise NotFound("No se conoce esa consulta, o su resultado ya no se conserva.")
         return _answer(check_id, check)
@@ -86,7 +86,7 @@ def create_app(
         only()
         try:
             check_store_once()
-            outbox.check()  # every check needs a write
+            outbox.check()  # accepting a check requires a writable store
             missing = given_up()
         except (ConfigurationError, StoreUnavailable) as exc:
             response = jsonify(ok=[_("proceso")], failing={"broker": str(exc)})
@@ -102,7 +102,7 @@ def create_app(
 
 
 def only(*known: str) -> None:
-    """Refuse any parameter of a request but these, and any that comes twice. Raises BadRequest."""
+    """Raise BadRequest if the request has a query parameter that is repeated or not in `known`."""
     if unknown := set(request.args) - set(known):
         raise BadRequest(_("Parámetro desconocido: {names}.", names=", ".join(sorted(unknown))))
     if repeated := [name for name in request.args if len(request.args.getlist(name)) > 1]:
@@ -110,7 +110,7 @@ def only(*known: str) -> None:
 
 
 def wait_for(results: Results, check_id: str, seconds: float) -> Check | None:
-    """Wait until the check has ended, at most `seconds`; None if it has not."""
+    """Poll for a check's result for up to `seconds`; return None on timeout."""
     deadline = time.monotonic() + seconds
     pause = 0.002
     while (check := results.get(check_id)) is None and time.monotonic() < deadline:

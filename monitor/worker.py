@@ -1,4 +1,4 @@
-"""The monitor's worker, which `up` starts from here: it does without Flask, which `app.py` adds."""
+"""Wiring of the monitor's Celery worker. `up` starts the worker from here, which avoids importing Flask."""
 
 from comun.config.settings import Settings
 from comun.messages import Role

@@ -1,1 +1,1 @@
-"""Serving the Flask application from an ASGI server: the WSGI bridge, its threads, and the shortcut's conditions."""
+"""Run the Flask application under an ASGI server: entry point, WSGI bridge, thread pool and `/status` shortcut."""

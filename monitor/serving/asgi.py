@@ -34,7 +34,7 @@ def front(
         return encode_headers(with_our_headers(CHECKS, "200 OK", [], None))
 
     async def answer(scope: Message, receive: Receive, send: Send) -> None:
-        beat(scope["server"][1])  # also if a user's middleware answers every request
+        beat(scope["server"][1])  # here too, since a user's middleware may bypass ours
         is_plain = (scope["path"], scope["method"], scope["query_string"]) == PLAIN
         if not is_plain or not shortcut(environ := environ_of(scope)) or refusal(environ):
             await through_flask(scope, receive, send)
@@ -42,7 +42,7 @@ def front(
         status = 200
         try:
             body, headers = accepted(await accept())
-        except Exception as exc:  # noqa: BLE001 what Flask's error handler is for its routes
+        except Exception as exc:  # noqa: BLE001 the equivalent of Flask's error handler
             response = problem(exc)
             status, body, headers = response.status_code, response.data, list(response.headers)
         await send(

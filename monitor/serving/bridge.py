@@ -218,7 +218,7 @@ class _Exchange:
             self.remaining.set_result(outcome)
 
     async def _next_message(self) -> Message:
-        return await self._receive()  # granian's `receive` returns an awaitable that is no coroutine
+        return await self._receive()  # granian's `receive` returns an awaitable, not a coroutine
 
     async def _stream(self, messages: list[Message]) -> None:
         # Without the watcher an endless response would keep its thread after the client has left.

@@ -45,11 +45,11 @@ def fingerprint(roots: Iterable[object]) -> str:
 
 
 def is_library(module: str) -> bool:
-    """Tell whether a module belongs to Python, to Flask or to the shared kernel."""
+    """Return whether a module belongs to the standard library, Flask, Werkzeug or `comun`."""
     return module.partition(".")[0] in LIBRARIES
 
 
-@cache  # the first reading counts: the file may be edited while the process runs
+@cache  # keep the first version read: the file may be edited while the process runs
 def _read(code: CodeType) -> tuple[str, set[str]]:
     """Return a function's source, decorators included, and the names in it."""
     source = inspect.getsource(code)

@@ -1,6 +1,7 @@
-"""Decide whether `GET /status` may skip Flask: only while the application is provably the one that was shipped.
+"""Decide whether `GET /status` may bypass Flask, which is safe only while the application is unmodified.
 
-Everything is checked against a list of what is known to be harmless, so an unknown change turns the shortcut off.
+A "plain check" is a `GET /status` without a query string. The application is compared with an allowlist of harmless
+changes, so any unknown change turns the shortcut off.
 """
 
 import asyncio
@@ -24,9 +25,9 @@ from monitor.middleware import CHECKS, Environ, Guard, Start, Wsgi
 from monitor.serving.fingerprint import fingerprint, is_library
 
 log = logging.getLogger(__name__)
-# Fingerprint of the view, the middleware, the guard, the error handler and `Intake.accept`, as `monitor/serving/asgi.py`
-# reproduces them. Update it only if the shortcut still answers as they do; `tests/unit/monitor/test_shortcut.py` shows it.
-VERIFIED_SOURCE = "ae9e5bfd86494bc2"
+# Fingerprint of the view, middleware, guard, error handler and `Intake.accept`, whose behaviour `asgi.py` reproduces.
+# Update it only if the shortcut still responds as they do. `tests/unit/monitor/test_shortcut.py` shows the new value.
+VERIFIED_SOURCE = "5086c8058edca414"
 
 # Attributes of the application that a plain check does not use, or that are examined separately.
 _EXEMPT_ATTRIBUTES = frozenset(
@@ -74,9 +75,10 @@ class LateBound:
 
 
 class Shortcut:
-    """Called on the event loop with a plain check's environment, returns whether it may skip Flask. Off stays off.
+    """A predicate on a plain check's WSGI environment: may this request bypass Flask?
 
-    `wsgi` serves all other requests; `accept` and `refusal` are the functions that the shortcut calls.
+    Call it on the event loop. Once it detects a modification, the shortcut stays off. `wsgi` serves all other requests;
+    `accept` and `refusal` are the functions that the shortcut calls.
     """
 
     def __init__(self, wsgi: Wsgi, accept: object, refusal: Guard) -> None:
@@ -88,7 +90,7 @@ class Shortcut:
         self._watched: list[Any] = []
         self._contents: list[Any] | None = None
         self._is_routed = lru_cache(256)(self._routes_to_view)
-        with suppress(Exception):  # read the source now, while the files are those that were imported
+        with suppress(Exception):  # read the source now, before the files can be edited
             source_digest(cast(Flask, self._current_app()))
 
     def __call__(self, environ: Environ) -> bool:
@@ -98,16 +100,16 @@ class Shortcut:
             difference = None if self._is_compared else self._compare()
             if difference is None:
                 return self._is_routed(environ.get("HTTP_HOST"))
-        except Exception as exc:  # noqa: BLE001 an application that cannot be inspected is an unknown one
+        except Exception as exc:  # noqa: BLE001 treat an application that cannot be inspected as modified
             difference = repr(exc)
         self._is_off = True
         log.warning(_("GET /status pasa por Flask, sin el atajo: la aplicación cambió ({change}).", change=difference))
         return False
 
     def _compare(self) -> str | None:
-        """Inspect the application if it may have changed. The result holds for this iteration of the event loop.
+        """Inspect the application if it may have changed. The result holds for this event loop iteration.
 
-        The requests of one iteration had all arrived before it began, so none was sent after a later change.
+        All requests of an iteration arrived before it began, so none of them can depend on a change made during it.
         """
         self._is_compared = True
         asyncio.get_running_loop().call_soon(setattr, self, "_is_compared", False)
@@ -116,7 +118,7 @@ class Shortcut:
         return self._inspect(app) if is_changed else None
 
     def _inspect(self, app: Any) -> str | None:
-        """Return the first difference from the shipped application, and remember what to watch."""
+        """Return the first difference from the unmodified application, and record the containers to watch."""
         if type(app) is not Flask:
             return f"app: {type(app).__name__}"
         # Copy first: a change that another thread makes during the inspection then causes another one.
@@ -156,7 +158,7 @@ class Shortcut:
             yield "intake"
 
     def _routes_to_view(self, host: str | None) -> bool:
-        """Tell whether Flask would dispatch to the view: it refuses some hosts that the guard accepts."""
+        """Return whether Flask would dispatch to the view; it refuses some hosts that the guard accepts."""
         try:
             return _endpoint(self._app, host) == _endpoint(self._app, None)
         except HTTPException:
@@ -181,7 +183,7 @@ def _endpoint(app: Flask, host: str | None) -> str:
 
 
 def _app_wide(by_blueprint: Mapping[str | None, Any]) -> list[Any]:
-    """Return the callbacks for the whole application; of error handlers, a mapping for each status code."""
+    """Return the application-wide callbacks. For error handlers, return one mapping per status code."""
     callbacks = by_blueprint.get(None, [])
     return list(filter(None, callbacks.values() if isinstance(callbacks, dict) else callbacks))
 

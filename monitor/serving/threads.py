@@ -8,7 +8,7 @@ import time
 from collections.abc import Callable
 from queue import SimpleQueue
 
-THREADS = 64  # of each process, while no request blocks
+THREADS = 64  # per process, while no request blocks
 MAX_THREADS = 1_000
 BLOCKED_AFTER = 0.1  # seconds on one request after which a thread counts as blocked
 

@@ -83,7 +83,7 @@ def assert_off(served, caplog):
 
 
 def test_the_shipped_source_is_the_verified_one():
-    """After an edit, make `monitor/serving/asgi.py` answer as the view does; only then update VERIFIED_SOURCE."""
+    """After an edit, make `monitor/serving/asgi.py` respond as the view does; only then update VERIFIED_SOURCE."""
     assert source_digest(Served().app) == VERIFIED_SOURCE
 
 
