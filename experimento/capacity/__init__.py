@@ -1,1 +1,1 @@
-"""The search for the highest load that still meets the requirements."""
+"""Capacity search: find the highest load that still meets the requirements."""

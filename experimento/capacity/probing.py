@@ -1,4 +1,4 @@
-"""The probes of a capacity search: each is a whole run in a folder of its own."""
+"""Run the probes of a capacity search. Each probe is a full run with its own folder."""
 
 import time
 from collections.abc import Callable, Iterator, Mapping
@@ -32,7 +32,7 @@ class Stopped(Exception):
 
 
 class Prober:
-    """Makes the run for a load, carries it out in a folder of its own, and keeps what it showed."""
+    """Create and execute a run for each load, and collect the results."""
 
     def __init__(
         self, make: Callable[[int], Run], folder: Path, by: str, most: int = MAX_PROBES, paint: Paint = plain
@@ -47,7 +47,7 @@ class Prober:
         self.probes: list[Probe] = []
 
     def __call__(self, load: int) -> Probe:
-        """Try one load. Raises Stopped, and whatever keeps a run from starting."""
+        """Probe one load. Raises Stopped, and propagates errors from starting the run."""
         number = len(self.probes) + 1
         click.echo(
             _(
@@ -67,39 +67,39 @@ class Prober:
         return self.probes[-1]
 
     def warm_up(self, load: int) -> None:
-        """Try a load and count it for nothing: what starts cold answers its first requests late. Raises Stopped."""
+        """Run a load and discard the result, because a cold system answers slowly at first. Raises Stopped."""
         click.echo(_("Calentamiento, que no cuenta: {load}", load=spoken_load(self._by, load)))
         name = _("calentamiento")
         self._carry_out(load, f"00-{load}-{name}")
 
     def _so_far(self) -> Iterator[str]:
-        found = Capacity(tuple(self.probes))
+        capacity = Capacity(tuple(self.probes))
         yield _("van {time}", time=spoken(time.monotonic() - self._began))
-        if found.proven is not None:
-            yield _("cumple con {load}", load=count(found.proven))
-        if found.refuted is not None:
-            yield _("no cumple con {load}", load=count(found.refuted))
+        if capacity.proven is not None:
+            yield _("cumple con {load}", load=count(capacity.proven))
+        if capacity.refuted is not None:
+            yield _("no cumple con {load}", load=count(capacity.refuted))
 
     def _carry_out(self, load: int, name: str) -> Done:
         run = self._make(load)
         folder = self._folder / name
         folder.mkdir(files.OWN_DIRECTORY)
         done = run.carry_out(folder)
-        told = self._paint(outcome(done), EXIT_COLOURS.get(done.exit, "yellow"))
-        click.echo(f"  {told}: {_figures(done)}")
+        verdict = self._paint(outcome(done), EXIT_COLOURS.get(done.exit, "yellow"))
+        click.echo(f"  {verdict}: {_figures(done)}")
         if done.exit in (Exit.INTERRUPTED, Exit.BROKEN):
             raise Stopped(done.exit)
         return done
 
 
 def _falls_short(item: Mapping[str, Any]) -> bool:
-    """Tell whether a requirement was not met by what was seen, even if that is too little to say so for certain."""
+    """Return whether the observed value misses a requirement, even if the verdict is inconclusive."""
     if item["verdict"] != Verdict.INCONCLUSIVE:
         return bool(item["verdict"] == Verdict.NOT_MET)
     if item["effect"] is None:
-        return False  # nothing was seen of it: the run could not be reconciled
+        return False  # no data: the run could not be reconciled
     observed = item["observed"]
-    if item["limit"] is not None:  # a percentile: none if it was never answered
+    if item["limit"] is not None:  # a latency percentile; None means unanswered
         return observed is None or bool(observed > item["limit"])
     return observed is not None and bool(observed < item["target"])
 

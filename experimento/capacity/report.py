@@ -1,4 +1,4 @@
-"""What the probes of a capacity search say together: sentences, a table, a document and a page. Pure."""
+"""Render the result of a capacity search as text, a table, JSON and HTML."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict
@@ -20,9 +20,9 @@ from experimento.reports.text import EXIT_COLOURS
 from experimento.runs.latency import END_TO_END, GET
 from experimento.workload.run import Done
 
-_POINTS = 120  # of the curve on the page
+_POINTS = 120  # points of the plotted curve
 _STATES = {Exit.MET: "met", Exit.NOT_MET: "not_met", Exit.BROKEN: "broken"}
-_ENDS = {  # the others have a sentence of their own
+_ENDS = {  # `conclusion` reports the other endings
     End.BRACKETED: N_("La búsqueda terminó: lo más probable es que el límite esté como mucho un {share} por encima."),
     End.HIGHEST: N_("La búsqueda terminó en la mayor carga permitida (--highest)."),
     End.LOWEST: N_("La búsqueda terminó: tampoco cumple la menor carga posible."),
@@ -31,23 +31,23 @@ _ENDS = {  # the others have a sentence of their own
 
 
 def spoken_load(by: str, load: int) -> str:
-    """Say a load in what it is sought by: threads or rate."""
+    """Format a load in the unit of the search: threads or requests per second."""
     if by == "rate":
         return ngettext("{n} petición por segundo", "{n} peticiones por segundo", load, n=count(load))
     return ngettext("{n} hilo a la vez", "{n} hilos a la vez", load, n=count(load))
 
 
 def outcome(done: Done) -> str:
-    """Say what came of a probe in a word or two."""
+    """Return a probe's verdict as a short label."""
     return HEADLINES.get(done.exit, _("Interrumpida"))
 
 
 def conclusion(found: Capacity, by: str, done: Sequence[Done] = ()) -> list[str]:
-    """Say in sentences what a search found, as far as it came."""
+    """Return the sentences that summarize a search, finished or not."""
     lines = []
     if not found.probes:
         lines.append(_("Capacidad: no se completó ninguna prueba."))
-    elif found.is_unknown or (done and all(each.exit is Exit.INCONCLUSIVE for each in done)):
+    elif found.is_unknown or (done and all(run.exit is Exit.INCONCLUSIVE for run in done)):
         lines.append(_("Capacidad: no se sabe; con ninguna carga se pudo juzgar lo que se exige."))
     elif found.proven is None:
         lines.append(_("Capacidad: ninguna de las cargas probadas cumple los requisitos."))
@@ -81,7 +81,7 @@ def conclusion(found: Capacity, by: str, done: Sequence[Done] = ()) -> list[str]
 
 
 def table(done: Sequence[Done], found: Capacity) -> Table:
-    """Return a row a probe, the lightest first."""
+    """Return one row per probe, sorted by load."""
     shown = Table(*_titles(), box=box.SIMPLE_HEAD, pad_edge=False, show_edge=False)
     for probe, run in sorted(zip(found.probes, done, strict=True), key=lambda pair: pair[0].load):
         load, verdict, *figures = _cells(probe, run)
@@ -107,23 +107,23 @@ def _cells(probe: Probe, run: Done) -> tuple[str, ...]:
 
 
 def p99(stage: Mapping[str, Any]) -> str:
-    """Write a stage's percentile; none is known where nothing was measured."""
+    """Format a stage's 99th percentile; a dash if it was not measured."""
     return latency(stage["p99"]) if "p99" in stage else "—"
 
 
 def _served(run: Done) -> float:
-    """Return how many requests a second were served."""
+    """Return the throughput of successful requests, per second."""
     seconds = run.summary["run"]["seconds"]
     return run.summary["service"]["good"] / seconds if seconds else 0.0
 
 
 def scalability(done: Sequence[Done], found: Capacity, by: str) -> Scalability | None:
-    """Fit the throughput by users; None for a search by rate, of which the law says nothing, or of too few loads."""
+    """Fit the universal scalability law. Returns None for a search by rate, or if no fit is possible."""
     return fit([probe.load for probe in found.probes], [_served(run) for run in done]) if by == "threads" else None
 
 
 def document(done: Sequence[Done], found: Capacity, law: Scalability | None, unit: str) -> dict[str, Any]:
-    """Return the same for machines; each probe's folder has the rest."""
+    """Return the machine-readable result. Each probe's folder holds the details."""
     names = ("alone", "contention", "coherency", "knee")
     return {
         "version": 1,
@@ -146,7 +146,7 @@ def document(done: Sequence[Done], found: Capacity, law: Scalability | None, uni
 
 
 def page(name: str, done: Sequence[Done], found: Capacity, law: Scalability | None, by: str) -> str:
-    """Return the page: each requirement's intervals and the throughput by load, and the probes in the order made."""
+    """Return the HTML report: confidence intervals and throughput by load, and the probes in execution order."""
     probes = list(zip(found.probes, done, strict=True))
     highest = max((probe.load for probe in found.probes), default=1)
     loads = np.linspace(1, highest, _POINTS)
@@ -171,7 +171,7 @@ def page(name: str, done: Sequence[Done], found: Capacity, law: Scalability | No
         knee=knee and spoken_load(by, round(knee)),
         data={
             "probes": [{"load": probe.load, "served": _served(run)} for probe, run in probes],
-            "curve": law and [each.tolist() for each in (loads, *law.throughput(loads))],
+            "curve": law and [column.tolist() for column in (loads, *law.throughput(loads))],
             "knee": knee,
             "requirements": _intervals(done),
         },
@@ -179,7 +179,7 @@ def page(name: str, done: Sequence[Done], found: Capacity, law: Scalability | No
 
 
 def _intervals(done: Sequence[Done]) -> list[dict[str, Any]]:
-    """Return, of each requirement that is judged by an interval, what every probe said of it."""
+    """Return every probe's verdict and bounds for each requirement that has a confidence interval."""
     judged = list(zip(*(run.summary["requirements"] for run in done), strict=False))
     return [
         {"text": items[0]["text"], "target": items[0]["target"], "probes": [_interval(item) for item in items]}

@@ -1,8 +1,7 @@
-"""The search for the highest load at which the requirements are still proven. Pure: a probe is an argument.
+"""Search for the highest load at which the requirements are proven.
 
-Probabilistic bisection (Horstein 1963; Waeber, Frazier and Henderson 2013): one run alone can be unlucky, so no probe
-is believed for certain. What all of them say is kept as the chance of each limit, and the next one asks for the load
-that leaves the limit as likely above as below.
+A single run can be unlucky, so the search uses probabilistic bisection (Horstein 1963; Waeber, Frazier and Henderson
+2013). It keeps a posterior distribution of the capacity limit and probes its median next.
 """
 
 from collections.abc import Callable, Mapping
@@ -15,82 +14,82 @@ import numpy as np
 from experimento.stats.intervals import Floats
 
 MAX_PROBES = 12
-HIGHEST = 100_000  # load that may be asked for
-TOLERANCE = 0.1  # a search ends by itself when the limit is hardly farther than this share above the answer
-_STEP = 8  # no load is tried that is more than so many times one that held
-_SURE = 0.9  # chance with which the answer that is asked for at last holds, and with which more than the limit does not
-_KEPT = 0.75  # chance from which on a load that met the requirements is still said to
-_GRAIN = 0.025  # by which a possible limit exceeds the one before
-_EDGE = 0.05  # chance that not even the first load holds, and that the highest one does
-_LEAK = 0.1  # chance that a probe leaves the limit a grain lower
-_LIKELY = {  # outcome → how likely it is at a load that holds, and at one that does not
+HIGHEST = 100_000  # default maximum load
+TOLERANCE = 0.1  # the search ends when the likely upper bound is within this fraction of the lower one
+_STEP = 8  # maximum ratio between a probe and the highest load that has passed
+_SURE = 0.9  # posterior probability required of each end of the likely range
+_KEPT = 0.75  # posterior probability at which a load that passed earlier still counts as proven
+_GRAIN = 0.025  # relative spacing of the candidate limits
+_EDGE = 0.05  # prior probability that the first load fails, and also that the highest load holds
+_LEAK = 0.1  # probability that the limit drops by one grid step after each probe
+_LIKELY = {  # outcome → its likelihood at a load within the limit, and at a load above it
     "met": (0.78, 0.01),
-    "undecided": (0.15, 0.20),  # failures in groups of five make one in five so, and a limit just passed four in ten
+    "undecided": (0.15, 0.20),  # about 20 % with failures in bursts of five; 40 % just above the limit
     "failed": (0.07, 0.79),
 }
 
 
 class End(StrEnum):
-    """Why a search came to its end by itself."""
+    """The reason why a search finished."""
 
-    BRACKETED = "bracketed"  # the limit is enclosed
+    BRACKETED = "bracketed"  # the limit is known within TOLERANCE
     HIGHEST = "highest"  # the highest load that was allowed holds
-    LOWEST = "lowest"  # not even a load of 1 does
-    GENERATOR = "generator"  # it holds all that the generator can put on
-    MOVED = "moved"  # it went down after a limit that moves, to a load that holds
-    PROBES = "probes"  # there were no more probes
+    LOWEST = "lowest"  # even a load of 1 fails
+    GENERATOR = "generator"  # the load generator saturated first
+    MOVED = "moved"  # the limit dropped during the search, which followed it to a load that holds
+    PROBES = "probes"  # the probe budget is used up
 
 
 @dataclass(frozen=True, slots=True)
 class Probe:
-    """What one run at one load showed."""
+    """The result of one run at one load."""
 
     load: int  # users or requests a second
-    met: bool  # the requirements are proven, not merely not refuted
-    generator_limited: bool = False  # the load was not really put on
-    decided: bool = True  # False: the run was inconclusive, though what it saw meets them
-    hops: Mapping[str, int] = field(default_factory=dict)  # hop → median microseconds to reach it, where one did
+    met: bool  # the verdict is MET; inconclusive does not count
+    generator_limited: bool = False  # the generator could not deliver the load
+    decided: bool = True  # False: inconclusive, and no observed value misses its requirement
+    hops: Mapping[str, int] = field(default_factory=dict)  # hop → median microseconds to reach it, for the hops reached
 
     @property
     def outcome(self) -> str:
-        """Return what it says of its load, in a word."""
+        """One of "met", "failed" and "undecided"."""
         return "met" if self.met else "failed" if self.decided else "undecided"
 
     def refutes(self, load: int) -> bool:
-        """Tell whether it clearly failed at that load or a lower one."""
+        """Return whether this probe failed at `load` or below."""
         return self.outcome == "failed" and self.load <= load
 
 
 @dataclass(frozen=True)
 class Capacity:
-    """What the probes of a search, complete or not, say together."""
+    """The state of a search, finished or not, and the conclusions drawn from its probes."""
 
     probes: tuple[Probe, ...] = ()
-    end: End | None = None  # None: it goes on, or was stopped
+    end: End | None = None  # None: still running, or interrupted
     highest: int = HIGHEST
 
     @property
     def proven(self) -> int | None:
-        """The highest load that met the requirements and still does, as far as is known; None: none did."""
+        """The highest load that met the requirements and probably still does, or None."""
         met = [probe.load for probe in self.probes if probe.met]
         still = [load for load in met if self.holds(load) >= _KEPT]
         return max([*still, *met[-1:]] if self.probes and self.probes[-1].met else still, default=None)
 
     @property
     def refuted(self) -> int | None:
-        """The lowest load above that one that did not; None: none was reached."""
+        """The lowest load above `proven` that did not meet the requirements, or None."""
         failed = (probe.load for probe in self.probes if not probe.met)
         return min((load for load in failed if load > (self.proven or 0)), default=None)
 
     @property
     def confirmed(self) -> bool:
-        """Tell whether the answer met the requirements when it was asked last, and not for the first time."""
+        """Whether `proven` or a higher load has passed at least twice, including in the last probe."""
         met = [probe for probe in self.probes if probe.met and probe.load >= (self.proven or 0)]
         return len(met) > 1 and met[-1] is self.probes[-1]
 
     @property
     def moved_from(self) -> int | None:
-        """The highest load that was met before two clear failures at or below it; None: the limit stands."""
+        """The highest load that passed before two failures at or below it; None if the limit is stable."""
         moved = (
             probe.load
             for place, probe in enumerate(self.probes)
@@ -99,29 +98,32 @@ class Capacity:
         return max((load for load in moved if load > (self.proven or 0)), default=None)
 
     def holds(self, load: int) -> float:
-        """Return the chance that the limit is this load or a higher one."""
+        """Return the posterior probability that the limit is at least `load`."""
         limits, at_least = self._chances
         return float(at_least[np.searchsorted(limits, load * (1 - 1e-9))])
 
     @property
     def likely(self) -> tuple[int, int]:
-        """The loads between which the limit probably is."""
+        """The range of loads that probably contains the limit."""
         return (self.sure(_SURE), self.sure(1 - _SURE)) if self.probes else (0, self.highest)
 
     @property
     def is_narrow(self) -> bool:
-        """Tell whether the limit is known well enough."""
+        """Whether the likely range is within TOLERANCE."""
         low, high = self.likely
         return high <= low * (1 + TOLERANCE)
 
     def sure(self, chance: float) -> int:
-        """Return the highest load that holds with such a chance; 0: none does."""
+        """Return the highest load that holds with at least this probability; 0 if there is none."""
         limits, at_least = self._chances
         return int(limits[np.flatnonzero(at_least >= chance)[-1]] + 1e-9)
 
     @cached_property
     def _chances(self) -> tuple[Floats, Floats]:
-        """Possible limits, all orders of size equally likely at first, and the chance of each or a higher one."""
+        """The candidate limits and, for each, the probability that the limit is at least that high.
+
+        The prior is log-uniform, apart from the mass reserved for both edges.
+        """
         limits = np.array([0.5, *np.geomspace(1, self.highest, 2 + int(np.log(self.highest) / _GRAIN))])
         cold = limits < self.probes[0].load
         chances = np.where(cold, _EDGE / cold.sum(), (1 - 2 * _EDGE) / (~cold).sum())
@@ -136,18 +138,18 @@ class Capacity:
 
     @property
     def generator_limited(self) -> bool:
-        """Tell whether the generator, not the system, may have set the limit: the true one can be higher."""
-        last = {probe.load: probe for probe in self.probes}  # a load that was asked again counts as it was then
+        """Whether the load generator may have been the bottleneck, so that the true limit may be higher."""
+        last = {probe.load: probe for probe in self.probes}  # a repeated load counts by its latest probe
         return any(probe.generator_limited for load, probe in last.items() if load >= (self.proven or 0))
 
     @property
     def is_unknown(self) -> bool:
-        """Tell whether no probe could be judged at all."""
+        """Whether every probe was undecided."""
         return not any(probe.decided for probe in self.probes)
 
     @property
     def saturated_hop(self) -> str | None:
-        """Name the hop whose median time grew most from the lightest load tried to the first that failed."""
+        """The hop whose median time grew most between the lightest probe and the probe at `refuted`."""
         failed = next((probe for probe in self.probes if probe.load == self.refuted), None)
         if failed is None:
             return None
@@ -158,26 +160,30 @@ class Capacity:
 
 
 def search(probe: Callable[[int], Probe], *, start: int, highest: int, most: int = MAX_PROBES) -> Capacity:
-    """Ask where the limit may be until it is known well enough and the answer confirmed, or no probe is left."""
-    found, load, limited = Capacity(highest=highest), start, False
+    """Probe loads until the limit is bracketed and confirmed, or the search ends for another reason in `End`."""
+    capacity, load, limited = Capacity(highest=highest), start, False
     while load:
         last = probe(load)
-        found = replace(found, probes=(*found.probes, last))
+        capacity = replace(capacity, probes=(*capacity.probes, last))
         was_limited, limited = limited, last.met and last.generator_limited
         if was_limited and limited:
-            return replace(found, end=End.GENERATOR)
-        if not limited and found.confirmed and (found.proven == highest or (found.refuted and found.is_narrow)):
-            end = End.HIGHEST if found.proven == highest else End.MOVED if found.moved_from else End.BRACKETED
-            return replace(found, end=end)
-        if len(found.probes) == most:
-            return replace(found, end=End.PROBES)
-        if not limited:  # else the machine may have stood still for a moment: the same is asked again
-            load = _next(found, left=most - len(found.probes))
-    return replace(found, end=End.LOWEST)
+            return replace(capacity, end=End.GENERATOR)
+        if (
+            not limited
+            and capacity.confirmed
+            and (capacity.proven == highest or (capacity.refuted and capacity.is_narrow))
+        ):
+            end = End.HIGHEST if capacity.proven == highest else End.MOVED if capacity.moved_from else End.BRACKETED
+            return replace(capacity, end=end)
+        if len(capacity.probes) == most:
+            return replace(capacity, end=End.PROBES)
+        if not limited:  # otherwise repeat the load: the machine may have stalled briefly
+            load = _next(capacity, left=most - len(capacity.probes))
+    return replace(capacity, end=End.LOWEST)
 
 
 def _next(found: Capacity, left: int) -> int:
-    """Return the load to ask: the answer if the limit is known or this is the last probe, else where it may be."""
+    """Return the next load: the posterior median, or the best answer once the range is narrow or one probe is left."""
     proven, met = found.proven or 0, [probe.load for probe in found.probes if probe.met]
     if left == 1 or (found.is_narrow and (found.refuted or proven == found.highest or not met)):
         return max(proven, found.sure(_SURE))

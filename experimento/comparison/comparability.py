@@ -1,4 +1,4 @@
-"""Whether runs can be held side by side: what besides the system may explain a difference between them. Pure."""
+"""Detect differences in load, settings, code or machine that could confound a comparison of runs."""
 
 from collections.abc import Callable, Mapping, Sequence
 from enum import StrEnum
@@ -11,7 +11,7 @@ from experimento.runs.run_folder import Run
 
 
 class Aspect(StrEnum):
-    """What can differ between runs."""
+    """A respect in which runs can differ."""
 
     LOAD = "load"
     SETTINGS = "settings"
@@ -20,12 +20,12 @@ class Aspect(StrEnum):
 
     @property
     def text(self) -> str:
-        """What it is called, as by `compare --changed`."""
+        """The translated name, as used by `compare --changed`."""
         return _(_NAMES[self])
 
     @property
     def differs(self) -> str:
-        """How a difference of it is said."""
+        """The sentence that reports a difference in this aspect."""
         return _DIFFERS[self]
 
 
@@ -41,7 +41,7 @@ _DIFFERS = {
     Aspect.CODE: _("No se hicieron con el mismo código"),
     Aspect.MACHINE: _("No se hicieron en la misma máquina"),
 }
-_LOAD = {  # what of a run's plan is the load, and what it is called
+_LOAD = {  # plan keys that define the load, with their labels
     "experiment": _("sistema"),
     "request": _("petición"),
     "model": _("modelo"),
@@ -60,46 +60,50 @@ _WORDS = {
     **{"None": "—", "True": _("sí"), "False": _("no"), "closed": _("cerrado"), "open": _("abierto")},
     **{"constant": _("a ritmo constante"), "poisson": _("de Poisson")},
 }
-_ABSENT = {Aspect.SETTINGS: _("por omisión")}  # what a setting is that was not changed
-_PLACES = {  # settings that say where a suite is, and not how it works
+_ABSENT = {Aspect.SETTINGS: _("por omisión")}  # label for a setting left at its default
+_LOCATION_SETTINGS = {  # settings that locate a suite without changing its behaviour
     *("VAR_DIR", "LOGS_DIR", "RUNS_DIR", "BROKER_PORT"),
     *("MONITOR_HOST", "MONITOR_HOSTS", "MONITOR_PORT", "MONITOR_TOKEN"),
 }
 
 
 def differences(runs: Sequence[Run]) -> dict[Aspect, list[str]]:
-    """Say in which aspects runs differ, and how; how long they lasted does not count.
+    """Return the aspects in which the runs differ, with the differing values. Run length is ignored.
 
-    What a run does not tell, as those of earlier versions, is no difference: `untold` says so.
+    A value that a run did not record is not a difference; `untold` reports those.
     """
-    found = {aspect: _differing([_told(run, aspect) for run in runs], _ABSENT.get(aspect, "")) for aspect in Aspect}
-    return {aspect: values for aspect, values in found.items() if values}
+    by_aspect = {
+        aspect: _differing([_recorded(run, aspect) for run in runs], _ABSENT.get(aspect, "")) for aspect in Aspect
+    }
+    return {aspect: values for aspect, values in by_aspect.items() if values}
 
 
 def untold(runs: Sequence[Run]) -> dict[Aspect, list[str]]:
-    """Return the aspects of which some runs do not tell, with the names of those runs."""
-    found = {aspect: [run.name for run in runs if not _tells_all(_told(run, aspect))] for aspect in Aspect}
-    return {aspect: names for aspect, names in found.items() if names}
+    """Return the aspects that some runs did not record in full, with the names of those runs."""
+    by_aspect = {aspect: [run.name for run in runs if not _is_complete(_recorded(run, aspect))] for aspect in Aspect}
+    return {aspect: names for aspect, names in by_aspect.items() if names}
 
 
-def _told(run: Run, aspect: Aspect) -> dict[str, str] | None:
-    """Return what a run tells of an aspect, by name, "" where it does not; None if it tells nothing."""
-    return _TOLD[aspect](run, run.plan.get("made_with") or {})
+def _recorded(run: Run, aspect: Aspect) -> dict[str, str] | None:
+    """Return a run's values for an aspect by label, with "" for a missing value; None if it recorded nothing."""
+    return _READERS[aspect](run, run.plan.get("made_with") or {})
 
 
-def _tells_all(told: Mapping[str, str] | None) -> bool:
+def _is_complete(told: Mapping[str, str] | None) -> bool:
     return told is not None and all(told.values())
 
 
 def _load(run: Run, _made_with: Mapping[str, Any]) -> dict[str, str] | None:
-    # A run of an earlier version was judged by the usual deadline.
+    # A plan without a deadline uses the default one.
     plan = {**run.plan, "deadline": run.deadline, "reconciled": run.reconciled}
     return {name: _in_words(plan.get(key)) for key, name in _LOAD.items()}
 
 
 def _settings(_run: Run, made_with: Mapping[str, Any]) -> dict[str, str] | None:
     settings = made_with.get("settings")
-    return None if settings is None else {name: text for name, text in settings.items() if name not in _PLACES}
+    return (
+        None if settings is None else {name: text for name, text in settings.items() if name not in _LOCATION_SETTINGS}
+    )
 
 
 def _code(_run: Run, made_with: Mapping[str, Any]) -> dict[str, str] | None:
@@ -125,7 +129,7 @@ def _machine(_run: Run, made_with: Mapping[str, Any]) -> dict[str, str] | None:
     }
 
 
-_TOLD: dict[Aspect, Callable[[Run, Mapping[str, Any]], dict[str, str] | None]] = {
+_READERS: dict[Aspect, Callable[[Run, Mapping[str, Any]], dict[str, str] | None]] = {
     Aspect.LOAD: _load,
     Aspect.SETTINGS: _settings,
     Aspect.CODE: _code,
@@ -134,11 +138,11 @@ _TOLD: dict[Aspect, Callable[[Run, Mapping[str, Any]], dict[str, str] | None]] =
 
 
 def _differing(told: Sequence[Mapping[str, str] | None], absent: str) -> list[str]:
-    """Name what has several values among the runs that tell of it; what one does not name is `absent`."""
-    known = [each for each in told if each is not None]
-    names = dict.fromkeys(name for each in known for name in each)
-    found = {name: list(dict.fromkeys(filter(None, (each.get(name, absent) for each in known)))) for name in names}
-    return [f"{name} {' ≠ '.join(values)}" for name, values in found.items() if len(values) > 1]
+    """Describe each value that differs between the runs that recorded it. `absent` replaces a missing key."""
+    known = [run for run in told if run is not None]
+    names = dict.fromkeys(name for run in known for name in run)
+    by_name = {name: list(dict.fromkeys(filter(None, (run.get(name, absent) for run in known)))) for name in names}
+    return [f"{name} {' ≠ '.join(values)}" for name, values in by_name.items() if len(values) > 1]
 
 
 def _in_words(value: object) -> str:

@@ -1,4 +1,4 @@
-"""`compare` with one folder: the runs in it as a history, those left out that are not like the last one."""
+"""Read a folder of runs as a history, excluding those that are not comparable with the latest."""
 
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
@@ -17,11 +17,11 @@ from experimento.judgement.measures import measure
 from experimento.runs import records, run_folder
 from experimento.runs.run_folder import Run
 
-_LONGEST = 4_000  # characters of what is said of one aspect
+_LONGEST = 4_000  # maximum characters of a warning
 
 
 @dataclass(frozen=True, slots=True)
-class _Made:
+class _HistoryEntry:
     started: int
     run: Run  # without its requests: a history may have hundreds of runs
     figures: dict[Key, list[float]]
@@ -29,43 +29,45 @@ class _Made:
 
 
 def read_history(folders: Iterable[Path], changed: set[Aspect]) -> tuple[list[Run], list[Stretch]]:
-    """Return the runs that are like the last one but for `changed`, in the order of time, and where they changed.
+    """Return the comparable runs in time order, and the stretches between their change points.
 
-    Says which are left out and why. Nothing is compared, and no stretch returned, if fewer than SHORTEST remain.
-    Raises UnreadableRun.
+    A run is comparable if it differs from the latest one only in the `changed` aspects. Excluded runs are reported on
+    stderr with the reason. No stretches are returned if fewer than SHORTEST runs remain. Raises UnreadableRun.
     """
     read = [(folder.name, _read(folder)) for folder in folders]
     if useless := [name for name, each in read if each is None]:
-        told = _(
+        warning = _(
             "Fuera de la comparación: {names}. Nadie preguntó, no se dejó entrar a nadie o la carga se abandonó.",
             names=", ".join(useless),
         )
-        click.echo(clean(told, _LONGEST), err=True)
+        click.echo(clean(warning, _LONGEST), err=True)
     if doubtful := [name for name, each in read if each and each.has_unknowns]:
-        told = _(
+        warning = _(
             "Fuera de la comparación: {names}. De algunas peticiones no se sabe cómo o cuándo terminaron.",
             names=", ".join(doubtful),
         )
-        click.echo(clean(told, _LONGEST), err=True)
-    made = sorted((each for _name, each in read if each and not each.has_unknowns), key=lambda each: each.started)
+        click.echo(clean(warning, _LONGEST), err=True)
+    entries = sorted((each for _name, each in read if each and not each.has_unknowns), key=lambda each: each.started)
     kept, left_out = [], dict[Aspect, list[str]]()
-    for each in made:
-        differing = comparability.differences([made[-1].run, each.run]).keys() - changed
+    for each in entries:
+        differing = comparability.differences([entries[-1].run, each.run]).keys() - changed
         if differing:
             left_out.setdefault(min(differing, key=list(Aspect).index), []).append(each.run.name)
         else:
             kept.append(each)
     for aspect, names in left_out.items():
-        told = _("Fuera de la comparación: {names}. {why} que la última.", names=", ".join(names), why=aspect.differs)
-        click.echo(clean(told, _LONGEST), err=True)
+        warning = _(
+            "Fuera de la comparación: {names}. {why} que la última.", names=", ".join(names), why=aspect.differs
+        )
+        click.echo(clean(warning, _LONGEST), err=True)
     runs = [each.run for each in kept]
     return runs, stretches(in_common([each.figures for each in kept])) if len(kept) >= SHORTEST else []
 
 
-def _read(folder: Path) -> _Made | None:
+def _read(folder: Path) -> _HistoryEntry | None:
     run = run_folder.read(folder)
     if not run.counted or records.is_denied(run.records) or run.plan.get("abandoned"):
         return None
-    return _Made(
+    return _HistoryEntry(
         run.records[0].intended, replace(run, records=[], trails={}), figures_of([measure(run)]), has_unknowns(run)
     )

@@ -1,8 +1,8 @@
-"""A history of runs of one system: where it changed, and whether for the better. Pure; the run is the unit.
+"""Change point detection over a history of runs. Each run is one observation.
 
-A change stands at the split that explains most of a figure's variance (the likelihood ratio test of Worsley 1979).
-How much a split explains by chance, over all splits and figures at once, is what the same runs show in other orders
-(Westfall and Young 1993). Each part is then split again, as E-divisive does (Matteson and James 2014).
+A change point is the split that explains the most variance of a figure (likelihood ratio test, Worsley 1979). Its
+significance, over all splits and figures at once, comes from permuting the runs (Westfall and Young 1993). Both parts
+are then split recursively, as in E-divisive (Matteson and James 2014).
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -15,48 +15,48 @@ from experimento.comparison.repetition import LEAST, Figures, Key, leader
 from experimento.comparison.two_runs import FAMILY_ALPHA, Change
 from experimento.stats.intervals import Floats, Interval
 
-SHORTEST = 8  # runs: of seven no order is rare enough
+SHORTEST = 8  # runs; with seven, no permutation is rare enough to be significant
 _ORDERS = 999
 _SEED = 7
-_ROUNDING = 1e-9  # of what the same runs explain when they are added up in another order
+_ROUNDING = 1e-9  # tolerance for floating-point sums taken in another order
 
 
 @dataclass(frozen=True, slots=True)
 class Stretch:
-    """Runs that follow one another without a change."""
+    """Consecutive runs without a change point."""
 
-    first: int  # its place in the history
+    first: int  # index of its first run in the history
     size: int
-    means: Mapping[Key, float]  # of the leading figures; of times the harmonic one
-    changes: Mapping[Key, Change]  # what changed with the first run
+    means: Mapping[Key, float]  # means of the primary figures; harmonic means for latencies
+    changes: Mapping[Key, Change]  # changes from the previous stretch
 
 
 def stretches(figures: Figures) -> list[Stretch]:
-    """Split a history, in the order of time, where a leading figure changed; each figure has a value of every run.
+    """Split a history wherever a primary figure changed. Each figure needs one value per run, in time order.
 
-    The chance of any false change is FAMILY_ALPHA at most, however many true ones there are.
+    The probability of any false change is at most FAMILY_ALPHA, regardless of the number of true changes.
     """
     stage = leader(figures)
     leading: tuple[Key, ...] = ("service", None), ("reported", None), (stage, "p50"), (stage, "p99")
     keys = [key for key in leading if key in figures]
     series = np.array([_inverse(np.array(figures[key]), key) for key in keys])
-    found = dict(_changes(series, 0, FAMILY_ALPHA))
-    made: list[Stretch] = []
-    for first, last in pairwise((0, *found, series.shape[1])):
+    change_points = dict(_changes(series, 0, FAMILY_ALPHA))
+    result: list[Stretch] = []
+    for first, last in pairwise((0, *change_points, series.shape[1])):
         means = {key: float(_inverse(row[first:last].mean(), key)) for key, row in zip(keys, series, strict=True)}
-        changed = compress(keys, found.get(first, ()))
-        changes = {key: _change(key, means[key] - made[-1].means[key]) for key in changed}
-        made.append(Stretch(first, last - first, means, changes))
-    return made
+        changed = compress(keys, change_points.get(first, ()))
+        changes = {key: _change(key, means[key] - result[-1].means[key]) for key in changed}
+        result.append(Stretch(first, last - first, means, changes))
+    return result
 
 
 def latest(found: Sequence[Stretch]) -> dict[Key, Change]:
-    """Return how each figure that changed did so for the last time."""
+    """Return the most recent change of each figure that changed."""
     return {key: change for stretch in found for key, change in stretch.changes.items()}
 
 
 def _inverse(values: Floats, key: Key) -> Floats:
-    """Turn times into speeds and back, so that a request that was never answered is a 0 and not an infinity."""
+    """Convert latencies to their reciprocals and back, so that an unanswered request is 0 instead of infinity."""
     with np.errstate(divide="ignore"):
         return values if key[1] is None else 1 / values
 
@@ -66,18 +66,18 @@ def _change(key: Key, difference: float) -> Change:
 
 
 def _changes(series: Floats, start: int, alpha: float) -> Iterator[tuple[int, list[bool]]]:
-    """Yield the place of each change, and which figures (rows) it is one of.
+    """Yield the index of each change point, with a flag for each figure (row) that changed there.
 
-    Each part has half of the error of the whole: so it adds up to `alpha` over all parts in which nothing changed.
+    Each half is tested at alpha / 2, so the error over all unchanged parts adds up to at most `alpha`.
     """
     runs = series.shape[1]
     if runs < SHORTEST:
         return
     orders = np.random.default_rng(_SEED).permuted(np.tile(np.arange(runs), (_ORDERS, 1)), axis=1)
     by_chance = np.max([_explained(row[orders]).max(axis=1) for row in series], axis=0) + _ROUNDING
-    found = np.concatenate([_explained(row[None]) for row in series])
-    place = int(found.max(axis=0).argmax())
-    real = [(1 + int((by_chance >= share).sum())) / (1 + _ORDERS) <= alpha for share in found[:, place]]
+    explained = np.concatenate([_explained(row[None]) for row in series])
+    place = int(explained.max(axis=0).argmax())
+    real = [(1 + int((by_chance >= share).sum())) / (1 + _ORDERS) <= alpha for share in explained[:, place]]
     if any(real):
         split = LEAST + place
         yield from _changes(series[:, :split], start, alpha / 2)
@@ -86,7 +86,7 @@ def _changes(series: Floats, start: int, alpha: float) -> Iterator[tuple[int, li
 
 
 def _explained(series: Floats) -> Floats:
-    """Return the share of each row's variance that a change explains, at every split with LEAST runs a side."""
+    """Return the fraction of each row's variance explained by each split with at least LEAST runs per side."""
     runs = series.shape[1]
     before = np.arange(LEAST, runs - LEAST + 1)
     apart = series - series.mean(axis=1, keepdims=True)

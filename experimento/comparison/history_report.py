@@ -1,4 +1,4 @@
-"""What changed over a history of runs, for a terminal and for a pull request. Pure; called by `compare`."""
+"""Render the change points of a history of runs as terminal text or Markdown."""
 
 from collections.abc import Callable, Iterator, Sequence
 from itertools import pairwise
@@ -27,19 +27,19 @@ _CHANGES = {Change.WORSE: N_("{figure} es {amount} peor"), Change.BETTER: N_("{f
 
 
 def render_text(runs: Sequence[Run], found: Sequence[Stretch], paint: Paint = plain) -> str:
-    """Return the table of what stayed the same for how long, and a sentence a change, the last one in its colour."""
+    """Return the table of stretches and one sentence per change, with the last sentence coloured."""
     *earlier, last = _sentences(runs, found)
     lines = [*aligned(list(_table(runs, found)), (0, 1)), "", _scope(runs), *earlier, paint(last, _colour(found))]
     return "\n".join(lines) + "\n"
 
 
 def render_markdown(runs: Sequence[Run], found: Sequence[Stretch]) -> str:
-    """Return the same as a comment for a pull request, the last change first."""
+    """Return the history as a pull request comment, headed by the latest change."""
     *earlier, last = _sentences(runs, found)
     titles, *rows = ([markdown(cell) for cell in row] for row in _table(runs, found))
     table = [titles, ["---", "---", *["---:"] * (len(titles) - 2)], *rows]
     lines = [f"## {markdown(last)}", "", *(f"| {' | '.join(row)} |" for row in table), ""]
-    return "\n".join([*lines, *(f"{markdown(each)}  " for each in earlier), _scope(runs)]) + "\n"
+    return "\n".join([*lines, *(f"{markdown(sentence)}  " for sentence in earlier), _scope(runs)]) + "\n"
 
 
 FORMATS: dict[str, Callable[..., str]] = {"text": render_text, "markdown": render_markdown}
@@ -55,13 +55,13 @@ def _table(runs: Sequence[Run], found: Sequence[Stretch]) -> Iterator[Sequence[s
 
 
 def _sentences(runs: Sequence[Run], found: Sequence[Stretch]) -> list[str]:
-    told, request = [], stage_title(GET, runs[-1].plan.get("request") or "")
+    sentences, request = [], stage_title(GET, runs[-1].plan.get("request") or "")
     for before, after in pairwise(found):
         changes = (
             _change(key, change, before.means[key], after.means[key], request) for key, change in after.changes.items()
         )
-        told.append(f"{_since(runs[after.first - 1], runs[after.first])}, {'; '.join(changes)}.")
-    return told or [_("Sin cambio real")]
+        sentences.append(f"{_since(runs[after.first - 1], runs[after.first])}, {'; '.join(changes)}.")
+    return sentences or [_("Sin cambio real")]
 
 
 def _since(before: Run, after: Run) -> str:
@@ -80,8 +80,8 @@ def _change(key: Key, change: Change, before: float, after: float, request: str)
     subject, rank = key
     figure = _(_FIGURES[subject], rank=rank, request=request)
     if change not in _CHANGES or not (isfinite(before) and isfinite(after)):
-        told = {"before": value(key, before), "after": value(key, after)}
-        return _("{figure} pasa de {before} a {after}", figure=figure, **told)
+        values = {"before": value(key, before), "after": value(key, after)}
+        return _("{figure} pasa de {before} a {after}", figure=figure, **values)
     amount = _("un {share}", share=percent(round(abs(after / before - 1), 2), 0)) if rank else points(after - before)
     return _(_CHANGES[change], figure=figure, amount=amount)
 

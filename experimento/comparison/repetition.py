@@ -1,4 +1,4 @@
-"""Several runs a side: the run is the unit, so what the machine changes between runs counts as chance. Pure."""
+"""Compare two groups of repeated runs. Each run is one observation, so run-to-run noise is accounted for."""
 
 from collections.abc import Iterable, Mapping, Sequence
 from math import inf, isfinite, sqrt
@@ -10,40 +10,43 @@ from experimento.judgement.measures import Measures
 from experimento.runs.latency import END_TO_END, GET, percentile
 from experimento.stats.intervals import Floats, Interval
 
-Key = tuple[str, str | None]  # a figure: what of, and the percentile, None for a share
-Figures = Mapping[Key, Sequence[float]]  # each one's value in every run that has it
+Key = tuple[str, str | None]  # subject and percentile of a figure; the percentile is None for a rate
+Figures = Mapping[Key, Sequence[float]]  # each figure's values, one per run that has it
 
-LEAST = 3  # runs a side: with two the scatter is hardly known
+LEAST = 3  # runs per side: two give too poor an estimate of the variance
 POWER = 0.8
 _TAIL = ("p99", "p99.9")
-# The chance of any false alarm, 5 % in all, is divided among what is looked at first; the rest follows its leader.
+# The family-wise error rate of 5 % is split among the primary figures; the others are gated by those.
 _BODY_ALPHA, _TAIL_ALPHA, _SERVICE_ALPHA, _REPORTED_ALPHA = 0.025, 0.01, 0.01, 0.005
 
 
 def compare_runs(before: Sequence[Measures], after: Sequence[Measures]) -> list[Figure]:
-    """Compare by Welch's t test (1947) over the runs' own figures, at 5 % of error for all of them together.
+    """Compare the per-run figures with Welch's t test (1947), at a family-wise error rate of 5 %.
 
-    Service, reported, and the p50 and p99 of the whole way (of the GET, in runs not reconciled) have a share of
-    the error each. The other percentiles of the way are tested only if the one before is real, with its error (fixed
-    sequence, Maurer 1995); those of the hops only if the leader is real, its error divided among them.
+    The error is split among service availability, reported availability, and the end-to-end p50 and p99 (those of the
+    GET in unreconciled runs). Each further end-to-end percentile is tested at the same level, only if the preceding one
+    is significant (fixed-sequence test, Maurer 1995). Hop percentiles are tested only if their primary percentile is
+    significant, and share its error level.
     """
-    found = in_common([figures_of([run]) for run in (*before, *after)])
-    lead = leader(found)
-    others = len({subject for subject, rank in found if rank and subject != lead})
-    real: dict[tuple[bool, bool], bool] = {}  # of the tail?, the leader or the last of its sequence? → is it real
+    common = in_common([figures_of([run]) for run in (*before, *after)])
+    lead = leader(common)
+    others = len({subject for subject, rank in common if rank and subject != lead})
+    significant: dict[
+        tuple[bool, bool], bool
+    ] = {}  # (is tail, is primary rather than latest in sequence) → significant
     requests = min(len(run.intended) for run in (*before, *after))
     figures = []
-    for (subject, rank), values in sorted(found.items(), key=lambda item: item[0][0] != lead):  # the leaders first
+    for (subject, rank), values in sorted(common.items(), key=lambda item: item[0][0] != lead):  # primary stage first
         tail = rank in _TAIL
-        number = sum(each in _TAIL for each in RANKS) if tail else len(RANKS) - len(_TAIL)
+        number = sum(name in _TAIL for name in RANKS) if tail else len(RANKS) - len(_TAIL)
         alpha = _TAIL_ALPHA if tail else _BODY_ALPHA
         allowed = True
         if rank is None:
             alpha = _SERVICE_ALPHA if subject == "service" else _REPORTED_ALPHA
         elif subject == lead:
-            allowed = real.get((tail, False), True)
+            allowed = significant.get((tail, False), True)
         else:
-            alpha, allowed = alpha / max(1, others * number), real.get((tail, True), False)
+            alpha, allowed = alpha / max(1, others * number), significant.get((tail, True), False)
         one, other = np.array(values[: len(before)]), np.array(values[len(before) :])
         least = [_sampling(side, requests) if rank is None else 0.0 for side in (one, other)]
         interval, detectable = welch(one, other, alpha, least)
@@ -51,18 +54,18 @@ def compare_runs(before: Sequence[Measures], after: Sequence[Measures]) -> list[
         if change.is_real and not allowed:
             change = Change.NONE
         if rank and subject == lead:
-            real.setdefault((tail, True), change.is_real)
-            real[tail, False] = change.is_real
+            significant.setdefault((tail, True), change.is_real)
+            significant[tail, False] = change.is_real
         means = float(one.mean()), float(other.mean())
         figures.append(Figure(subject, rank, *means, interval, change, detectable, after[0].request))
-    return sorted(figures, key=lambda figure: list(found).index((figure.subject, figure.rank)))
+    return sorted(figures, key=lambda figure: list(common).index((figure.subject, figure.rank)))
 
 
 def welch(one: Floats, other: Floats, alpha: float, least: Sequence[float] = (0.0, 0.0)) -> tuple[Interval, float]:
-    """Return the interval of the difference of means and the difference that would be found with a chance of POWER.
+    """Return the interval for the difference of means, and the difference detectable with probability POWER.
 
-    `least` is what the values of each side vary at least, however equal they came out: shares by sampling alone.
-    Both are infinite where a value is, or where no scatter at all was seen, which says nothing of the next run.
+    `least` is a floor on each side's variance, such as the sampling variance of a rate. Both results are infinite if
+    any value is infinite, or if the variance is zero, which says nothing about the next run.
     """
     from scipy.special import stdtrit  # noqa: PLC0415
 
@@ -79,33 +82,33 @@ def welch(one: Floats, other: Floats, alpha: float, least: Sequence[float] = (0.
 
 
 def _sampling(shares: Floats, requests: int) -> float:
-    """Return the variance of a share by sampling alone; after Laplace, that of 100 % is not zero."""
+    """Return the sampling variance of a rate. Laplace smoothing keeps it above zero at 100 %."""
     share = (float(shares.mean()) * requests + 1) / (requests + 2)
     return share * (1 - share) / max(1, requests)
 
 
 def leader(figures: Figures) -> str:
-    """Return whose percentiles are looked at first: the whole way's, of runs not reconciled the GET's."""
+    """Return the primary stage: end to end, or the GET for unreconciled runs."""
     return END_TO_END if any(subject == END_TO_END for subject, _ in figures) else GET
 
 
 def figures_of(runs: Iterable[Measures]) -> dict[Key, list[float]]:
     """Return each figure's value in each run that has it."""
-    found: dict[Key, list[float]] = {}
+    figures: dict[Key, list[float]] = {}
     for run in runs:
         shares, times = columns(run)
         for name, flags in shares.items():
-            found.setdefault((name, None), []).append(float(flags.mean()))
+            figures.setdefault((name, None), []).append(float(flags.mean()))
         for stage, values in times.items():
             ordered = np.sort(values)
             for rank, share in RANKS.items():
-                found.setdefault((stage, rank), []).append(float(percentile(ordered, share)))  # type: ignore[arg-type]
-    return found
+                figures.setdefault((stage, rank), []).append(float(percentile(ordered, share)))  # type: ignore[arg-type]
+    return figures
 
 
 def in_common(runs: Sequence[Figures]) -> dict[Key, list[float]]:
-    """Return the figures that every run has; one that served nothing has no times, as if each were infinite."""
-    served = [each for each in runs if each.get(("service", None), [0])[0]] or runs
-    common = [key for key in served[0] if all(key in each for each in served)]
-    keys = [key for key in common if key[1] or all(key in each for each in runs)]
-    return {key: [each.get(key, [inf])[0] for each in runs] for key in keys}
+    """Return the figures that all runs have. A run that served nothing gets infinite latencies."""
+    served = [run for run in runs if run.get(("service", None), [0])[0]] or runs
+    common = [key for key in served[0] if all(key in run for run in served)]
+    keys = [key for key in common if key[1] or all(key in run for run in runs)]
+    return {key: [run.get(key, [inf])[0] for run in runs] for key in keys}

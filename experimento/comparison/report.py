@@ -1,4 +1,4 @@
-"""A comparison for a terminal and for a pull request. Pure; called by `compare`."""
+"""Render a comparison of runs as terminal text or Markdown."""
 
 from collections.abc import Callable, Sequence
 from math import inf, isfinite, isnan
@@ -41,7 +41,7 @@ def render_text(before: str, after: str, figures: Sequence[Figure], paint: Paint
 
 
 def render_markdown(before: str, after: str, figures: Sequence[Figure]) -> str:
-    """Return the comparison as a comment for a pull request, what has changed first and the rest folded."""
+    """Return the comparison as a pull request comment: changed figures first, then the full table collapsed."""
     titles = (_("Cifra"), "A", "B", "B - A", _("Intervalo"))
     head = [f"| | {' | '.join(titles)} | |", "| --- | --- | ---: | ---: | ---: | :---: | --- |"]
     changed = [figure for figure in figures if figure.change.is_real or figure in untold(figures)]
@@ -57,7 +57,7 @@ FORMATS: dict[str, Callable[[str, str, Sequence[Figure]], str]] = {"text": rende
 
 
 def _conclusion(figures: Sequence[Figure], escape: Escape = clean) -> str:
-    """Say in one sentence what has changed; the percentiles of a stage stand together."""
+    """Summarize the changes in one sentence, grouping the percentiles of each stage."""
     if not figures:
         return _("Nada que comparar: las dos ejecuciones no tienen ninguna cifra en común")
     parts = []
@@ -67,7 +67,7 @@ def _conclusion(figures: Sequence[Figure], escape: Escape = clean) -> str:
             if figure.change is change:
                 name = title((figure.subject, None), figure.request, escape)
                 ranks.setdefault(name, []).extend([figure.rank] if figure.rank else [])
-        names = [f"{name} ({', '.join(found)})" if found else name for name, found in ranks.items()]
+        names = [f"{name} ({', '.join(percentiles)})" if percentiles else name for name, percentiles in ranks.items()]
         parts += [_(conclusion, figures=", ".join(names))] if names else []
     if unknown := [_title(figure, escape) for figure in untold(figures)]:
         parts.append(_("No se puede decir: {figures}", figures=", ".join(unknown)))
@@ -91,7 +91,7 @@ def _scope(figures: Sequence[Figure], escape: Escape = clean) -> str:
             figures=_number(figures),
         )
     leaders = [figure for figure in figures if figure.rank in (None, "p50", "p99") and figure.subject in _LEADERS]
-    parts = [f"{_title(each, escape)} ±{_signed(each, each.detectable or inf).lstrip('+')}" for each in leaders]
+    parts = [f"{_title(leader, escape)} ±{_signed(leader, leader.detectable or inf).lstrip('+')}" for leader in leaders]
     return _(
         "Cada ejecución cuenta como una observación (Welch); en conjunto, un {error} de error sobre {figures}. Cambio "
         "que se vería cuatro de cada cinco veces: {changes}.",
@@ -110,7 +110,7 @@ def _title(figure: Figure, escape: Escape = clean) -> str:
 
 
 def title(key: Key, request: str = "", escape: Escape = clean) -> str:
-    """Return what a figure is called; `request`: of another system than the suite, what it is asked."""
+    """Return a figure's title. `request` names the request when the system under test is not the suite."""
     subject, rank = key
     name = _TITLES.get(subject) or escape(stage_title(subject, request))
     return f"{name}, {rank}" if rank else name
@@ -125,13 +125,13 @@ def _word(figure: Figure) -> str:
 
 
 def _cells(figure: Figure) -> tuple[str, str, str, str]:
-    one, other = (value((figure.subject, figure.rank), each) for each in (figure.before, figure.after))
+    one, other = (value((figure.subject, figure.rank), amount) for amount in (figure.before, figure.after))
     low, high = (_signed(figure, end) for end in figure.difference)
     return one, other, _signed(figure, figure.after - figure.before), f"[{low}; {high}]"
 
 
 def _signed(figure: Figure, difference: float) -> str:
-    """Write a difference with its sign: points of percentage, or a time."""
+    """Format a signed difference, in percentage points or as a duration."""
     if isnan(difference):
         return "—"
     if not isfinite(difference):
@@ -145,7 +145,7 @@ def points(difference: float) -> str:
 
 
 def aligned(rows: Sequence[Sequence[str]], left: Sequence[int]) -> list[str]:
-    """Write the rows of a table one below the other; the columns in `left` begin together, the others end together."""
+    """Format rows as text columns. The columns listed in `left` are left-aligned, the others right-aligned."""
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     return [
         "  ".join(

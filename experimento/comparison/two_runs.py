@@ -1,6 +1,6 @@
-"""Two runs side by side: which differences sampling does not explain, and how large they can be. Pure.
+"""Compare two single runs: find and bound the differences that sampling error does not explain.
 
-What the machine changes from one run to the next two runs cannot know: `repetition` compares several a side.
+Two runs cannot reveal run-to-run noise. `repetition` accounts for it by comparing several runs per side.
 """
 
 from collections.abc import Sequence
@@ -22,10 +22,10 @@ from experimento.stats.intervals import (
     is_clustered,
 )
 
-FAMILY_ALPHA = 0.05  # chance that two runs of the same system show any real change at all, over all figures together
+FAMILY_ALPHA = 0.05  # family-wise error rate: probability of any false change between equivalent runs
 
-# Independent requests; of fewer no interval is claimed. A worth that small is itself hardly known: at 30, runs of 1,000
-# requests that remember their past (0.95, 0.99) differed from their like in 5 and 8 % of pairs (docs/statistics.md).
+# Minimum effective sample size for an interval. A small effective size is itself poorly estimated: with a minimum of
+# 30, equivalent runs of 1,000 requests with autocorrelation 0.95 and 0.99 differed in 5 % and 8 % of pairs.
 LEAST_WORTH = 50
 _LEADING = {(stage, rank) for stage in (GET, END_TO_END) for rank in ("p50", "p99")}
 
@@ -33,23 +33,23 @@ RANKS = {name: share for name, share in PERCENTILES.items() if share < 1000}  # 
 
 
 class Change(Enum):
-    """What a difference from the first run to the second amounts to."""
+    """The classification of a difference from the first run to the second."""
 
     NONE = "none"
     BETTER = "better"
     WORSE = "worse"
-    SHIFTED = "shifted"  # between single runs, or of a figure that is neither good nor bad, as the receptor's answers
-    UNKNOWN = "unknown"  # the sample is worth too little, or the figure is infinite
+    SHIFTED = "shifted"  # significant, but between single runs or in a neutral figure (the receptor's answers)
+    UNKNOWN = "unknown"  # the effective sample is too small, or the figure is infinite
 
     @property
     def is_real(self) -> bool:
-        """Tell whether the difference is more than sampling explains."""
+        """Whether the difference is statistically significant."""
         return self not in (Change.NONE, Change.UNKNOWN)
 
     @classmethod
     def of(cls, subject: str, interval: Interval) -> "Change":
-        """Judge the interval of a difference between several runs a side."""
-        if interval.low <= 0 <= interval.high:  # with an end that is not known, nothing says that it is the same
+        """Classify the confidence interval of a difference between groups of runs."""
+        if interval.low <= 0 <= interval.high:  # an unbounded interval is no evidence of equality
             return cls.NONE if isfinite(interval.low) and isfinite(interval.high) else cls.UNKNOWN
         rose = interval.low > 0
         good = rose if subject == "service" else not rose
@@ -66,7 +66,7 @@ class Estimated:
 
 @dataclass(frozen=True, slots=True)
 class Figure:
-    """One figure in both runs; shares from 0 to 1, times in microseconds."""
+    """One figure in both runs. Rates range from 0 to 1, and times are in microseconds."""
 
     subject: str  # service, reported or a stage
     rank: str | None  # the percentile, None for a share
@@ -74,12 +74,12 @@ class Figure:
     after: float
     difference: Interval  # of after minus before; infinite where the sample is too small to say
     change: Change
-    detectable: float | None = None  # the difference found with a chance of 80 %, of several runs a side
-    request: str = ""  # of another system than the suite: what it is asked
+    detectable: float | None = None  # difference detectable with 80 % power; repeated runs only
+    request: str = ""  # name of the request, if the system under test is not the suite
 
 
 def compare(before: Measures, after: Measures) -> list[Figure]:
-    """Compare every figure that both runs have, at an error of FAMILY_ALPHA for all of them together (Bonferroni)."""
+    """Compare every figure that both runs have, at a family-wise error rate of FAMILY_ALPHA (Bonferroni)."""
     (shares_a, times_a), (shares_b, times_b) = columns(before), columns(after)
     shares = {name: (flags, shares_b[name]) for name, flags in shares_a.items() if name in shares_b}
     times = {stage: (values, times_b[stage]) for stage, values in times_a.items() if stage in times_b}
@@ -96,9 +96,10 @@ def compare(before: Measures, after: Measures) -> list[Figure]:
 
 
 def untold(figures: Sequence[Figure]) -> list[Figure]:
-    """Return what matters most and cannot be told.
+    """Return the important figures whose change is UNKNOWN.
 
-    That is the service, a leading percentile infinite on one side only, or a median more than twice the other.
+    These are service availability, a primary percentile that is infinite on one side only, and a primary median that
+    differs by more than a factor of two.
     """
 
     def seems_another(one: float, other: float, rank: str | None) -> bool:
@@ -116,11 +117,11 @@ def untold(figures: Sequence[Figure]) -> list[Figure]:
 
 
 def difference(before: Estimated, after: Estimated) -> Interval:
-    """Return the interval of after minus before from the intervals of both.
+    """Return the interval of `after` minus `before`, from their separate intervals.
 
-    Square-and-add, as Newcombe (1998, method 10) does for shares; for any two figures Zou and Donner (2008).
+    Uses the square-and-add method: Newcombe (1998, method 10) for rates, and Zou and Donner (2008) in general.
     """
-    if not (isfinite(before.value) and isfinite(after.value)):  # nothing to square: the ends as far as they are known
+    if not (isfinite(before.value) and isfinite(after.value)):  # infinite estimate: subtract the bounds directly
         return Interval(
             _less(after.interval.low, before.interval.high, -inf), _less(after.interval.high, before.interval.low, inf)
         )
@@ -131,7 +132,7 @@ def difference(before: Estimated, after: Estimated) -> Interval:
 
 
 def share_interval(succeeded: Flags, alpha: float) -> Estimated:
-    """Estimate a share with exact bounds, on the effective sample size where failures cluster."""
+    """Estimate a rate with exact bounds, using the effective sample size if failures cluster."""
     effect = design_effect(succeeded) if is_clustered(~succeeded) else 1.0
     good, total = int(succeeded.sum()), len(succeeded)
     worth = total / effect
@@ -140,23 +141,23 @@ def share_interval(succeeded: Flags, alpha: float) -> Estimated:
 
 
 def percentile_intervals(values: Floats, alpha: float) -> list[Estimated]:
-    """Estimate each percentile of values in the order of time; how they depend on one another is read from it."""
+    """Estimate each percentile in RANKS. `values` must be in time order, to measure their autocorrelation."""
     ordered, shares = np.sort(values), np.array(list(RANKS.values()))
-    found = [float(percentile(ordered, share)) for share in RANKS.values()]  # type: ignore[arg-type]
-    effects = [design_effect(values > value if isfinite(value) else np.isinf(values)) for value in found]
+    estimates = [float(percentile(ordered, share)) for share in RANKS.values()]  # type: ignore[arg-type]
+    effects = [design_effect(values > value if isfinite(value) else np.isinf(values)) for value in estimates]
     sizes = (len(ordered) / np.array(effects)).astype(int)
     lows, highs = (binomial_quantile(chance, sizes, shares / 1000) for chance in (alpha, 1 - alpha))
     return [
         Estimated(value, between(ordered, size, int(low), int(high)) if size >= LEAST_WORTH else Interval(-inf, inf))
-        for value, size, low, high in zip(found, sizes.tolist(), lows, highs + 1, strict=True)
+        for value, size, low, high in zip(estimates, sizes.tolist(), lows, highs + 1, strict=True)
     ]
 
 
 def between(ordered: Floats, size: int, low: int, high: int) -> Interval:
-    """Return the values at two ranks of a sample of `size` independent ones, infinite where it has no such rank.
+    """Return the order statistics at two ranks, scaled to an effective sample of `size`; infinite if out of range.
 
-    The number of values below the true percentile is binomial, whatever their distribution (Conover 1999, 3.2);
-    Woodruff (1952) puts the effective sample size of dependent values in.
+    The number of values below the true percentile is binomial for any distribution (Conover 1999, 3.2). Woodruff (1952)
+    substitutes the effective sample size for dependent values.
     """
     first = ordered[-(-low * len(ordered) // size) - 1] if low >= 1 else -inf
     last = ordered[-(-high * len(ordered) // size) - 1] if high <= size else inf
@@ -164,9 +165,9 @@ def between(ordered: Floats, size: int, low: int, high: int) -> Interval:
 
 
 def columns(run: Measures) -> tuple[dict[str, Flags], dict[str, Floats]]:
-    """Return the shares and times that a run has. A request that was never answered took longer than any time."""
+    """Return a run's success flags and latencies by name. An unanswered request has infinite latency."""
     shares = {"service": run.served}
-    if not run.request:  # which has a receptor
+    if not run.request:  # only the suite has a receptor
         shares["reported"] = run.available[run.answered]
     times = {stage: np.where(np.isnan(times), inf, times) for stage, times in run.stages.items()}
     return (
@@ -178,7 +179,7 @@ def columns(run: Measures) -> tuple[dict[str, Flags], dict[str, Floats]]:
 def _figure(subject: str, rank: str | None, before: Estimated, after: Estimated) -> Figure:
     interval = difference(before, after)
     change = Change.of(subject, interval)
-    if change.is_real:  # of two single runs nobody knows what the machine did
+    if change.is_real:  # single runs cannot rule out run-to-run noise
         change = Change.SHIFTED
     return Figure(subject, rank, before.value, after.value, interval, change)
 

@@ -1,1 +1,1 @@
-"""Hold outbox, ledger and files against one another, check by check; look after dead letters."""
+"""Reconciliation: verify, check by check, that the outbox, the ledger and the text files agree."""

@@ -1,7 +1,7 @@
-"""How two sequences of statuses differ: the fewest edits that turn one into the other, and where they may lie.
+"""Align two sequences of statuses by minimum edit distance, and locate the regions where they differ.
 
-Furthest-reaching points on diagonals: E. Myers, "An O(ND) difference algorithm and its variations" (1986);
-with substitution as a third edit: G. Landau and U. Vishkin (1989).
+Uses furthest-reaching points on diagonals: E. Myers, "An O(ND) difference algorithm and its variations" (1986), with
+substitution as a third edit: G. Landau and U. Vishkin (1989).
 """
 
 from typing import NamedTuple
@@ -11,12 +11,12 @@ import numpy as np
 from experimento.reconciliation.id_columns import Integers
 from experimento.reconciliation.log_lines import Statuses
 
-# Edits; the search costs their square. With more than these, all that differs is one region.
+# Maximum edit distance, since the cost is quadratic in it. Beyond it, all differences form one region.
 LIMIT = 200
 
 
 class Region(NamedTuple):
-    """`expected[a:b]` stands against `seen[c:d]`: something is wrong in here, and nothing outside."""
+    """A mismatch between `expected[a:b]` and `seen[c:d]`."""
 
     a: int
     b: int
@@ -27,11 +27,12 @@ class Region(NamedTuple):
 def differences(expected: Statuses, seen: Statuses, limit: int = LIMIT) -> list[Region]:
     """Return the regions in which the sequences differ.
 
-    One alignment makes each edit as late as it can, the other as early: what both match with the same line
-    is certain, the rest is where the edit may be. A line dropped from a run of equal ones gives the run.
+    One alignment places each edit as late as possible, another as early as possible. Items that both match to the same
+    line are certain, and the rest may contain an edit. A line dropped from a run of equal lines therefore yields the
+    whole run.
     """
     if len(expected) == len(seen):
-        # Of one length, lines that were only changed are the plainest reading, unless moving some takes fewer edits.
+        # With equal lengths, prefer substitutions unless insertions and deletions need fewer edits.
         altered = np.flatnonzero(expected != seen)
         if len(altered) <= limit and _match(expected, seen, len(altered) - 1) is None:
             return [Region(i, i + 1, i, i + 1) for i in altered.tolist()]
@@ -39,10 +40,10 @@ def differences(expected: Statuses, seen: Statuses, limit: int = LIMIT) -> list[
     mirrored = _match(expected[::-1], seen[::-1], limit)
     if late is None or mirrored is None:
         return [_middle(expected, seen)]
-    # Read backwards, "as late as possible" is as early as possible: the partners are numbered from the other end.
+    # Aligning the reversed sequences places edits as early as possible. Convert its indices back.
     early = np.where(mirrored < 0, -1, len(seen) - 1 - mirrored)[::-1]
     certain = np.flatnonzero((late >= 0) & (late == early))
-    # Between two certain pairs that are not neighbours on both sides lies a region; both ends count as such pairs.
+    # A region lies between consecutive certain pairs that are not adjacent. Both ends count as certain pairs.
     x = np.concatenate(([-1], certain, [len(expected)]))
     y = np.concatenate(([-1], late[certain], [len(seen)]))
     gaps = np.flatnonzero((np.diff(x) > 1) | (np.diff(y) > 1))
@@ -50,10 +51,10 @@ def differences(expected: Statuses, seen: Statuses, limit: int = LIMIT) -> list[
 
 
 def _match(expected: Statuses, seen: Statuses, limit: int) -> Integers | None:
-    """Return for each expected item the index of its partner, or -1; None if more than `limit` edits are needed.
+    """Return each expected item's index in `seen`, or -1; None if more than `limit` edits are needed.
 
-    `reach[e][k]` is how many items of `expected` e edits can account for when `seen` is k items ahead; -1 is
-    out of reach. Each edit is made as late as possible.
+    `reach[e][k]` is the number of `expected` items consumed with e edits when `seen` is k items ahead. Unreachable
+    diagonals have no entry. Each edit is placed as late as possible.
     """
     goal = len(seen) - len(expected)
     reach: list[dict[int, int]] = []
@@ -61,8 +62,8 @@ def _match(expected: Statuses, seen: Statuses, limit: int) -> Integers | None:
         row: dict[int, int] = {}
         for ahead in range(-edits, edits + 1):
             start = _start(reach, edits, ahead)
-            # Only the furthest point of each diagonal can be part of a shortest way, so the equal items that follow are
-            # taken at once. What leaves either sequence is out of reach.
+            # Only the furthest point of a diagonal can be on a shortest path, so skip the equal items that follow.
+            # Points outside either sequence are unreachable.
             if 0 <= start <= len(expected) and 0 <= start + ahead <= len(seen):
                 row[ahead] = start + _common(expected[start:], seen[start + ahead :])
         reach.append(row)
@@ -72,7 +73,7 @@ def _match(expected: Statuses, seen: Statuses, limit: int) -> Integers | None:
 
 
 def _start(reach: list[dict[int, int]], edits: int, ahead: int) -> int:
-    """Where the last edit leads to: one item substituted, one of `seen` more, or one of `expected` missing."""
+    """Return the furthest position in `expected` after one more substitution, insertion or deletion."""
     if edits == 0:
         return 0
     before = reach[edits - 1]
@@ -80,8 +81,7 @@ def _start(reach: list[dict[int, int]], edits: int, ahead: int) -> int:
 
 
 def _walk_back(reach: list[dict[int, int]], ahead: int, size: int) -> Integers:
-    # From the end: what follows the last edit was matched; then that edit is undone, and so on. If several edits lead
-    # to the same point, a substitution is taken before one item more or less.
+    # Backtrack: record the matches after each edit, then undo that edit. On a tie, prefer a substitution.
     partners = np.full(size, -1, dtype=np.int64)
     for edits in range(len(reach) - 1, -1, -1):
         start, end = _start(reach, edits, ahead), reach[edits][ahead]
@@ -94,8 +94,8 @@ def _walk_back(reach: list[dict[int, int]], ahead: int, size: int) -> Integers:
 
 
 def _common(one: Statuses, other: Statuses) -> int:
-    """Return how many items both have in common at the start, looking at ever longer pieces."""
-    # Most calls end within a few items, and each would otherwise compare the rest of a million.
+    """Return the length of the common prefix, comparing chunks of growing size."""
+    # Most prefixes are short, so avoid comparing up to a million remaining items on every call.
     size, done, piece = min(len(one), len(other)), 0, 32
     while done < size:
         different = one[done : done + piece][: size - done] != other[done : done + piece][: size - done]
@@ -108,10 +108,10 @@ def _common(one: Statuses, other: Statuses) -> int:
 
 
 def _middle(expected: Statuses, seen: Statuses) -> Region:
-    """Return all between the common start and the common end as one region."""
+    """Return everything between the common prefix and the common suffix as one region."""
     start = _common(expected, seen)
     end = _common(expected[::-1], seen[::-1])
     size = min(len(expected), len(seen))
-    if start + end > size:  # lines that both ends could match: what is missing may be among any of them
+    if start + end > size:  # prefix and suffix overlap: the edit may be anywhere in the overlap
         start, end = size - end, size - start
     return Region(start, len(expected) - end, start, len(seen) - end)

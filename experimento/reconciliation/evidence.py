@@ -1,4 +1,4 @@
-"""What the witnesses say, as numpy columns: the input of a reconciliation."""
+"""The input of a reconciliation: the outbox, the ledger and the text files as NumPy columns."""
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
@@ -20,20 +20,20 @@ class Rows:
 
     ids: Ids
     hops: Integers  # bit n - 1 set: the line of hop n was written
-    archived: Integers  # those of them whose line is in a file that was rotated since
+    archived: Integers  # the bits of `hops` whose line is in a file that has been rotated away
     status: Integers  # comun.messages.Status
     times: Sequence[Integers]  # of hops 1 to 6, microseconds since the epoch, 0 for none
-    line: Integers  # number in the file of answers from 0, or NO_LINE
+    line: Integers  # zero-based line number in the answers file, or NO_LINE
 
     def present(self, hop: Hop) -> NDArray[np.bool_]:
-        """Tell for each row whether `logs.txt` must hold the line of `hop`."""
+        """Return a mask of the rows whose line for `hop` must be in `logs.txt`."""
         return (self.hops & ~self.archived & 1 << (hop - 1)).astype(bool)
 
 
 class Cut(NamedTuple):
-    """What left the ledger: it was ended, and its lines are in files that were rotated away."""
+    """Totals of the finished checks that were trimmed from the ledger. Their lines are in rotated files."""
 
-    up_to: str = ""  # the greatest id; an older one that nobody knows may be among them
+    up_to: str = ""  # the greatest trimmed id; an unknown id below it may have been trimmed
     unavailable: int = 0
     available: int = 0
     unanswered: int = 0
@@ -45,19 +45,19 @@ class Cut(NamedTuple):
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Evidence:
-    """One consistent look at all witnesses."""
+    """A consistent snapshot of the outbox, the ledger and both text files."""
 
     pending: Ids  # the outbox, read before the ledger
     rows: Rows
     plain: Sequence[tuple[str, str]]  # (task id, line) of the lines that other components sent
     plain_archived: int
-    answers_written: int  # lines of answers that the ledger says it wrote into the present file
-    logs: Lines | None  # None: rotated or deleted, what it held is archived
-    answers: Statuses | None  # the same
-    first_answer: int = 1  # number of the first of them in its file
+    answers_written: int  # committed lines in the answers files, according to the ledger
+    logs: Lines | None  # None: rotated or deleted, so its lines count as archived
+    answers: Statuses | None  # None: as for `logs`
+    first_answer: int = 1  # line number of the first answer
     notes: tuple[str, ...] = field(default=())
     cut: Cut = field(default=Cut())
-    walls: Callable[[Integers], Integers] = wall_times  # from instants to what the clock of `logs.txt` showed
-    # From a line number of `logs` or `answers` to the text that locates it; they may span several files.
+    walls: Callable[[Integers], Integers] = wall_times  # converts timestamps to the local times in `logs.txt`
+    # Format a line number of `logs` or `answers` for the user. Both may span several files.
     logs_place: Callable[[int], str] = str
     answers_place: Callable[[int], str] = str

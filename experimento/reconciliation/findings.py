@@ -1,4 +1,4 @@
-"""What a reconciliation says: how many checks ended how, and every disagreement between the witnesses."""
+"""The result of a reconciliation: checks counted by outcome, and every discrepancy between the sources."""
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
@@ -11,8 +11,8 @@ from comun.i18n.language import _
 from comun.messages import Hop, Status
 from experimento.reconciliation.id_columns import Integers
 
-KEPT = 100  # findings of a kind that are kept as samples; all are counted
-CANDIDATES_KEPT = 500  # ids named for one finding
+KEPT = 100  # samples kept per kind and source; all findings are counted
+CANDIDATES_KEPT = 500  # maximum ids listed in one finding
 
 END_TITLES = {
     "available": _(Status.AVAILABLE.text),
@@ -28,26 +28,26 @@ FINDING_TITLES = {
     "unexpected": _("Inesperado"),
     "altered": _("Alterado"),
 }
-_COUNTED = {  # how many there are of a kind
+_COUNTED = {  # count label for each kind
     "lost": _("perdidos: {n}"),
     "duplicated": _("duplicados: {n}"),
     "unexpected": _("inesperados: {n}"),
     "altered": _("alterados: {n}"),
 }
-_PUBLISHED = ("clean", "accepted", "checks", *END_TITLES, "leaving", "archived")  # figures of a report
+_PUBLISHED = ("clean", "accepted", "checks", *END_TITLES, "leaving", "archived")  # fields in `Report.as_dict`
 
 
 class Kind(Enum):
-    """In which way two witnesses disagree."""
+    """The type of a discrepancy."""
 
-    LOST = "lost"  # what should be there is not
-    DUPLICATED = "duplicated"  # what should be there once is there more often
-    UNEXPECTED = "unexpected"  # something is there that nothing accounts for
-    ALTERED = "altered"  # it is there, but says something else
+    LOST = "lost"  # an expected record is missing
+    DUPLICATED = "duplicated"  # a record appears too often
+    UNEXPECTED = "unexpected"  # no other source accounts for the record
+    ALTERED = "altered"  # the record has the wrong content
 
 
 class Witness(Enum):
-    """Where a finding was made."""
+    """The source in which a discrepancy was found."""
 
     OUTBOX = "outbox"
     LEDGER = ledger_format.LEDGER
@@ -57,17 +57,17 @@ class Witness(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """One disagreement: `count` things are wrong, each belongs to one of `ids` (none: to nobody known)."""
+    """A discrepancy in `count` records. `ids` lists the checks that may own them, and is empty if none is known."""
 
     kind: Kind
     witness: Witness
-    hop: Hop | None  # where it happened or, for a lost check, the last hop it is known to have made
+    hop: Hop | None  # the affected hop or, for a lost check, its last known hop
     ids: tuple[str, ...]
     detail: str
     count: int = 1
 
     def as_dict(self) -> dict[str, Any]:
-        """Return the sample as published: `candidates` is there when more than one id comes into question."""
+        """Return the JSON sample. It includes `candidates` if more than one id is possible."""
         sample = {
             "id": self.ids[0] if self.ids else None,
             "hop": int(self.hop) if self.hop else 0,
@@ -93,7 +93,7 @@ class Findings:
             self.kept.append(finding)
 
     def add_each(self, kind: Kind, witness: Witness, counts: Integers, make: Callable[[int], Finding]) -> None:
-        """Take a finding for each of `counts`; `make` is called only for those that are kept."""
+        """Add one finding per entry of `counts`. `make(index)` is called only for the samples that are kept."""
         room = self.room(kind, witness)
         for index in range(min(room, len(counts))):
             self.add(make(index))
@@ -119,24 +119,24 @@ class Report:
     unanswered: int
     in_flight: int
     lost_checks: int
-    leaving: int  # ended in the ledger, still in the outbox: seen for a moment on a running suite
+    leaving: int  # finished in the ledger but still in the outbox; transient on a running suite
     archived: int  # lines in files that were rotated or deleted since: not compared
     lines: Mapping[str, int]
     counts: Mapping[Kind, int]
     findings: tuple[Finding, ...]
     notes: tuple[str, ...] = field(default=())
-    cut: int = 0  # ended and no longer in the ledger; of ids that were asked for: too old to tell them from lost ones
+    cut: int = 0  # trimmed from the ledger; with a list of ids, too old to distinguish from lost checks
 
     @property
     def clean(self) -> bool:
         return not any(self.counts.values())
 
     def told(self) -> str:
-        """Say how many disagreements of each kind there are."""
+        """Format the number of discrepancies of each kind."""
         return ", ".join(_COUNTED[kind.value].format(n=count(n)) for kind, n in self.counts.items() if n)
 
     def as_dict(self, samples: int = 20) -> dict[str, Any]:
-        """Return the report for machines, with at most `samples` samples of each kind."""
+        """Return the machine-readable report, with at most `samples` samples of each kind."""
         kinds = {
             kind.value: {
                 "count": self.counts[kind],

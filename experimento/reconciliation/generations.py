@@ -1,4 +1,4 @@
-"""Reads the generations of one text file as a sequence: its rotated files, oldest first, then the present one."""
+"""Read the generations of a text file as one sequence: rotated files, oldest first, then the current file."""
 
 import sqlite3
 from bisect import bisect_right
@@ -12,7 +12,10 @@ from experimento.reconciliation.text_file import TextFile
 
 
 class Generations:
-    """`present` is already held against `db`. The attributes are complete once `pieces` is exhausted."""
+    """The lines of a text file across its rotations.
+
+    Call `present.hold_against` with the mark from `db` first. The attributes are complete once `pieces` is exhausted.
+    """
 
     def __init__(self, directory: Path, present: TextFile, db: sqlite3.Connection, generation: int) -> None:
         self._directory, self._present, self._generation = directory, present, generation
@@ -28,7 +31,7 @@ class Generations:
     def pieces(self) -> Iterator[Bytes]:
         """Yield whole lines. A rotated file that was deleted is skipped: its lines count as archived."""
         for generation, number, *extent in self._rotated:
-            # A rotation under way has registered the present generation, which is under one of its two names.
+            # During a rotation the current generation is already registered, and may have either name.
             if generation == self._generation and not self._present.is_gone:
                 continue
             with ExitStack() as stack:

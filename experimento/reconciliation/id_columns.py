@@ -1,4 +1,4 @@
-"""Check ids as two numpy columns: a million of them in 16 MB, sorted, searched and shown without objects."""
+"""Check ids as two NumPy columns, for sorting and searching without Python objects. A million take 16 MB."""
 
 from collections.abc import Iterable
 from dataclasses import dataclass
@@ -16,25 +16,25 @@ _DIGITS = [column for column in range(36) if column not in _DASHES]
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Ids:
-    """Ids sorted by time: `high` has the first 8 bytes (time), `low` the last 8 (chance)."""
+    """Ids sorted by time. `high` holds the first 8 bytes (timestamp) and `low` the last 8 (random)."""
 
     high: Words
     low: Words
 
     @classmethod
     def from_raw(cls, raw: bytes) -> "Ids":
-        """Take ids of 16 bytes each, one after the other and already sorted."""
+        """Build from concatenated 16-byte ids that are already sorted."""
         words = np.frombuffer(raw, dtype=">u8").astype(np.uint64).reshape(-1, 2)
         return cls(np.ascontiguousarray(words[:, 0]), np.ascontiguousarray(words[:, 1]))
 
     @classmethod
     def from_texts(cls, texts: Iterable[str]) -> "Ids":
-        """Sort ids in canonical form and keep each once. Raises MalformedMessage naming the first that is none."""
-        found = list(texts)
+        """Parse, sort and deduplicate ids in canonical form. Raises MalformedMessage for the first invalid id."""
+        given = list(texts)
         try:
-            ids = cls.from_raw(_bytes_at_once(found))
+            ids = cls.from_raw(_bytes_at_once(given))
         except ValueError:
-            for text in found:
+            for text in given:
                 parse_id(text.lower())  # capitals are allowed
             raise
         return cls._sorted(ids.high, ids.low)
@@ -55,7 +55,7 @@ class Ids:
 
     @property
     def requested(self) -> Integers:
-        """The time of hop 1 of each, in microseconds since the epoch (see `comun.ids.new_id`)."""
+        """The timestamp of hop 1 in each id, in microseconds since the epoch (see `comun.ids.new_id`)."""
         return ((self.high >> np.uint64(16)) * np.uint64(1000) + (self.high & np.uint64(0xFFF))).astype(np.int64)
 
     def text(self, index: int) -> str:
@@ -68,7 +68,7 @@ class Ids:
         """Return for each of `others` its index in these ids, or -1."""
         index = np.searchsorted(self.high, others.high)
         result = np.full(len(others), -1, dtype=np.int64)
-        while len(self):  # once more for each id that shares its microsecond with another process's
+        while len(self):  # repeats only for ids that share a microsecond with another process's id
             inside = np.minimum(index, len(self) - 1)
             same_time = (index < len(self)) & (self.high[inside] == others.high)
             same = same_time & (self.low[inside] == others.low)
@@ -83,11 +83,11 @@ class Ids:
 
 
 def _bytes_at_once(texts: list[str]) -> bytes:
-    """Turn canonical ids into their bytes, a million in 0.2 s. Raises ValueError if any of them is not one of ours."""
+    """Convert canonical ids to bytes, a million in 0.2 s. Raises ValueError if any is not a check id."""
     if any(len(text) != 36 for text in texts):
         raise ValueError("another length")
     table = np.frombuffer("".join(texts).encode("ascii"), dtype=np.uint8).reshape(-1, 36)
-    raw = bytes.fromhex(table[:, _DIGITS].tobytes().decode())  # passes over spaces: then there are fewer words
+    raw = bytes.fromhex(table[:, _DIGITS].tobytes().decode())  # skips spaces, which the length check below catches
     words = np.frombuffer(raw, dtype=">u8").reshape(-1, 2)
     ours = (words[:, 0] >> 12 & 0xF == 7) & (words[:, 0] & 0xFFF < 1000) & (words[:, 1] >> 62 == 2)
     if len(words) != len(texts) or not ours.all() or (table[:, _DASHES] != ord("-")).any():

@@ -1,4 +1,4 @@
-"""Reading what the log manager left on disk: the ledger as columns, and both text files up to what it committed."""
+"""Read the log manager's files: the ledger as columns, and both text files up to their committed length."""
 
 import itertools
 import operator
@@ -37,29 +37,29 @@ def _columns(version: int) -> str:
 
 
 def look(directory: Path, pending: Ids) -> Evidence:
-    """Take one consistent look; `pending` is the outbox, read before. Raises LedgerUnreadable.
+    """Take a consistent snapshot. `pending` is the outbox, read beforehand. Raises LedgerUnreadable.
 
-    Each file is opened before the ledger is read, and read afterwards up to the length that the ledger had
-    committed. A file that does not agree with the ledger was rotated in between, or is a copy, or somebody
-    edited it: look again until nothing moves.
+    Each text file is opened before the ledger is read, and then read up to its committed length. A file that disagrees
+    with the ledger was rotated meanwhile, copied or edited, so the snapshot is retried until the disagreement
+    disappears or stops changing.
     """
-    found = _look_once(directory, pending, None)
-    while not isinstance(found, Evidence):
-        found = _look_once(directory, pending, found)
-    return found
+    result = _look_once(directory, pending, None)
+    while not isinstance(result, Evidence):
+        result = _look_once(directory, pending, result)
+    return result
 
 
 def _look_once(directory: Path, pending: Ids, known: list[object] | None) -> Evidence | list[object]:
-    """Look; but if anything is odd that was not `known` before, only return what is."""
+    """Return a snapshot, or the list of anomalies if it differs from the previous attempt's (`known`)."""
     with ExitStack() as stack:
         logs = TextFile(directory / LOGS, stack)
         answers = TextFile(directory / ANSWERS, stack)
         with open_ledger(directory) as db:
             version = _version(db, directory)
             marks = {name: Committed(*mark) for name, *mark in db.execute(_MARKS)}
-            odd: list[object] = [file.hold_against(marks.get(file.name, Committed())) for file in (logs, answers)]
-            if any(odd) and odd != known:
-                return odd
+            anomalies: list[object] = [file.hold_against(marks.get(file.name, Committed())) for file in (logs, answers)]
+            if any(anomalies) and anomalies != known:
+                return anomalies
             generations = dict(db.execute(_GENERATIONS)) if version else {}
             all_logs, all_answers = (
                 Generations(directory, file, db, generations.get(file.name, 0)) for file in (logs, answers)
@@ -73,7 +73,7 @@ def _look_once(directory: Path, pending: Ids, known: list[object] | None) -> Evi
         statuses = _answers(all_answers.pieces())
         expected = [(task, line) for task, line, archived, where in plain if not archived and where in all_logs.offsets]
         notes = (*all_logs.notes, *all_answers.notes, _aside_note(directory), _cut_note(cut), zone_note)
-        found = Evidence(
+        evidence = Evidence(
             pending=pending,
             rows=_located(rows, row_generations, earlier, all_logs.offsets, all_answers.offsets),
             plain=expected,
@@ -88,11 +88,11 @@ def _look_once(directory: Path, pending: Ids, known: list[object] | None) -> Evi
             logs_place=all_logs.place,
             answers_place=all_answers.place,
         )
-        # Emptied in its place (copytruncate) while it was looked at: what is missing then is not lost. If the log
-        # manager has gone on in it since, it is another generation.
+        # If a file was truncated in place (copytruncate) during the snapshot, its missing lines are not lost, so retry.
+        # If the log manager has written to it since, the ledger shows a new generation.
         with open_ledger(directory) as db:
             moved = version and _has_moved(db, generations)
-        return ["emptied"] if moved or logs.has_shrunk() or answers.has_shrunk() else found
+        return ["emptied"] if moved or logs.has_shrunk() or answers.has_shrunk() else evidence
 
 
 def _version(db: sqlite3.Connection, directory: Path) -> int:
@@ -112,7 +112,7 @@ def _version(db: sqlite3.Connection, directory: Path) -> int:
 
 
 def _has_moved(db: sqlite3.Connection, generations: dict[str, int]) -> bool:
-    """Tell whether a generation has ended other than by the log manager's rotation, which leaves an open file whole."""
+    """Return whether a generation ended other than by the log manager's rotation, which leaves open files intact."""
     present = dict(db.execute(_GENERATIONS))
     if present.keys() != generations.keys() or not has_rotated(db):
         return present != generations
@@ -130,7 +130,7 @@ def _cut(db: sqlite3.Connection) -> Cut:
 
 
 def _aside_note(directory: Path) -> str:
-    """Say where lines of checks are that were kept aside, as a ledger put back from a copy does not know them."""
+    """Return a note on set-aside files with check lines, which a ledger restored from a backup does not know."""
     names = []
     for name in (LOGS, ANSWERS):
         for path in sorted(directory.glob(f"{name}.ajeno-*")):
@@ -165,9 +165,10 @@ def _cut_note(cut: Cut) -> str:
 
 
 def _zone(db: sqlite3.Connection) -> tuple[Callable[[Integers], Integers], str]:
-    """Return how instants became the times in `logs.txt`, and what to say if that is not this process's zone.
+    """Return the conversion from timestamps to the times in `logs.txt`, and a note if its time zone is not ours.
 
-    What was recorded always counts: a zone that agrees on the days of the rows need not agree in between.
+    Recorded UTC offsets always take precedence: the local zone may match at the recorded instants and differ between
+    them.
     """
     zones = db.execute("SELECT since, utc_offset FROM zones ORDER BY since").fetchall()
     if not zones:
@@ -179,18 +180,18 @@ def _zone(db: sqlite3.Connection) -> tuple[Callable[[Integers], Integers], str]:
     def walls(times: Integers) -> Integers:
         places = np.searchsorted(starts, times, side="right") - 1
         noted = wall_times(times + offsets[np.maximum(places, 0)], time.gmtime)
-        # What an older version wrote has no zone noted: it is that of here, if the rest is.
+        # Lines before the first recorded offset use the local zone, if all recorded offsets match it.
         return np.where(places < 0, wall_times(times), noted) if is_here else noted
 
     if is_here:
         return walls, ""
     hours = ", ".join(dict.fromkeys(f"UTC{offset / 3600:+g}" for _, offset in zones))
-    told = _("logs.txt se escribió con otra hora local que la de aquí ({hours}) y se compara con aquella.", hours=hours)
-    return walls, told
+    note = _("logs.txt se escribió con otra hora local que la de aquí ({hours}) y se compara con aquella.", hours=hours)
+    return walls, note
 
 
 def _rows(db: sqlite3.Connection, version: int) -> tuple[Rows, tuple[Integers, Integers]]:
-    """Read the table as columns, without an object for any row; also return each row's generation of both files."""
+    """Read the checks table into columns. Also return each row's generation in both text files."""
     ids = Ids.from_raw(b"".join(map(operator.itemgetter(0), db.execute("SELECT id FROM checks ORDER BY id"))))
     values = itertools.chain.from_iterable(db.execute(_columns(version)))
     table = np.fromiter(values, dtype=np.int64, count=11 * len(ids)).reshape(-1, 11)

@@ -1,4 +1,4 @@
-"""The lines of both text files as numpy columns: which template each one matches and the wall-clock time it carries."""
+"""Parse both text files into NumPy columns: the template and the wall-clock time of each line."""
 
 import re
 import time
@@ -15,7 +15,7 @@ from experimento.reconciliation.id_columns import Integers
 
 Bytes = NDArray[np.uint8]
 Statuses = NDArray[np.int8]
-UNKNOWN = -1  # a line of the answers that is no answer
+UNKNOWN = -1  # status of an unrecognized line in the answers file
 QUARTER = 900_000_000  # microseconds; every zone's offset has been a multiple of 15 minutes since 1972
 _TIME = re.compile(rb"\[20(\d\d)-(\d\d)-(\d\d) (\d\d):(\d\d):(\d\d)\.(\d{6})\] - ").match
 _FRAME = np.frombuffer(b"[20..-..-.. ..:..:..\x2e......] - ", dtype=np.uint8)
@@ -27,11 +27,11 @@ _WEIGHTS[8:, 1] = 10.0 ** np.arange(9, -1, -1)
 
 
 class Template(NamedTuple):
-    """One of the lines that the suite writes; only RECEIVED has a status in it."""
+    """The fixed text of a line that the suite writes. Only RECEIVED includes a status."""
 
     hop: Hop
     status: Status | None
-    tail: Bytes  # what follows the time
+    tail: Bytes  # the text after the timestamp
 
 
 TEMPLATES = tuple(
@@ -41,7 +41,7 @@ TEMPLATES = tuple(
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Lines:
-    """What a stretch of the file says: for each template the wall times and line numbers; the other lines whole."""
+    """A parsed part of `logs.txt`: wall times and line numbers per template, and the full text of other lines."""
 
     walls: tuple[Integers, ...]
     numbers: tuple[Integers, ...]
@@ -60,9 +60,9 @@ class Lines:
 
 
 def parse(data: Bytes, first: int) -> Lines:
-    """Read whole lines, each ended by a newline; `first` is the number of the first one.
+    """Parse newline-terminated lines, numbering them from `first`.
 
-    Lines of one length are copied side by side into a table, so that each comparison is one numpy call.
+    Lines of equal length are copied into a matrix, so that each comparison is a single NumPy call.
     """
     starts, lengths = _bounds(data)
     taken = np.zeros(len(starts), dtype=bool)
@@ -85,7 +85,7 @@ def parse(data: Bytes, first: int) -> Lines:
 
 
 def parse_answers(data: Bytes) -> Statuses:
-    """Read whole lines of `call_center_status.txt`: the status of each, or UNKNOWN."""
+    """Parse complete lines of `call_center_status.txt` into statuses, with UNKNOWN for any other text."""
     starts, lengths = _bounds(data)
     statuses = np.full(len(starts), UNKNOWN, dtype=np.int8)
     for status in (Status.UNAVAILABLE, Status.AVAILABLE):
@@ -96,16 +96,16 @@ def parse_answers(data: Bytes) -> Statuses:
 
 
 def wall_of_text(line: bytes) -> int:
-    """Return the wall time at the start of any line, as `walls` has it, or -1."""
+    """Return the timestamp at the start of a line, in the format of `wall_times`, or -1."""
     match = _TIME(line)
     return int(b"".join(match.groups())) if match else -1
 
 
 def wall_times(times: Integers, localtime: Callable[[float], time.struct_time] = time.localtime) -> Integers:
-    """Turn microseconds since the epoch into local wall time, the integer YYMMDDHHMMSSffffff; -1 for absurd ones.
+    """Convert epoch microseconds to local wall times as integers YYMMDDHHMMSSffffff; -1 if out of range.
 
-    Wall times, not instants, are compared: what the file shows in the hour that a change of clocks
-    repeats is then no riddle. `localtime` is asked once for each run of times within a quarter of an hour.
+    Comparing wall times avoids the ambiguity of the hour that repeats when daylight saving time ends. `localtime` is
+    called once per distinct quarter of an hour.
     """
     sane = (times >= EARLIEST) & (times < LATEST)
     quarters, rest = np.divmod(np.where(sane, times, EARLIEST), QUARTER)
@@ -121,7 +121,7 @@ def wall_times(times: Integers, localtime: Callable[[float], time.struct_time] =
 
 
 def _bounds(data: Bytes) -> tuple[Integers, Integers]:
-    """Return where each line starts and how many bytes it has without its newline."""
+    """Return the offset of each line and its length in bytes, without the newline."""
     ends = np.flatnonzero(data == ord("\n"))
     starts = np.concatenate((np.zeros(1, dtype=np.int64), ends[:-1] + 1))[: len(ends)]
     return starts, ends - starts
@@ -130,7 +130,7 @@ def _bounds(data: Bytes) -> tuple[Integers, Integers]:
 def _side_by_side(data: Bytes, starts: Integers, length: int) -> Bytes:
     if not len(starts):
         return np.empty((0, length), dtype=np.uint8)
-    # Every place of the buffer seen as an item of `length` bytes: taking some copies whole lines.
+    # View each offset of the buffer as an item of `length` bytes, so that indexing copies whole lines.
     places = np.ndarray((len(data) - length + 1,), dtype=f"V{length}", buffer=data, strides=(1,))
     return places[starts].view(np.uint8).reshape(len(starts), length)
 

@@ -1,4 +1,4 @@
-"""Reconciliation: from what all witnesses say of the checks to a report of every disagreement (promise P4)."""
+"""Compare the outbox, the ledger and the text files, and report every discrepancy."""
 
 import numpy as np
 
@@ -11,7 +11,7 @@ from experimento.reconciliation.reconcile_answers import compare_answers
 from experimento.reconciliation.reconcile_events import compare_events
 from experimento.reconciliation.scope import Mask, Scope
 
-# What the hop bits of a row must and must not have, by status; a row of any other status is altered.
+# Required and forbidden hop bits for each status. A row with any other status counts as altered.
 _REQUIRED = {Status.UNAVAILABLE: 0b011111, Status.AVAILABLE: 0b011111, Status.UNANSWERED: 0b100001, Status.IN_FLIGHT: 0}
 _FORBIDDEN = {
     Status.UNAVAILABLE: 0b100000,
@@ -22,12 +22,12 @@ _FORBIDDEN = {
 
 
 def reconcile(evidence: Evidence, wanted: Ids | None = None) -> Report:
-    """Compare the witnesses for every check they know, or for the `wanted` ones, each of which must be known.
+    """Reconcile all known checks, or only the `wanted` ids, each of which must appear in some source.
 
-    1. Each id ends in one class; one that is neither ended nor in the outbox is lost.
-    2. Each ledger row is consistent in itself.
-    3. Each event of the ledger has its line in `logs.txt`, and each line its event.
-    4. The answers of the ledger, in their order, are the lines of `call_center_status.txt`.
+    1. Each id has exactly one outcome. An id that is neither finished nor in the outbox is lost.
+    2. Each ledger row is internally consistent.
+    3. Each ledger event has its line in `logs.txt`, and each line has its event.
+    4. The ledger's answers match the lines of `call_center_status.txt`, in order.
     """
     scope, findings, rows = Scope(evidence, wanted), Findings(), evidence.rows
     pending = np.zeros(len(rows.ids), dtype=bool)
@@ -94,10 +94,10 @@ def _check_rows(rows: Rows, chosen: Mask, findings: Findings) -> None:
     answered = np.isin(rows.status, (Status.AVAILABLE, Status.UNAVAILABLE))
     wrong |= np.where(~answered & (rows.line != NO_LINE), 0b010000, 0)
     wrong |= rows.archived & ~rows.hops
-    found = np.flatnonzero(chosen & (wrong != 0))
+    inconsistent = np.flatnonzero(chosen & (wrong != 0))
 
     def make(index: int) -> Finding:
-        row = int(found[index])
+        row = int(inconsistent[index])
         bits = int(wrong[row]) & 0b111111
         hop = Hop((bits & -bits).bit_length()) if bits else None
         detail = _(
@@ -108,7 +108,7 @@ def _check_rows(rows: Rows, chosen: Mask, findings: Findings) -> None:
         )
         return Finding(Kind.ALTERED, Witness.LEDGER, hop, (rows.ids.text(row),), detail)
 
-    findings.add_each(Kind.ALTERED, Witness.LEDGER, np.ones(len(found), dtype=np.int64), make)
+    findings.add_each(Kind.ALTERED, Witness.LEDGER, np.ones(len(inconsistent), dtype=np.int64), make)
 
 
 def _archived(evidence: Evidence) -> int:

@@ -1,4 +1,4 @@
-"""Reconciliation of `call_center_status.txt`: the ledger's answers, in the order of their lines, against the file."""
+"""Compare the ledger's answers, in line order, with `call_center_status.txt`."""
 
 from collections.abc import Iterable, Sequence
 
@@ -17,18 +17,18 @@ GAP = -2  # a line number that the ledger counts but no row has
 
 
 def compare_answers(evidence: Evidence, scope: Scope, findings: Findings) -> None:
-    """Find every line of the answers that is missing, surplus or different."""
+    """Report every missing, surplus or altered line of the answers file."""
     if evidence.answers is None:
         return
     expected, owners = _expected(evidence, scope, findings, len(evidence.answers))
     if not np.array_equal(expected, evidence.answers):
-        meant, known = np.full(len(owners), scope.everything), owners >= 0
-        meant[known] = scope.rows[owners[known]]
-        judge = _Judge(evidence, expected, owners, evidence.answers, meant)
+        in_scope, known = np.full(len(owners), scope.everything), owners >= 0
+        in_scope[known] = scope.rows[owners[known]]
+        judge = _Judge(evidence, expected, owners, evidence.answers, in_scope)
         for region in differences(expected, evidence.answers):
-            # What is only too much belongs to the lines on both sides of it.
+            # Attribute a region of purely surplus lines to the checks on both sides of it.
             beside = 0 if region.b > region.a else 1
-            if scope.everything or meant[max(region.a - beside, 0) : region.b + beside].any():
+            if scope.everything or in_scope[max(region.a - beside, 0) : region.b + beside].any():
                 for finding in judge.findings(region):
                     findings.add(finding)
 
@@ -37,7 +37,7 @@ def _expected(evidence: Evidence, scope: Scope, findings: Findings, seen: int) -
     """Return the status that each line should show and the row that it belongs to (-1: none)."""
     rows, written = evidence.rows, evidence.answers_written
     numbered = np.flatnonzero(rows.line != NO_LINE)
-    size = min(written, len(numbered) + seen)  # a count that somebody altered must not cost memory
+    size = min(written, len(numbered) + seen)  # a corrupt count must not cause a huge allocation
     numbers = rows.line[numbered]
     good = (numbers >= 0) & (numbers < size)
     expected = np.full(size, GAP, dtype=np.int8)
@@ -63,7 +63,7 @@ def _expected(evidence: Evidence, scope: Scope, findings: Findings, seen: int) -
 
 
 class _Judge:
-    """Says what happened in a region where the ledger and the file differ."""
+    """Classify the discrepancies in a region where the ledger and the file differ."""
 
     def __init__(self, evidence: Evidence, expected: Statuses, owners: Integers, seen: Statuses, meant: Mask) -> None:
         self._ids, self._first = evidence.rows.ids, evidence.first_answer
@@ -71,7 +71,7 @@ class _Judge:
         self._expected, self._owners, self._seen, self._meant = expected, owners, seen, meant
 
     def findings(self, region: Region) -> Iterable[Finding]:
-        """Line by line where the numbers of lines agree; otherwise by what is missing and what is too much."""
+        """Compare line by line if the lengths match; otherwise compare the count of each status."""
         a, b, c, d = region
         if b - a == d - c:
             for offset in np.flatnonzero((self._expected[a:b] != self._seen[c:d]) & self._meant[a:b]):
@@ -99,13 +99,16 @@ class _Judge:
     ) -> Iterable[Finding]:
         a, b, c, d = region
         for value in dict.fromkeys(values):
-            there, count = np.flatnonzero(self._expected[a:b] == value) + a, values.count(value)
-            if kind in (Kind.LOST, Kind.ALTERED):  # of those asked for no more can be missing than there are
-                mine = there[self._meant[there]]
-                there, count = mine if count == len(there) else there, min(count, len(mine) - told.count(value))
+            candidates, count = np.flatnonzero(self._expected[a:b] == value) + a, values.count(value)
+            if kind in (Kind.LOST, Kind.ALTERED):  # report no more checks than are in scope
+                in_scope = candidates[self._meant[candidates]]
+                candidates, count = (
+                    in_scope if count == len(candidates) else candidates,
+                    min(count, len(in_scope) - told.count(value)),
+                )
                 if count <= 0:
                     continue
-            ids = tuple(self._ids.text(int(row)) for row in self._owners[there[:CANDIDATES_KEPT]] if row >= 0)
+            ids = tuple(self._ids.text(int(row)) for row in self._owners[candidates[:CANDIDATES_KEPT]] if row >= 0)
             where = (
                 _("línea {n}", n=self._number(c))
                 if d - c <= 1

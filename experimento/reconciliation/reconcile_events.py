@@ -1,4 +1,4 @@
-"""Reconciliation of `logs.txt`: every event of the ledger against the lines, joined by hop and wall-clock time."""
+"""Compare the ledger's events with the lines of `logs.txt`, joined on hop and wall-clock time."""
 
 from collections.abc import Iterator
 from functools import cache
@@ -15,12 +15,12 @@ from experimento.reconciliation.log_lines import TEMPLATES, Lines, parse, wall_o
 from experimento.reconciliation.reconcile_plain import compare_plain
 from experimento.reconciliation.scope import Scope
 
-NOT_OURS = 0  # in a column of hops: a line of no template
-_NO_TIME = -2  # wall time of a line that shows none; -1 is that of an event whose time is absurd
+NOT_OURS = 0  # hop value of a line that matches no template
+_NO_TIME = -2  # wall time of a line without a timestamp; -1 marks an out-of-range event time
 
 
 class Missing(NamedTuple):
-    """Events without their line: template, wall time, and how many lines are lacking for it."""
+    """Events without a line: template, wall time and number of missing lines."""
 
     template: Integers
     wall: Integers
@@ -39,27 +39,27 @@ T = TypeVar("T", Missing, Foreign)
 
 
 def compare_events(evidence: Evidence, scope: Scope, findings: Findings) -> None:
-    """Find every line of `logs.txt` that is missing, there twice, changed or of nobody."""
+    """Report every missing, duplicated, altered or unexpected line of `logs.txt`."""
     if evidence.logs is not None:
         _Comparison(evidence, evidence.logs, scope, findings).run()
 
 
 class _Comparison:
-    """One pass over the templates: where file and ledger agree, a template costs two sorts and one comparison."""
+    """A single pass over the templates. Without discrepancies, each costs two sorts and one comparison."""
 
     def __init__(self, evidence: Evidence, lines: Lines, scope: Scope, findings: Findings) -> None:
         self._rows, self._tasks, self._lines = evidence.rows, [task for task, _ in evidence.plain], lines
         self._scope, self._findings, self._walls = scope, findings, evidence.walls
         self._place = evidence.logs_place
-        # Another component's line may look like one of ours: it is expected among the lines of that template, and its
-        # number is that of its task.
+        # A `write_log` line may match a template. It is then expected among that template's lines, numbered by the
+        # index of its task.
         text = "".join(line for _, line in evidence.plain).encode()
         self._plain = parse(np.frombuffer(text, dtype=np.uint8), 0)
         self._owners: dict[int, tuple[Integers, Integers]] = {}
         self._unclaimed = cache(self._find_unclaimed)
 
     def run(self) -> None:
-        """Compare template by template, then say what each difference is."""
+        """Compare each template's lines, then classify the differences."""
         missing, foreign = [], []
         for template in range(len(TEMPLATES)):
             for lacking, alone in self._compare(template):
@@ -67,7 +67,7 @@ class _Comparison:
                 foreign.append(alone)
         others = compare_plain(self._plain.others, self._tasks, self._lines.others, self._scope, self._findings)
         if others:
-            # A line that nobody sent may be one of ours that was changed: its time, if it has one, tells whose it was.
+            # An unknown line may be an altered check line. Its timestamp, if any, identifies the check.
             walls = np.array([wall_of_text(text) for _, text in others])
             numbers = np.array([number for number, _ in others])
             foreign.append(Foreign(np.full(len(others), NOT_OURS), np.where(walls < 0, _NO_TIME, walls), numbers))
@@ -79,35 +79,37 @@ class _Comparison:
         chosen = self._rows.present(hop) if status is None else self._rows.present(hop) & (self._rows.status == status)
         owners = np.flatnonzero(chosen)
         walls = np.concatenate((self._walls(self._rows.times[hop - 1][owners]), self._plain.walls[template]))
-        # The lines carry no id: hop and time say whose each one is (decision 0005). They stand in the order in which
-        # messages came, not in that of their times, so both columns are sorted first.
+        # Lines carry no id, so hop and time identify them (decision 0005). They are written in arrival order, so sort
+        # both columns first.
         expected, seen = np.sort(walls), np.sort(self._lines.walls[template])
         if np.array_equal(expected, seen):
             return
-        # Who owns each time is needed only where something differs: a number beyond the rows is that of a task.
+        # Owners are needed only when something differs. An index beyond the rows refers to a `write_log` task.
         owners = np.concatenate((owners, self._plain.numbers[template] + len(self._rows.ids)))
         order = np.argsort(walls, kind="stable")
         self._owners[template] = walls[order], owners[order]
-        times, due, there = _unequal(expected, seen)
-        # Only a time that belongs to a check of the scope is a finding, also if one outside shares it.
+        times, required, actual = _unequal(expected, seen)
+        # Report a timestamp only if a check in scope has it, even if a check out of scope shares it.
         chosen = np.concatenate((self._scope.rows, self._scope.plain))[owners]
-        meant = self._scope.everything | np.isin(times, walls[chosen])
-        self._duplicates(template, times, np.where(meant & (due > 0), there - due, 0))
-        short = (due > there) & meant
-        # Where no event has its time, a line has no owner that the scope could know: `_report` decides by its time.
-        alone = np.isin(self._lines.walls[template], times[due == 0])
+        in_scope = self._scope.everything | np.isin(times, walls[chosen])
+        self._duplicates(template, times, np.where(in_scope & (required > 0), actual - required, 0))
+        short = (required > actual) & in_scope
+        # A line without an event has no owner, so `_report` decides by its time whether it is in scope.
+        unmatched = np.isin(self._lines.walls[template], times[required == 0])
         yield (
-            Missing(np.full(short.sum(), template), times[short], (due - there)[short]),
+            Missing(np.full(short.sum(), template), times[short], (required - actual)[short]),
             Foreign(
-                np.full(alone.sum(), hop), self._lines.walls[template][alone], self._lines.numbers[template][alone]
+                np.full(unmatched.sum(), hop),
+                self._lines.walls[template][unmatched],
+                self._lines.numbers[template][unmatched],
             ),
         )
 
     def _duplicates(self, template: int, times: Integers, surplus: Integers) -> None:
-        found = np.flatnonzero(surplus > 0)
+        duplicated = np.flatnonzero(surplus > 0)
 
         def make(index: int) -> Finding:
-            wall, extra = int(times[found[index]]), int(surplus[found[index]])
+            wall, extra = int(times[duplicated[index]]), int(surplus[duplicated[index]])
             numbers = self._lines.numbers[template][self._lines.walls[template] == wall][:5].tolist()
             lines = ", ".join(map(self._place, numbers))
             detail = ngettext(
@@ -119,12 +121,12 @@ class _Comparison:
             )
             return self._finding(Kind.DUPLICATED, template, wall, detail, extra)
 
-        self._findings.add_each(Kind.DUPLICATED, Witness.LOGS, surplus[found], make)
+        self._findings.add_each(Kind.DUPLICATED, Witness.LOGS, surplus[duplicated], make)
 
     def _report(self, missing: Missing, foreign: Foreign, texts: dict[int, bytes]) -> None:
-        """Take a missing event and a foreign line of the same time for one altered line, the rest for what they are."""
-        # Templates are taken together here: a line whose text was changed into another template's is missing in the one
-        # and foreign in the other. One pair for each time; what else is wrong at that time stays lost or unexpected.
+        """Report a missing event and a foreign line of equal time as altered, and the rest as lost or unexpected."""
+        # Pair across templates: a line edited into another template's text is missing from one and foreign in the
+        # other. Only one pair is formed per timestamp.
         __, event, line = np.intersect1d(missing.wall, foreign.wall, return_indices=True)
 
         def altered(index: int) -> Finding:
@@ -146,7 +148,7 @@ class _Comparison:
         self._findings.add_each(Kind.LOST, Witness.LOGS, missing.lacking[left], lost)
         rest = np.ones(len(foreign.hop), dtype=bool)
         rest[line] = False
-        # Its own time may be forged or missing: a line is of the scope, too, if the one above it is.
+        # A line's own timestamp may be wrong or missing, so it is also in scope if the preceding line is.
         near = foreign.wall if self._scope.everything else self._times_before(foreign)
         alone = np.flatnonzero(rest & (self._scope.spans(foreign.wall) | self._scope.spans(near)))
 
@@ -181,10 +183,10 @@ class _Comparison:
         return Finding(Kind.UNEXPECTED, Witness.LOGS, Hop(hop), names, detail)
 
     def _claimants(self, hop: Hop, wall: int) -> list[str]:
-        """Name the checks that made this hop at this time although the ledger claims no such line in this file."""
+        """Return the checks that made this hop at this time, but for which the ledger expects no line here."""
         walls, rows = self._unclaimed(hop)
         names = [self._rows.ids.text(row) for row in rows[walls == wall].tolist()]
-        if hop is Hop.REQUESTED:  # what the ledger does not know at all still has the time in its id
+        if hop is Hop.REQUESTED:  # a check unknown to the ledger still has this time in its id
             outside = self._scope.outside
             names += [outside.text(int(index)) for index in np.flatnonzero(self._walls(outside.requested) == wall)]
         return names
@@ -202,18 +204,18 @@ class _Comparison:
 
 
 def _unequal(expected: Integers, seen: Integers) -> tuple[Integers, Integers, Integers]:
-    """Return the times that two sorted columns do not hold equally often, and how often each of the two does."""
+    """Return the times whose counts differ between two sorted columns, and their count in each."""
     both = np.concatenate((expected, seen))
     order = np.argsort(both, kind="stable")
-    # A run of equal times begins where the sorted whole rises; -2 is below every time here, the absurd -1 included.
+    # Find the start of each run of equal times. -2 is below every value here, including the out-of-range -1.
     heads = np.flatnonzero(np.diff(both[order], prepend=-2))
-    # Added up over a run, one for each expected and minus one for each seen: what is not 0 does not agree.
+    # Sum +1 per expected and -1 per seen entry. A nonzero sum is a mismatch.
     balance = np.add.reduceat(np.where(order < len(expected), 1, -1), heads)
     times = both[order[heads[balance != 0]]]
-    due, there = (
+    required, actual = (
         np.searchsorted(column, times, side="right") - np.searchsorted(column, times) for column in (expected, seen)
     )
-    return times, due, there
+    return times, required, actual
 
 
 def _joined(kind: type[T], parts: list[T]) -> T:

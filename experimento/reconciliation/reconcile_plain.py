@@ -1,4 +1,4 @@
-"""Reconciliation of the lines that other components sent through `write_log`: whole texts, each as often as sent."""
+"""Compare the lines sent through `write_log` with `logs.txt`, by full text and number of occurrences."""
 
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
@@ -13,12 +13,12 @@ Numbered = tuple[int, bytes]
 def compare_plain(
     sent: Iterable[Numbered], tasks: Sequence[str], seen: Iterable[Numbered], scope: Scope, findings: Findings
 ) -> list[Numbered]:
-    """Compare the lines of no template with those `sent`, and return the lines that nobody sent.
+    """Compare the lines that match no template with those `sent`, and return the lines without a sender.
 
-    `sent` has the index in `tasks` with each text, `seen` the line number.
+    `sent` pairs each text with its index in `tasks`, and `seen` pairs it with its line number.
     """
     senders, numbers = _by_text(sent), _by_text(seen)
-    if scope.everything:  # with a list of ids: these lines belong to no check
+    if scope.everything:  # these lines belong to no check, so a list of ids excludes them
         for text, indices in senders.items():
             surplus = len(numbers.get(text, ())) - len(indices)
             names = tuple(f"write_log {tasks[index]}" for index in indices)

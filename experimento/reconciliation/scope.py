@@ -1,4 +1,4 @@
-"""Which part of the evidence a reconciliation is about: everything, or the checks of a list of ids."""
+"""The scope of a reconciliation: all checks, or a given list of ids."""
 
 import numpy as np
 from numpy.typing import NDArray
@@ -9,11 +9,11 @@ from experimento.reconciliation.id_columns import Ids, Integers
 from experimento.reconciliation.log_lines import QUARTER
 
 Mask = NDArray[np.bool_]
-_HOURS = 12  # quarters of an hour at either end of a span; no clock goes back by more
+_EDGE_QUARTERS = 12  # quarter hours examined at each end of a span; no clock goes back further
 
 
 class Scope:
-    """`rows` says which ledger rows are meant; `outside` has the ids meant that the ledger does not know."""
+    """`rows` masks the ledger rows in scope; `outside` holds the ids in scope that the ledger lacks."""
 
     def __init__(self, evidence: Evidence, wanted: Ids | None) -> None:
         self.everything = wanted is None
@@ -28,7 +28,7 @@ class Scope:
             self._span = _span(evidence, self.rows, wanted)
 
     def spans(self, walls: Integers) -> Mask:
-        """Tell for each wall time whether a line nobody accounts for would be of this scope."""
+        """Return a mask of the wall times at which an unexpected line is in scope."""
         if self.everything:
             return np.ones(len(walls), dtype=bool)
         first, last = self._span
@@ -41,9 +41,13 @@ def _span(evidence: Evidence, chosen: Mask, wanted: Ids) -> tuple[int, int]:
         return 0, -1
     requested = wanted.requested
     last = max([int(requested.max()), *(int(times[chosen].max(initial=0)) for times in evidence.rows.times)])
-    # Where the clocks go back in between, the last hand on the clock is not that of the last event.
+    # If the clocks go back within the span, its first and last events need not have the extreme wall times.
     start, end = np.clip([requested.min(), last], EARLIEST, LATEST) // QUARTER
     quarters = np.arange(start + 1, end + 1) * QUARTER
-    quarters = quarters if len(quarters) < 2 * _HOURS else np.concatenate((quarters[:_HOURS], quarters[-_HOURS:]))
+    quarters = (
+        quarters
+        if len(quarters) < 2 * _EDGE_QUARTERS
+        else np.concatenate((quarters[:_EDGE_QUARTERS], quarters[-_EDGE_QUARTERS:]))
+    )
     walls = evidence.walls(np.concatenate(([requested.min()], quarters - 1, quarters, [last])))
     return int(walls.min()), int(walls.max())

@@ -1,4 +1,4 @@
-"""One of the log manager's two text files, as a reader beside it sees it: whose bytes are whose, whole lines."""
+"""Read one of the log manager's text files while it is being written, separating committed from foreign bytes."""
 
 import os
 import tempfile
@@ -18,10 +18,10 @@ from comun.resaved import converted, has_checks, is_blank, is_resaved, relocated
 from experimento.reconciliation.log_lines import Bytes
 from experimento.runs.trails import LedgerUnreadable
 
-PIECE = 4 << 20  # bytes read at once: bounds the memory and stays near the processor
+PIECE = 4 << 20  # bytes per read: bounds memory use and suits the CPU cache
 # Foreign text is held in memory to be reported, so a file with more than this is refused.
 FOREIGN_BYTES, FOREIGN_LINES = 256 * MIB, 1_000_000
-_WIDEST = 8  # bytes that one byte can become in a re-save: a CRLF in UTF-32
+_WIDEST = 8  # maximum growth of one byte when re-saved: LF to CRLF in UTF-32
 
 
 def too_foreign(name: object) -> LedgerUnreadable:
@@ -38,10 +38,10 @@ def too_foreign(name: object) -> LedgerUnreadable:
 
 
 class TextFile:
-    """The file opened now, against a `mark` read from the ledger afterwards. Raises LedgerUnreadable."""
+    """An open text file, to be compared with a ledger `mark` read afterwards. Raises LedgerUnreadable."""
 
     def __init__(self, path: Path, stack: ExitStack, kind: str = "") -> None:
-        """`kind`: for a rotated file, the name that it had."""
+        """For a rotated file, `kind` is its original name."""
         self._path, self._kind, self._stack = path, kind or path.name, stack
         self.name, self._side = path.name, path.with_name(f"{path.name}.block")
         try:
@@ -54,27 +54,27 @@ class TextFile:
         self.mark, self._size, self._foreign, self._is_another = Committed(), 0, 0, False
         self._is_resaved = False
         self.count = 0  # lines that `lines` has yielded
-        self.is_gone = False  # what the log manager wrote was rotated or deleted, and it has not yet noticed
+        self.is_gone = False  # rotated or deleted without the log manager noticing yet
 
     def hold_against(self, mark: Committed) -> tuple[object, ...]:
-        """Learn what the ledger says; return what is odd, empty if nothing is.
+        """Compare the file with the ledger's mark. Return a description of any anomaly, or an empty tuple.
 
-        Oddities that come from looking while the log manager rotates or appends are others a moment later.
+        An anomaly caused by a concurrent rotation or append will differ on the next attempt.
         """
         self.mark = mark
         if self._file is None:
             self._is_another = mark.length > 0
             self.is_gone = mark.lines > 0
             return ("away",) if self._is_another else ()
-        found = os.fstat(self._file.fileno())
-        self._size = found.st_size
-        self._is_another = files.identity(found) != (mark.device, mark.inode) and mark != Committed()
+        stat = os.fstat(self._file.fileno())
+        self._size = stat.st_size
+        self._is_another = files.identity(stat) != (mark.device, mark.inode) and mark != Committed()
         self._is_resaved = is_resaved(self._file, mark)
         is_as_left = not self._is_another and not self._is_resaved and ends_a_line(self._file, mark.length)
         self.is_gone = mark.lines > 0 and not is_as_left and not has_checks(self._file, self._kind)
         self._foreign = self._foreign_bytes(self._size)
         is_odd = self._is_another or self._foreign or self._size < mark.length
-        return (files.identity(found), self._size, mark) if is_odd else ()
+        return (files.identity(stat), self._size, mark) if is_odd else ()
 
     def prepare(self) -> None:
         """Undo a re-save, in a temporary copy, and locate the committed lines. Call it before reading lines."""
@@ -95,12 +95,12 @@ class TextFile:
             raise too_foreign(self._path)
 
     def has_shrunk(self) -> bool:
-        """Tell whether somebody cut the file since it was held against the ledger."""
+        """Return whether the file was truncated since `hold_against`."""
         return self._original is not None and os.fstat(self._original.fileno()).st_size < self._size
 
     @property
     def note(self) -> str:
-        """What the user should know of this file, or an empty text."""
+        """A note for the user about this file, or an empty string."""
         if self.is_gone:
             return ngettext(
                 "{name} fue rotado o borrado: su línea cuenta como archivada.",
@@ -120,11 +120,11 @@ class TextFile:
         return ""
 
     def first_number(self) -> int:
-        """Return the number, in an editor, of the first line that the log manager wrote."""
+        """Return the one-based number of the first line that the log manager wrote."""
         return 1 + sum(int((data == ord("\n")).sum()) for data in self._pieces(0, self.mark.base))
 
     def lines(self) -> Iterator[Bytes]:
-        """Yield whole lines, a piece at a time: what is committed, and what nobody is going to commit."""
+        """Yield chunks of complete lines: committed and foreign text, but not a batch that awaits its commit."""
         rest = b""
         for piece in self._pieces(self.mark.base, self.mark.length + self._foreign):
             data = rest + piece.tobytes()

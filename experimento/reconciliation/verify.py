@@ -1,4 +1,4 @@
-"""Reconciling a directory of the log manager with the outbox; `verify` and every run of the experiment call it."""
+"""Entry points that reconcile a log directory with the outbox, for `verify` and for every run."""
 
 from collections.abc import Callable, Iterable
 from dataclasses import replace
@@ -20,25 +20,25 @@ from experimento.supervision.running import Running
 
 
 def reconcile_suite(suite: Running, ids: Iterable[str] | None = None) -> Report:
-    """Reconcile all checks of a suite, or those accepted with the `ids` given.
+    """Reconcile all checks of a suite, or only the accepted `ids`.
 
-    Raises StoreUnavailable, LedgerUnreadable, or MalformedMessage for what is no id.
+    Raises StoreUnavailable, LedgerUnreadable, or MalformedMessage for an invalid id.
     """
     outbox = Outbox(store.connect(suite.store, timeout=10))  # its reply may have a hundred thousand ids
     return reconcile_directory(suite.logs_dir, outbox.all_ids, ids)
 
 
 def reconcile_run(suite: Running, ids: Iterable[str]) -> dict[str, Any]:
-    """Reconcile the accepted checks of a run, in the shape that its folder keeps."""
+    """Reconcile a run's accepted checks, and return the report as stored in the run folder."""
     return reconcile_suite(suite, ids).as_dict()
 
 
 def reconcile_directory(
     logs_dir: Path, read_outbox: Callable[[], Iterable[str]], ids: Iterable[str] | None = None
 ) -> Report:
-    """Reconcile the files of one directory with the outbox that `read_outbox` returns; the suite may be running.
+    """Reconcile a directory with the outbox that `read_outbox` returns. The suite may be running.
 
-    The outbox is read before the ledger: a check leaves it only after the ledger has its end.
+    The outbox is read before the ledger, because a check leaves the outbox only after the ledger records its end.
     """
     wanted = None if ids is None else Ids.from_texts(ids)
     evidence = look(logs_dir, Ids.from_texts(read_outbox()))
@@ -46,9 +46,9 @@ def reconcile_directory(
 
 
 def _with_newcomers(evidence: Evidence, logs_dir: Path, read_outbox: Callable[[], Iterable[str]]) -> Evidence:
-    """Add to the outbox the checks that were accepted after it was read and before the ledger was.
+    """Add to `pending` the checks accepted between reading the outbox and reading the ledger.
 
-    The ledger shows them unended, which would look lost. Each is either in the outbox now, or has ended since.
+    They are unfinished in the ledger and would look lost. Each is either in the outbox now or has finished since.
     """
     unended = evidence.rows.ids.subset(evidence.rows.status == Status.IN_FLIGHT)
     suspects = unended.subset(~evidence.pending.holds(unended))

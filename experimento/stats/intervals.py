@@ -1,7 +1,7 @@
-"""What clustering in time leaves of a sample's size; the exact intervals themselves are the kernel's.
+"""Confidence bounds for correlated requests: clustering tests and the design effect.
 
-Pure; called by verdict, comparison and summary. `scipy.special` is imported where used: it takes half a second,
-and `scipy.stats` would take as much again for the same figures.
+The exact binomial bounds come from `comun.stats.intervals`. `scipy.special` is imported lazily because it takes half a
+second; `scipy.stats` is avoided because it would take as long again.
 """
 
 import numpy as np
@@ -9,24 +9,25 @@ from numpy.typing import ArrayLike, NDArray
 
 from comun.stats.intervals import ALPHA, Interval, exact, lower_bounds, upper_bounds
 
-__all__ = ["ALPHA", "Interval", "exact", "lower_bounds", "upper_bounds"]  # a run is judged by the panel's bounds
+__all__ = ["ALPHA", "Interval", "exact", "lower_bounds", "upper_bounds"]  # shared with the dashboard
 
 Floats = NDArray[np.float64]
 Flags = NDArray[np.bool_]
 
 LEAST_WORTH = 30
-"""Independent requests: of fewer no interval is claimed. How requests depend on one another is read from blocks of a
-tenth of the sample at most, so dependence that reaches further is not seen: with 100 autocorrelated requests an
-interval of 95 % of the median covered 35 %."""
-_TELLING = 10  # failures; fewer say little of how they come
+"""Minimum effective sample size for an interval. Dependence is estimated from blocks of at most a tenth of the sample,
+so longer-range dependence is missed: with 100 autocorrelated requests, a 95 % interval of the median had 35 % coverage.
+"""
+_TELLING = 10  # minimum number of failures that shows how they are distributed
 _USUAL = 0.05
 
 
 def bounds_against_outages(failures: int, total: int, outage: int, alpha: float = ALPHA) -> Interval:
-    """Return the bounds of the share served if outages hit at most `outage` requests and begin at any time.
+    """Return bounds on the success rate if outages start at random and hit at most `outage` requests each.
 
-    Their number is Poisson's (Garwood 1936), and F failures are F / outage of them at the fewest. Clopper and Pearson's
-    bounds for total / outage requests are a little too narrow: wrong in 2.9 % instead of 2.5 % where 10 % may fail.
+    The number of outages is Poisson distributed (Garwood 1936), and F failures imply at least F / outage outages.
+    Clopper-Pearson bounds for total / outage requests are slightly too narrow: their error rate is 2.9 % instead of 2.5
+    % when 10 % of requests may fail.
     """
     from scipy.special import gammainccinv, gammaincinv  # noqa: PLC0415
 
@@ -36,13 +37,13 @@ def bounds_against_outages(failures: int, total: int, outage: int, alpha: float 
 
 
 def binomial_quantile(chance: float, sizes: ArrayLike, shares: ArrayLike) -> Floats:
-    """Return the fewest successes that are not exceeded with at least this chance, for each size and share."""
+    """Return the smallest k with P(X <= k) >= `chance`, for each binomial size and success probability."""
     from scipy.special import bdtr, bdtrik  # noqa: PLC0415
 
-    root = np.nan_to_num(bdtrik(chance, sizes, shares))  # none for a share of 0
-    found = np.ceil(root)  # one too many where the root is a whole number, but rounded up
-    fewer = np.maximum(found - 1, 0)
-    return np.asarray(np.where(bdtr(fewer, np.asarray(sizes, int), shares) >= chance, fewer, np.maximum(found, 0)))
+    root = np.nan_to_num(bdtrik(chance, sizes, shares))  # NaN for a share of 0
+    ceiling = np.ceil(root)  # one too high if rounding error lifts an integer root
+    fewer = np.maximum(ceiling - 1, 0)
+    return np.asarray(np.where(bdtr(fewer, np.asarray(sizes, int), shares) >= chance, fewer, np.maximum(ceiling, 0)))
 
 
 def failure_runs(failed: Flags) -> int:
@@ -51,25 +52,25 @@ def failure_runs(failed: Flags) -> int:
 
 
 def longest_failure_run(failed: Flags) -> int:
-    """Return how many requests failed in a row at the most."""
-    changes = np.flatnonzero(np.diff(failed, prepend=False, append=False))  # where a run begins, and where it has ended
+    """Return the length of the longest run of consecutive failures."""
+    changes = np.flatnonzero(np.diff(failed, prepend=False, append=False))  # start and end of each run
     return int((changes[1::2] - changes[::2]).max(initial=0))
 
 
 def outage_shown(total: int, failures: int, longest: int) -> int:
-    """Return how many requests the longest outage of a run hit: `longest` failures in a row, or 1 if those are chance.
+    """Return the size in requests of the longest observed outage: `longest`, or 1 if chance explains that run.
 
-    Ten or more failures show how they come. If as many independent ones have such a row in one run of twenty or more
-    often, each of them may have been an event of its own.
+    With ten or more failures, a run of failures is attributed to chance if independent failures would be expected to
+    produce it in more than one experiment out of twenty.
     """
     by_chance = failures >= _TELLING and total * (failures / total) ** longest > _USUAL
     return 1 if by_chance or not longest else longest
 
 
 def runs_p_value(total: int, failures: int, runs: int) -> float:
-    """Return the chance of so few runs of failures if every order is equally likely (Wald and Wolfowitz 1940).
+    """Return the probability of at most `runs` runs of failures in a random order (Wald and Wolfowitz 1940).
 
-    Exact: the failures fall into `runs` of the `total - failures + 1` gaps, a hypergeometric count.
+    The test is exact: the number of occupied gaps among the `total - failures + 1` gaps is hypergeometric.
     """
     from scipy.special import gammaln  # noqa: PLC0415
 
@@ -82,10 +83,10 @@ def runs_p_value(total: int, failures: int, runs: int) -> float:
 
 
 def dispersion_p_value(failed: Flags) -> float:
-    """Return the chance of counts so uneven over blocks of time if failures are independent.
+    """Return the p-value of the index of dispersion (Cochran 1954) under independent failures.
 
-    Index of dispersion (Cochran 1954) over blocks that expect at least one failure each; 1.0 below ten failures,
-    where the chi-square approximation is not to be trusted and the runs test has to do.
+    Failures are counted in consecutive blocks that each expect at least one. Returns 1.0 with fewer than ten failures
+    or successes, where the chi-square approximation is unreliable and only the runs test applies.
     """
     from scipy.special import chdtrc  # noqa: PLC0415
 
@@ -102,7 +103,7 @@ def dispersion_p_value(failed: Flags) -> float:
 
 
 def is_clustered(failed: Flags, alpha: float = 0.05) -> bool:
-    """Tell whether failures, in order of time, come in groups: either test at half of alpha (Bonferroni)."""
+    """Return whether failures cluster in time, by the runs or dispersion test at alpha / 2 each (Bonferroni)."""
     failures = int(failed.sum())
     if not 1 < failures < len(failed):
         return False
@@ -111,18 +112,18 @@ def is_clustered(failed: Flags, alpha: float = 0.05) -> bool:
 
 
 def design_effect(values: ArrayLike) -> float:
-    """Return how many dependent observations are worth one independent one (at least 1; Kish 1965).
+    """Return the design effect (Kish 1965): the sample size divided by the effective sample size, at least 1.
 
-    The variance of the mean by the circular block bootstrap over time (Politis and Romano 1992), against that of
-    independent values. Its limit for infinitely many resamples has a closed form, the variance of the means of all
-    overlapping blocks, so neither chance nor a seed is needed. The block lengths are the powers of two up to a tenth
-    of the sample; the largest effect counts, the careful side.
+    It is the variance of the mean under the circular block bootstrap (Politis and Romano 1992), divided by the variance
+    for independent values. With infinitely many resamples the bootstrap has a closed form, the variance of the means of
+    all overlapping blocks, so no random numbers are needed. Block lengths are the powers of two up to a tenth of the
+    sample. The largest effect is returned, which is conservative.
     """
     series = np.asarray(values, float)
     total, variance = len(series), float(np.var(series))
     if not variance:
         return 1.0
-    around = np.concatenate((series, series[: total // 10])) - series.mean()  # as a circle, so that the ends count too
+    around = np.concatenate((series, series[: total // 10])) - series.mean()  # wrap around so that the ends count too
     sums = np.concatenate(([0.0], np.cumsum(around)))
     effect, length = 1.0, 2
     while length <= total // 10:

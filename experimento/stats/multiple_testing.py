@@ -1,4 +1,4 @@
-"""What several requirements come to together. Pure; called where they are judged, and by the summary."""
+"""Combine the verdicts of several requirements, correcting for multiple tests."""
 
 from collections.abc import Sequence
 from typing import Any
@@ -12,11 +12,11 @@ Item = dict[str, Any]
 
 
 def tell_refuting(items: Sequence[Item]) -> list[Item]:
-    """Say of each requirement, as `refutes`, whether the run as a whole is not met by it.
+    """Add `refutes` to each requirement: whether it makes the whole run NOT_MET.
 
-    That all are met needs no correction (intersection-union). But the more there are, the sooner one is not met by
-    chance: the smallest of k p-values has to be at most ALPHA / k, the next one ALPHA / (k - 1)… (Holm 1979). What was
-    counted id by id has none: it is certain.
+    An overall MET needs no correction (intersection-union test). A false NOT_MET becomes more likely with each
+    requirement, so Holm's method (1979) applies: the smallest of k p-values must be at most ALPHA / k, the next at most
+    ALPHA / (k - 1), and so on. Requirements that are counted exactly, id by id, have no p-value and need no correction.
     """
     chances = sorted(_chance(item) for item in items if item["chance"] is not None)
     highest = 0.0
@@ -24,7 +24,9 @@ def tell_refuting(items: Sequence[Item]) -> list[Item]:
         if chance > ALPHA / left:
             break
         highest = chance
-    return [_told(item, len(chances), certain=item["chance"] is None or _chance(item) <= highest) for item in items]
+    return [
+        _with_refutes(item, len(chances), certain=item["chance"] is None or _chance(item) <= highest) for item in items
+    ]
 
 
 def judge_together(items: Sequence[Item]) -> Verdict:
@@ -35,17 +37,17 @@ def judge_together(items: Sequence[Item]) -> Verdict:
 
 
 def _chance(item: Item) -> float:
-    """Return the p-value; what was decided early was decided at ALPHA, whatever the whole run shows."""
+    """Return the p-value, capped at ALPHA for NOT_MET: an early decision stands, whatever the full run shows."""
     chance: float = item["chance"]
     return min(chance, ALPHA) if item["verdict"] == Verdict.NOT_MET else chance
 
 
-def _told(item: Item, tested: int, *, certain: bool) -> Item:
+def _with_refutes(item: Item, tested: int, *, certain: bool) -> Item:
     if item["verdict"] != Verdict.NOT_MET or certain:
         return {**item, "refutes": item["verdict"] == Verdict.NOT_MET}
-    told = _(
+    reason = _(
         "{reason}; entre {n} requisitos a la vez puede ser azar: no basta para que la ejecución entera no cumpla",
         reason=item["reason"],
         n=count(tested),
     )
-    return {**item, "refutes": False, "reason": told}
+    return {**item, "refutes": False, "reason": reason}

@@ -1,4 +1,4 @@
-"""The longest outage that a verdict has to hold against, as a person declares it: `20` requests or `5s`. Pure."""
+"""The declared outage: the longest one that a verdict must allow for, such as `20` (requests) or `5s`."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -19,17 +19,17 @@ _SHORTEST, _LONGEST = 0.001, 86_400  # seconds; no load lasts longer than a day
 
 @dataclass(frozen=True, slots=True)
 class Outage:
-    """So many requests in a row, or so much time in which any request may fail: one of the two."""
+    """An outage size, given either as consecutive requests or as a duration."""
 
-    text: str  # as it was written, and as `run.json` keeps it
+    text: str  # the user's spelling, stored in `run.json`
     requests: int | None = None
     seconds: float | None = None
 
 
 def parse(text: str, *, strict: bool = True) -> Outage:
-    """Read an outage: a whole number of requests, or a time with its unit. Raises ConfigurationError.
+    """Parse a number of requests, or a duration with its unit. Raises ConfigurationError.
 
-    `strict=False` is for stored text, in which `1.500s` is a decimal.
+    Use `strict=False` for stored text, where `1.500s` is read as a decimal.
     """
     text = text.strip()
     try:
@@ -52,16 +52,16 @@ def parse(text: str, *, strict: bool = True) -> Outage:
 
 
 def declared(plan: Mapping[str, Any]) -> Outage | None:
-    """Return the outage that a run's `run.json` declares, if it does. Raises ConfigurationError."""
+    """Return the outage declared in a run's `run.json`, or None. Raises ConfigurationError."""
     text = plan.get("outage")
     return None if text is None else parse(text, strict=False)
 
 
 def requests_of(outage: Outage | None, intended: NDArray[np.int64]) -> int:
-    """Return how many requests of a run such an outage can hit at the most; 1 if none is declared.
+    """Return the maximum number of requests that the outage can hit in a run; 1 if none is declared.
 
-    `intended`: microseconds, in order. For a time, the most requests in any window of that length; of one that
-    is longer than the run, as many as come at the run's own pace.
+    `intended` holds the sorted intended send times, in microseconds. For a duration, this is the request count of the
+    busiest window of that length. A window longer than the run is extrapolated from the run's mean rate.
     """
     if outage is None or not len(intended):
         return 1

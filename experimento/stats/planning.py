@@ -1,4 +1,4 @@
-"""How long a run has to be to prove a requirement, and what one proves, before it is made. Pure; called by `plan`."""
+"""Sample size and power calculations for planning a run."""
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Mapping
@@ -12,26 +12,26 @@ from experimento.stats.outage import declared
 from experimento.stats.sequential import outage_of
 from experimento.stats.verdict import requests_needed
 
-_MOST = 100_000  # outages; who needs more of them plans to measure the target itself
-_RARE = 0.01  # chance that random arrivals are worse than a plan allows for
-_DEVIATIONS = 2.33  # the normal quantile of that chance
-_LEVELS, _POINTS = 20, 200  # of the distributions of the fullest window and of the number of outages
-_HORIZON = 20  # length of a planned run in outages that the target allows; the fullest window hardly depends on it
+_MOST = 100_000  # search limit, in outages; needing more means that the true rate is almost the target
+_RARE = 0.01  # probability that random arrivals are worse than the plan assumes
+_DEVIATIONS = 2.33  # the normal quantile of that probability
+_LEVELS, _POINTS = 20, 200  # grid sizes for the busiest window and the number of outages
+_HORIZON = 20  # assumed run length, in tolerated outages; the busiest window barely depends on it
 _PAUSE_VARIANCE = 1 / 12  # of a pause that is uniform within ± 50 %, relative to its mean
 
 
 @dataclass(frozen=True, slots=True)
 class Aim:
-    """What is to be proven."""
+    """The claim that a planned run should prove."""
 
-    target: float  # share of the requests that has to be served
-    alpha: float  # chance of a wrong MET that is allowed
+    target: float  # required success rate
+    alpha: float  # allowed probability of a false MET
     outage: int = 1  # requests that the longest outage can hit
     mean: float | None = None  # requests that an outage of the declared duration hits on average
-    poisson: bool = False  # arrivals are random, so a number of requests is only the mean of a run's
+    poisson: bool = False  # with Poisson arrivals, a planned request count is only the mean
 
     def needed(self, outages: int) -> int:
-        """Return the requests of the shortest run that is met although it sees so many outages."""
+        """Return the minimum number of requests for a MET verdict despite this many outages."""
         from scipy.special import pdtrik  # noqa: PLC0415
 
         failures = outages * self.outage
@@ -43,12 +43,12 @@ class Aim:
         return ceil((_DEVIATIONS / 2 + sqrt(_DEVIATIONS**2 / 4 + requests)) ** 2)  # solves n - z √n = requests
 
     def allowed(self, requests: int) -> int | None:
-        """Return the outages with which so many requests are still met; None if they prove nothing at all."""
-        found = bisect_right(range(int(requests / self._hit) + 1), requests, key=self.needed)
-        return found - 1 if found else None
+        """Return the most outages with which a run of this size is MET; None if it is too short even without any."""
+        too_many = bisect_right(range(int(requests / self._hit) + 1), requests, key=self.needed)
+        return too_many - 1 if too_many else None
 
     def chance(self, requests: int, real: float) -> float:
-        """Return the chance that so many requests are met if really the share `real` is served (Poisson)."""
+        """Return the probability of MET for a run of this size if the true success rate is `real` (Poisson model)."""
         from scipy.special import gammaincc  # noqa: PLC0415
 
         if self.poisson and self.mean:
@@ -57,15 +57,15 @@ class Aim:
         return 0.0 if allowed is None else float(gammaincc(allowed + 1, requests * (1 - real) / self._hit))
 
     def outages_to_expect(self, real: float, power: float) -> int | None:
-        """Return for how many outages a run has to be made so that it is met with the chance `power`.
+        """Return the number of outages to plan for, so that the run is MET with probability `power`.
 
-        None if no sensible number will do, as where `real` is hardly above the target.
+        Returns None if no practical number is enough, for example when `real` is barely above the target.
         """
-        found = bisect_left(range(_MOST), power, key=lambda outages: self.chance(self.needed(outages), real))
-        return None if found == _MOST else found
+        fewest = bisect_left(range(_MOST), power, key=lambda outages: self.chance(self.needed(outages), real))
+        return None if fewest == _MOST else fewest
 
     def _chance_of_poisson(self, requests: int, real: float, mean: float) -> float:
-        """Average over the fullest window, the number of outages and the requests that they hit: all are random."""
+        """Average over three random variables: the busiest window, the outage count and the requests hit."""
         from scipy.special import gammaln, pdtr, pdtrik, xlogy  # noqa: PLC0415
 
         expected = requests * (1 - real) / mean
@@ -88,9 +88,9 @@ class Aim:
 
 
 def aim_for(target: float, alpha: float, load: Mapping[str, Any]) -> Aim:
-    """Return the aim for a load, described as in `run.json`; a declared duration needs a rate or a pause.
+    """Return the aim for a load in the format of `run.json`. A declared duration requires a rate or a pause.
 
-    The judge takes such an outage to hit as many requests as the run's fullest window of that length has.
+    As in the verdict, such an outage is assumed to hit as many requests as the busiest window of its length.
     """
     outage, poisson = declared(load), bool(load.get("rate")) and load.get("arrivals") == "poisson"
     if outage is None or outage.seconds is None:
@@ -108,7 +108,7 @@ def aim_for(target: float, alpha: float, load: Mapping[str, Any]) -> Aim:
 
 
 def _fullest_poisson_window(mean: float, windows: float, excesses: float = _RARE) -> int:
-    """Return the count that a sliding window is expected to exceed so many times in a run of so many windows."""
+    """Return the count that a sliding window exceeds `excesses` times on average, in `windows` window lengths."""
     most = max(1, int(mean + sqrt(mean)))
     while True:
         # Expected number of times that an arrival finds `most` others in the window and begins a new excess.

@@ -1,4 +1,4 @@
-"""The test that may be looked at after every request, for `--until-decided`. Pure; fed by the load's shell."""
+"""Anytime-valid sequential tests for `--until-decided`. The verdict may be checked after every request."""
 
 from collections.abc import Iterable, Mapping
 from heapq import heappop, heappush
@@ -14,24 +14,24 @@ from experimento.stats.outage import declared
 from experimento.stats.time_claim import bets_prove
 from experimento.stats.verdict import Verdict
 
-_VOLLEYS = 2  # requests of each user at least, on average, before a run may be decided
-_PAUSES = 1.5  # the longest pause of a user, in means
-_DEVIATIONS = 5  # standard deviations that random arrivals may exceed their mean by
-_LEAST_SPAN = 1.0  # seconds; however fast the load, a shorter look has seen one moment
+_VOLLEYS = 2  # minimum mean number of requests per user before a decision
+_PAUSES = 1.5  # a user's longest pause, as a multiple of the mean
+_DEVIATIONS = 5  # allowance for random arrivals, in standard deviations above the mean
+_LEAST_SPAN = 1.0  # minimum seconds before a decision: a shorter run samples a single moment
 
 
 class Reach(NamedTuple):
-    """How far the requests have to reach before they may decide, whatever they show."""
+    """The minimum sample before a sequential test may decide."""
 
     requests: int = 0
     span: int = 0  # microseconds from the first intended time to the last one
 
 
 def reach_of(plan: Mapping[str, Any]) -> Reach:
-    """Return what the load of a run demands, from its `run.json`.
+    """Return the minimum sample for the load described in `run.json`.
 
-    Users start together: their first requests look at one moment, and with 447 users or more those alone would decide.
-    So each has to have asked twice, and the longest pause to have passed.
+    Users start together, so their first requests sample a single moment, and 447 or more of them would decide the run
+    alone. A decision therefore waits for two requests per user and for the longest pause.
     """
     pause = plan.get("pause") or 0.0
     requests = max(LEAST_WORTH, _VOLLEYS * (plan.get("threads") or 0))
@@ -39,15 +39,15 @@ def reach_of(plan: Mapping[str, Any]) -> Reach:
 
 
 def outage_of(plan: Mapping[str, Any]) -> int:
-    """Return how many requests the declared outage can hit at the most, from what the `run.json` says of the load.
+    """Return the maximum number of requests that the declared outage can hit, given the load in `run.json`.
 
-    The test has to know before the first request. Of users who ask again at once no limit is known but their number
-    of requests: such a run is not stopped early.
+    The test needs this bound before the first request. For users without a pause, the only bound is their total number
+    of requests, so such a run never stops early.
     """
     outage = declared(plan)
     if outage is None or outage.seconds is None:
         return 1 if outage is None else outage.requests or 1
-    if known := plan.get("outage_requests"):  # of a load whose rate changes
+    if known := plan.get("outage_requests"):  # precomputed for a load with a varying rate
         return int(known)
     users, pause = plan.get("threads") or 0, plan.get("pause")
     pace = plan.get("rate") or (users / pause if pause else None)
@@ -59,16 +59,16 @@ def outage_of(plan: Mapping[str, Any]) -> int:
 
 
 class SequentialTest:
-    """Bets on the size of each outage (`comun.stats.sequential`), fed in the order of the intended times.
+    """A betting test on outage sizes (`comun.stats.sequential`), fed in order of intended send time.
 
-    A failure begins an outage, which takes in the `longest` requests from it on; until those have ended nothing is
-    decided. One that goes on beyond them counts against MET in full, and only once for NOT MET: it is one event,
-    unless nothing was ever served. MET also has to hold against outages as long as the longest that was seen. At its
-    end a run that was not decided is judged once more by the exact bounds, at alpha as well: 5 % together.
+    A failure opens an outage that covers the next `longest` requests, itself included. Nothing is decided while an
+    outage is open. An outage that lasts longer counts in full against MET, but as a single event towards NOT_MET,
+    unless no request has ever succeeded. MET must also hold against the longest observed outage. A run that ends
+    undecided is judged again with the exact bounds, also at alpha, for a total error of 5 %.
     """
 
     def __init__(self, target: float, longest: int = 1, alpha: float = ALPHA) -> None:
-        """Start with nothing seen. Raises ConfigurationError unless 0 < target < 1."""
+        """Raises ConfigurationError unless 0 < target < 1."""
         if not 0 < target < 1:
             ends = {"low": percent(0), "high": percent(1)}
             raise ConfigurationError(
@@ -76,20 +76,20 @@ class SequentialTest:
             )
         self._allowed, self._alpha = 1 - target, alpha
         self._evidence = Evidence(self._allowed, longest, alpha)
-        self._met_from: int | None = None  # not asked since the last failure
+        self._met_from: int | None = None  # None: not computed since the last failure
         self._longest = longest
-        self._total = self._failures = self._left = 0  # the last two: of the outage that is open
-        self._failed = self._row = self._longest_row = 0  # all failures; those in a row now, and at the most
+        self._total = self._failures = self._left = 0  # the last two describe the open outage
+        self._failed = self._row = self._longest_row = 0  # total failures, current streak, longest streak
         self._last_good = True
         self._served = self._goes_on = self._refuted = False
 
     def update(self, good: bool) -> Verdict | None:
-        """Take one more request, in the order of the intended times; return the verdict, or None to go on."""
+        """Add the next request and return the verdict, or None if undecided."""
         self.add(good)
         return self.verdict()
 
     def add(self, good: bool) -> None:
-        """Take one more request, without a look at what it means."""
+        """Add the next request without computing a verdict."""
         self._total += 1
         self._failed += not good
         self._row = 0 if good else self._row + 1
@@ -107,14 +107,14 @@ class SequentialTest:
         self._last_good = good
 
     def verdict(self) -> Verdict | None:
-        """Return the verdict as it stands, or None to go on."""
+        """Return the current verdict, or None if undecided."""
         if self._left:
             return None
-        if not self._served:  # there is no service to have an outage: each failure counts until something is served
+        if not self._served:  # until the first success, every failure counts separately
             never = Evidence(self._allowed, self._longest, self._alpha)
             never.add(self._longest, self._failed / self._longest)
             return Verdict.NOT_MET if never.is_not_met(self._total) else None
-        self._refuted = self._refuted and self._evidence.is_not_met(self._total)  # what is served weakens it
+        self._refuted = self._refuted and self._evidence.is_not_met(self._total)  # successes weaken the evidence
         if self._refuted:
             return Verdict.NOT_MET
         if self._last_good and self._met_from is None:
@@ -123,7 +123,7 @@ class SequentialTest:
         return Verdict.MET if self._met_from is not None and self._total >= self._met_from else None
 
     def _met_from_as_shown(self, total: int) -> int:
-        """Return from how many requests on it holds against the longest outage that so many show, if no more fail."""
+        """Return the sample size for MET against the longest observed outage, assuming no more failures."""
         shown = outage_shown(total, self._failed, self._longest_row)
         if shown <= self._longest:
             return 0
@@ -133,7 +133,7 @@ class SequentialTest:
 
 
 class TimeTest:
-    """The same bets on time, against outages of at most `size` microseconds; see `time_claim`."""
+    """The betting test weighted by time, against outages of at most `size` microseconds; see `time_claim`."""
 
     def __init__(self, target: float, size: float) -> None:
         self._target, self._size = target, size
@@ -141,7 +141,7 @@ class TimeTest:
         self._last: tuple[int, bool] | None = None
 
     def add(self, intended: int, good: bool) -> None:
-        """Take one more request, in the order of the intended times."""
+        """Add the next request, in order of intended send time."""
         if self._last is not None:
             self._gap = min(intended - self._last[0], self._size)
             self._observed += self._gap
@@ -153,15 +153,15 @@ class TimeTest:
 
 
 class InOrder:
-    """Feeds a test from requests as they end, in the order in which they were *intended*.
+    """Reorder completed requests by intended send time and feed them to a sequential test.
 
-    In the order of their ends a test sees the quick successes long before the failures that take a time-out: 408
-    good ones first, however many hang. So each waits here until every earlier one has ended, and nothing is decided
-    before the requests reach far enough.
+    In completion order, fast successes arrive long before timeouts, and the first 408 successes could decide the test
+    however many requests hang. Each request is therefore buffered until all earlier ones have completed. Nothing is
+    decided before the minimum sample (`reach`).
     """
 
     def __init__(self, test: SequentialTest, reach: Reach | None = None, by_time: TimeTest | None = None) -> None:
-        """With `by_time`, a MET waits until that test agrees."""
+        """With `by_time`, MET also requires that test to pass."""
         self._by_time = by_time
         self.judged = 0
         self._test = test
@@ -170,9 +170,9 @@ class InOrder:
         self._waiting: list[tuple[int, bool]] = []
 
     def update(self, ended: Iterable[tuple[int, bool]], before: int) -> Verdict | None:
-        """Take requests that ended, as (intended time, good); return the verdict as soon as there is one.
+        """Add completed requests as (intended time, success) pairs, and return the verdict or None.
 
-        `before`: every request that was intended earlier has ended and been taken.
+        `before` is a watermark: every request intended before it has completed and been passed in.
         """
         for request in ended:
             heappush(self._waiting, request)
@@ -183,15 +183,15 @@ class InOrder:
             self._test.add(good)
             if self._by_time is not None:
                 self._by_time.add(intended, good)
-            far = self.judged >= self._reach.requests and intended - self._first >= self._reach.span
-            verdict = self._test.verdict() if far else None
+            has_enough = self.judged >= self._reach.requests and intended - self._first >= self._reach.span
+            verdict = self._test.verdict() if has_enough else None
             if verdict and (verdict is not Verdict.MET or self._by_time is None or self._by_time.is_met()):
                 return verdict
         return None
 
 
 def in_order(target: float, plan: Mapping[str, Any]) -> InOrder:
-    """Return the test of a run with that `run.json`: the running load and the judging of it use the same one."""
+    """Build the test for a run's `run.json`. The live load and the later judgement both use it."""
     outage = declared(plan)
     by_time = TimeTest(target, outage.seconds * 1e6) if outage and outage.seconds else None
     return InOrder(SequentialTest(target, outage_of(plan)), reach_of(plan), by_time)

@@ -1,8 +1,8 @@
-"""The outage duration that a "met" holds against, proven by time and not by counting requests. Pure.
+"""Find the outage duration that a MET verdict holds against, by weighting requests with time.
 
-Users who wait for a service that hangs send few requests, and an outage between two requests meets none. So against
-outages of at most D each request stands for the time until the next one, up to D: docs/statistics.md, "Claims about
-time". Times are microseconds.
+Counting requests is not enough: users blocked by a hanging service send few, and an outage between two requests hits
+none. Against outages of at most D, each request therefore represents the time until the next one, capped at D. Times
+are in microseconds.
 """
 
 from collections.abc import Mapping
@@ -20,8 +20,8 @@ from experimento.stats.intervals import ALPHA, Flags, Floats
 from experimento.stats.outage import declared
 from experimento.stats.verdict import Verdict
 
-_SHORTEST = 0.1  # of the time that the tolerated requests take; a claim about less would tell nothing
-_STEPS = 12  # of the bisection: three digits
+_SHORTEST = 0.1  # shortest useful claim, as a fraction of the time that the tolerated requests span
+_STEPS = 12  # bisection steps, for three significant digits
 _ROUNDING = 1 + 1e-6  # intended times are whole microseconds
 
 
@@ -32,7 +32,7 @@ def gaps_of(times: NDArray[np.int64]) -> Floats:
 
 
 def bets_prove(observed: float, down: float, size: float, target: float) -> bool:
-    """Test the target against outages of at most `size`; the test may be repeated at any time of a run."""
+    """Return whether the anytime-valid test proves the target against outages of at most `size`."""
     evidence = Evidence(1 - target, ceil(size))
     evidence.add(ceil(size), down / size)
     return evidence.is_met(ceil(observed * _ROUNDING))
@@ -43,8 +43,8 @@ def with_time_claim(
 ) -> dict[str, Any]:
     """Add `groups_time` to a met requirement, or make it inconclusive if a declared duration is not proven.
 
-    `times` are the intended times of the judged requests, in order, and `pace` the run's mean gap.
-    Without a declared duration the verdict is by request and stands; it then names a duration only if one is proven.
+    `times` are the sorted intended times of the judged requests, and `pace` is the run's mean gap between requests.
+    Without a declared duration the per-request verdict stands, and `groups_time` is None unless one is proven.
     """
     if item["verdict"] != Verdict.MET:
         return item
@@ -55,7 +55,7 @@ def with_time_claim(
 
     def proves(size: float) -> bool:
         observed, down = _observed_and_down(gaps, good, size)
-        if item["decided_after"]:  # the data chose when the run stopped
+        if item["decided_after"]:  # the run stopped early, so the test must be anytime-valid
             return bets_prove(observed, down, size, target) or (
                 size == wanted and _suffices(observed, down, size, target)
             )

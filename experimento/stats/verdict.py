@@ -1,4 +1,4 @@
-"""Met, not met or inconclusive: what a run proves about a share of its requests. Pure; called by the summary."""
+"""Judge a success rate against its target: met, not met or inconclusive."""
 
 from bisect import bisect_right
 from dataclasses import dataclass, replace
@@ -24,18 +24,18 @@ from experimento.stats.intervals import (
     outage_shown,
 )
 
-_LIKELY = 0.8  # chance with which the further requests that are advised settle the matter
-# Outages of a size show a design effect of up to twice that size: 1.9 times in three of a hundred runs.
+_LIKELY = 0.8  # probability that the advised extra requests give a conclusive verdict
+# Outages of size n can show a design effect of up to 2n; 1.9n occurs in 3 % of runs.
 _EXPLAINED = 2.0
-_SHARES = 100  # points of the posterior
+_SHARES = 100  # quantiles at which the posterior is evaluated
 _REACH = 1e7  # requests beyond which no advice is given
 
 
 class Verdict(StrEnum):
-    """The three answers; in order of what weighs most when several requirements are judged."""
+    """The possible verdicts, in order of precedence when several requirements are combined."""
 
     NOT_MET = "not_met"  # the whole interval lies below the requirement
-    INCONCLUSIVE = "inconclusive"  # the interval holds the requirement: more evidence is needed
+    INCONCLUSIVE = "inconclusive"  # the interval contains the target: more evidence is needed
     MET = "met"  # the whole interval satisfies the requirement
 
     @property
@@ -52,51 +52,51 @@ _TEXT = {
 
 @dataclass(frozen=True, slots=True)
 class Estimate:
-    """A share of successes and how well it is known."""
+    """A success rate with its confidence interval."""
 
     good: int
     total: int
-    interval: Interval  # from 0 to 1, which decides nothing, where the sample is too small for one
-    effect: float  # design effect: requests that are worth one independent one; 1 when failures do not cluster
+    interval: Interval  # [0, 1] if the sample is too small
+    effect: float  # design effect; 1 when failures do not cluster
 
     @property
     def ratio(self) -> float | None:
-        """The share, None of nothing."""
+        """The success rate, or None for an empty sample."""
         return self.good / self.total if self.total else None
 
     @property
     def worth(self) -> float:
-        """The independent requests that the sample is worth."""
+        """The effective sample size."""
         return self.total / self.effect
 
     @property
     def bounded(self) -> bool:
-        """Tell whether the sample is worth enough independent requests for an interval."""
+        """Whether the effective sample size is large enough for an interval."""
         return self.worth >= LEAST_WORTH
 
 
 @dataclass(frozen=True, slots=True)
 class Judgement:
-    """A share of successes against its target."""
+    """A verdict and the figures that support it."""
 
     verdict: Verdict
     estimate: Estimate
-    chance: float  # of as many failures as there are, or more, if the target is only just met
-    outage: int  # requests of the longest one that it was judged against: declared, or seen and longer
-    more: int | None = None  # further requests that would probably settle an inconclusive verdict; None: no such number
-    needed: int | None = None  # requests that this outage asks for, if that is what leaves it inconclusive
-    groups: int | None = None  # requests of the largest outage that MET holds against
+    chance: float  # p-value: probability of at least this many failures at exactly the target rate
+    outage: int  # outage size used, in requests: the declared one, or a longer observed one
+    more: int | None = None  # extra requests likely to resolve an inconclusive verdict; None if unknown
+    needed: int | None = None  # total requests required, if the outage size makes the verdict inconclusive
+    groups: int | None = None  # largest outage that MET holds against, in requests
 
 
 def estimate(succeeded: Flags, outage: int = 1) -> Estimate:
-    """Estimate a share from its requests in the order of their times.
+    """Estimate the success rate of requests given in time order.
 
-    Exact one-sided bounds (Clopper-Pearson), each wrong with a chance of ALPHA at most. If failures cluster in
-    time, the sample counts as small as the block bootstrap says it is; worth fewer than LEAST_WORTH, nothing
-    is known of the share.
+    The bounds are exact and one-sided (Clopper-Pearson), each with an error rate of at most ALPHA. If failures cluster,
+    the sample is reduced by the design effect. Below an effective size of LEAST_WORTH the interval is [0, 1].
 
-    Against declared outages of so many requests the sample counts by their size, unless what was seen contradicts it:
-    a longer one does, but where nothing was ever served there is no service to have one.
+    With `outage` > 1, the sample is counted in outages of that many requests, unless the data contradict the
+    declaration with a longer outage or stronger clustering. A sample without any success does not count as a longer
+    outage.
     """
     good, total = int(succeeded.sum()), len(succeeded)
     effect = design_effect(succeeded) if is_clustered(~succeeded) else 1.0
@@ -110,50 +110,52 @@ def estimate(succeeded: Flags, outage: int = 1) -> Estimate:
 
 
 def judge(succeeded: Flags, target: float, *, strict: bool = False, outage: int = 1) -> Judgement:
-    """Judge a share, and say what an inconclusive verdict is short of.
+    """Judge a success rate and, if inconclusive, estimate how many more requests are needed.
 
-    `strict`: the share has to exceed the target, not only to reach it. `outage`: either has to hold against outages
-    that hit so many requests.
+    With `strict`, the rate must exceed the target instead of just reaching it. MET and NOT_MET both allow for outages
+    of up to `outage` requests.
     """
-    verdict, found, outage = decide(succeeded, target, strict=strict, outage=outage)
-    failures = found.total - found.good
-    chance = chance_of_failures(found, target, outage)
+    verdict, rate, outage = decide(succeeded, target, strict=strict, outage=outage)
+    failures = rate.total - rate.good
+    chance = chance_of_failures(rate, target, outage)
     if verdict is Verdict.MET:
-        groups = max(tolerated_outage(failures, found.total, target), longest_failure_run(~succeeded))
-        return Judgement(verdict, found, chance, outage, groups=groups)
+        groups = max(tolerated_outage(failures, rate.total, target), longest_failure_run(~succeeded))
+        return Judgement(verdict, rate, chance, outage, groups=groups)
     if verdict is Verdict.NOT_MET:
-        return Judgement(verdict, found, chance, outage)
-    if outage > 1 and (needed := requests_needed(failures, target, outage)) > found.total:
-        return Judgement(verdict, found, chance, outage, needed=needed)
-    more = more_requests(found.good, found.total, target, found.effect)
-    return Judgement(verdict, found, chance, outage, more=more)
+        return Judgement(verdict, rate, chance, outage)
+    if outage > 1 and (needed := requests_needed(failures, target, outage)) > rate.total:
+        return Judgement(verdict, rate, chance, outage, needed=needed)
+    more = more_requests(rate.good, rate.total, target, rate.effect)
+    return Judgement(verdict, rate, chance, outage, more=more)
 
 
 def decide(succeeded: Flags, target: float, *, strict: bool = False, outage: int = 1) -> tuple[Verdict, Estimate, int]:
-    """Return MET if the lower bound reaches the target, NOT MET if the upper one stays below it, and what it rests on.
+    """Return the verdict, the estimate and the outage size used.
 
-    Without an interval neither, even if nothing at all succeeded: a few failures may be one event. MET also has to hold
-    against the longest outage that the run shows: who saw five requests fail in a row cannot assume that no outage hits
-    more than three. If it does not, that outage takes the place of the declared one.
+    The verdict is MET if the lower bound reaches the target, and NOT_MET if the upper bound is below it. A sample too
+    small for an interval is inconclusive even if every request failed, because a few failures may be one event.
+
+    MET must also hold against the longest observed outage: five consecutive failures disprove a declared maximum of
+    three. Otherwise the verdict is inconclusive, and the observed outage replaces the declared one.
     """
-    found = estimate(succeeded, outage)
-    verdict = compare_with_target(found.interval, target, strict=strict)
-    if verdict is not Verdict.MET or not (shown := unproven_outage(succeeded, target, outage)):
-        return verdict, found, outage
-    enough = found.total >= LEAST_WORTH * shown
-    interval = bounds_against_outages(found.total - found.good, found.total, shown) if enough else Interval(0.0, 1.0)
-    return Verdict.INCONCLUSIVE, replace(found, interval=interval, effect=float(shown)), shown
+    rate = estimate(succeeded, outage)
+    verdict = compare_with_target(rate.interval, target, strict=strict)
+    if verdict is not Verdict.MET or not (observed := unproven_outage(succeeded, target, outage)):
+        return verdict, rate, outage
+    enough = rate.total >= LEAST_WORTH * observed
+    interval = bounds_against_outages(rate.total - rate.good, rate.total, observed) if enough else Interval(0.0, 1.0)
+    return Verdict.INCONCLUSIVE, replace(rate, interval=interval, effect=float(observed)), observed
 
 
 def unproven_outage(succeeded: Flags, target: float, outage: int = 1) -> int | None:
-    """Return the size of the longest outage that the run shows if it is too short to prove the target against that."""
+    """Return the longest observed outage if the run is too short to prove the target against it, else None."""
     total, failures = len(succeeded), len(succeeded) - int(succeeded.sum())
     shown = outage_shown(total, failures, longest_failure_run(~succeeded))
     return shown if shown > outage and requests_needed(failures, target, shown) > total else None
 
 
 def compare_with_target(interval: Interval, target: float, *, strict: bool = False) -> Verdict:
-    """Say on which side of the target the interval lies, if on one."""
+    """Return the verdict given by the position of the interval relative to the target."""
     if interval.low > target or (interval.low == target and not strict):
         return Verdict.MET
     if interval.high < target or (interval.high == target and strict):
@@ -163,11 +165,11 @@ def compare_with_target(interval: Interval, target: float, *, strict: bool = Fal
 
 @lru_cache(maxsize=1_000)  # a tenth of a second each
 def more_requests(good: int, total: int, target: float, effect: float = 1.0) -> int | None:
-    """Return how many further requests settle the matter with a chance of 80 %, or None if ten million do not.
+    """Return the extra requests that give a conclusive verdict with probability 80 %; None beyond ten million.
 
-    The chance is the posterior predictive one: what was seen bounds the share of failures and does not fix it
-    (Jeffreys' prior, its beta posterior taken at equally likely shares; nothing seen: no failure to come). Counts on
-    the number of failures allowed by the exact bounds at each size that has them; rounded up to two digits.
+    The probability is posterior predictive, since the observed failure rate is itself uncertain. It uses Jeffreys'
+    prior and equally spaced quantiles of the beta posterior; an empty sample predicts no failures. Each candidate size
+    uses the failure counts at which the exact bounds decide. The result is rounded up to two significant digits.
     """
     from scipy.special import bdtr, betaincinv  # noqa: PLC0415
 
@@ -179,11 +181,11 @@ def more_requests(good: int, total: int, target: float, effect: float = 1.0) -> 
     few = binomial_quantile(ALPHA, sizes, 1 - target) - 1  # at most so many failures: MET
     many = binomial_quantile(1 - ALPHA, sizes, 1 - target) + 1  # at least so many: NOT MET
 
-    def chance(most: Floats) -> Floats:  # that at most so many of the further requests fail
+    def chance(most: Floats) -> Floats:  # probability that at most `most` extra requests fail
         return np.asarray(np.where(most < 0, 0.0, bdtr(np.clip(most, 0, extra), extra, shares)).mean(axis=0))
 
     met, not_met = chance(np.floor(few - failed)), 1 - chance(np.ceil(many - failed) - 1)
-    # The chance is a saw: what counts is where it stays high.
+    # The probability is a sawtooth in the sample size: find the size from which it stays high.
     unsettled = np.flatnonzero((met + not_met < _LIKELY) | (sizes < LEAST_WORTH))
     first = int(unsettled[-1]) + 1 if unsettled.size else 0
     if first == len(sizes):
@@ -194,9 +196,9 @@ def more_requests(good: int, total: int, target: float, effect: float = 1.0) -> 
 
 
 def requests_needed(failures: int, target: float, outage: int = 1, alpha: float = ALPHA) -> int:
-    """Return how many requests prove the target against outages that hit at most `outage` of them, so many failing.
+    """Return the sample size that proves the target with this many failures, against outages of size `outage`.
 
-    From there on `bounds_against_outages` reaches it: Q(F / outage + 1, n (1 - target) / outage) <= alpha.
+    From that size n, `bounds_against_outages` reaches the target: Q(F / outage + 1, n (1 - target) / outage) <= alpha.
     """
     from scipy.special import gammainccinv  # noqa: PLC0415
 
@@ -205,16 +207,16 @@ def requests_needed(failures: int, target: float, outage: int = 1, alpha: float 
 
 
 def tolerated_outage(failures: int, total: int, target: float) -> int:
-    """Return how many requests an outage may hit at the most for so many of them to prove the target; at least 1.
+    """Return the largest outage, in requests, against which this sample proves the target; at least 1.
 
-    A run that saw few failures cannot know how they come: this is the assumption on which its MET rests.
+    A run with few failures cannot show how they cluster, so its MET verdict rests on this assumption.
     """
     needed = partial(requests_needed, failures, target)
     return max(1, bisect_right(range(1, total + 1), total, key=needed))
 
 
 def chance_of_failures(found: Estimate, target: float, outage: int = 1) -> float:
-    """Return the chance of as many failures, or more, if the share is the target itself: the p-value of NOT MET."""
+    """Return the p-value of NOT_MET: the probability of at least this many failures at the target rate."""
     from scipy.special import betainc, gammainc  # noqa: PLC0415
 
     failures, worth = (found.total - found.good) / found.effect, found.worth
