@@ -1,1 +1,1 @@
-"""Any Celery application accounted for: its journals, its broker and a witness, joined request by request."""
+"""Accounting for any Celery application: join its journals, broker and witnesses to find each request's outcome."""

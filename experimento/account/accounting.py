@@ -1,4 +1,4 @@
-"""The account (pure): each request of an application ends in exactly one way, and what did not end well has a place."""
+"""Assign each request exactly one outcome, and locate the task at which an unsuccessful request stopped."""
 
 from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -16,8 +16,8 @@ from experimento.account.workflow import Workflow, is_poller
 
 __all__ = ["Account", "Cause", "Ending", "Fate", "Held", "account", "confirmed", "request_of"]
 
-USUAL = 0.9  # share of a task's runs that send another one, from which on its absence is worth telling
-_RIVAL_SHARE = 0.1  # of a queue's messages: from here on, scattered absences look like another consumer
+USUAL = 0.9  # fraction of a task's runs that must publish a successor for its absence to be reported
+_RIVAL_SHARE = 0.1  # fraction of a queue's messages above which scattered absences suggest another consumer
 
 
 def account(
@@ -32,33 +32,37 @@ def account(
     doubts: Sequence[Doubt] = (),
     counts_effects: bool = True,
 ) -> Account:
-    """Join what the journals say with the broker and the witnesses.
+    """Join the journals with the broker's contents and the witnesses' answers.
 
-    `lives`: whether the process that had a task last is still there. `effects`: how many each request had; None if
-    there is no witness. `accepted`: the requests that this is about; None for all that the journals know. Both may name
-    a request by the id of any of its tasks. `states`: by task id, from a result backend. `doubts`: reasons not to trust
-    a source. `counts_effects`: False if the witness only knows whether there is an effect.
+    - `lives`: returns whether the last process that handled a task is still alive.
+    - `effects`: the number of effects per request, or None without a witness.
+    - `accepted`: the requests to account for, or None for all those in the journals.
+    - `states`: result backend states by task id.
+    - `doubts`: reasons to distrust a source.
+    - `counts_effects`: False if the witness reports only whether an effect exists.
+
+    `effects` and `accepted` may identify a request by the id of any of its tasks.
     """
-    # 1. The tasks and effects of each request.
+    # 1. Group tasks and effects by request.
     requests: dict[str, list[str]] = defaultdict(list)
     for task_id in tasks:
         requests[request_of(task_id, tasks)].append(task_id)
-    seen = Counter[str]()
+    effect_counts = Counter[str]()
     for name, times in (effects or {}).items():
-        seen[request_of(name, tasks)] += times
+        effect_counts[request_of(name, tasks)] += times
     asked = list(requests if accepted is None else dict.fromkeys(request_of(name, tasks) for name in accepted))
     doubts = [*held.doubts, *doubts]
     is_explained = effects is not None or any(doubt.source is Source.JOURNAL for doubt in doubts)
     if asked and not is_explained and not any(request in requests for request in asked):
         doubts += _unknown_ids(asked, states or {}, held)
-    # 2. How far each task came.
+    # 2. Determine the stage of each task.
     workflow = Workflow(tasks)
     returned = workflow.returned()
     for task_id, task in tasks.items():
         task.stage = settle(task_id, task, held.ids, returned, lives)
         if states and task_id in states:
             task.stage = _with_state(task, states[task_id], is_last=task.request in ("", task_id))
-    queues = _foreign_consumers(tasks, workflow, requests, seen, states or {})
+    queues = _foreign_consumers(tasks, workflow, requests, effect_counts, states or {})
     if effects is None:
         queues |= _scattered(tasks, lives)
     queues |= _counted(tasks, held.counts)
@@ -67,42 +71,42 @@ def account(
     are_all_known = all(task.published for task in own) if accepted is None else requests.keys() >= set(asked)
     relevant = [gap for gap in gaps if not (are_all_known and reads_other_queues(gap, own))]
     gaps = gaps if accepted is None else relevant
-    # 3. How each request ended.
+    # 3. Determine the outcome of each request.
     rules = Rules(
         *(tasks, workflow, requests, held, relevant, queues),
-        effects=None if effects is None else seen,
+        effects=None if effects is None else effect_counts,
         counts_effects=counts_effects,
         states=states or {},
         doubts=doubts,
         are_accepted=accepted is not None,
     )
     endings = {request: rules.ending(request) for request in asked}
-    # 4. Nothing is lost as long as any message of it comes again, be it that of a task which has ended.
+    # 4. A request is not lost while the broker holds any of its messages, even one of a finished task.
     for task_id, stage in held.ids.items():
         request = request_of(task_id, tasks)
         is_work = task_id not in tasks or not is_poller(tasks[task_id])
         if is_work and request in endings and endings[request].fate in (Fate.LOST, Fate.INCOMPLETE):
             endings[request] = Ending(Fate.UNDER_WAY, stage, task_id)
     _excuse_waiting(endings, tasks, held)
-    _place(endings, tasks)
+    _locate_missing_effects(endings, tasks)
     if accepted is None:  # a gap may hide whole requests
         is_partial = bool(gaps) or any(doubt.source is Source.JOURNAL for doubt in doubts)
     else:  # a gap may hide a second run, unless a witness has counted the effects
-        unproved = (request for request in asked if not (counts_effects and seen[request]))
-        is_partial = _has_later_gap([tasks[each] for request in unproved for each in requests.get(request, ())], gaps)
-    strangers = sum(request not in requests for request, times in seen.items() if times)
+        unproved = (request for request in asked if not (counts_effects and effect_counts[request]))
+        is_partial = _has_later_gap([tasks[name] for request in unproved for name in requests.get(request, ())], gaps)
+    strangers = sum(request not in requests for request, times in effect_counts.items() if times)
     return Account(endings, tasks, strangers, tuple(doubts), is_partial, tuple(gaps))
 
 
 def confirmed(account: Account, before: Collection[str]) -> Account:
-    """Call lost, or incomplete, only what had been so `before`: the rest was on its way while somebody looked."""
+    """Keep LOST and INCOMPLETE only for the requests in `before`; the others were moving during the snapshot."""
     doubtful = account.of(Fate.LOST, Fate.INCOMPLETE)
     moving = {name: Ending(Fate.UNDER_WAY, Cause.MOVING, doubtful[name].task) for name in doubtful.keys() - before}
     return replace(account, endings={**account.endings, **moving})
 
 
 def _unknown_ids(asked: Collection[str], states: Mapping[str, State], held: Held) -> list[Doubt]:
-    """Doubt the journals if they know none of the requests: they may be another application's, or the ids may be."""
+    """Doubt journals that contain none of the requests: the journals or the ids may be another application's."""
     if all(request in states or request in held.ids for request in asked):
         return []
     reason = _("ningún diario conoce ninguno de estos ids: comprueba la carpeta y con qué id se conoce cada petición")
@@ -142,9 +146,9 @@ def _foreign_consumers(
 
 
 def _scattered(tasks: Mapping[str, Task], lives: Callable[[Task], bool]) -> dict[str, Cause]:
-    """Return the queues whose missing messages alternate with received ones, as when two workers share a queue.
+    """Return the queues whose missing messages alternate with received ones, which suggests an unknown consumer.
 
-    A killed worker loses one message in the hand-over, and a purge or a broker restart one contiguous stretch.
+    A killed worker loses one message during delivery, and a purge or a broker restart loses one contiguous range.
     """
     suspects = {task.queue for task in tasks.values() if task.stage is Stage.HANDED_OVER}
     queues: dict[str, list[Task]] = defaultdict(list)
@@ -163,7 +167,10 @@ def _scattered(tasks: Mapping[str, Task], lives: Callable[[Task], bool]) -> dict
 
 
 def _counted(tasks: Mapping[str, Task], waiting: Mapping[str, int]) -> dict[str, Cause]:
-    """Return the queues in which some missing messages wait; where all of them may wait, they are pending."""
+    """Use queue lengths to explain missing tasks, and return the queues where that is ambiguous.
+
+    If a queue is long enough to hold all of its missing tasks, they are marked QUEUED.
+    """
     lost: dict[str, list[Task]] = defaultdict(list)
     for task in tasks.values():
         if task.stage.is_lost:
@@ -179,7 +186,7 @@ def _counted(tasks: Mapping[str, Task], waiting: Mapping[str, int]) -> dict[str,
 
 
 def _excuse_waiting(endings: dict[str, Ending], tasks: Mapping[str, Task], held: Held) -> None:
-    """Do not call lost the requests that no journal knows, while the broker has messages that no journal explains."""
+    """Withhold LOST from requests absent from the journals while the broker holds unexplained messages."""
     known = Counter(task.queue for task in tasks.values() if task.stage is Stage.QUEUED)
     spare = sum(max(0, messages - known[queue]) for queue, messages in held.counts.items())
     unseen = [name for name, end in endings.items() if not end.task and end.fate in (Fate.LOST, Fate.INCOMPLETE)]
@@ -198,22 +205,22 @@ def _has_later_gap(tasks: Collection[Task], gaps: Sequence[Gap]) -> bool:
     return first is not None and any(gap.damage is Damage.WORKER or gap.overlaps(first, inf, hosts) for gap in gaps)
 
 
-def _place(endings: dict[str, Ending], tasks: Mapping[str, Task]) -> None:
-    """Say after which task those ended that have no effect, and what the others of its name send then."""
+def _locate_missing_effects(endings: dict[str, Ending], tasks: Mapping[str, Task]) -> None:
+    """For each request without an effect, record its last task and the usual successor that was not published."""
     silent = {request for request, ending in endings.items() if ending.cause is Cause.NO_EFFECT}
     if not silent:
         return
-    sent: dict[str, set[str]] = defaultdict(set)  # task → the names of what it sent
+    sent: dict[str, set[str]] = defaultdict(set)  # task id → names of the tasks that it published
     for task in tasks.values():
         sent[task.parent].add(task.name)
     runs = Counter(task.name for task in tasks.values())
     followed = Counter((task.name, name) for task_id, task in tasks.items() for name in sent.get(task_id, ()))
     usual = {pair for pair, times in followed.items() if times >= USUAL * runs[pair[0]]}
     theirs = [task_id for task_id in tasks if request_of(task_id, tasks) in silent]
-    names: dict[str, set[str]] = defaultdict(set)  # request → its tasks': of a chord any one sends what follows
+    names: dict[str, set[str]] = defaultdict(set)  # request → task names; any chord member may publish the body
     for task_id in theirs:
         names[request_of(task_id, tasks)].add(tasks[task_id].name)
-    for task_id in sorted(theirs, key=lambda each: _depth(each, tasks)):  # of several ends the last one tells
+    for task_id in sorted(theirs, key=lambda task_id: _depth(task_id, tasks)):  # the deepest last task wins
         if not endings[request := request_of(task_id, tasks)].missing:
             name = tasks[task_id].name
             missing = next((after for before, after in usual if before == name and after not in names[request]), "")
@@ -222,7 +229,7 @@ def _place(endings: dict[str, Ending], tasks: Mapping[str, Task]) -> None:
 
 
 def _depth(task_id: str, tasks: Mapping[str, Task]) -> int:
-    """Count the tasks that led to this one."""
+    """Return the length of the parent chain, including the task itself."""
     passed = set[str]()
     while (task := tasks.get(task_id)) and task_id not in passed:
         passed.add(task_id)

@@ -1,4 +1,4 @@
-"""The cause of each outcome as a sentence. Pure."""
+"""Describe the cause of each outcome in a sentence."""
 
 from collections.abc import Mapping
 
@@ -62,15 +62,15 @@ _WITH_MISSING: Mapping[Stage | Cause, str] = {  # when the task that should have
 
 
 def where(ending: Ending, task: Task | None) -> str:
-    """Say where a request ended, and in which task."""
+    """Return a sentence that names the task at which a request ended, and the cause."""
     text = (_WITH_MISSING.get(ending.cause) if ending.missing else None) or _WHERE.get(ending.cause, "")
-    if task is None:  # who published it keeps no journal
+    if task is None:  # its publisher keeps no journal
         text = N_("espera en una cola") if ending.cause is Stage.QUEUED else text
         return _(text, missing=clean(ending.missing), why="FAILURE", queue="?") if text else ""
-    who = _("un proceso de {host}", host=clean(task.process.partition("/")[0]))
+    process = _("un proceso de {host}", host=clean(task.process.partition("/")[0]))
     why = clean(task.why, 200) or "FAILURE"
-    told = _(text, queue=clean(task.queue), process=who, why=why, missing=clean(ending.missing))
+    sentence = _(text, queue=clean(task.queue), process=process, why=why, missing=clean(ending.missing))
     if task.publications > 1 and task.finished and ending.fate is not Fate.STARTED_TWICE:
         times = _("(publicaciones: {n}; terminadas: {ends})", n=count(task.publications), ends=count(task.finished))
-        told = joined(told, " ", times)
-    return joined(f"{clean(task.name)}: ", told) if text else clean(task.name)
+        sentence = joined(sentence, " ", times)
+    return joined(f"{clean(task.name)}: ", sentence) if text else clean(task.name)

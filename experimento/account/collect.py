@@ -1,4 +1,4 @@
-"""Looks at an application until what it sees stands still: journals, broker and witness, in that order."""
+"""Poll an application's journals, broker and witnesses, in that order, until the account is stable."""
 
 import socket
 import time
@@ -23,21 +23,21 @@ from experimento.account.tasks import Task
 from experimento.account.witnesses.result_backend import Results
 from experimento.supervision.rollback import born
 
-_NAMESPACE = Path("/proc/self/ns/pid")  # its inode tells among which processes this one has its number
-_PAUSE = 3.0  # seconds between two looks: longer than a starved worker needs from taking a message to recording it
+_NAMESPACE = Path("/proc/self/ns/pid")  # its inode identifies this process's PID namespace
+_PAUSE = 3.0  # seconds between polls: longer than a starved worker needs to record a message that it took
 
 
 @dataclass(frozen=True, slots=True)
 class Asked:
-    """What a user says of an application. Times in seconds."""
+    """The sources and options for an account. Times are in seconds."""
 
-    broker_url: str = ""  # empty: there is none to look into
+    broker_url: str = ""  # empty: do not read a broker
     prefix: str = ""
     witness: Ask | None = None
     accepted: Collection[str] | None = None
-    longest: float = 600.0  # that a task takes: of another host nobody knows which processes live
-    wait: float = 0.0  # for what is under way
-    parts: Sequence[Part] = ()  # of which each request consists; none: nobody says so
+    longest: float = 600.0  # maximum task duration; used where process liveness cannot be checked
+    wait: float = 0.0  # how long to wait for requests in progress
+    parts: Sequence[Part] = ()  # tasks expected in each request; empty: not checked
     transport_options: Mapping[str, Any] = field(default_factory=dict)
     tls: Mapping[str, Any] | bool = False
     queues: Collection[str] = ()  # read even if no journal names them
@@ -56,44 +56,45 @@ def settled(
     waiting: Callable[[Account], object] = lambda _account: None,
     is_stopped: Callable[[], bool] = lambda: False,
 ) -> Account:
-    """Account for an application. What seems lost has to seem so twice: an event may be a moment behind its message.
+    """Poll until the account is stable, and return it.
 
-    Of an application at work that is a matter of each request: what seems lost in the last look only is under way.
+    A journal event may lag behind its message, so a request must appear lost in two consecutive snapshots. One that
+    appears lost only in the last snapshot counts as under way.
 
-    Tells `reading` of the bytes read, and `waiting` of what is still under way, for which `is_stopped` ends the wait.
-    Raises ConfigurationError, OSError and, if a broker or a witness is away at first or when the wait ends,
-    StoreUnavailable.
+    `reading` receives the number of bytes read, and `waiting` each provisional account. `is_stopped` ends the wait
+    early. Raises ConfigurationError and OSError. Raises StoreUnavailable if the broker or a witness is unreachable at
+    the first poll or when the wait ends.
     """
-    end = time.monotonic() + asked.wait
+    deadline = time.monotonic() + asked.wait
     before: Mapping[str, str] | None = None  # doubtful request → its task
-    is_second = False  # of two snapshots in a row
+    is_second = False  # whether the extra snapshot for missing times was taken
     while True:
-        has_time = time.monotonic() < end  # before the snapshot: a slow witness must not use up the wait
+        has_time = time.monotonic() < deadline  # before the snapshot: a slow witness must not use up the wait
         try:
-            found = look(journals, asked, reading)
+            current = look(journals, asked, reading)
         except (StoreUnavailable, ConfigurationError):
-            if before is None or time.monotonic() >= end or is_stopped():
-                raise  # at the first look it is the address that is wrong
+            if before is None or time.monotonic() >= deadline or is_stopped():
+                raise  # a failure of the first poll suggests a wrong address
             time.sleep(_PAUSE)
             continue
-        doubtful = found.of(Fate.LOST, Fate.INCOMPLETE)
-        unseen = any(not ending.task for ending in doubtful.values())  # nobody can say that it is over
+        doubtful = current.of(Fate.LOST, Fate.INCOMPLETE)
+        unseen = any(not ending.task for ending in doubtful.values())  # no journal has it, so it may still arrive
         # A request that is doubtful at another task than before has moved on.
         stuck = {name for name, ending in doubtful.items() if before and before.get(name) == ending.task}
-        is_moving = len(stuck) < len(doubtful) or bool(found.of(Fate.UNDER_WAY))
+        is_moving = len(stuck) < len(doubtful) or bool(current.of(Fate.UNDER_WAY))
         pending = has_time and not is_stopped() and (unseen or is_moving)
         if not pending and (before is not None or not doubtful):
-            if is_second or not _has_done_without_end(found, journals):
-                return confirmed(found, stuck)
+            if is_second or not _has_done_without_end(current, journals):
+                return confirmed(current, stuck)
             is_second = True
             continue
         before = {name: ending.task for name, ending in doubtful.items()}
-        waiting(found)
+        waiting(current)
         time.sleep(_PAUSE)
 
 
 def _has_done_without_end(found: Account, journals: Journals) -> bool:
-    """Tell whether a witness confirmed a request that ended after the journals were read: its times are missing."""
+    """Return whether a witness confirmed a request that ended after the journals were read, so it lacks times."""
     done = found.of(Fate.DONE, Fate.STARTED_TWICE)
     is_unseen = bool(journals.folders) and any(not ending.task for ending in done.values())
     pending = (task_id for task_id, task in found.tasks.items() if task.stage.is_pending)
@@ -101,34 +102,34 @@ def _has_done_without_end(found: Account, journals: Journals) -> bool:
 
 
 def look(journals: Journals, asked: Asked, reading: Callable[[int], object] = lambda _read: None) -> Account:
-    """Look once. The journals are read on both sides of the broker: a message may leave it for a worker meanwhile."""
+    """Take one snapshot. Journals are read before and after the broker, since a worker may take a message between."""
     journals.read(reading)
     tasks = journals.tasks
     queues = {*asked.queues, *(task.queue for task in tasks.values() if task.queue)}
     held = broker.read(asked.broker, queues) if asked.broker_url else Held()
     journals.read(reading)
-    lives = _Living(asked.longest)
+    lives = _Liveness(asked.longest)
     spelled = Spellings(chain(journals.ids(), held.ids))
     respelled = {name: own for name in asked.accepted or () if (own := spelled(name)) != name}
     if respelled:
         asked = replace(asked, accepted=[respelled.get(name, name) for name in asked.accepted or ()])
-    # The witnesses come last: an effect is there before its task has ended.
+    # Query the witnesses last: every task that the journals show as finished has already had its effect.
     witness, effects = _effects(journals, asked, spelled)
     states, doubts = _states(journals, asked)
     doubts += witness.doubts if witness else []
     gaps = journals.gaps()
 
     def joined(held: Held) -> Account:
-        found = account(
+        result = account(
             tasks, held, gaps, lives=lives, effects=effects, accepted=asked.accepted, states=states, doubts=doubts,
             counts_effects=witness is None or witness.counts,
         )  # fmt: skip
-        return replace(held_against(found, asked.parts, found.gaps), respelled=respelled)
+        return replace(held_against(result, asked.parts, result.gaps), respelled=respelled)
 
-    found = joined(held)
+    result = joined(held)
     is_doubted = any(doubt.only is None for doubt in held.doubts)
-    doubt = None if is_doubted else _broker_doubt(found, asked, queues)
-    return joined(replace(held, doubts=(*held.doubts, doubt))) if doubt else found
+    doubt = None if is_doubted else _broker_doubt(result, asked, queues)
+    return joined(replace(held, doubts=(*held.doubts, doubt))) if doubt else result
 
 
 def _effects(journals: Journals, asked: Asked, spelled: Spellings) -> tuple[Together | None, Mapping[str, int] | None]:
@@ -145,7 +146,7 @@ def _effects(journals: Journals, asked: Asked, spelled: Spellings) -> tuple[Toge
 
 
 def _states(journals: Journals, asked: Asked) -> tuple[Mapping[str, State] | None, list[Doubt]]:
-    """Ask the result backends for every task of the requests. Their doubts only explain: they prove no loss."""
+    """Query the result backends for every task of the requests. Their doubts are informational only."""
     if asked.results is None:
         return None, []
     tasks = journals.tasks
@@ -158,7 +159,7 @@ def _states(journals: Journals, asked: Asked) -> tuple[Mapping[str, State] | Non
 
 
 def _broker_doubt(found: Account, asked: Asked, queues: Collection[str]) -> Doubt | None:
-    """Before calling a message lost, make sure that it does not wait in a place that was not read."""
+    """Return a doubt if messages that appear lost may be waiting somewhere that was not read."""
     lost = found.of(Fate.LOST)
     if not lost:
         return None
@@ -173,14 +174,14 @@ def _broker_doubt(found: Account, asked: Asked, queues: Collection[str]) -> Doub
 
 
 def _consumed_now(tasks: Mapping[str, Task]) -> set[str]:
-    """Return the queues from which a worker has received that is still alive on this host."""
+    """Return the queues from which a live worker on this host has received."""
     here = socket.gethostname()
     workers = {(task.queue, *task.receiver.partition("/")[::2]) for task in tasks.values() if task.receiver}
     return {queue for queue, host, process in workers if queue and host == here and _is_there(process)}
 
 
-class _Living:
-    """Tells whether the process that had a task last still lives; asked once for each process."""
+class _Liveness:
+    """Cached check of whether a task's last process is alive. Falls back to the age of the task's last event."""
 
     def __init__(self, longest: float) -> None:
         self._here = socket.gethostname()
@@ -196,14 +197,14 @@ class _Living:
 
 
 def _is_there(process: str) -> bool | None:
-    """Tell whether a process is there, and not a later one with its number; None of a container, which has its own.
+    """Return whether a process is alive, allowing for PID reuse; None if it is in another PID namespace.
 
-    No clock is asked: it may have been set.
+    The wall clock is not used, because it may have been adjusted.
     """
     pid, _dot, token = process.partition(".")
     began, dash, rest = token.partition("-")
-    namespace = rest.rpartition("-")[0]  # the version before wrote none
+    namespace = rest.rpartition("-")[0]  # absent in older journals
     if namespace and not (_NAMESPACE.exists() and namespace == str(_NAMESPACE.stat().st_ino)):
         return None
-    found = born(int(pid)) if pid.isdecimal() else None
-    return found is not None and (not dash or found in (began, ""))
+    start_time = born(int(pid)) if pid.isdecimal() else None
+    return start_time is not None and (not dash or start_time in (began, ""))

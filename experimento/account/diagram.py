@@ -1,4 +1,4 @@
-"""The path as a picture (pure): where its boxes and arrows stand, and the same for Mermaid."""
+"""Lay out the task graph as boxes and arrows for SVG, or export it to Mermaid."""
 
 from collections import Counter
 from dataclasses import dataclass
@@ -8,32 +8,32 @@ from comun.i18n.language import N_, _
 from experimento.account.hops import Hop, Path
 from experimento.account.tasks import Stage
 
-WIDE, HIGH = 190, 74  # of a box, in the picture's own units
-_ACROSS, _DOWN = 80, 46  # between two columns, and between two boxes of one
+WIDE, HIGH = 190, 74  # box size, in SVG units
+_ACROSS, _DOWN = 80, 46  # gaps between columns and between rows
 LOST = N_("perdidas: {n}")
-_LETTERS = 19  # that fit into a box
-_PAGE, _SMALLEST = 1_040, 0.7  # pixels that a page has for it; how much smaller it may be drawn to fit
-_EDGE = 26  # around all of it: room for what vanishes
+_LETTERS = 19  # characters that fit in a box
+_PAGE, _SMALLEST = 1_040, 0.7  # available width in pixels; minimum scale
+_EDGE = 26  # margin, with room for the loss markers
 
 
 @dataclass(frozen=True, slots=True)
 class Box:
-    """A hop at its place: the left upper corner, and how the box is shared out."""
+    """A hop's box: its top left corner and the segments of its status bar."""
 
     hop: Hop
     x: int
     y: int
-    parts: tuple[tuple[str, int, int], ...]  # kind, from where and how wide
+    parts: tuple[tuple[str, int, int], ...]  # kind, x offset, width
 
     @property
     def label(self) -> str:
-        """The end of its name tells tasks of one module apart."""
+        """The task name, shortened from the left because tasks of one module differ at the end."""
         return self.hop.name if len(self.hop.name) <= _LETTERS else f"…{self.hop.name[1 - _LETTERS :]}"
 
 
 @dataclass(frozen=True, slots=True)
 class Picture:
-    """Boxes, and arrows as SVG paths with their width and their number."""
+    """Boxes and arrows. Each arrow is an SVG path, a stroke width and a task count."""
 
     boxes: tuple[Box, ...]
     arrows: tuple[tuple[str, float, int], ...]
@@ -42,7 +42,7 @@ class Picture:
 
     @property
     def scale(self) -> float:
-        """Pixels that a unit takes: the page can be scrolled where all of it would be too small to read."""
+        """Pixels per SVG unit. A diagram that does not fit at the minimum scale is scrolled."""
         return max(_SMALLEST, min(1, _PAGE / self.width))
 
 
@@ -66,7 +66,7 @@ def draw(path: Path) -> Picture:
 
 
 def _parts(hop: Hop) -> tuple[tuple[str, int, int], ...]:
-    """Share out the foot of a box: ended well, failed, pending and lost; whatever there is can be seen."""
+    """Split a box's status bar into done, failed, pending and lost segments, each wide enough to be visible."""
     kinds = {
         "done": hop.stages[Stage.FINISHED],
         "failed": hop.stages[Stage.FAILED],
@@ -84,7 +84,7 @@ def _parts(hop: Hop) -> tuple[tuple[str, int, int], ...]:
 
 def _arrow(before: Box, after: Box) -> str:
     x1, y1, x2, y2 = before.x + WIDE, before.y + HIGH // 2, after.x, after.y + HIGH // 2
-    if x2 <= before.x:  # back to an earlier one: around below
+    if x2 <= before.x:  # back edge: curve below the boxes
         low = max(before.y, after.y) + HIGH + _DOWN // 2
         x1, x2 = x1 - WIDE // 2, x2 + WIDE // 2
         return f"M{x1},{before.y + HIGH} C{x1},{low} {x2},{low} {x2},{after.y + HIGH}"
@@ -93,7 +93,7 @@ def _arrow(before: Box, after: Box) -> str:
 
 
 def mermaid(path: Path) -> str:
-    """Return the path as a flowchart: of each task how many ended well, and how many requests were lost there."""
+    """Return a Mermaid flowchart with the finished and total count of each task, and the requests lost there."""
     names = {hop.name: f"t{place}" for place, hop in enumerate(path.hops)}
     lines = ["flowchart LR"]
     for hop in path.hops:

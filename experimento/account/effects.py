@@ -1,4 +1,4 @@
-"""Combine the answers of witnesses (pure), and decide when a missing effect is no proof of loss."""
+"""Combine the answers of witnesses, and decide when a missing effect is not proof of loss."""
 
 from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -12,7 +12,7 @@ from comun.text import clean
 from experimento.account.evidence import Doubt, Source
 
 Ask = Callable[[Collection[str]], Mapping[str, int]]
-_CONTROLS = 50  # other requests that a witness is asked for if it knows none of those in question
+_CONTROLS = 50  # control requests to query when a witness knows none of the requested ids
 _MARGIN = 60.0  # seconds by which the clocks of the application and of a witness may differ
 
 
@@ -32,33 +32,33 @@ class Effects(dict[str, int]):
         self.counts = counts  # whether a second effect would show
         self.complete_since = complete_since  # epoch seconds before which effects may have been deleted, and why
         self.unanswered: dict[str, str] = {}  # id → why the witness gave no answer for it
-        self.hint = ""  # the likely cause, should it know no request
+        self.hint = ""  # likely cause if the witness knows no request at all
 
 
 @dataclass(slots=True)
 class Together:
-    """Several witnesses as one: a request had its effect if each of them knows all of it, and twice if one says so.
+    """Combine several witnesses. All must confirm a request's effect, and any one can prove a duplicate.
 
-    A witness's silence counts only if it knows some other request: that proves the right source and id format.
+    A missing effect counts only if that witness knows some other request, which confirms the source and the id format.
     """
 
-    witnesses: Sequence[tuple[str, int, Ask]]  # what each is called, and how many effects it has of one request
-    lacking: dict[str, str] = field(default_factory=dict)  # id → the first that does not know it
-    request_of: Callable[[str], str] = str  # the request that an id of a witness belongs to
+    witnesses: Sequence[tuple[str, int, Ask]]  # name, effects expected per request, query function
+    lacking: dict[str, str] = field(default_factory=dict)  # request → the witness that lacks its effect
+    request_of: Callable[[str], str] = str  # maps a witness's id to its request
     journaled: Mapping[str, float] = field(default_factory=dict)  # request → when it began, epoch seconds
-    started: float = 0.0  # no other request is older, epoch seconds
-    doubts: list[Doubt] = field(default_factory=list)  # of the last answer
+    started: float = 0.0  # earliest start of a request absent from `journaled`, epoch seconds
+    doubts: list[Doubt] = field(default_factory=list)  # from the latest call
     counts: bool = True  # whether any witness would show a second effect
     _spelled: Spellings = field(default_factory=Spellings, init=False)
 
     def __call__(self, ids: Collection[str]) -> Mapping[str, int]:
-        """Ask all of them."""
+        """Query every witness and return the combined effect count of each request."""
         self._spelled = Spellings((*self.journaled, *ids))
         asked = {self._request(name) for name in ids}
         answers = [(name, times, self._answer(ask, ids, asked)) for name, times, ask in self.witnesses]
         self.counts = any(answer.counts for _name, _times, answer in answers)
         self.lacking = {}
-        found = Counter[str]()
+        effects = Counter[str]()
         doubted: dict[tuple[str, str], set[str]] = defaultdict(set)
         for request in asked.union(*(answer for _name, _times, answer in answers)):
             silent = [
@@ -67,7 +67,7 @@ class Together:
                 if answer.get(request, 0) < times
             ]
             if not silent:
-                found[request] = max(ceil(answer[request] / times) for _name, times, answer in answers)
+                effects[request] = max(ceil(answer[request] / times) for _name, times, answer in answers)
                 continue
             name, doubt = min(silent, key=lambda pair: bool(pair[1]))  # one reliable witness proves the loss
             self.lacking[request] = name
@@ -77,7 +77,7 @@ class Together:
             Doubt(Source.WITNESS, _("testigo «{name}»: {why}", name=clean(name), why=why), requests)
             for (name, why), requests in sorted(doubted.items())
         ]
-        return found
+        return effects
 
     def _request(self, name: str) -> str:
         return self.request_of(self._spelled(name))
@@ -109,7 +109,7 @@ class Together:
         return answer
 
     def _doubt(self, answer: Effects, request: str) -> str:
-        """Return why this witness's silence about a request proves nothing; empty if it does."""
+        """Return why the absence of a request from this answer is inconclusive; empty if it is conclusive."""
         since, why = answer.complete_since
         is_older = since and self.journaled.get(request, self.started) - _MARGIN < since
         return answer.unanswered.get(request) or answer.doubt or (why if is_older else "")

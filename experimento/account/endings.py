@@ -1,4 +1,4 @@
-"""The outcomes of requests (pure), and the account that holds them."""
+"""Request outcomes, their causes, and the `Account` that collects them."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
@@ -16,24 +16,24 @@ class Fate(Enum):
     FAILED = "failed"
     LOST = "lost"
     UNDER_WAY = "under_way"
-    STARTED_TWICE = "started_twice"  # done, but a task of it ran again: "at least once" is not "exactly once"
+    STARTED_TWICE = "started_twice"  # done, but one of its tasks ran again (at-least-once delivery)
     EFFECT_TWICE = "effect_twice"  # the witness has more than one effect, or a task finished twice
     INCOMPLETE = "incomplete"  # unknown: the evidence proves no other outcome
 
 
 class Cause(Enum):
-    """What the stage of a task does not tell."""
+    """Causes of an outcome that a task's `Stage` cannot express."""
 
     NEVER_SENT = "never sent"  # it was accepted, and no journal knows it
-    NO_EFFECT = "no effect"  # all that was sent ended well, and the witness does not know it
-    NO_JOURNAL = "no journal"  # somebody who keeps no journal takes what is in that queue
-    REPEATED = "repeated"  # a task ran again although no run of it had asked for that
-    EFFECTS = "effects"  # the witness has several
-    MOVING = "moving"  # it seemed lost for a moment
-    TOO_FEW = "too few"  # it ended well without a task that every request has
+    NO_EFFECT = "no effect"  # all published tasks succeeded, but the witness has no effect
+    NO_JOURNAL = "no journal"  # a consumer without a journal reads that queue
+    REPEATED = "repeated"  # a task ran again without a retry or requeue
+    EFFECTS = "effects"  # the witness has several effects
+    MOVING = "moving"  # it appeared lost in only one snapshot
+    TOO_FEW = "too few"  # it finished without a required task
     HOP_UNSEEN = "hop unseen"  # it lacks a hop that no request of its kind has, and has other tasks instead
-    TOO_MANY = "too many"  # it has more tasks of one name than every request has
-    EXPIRED = "expired"  # nobody took it before its limit, and the broker drops such a message without a word
+    TOO_MANY = "too many"  # it has more tasks of one name than declared
+    EXPIRED = "expired"  # its expiry time has passed, and the broker drops expired messages silently
     SOME_WAIT = "some wait"  # the broker only counts: some of these messages wait in the queue, the others are lost
     BROKER_DOUBTED = "broker doubted"  # it would be lost, but the wrong broker may have been read
     WITNESS_DOUBTED = "witness doubted"  # it has no effect, but the witness could not be read properly
@@ -52,38 +52,38 @@ class Cause(Enum):
     UNSEEN_RUN = "unseen run"  # the witness has its effect, but no journal has a run of one of its tasks
     OTHER_MESSAGES = "other messages"  # no journal knows it, nor some messages in the broker, which may be its own
     BACKEND_FAILED = "backend failed"  # the result backend has FAILURE or REVOKED
-    BACKEND_UNFINISHED = "backend unfinished"  # the result backend has a state that is no end
+    BACKEND_UNFINISHED = "backend unfinished"  # the result backend has a non-final state
 
 
 @dataclass(frozen=True, slots=True)
 class Ending:
-    """How a request ended, and the task that tells (none if no journal knows the request)."""
+    """A request's outcome and the task that determined it. `task` is empty if no journal has the request."""
 
     fate: Fate
     cause: Stage | Cause = Stage.FINISHED
     task: str = ""
-    missing: str = ""  # the task that usually follows that one, and was not sent
+    missing: str = ""  # name of the expected task that is missing
 
 
 @dataclass(frozen=True, slots=True)
 class Held:
-    """What the broker has: the ids, where they can be read without touching a message, else how many in each queue."""
+    """A broker snapshot: task ids if they can be read without consuming messages, otherwise queue lengths."""
 
     ids: Mapping[str, Stage] = field(default_factory=dict)
     counts: Mapping[str, int] = field(default_factory=dict)
-    dropped: float = 0.0  # what expired before (seconds since the epoch), it may have dropped; 0: it drops nothing
+    dropped: float = 0.0  # messages that expired before this epoch time may have been dropped; 0: none are
     doubts: Sequence[Doubt] = ()  # reasons to think that the application's messages are elsewhere
 
 
 @dataclass(frozen=True, slots=True)
 class Account:
-    """How all requests ended, by their ids."""
+    """The outcome of every request, by id."""
 
     endings: Mapping[str, Ending]
     tasks: Mapping[str, Task]
     strangers: int  # requests that only the witness knows
-    doubts: Sequence[Doubt] = ()  # of the broker and the witnesses
-    is_partial: bool = False  # the journals lack lines that could hide a request or a run: there is no all-clear
+    doubts: Sequence[Doubt] = ()  # reasons to distrust a source
+    is_partial: bool = False  # journal gaps could hide a request or a run, so the account cannot pass
     gaps: Sequence[Gap] = ()
     respelled: Mapping[str, str] = field(default_factory=dict)  # accepted UUID → its spelling in the journals
 
@@ -97,12 +97,12 @@ class Account:
         return {request: ending for request, ending in self.endings.items() if ending.cause is Cause.CONTRADICTED}
 
     def of(self, *fates: Fate) -> dict[str, Ending]:
-        """Return the requests that ended in one of these ways."""
+        """Return the requests with one of these outcomes."""
         return {request: ending for request, ending in self.endings.items() if ending.fate in fates}
 
 
 def request_of(task_id: str, tasks: Mapping[str, Task]) -> str:
-    """Return the request that a task belongs to; one without our header belongs to that of who published it."""
+    """Return a task's request id. A task without the request header inherits it from its publisher."""
     if (task := tasks.get(task_id)) and task.request:
         return task.request
     passed = set[str]()

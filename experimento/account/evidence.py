@@ -1,4 +1,4 @@
-"""Evidence from outside the journals (pure): task states, and the reasons not to trust a source."""
+"""Task states from result backends, and reasons to distrust a source of evidence."""
 
 from collections.abc import Collection
 from dataclasses import dataclass
@@ -24,7 +24,7 @@ class Source(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Doubt:
-    """A reason why absence from a source proves nothing. Whatever the source does have still counts."""
+    """A reason why absence from a source proves nothing. Records that the source does have remain valid."""
 
     source: Source
     reason: str  # a translated sentence that names the cause, without credentials

@@ -1,4 +1,4 @@
-"""Missing parts of the journals (pure), and the conclusions that they forbid."""
+"""Gaps in the journals, and the tasks and requests that they could hide."""
 
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping
@@ -8,9 +8,9 @@ from math import inf
 
 from experimento.account.tasks import Stage, Task
 
-SKEW = 2 * 3_600_000_000  # microseconds by which the clocks of two hosts may differ: a summer time and its hour back
+SKEW = 2 * 3_600_000_000  # allowed clock skew between hosts, in microseconds: covers daylight saving errors
 _MARGIN = 1_000_000  # microseconds: the first messages of one request are published close together
-_UNSHARED = 20  # messages in a row that only known workers took: a broker serves the consumers of a queue in turn
+_UNSHARED = 20  # consecutive messages that rule out an unknown consumer, given round-robin delivery
 
 
 class Damage(Enum):
@@ -21,25 +21,25 @@ class Damage(Enum):
     TRUNCATED = "truncated"  # a segment is empty, gone, or shorter than it was
     PARENT = "parent"  # tasks were published by a task that no journal has
     PUBLISHER = "publisher"  # messages were received whose publication no journal has
-    WORKER = "worker"  # the workers heard of another one, whose journal is not here
+    WORKER = "worker"  # a peer worker was seen, but its journal is missing
 
 
 @dataclass(slots=True)
 class Gap:
-    """Lines that a process wrote, or could not write, and that are not there."""
+    """Journal lines that are missing or could not be written. `first` and `last` are line numbers, or 0."""
 
     host: str
     first: int
     last: int
-    until: float  # microseconds, by the clock of that host: the time of the next line that is there
-    made_way: bool = False  # the oldest segments, for newer ones: nobody knows how many lines they had
-    since: float = 0  # likewise, the time of the line before it; of a WORKER, when it was first heard
+    until: float  # time of the next available line, in microseconds on that host's clock
+    made_way: bool = False  # old segments were rotated away, so the number of lines is unknown
+    since: float = 0  # time of the preceding line; for WORKER, when the worker was first seen
     damage: Damage = Damage.LINES
     name: str = ""  # of the task (PUBLISHER, PARENT) or the worker (WORKER)
 
     def may_hide(self, task: Task) -> bool:
-        """Tell whether what is missing of a task could have stood here, after the last thing that is known of it."""
-        if self.damage is Damage.PUBLISHER:  # a corrupt id makes two tasks of one: one unseen, one unpublished
+        """Return whether the gap could contain events of this task after its last known one."""
+        if self.damage is Damage.PUBLISHER:  # a corrupt id splits a task into an unreceived and an unpublished one
             return task.is_unseen and task.name == self.name
         if self.damage is Damage.WORKER:
             return task.finished < task.publications
@@ -55,7 +55,7 @@ class Gap:
         return self.since - slack <= last and first <= self.until + slack
 
     def without(self, number: int) -> Iterator["Gap"]:
-        """Yield what is left of it when one of its lines turns up."""
+        """Yield the remaining parts of the gap after one of its lines is found."""
         if not self.first <= number <= self.last:
             yield self
             return
@@ -82,7 +82,7 @@ def inferred(tasks: Mapping[str, Task], ignored: Collection[str]) -> list[Gap]:
         elif task.request and task.published <= task.resent and not task.unsent and not task.parent:
             damage, name = Damage.PUBLISHER, task.name
         elif task.request and not (task.published or task.unsent) and _has_ended(tasks.get(task.parent)):
-            damage, name = Damage.PUBLISHER, task.name  # a killed parent may not have got to write the line
+            damage, name = Damage.PUBLISHER, task.name  # a killed parent may not have written the line
         else:
             continue
         if damage is Damage.PARENT and task.published:
@@ -93,9 +93,10 @@ def inferred(tasks: Mapping[str, Task], ignored: Collection[str]) -> list[Gap]:
 
 
 def reads_other_queues(gap: Gap, tasks: Collection[Task]) -> bool:
-    """Return whether a gap is a worker that took none of these messages, although each of their queues had many.
+    """Return whether a gap is a worker that evidently does not consume the queues of these tasks.
 
-    The tasks have their stages, and include every message that was published for their requests.
+    That holds if known workers received all of the messages, and each queue had many. The tasks must have their stages
+    set, and include every message published for their requests.
     """
     if gap.damage is not Damage.WORKER or not tasks:
         return False

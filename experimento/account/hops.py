@@ -1,4 +1,4 @@
-"""The path of an application (pure): which task sends which, how many came how far, and where they vanish."""
+"""The task graph of an application: publications between task names, counts per stage, and lost requests."""
 
 from collections import Counter, defaultdict
 from collections.abc import Mapping
@@ -7,20 +7,20 @@ from dataclasses import dataclass, field
 from experimento.account.accounting import Account, Cause, Ending, Fate, request_of
 from experimento.account.tasks import Stage, Task
 
-BEFORE = (Stage.HANDED_OVER, Cause.NO_JOURNAL, Cause.SOME_WAIT)  # what is lost before a worker has it
+BEFORE = (Stage.HANDED_OVER, Cause.NO_JOURNAL, Cause.SOME_WAIT)  # causes of a loss before any worker received the task
 
 
 @dataclass(slots=True)
 class Hop:
-    """All tasks of one name. The numbers are of tasks, those of `vanished` of requests."""
+    """Totals for all tasks with one name. `vanished` counts requests; the other fields count tasks or events."""
 
     name: str
     queues: set[str] = field(default_factory=set)
     stages: Counter[Stage] = field(default_factory=Counter)
-    published: int = 0  # messages, retries among them
+    published: int = 0  # messages, including retries
     started: int = 0  # runs
     vanished: Counter[bool] = field(default_factory=Counter)  # requests lost here; True: before a worker had them
-    depth: int = 0  # tasks between the first one and this one, at least
+    depth: int = 0  # distance from a root task
 
     @property
     def total(self) -> int:
@@ -29,14 +29,14 @@ class Hop:
 
 @dataclass(frozen=True, slots=True)
 class Path:
-    """The hops in the order of their depth, and how many tasks each sent to each."""
+    """The task graph: hops sorted by depth, and the number of tasks published along each edge."""
 
     hops: tuple[Hop, ...]
     edges: Mapping[tuple[str, str], int]
 
 
 def path_of(account: Account) -> Path:
-    """Gather the tasks of all requests that an account is about."""
+    """Build the task graph of the requests in an account."""
     tasks = account.tasks
     hops: dict[str, Hop] = {}
     edges = Counter[tuple[str, str]]()
@@ -65,7 +65,7 @@ def _is_before(ending: Ending) -> bool:
 
 
 def _measure_depth(hops: Mapping[str, Hop], edges: Mapping[tuple[str, str], int]) -> None:
-    """Follow the edges from the tasks that nobody sends, breadth first: a task that sends itself ends nothing."""
+    """Set each hop's depth by a breadth-first search from the root tasks. Cycles are allowed."""
     after: dict[str, list[str]] = defaultdict(list)
     for before, name in edges:
         after[before].append(name)

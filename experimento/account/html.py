@@ -1,4 +1,4 @@
-"""An account as a page that needs no network: the path as a picture, and where each request ended."""
+"""Render an account as a self-contained HTML page with the task graph and the request outcomes."""
 
 from experimento.account import render
 from experimento.account.accounting import Account
@@ -6,11 +6,11 @@ from experimento.account.diagram import HIGH, WIDE, draw
 from experimento.account.hops import Path as Way
 from experimento.reports.html import make_environment
 
-_NAMED = 200  # ids of a place on the page; account.json has them all
+_NAMED = 200  # ids listed per cause; account.json has them all
 
 
 def as_page(account: Account, way: Way) -> str:
-    """Return the page."""
+    """Return the HTML report."""
     return (
         make_environment()
         .get_template("account.html")

@@ -1,4 +1,4 @@
-"""Reads the journals of `celery_accounting`: what they say of each task, and which of their lines are missing."""
+"""Read `celery_accounting` journals into tasks, and detect missing lines."""
 
 import os
 import re
@@ -22,20 +22,20 @@ from experimento.account.tasks import Task
 __all__ = ["INCOMPLETE", "SKEW", "SUFFIX", "Gap", "Journals"]
 
 SUFFIX = ".tsv"
-INCOMPLETE = ".incomplete"  # HOST.incomplete: when, to a minute, events of that host could not be written last
-LENGTH = ".length"  # HOST.NUMBER.length: a size that this segment has had
+INCOMPLETE = ".incomplete"  # HOST.incomplete: its mtime is that host's last failed write, to within a minute
+LENGTH = ".length"  # HOST.NUMBER.length: a lower bound on the segment's size
 _MINUTE = 60_000_000  # microseconds
 _BLOCK = 1 << 22  # bytes read at once
 _LINES = 20_000  # lines taken at once from a re-saved journal
 _HEAD = 16_384  # bytes that show a file's encoding and line ending
-_START = f"{VERSION}\t"  # of every line
+_START = f"{VERSION}\t"  # prefix of every line
 _VERSIONED = re.compile(r"([0-9]{1,4})\t[0-9]+\.[^\t]+\t[0-9]+\t[0-9]{16}\t").match  # no torn line matches
-_MOST_UNREADABLE = 100_000  # lines; a file with more than that and no event is no journal
+_MOST_UNREADABLE = 100_000  # a file with more lines than this and no event is not a journal
 
 
 @dataclass(slots=True)
 class _Writer:
-    """A process that keeps a journal: the greatest number that was seen of it, and what is missing before."""
+    """A process that writes a journal: its highest line number so far, and the gaps below it."""
 
     name: str
     last: int = 0
@@ -50,7 +50,7 @@ class _Writer:
             if number > self.last + 1:
                 self.gaps.append(Gap(host, self.last + 1, number - 1, at, since=self.at))
             self.last, self.at = number, at
-        else:  # two threads count in one order and write in the other
+        else:  # threads may write their lines out of order
             self.gaps = [part for gap in self.gaps for part in gap.without(number)]
 
 
@@ -68,21 +68,21 @@ class _Segment:
 
 @dataclass
 class Journals:
-    """All journals below some folders. `read` goes on where the last one stopped."""
+    """An incremental reader of all journals under some folders. Each `read` resumes where the last one stopped."""
 
     folders: tuple[Path, ...]
     ignore: Collection[str] = ()  # names of tasks that belong to no request
     tasks: dict[str, Task] = field(default_factory=dict)
     events: int = 0
-    unreadable: int = 0  # lines; each is missing in the numbers of its process as well
+    unreadable: int = 0  # unparsable lines; each also leaves a gap in its process's numbering
     _writers: dict[tuple[str, str], _Writer] = field(default_factory=dict)
     _segments: dict[Path, _Segment] = field(default_factory=dict)
     _ignored: set[str] = field(default_factory=set)  # ids of the tasks with those names
     _workers: set[str] = field(default_factory=set)  # node names of the workers whose journals are here
-    _peers: dict[str, int] = field(default_factory=dict)  # node name → when one of those workers first heard of it
+    _peers: dict[str, int] = field(default_factory=dict)  # node name → when one of those workers first saw it
 
     def files(self, suffix: str = SUFFIX) -> list[Path]:
-        """Return the files whose names end so. Raises OSError for a folder that cannot be read."""
+        """Return the files with this suffix, in segment order. Raises OSError for an unreadable folder."""
         paths = (
             Path(place, name)
             for folder in self.folders
@@ -93,7 +93,7 @@ class Journals:
         return sorted(paths, key=_segment)  # by number: the lines of one process are read in order
 
     def check(self) -> None:
-        """Raise ConfigurationError if there is no journal, of which nothing can be said: not that anything is lost."""
+        """Raise ConfigurationError if a folder is missing or there is no journal, which is no evidence of loss."""
         missing = [folder for folder in self.folders if not folder.exists()]
         if missing or not self.files():
             raise ConfigurationError(
@@ -116,7 +116,7 @@ class Journals:
         return sum(max(0, path.stat().st_size - self._segments.get(path, _Segment()).end) for path in self.files())
 
     def read(self, progress: Callable[[int], object] = lambda _read: None) -> None:
-        """Take in whatever whole lines have come; `progress` is told of the bytes read. Raises OSError."""
+        """Read all new complete lines, calling `progress` with each block's size in bytes. Raises OSError."""
         for path in self.files():
             host, seen = _segment(path)[1], 0
             for lines, length in self._blocks(path):
@@ -141,11 +141,11 @@ class Journals:
             Gap("", 0, 0, inf, since=self._peers[name], damage=Damage.WORKER, name=name)
             for name in sorted(self._peers.keys() - self._workers)
         ]
-        damaged = [*unwritten, *self._truncated(), *self._made_way(), *numbered, *corrupt]
+        damaged = [*unwritten, *self._truncated(), *self._rotated_away(), *numbered, *corrupt]
         return [*damaged, *workers, *inferred(self.tasks, self._ignored)]
 
     def _truncated(self) -> Iterator[Gap]:
-        """Yield the ends of files that are missing: no line number shows them."""
+        """Yield a gap for each truncated segment, which line numbers cannot reveal."""
         short = {path for path, read in self._segments.items() if read.is_cut or read.has_shrunk or not read.end}
         for record in self.files(LENGTH):
             path = record.with_suffix(SUFFIX)
@@ -153,7 +153,7 @@ class Journals:
                 if _length(record) > path.stat().st_size:
                     short.add(path)
             except FileNotFoundError:
-                if path not in self._segments:  # else it was read before it made way
+                if path not in self._segments:  # otherwise it was read before being rotated away
                     short.add(path)
             except ValueError:
                 short.add(path)
@@ -162,25 +162,25 @@ class Journals:
             since = self._segments.get(path, _Segment()).last
             yield Gap(_segment(path)[1], 0, 0, until, since=since, damage=Damage.TRUNCATED)
 
-    def _made_way(self) -> Iterator[Gap]:
-        """Yield the segments that are missing before another one: a process that ended may have no line left."""
+    def _rotated_away(self) -> Iterator[Gap]:
+        """Yield a gap for each segment whose predecessor is gone: it may have held all lines of a process."""
         known = {_segment(path): segment for path, segment in self._segments.items()}
         for (folder, host, number), segment in known.items():
             if number > 1 and (folder, host, number - 1) not in known:
                 yield Gap(host, 0, 0, segment.first or inf, made_way=True)
 
     def _blocks(self, path: Path) -> Iterator[tuple[list[str], int]]:
-        """Yield the new whole lines of a file, some megabytes at a time; a last line without its end may still grow."""
+        """Yield a file's new complete lines in blocks. An unterminated last line is left for the next read."""
         try:
             source = files.open_bytes(path, "rb")
         except FileNotFoundError:
             if path.is_symlink():
                 raise
-            return  # it made way for a newer one: the numbers will tell
+            return  # rotated away: the line numbers will show the gap
         segment = self._segments.setdefault(path, _Segment())
         segment.is_cut = False
         with source:
-            if source.seek(0, os.SEEK_END) < segment.end:  # truncated in place: lines that were read are skipped
+            if source.seek(0, os.SEEK_END) < segment.end:  # truncated in place: reread, skipping known lines
                 segment.end, segment.has_shrunk = 0, True
             source.seek(0)
             head = source.read(_HEAD)
@@ -194,7 +194,7 @@ class Journals:
                 if not whole and len(block) < _BLOCK:
                     segment.is_cut = True
                     break
-                whole = whole or _BLOCK  # a disk without power may leave megabytes of nothing
+                whole = whole or _BLOCK  # a power failure can leave megabytes without a newline
                 source.seek(whole - len(block), 1)
                 segment.end = source.tell()
                 yield _lines(block[: whole - 1]), whole
@@ -209,14 +209,14 @@ class Journals:
                 if writer is None:
                     writer = writers[host, event.process] = _Writer(f"{host}/{event.process}")
                 number, time = int(event.number), int(event.time)
-                if not writer.has(number):  # else a copy of the journal lies below the same folder
+                if not writer.has(number):  # otherwise it comes from a copy of the journal
                     self._note(event, host, writer.name)
                     writer.note(host, number, time)
                     self.events += 1
             except ValueError:
                 if versioned := _VERSIONED(line):
                     check_version(path, versioned[1], int(VERSION))
-                if line:  # an empty one ends a line that was torn
+                if line:  # an empty line only terminates a torn one
                     self.unreadable += 1
                     if not corrupt or corrupt[-1].until < inf:
                         corrupt.append(Gap(host, 0, 0, inf, since=segment.last, damage=Damage.CORRUPT))
@@ -236,7 +236,7 @@ class Journals:
             task = self.tasks.get(event.task) or Task()
             task.note(event, host, process)
             if task.successors and self.ignore:
-                task.successors = tuple(each for each in task.successors if each.name not in self.ignore)
+                task.successors = tuple(successor for successor in task.successors if successor.name not in self.ignore)
             if not task.host:  # `expects` and `expires` follow another line of their task
                 raise ValueError(event.task)
             self.tasks[event.task] = task
@@ -292,7 +292,7 @@ def _modified(path: Path) -> float:
 
 
 def _refuse(exc: OSError) -> None:
-    if not isinstance(exc, FileNotFoundError):  # a folder is made with the first event
+    if not isinstance(exc, FileNotFoundError):  # the folder is created with the first event
         raise exc
 
 

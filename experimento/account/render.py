@@ -1,4 +1,4 @@
-"""What an account says: sentences, tables, and documents for machines. Pure."""
+"""Render an account as terminal text, Markdown, JSON and JUnit XML."""
 
 from collections import defaultdict
 from collections.abc import Sequence
@@ -21,8 +21,8 @@ from experimento.account.tasks import Stage, Task
 from experimento.exits import Exit
 from experimento.reports.junit import written
 
-SHOWN = 10  # ids of each kind in a text
-FATES = {  # one and many, the worst first
+SHOWN = 10  # ids listed per cause
+FATES = {  # singular and plural labels, worst outcome first
     Fate.LOST: (N_("{n} perdida"), N_("{n} perdidas")),
     Fate.EFFECT_TWICE: (N_("{n} con efecto repetido"), N_("{n} con efecto repetido")),
     Fate.INCOMPLETE: (N_("{n} sin saberse"), N_("{n} sin saberse")),
@@ -42,19 +42,19 @@ VERDICTS = {Exit.MET: "met", Exit.BROKEN: "broken", Exit.INCONCLUSIVE: "inconclu
 
 
 def said(fate: Fate, n: int) -> str:
-    """Say how many requests ended in a way."""
+    """Format the number of requests with one outcome."""
     return _(FATES[fate][n != 1], n=count(n))
 
 
 def counted(account: Account) -> str:
-    """Say how many requests there are, and how many ended in each way: one line that adds up."""
+    """Return one line that breaks the total number of requests down by outcome."""
     numbers = {fate: len(account.of(fate)) for fate in FATES}
     parts = [said(fate, n) for fate, n in reversed(numbers.items()) if n or fate is Fate.DONE]
     return _("Peticiones: {n} = {parts}", n=count(len(account.endings)), parts=" + ".join(parts))
 
 
 def headline(account: Account) -> str:
-    """Say the worst of it in a few words."""
+    """Return a short summary of the worst outcome."""
     if n := len(account.of(Fate.LOST)):
         return ngettext("Se perdió {n} petición", "Se perdieron {n} peticiones", n, n=count(n))
     if n := len(account.of(Fate.EFFECT_TWICE)):
@@ -76,20 +76,20 @@ def headline(account: Account) -> str:
 
 
 def notes(account: Account, gaps: Sequence[Gap] = (), unreadable: int = 0) -> list[str]:
-    """Say what a reader has to know beside the account itself."""
+    """Return the caveats of an account: doubts, journal gaps, and requests known only to the witness."""
     gaps = gaps or account.gaps
-    found = list(dict.fromkeys(clean(doubt.reason, 500) for doubt in account.doubts))
+    caveats = list(dict.fromkeys(clean(doubt.reason, 500) for doubt in account.doubts))
     if not account.endings:
-        found.append(_("no hay ninguna petición de la que dar cuenta"))
+        caveats.append(_("no hay ninguna petición de la que dar cuenta"))
     if account.is_partial:
-        found.append(_("los diarios no están completos: puede haber peticiones o ejecuciones que no aparecen aquí"))
+        caveats.append(_("los diarios no están completos: puede haber peticiones o ejecuciones que no aparecen aquí"))
     for damage, text in _GAPS.items():
         if names := sorted({gap.name or gap.host for gap in gaps if gap.damage is damage}):
-            found.append(_(text, names=clean(", ".join(names), 200)))
+            caveats.append(_(text, names=clean(", ".join(names), 200)))
     gaps = [gap for gap in gaps if gap.damage is Damage.LINES]
     if lines := sum(gap.last - gap.first + 1 for gap in gaps if gap.first):
         hosts = ", ".join(sorted({gap.host for gap in gaps}))
-        found.append(
+        caveats.append(
             ngettext(
                 "falta {n} línea en los diarios de {hosts}: lo que pudiera decir no se da por perdido",
                 "faltan {n} líneas en los diarios de {hosts}: lo que pudieran decir no se da por perdido",
@@ -99,14 +99,14 @@ def notes(account: Account, gaps: Sequence[Gap] = (), unreadable: int = 0) -> li
             )
         )
     if shortened := sorted({gap.host for gap in gaps if gap.made_way}):
-        found.append(
+        caveats.append(
             _(
                 "en {hosts} lo más antiguo del diario ya dejó sitio a lo nuevo: lo que dijera no se da por perdido",
                 hosts=clean(", ".join(shortened)),
             )
         )
     if silent := sorted({gap.host for gap in gaps if not gap.first and not gap.made_way}):
-        found.append(
+        caveats.append(
             _(
                 "en {hosts} hubo un momento en que no se pudo escribir el diario (disco lleno o sin permiso), o está "
                 "cortado",
@@ -114,7 +114,7 @@ def notes(account: Account, gaps: Sequence[Gap] = (), unreadable: int = 0) -> li
             )
         )
     if unreadable:
-        found.append(
+        caveats.append(
             ngettext(
                 "{n} línea de los diarios no se entiende",
                 "{n} líneas de los diarios no se entienden",
@@ -123,7 +123,7 @@ def notes(account: Account, gaps: Sequence[Gap] = (), unreadable: int = 0) -> li
             )
         )
     if account.strangers:
-        found.append(
+        caveats.append(
             ngettext(
                 "el testigo conoce {n} petición que no está en los diarios",
                 "el testigo conoce {n} peticiones que no están en los diarios",
@@ -131,11 +131,11 @@ def notes(account: Account, gaps: Sequence[Gap] = (), unreadable: int = 0) -> li
                 n=count(account.strangers),
             )
         )
-    return found
+    return caveats
 
 
 def exit_of(account: Account) -> Exit:
-    """Return what the command ends with: broken for a loss, duplicate or contradiction; met if all is known."""
+    """Return the exit code: BROKEN for a loss, duplicate or contradiction, else MET if every outcome is known."""
     if account.of(Fate.LOST, Fate.EFFECT_TWICE) or account.contradictions:
         return Exit.BROKEN
     is_open = account.is_partial or not account.endings or account.of(Fate.UNDER_WAY, Fate.INCOMPLETE)
@@ -143,20 +143,20 @@ def exit_of(account: Account) -> Exit:
 
 
 def places(account: Account, *fates: Fate) -> list[tuple[str, list[str]]]:
-    """Return each place at which requests ended in these ways, with their ids; the fullest first."""
-    found: dict[str, list[str]] = defaultdict(list)
+    """Group the ids of requests with these outcomes by the description of their cause, largest group first."""
+    by_cause: dict[str, list[str]] = defaultdict(list)
     for request, ending in account.of(*fates).items():
-        found[where(ending, account.tasks.get(ending.task))].append(request)
-    return sorted(found.items(), key=lambda place: -len(place[1]))
+        by_cause[where(ending, account.tasks.get(ending.task))].append(request)
+    return sorted(by_cause.items(), key=lambda place: -len(place[1]))
 
 
 def troubles(account: Account) -> list[tuple[Fate, list[tuple[str, list[str]]]]]:
-    """Return the places of all that is not simply done, the worst kind first."""
-    return [(fate, found) for fate in FATES if fate is not Fate.DONE and (found := places(account, fate))]
+    """Return the groups from `places` for each outcome other than DONE, worst first."""
+    return [(fate, groups) for fate in FATES if fate is not Fate.DONE and (groups := places(account, fate))]
 
 
 def titles() -> tuple[str, ...]:
-    """Return the heads of the table of hops."""
+    """Return the column headers of the hop table."""
     return (
         *(_("Tarea"), _("Cola"), _("Enviadas"), _("Empezadas"), _("Terminadas"), _("Fallidas")),
         *(_("Pendientes"), _("Perdidas")),
@@ -164,7 +164,7 @@ def titles() -> tuple[str, ...]:
 
 
 def row(hop: Hop) -> tuple[str, ...]:
-    """Return a hop's cells: messages and runs as often as they came, tasks by how they ended, requests lost there."""
+    """Return a hop's cells: name, queues, messages, runs, tasks by outcome, and requests lost there."""
     pending = sum(times for stage, times in hop.stages.items() if stage.is_pending)
     ends = hop.stages[Stage.FINISHED], hop.stages[Stage.FAILED], pending, hop.vanished.total()
     queues = ", ".join(sorted(hop.queues))
@@ -172,7 +172,7 @@ def row(hop: Hop) -> tuple[str, ...]:
 
 
 def table(path: Path) -> Table:
-    """Return the hops for a terminal."""
+    """Return the hop table for a terminal."""
     shown = Table(box=box.SIMPLE_HEAD, pad_edge=False, show_edge=False)
     for place, title in enumerate(titles()):
         shown.add_column(title, justify="left" if place < 2 else "right")
@@ -182,20 +182,20 @@ def table(path: Path) -> Table:
 
 
 def as_markdown(account: Account, path: Path) -> str:
-    """Return the account for a pull request or a CI's summary."""
+    """Return the account as Markdown, for a pull request or a CI summary."""
     rows = [titles(), ["---", "---", *["---:"] * 6], *([markdown(cell) for cell in row(hop)] for hop in path.hops)]
     lines = [f"### {markdown(headline(account))}", "", f"**{markdown(counted(account))}**", ""]
     lines += [*(f"| {' | '.join(cells)} |" for cells in rows), ""]
-    for text, ids in (place for _fate, found in troubles(account) for place in found):
+    for text, ids in (place for _fate, groups in troubles(account) for place in groups):
         lines.append(
-            f"- **{count(len(ids))}** {markdown(text)}: {', '.join(markdown(each, 64) for each in ids[:SHOWN])}"
+            f"- **{count(len(ids))}** {markdown(text)}: {', '.join(markdown(request, 64) for request in ids[:SHOWN])}"
         )
     lines += [f"- {markdown(_('Nota: {note}', note=note), 600)}" for note in notes(account)]
     return "\n".join([*lines, ""])
 
 
 def as_document(account: Account, path: Path) -> dict[str, Any]:
-    """Return all of it for machines: every request by its id."""
+    """Return the machine-readable account, with the outcome of every request by id."""
     return {
         "version": 1,
         "verdict": VERDICTS[exit_of(account)],
@@ -222,14 +222,14 @@ def as_document(account: Account, path: Path) -> dict[str, Any]:
                 "fate": ending.fate.value,
                 "cause": ending.cause.value,
                 **({"missing": ending.missing} if ending.missing else {}),
-                **_told(account.tasks.get(ending.task)),
+                **_task_fields(account.tasks.get(ending.task)),
             }
             for request, ending in account.endings.items()
         },
     }
 
 
-def _told(task: Task | None) -> dict[str, Any]:
+def _task_fields(task: Task | None) -> dict[str, Any]:
     if task is None:
         return {}
     fields: dict[str, Any] = {"task": task.name, "queue": task.queue, "process": task.process, "why": task.why}
@@ -243,25 +243,27 @@ def _told(task: Task | None) -> dict[str, Any]:
 
 
 def as_junit(account: Account, made: datetime) -> str:
-    """Return a case for each thing that has to be true: a CI comes to the same end by them as by the exit code."""
+    """Return JUnit XML with one test case per invariant. The results agree with the exit code."""
     suite = ET.Element("testsuite", name="account", timestamp=f"{made:%Y-%m-%dT%H:%M:%S}", time="0")
     unknown = places(account, Fate.UNDER_WAY, Fate.INCOMPLETE)
     if account.is_partial or not account.endings:
         unknown.append(("; ".join(notes(account)), []))
-    for name, element, found in (
+    for name, element, groups in (
         (_("nada se perdió"), "error", places(account, Fate.LOST)),
         (_("nada tuvo efecto dos veces"), "error", places(account, Fate.EFFECT_TWICE)),
         (_("de todo se sabe cómo terminó"), "skipped", unknown),
         (_("las fuentes concuerdan"), "error", places(replace(account, endings=account.contradictions), Fate.FAILED)),
     ):
         case = ET.SubElement(suite, "testcase", classname="experimento.account", name=name)
-        if found:
-            requests = sum(len(ids) for _text, ids in found)
-            told = ET.SubElement(
-                case, element, message=f"{count(requests)}: {found[0][0]}" if requests else found[0][0]
+        if groups:
+            requests = sum(len(ids) for _text, ids in groups)
+            result = ET.SubElement(
+                case, element, message=f"{count(requests)}: {groups[0][0]}" if requests else groups[0][0]
             )
-            lines = (f"{text}: {', '.join(clean(each, 64) for each in ids[:SHOWN])}" for text, ids in found if ids)
-            told.text = "\n".join([*lines, *notes(account)])
+            lines = (
+                f"{text}: {', '.join(clean(request, 64) for request in ids[:SHOWN])}" for text, ids in groups if ids
+            )
+            result.text = "\n".join([*lines, *notes(account)])
         elif unknown and name == _("nada se perdió"):  # no loss was found, which is no proof that there is none
             ET.SubElement(case, "skipped", message=_("Aún no se sabe todo"))
     return written(suite)

@@ -1,4 +1,4 @@
-"""The outcome of one request (pure): "done" needs positive evidence, "lost" needs proof, all else is unknown."""
+"""Decide the outcome of one request. DONE needs positive evidence and LOST needs proof; the rest is unknown."""
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -16,10 +16,10 @@ _EXPLAINED_BY_AN_EFFECT = (Cause.NO_JOURNAL, Cause.IGNORED, Cause.PUBLICATION_FA
 
 
 class _Rank(IntEnum):
-    """Of the outcomes of a request's tasks, the highest is the request's."""
+    """Precedence of task outcomes. A request takes the highest-ranked outcome among its tasks."""
 
     IGNORED = 1
-    CONSEQUENCE = 2  # a task is missing that any failure or loss before it would explain
+    CONSEQUENCE = 2  # a missing task that an earlier failure or loss would explain
     POLLING = 3
     FAILED = 4
     MISSING = 5  # lost or unknown
@@ -29,7 +29,7 @@ class _Rank(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class Rules:
-    """All evidence, once every task has its stage."""
+    """The evidence for all requests, and the rules that classify them. Task stages must already be set."""
 
     tasks: Mapping[str, Task]
     workflow: Workflow
@@ -49,7 +49,7 @@ class Rules:
         effects = self.effects.get(request, 0) if self.effects else 0
         if duplicate := self._duplicate(request, ids, effects):
             return duplicate
-        state = None if request in self.tasks else self.states.get(request)  # of its last task, which no journal has
+        state = None if request in self.tasks else self.states.get(request)  # its last task, absent from the journals
         is_proved = effects > 0 or state is State.SUCCEEDED
         if not ids:
             return self._without_journal(request, state, is_proved=is_proved)
@@ -63,7 +63,7 @@ class Rules:
         return ending
 
     def _duplicate(self, request: str, ids: list[str], effects: int) -> Ending | None:
-        """Return a duplicate: several effects, or two finished runs unless a witness counts the effects."""
+        """Detect a duplicate: several effects, or two finished runs if no witness counts the effects."""
         twice = [task_id for task_id in ids if self.tasks[task_id].finished > 1 and self.tasks[task_id].repeated]
         if effects > 1:
             repeat = self._repeat(ids)
@@ -76,7 +76,7 @@ class Rules:
         return None
 
     def _repeat(self, ids: list[str]) -> Ending | None:
-        """Return the task that ran again, and why. A redelivery comes first: it republishes its successors."""
+        """Return the task that ran again, and why. Redelivery takes precedence, as it also republishes successors."""
         repeated = [(task_id, self.tasks[task_id]) for task_id in ids if self.tasks[task_id].repeated]
         for task_id, task in repeated:
             if task.is_redelivery and task.finished > 1:
@@ -106,7 +106,7 @@ class Rules:
         return Ending(Fate.INCOMPLETE if is_hidden else Fate.LOST, Cause.NEVER_SENT)
 
     def _outcomes(self, task_id: str, ids: list[str], *, is_proved: bool) -> Iterator[tuple[_Rank, Ending]]:
-        """Yield whatever keeps one task from counting as done. `is_proved`: a witness has the request's end."""
+        """Yield each reason why a task is not done. `is_proved` means that a witness confirms the request."""
         task, state = self.tasks[task_id], self.states.get(task_id)
         stage = task.stage
         if stage.is_pending:
@@ -132,14 +132,14 @@ class Rules:
                 yield (_Rank.MISSING, Ending(Fate.INCOMPLETE, Cause.UNSEEN_RUN, task_id)) if is_open else (rank, ending)
 
     def _failed(self, task_id: str, *, is_proved: bool) -> tuple[_Rank, Ending]:
-        """Return the outcome of a task that failed: a witness that has its success contradicts that."""
+        """Return the outcome of a failed task, which is a contradiction if a witness reports success."""
         task = self.tasks[task_id]
         if (is_proved or self.states.get(task_id) is State.SUCCEEDED) and not task.finished:
             return _Rank.CONTRADICTED, Ending(Fate.FAILED, Cause.CONTRADICTED, task_id)
         return _Rank.FAILED, Ending(Fate.FAILED, Stage.FAILED if task.failures else Cause.BACKEND_FAILED, task_id)
 
     def _missing(self, task_id: str) -> tuple[_Rank, Ending]:
-        """Return the outcome of a task that is nowhere: lost, if every place that could have it was read."""
+        """Return the outcome of a task that has disappeared: LOST only if every possible location was read."""
         task = self.tasks[task_id]
         cause = self.queues.get(task.queue)
         if task.stage is Stage.HANDED_OVER and 0 < task.expires < self.held.dropped:
@@ -165,12 +165,12 @@ class Rules:
             cause = Cause.PUBLICATION_FAILED
             if self._may_hide(task) or self.workflow.has_namesake(task_id, ids):
                 fate = Fate.INCOMPLETE
-            else:  # the exception reached its publisher, and it is a loss if that one carried on regardless
+            else:  # the publisher saw the exception; it is a loss if the publisher carried on
                 fate = Fate.LOST if task.parent or self.are_accepted else Fate.FAILED
         return _Rank.CONSEQUENCE, Ending(fate, cause, task_id)
 
     def _unsent_successors(self, task_id: str, ids: list[str], *, is_proved: bool) -> Iterator[tuple[_Rank, Ending]]:
-        """Yield an outcome for each successor that a task which has returned did not publish."""
+        """Yield an outcome for each successor that a finished task did not publish."""
         task = self.tasks[task_id]
         for successor in self.workflow.unsent(task_id) if task.successors else ():
             is_body = successor.role is Role.CHORD
@@ -190,14 +190,18 @@ class Rules:
                     yield _Rank.CONSEQUENCE, replace(ending, fate=Fate.INCOMPLETE)
             elif not is_body:
                 yield _Rank.MISSING, ending
-            elif task.ignored or not any(self.tasks[other].ignored for other in ids):  # else that one is the cause
+            # otherwise the ignored task is the cause
+            elif task.ignored or not any(self.tasks[other].ignored for other in ids):
                 yield _Rank.CONSEQUENCE, ending
 
     def _other_member(self, task: Task, body: Successor, ids: list[str]) -> Ending | None:
         """Return the outcome of a chord whose header spans several requests, unless all of it has finished."""
         if not task.request:  # its publisher keeps no journal, so members that have not started are unknown
             return Ending(Fate.INCOMPLETE, Cause.HEADER_UNKNOWN)
-        if any(not (self.tasks[each].published or self.tasks[each].parent) for each in ids) and self._may_hold_more():
+        if (
+            any(not (self.tasks[task_id].published or self.tasks[task_id].parent) for task_id in ids)
+            and self._may_hold_more()
+        ):
             return Ending(Fate.INCOMPLETE, Cause.MISSING_LINES)  # its publisher's journal is missing
         own = request_of(ids[0], self.tasks)
         others = {request_of(member, self.tasks) for member in self.workflow.members(body)} - {own}
@@ -265,7 +269,7 @@ class Rules:
         return any(gap.overlaps(first, last, hosts) for gap in self.gaps)
 
     def _lacks_its_start(self, ids: list[str]) -> bool:
-        """Return whether the request began in lines that are gone, where it may have had other branches."""
+        """Return whether the request began in missing lines, which could hide other branches."""
         tasks = (self.tasks[task_id] for task_id in ids)
         if not any(gap.damage not in (Damage.PUBLISHER, Damage.WORKER) for gap in self.gaps):
             return False

@@ -1,4 +1,4 @@
-"""What each request of an application consists of (pure): whether it had all of that, and when each part ended."""
+"""Check each request against its declared tasks, and extract the time at which each task ended."""
 
 from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence
@@ -10,11 +10,11 @@ from experimento.account.accounting import Account, Cause, Ending, Fate, request
 from experimento.account.journals import Gap
 from experimento.account.tasks import Stage, Task
 
-_WELL = (Fate.DONE, Fate.STARTED_TWICE)
+_SUCCESSFUL = (Fate.DONE, Fate.STARTED_TWICE)
 
 
 class Part(NamedTuple):
-    """Tasks of one name that belong to each request."""
+    """A task name, and the number of times that it must run in each request."""
 
     task: str
     times: int = 1
@@ -22,15 +22,17 @@ class Part(NamedTuple):
 
 
 def held_against(account: Account, parts: Sequence[Part], gaps: Sequence[Gap] = ()) -> Account:
-    """Call lost a request that ended well without all of its parts, and done twice one that has too much of them.
+    """Reclassify successful requests: LOST if a required part is missing, EFFECT_TWICE if one ran too often.
 
-    A part counts as had if what followed it was seen, or if the request had its effect although a worker ended with the
-    part in its hands. Where the journals lack lines, or the beginning of a request, nobody knows. Nor is a part
-    missing that may be misnamed, or belong to another workflow: see `_misfits`.
+    A part counts as present if its successor was seen, or if the request had its effect although the worker died while
+    running that part. A missing part gives INCOMPLETE instead if the journals lack lines or the start of the request,
+    or if the part may be misnamed or belong to another workflow (see `_misfits`).
     """
-    had: dict[str, Counter[str]] = defaultdict(Counter)
-    cut: dict[str, Counter[str]] = defaultdict(Counter)  # whose worker ended meanwhile: it may have come again
-    speaks: dict[tuple[str, str], str] = {}  # one of its tasks of each name
+    completed: dict[str, Counter[str]] = defaultdict(Counter)
+    interrupted: dict[str, Counter[str]] = defaultdict(
+        Counter
+    )  # runs whose worker died; they may have been redelivered
+    example_ids: dict[tuple[str, str], str] = {}  # (request, task name) → one task id
     first: dict[str, Task] = {}
     pending, failed = {}, {}
     for task_id, task in account.tasks.items():
@@ -38,38 +40,43 @@ def held_against(account: Account, parts: Sequence[Part], gaps: Sequence[Gap] = 
         if not task.parent:
             first[request] = task
         if task.finished or task.ignored or task.stage is Stage.FINISHED:
-            had[request][task.name] += 1
-            speaks[request, task.name] = task_id
+            completed[request][task.name] += 1
+            example_ids[request, task.name] = task_id
         elif task.stage is Stage.BROKEN_OFF:
-            cut[request][task.name] += 1
+            interrupted[request][task.name] += 1
         elif task.stage.is_pending:
             pending[request] = Ending(Fate.UNDER_WAY, task.stage, task_id)
         elif task.stage is Stage.FAILED:
             failed[request, task.name] = Ending(Fate.FAILED, task.stage, task_id)
     misfits = _misfits(account.tasks, parts) if parts else set()
-    wrong = {}
-    for request, ending in account.of(*_WELL).items():
+    reclassified = {}
+    for request, ending in account.of(*_SUCCESSFUL).items():
         before = ending.task
         for part in parts:
-            times = had[request][part.task]
+            times = completed[request][part.task]
             if times > part.times:
-                wrong[request] = Ending(Fate.EFFECT_TWICE, Cause.TOO_MANY, speaks[request, part.task], part.task)
-            elif times + cut[request][part.task] < part.times and not (part.optional and not times):
+                reclassified[request] = Ending(
+                    Fate.EFFECT_TWICE, Cause.TOO_MANY, example_ids[request, part.task], part.task
+                )
+            elif times + interrupted[request][part.task] < part.times and not (part.optional and not times):
                 start = first.get(request)
                 is_known = start is not None and not any(gap.may_hide(start) for gap in gaps)
                 missing = Ending(Fate.LOST if is_known else Fate.INCOMPLETE, Cause.TOO_FEW, before, part.task)
                 if is_known and (request, part.task) in misfits:
                     missing = replace(missing, fate=Fate.INCOMPLETE, cause=Cause.HOP_UNSEEN)
-                wrong[request] = pending.get(request) or failed.get((request, part.task)) or missing
+                reclassified[request] = pending.get(request) or failed.get((request, part.task)) or missing
             else:
-                before = speaks.get((request, part.task), before)
+                before = example_ids.get((request, part.task), before)
                 continue
             break
-    return replace(account, endings={**account.endings, **wrong})
+    return replace(account, endings={**account.endings, **reclassified})
 
 
 def _misfits(tasks: Mapping[str, Task], parts: Sequence[Part]) -> set[tuple[str, str]]:
-    """Return each request with an unlisted task, and the parts that no request with the same first task has."""
+    """Return the (request, part) pairs where the declaration may not apply.
+
+    The request has an undeclared task, and no request with the same first task has that part.
+    """
     names: dict[str, set[str]] = defaultdict(set)
     starts: dict[str, set[str]] = defaultdict(set)
     for task_id, task in tasks.items():
@@ -89,10 +96,9 @@ def _misfits(tasks: Mapping[str, Task], parts: Sequence[Part]) -> set[tuple[str,
 
 
 def ended(account: Account, tasks: Sequence[str]) -> Mapping[str, tuple[int, ...]]:
-    """Return when each request was through with each of these tasks and all before it, in microseconds.
+    """Return, per request, when each of these tasks and all earlier ones had finished, in microseconds.
 
-    Of tasks that run beside each other only the one that ends last takes time. Requests of which no end is known are
-    left out.
+    Among parallel tasks, only the last to finish adds time. Requests without any known end are omitted.
     """
     places = {name: place for place, name in enumerate(tasks)}
     times: dict[str, list[int]] = defaultdict(lambda: [0] * len(tasks))
@@ -104,6 +110,6 @@ def ended(account: Account, tasks: Sequence[str]) -> Mapping[str, tuple[int, ...
 
 
 def _filled(row: list[int]) -> tuple[int, ...]:
-    """Give a task that did not run the time of the one before it, or at the beginning of the one after it."""
+    """Make the times non-decreasing. A task that did not run takes the previous time, or the first known one."""
     first = next(time for time in row if time)
     return tuple(accumulate((time or first * (place == 0) for place, time in enumerate(row)), max))

@@ -1,6 +1,6 @@
-"""One task id of an application (pure): its publications and runs, and how far they came.
+"""Aggregate the journal events of one task id, and determine its stage.
 
-Times are never compared to tell an order: what was received can bear an earlier time than what was published.
+Timestamps are never used to order events, because a receipt can carry an earlier time than its publication.
 """
 
 import re
@@ -12,7 +12,7 @@ from sys import intern
 
 from celery_accounting.event import BROADCAST, IGNORED, REDELIVERED, REPLACED, REQUEUED, Event, Kind, Successor
 
-_COUNTERS = {  # kind and detail → counter, where it is not the kind's own
+_COUNTERS = {  # (kind, detail) → counter; other events use the counter named after their kind
     ("rejected", REQUEUED): "requeued",
     ("finished", REPLACED): "replaced",
     ("finished", IGNORED): "ignored",
@@ -22,16 +22,16 @@ _KINDS = frozenset(map(str, Kind)) - {str(Kind.WORKER)}
 
 
 class Stage(Enum):
-    """How far a task came. Of several publications of one id, the worst counts."""
+    """How far a task got. If an id was published several times, the worst stage counts."""
 
     FINISHED = "finished"
-    FAILED = "failed"  # for good: by an exception, rejected, revoked or expired
-    QUEUED = "queued"  # its message stands in a queue
-    TAKEN = "taken"  # the broker remembers that a worker has it, and gives it out again when that one is gone
-    RUNNING = "running"  # a process that lives has it
-    HANDED_OVER = "handed over"  # its message left the queue, and no worker had it
-    DROPPED = "dropped"  # a worker had it, and ended before the run began
-    BROKEN_OFF = "broken off"  # a worker ended while it ran
+    FAILED = "failed"  # permanently: raised an exception, or was rejected, revoked or expired
+    QUEUED = "queued"  # its message is waiting in a queue
+    TAKEN = "taken"  # unacknowledged: the broker redelivers it if the worker dies
+    RUNNING = "running"  # a live process holds it
+    HANDED_OVER = "handed over"  # its message left the queue, but no worker recorded receiving it
+    DROPPED = "dropped"  # a worker received it and died before starting it
+    BROKEN_OFF = "broken off"  # a worker died while running it
     IGNORED = "ignored"  # it raised Ignore: Celery stores no result and publishes no successor
     UNSENT = "unsent"  # its message, its retry or its replacement was never published
 
@@ -46,19 +46,19 @@ class Stage(Enum):
 
 @dataclass(slots=True)
 class Task:
-    """What is known of an id: how often each event was seen, and what the last ones said."""
+    """The journal events of one task id: counts by kind, and details from the latest events."""
 
     name: str = ""
     queue: str = ""
     request: str = ""
     parent: str = ""
     root: str = ""
-    process: str = ""  # who had it last, `HOST/PID.BORN-NAMESPACE-TOKEN`
-    at: int = 0  # the last event, microseconds since the epoch by the clock of
-    host: str = ""  # the host that told of it
-    why: str = ""  # it failed
-    ended: int = 0  # when its first run ended well, likewise
-    expires: float = 0.0  # seconds since the epoch after which nobody wants it; 0: it has no limit
+    process: str = ""  # last process to handle it, `HOST/PID.BORN-NAMESPACE-TOKEN`
+    at: int = 0  # time of the last event, in epoch microseconds on the clock of `host`
+    host: str = ""  # host that recorded the last event
+    why: str = ""  # failure reason
+    ended: int = 0  # when its first run returned, in epoch microseconds
+    expires: float = 0.0  # expiry time in epoch seconds; 0: never
     published: int = 0
     received: int = 0
     started: int = 0
@@ -77,16 +77,16 @@ class Task:
     first: int = 0  # the earliest event, in microseconds
     receiver: str = ""  # the worker's main process
     runners: tuple[str, ...] = ()  # processes with a run that has no end yet
-    is_open: bool = False  # the last event of a worker is no end
+    is_open: bool = False  # the last worker event is `received` or `started`
     successors: tuple[Successor, ...] = ()
     has_canvas: bool = False  # its journal records successors; older ones do not
     was_redelivered: bool = False  # by the broker's own flag
     is_broadcast: bool = False  # every worker runs it
     is_shared: bool = False  # its lines name different requests
-    is_mixed: bool = False  # or different tasks or parents, as those of several messages may
+    is_mixed: bool = False  # its lines name different tasks or parents, as several messages may
 
     def note(self, event: Event, host: str, process: str) -> None:
-        """Take in one event that a process of a host tells. Raises ValueError for one that is malformed."""
+        """Record one event from a process on a host. Raises ValueError if the event is malformed."""
         kind, time = event.kind, int(event.time)
         if kind not in _KINDS:
             raise ValueError(kind[:100])
@@ -98,11 +98,11 @@ class Task:
             if (successor := Successor.parse(event.detail)) not in self.successors:
                 self.successors += (successor,)
             return
-        if (event.request, event.parent, event.name) != (self.request, self.parent, self.name):  # most say the same
+        if (event.request, event.parent, event.name) != (self.request, self.parent, self.name):  # usually unchanged
             self.is_mixed |= bool(self.name and event.name != self.name)
             self.is_mixed |= bool(self.parent and event.parent not in ("", self.parent))
             self.is_shared |= bool(self.request and event.request and event.request != self.request)
-            self.name = self.name or intern(event.name)  # one that replaces it under its id has another
+            self.name = self.name or intern(event.name)  # a replacement reuses the id under another name
             self.request = intern(event.request) or self.request
             self.parent = (intern(event.parent) if event.parent != event.task else "") or self.parent
             self.root = intern(event.root) or self.root
@@ -120,15 +120,15 @@ class Task:
         self.at, self.host = time, host
 
     def _is_resent(self, event: Event, process: str) -> bool:
-        """Return whether a publication is by a run of this very id.
+        """Return whether a publication was made by a run of this same id.
 
-        An older journal says so only of a replacement. There, the first publication is never one: in a thread pool
-        its line may follow the start of the run.
+        Older journals record that only for replacements. In those, the first publication never counts, because in a
+        thread pool its line may follow the start of the run.
         """
         return event.parent == event.task or (not self.has_canvas and self.published > 0 and process in self.runners)
 
     def _note_worker(self, counter: str, detail: str, process: str) -> None:
-        """Follow the runs of this id."""
+        """Track which processes received and are running this id."""
         self.process, self.is_open = process, counter in ("received", "started")
         if counter == "received":
             self.queue, self.receiver = self.queue or intern(detail), process  # a worker knows the routing key only
@@ -142,28 +142,28 @@ class Task:
             if process in self.runners:
                 place = self.runners.index(process)
                 self.runners = self.runners[:place] + self.runners[place + 1 :]
-            # Past a hard time limit, how its process ended is told as well: the first failure is the reason.
+            # A hard time limit also reports the death of the process, so keep the first failure as the reason.
             if detail and counter in ("failed", "rejected", "revoked", "retried") and not self.failed:
                 self.why = detail
 
     @property
     def failures(self) -> int:
-        """The lines that report a failure: at least one for each run or message that failed."""
+        """The number of failure events: at least one per failed run or message."""
         return self.failed + self.rejected + self.revoked
 
     @property
     def continued(self) -> int:
-        """The runs that asked for another message with this id: retries and replacements."""
+        """The number of runs that requested another message with this id: retries and replacements."""
         return max(self.resent, self.retried + self.replaced, self.attempts.bit_count() - 1)
 
     @property
     def publications(self) -> int:
-        """The independent messages with this id, each of which needs an end of its own."""
+        """The number of independent messages with this id. Each needs its own final event."""
         return max(1, (self.received if self.is_broadcast else self.published) - self.continued)
 
     @property
     def repeated(self) -> bool:
-        """Whether it ran again although no run had asked for that."""
+        """Whether it ran again without a retry, replacement or requeue."""
         return self.started > 1 + self.continued + self.requeued and not self.is_broadcast
 
     @property
@@ -174,17 +174,17 @@ class Task:
 
     @property
     def is_unseen(self) -> bool:
-        """Whether no journal has a worker's event of it."""
+        """Whether no journal has a worker event for it."""
         return not self.process
 
 
 def settle(
     task_id: str, task: Task, held: Mapping[str, Stage], went_on: Container[str], lives: Callable[[Task], bool]
 ) -> Stage:
-    """Tell how far a task came.
+    """Return the stage of a task.
 
-    `held`: what the broker has, by id. `went_on`: the tasks whose successors prove that they returned. `lives`: whether
-    the process that had it last is still there.
+    `held` maps the ids in the broker to their stages. `went_on` contains the tasks whose successors prove that they
+    returned. `lives` returns whether a task's last process is still alive.
     """
     returned = task.finished + task.ignored
     failures = task.failures
@@ -201,7 +201,7 @@ def settle(
 
 
 def _without_end(task: Task, lives: Callable[[Task], bool], *, went: bool) -> Stage:
-    """Return the stage of a task with a message that has no end and that the broker does not have."""
+    """Return the stage of a task with a message that has no final event and is not in the broker."""
     comes_again = task.retried + task.requeued
     ended = task.continued + task.requeued + task.finished + task.ignored + task.failures
     if task.started > ended or task.received > task.started + task.revoked:  # a process had it

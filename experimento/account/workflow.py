@@ -1,4 +1,4 @@
-"""The canvas of a request (pure): which successors were published, and what they prove about the tasks before them."""
+"""Follow Celery canvases: find the published successors, and infer from them which tasks returned."""
 
 import re
 from collections import defaultdict
@@ -11,7 +11,7 @@ _UUID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 
 
 class Workflow:
-    """The links between all tasks."""
+    """An index of the parent and successor links between tasks."""
 
     def __init__(self, tasks: Mapping[str, Task]) -> None:
         self._tasks = tasks
@@ -37,9 +37,12 @@ class Workflow:
         return [successor for successor in self._tasks[task_id].successors if not self._is_sent(task_id, successor)]
 
     def returned(self) -> set[str]:
-        """Return the tasks that provably returned, whatever their own lines say: Celery published their successors."""
+        """Return the tasks that must have returned because Celery published their successors."""
         return {
-            task_id for task_id, task in self._tasks.items() if task.runners or task.replaced if self._went(task_id)
+            task_id
+            for task_id, task in self._tasks.items()
+            if task.runners or task.replaced
+            if self._has_returned(task_id)
         }
 
     def has_children(self, task_id: str) -> bool:
@@ -47,7 +50,7 @@ class Workflow:
         return task_id in self._children
 
     def follows_a_repeat(self, task_id: str) -> bool:
-        """Return whether a task before this one was interrupted and run again: it may have sent half a canvas."""
+        """Return whether an ancestor was interrupted and run again, so that it may have sent a partial canvas."""
         passed = {task_id}
         while (task_id := self._tasks[task_id].parent) in self._tasks and task_id not in passed:
             if self._tasks[task_id].started > self._tasks[task_id].finished and self._tasks[task_id].repeated:
@@ -56,28 +59,28 @@ class Workflow:
         return False
 
     def has_namesake(self, task_id: str, siblings: list[str]) -> bool:
-        """Return whether its publisher did publish another task of its name, which may be a second try."""
+        """Return whether the task's publisher sent another task of the same name, possibly a second attempt."""
         task = self._tasks[task_id]
         others = (self._tasks[other] for other in siblings if other != task_id)
         return any(other.published and (other.name, other.parent) == (task.name, task.parent) for other in others)
 
     def may_lack_its_end(self, request: str, task_ids: list[str]) -> bool:
-        """Return whether a request in a journal without successors seems to lack the task that it is named after."""
+        """Return whether a request lacks the task that it is named after, in a journal that records no successors."""
         if request in self._tasks or not self._is_named_by_celery or not _UUID.fullmatch(request):
             return False
         return not any(self._tasks[task_id].has_canvas for task_id in task_ids)
 
-    def _went(self, task_id: str) -> bool:
+    def _has_returned(self, task_id: str) -> bool:
         task = self._tasks[task_id]
-        if task.replaced:  # by a canvas that ends in a group, none of whose tasks takes over the id
+        if task.replaced:  # no task reuses the id if the replacement ends in a group
             waits = task.resent or task.started > task.replaced or self._is_awaited(task_id)
             return task.has_canvas and self.has_children(task_id) and not waits
-        if not task.has_canvas:  # an older journal does not tell a successor from a task published in mid-run
+        if not task.has_canvas:  # older journals cannot distinguish a successor from a task published mid-run
             return self.has_children(task_id)
         return bool(task.successors) and not self.unsent(task_id)
 
     def _is_awaited(self, task_id: str) -> bool:
-        """Return whether a task of its replacement has to publish its id again."""
+        """Return whether a task in the replacement canvas is expected to publish this id again."""
         pending, passed = list(self._children.get(task_id, ())), {task_id}
         while pending:
             if (descendant := pending.pop()) not in passed:
@@ -114,5 +117,5 @@ class Workflow:
 
 
 def is_poller(task: Task) -> bool:
-    """Return whether a task only polls a chord's header: it does so for ever if a member is lost."""
+    """Return whether a task only polls a chord's header. It polls forever if a member is lost."""
     return task.name == CHORD_UNLOCK

@@ -35,33 +35,35 @@ def read_history(folders: Iterable[Path], changed: set[Aspect]) -> tuple[list[Ru
     stderr with the reason. No stretches are returned if fewer than SHORTEST runs remain. Raises UnreadableRun.
     """
     read = [(folder.name, _read(folder)) for folder in folders]
-    if useless := [name for name, each in read if each is None]:
+    if useless := [name for name, entry in read if entry is None]:
         warning = _(
             "Fuera de la comparación: {names}. Nadie preguntó, no se dejó entrar a nadie o la carga se abandonó.",
             names=", ".join(useless),
         )
         click.echo(clean(warning, _LONGEST), err=True)
-    if doubtful := [name for name, each in read if each and each.has_unknowns]:
+    if doubtful := [name for name, entry in read if entry and entry.has_unknowns]:
         warning = _(
             "Fuera de la comparación: {names}. De algunas peticiones no se sabe cómo o cuándo terminaron.",
             names=", ".join(doubtful),
         )
         click.echo(clean(warning, _LONGEST), err=True)
-    entries = sorted((each for _name, each in read if each and not each.has_unknowns), key=lambda each: each.started)
+    entries = sorted(
+        (entry for _name, entry in read if entry and not entry.has_unknowns), key=lambda entry: entry.started
+    )
     kept, left_out = [], dict[Aspect, list[str]]()
-    for each in entries:
-        differing = comparability.differences([entries[-1].run, each.run]).keys() - changed
+    for entry in entries:
+        differing = comparability.differences([entries[-1].run, entry.run]).keys() - changed
         if differing:
-            left_out.setdefault(min(differing, key=list(Aspect).index), []).append(each.run.name)
+            left_out.setdefault(min(differing, key=list(Aspect).index), []).append(entry.run.name)
         else:
-            kept.append(each)
+            kept.append(entry)
     for aspect, names in left_out.items():
         warning = _(
             "Fuera de la comparación: {names}. {why} que la última.", names=", ".join(names), why=aspect.differs
         )
         click.echo(clean(warning, _LONGEST), err=True)
-    runs = [each.run for each in kept]
-    return runs, stretches(in_common([each.figures for each in kept])) if len(kept) >= SHORTEST else []
+    runs = [entry.run for entry in kept]
+    return runs, stretches(in_common([entry.figures for entry in kept])) if len(kept) >= SHORTEST else []
 
 
 def _read(folder: Path) -> _HistoryEntry | None:

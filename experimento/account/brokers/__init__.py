@@ -1,1 +1,1 @@
-"""Access to another application's broker."""
+"""Read-only access to the Redis or RabbitMQ broker of the application under test."""

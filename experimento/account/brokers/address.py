@@ -23,7 +23,7 @@ _TLS_FILES = ("ca_certs", "certfile", "keyfile")  # Redis spells them with the p
 _ALIASES = {"unix": "redis+socket", "socket": "redis+socket", "librabbitmq": "pyamqp"}
 _KOMBU_QUERY = ("virtual_host", "userid", "password", "login_method", "credential_provider")
 _REDIS_PY_QUERY = {"username": "userid", "db": "virtual_host"}  # redis-py's name → kombu's
-# Tuning of the application's own client.
+# Options that only tune the application's own client.
 _IGNORED_QUERY = {*URL_QUERY_ARGUMENT_PARSERS, "heartbeat", "connect_timeout", "decode_responses", "encoding"}
 _DEFAULT_MASTER = "mymaster"
 
@@ -45,7 +45,7 @@ class BrokerAddress:
         return self.url.lower().startswith(RABBITMQ)
 
     def within(self, folder: Path) -> "BrokerAddress":
-        """Return the address with the certificate paths of `tls` counted from a folder."""
+        """Return the address with the certificate paths in `tls` resolved relative to `folder`."""
         if isinstance(self.tls, bool):
             return self
         paths = {name: value for name, value in self.tls.items() if name.removeprefix("ssl_") in _TLS_FILES}
@@ -72,7 +72,7 @@ class BrokerAddress:
             ) from None
 
     def _translated(self, urls: list[str], timeout: float) -> Connection:
-        """Sort the query of an address into what kombu parses itself, transport options and TLS settings."""
+        """Build a connection, splitting the URL query into kombu parameters, transport options and TLS settings."""
         options = dict(self.options)
         tls = dict(self.tls) if isinstance(self.tls, Mapping) else {}
         cleaned = []
@@ -85,7 +85,7 @@ class BrokerAddress:
             for name, value in parse_qsl(query):
                 if name.startswith("ssl_"):
                     tls[name] = value
-                elif name in ("sentinel_username", "sentinel_password"):  # the suite's own spelling
+                elif name in ("sentinel_username", "sentinel_password"):  # the suite's own syntax
                     options["sentinel_kwargs"] = {name.partition("_")[2]: value, **options.get("sentinel_kwargs", {})}
                 elif name in _KOMBU_QUERY or (self.is_redis and name in _REDIS_PY_QUERY):
                     kept[_REDIS_PY_QUERY.get(name, name)] = value
@@ -108,7 +108,7 @@ class BrokerAddress:
         return self._connection(cleaned, options, dict(self._tls(tls)) or self.tls is True, timeout)
 
     def _tls(self, settings: Mapping[str, Any]) -> Iterator[tuple[str, Any]]:
-        """Yield TLS settings as the transport spells them; files and addresses hold text where Python has constants."""
+        """Yield TLS settings under the transport's names, converting text values to Python constants."""
         for name, given in settings.items():
             bare, value = name.removeprefix("ssl_"), given
             if bare == "cert_reqs" and isinstance(given, str):
@@ -134,12 +134,12 @@ def with_prefix(options: Mapping[str, Any], prefix: str) -> dict[str, Any]:
 
 
 def _one_per_host(url: str) -> list[str]:
-    """Expand the suite's own spelling, `sentinel://one,two/0`, into kombu's."""
+    """Expand the suite's `sentinel://one,two/0` syntax into one URL per host, as kombu expects."""
     match = re.fullmatch(r"(sentinel://(?:[^/?#]*@)?)([^/?#]*)(.*)", url)
     return [f"{match[1]}{host}{match[3]}" for host in match[2].split(",")] if match else [url]
 
 
 def _option(name: str, text: str) -> Any:
-    """Read a transport option of a query: names and prefixes are text, the others JSON."""
+    """Parse a transport option from a URL query: names and prefixes as text, everything else as JSON."""
     is_text = name in ("primary", "sep", "queue_order_strategy") or name.endswith(("_name", "_key", "keyprefix"))
     return text if is_text else json.loads(text)

@@ -1,4 +1,4 @@
-"""Find where Celery applications live in a Redis server, by the `_kombu.binding.*` sets that kombu leaves there."""
+"""Locate Celery applications in a Redis server by kombu's `_kombu.binding.*` sets."""
 
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator
@@ -21,14 +21,14 @@ class Bindings:
 
     queues: set[str] = field(default_factory=set)
     routing_keys: set[str] = field(default_factory=set)
-    separators: set[str] = field(default_factory=set)  # between a queue's name and a priority, too
+    separators: set[str] = field(default_factory=set)  # also used between a queue name and its priority
 
     def has(self, queue: str) -> bool:
-        """Tell whether a queue is declared; a worker's journal knows it by its routing key only."""
+        """Return whether a queue is declared, by name or by routing key. Worker journals record only the key."""
         return queue in self.queues or queue in self.routing_keys
 
     def add(self, member: str, queues: Collection[str], separators: Iterable[str]) -> None:
-        """Take in one binding: routing key, pattern and queue, joined by the application's separator."""
+        """Add one binding: routing key, pattern and queue, joined by the application's separator."""
         for separator in (*separators, *_guessed_separators(member, queues)):
             named = next((queue for queue in queues if member.endswith(separator + queue)), None)
             if member.count(separator) == 2 or (named and member.count(separator) > 2):
@@ -39,18 +39,18 @@ class Bindings:
 
 
 def by_prefix(client: Any, queues: Collection[str], prefix: str, separator: str) -> dict[str, Bindings]:
-    """Return the bindings of one database by key prefix. A user without SCAN sees those of `queues` under `prefix`."""
+    """Return a database's bindings by key prefix. Without SCAN permission, only those of `queues` under `prefix`."""
     keys = {f"{prefix}{MARK}{queue}" for queue in (*queues, "celery")}
     with suppress(redis.ResponseError):
         keys.update(map(text, client.scan_iter(match=f"*{MARK}*", count=_SCAN_STEP)))
-    found: dict[str, Bindings] = defaultdict(Bindings)
+    declared: dict[str, Bindings] = defaultdict(Bindings)
     for key in sorted(keys):
         own_prefix, _mark, exchange = key.partition(MARK)
         if not exchange.endswith(_NO_TASKS):
-            with suppress(redis.ResponseError):  # another user's key, or no set
+            with suppress(redis.ResponseError):  # another user's key, or not a set
                 for member in client.smembers(key):
-                    found[own_prefix].add(text(member), queues, (separator, *SEPARATORS))
-    return dict(found)
+                    declared[own_prefix].add(text(member), queues, (separator, *SEPARATORS))
+    return dict(declared)
 
 
 def other_databases(client: Any) -> Iterator[tuple[int, Any]]:
@@ -68,12 +68,12 @@ def other_databases(client: Any) -> Iterator[tuple[int, Any]]:
 
 
 def text(raw: bytes) -> str:
-    """Decode a reply, whatever its bytes."""
+    """Decode a reply, escaping invalid bytes."""
     return raw.decode(errors="backslashreplace")
 
 
 def _guessed_separators(member: str, queues: Collection[str]) -> Iterator[str]:
-    """Yield what may stand before a known queue: twice the same text without a pattern, else what follows its `$`."""
+    """Yield candidate separators before a known queue name: doubled text (empty pattern), or the text after `$`."""
     for queue in queues:
         if member.endswith(queue):
             head = member.removesuffix(queue)

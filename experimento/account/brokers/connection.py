@@ -25,7 +25,7 @@ CLIENT_ERRORS = (redis.RedisError, AMQPError, KombuError, OSError)
 
 @contextmanager
 def translated() -> Iterator[None]:
-    """Turn the clients' errors into StoreUnavailable or ConfigurationError. Their own texts may quote the address."""
+    """Translate client errors, whose messages may contain the URL, to StoreUnavailable or ConfigurationError."""
     try:
         with store.translated():
             try:

@@ -1,4 +1,4 @@
-"""What a broker still has of an application's messages: nothing is taken, moved or counted as delivered."""
+"""Take a read-only snapshot of an application's broker. No message is consumed, moved or marked as delivered."""
 
 import json
 import time
@@ -23,10 +23,10 @@ from experimento.account.evidence import Doubt, Source
 from experimento.account.tasks import Stage
 
 _PRIORITIES = range(1, 10)  # kombu keeps a list for each priority step but 0
-_SLICE = 20_000  # messages of a queue read at once: more would keep the application waiting for a tenth of a second
+_SLICE = 20_000  # messages per read: more would block the application for a tenth of a second
 
 
-class _Place(NamedTuple):
+class _Location(NamedTuple):
     """One key prefix in one database of a Redis server."""
 
     client: Any
@@ -43,17 +43,17 @@ class _Queue(NamedTuple):
 
 
 def read(url: str | BrokerAddress, queues: Collection[str], prefix: str = "") -> Held:
-    """Return the messages in these queues and, on Redis, the unacknowledged ones and those of other declared queues.
+    """Return the messages in these queues. On Redis, include unacknowledged messages and other declared queues.
 
-    `prefix` is the `global_keyprefix`. The result has a doubt if the application has not declared a queue there.
-    Raises StoreUnavailable, and ConfigurationError for a bad address or another kind of broker.
+    `prefix` is the `global_keyprefix`. The result includes a doubt if one of the queues is not declared there. Raises
+    StoreUnavailable, or ConfigurationError for an invalid address or an unsupported broker.
     """
     address = _address(url, prefix)
     if address.is_redis:
         return _read_redis(address, queues)
     if address.is_rabbitmq:
         return _read_rabbitmq(address, queues)
-    kinds = ", ".join(f"{each}…" for each in REDIS + RABBITMQ)
+    kinds = ", ".join(f"{scheme}…" for scheme in REDIS + RABBITMQ)
     raise ConfigurationError(_("de este broker no se sabe leer; se conocen {kinds}", kinds=kinds))
 
 
@@ -69,12 +69,12 @@ def misplaced(address: BrokerAddress, queues: Collection[str], ids: Collection[s
             for place in _neighbours(connection, queues):
                 with suppress(redis.ResponseError):  # keys of another user
                     if not _messages(connection, place, queues).keys().isdisjoint(ids):
-                        return Doubt(Source.BROKER, _elsewhere(_own_place(connection, queues), place))
+                        return Doubt(Source.BROKER, _elsewhere(_own_location(connection, queues), place))
     return None
 
 
 def unconsumed(address: BrokerAddress, queues: Collection[str]) -> Doubt | None:
-    """Doubt a RabbitMQ on which these queues have no consumer, although a live worker has received from them."""
+    """Return a doubt if RabbitMQ shows no consumer on queues from which a live worker has received."""
     idle = set(queues)
     for connection in _servers(address) if idle else ():
         vhost = connection.virtual_host
@@ -89,7 +89,7 @@ def _address(url: str | BrokerAddress, prefix: str) -> BrokerAddress:
 
 
 def _servers(address: BrokerAddress) -> Iterator[Connection]:
-    """Yield every server that answers: after a failover, messages wait on another one than the first."""
+    """Yield every server that answers: after a failover, messages may wait on any of them."""
     for connection in opened(address):
         try:
             yield connection
@@ -102,7 +102,7 @@ def _read_redis(address: BrokerAddress, queues: Collection[str]) -> Held:
     undeclared, is_used, hint = set(queues), False, ""
     for connection in _servers(address):
         with translated():
-            place = _own_place(connection, queues)
+            place = _own_location(connection, queues)
             ids |= _messages(connection, place, queues)
             undeclared = {queue for queue in undeclared if not place.bound.has(queue)}
             is_used |= any(map(place.bound.has, queues or place.bound.queues))
@@ -119,31 +119,31 @@ def _read_redis(address: BrokerAddress, queues: Collection[str]) -> Held:
     return Held(ids=ids, doubts=(doubt,))
 
 
-def _own_place(connection: Connection, queues: Collection[str]) -> _Place:
+def _own_location(connection: Connection, queues: Collection[str]) -> _Location:
     channel, client = redis_channel(connection), redis_client(connection)
     prefix = channel.global_keyprefix
     bound = bindings.by_prefix(client, queues, prefix, channel.sep).get(prefix, Bindings())
-    return _Place(client, int(channel.pool.connection_kwargs.get("db", 0)), prefix, bound)
+    return _Location(client, int(channel.pool.connection_kwargs.get("db", 0)), prefix, bound)
 
 
-def _neighbours(connection: Connection, queues: Collection[str]) -> Iterator[_Place]:
-    """Yield the other places of the server in which one of these queues is declared."""
+def _neighbours(connection: Connection, queues: Collection[str]) -> Iterator[_Location]:
+    """Yield the server's other databases and prefixes in which one of these queues is declared."""
     channel, client = redis_channel(connection), redis_client(connection)
     own = int(channel.pool.connection_kwargs.get("db", 0)), channel.global_keyprefix
     for databases in ([(own[0], client)], bindings.other_databases(client)):
         for number, reader in databases:
             for prefix, bound in bindings.by_prefix(reader, queues, own[1], channel.sep).items():
                 if (number, prefix) != own and any(map(bound.has, queues or bound.queues)):
-                    yield _Place(reader, number, prefix, bound)
+                    yield _Location(reader, number, prefix, bound)
 
 
-def _likeliest(own: _Place, others: Iterator[_Place]) -> str:
-    """Name the place that differs in the fewest settings, on a server that several applications may share."""
+def _likeliest(own: _Location, others: Iterator[_Location]) -> str:
+    """Return a hint naming the location that differs from the configured one in the fewest settings."""
     other = min(others, key=lambda place: (place.database != own.database) + (place.prefix != own.prefix), default=None)
     return _elsewhere(own, other) if other else ""
 
 
-def _elsewhere(own: _Place, other: _Place) -> str:
+def _elsewhere(own: _Location, other: _Location) -> str:
     """Name the setting that is probably wrong."""
     differences = []
     if other.database != own.database:
@@ -157,14 +157,17 @@ def _elsewhere(own: _Place, other: _Place) -> str:
     return _("las colas de la aplicación parecen estar {where}", where=", ".join(differences))
 
 
-def _messages(connection: Connection, place: _Place, queues: Collection[str]) -> dict[str, Stage]:
-    """Read by id: the older part of all queues and the unacknowledged messages at one moment, then the rest."""
+def _messages(connection: Connection, place: _Location, queues: Collection[str]) -> dict[str, Stage]:
+    """Return the stage of each task id in the broker.
+
+    Queues are read in slices, each in one transaction with the unacknowledged messages.
+    """
     channel = redis_channel(connection)
     separators = {channel.sep, *bindings.SEPARATORS, *place.bound.separators}
     steps = {*_PRIORITIES, *channel.priority_steps}
     levels = ("", *(f"{separator}{step}" for separator in separators for step in steps))
     lists = [f"{place.prefix}{queue}{level}" for queue in {*queues, *place.bound.queues} for level in levels]
-    found: dict[str, Stage] = {}
+    stages: dict[str, Stage] = {}
     start = 0
     while lists or not start:
         pipe = place.client.pipeline()
@@ -172,11 +175,11 @@ def _messages(connection: Connection, place: _Place, queues: Collection[str]) ->
             pipe.lrange(name, start, start + _SLICE - 1)
         pipe.hvals(f"{place.prefix}{channel.unacked_key}")
         *waiting, taken = map(_entries, pipe.execute(raise_on_error=False))
-        found |= dict.fromkeys(_tasks(taken), Stage.TAKEN)
-        found |= {task: Stage.QUEUED for messages in waiting for task in _tasks(messages)}
+        stages |= dict.fromkeys(_tasks(taken), Stage.TAKEN)
+        stages |= {task: Stage.QUEUED for messages in waiting for task in _tasks(messages)}
         lists = [name for name, messages in zip(lists, waiting, strict=True) if len(messages) == _SLICE]
         start += _SLICE
-    return found
+    return stages
 
 
 def _entries(reply: list[bytes] | Exception) -> list[bytes]:
@@ -189,11 +192,11 @@ def _entries(reply: list[bytes] | Exception) -> list[bytes]:
 
 
 def _tasks(messages: Iterable[str | bytes]) -> Iterable[str]:
-    """Yield the ids of the tasks that messages ask for; what is none of Celery's belongs to nobody here."""
+    """Yield the task id of each message, skipping messages that are not Celery tasks."""
     for text in messages:
         try:
             message: Any = json.loads(text)
-            message = message[0] if isinstance(message, list) else message  # with its exchange and key
+            message = message[0] if isinstance(message, list) else message  # unacknowledged: [message, exchange, key]
             headers = message["headers"]
             yield headers["id"] if "id" in headers else message["properties"]["correlation_id"]  # Celery's protocol 1
         except (ValueError, LookupError, TypeError):
@@ -201,17 +204,18 @@ def _tasks(messages: Iterable[str | bytes]) -> Iterable[str]:
 
 
 def _read_rabbitmq(address: BrokerAddress, queues: Collection[str]) -> Held:
-    """Count what waits. A message that was looked at would count as delivered, and may be dropped for that.
+    """Count the waiting messages. Reading one would count as a delivery, which could get it dropped.
 
-    What is for a quorum queue after a countdown waits in queues of Celery's own until then: it may be for any of these.
+    Countdown messages for quorum queues wait in Celery's delay queues. Their destination is unknown, so they are added
+    to the count of every queue.
     """
     counts, undeclared, idle = dict.fromkeys(queues, 0), set(queues), set[str]()
     for connection in _servers(address):
         delayed, vhost = 0, connection.virtual_host
         with translated():
-            for level in range(MAX_LEVEL, -1, -1):  # the way that a message takes, so that none is missed
+            for level in range(MAX_LEVEL, -1, -1):  # in the order that messages move, so none is missed
                 if (waiting := count(connection, level_name(level))) is None:
-                    break  # there is none of them
+                    break  # no delay queues exist
                 delayed += waiting
             for queue in queues:
                 waiting, consumers = _state(connection, queue)
@@ -219,7 +223,7 @@ def _read_rabbitmq(address: BrokerAddress, queues: Collection[str]) -> Held:
                     undeclared.discard(queue)
                 if waiting and not consumers:
                     idle.add(queue)
-                counts[queue] = max(counts[queue], delayed + (waiting or 0))  # nodes of a cluster count alike
+                counts[queue] = max(counts[queue], delayed + (waiting or 0))  # cluster nodes report the same count
     doubts = [Doubt(Source.BROKER, _no_consumer(vhost, idle), only=())] if idle else []  # it only explains the wait
     if undeclared:
         reason = _(

@@ -1,6 +1,7 @@
-"""Witnesses: who knows which requests had their effect. Each is asked for some ids, and returns how often it has each.
+"""SQL and Redis witnesses.
 
-A witness may name a request by the id of any of its tasks.
+A witness takes request ids and returns the number of effects for each. It may identify a request by the id of any of
+its tasks.
 """
 
 import time
@@ -24,8 +25,8 @@ from experimento.account.brokers.address import BrokerAddress
 from experimento.account.brokers.connection import connected, redis_client, translated
 from experimento.account.effects import Ask, Effects
 
-_PATIENCE = 60.0  # seconds for all that a witness has to say
-_SLICE = 500  # ids in one query: SQLite takes 999 parameters in its oldest builds
+_TIMEOUT = 60.0  # timeout in seconds
+_SLICE = 500  # ids per query: older SQLite builds allow 999 parameters
 _BARE_UUID = (32, 36)  # characters, without and with hyphens
 _NO_KEY, _NO_EXPIRY = -2, -1  # replies of PTTL
 _DRIVERS = {  # module → package, where they differ
@@ -37,7 +38,7 @@ _DRIVERS = {  # module → package, where they differ
 
 
 def by_sql(database: str, query: str) -> Ask:
-    """Ask a database for a column of ids, of those that are asked for where the query says `:ids`."""
+    """Return a witness that counts the ids in a query's first column. `:ids` expands to the requested ids."""
 
     def ask(ids: Collection[str]) -> Mapping[str, int]:
         return Counter(id_text(row[0]) for row in rows(database, query, ids) if row[0] is not None)
@@ -71,7 +72,7 @@ def sql_connection(database: str) -> Iterator[Any]:
 
 
 def rows(database: str, query: str, ids: Collection[str]) -> list[Sequence[Any]]:
-    """Return what a query finds, asking for some ids at a time. Raises ConfigurationError, without the address."""
+    """Return a query's rows, binding `:ids` in batches. Raises ConfigurationError, which omits the address."""
     import sqlalchemy  # noqa: PLC0415 a tenth of a second
 
     statement = sqlalchemy.text(query)
@@ -94,13 +95,13 @@ def rows(database: str, query: str, ids: Collection[str]) -> list[Sequence[Any]]
                 connection.rollback()
                 return []
 
-        # A typed column takes 32 or 36 characters, but not every decoration around them.
+        # A UUID column accepts the 32- and 36-character forms, but not every prefix or bracket.
         asked = {name if len(name) in _BARE_UUID else canonical(name) for name in ids}
-        found = select(asked)
+        matches = select(asked)
         uuids = {plain for name in ids if (plain := as_uuid(name))}
-        if uuids and not any(isinstance(row[0], uuid.UUID) and str(row[0]) in uuids for row in found):
-            _add_other_spellings(found, lambda values: attempt(rest) if (rest := set(values) - asked) else [], uuids)
-        return found
+        if uuids and not any(isinstance(row[0], uuid.UUID) and str(row[0]) in uuids for row in matches):
+            _add_other_spellings(matches, lambda values: attempt(rest) if (rest := set(values) - asked) else [], uuids)
+        return matches
 
 
 def _add_other_spellings(
@@ -118,7 +119,7 @@ def _add_other_spellings(
         return bool(new)
 
     for form in (*TEXT_FORMS, uuid_bytes):
-        # A form is tried on the ids without a row and on one query's worth of the others; if it is in use, on all.
+        # Try each form on the ids without a row and on one batch of the others. If it matches, try it on the rest.
         others = sorted(uuids - missing)
         if add([form(name) for name in (*missing, *others[:_SLICE])]):
             add([form(name) for name in others[_SLICE:]])
@@ -136,14 +137,14 @@ def slices(ids: Collection[Any]) -> list[list[Any]]:
 
 @contextmanager
 def redis_at(url: str | BrokerAddress) -> Iterator[Any]:
-    """Connect to a witness's Redis: as redis-py does if it takes the address, else as kombu does."""
+    """Connect to a witness's Redis with redis-py if it accepts the address, otherwise with kombu."""
     address = BrokerAddress(url) if isinstance(url, str) else url
     try:
         if address.options or address.tls or not _is_store(address.url):
-            with connected(address, _PATIENCE) as connection:
+            with connected(address, _TIMEOUT) as connection:
                 yield redis_client(connection)
         else:
-            with translated(), store.connect(address.url, timeout=_PATIENCE) as client:
+            with translated(), store.connect(address.url, timeout=_TIMEOUT) as client:
                 client.connection_pool.connection_kwargs["decode_responses"] = False  # an id may be 16 raw bytes
                 yield client
     except StoreUnavailable as exc:
@@ -158,7 +159,7 @@ def _is_store(url: str) -> bool:
 
 
 def by_redis(url: str | BrokerAddress, key: str) -> Ask:
-    """Ask a Redis: for a key of each request if `{id}` is in its name, else for all ids in a list, set or stream."""
+    """Return a Redis witness: one key per request if `key` contains `{id}`, else a list, set or stream of ids."""
 
     def ask(ids: Collection[str]) -> Mapping[str, int]:
         with redis_at(url) as client:
@@ -184,7 +185,7 @@ def _keys(client: Any, key: str, ids: Sequence[str]) -> Effects:
 
 
 def _lifetimes(client: Any, key: str, requests: Sequence[Sequence[bytes]]) -> list[int]:
-    """Return for each request the PTTL of its key, in whichever of its spellings that exists."""
+    """Return the PTTL of each request's key, under whichever spelling exists."""
     lifetimes = []
     for start in range(0, len(requests), _SLICE):
         part, pipe = requests[start : start + _SLICE], client.pipeline(transaction=False)

@@ -26,7 +26,7 @@ class Result(NamedTuple):
     """A stored result."""
 
     state: State | None  # None: it is not JSON
-    children: tuple[str, ...] = ()  # the tasks that it sent
+    children: tuple[str, ...] = ()  # ids of the tasks that it published
 
 
 Backend = Callable[[Collection[str]], Mapping[str, Result]]
@@ -34,13 +34,13 @@ Backend = Callable[[Collection[str]], Mapping[str, Result]]
 
 @dataclass(slots=True)
 class Results:
-    """The result backends of an application. A missing result proves nothing: it may have expired, or be ignored."""
+    """An application's result backends. A missing result proves nothing: it may have expired or never been stored."""
 
     backends: list[tuple[str, Backend]]  # with their names
-    doubts: list[str] = field(default_factory=list)  # of the last answer
+    doubts: list[str] = field(default_factory=list)  # from the latest call
 
     def __call__(self, ids: Collection[str], *, with_children: bool = False) -> dict[str, State]:
-        """Return the states that are stored; `with_children`: the worst one of each task and its descendants."""
+        """Return the stored states. With `with_children`, return the worst state of each task and its descendants."""
         states: dict[str, State] = {}
         self.doubts = []
         for name, backend in self.backends:
@@ -84,7 +84,7 @@ def _of_family(task_id: str, results: Mapping[str, Result]) -> State:
 
 
 def in_redis(address: BrokerAddress, key: str = "") -> Backend:
-    """Read a Redis backend; `key` has `{id}` in it, and by default is Celery's under the `global_keyprefix`."""
+    """Read a Redis backend. `key` contains `{id}`, and defaults to Celery's key under the `global_keyprefix`."""
 
     def read(ids: Collection[str]) -> Mapping[str, Result]:
         template = key or _prefix(address) + KEY
@@ -119,7 +119,7 @@ def in_folder(folder: Path) -> Backend:
 
 
 def in_database(database: str, table: str = "") -> Backend:
-    """Read a database backend: `table`, or else that of Celery or of django-celery-results."""
+    """Read a database backend from `table`, by default from the Celery or django-celery-results table."""
 
     def read(ids: Collection[str]) -> Mapping[str, Result]:
         import sqlalchemy as sql  # noqa: PLC0415 a tenth of a second

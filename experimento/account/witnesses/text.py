@@ -1,4 +1,4 @@
-"""The witnesses that answer in text: a command's output and a file."""
+"""Witnesses that read text: a command's output or a file."""
 
 import glob
 import re
@@ -26,20 +26,20 @@ from experimento.account.effects import Ask, Effects
 
 ANY_LIST = r"(\S+)"  # the default of `line`: the file is a list of ids in any form
 _PATIENCE = 60.0  # seconds for the whole output
-_ERRORS_KEPT = 4_096  # bytes at the end of stderr, at least
+_ERRORS_KEPT = 4_096  # minimum bytes kept from the end of stderr
 
 
 def by_command(command: str, folder: Path | None = None, patience: float = _PATIENCE) -> Ask:
-    """Ask a program that writes a list of ids, for `patience` seconds at most. It is not given the ids.
+    """Return a witness that runs a shell command and reads ids from its output. The command gets no input.
 
-    When it is asked: raises StoreUnavailable if it takes longer, and ConfigurationError if it fails.
+    The witness raises StoreUnavailable after `patience` seconds, and ConfigurationError if the command fails.
     """
     return lambda ids: _listed(_output(command, folder, patience), _("la salida del testigo"), ids)
 
 
 def _output(command: str, folder: Path | None, patience: float) -> list[str]:
     end = time.monotonic() + patience
-    process = subprocess.Popen(  # noqa: S602 a user's
+    process = subprocess.Popen(  # noqa: S602 the user's own command
         command, shell=True, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE, cwd=folder,
         env=users_environment(),
     )  # fmt: skip
@@ -79,7 +79,7 @@ def _last_line(stream: IO[bytes]) -> list[str]:
 
 
 def _kill(process: subprocess.Popen[bytes]) -> None:
-    """End a command that still runs, with its descendants. It shares our process group, to keep the terminal."""
+    """Kill a running command and its descendants one by one: it shares our process group to keep the terminal."""
     if process.poll() is None:
         descendants = []
         with suppress(psutil.Error):
@@ -92,9 +92,10 @@ def _kill(process: subprocess.Popen[bytes]) -> None:
 
 
 def by_file(path: Path, line: str = ANY_LIST) -> Ask:
-    """Read a list of ids or, with a pattern, a log in which each matching line is an effect of its first group.
+    """Return a witness that reads a list of ids, or a log in which each match of `line` is one effect.
 
-    A missing file is a doubt, not an error: the first effect may still create it.
+    The pattern's first group is the id. A missing file only yields a doubt, because the first effect may still create
+    it.
     """
     pattern = re.compile(line)
 
@@ -121,7 +122,7 @@ def _listed(lines: Sequence[str], name: object, ids: Collection[str], *, first_w
     except AmbiguousIds as exc:
         if exc.has_known:
             raise
-        return Effects(doubt=exc.cause)  # the first effect of these requests may still show the column
+        return Effects(doubt=exc.cause)  # a later effect may still identify the column
 
 
 def _matched(lines: Iterable[str], path: Path, pattern: re.Pattern[str]) -> Effects:

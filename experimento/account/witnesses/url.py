@@ -1,4 +1,4 @@
-"""The witness that asks a URL for each request."""
+"""An HTTP witness that fetches one URL per request."""
 
 import json
 import re
@@ -19,20 +19,20 @@ if TYPE_CHECKING:
 
 _TIMEOUT = 60.0  # seconds for one answer
 _AT_ONCE = 32  # concurrent requests
-_PROBES = 20  # ids on which a spelling of UUIDs is tried until it confirms one
-_DOT_SEGMENTS = ("", ".", "..")  # no escape keeps a server from reading them as a path
+_PROBES = 20  # ids sampled to find out whether a UUID spelling is in use
+_DOT_SEGMENTS = ("", ".", "..")  # servers treat these as path segments even when escaped
 _NOT_YET = (HTTPStatus.NOT_FOUND, HTTPStatus.ACCEPTED, HTTPStatus.NO_CONTENT)  # clear answers without an effect
-_MALFORMED = (HTTPStatus.BAD_REQUEST, HTTPStatus.UNPROCESSABLE_ENTITY)  # may mean: not in this spelling
+_MALFORMED = (HTTPStatus.BAD_REQUEST, HTTPStatus.UNPROCESSABLE_ENTITY)  # may indicate the wrong id spelling
 _DENIED = (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN)
 _HTML = re.compile(rb"\s*<(?:!doctype html|html|head|body|form)", re.IGNORECASE)
 
 
 def by_url(url: str, is_there: Callable[[bytes], bool], headers: Mapping[str, str] | None = None) -> Ask:
-    """Ask an address for each request; it had its effect if the answer is a 200 in which stands what has to.
+    """Return a witness that fetches `url` for each id. A 200 response whose body passes `is_there` confirms it.
 
-    An answer that says neither yes nor no, such as 401, 503 or a login page, leaves that request unknown.
+    An ambiguous response, such as 401, 503 or a login page, leaves that request unknown.
     """
-    confirmed = set[str]()  # an effect stays: a slow witness is not asked for it again
+    confirmed = set[str]()  # effects are permanent, so confirmed ids are not fetched again
     in_use = set[Form]()  # spellings of UUIDs in which the witness has confirmed a request
 
     def fetch(ids: Collection[str]) -> "dict[str, Response]":
@@ -52,19 +52,19 @@ def by_url(url: str, is_there: Callable[[bytes], bool], headers: Mapping[str, st
         return is_readable and is_there(response.body)
 
     def respell(responses: "dict[str, Response]") -> None:
-        """Ask again for the unconfirmed UUIDs in the other spellings, and keep the answers of those that are in use."""
+        """Retry the unconfirmed UUIDs in other spellings, and keep the responses for the spellings in use."""
         missing = [request for request, response in responses.items() if as_uuid(request) and not says_yes(response)]
         for form in TEXT_FORMS:
             names = {name: request for request in missing if (name := form(canonical(request))) != request}
             answers = {}
             if names and form not in in_use:
                 answers = fetch(list(names)[:: ceil(len(names) / _PROBES)])
-                # An address that the application does not route may be answered with 200, whatever the id.
+                # A catch-all route may answer 200 for any id, so check a random one too.
                 if any(map(says_yes, answers.values())) and not any(map(says_yes, fetch([form(_new_id())]).values())):
                     in_use.add(form)
             if names and form in in_use:
                 for name, response in (answers | fetch(names.keys() - answers.keys())).items():
-                    if says_yes(response) or _trouble(response) or responses[names[name]].status in _MALFORMED:
+                    if says_yes(response) or _ambiguity(response) or responses[names[name]].status in _MALFORMED:
                         responses[names[name]] = response
                 missing = [request for request in missing if not says_yes(responses[request])]
 
@@ -73,7 +73,7 @@ def by_url(url: str, is_there: Callable[[bytes], bool], headers: Mapping[str, st
         responses = fetch([request for request in ids if request not in confirmed and request not in unaskable])
         respell(responses)
         positive = {request for request, response in responses.items() if says_yes(response)}
-        unanswered = {request: _trouble(responses[request]) for request in responses.keys() - positive}
+        unanswered = {request: _ambiguity(responses[request]) for request in responses.keys() - positive}
         # A login page or a single-page application answers 200 to every id, even to one that no request has.
         pages = {request for request in positive if _is_page(responses[request])}
         if pages and all(map(says_yes, fetch([_new_id()]).values())):
@@ -100,8 +100,8 @@ def _is_page(response: "Response") -> bool:
     return "html" in response.headers.get("Content-Type", "") or bool(_HTML.match(response.body))
 
 
-def _trouble(response: "Response") -> str:
-    """Return why an answer that confirms nothing does not deny the effect either; empty if it does."""
+def _ambiguity(response: "Response") -> str:
+    """Return why a non-confirming response is ambiguous; empty if it clearly denies the effect."""
     if response.diverted or HTTPStatus.MULTIPLE_CHOICES <= response.status < HTTPStatus.BAD_REQUEST:
         return _("redirige a otra página, quizá de inicio de sesión; revise «url», «token» y «headers»")
     if response.status in _DENIED:
