@@ -1,4 +1,4 @@
-"""`python -m experimento broker`: only the broker, for six terminals without a redis-server."""
+"""`python -m experimento broker`: run only the embedded broker, for roles that are started by hand."""
 
 from dataclasses import replace
 
@@ -37,6 +37,7 @@ def command(port: int | None) -> Exit:
 
 
 def how_to_reach(broker: embedded.Broker) -> str:
+    """Return the instructions for setting BROKER_URL in other terminals."""
     if not broker.port:
         return _(
             "El broker atiende en un socket de este usuario (con --port, también en un puerto).\n"

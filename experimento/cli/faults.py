@@ -1,4 +1,4 @@
-"""`python -m experimento faults`: do a fault on purpose, under load, and say what it did."""
+"""`python -m experimento faults`: inject faults under load and report their effect."""
 
 import json
 import os
@@ -42,7 +42,7 @@ from experimento.supervision import fault_history, rollback
 from experimento.supervision.running import is_alive, supervised
 from experimento.system.reading import System
 
-_LONG = 60  # seconds of load from which its length is announced
+_LONG = 60  # a load longer than this many seconds has its duration announced
 PLACES = {
     Place.PLAIN: _("como la arranca «up»"),
     Place.LINKED: _("un relé entre la suite y su broker"),
@@ -67,38 +67,38 @@ PLACES = {
     """),
 )
 def command() -> None:
-    """Choose what to do with faults."""
+    """Group the fault injection subcommands."""
 
 
 def _load_options(function: Callable[..., Any]) -> Callable[..., Any]:
-    told = _(
+    help_text = _(
         "Lo que dura la carga de cada fallo. Si ni esto, ni --requests, ni --duration, ni el archivo lo dicen: lo "
         "bastante para decidir los requisitos, y al menos {least}\u202fs.",
         least=decimal(Load().seconds, 0),
     )
-    seconds = click.option("--seconds", type=Seconds(10, 3_600), help=told)
-    shown = {"pause": decimal(Load().pause, 2), "stock": decimal(STOCK_PAUSE, 0), "other": decimal(OTHER_PAUSE, 0)}
-    told = _(
+    seconds = click.option("--seconds", type=Seconds(10, 3_600), help=help_text)
+    defaults = {"pause": decimal(Load().pause, 2), "stock": decimal(STOCK_PAUSE, 0), "other": decimal(OTHER_PAUSE, 0)}
+    help_text = _(
         "Pausa media entre dos peticiones de un hilo; por omisión, {pause}\u202fs, con --stock {stock}\u202fs y con "
         "otro sistema {other}\u202fs.",
-        **shown,
+        **defaults,
     )
-    pause = click.option("--pause", type=Seconds(0, 3_600), help=told)
-    for each in (
+    pause = click.option("--pause", type=Seconds(0, 3_600), help=help_text)
+    for decorator in (
         click.pass_context,
         common_options.out,
         seconds,
         load_options(requests=None, duration=None, pause=pause),
     ):
-        function = each(function)
+        function = decorator(function)
     return function
 
 
 def _stock_options(function: Callable[..., Any]) -> Callable[..., Any]:
     late = click.option("--acks-late", "late", is_flag=True,
                         help=_("Con --stock: las tareas se confirman al terminar."))  # fmt: skip
-    told = _("Sobre el mismo sistema con Celery tal cual: ni outbox, ni libro, ni reenvío.")
-    stock = click.option("--stock", is_flag=True, help=told)
+    help_text = _("Sobre el mismo sistema con Celery tal cual: ni outbox, ni libro, ni reenvío.")
+    stock = click.option("--stock", is_flag=True, help=help_text)
     return stock(late(function))
 
 
@@ -106,15 +106,15 @@ def _stock_options(function: Callable[..., Any]) -> Callable[..., Any]:
 @system_options.experiment
 def list_command(described: System | None) -> Exit:
     if (described := _other(described)) is not None:
-        shown = Table(_("Fallo"), _("Qué se hace"))
+        listing = Table(_("Fallo"), _("Qué se hace"))
         for fault in faults_for(described).values():
-            shown.add_row(fault.name, fault.title)
-        make_screen().print(shown)
+            listing.add_row(fault.name, fault.title)
+        make_screen().print(listing)
         return Exit.MET
-    shown = Table(_("Fallo"), _("Qué se hace"), _("Suite"), _("Aquí"))
+    listing = Table(_("Fallo"), _("Qué se hace"), _("Suite"), _("Aquí"))
     for fault in FAULTS.values():
-        shown.add_row(fault.name, fault.title, PLACES[fault.place], places.missing(fault.place) or _("sí"))
-    make_screen().print(shown)
+        listing.add_row(fault.name, fault.title, PLACES[fault.place], places.missing(fault.place) or _("sí"))
+    make_screen().print(listing)
     return Exit.MET
 
 
@@ -158,7 +158,7 @@ def run_command(
     if system is not None:
         if here or stock:
             raise click.UsageError(_("--experiment no va con --here ni con --stock."))
-        return _do(*plan_load(ctx, chosen, system), out, system=system)
+        return _run_faults(*plan_load(ctx, chosen, system), out, system=system)
     for fault in chosen:
         if here and not fault.here:
             raise click.UsageError(_("«{name}» pide una suite propia: sin --here.", name=fault.name))
@@ -168,7 +168,7 @@ def run_command(
             raise needs(fault, why)
     if here and stock:
         raise click.UsageError(_("--here y --stock no van juntas."))
-    return _do(*plan_load(ctx, chosen, None, stock=stock), out, here=here, program=program)
+    return _run_faults(*plan_load(ctx, chosen, None, stock=stock), out, here=here, program=program)
 
 
 @command.command("suite", options_metavar=_("[OPCIONES]"),
@@ -182,18 +182,18 @@ def suite_command(
     if (system := _other(described)) is not None:
         if stock:
             raise click.UsageError(_("--experiment no va con --here ni con --stock."))
-        return _do(*plan_load(ctx, list(faults_for(system).values()), system), out, system=system)
+        return _run_faults(*plan_load(ctx, list(faults_for(system).values()), system), out, system=system)
     lacking = {place: places.missing(place) for place in Place}
     wanted = [fault for fault in FAULTS.values() if fault.of_any or not stock]
     for fault in wanted:
         if lacking[fault.place]:
             click.echo(_("Se omite «{name}»: {why}.", name=fault.name, why=lacking[fault.place]))
     chosen = [fault for fault in wanted if not lacking[fault.place]]
-    return _do(*plan_load(ctx, chosen, None, stock=stock), out, program=program)
+    return _run_faults(*plan_load(ctx, chosen, None, stock=stock), out, program=program)
 
 
 def _other(described: System | None) -> System | None:
-    """Return the system of a file, None if it is the suite's own."""
+    """Return the described system, or None if it is the suite itself."""
     return None if described is None or described.is_suite else described
 
 
@@ -210,7 +210,7 @@ def _known(name: str, described: System | None) -> Fault:
     return known[name]
 
 
-def _do(
+def _run_faults(
     chosen: Sequence[Fault],
     load: Load,
     out: Path,
@@ -223,31 +223,33 @@ def _do(
     settings = replace(settings, var_dir=settings.var_dir.resolve())  # child processes start in another folder
     own = fault_history.folder(settings.var_dir, system.file if system else None)
     for history in dict.fromkeys((settings.var_dir, own)):
-        for sentence in rollback.replay(history, experiments=False):
-            click.echo(sentence)
+        for message in rollback.replay(history, experiments=False):
+            click.echo(message)
     folder = records.make_folder(out.resolve(), _("fallos"), datetime.now().astimezone(), is_run=False)
     if load.seconds > _LONG:
         click.echo(_("La carga de cada fallo dura unos {time}.", time=spoken(load.seconds)))
-    done: list[Played] = []
+    results: list[Played] = []
     with interruptible():
         for place, group in groupby(chosen, key=lambda fault: fault.place):
-            with _suite(place, settings, here=here, program=program, system=system) as made:
+            with _suite(place, settings, here=here, program=program, system=system) as environment:
                 for fault in group:
                     click.echo(_("{name}: {title}…", name=fault.name, title=fault.title))
-                    times = 1 + sum(before.fault.name == fault.name for before in done)
-                    played = play(fault, load, made, folder / (fault.name if times == 1 else f"{fault.name}-{times}"))
-                    done.append(played)
+                    times = 1 + sum(earlier.fault.name == fault.name for earlier in results)
+                    played = play(
+                        fault, load, environment, folder / (fault.name if times == 1 else f"{fault.name}-{times}")
+                    )
+                    results.append(played)
                     click.echo(f"  {table.line(played)}")
-                    _keep(done, load, folder, system)
+                    _write_reports(results, load, folder, system)
     click.echo(_("Tabla: {path}", path=folder / "faults.html"))
-    return table.exit_code(done)
+    return table.exit_code(results)
 
 
 @contextmanager
 def _suite(
     place: Place, settings: Settings, *, here: bool, program: Sequence[str], system: System | None
 ) -> Iterator[Sandbox]:
-    if system:  # it is up, in the environment of whoever started it
+    if system:  # already running, in its own environment
         history = fault_history.create(settings.var_dir, system.file)
         with places.alone(history):
             yield Sandbox(history, settings, variables=Scope(settings, system.file.resolve()).environment)
@@ -269,21 +271,21 @@ def _suite(
     except KeyboardInterrupt:
         shutil.rmtree(folder, ignore_errors=True)
         raise
-    shutil.rmtree(folder, ignore_errors=True)  # after an error it stays, to be looked into: the next run sweeps it
+    shutil.rmtree(folder, ignore_errors=True)  # not reached after an error: the folder stays until the next run
 
 
 def _sweep(settings: Settings) -> None:
-    """Remove the directories of suites that killed experiments left, once those have ended."""
+    """Remove the sandbox folders of earlier runs whose processes have all exited."""
     for folder in (settings.var_dir / rollback.FOLDER).glob("suite-*"):
         if not is_alive(int(folder.name.split("-")[1])) and supervised(folder) is None:
             shutil.rmtree(folder, ignore_errors=True)
 
 
-def _keep(done: Sequence[Played], load: Load, folder: Path, system: System | None) -> None:
-    made = f"{language.command()} {shell_join(*sys.argv[1:])}"
+def _write_reports(done: Sequence[Played], load: Load, folder: Path, system: System | None) -> None:
+    command_line = f"{language.command()} {shell_join(*sys.argv[1:])}"
     source = {"name": system.tables.name, "file": str(system.file.resolve())} if system else None
     files.replace(folder / "faults.md", table.as_markdown(done))
-    files.replace(folder / "faults.html", table.as_page(done, load, made, system.tables.name if system else ""))
+    files.replace(folder / "faults.html", table.as_page(done, load, command_line, system.tables.name if system else ""))
     rows = [table.as_document(played) for played in done]
     records.write_document(
         folder / "faults.json", {"experiment": source, "exit": table.exit_code(done), "faults": rows}

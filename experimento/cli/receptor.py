@@ -1,4 +1,4 @@
-"""`python -m experimento receptor`: show which receptor answers, and have another simulated one answer meanwhile."""
+"""`python -m experimento receptor`: show the active receptor model, or change it while the suite runs."""
 
 import time
 
@@ -17,8 +17,8 @@ from comun.text import clean
 from experimento.exits import Exit
 from experimento.supervision import running
 
-_HEARD = 2.0  # seconds within which a receptor looks at what was set
-SHOWN = 200  # characters of what somebody else may have written
+_NOTICE_TIMEOUT = 2.0  # seconds to wait for a receptor to notice a change
+SHOWN = 200  # maximum characters of a model read from the store
 
 
 @click.group(
@@ -66,17 +66,17 @@ def set_command(model: str | None) -> Exit:
             receptor_choice.choose(client, chosen, configured=before.configured if before else "")
         else:
             receptor_choice.forget(client)
-    said = _("El receptor es ahora: {model}", model=chosen.shown) if chosen else ""
-    click.echo(said or _("El receptor vuelve a ser el de la configuración (RECEPTOR_MODEL)."))
+    message = _("El receptor es ahora: {model}", model=chosen.shown) if chosen else ""
+    click.echo(message or _("El receptor vuelve a ser el de la configuración (RECEPTOR_MODEL)."))
     return Exit.MET
 
 
 def show(settings: Settings) -> Exit:
-    """Say which receptor answers. Raises SuiteError."""
+    """Print the active receptor model. Raises SuiteError."""
     suite = running.find(settings)
     with running.explained(suite, settings):
-        client, until = store.connect(suite.store), time.monotonic() + _HEARD
-        # After `set` without a model the receptor says again what it is.
+        client, until = store.connect(suite.store), time.monotonic() + _NOTICE_TIMEOUT
+        # After `set` without a model, wait for the receptor to publish its configured model again.
         while (choice := receptor_choice.read(client)) is None and time.monotonic() < until:
             time.sleep(0.1)
     if choice is None:

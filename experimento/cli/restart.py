@@ -1,4 +1,4 @@
-"""`python -m experimento restart NAME`: end one process of the suite that is up; its supervisor starts it again."""
+"""`python -m experimento restart NAME`: stop one process and wait for the supervisor to start it again."""
 
 import signal
 import time
@@ -31,7 +31,7 @@ def command(name: str) -> Exit:
         )
     before = running.processes[name]
     old, began = before.pid, time.monotonic()
-    if old is not None:  # else it is between two starts already
+    if old is not None:  # otherwise it is already waiting to be restarted
         send_signal(old, signal.SIGTERM)
     pid = wait_for_another(settings.var_dir, name, old, restarts=before.restarts)
     click.echo(

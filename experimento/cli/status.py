@@ -1,4 +1,4 @@
-"""`python -m experimento status`: the processes of the suite that is up."""
+"""`python -m experimento status`: list the processes of the running suite."""
 
 import time
 
@@ -25,25 +25,25 @@ def command() -> Exit:
     suite = find(settings)
     processes = suite.processes | external_workers.others(suite)
     if suite.pid is None and not processes:
-        raise _nothing(settings)
+        raise _not_running(settings)
     make_screen().print(processes_table(processes, now=time.time()))
     url = external_workers.monitor_url(suite)
-    told = f"{url}/" if url else _("no se sabe (la API dice dónde está con su primera petición)")
-    click.echo(_("Monitor: {told}   Archivos: {logs_dir}", told=told, logs_dir=suite.logs_dir))
+    monitor = f"{url}/" if url else _("no se sabe (la API dice dónde está con su primera petición)")
+    click.echo(_("Monitor: {told}   Archivos: {logs_dir}", told=monitor, logs_dir=suite.logs_dir))
     click.echo(storage.told(settings.var_dir, storage.size_of(settings.var_dir)))
     missing = any(process.state == "given up" for process in processes.values())
     return Exit.UNAVAILABLE if missing else Exit.MET
 
 
 def supervised_or_fail(settings: Settings) -> Running:
-    """Return the suite that is up. Raises SuiteError when there is none."""
+    """Return the running suite. Raises SuiteError if there is none."""
     running = supervised(settings.var_dir)
     if running is None:
-        raise _nothing(settings)
+        raise _not_running(settings)
     return running
 
 
-def _nothing(settings: Settings) -> SuiteError:
+def _not_running(settings: Settings) -> SuiteError:
     return SuiteError(
         _(
             "No hay ninguna suite en marcha con VAR_DIR={var_dir}. Se arranca con: python -m experimento up",

@@ -1,4 +1,4 @@
-"""`python -m experimento up`: the whole suite with one command."""
+"""`python -m experimento up`: start and supervise the whole suite, or some of its roles."""
 
 from collections.abc import Sequence
 from contextlib import suppress
@@ -83,12 +83,12 @@ def command(
     settings = Settings.load()
     declared = services.read(services_file, services.base_environment(settings)) if services_file else []
     settings = settled(settings, port, host, logs=Role.LOGS in roles)
-    for sentence in rollback.replay(settings.var_dir):
-        click.echo(sentence)
+    for message in rollback.replay(settings.var_dir):
+        click.echo(message)
     lock = claim(settings)
     if Role.API in roles:
         claim_port(settings)
-    made_with = provenance.of_suite(settings)  # before the broker of our own is put into them
+    made_with = provenance.of_suite(settings)  # before the embedded broker's URL enters the settings
     broker = None
     if not is_configured("BROKER_URL") or not (parts or settings.has_store):
         if settings.store_replicas:
@@ -96,17 +96,17 @@ def command(
                 _("STORE_REPLICAS pide réplicas, y el broker que arranca «up» no tiene: defina BROKER_URL o STORE_URL")
             )
         broker = embedded.prepare(settings.var_dir, settings.broker_port, fsync=settings.broker_fsync)
-        at = broker.url
-        settings = replace(settings, broker_url=at) if settings.has_store else replace(settings, store_url=at)
+        url = broker.url
+        settings = replace(settings, broker_url=url) if settings.has_store else replace(settings, store_url=url)
     if broker is None or settings.store != broker.url:
-        with suppress(StoreUnavailable):  # it is waited for, and each worker repeats the check when it connects
+        with suppress(StoreUnavailable):  # the store may come up later; each worker repeats the check on connecting
             store_requirements.check(settings)
     probes = Probes(settings.store, url_of(settings), settings.broker_url)
     specs = plan(settings, probes, sockets=sockets_allowed(), broker=broker, roles=roles, receptors=receptors)
     specs += [services.spec(service, services.base_environment(settings)) for service in declared]
 
     def welcomed(seconds: float) -> str:
-        late = rollback.replay(settings.var_dir, last=True)  # what the broker has to undo, which answers only now
+        late = rollback.replay(settings.var_dir, last=True)  # undo steps that need the broker, which is up only now
         return "\n".join([*late, welcome(settings, seconds) if Role.API in roles else _ready(parts, seconds)])
 
     return supervise(
@@ -122,13 +122,13 @@ def command(
 
 
 def _watcher(settings: Settings, declared: Sequence[services.Service]) -> Watcher:
-    from experimento.supervision.reloader import Reloader  # noqa: PLC0415 only --reload pays for watchfiles
+    from experimento.supervision.reloader import Reloader  # noqa: PLC0415 import watchfiles only for --reload
 
     roots = [WORK_DIR, *(service.directory for service in declared if service.reload)]
     return Reloader(roots, ignored=(settings.var_dir, settings.runs_dir)).run
 
 
 def _ready(parts: Sequence[str], seconds: float) -> str:
-    """Say that a part of the suite is, which has no page of its own."""
-    told = {"parts": ", ".join(parts), "seconds": decimal(seconds, 1)}
-    return _("Listo en {seconds} s: {parts}. Ctrl-C lo detiene en orden.", **told)
+    """Return the ready message for a partial suite without the API."""
+    values = {"parts": ", ".join(parts), "seconds": decimal(seconds, 1)}
+    return _("Listo en {seconds} s: {parts}. Ctrl-C lo detiene en orden.", **values)

@@ -1,1 +1,1 @@
-"""Faults done on purpose: the table of them, what each does, and what came of it."""
+"""Fault injection: the fault catalogue, Chaos Toolkit experiments, sandboxes and the measurement of each outcome."""

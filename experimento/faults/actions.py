@@ -48,18 +48,20 @@ __all__ = ["FULL", "QUIET", "after_method_control", "before_experiment_control",
 
 Configuration = Mapping[str, Any] | None  # None: the caller is not Chaos Toolkit
 
-_JUDGED = (Exit.MET, Exit.NOT_MET, Exit.INCONCLUSIVE, Exit.BROKEN)  # what a load that was put on ends with
-_STARTS = 30.0  # seconds for the load's first record
-_going_on: set[str] = set()  # faults that have begun and not ended
+_JUDGED = (Exit.MET, Exit.NOT_MET, Exit.INCONCLUSIVE, Exit.BROKEN)  # exit codes of a load that ran
+_LOAD_START_TIMEOUT = 30.0  # seconds for the load's first record
+_active: set[str] = set()  # faults that are injected and not yet undone
 _trials: list[Trial] = []  # the current one, if any
 
 
 def steady(configuration: Configuration = None, judge: bool = True) -> bool:
-    """Tell whether every process is ready, a check is answered and none stays behind; waits QUIET seconds for it.
+    """Wait up to QUIET seconds for the steady state, and return whether it was reached.
 
-    Of another system: whether every process that its file names is there, and a request is accepted.
-    Before the method it raises SuiteError instead of returning False, which Chaos Toolkit would call "completed".
-    With `judge`, for documents that have no `verdict` probe, the verdict must be "met" too.
+    For the suite: every process is ready, a check is answered and nothing is in flight. For another system: every
+    process in its experiment file is running and a request is accepted.
+
+    Before the method, this raises SuiteError instead of returning False, which Chaos Toolkit would report as
+    "completed". With `judge`, for documents without a `verdict` probe, the verdict must also be "met".
     """
     trial = _trial(configuration)
     if judge and trial.failure:
@@ -99,7 +101,7 @@ def verdict(configuration: Configuration = None) -> int:
 
 
 def loading(seconds: float, told: str, configuration: Configuration = None) -> None:
-    """Wait until the load that writes its folder into the file `told` has run for so many seconds."""
+    """Wait for the load's first record, then for `seconds` more. The file `told` holds the path of the load's run."""
     trial, pointer = _trial(configuration), Path(told)
 
     def has_started() -> bool:
@@ -107,7 +109,7 @@ def loading(seconds: float, told: str, configuration: Configuration = None) -> N
         return is_current and pointer.exists() and has_records(Path(files.read_text(pointer)))
 
     with trial.step():
-        if not is_in_time(lambda: bool(trial.failure) or has_started(), _STARTS) or trial.failure:
+        if not is_in_time(lambda: bool(trial.failure) or has_started(), _LOAD_START_TIMEOUT) or trial.failure:
             raise SuiteError(trial.failure or _("La carga no ha empezado."))
     time.sleep(seconds)
 
@@ -121,7 +123,7 @@ def load(  # noqa: PLR0917 - the first five are positional in released versions
     options: Sequence[str] = (),
     configuration: Configuration = None,
 ) -> int:
-    """Run the command `load` with these options to its end, and return its exit code. Raises SuiteError."""
+    """Run the `load` command with these options, wait for it and return its exit code. Raises SuiteError."""
     trial = _trial(configuration)
     with trial.step():
         scope = Scope.of(configuration)
@@ -142,34 +144,34 @@ def load(  # noqa: PLR0917 - the first five are positional in released versions
 
 
 def inject(fault: str, configuration: Configuration = None) -> dict[str, int]:
-    """Do a fault and return when, in microseconds since the epoch. Raises SuiteError."""
+    """Inject a fault and return the time as "at", in microseconds since the epoch. Raises SuiteError."""
     trial = _trial(configuration)
     with trial.step():
         if trial.failure:
             raise SuiteError(trial.failure)
         trial.fault = fault
         scope = Scope.of(configuration)
-        row, target = scope.fault(fault), scope.target(fault)
-        _going_on.add(fault)
+        definition, target = scope.fault(fault), scope.target(fault)
+        _active.add(fault)
         events.tell("" if scope.system else target.broker_url, target.history, fault, Kind.INJECTED)
         trial.injected = Clock().now()
-        INJECTIONS[row.action](target, **row.arguments)
+        INJECTIONS[definition.action](target, **definition.arguments)
     return {"at": trial.injected}
 
 
 def end(fault: str, configuration: Configuration = None) -> dict[str, int | None]:
-    """Undo a fault; as a rollback it comes a second time.
+    """Undo a fault. This is idempotent, because Chaos Toolkit calls it again as the rollback.
 
-    Returns microseconds since the epoch: "at", when it was undone, and "back", as `Trial.back` describes it.
+    Returns microseconds since the epoch: "at" is the time of the undo, and "back" is `Trial.back`.
     """
-    trial = _trial(configuration if fault in _going_on else None)
+    trial = _trial(configuration if fault in _active else None)
     with trial.step():
         scope = Scope.of(configuration)
         rollback.replay(scope.history, fault, experiments=False)
         let_go()
         at = Clock().now()
-        if fault in _going_on:
-            _going_on.remove(fault)
+        if fault in _active:
+            _active.remove(fault)
             url = "" if scope.system else running_suite(scope.settings).store
             events.tell(url, scope.history, fault, Kind.UNDONE)
             trial.back, trial.undone = _wait_for_process(scope, scope.fault(fault), trial), at
@@ -211,15 +213,15 @@ def _wait_for_process(scope: Scope, fault: Fault, trial: Trial) -> int | None:
 
 
 def _is_up(system: System) -> bool:
-    """Tell whether the processes are there, and one more request is accepted."""
+    """Return whether the system's processes are running and it accepts a request."""
     if not all(is_there(process, system.folder) for process in system.tables.process):
         return False
     return ask_once(system)[0].outcome is Outcome.ACCEPTED
 
 
 def _is_steady(suite: Running, settings: Settings) -> bool:
-    now = running_suite(settings)
-    if any(process.state != "ready" for process in now.processes.values()):
+    current = running_suite(settings)
+    if any(process.state != "ready" for process in current.processes.values()):
         return False
     try:
         answered = requests.get(f"{suite.url}/status?wait=2", headers=_bearer(settings), timeout=5).ok

@@ -1,4 +1,4 @@
-"""The table of faults: what is done to whom, for how long, in which surroundings, and what has to hold anyway. Pure."""
+"""The fault catalogue: each fault's action, duration, required sandbox and recovery limit."""
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
@@ -9,47 +9,47 @@ from comun.i18n.figures import count
 from comun.i18n.language import _
 
 PROCESSES = ("api", "monitor", "platform", "callcenter", "logs")
-LASTS = 5.0  # seconds of a fault that is not over at once
-WORKER, BROKER = 5.0, 10.0  # seconds to recover in, at most
+LASTS = 5.0  # default duration of a fault, in seconds
+WORKER, BROKER = 5.0, 10.0  # recovery limits in seconds
 
-# Why the service itself may fall below 99 % while a fault lasts; the accounting is exact all the same.
+# Reasons why availability may fall below 99 % during a fault. The accounting must still be exact.
 _NO_API = _("no queda ningún proceso de la API que atienda")
 _BUDGET = _("dura tanto como el plazo que la API tiene para aceptar")
 _REFUSES = _("por encima de lo que cabe, la API rechaza")
 _OF_ANY = ("nothing", "kill", "pause", "restart", "drop_connections", "freeze_writes", "configure")
-NOTHING = "nothing"  # the name of the fault that is none
+NOTHING = "nothing"  # the baseline, which injects no fault
 
 
 class Place(StrEnum):
-    """The surroundings that a suite is started in; faults of one place share a suite."""
+    """The kind of sandbox that a fault needs. Consecutive faults of one kind share a suite."""
 
     PLAIN = "plain"  # as `up` starts it
-    LINKED = "linked"  # a relay stands between the suite and its broker
-    PRELOADED = "preloaded"  # wall clocks and fsync can be bent, and the log manager has a small disk of its own
-    HOSTS = "hosts"  # suite and broker in network namespaces of their own, joined by a cable
+    LINKED = "linked"  # a fault-injecting proxy sits between the suite and its broker
+    PRELOADED = "preloaded"  # adjustable wall clock and fsync delay, and a small disk for the log manager
+    HOSTS = "hosts"  # suite and broker in separate network namespaces, joined by a veth pair
 
 
 @dataclass(frozen=True, slots=True)
 class Fault:
-    """One row: `action` is a function of `actions`, called with `arguments`."""
+    """A fault definition. `action` is a key of `injections.INJECTIONS`, whose function is called with `arguments`."""
 
     name: str
     title: str
     action: str
     arguments: Mapping[str, Any] = field(default_factory=dict)
-    lasts: float = LASTS  # seconds until it is undone; 0: it is over at once
+    lasts: float = LASTS  # seconds until it is undone; 0: instantaneous
     place: Place = Place.PLAIN
-    recovers: float = WORKER  # seconds from its end in which everything has to be as before
-    excuse: str = ""  # why requests do not count towards the default requirements until it has recovered
+    recovers: float = WORKER  # seconds allowed for recovery after it is undone
+    excuse: str = ""  # why the default requirements exclude the fault and its recovery time
 
     @property
     def of_any(self) -> bool:
-        """Whether it can be done to a system that has nothing of ours."""
+        """Whether the fault applies to any Celery system, rather than only to this suite."""
         return self.action in _OF_ANY
 
     @property
     def here(self) -> bool:
-        """Whether it can be done to a suite of somebody's: it needs no surroundings, and all of it can be undone."""
+        """Whether the fault is allowed on a running suite (`--here`): it needs no sandbox and is fully reversible."""
         return self.place is Place.PLAIN and self.action != "delete_file"
 
 
@@ -105,12 +105,12 @@ def _of_the_receptor() -> Iterator[Fault]:
 
 def _of_disks_and_clocks() -> Iterator[Fault]:
     yield Fault("logs-file-deleted", _("logs.txt borrado"), "delete_file", {"name": "logs.txt"}, 0)
-    bent = Place.PRELOADED
-    yield Fault("logs-disk-full", _("disco del log manager lleno, 5 s"), "fill_disk", place=bent)
-    yield Fault("logs-slow-disk", _("cada fsync tarda 1 s, 5 s"), "slow_disk", place=bent)
+    preloaded = Place.PRELOADED
+    yield Fault("logs-disk-full", _("disco del log manager lleno, 5 s"), "fill_disk", place=preloaded)
+    yield Fault("logs-slow-disk", _("cada fsync tarda 1 s, 5 s"), "slow_disk", place=preloaded)
     for sign, hours in (("forward", 1), ("back", -1)):
         title = _("el reloj adelanta una hora, y vuelve") if hours > 0 else _("el reloj atrasa una hora, y vuelve")
-        yield Fault(f"clock-{sign}", title, "set_clock", {"hours": hours}, place=bent)
+        yield Fault(f"clock-{sign}", title, "set_clock", {"hours": hours}, place=preloaded)
 
 
 def _of_clients() -> Iterator[Fault]:
@@ -139,11 +139,11 @@ FAULTS: Mapping[str, Fault] = {fault.name: fault for fault in _table()}
 
 
 def faults_of(processes: Collection[str], *, has_redis: bool) -> dict[str, Fault]:
-    """Return what can be done to another system: to the processes that its file names, and to its Redis."""
-    found = [FAULTS[NOTHING], *_of_processes(name for name in processes if name != "broker")]
-    found += [
+    """Return the faults for another system: those of the processes in its experiment file, and those of its Redis."""
+    faults = [FAULTS[NOTHING], *_of_processes(name for name in processes if name != "broker")]
+    faults += [
         fault
         for fault in _of_the_broker()
         if (has_redis and "process" not in fault.arguments) or ("broker" in processes and "process" in fault.arguments)
     ]
-    return {fault.name: replace(fault, excuse="") for fault in found}  # the excuses describe the suite's own design
+    return {fault.name: replace(fault, excuse="") for fault in faults}  # the excuses describe the suite's own design

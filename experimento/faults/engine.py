@@ -1,7 +1,7 @@
-"""The experiment's own process: `python -m experimento.faults.engine EXPERIMENT JOURNAL` has Chaos Toolkit play it.
+"""`python -m experimento.faults.engine EXPERIMENT JOURNAL`: run an experiment with Chaos Toolkit.
 
-A process of its own because the engine takes signals for itself, and because killing it is the surest way to stop it:
-whoever started it undoes the fault then (`experimento.supervision.rollback`).
+It runs in a separate process because Chaos Toolkit installs its own signal handlers, and because killing it is the most
+reliable way to stop it. The parent then undoes the fault (`experimento.supervision.rollback`).
 """
 
 import json
@@ -19,8 +19,8 @@ from comun.i18n import language
 
 def main(experiment: Path, journal: Path) -> None:
     shut_out_others()
-    found = run_experiment(json.loads(files.read_text(experiment)), settings={})
-    files.replace(journal, json.dumps(found, default=str))
+    result = run_experiment(json.loads(files.read_text(experiment)), settings={})
+    files.replace(journal, json.dumps(result, default=str))
 
 
 if __name__ == "__main__":

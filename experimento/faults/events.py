@@ -1,4 +1,4 @@
-"""Telling that a fault begins and ends: the panel its store, a run's report the events of VAR_DIR."""
+"""Record the start and end of a fault: in the store for the dashboard, and in the event log for run reports."""
 
 import json
 import sys
@@ -13,14 +13,14 @@ from experimento.supervision import rollback
 from experimento.supervision.event_log import EventLog, between
 from experimento.supervision.running import supervised
 
-KEPT = 1_000  # events in the store, as the monitor keeps
+KEPT = 1_000  # events kept in the store; the same limit as the monitor's
 
 
 def tell(broker_url: str, var_dir: Path, fault: str, kind: Kind) -> None:
-    """Tell that a fault is injected, before it is done, or undone: meanwhile the broker may not answer."""
+    """Record a fault event. Call it before the injection and after the undo: in between, the broker may be down."""
     EventLog(var_dir, _say_nothing).note(kind, fault)
     if not broker_url:
-        return  # another system has no panel of ours
+        return  # another system has no dashboard
     side = "begins" if kind is Kind.INJECTED else "ends"
     event = {"at": time.time(), "kind": "fault", "text": fault, side: fault}
     with suppress(StoreUnavailable), store.translated():
@@ -31,14 +31,16 @@ def tell(broker_url: str, var_dir: Path, fault: str, kind: Kind) -> None:
 
 
 def tell_ends(var_dir: Path) -> None:
-    """Tell the end of each fault that is undone and whose experiment was ended before it could say so."""
+    """Record the missing end event of each fault that was undone after its experiment was killed."""
     with suppress(OSError):
-        told = [each for each in between(var_dir, 0, sys.maxsize) if each.kind in (Kind.INJECTED, Kind.UNDONE)]
-        for fault, kind in {each.name: each.kind for each in told}.items():
+        fault_events = [
+            event for event in between(var_dir, 0, sys.maxsize) if event.kind in (Kind.INJECTED, Kind.UNDONE)
+        ]
+        for fault, kind in {event.name: event.kind for event in fault_events}.items():
             if kind is Kind.INJECTED and not any((var_dir / rollback.FOLDER).glob(f"undo-{fault}-*")):
                 suite = supervised(var_dir)
                 tell(suite.store if suite else "", var_dir, fault, Kind.UNDONE)
 
 
 def _say_nothing(_text: str) -> None:
-    """A fault may be a full disk: what cannot be noted then is not said either."""
+    """Ignore event log errors, since the injected fault may be a full disk."""

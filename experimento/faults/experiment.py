@@ -1,6 +1,7 @@
-"""A fault as an experiment of Chaos Toolkit: steady before, load all the time, inject, undo, steady after. Pure.
+"""Build a fault's Chaos Toolkit experiment, and read its journal.
 
-The format: https://chaostoolkit.org/reference/api/experiment/. `chaos run` plays the same document.
+The experiment checks the steady state, starts the load, injects and undoes the fault, and checks the steady state
+again. `chaos run` accepts the same document. Format: https://chaostoolkit.org/reference/api/experiment/.
 """
 
 import re
@@ -13,27 +14,27 @@ from comun.i18n.language import _
 from experimento.faults.catalogue import Fault
 
 ACTIONS = "experimento.faults.actions"
-_CLASS = re.compile(r"^[\w.]+: ")  # what Python puts before an error's own words
-INJECT, END = "inject", "undo"  # names of activities whose output says when
-_UNDER_WAY = 1.0  # seconds before a fault from which requests may still be waiting for their answer
+_CLASS = re.compile(r"^[\w.]+: ")  # the exception class that precedes the message in a traceback
+INJECT, END = "inject", "undo"  # the activities that return a timestamp
+_UNDER_WAY = 1.0  # requests sent up to this many seconds before a fault may still be in flight
 
 
-STOCK_PAUSE = 2.0  # seconds: Celery as it comes takes some 80 checks a second, which 100 users ask for with this
+STOCK_PAUSE = 2.0  # seconds; stock Celery handles about 80 checks a second, so 100 users must pause longer
 
 
 @dataclass(frozen=True, slots=True)
 class Load:
-    """What is put on the suite meanwhile."""
+    """The load that runs during a fault."""
 
     threads: int = 100
     pause: float = 0.25  # seconds, on average
-    seconds: float = 24.0  # from its start to its end, if every request is answered at once
+    seconds: float = 24.0  # total duration, if every request is answered immediately
     options: tuple[str, ...] = ()  # of the command `load`; empty: the closed model of the three fields above
     rate: float | None = None  # requests a second of an open model
 
     @property
     def before(self) -> float:
-        """Seconds of it before the fault."""
+        """Seconds of load before the fault is injected."""
         return round(0.3 * self.seconds, 1)
 
     @property
@@ -49,12 +50,12 @@ def excused_window(fault: Fault, load: Load) -> tuple[float, float]:
 def experiment(
     fault: Fault, load: Load, out: str, *, file: Path | None = None, var_dir: Path | None = None
 ) -> dict[str, Any]:
-    """Return the document; the load's run goes below the folder `out`.
+    """Return the experiment document. The load writes its run below the folder `out`.
 
-    With `var_dir`, the document names its target and runs from any folder: the system of the experiment `file`, or the
-    suite. Without it, the variables VAR_DIR and EXPERIMENT name the target.
+    With `var_dir`, the document names its target (the system of the experiment `file`, or else the suite) and can be
+    run from any folder. Without it, the variables VAR_DIR and EXPERIMENT name the target.
     """
-    told = f"{out}/folder"
+    pointer = f"{out}/folder"
     steady = _activity("probe", _("todos los procesos listos, y nada en curso"), "steady", judge=False)
     verdict = _activity("probe", _("el código de salida del veredicto es 0"), "verdict")
     inject = _activity("action", INJECT, "inject", fault=fault.name)
@@ -77,8 +78,8 @@ def experiment(
             "probes": [{**steady, "tolerance": True}, {**verdict, "tolerance": 0}],
         },
         "method": [
-            {**_activity("action", _("la carga"), "load", options=options, out=out, told=told), "background": True},
-            _activity("probe", _("la carga ha empezado"), "loading", seconds=load.before, told=told),
+            {**_activity("action", _("la carga"), "load", options=options, out=out, told=pointer), "background": True},
+            _activity("probe", _("la carga ha empezado"), "loading", seconds=load.before, told=pointer),
             {**inject, "pauses": {"after": fault.lasts}},
             undo,
         ],
@@ -87,7 +88,7 @@ def experiment(
 
 
 def moments(journal: Mapping[str, Any]) -> tuple[int, int]:
-    """Return when the fault began and ended (microseconds). Raises LookupError or TypeError if it did not."""
+    """Return the injection and undo times in microseconds. Raises LookupError or TypeError if either is missing."""
     outputs = _outputs(journal)
     return int(outputs[INJECT]["at"]), int(outputs[END]["at"])
 
@@ -99,25 +100,25 @@ def process_back(journal: Mapping[str, Any]) -> int | None:
 
 
 def failed(journal: Mapping[str, Any]) -> list[str]:
-    """Say what of an experiment did not happen; empty if all did.
+    """Return the errors of an experiment; empty if every step succeeded.
 
-    The engine's own status is not enough: it calls an experiment completed that it never began, because the steady
-    state was out of tolerance, and goes on after an action that failed.
+    Chaos Toolkit's own status is not enough. It reports "completed" when the initial steady-state check fails and the
+    method never runs, and it continues after a failed action.
     """
     runs = journal.get("run") or []
     errors: dict[str, str] = {}  # a step after a failed one repeats its error
     for run in runs:
         if run.get("status") != "succeeded":
             errors.setdefault(_last_line(run.get("exception")), run["activity"]["name"])
-    troubles = [f"{name}: {error}" for error, name in errors.items()]
+    messages = [f"{name}: {error}" for error, name in errors.items()]
     if not runs:
         before = (journal.get("steady_states") or {}).get("before") or {}
-        troubles += [
+        messages += [
             _last_line(probe.get("exception"))
             or _("antes de empezar no se cumplía: {what}", what=probe["activity"]["name"])
             for probe in before.get("probes") or []
         ] or [str(journal.get("status"))]
-    return troubles
+    return messages
 
 
 def is_steady_after(journal: Mapping[str, Any]) -> bool:
@@ -137,5 +138,5 @@ def _activity(kind: str, name: str, function: str, **arguments: Any) -> dict[str
 
 def _last_line(trace: Any) -> str:
     lines = [line.strip() for line in (trace if isinstance(trace, list) else str(trace or "").splitlines())]
-    said = next((line for line in reversed(lines) if line), "")
-    return _CLASS.sub("", said)
+    last = next((line for line in reversed(lines) if line), "")
+    return _CLASS.sub("", last)

@@ -1,4 +1,4 @@
-"""The injection of each fault. It writes its undo record first, and raises SuiteError if it had no effect."""
+"""One function per fault action. Each writes any undo record first, and raises SuiteError if it has no effect."""
 
 import errno
 import json
@@ -29,15 +29,15 @@ from experimento.supervision import rollback
 from experimento.supervision.descriptors import sockets_allowed
 
 QUIET = 5.0  # seconds to wait for a steady state, or for an injection to take effect
-FULL = 256 * 1024 * 1024  # bytes: a disk that takes more is not one that was made small for this
-BURST = "burst"  # of VAR_DIR/faults: the runs of the overload
+FULL = 256 * 1024 * 1024  # bytes; a disk with more free space is not the sandbox's, and is never filled
+BURST = "burst"  # in VAR_DIR/faults; holds the runs of the overload fault
 _BURST_STARTS = 30.0  # seconds
 _held: list[socket.socket] = []
 _bursts: list[subprocess.Popen[bytes]] = []
 
 
 def start_load(words: list[str], environment: Mapping[str, str] | None = None) -> subprocess.Popen[bytes]:
-    """Start the command `load`; it ends when this process is killed."""
+    """Start the `load` command. On Linux it is killed if this process dies."""
     return subprocess.Popen(
         python_command("experimento", "load", *words),
         cwd=WORK_DIR,
@@ -48,7 +48,7 @@ def start_load(words: list[str], environment: Mapping[str, str] | None = None) -
 
 
 def has_records(folder: Path) -> bool:
-    """Tell whether the run in this folder has recorded a request."""
+    """Return whether the run in this folder has recorded a request."""
     path = folder / records.RECORDS
     return path.exists() and path.stat().st_size > 0
 
@@ -95,8 +95,8 @@ def _freeze_writes(target: Target) -> None:
 
 def _configure(target: Target, option: str, value: str) -> None:
     def configured(name: str) -> str:
-        found = target.store("CONFIG", "GET", name)
-        return str(found[name] if isinstance(found, dict) else found[1])  # as the protocol's version has it
+        reply = target.store("CONFIG", "GET", name)
+        return str(reply[name] if isinstance(reply, dict) else reply[1])  # a map in RESP3, a list in RESP2
 
     if option == "maxmemory" and configured("maxmemory-policy") != "noeviction":
         raise SuiteError(
@@ -133,8 +133,8 @@ def _set_receptor(target: Target, model: str) -> None:
     client = store.connect(target.suite.store)
     before = receptor_choice.read(client)
     with store.translated():
-        kept = client.get(store.RECEPTOR_MODEL)
-    target.undone_by_command("SET", store.RECEPTOR_MODEL, str(kept or ""))
+        stored = client.get(store.RECEPTOR_MODEL)
+    target.undone_by_command("SET", store.RECEPTOR_MODEL, str(stored or ""))
     receptor_choice.choose(client, chosen, configured=before.configured if before else "")
 
 
@@ -188,12 +188,12 @@ def _hold_connections(target: Target, count: int) -> None:
     host, port = target.suite.url.removeprefix("http://").rsplit(":", 1)
     for _number in range(min(count, sockets_allowed() - 64)):
         held = socket.create_connection((host.strip("[]"), int(port)), timeout=5)
-        held.sendall(b"GET /status HTTP/1.1\r\n")  # and never the rest
+        held.sendall(b"GET /status HTTP/1.1\r\n")  # the request is never completed
         _held.append(held)
 
 
 def let_go() -> None:
-    """End what lives in this process: it needs no file, since it ends with it."""
+    """Close held connections and stop overload runs. They need no undo record, since they end with this process."""
     while _held:
         _held.pop().close()
     while _bursts:
@@ -202,7 +202,7 @@ def let_go() -> None:
         burst.wait(30)
 
 
-INJECTIONS: dict[str, Callable[..., None]] = {  # by the names that the catalogue has for them
+INJECTIONS: dict[str, Callable[..., None]] = {  # keyed by `Fault.action`
     action.__name__.removeprefix("_"): action
     for action in (
         *(_nothing, _kill, _pause, _restart, _drop_connections, _freeze_writes, _configure, _bend_link, _cut_cable),

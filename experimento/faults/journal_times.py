@@ -1,4 +1,4 @@
-"""Times from another system's journals that a run's trails do not have: of failed requests, and of a new worker."""
+"""Read from another system's journals when failed requests ended and when a replacement worker became ready."""
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -10,7 +10,7 @@ from experimento.account.accounting import request_of
 from experimento.account.journals import Journals
 from experimento.system.application import Evidence
 
-_WAITED = 250_000  # microseconds in a queue from which a message was waiting for a worker
+_WAITED = 250_000  # queue time in microseconds that shows a message was waiting for a worker
 
 
 def ended_at(evidence: Evidence, journals: Journals, ids: Sequence[str]) -> dict[str, int]:
@@ -26,8 +26,14 @@ def ended_at(evidence: Evidence, journals: Journals, ids: Sequence[str]) -> dict
         if not (task.finished or task.failed or task.rejected or task.revoked):
             unfinished.add(request)
     spelled = Spellings(journals.ids())
-    requests = {each: request_of(spelled(name), journals.tasks) for each, name in evidence.known_as(ids).items()}
-    return {each: last[request] for each, request in requests.items() if request in last and request not in unfinished}
+    requests = {
+        record_id: request_of(spelled(name), journals.tasks) for record_id, name in evidence.known_as(ids).items()
+    }
+    return {
+        record_id: last[request]
+        for record_id, request in requests.items()
+        if request in last and request not in unfinished
+    }
 
 
 def events_since(journals: Journals, start: int) -> Iterator[Event]:

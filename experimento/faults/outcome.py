@@ -1,4 +1,4 @@
-"""What a fault did to a run, read from its records and the ways of its checks. Pure."""
+"""Measure a fault's effect from a run's records and trails: availability by phase, losses and recovery time."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
@@ -18,12 +18,12 @@ from experimento.runs.run_folder import Run
 from experimento.stats.intervals import Flags, Floats
 from experimento.stats.verdict import Estimate, estimate
 
-SERVICE = 0.99  # the share of requests that has to be served, overall and again after the fault, if a load names none
-WINDOW = 5_000_000  # microseconds after a fault that is over at once that count as "during"
-SPAN = 1_000_000  # microseconds of requests over which it is judged whether the service is back
+SERVICE = 0.99  # default availability target, both overall and after the fault
+WINDOW = 5_000_000  # minimum length of the "during" phase, in microseconds
+SPAN = 1_000_000  # sliding window for judging recovery, in microseconds
 STEP = 100_000
-BEGINS = 2_000_000  # microseconds of normal service after which a failure or a backlog is no longer the fault's
-_LEAST = 10  # checks in flight that are never called a backlog
+BEGINS = 2_000_000  # microseconds of normal service after which a failure or backlog is unrelated to the fault
+_LEAST = 10  # up to this many in-flight checks never count as a backlog
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,7 +34,7 @@ class Phase:
 
 @dataclass(frozen=True, slots=True)
 class Result:
-    """One row of the table; times in microseconds."""
+    """The measured outcome of one fault. Times are in microseconds."""
 
     name: str
     injected: int
@@ -44,16 +44,16 @@ class Result:
     after: Phase
     whole: Phase
     accepted: int
-    lost: int | None  # None: nobody accounted for the requests
+    lost: int | None  # None: the evidence is missing or incomplete
     duplicated: int | None
-    held: int  # accepted, and still in flight when no more answers came
-    unknown: int | None  # checks that were made for requests whose client never learned of it
-    outage: int  # the longest time that one client waited from a first request to one that was accepted
-    recovery: int | None  # from the end of the fault until the service is back and the backlog gone; None: it was not
+    held: int  # accepted requests still in flight at the end of the run
+    unknown: int | None  # checks that were processed although their client saw no acceptance
+    outage: int  # the longest time that any client waited for a request to be accepted
+    recovery: int | None  # from the undo until service is restored and the backlog is gone; None: never
     steady: bool  # every process ready and nothing in flight at the end
-    required: float  # the share of the requests that has to be served
-    summary: Mapping[str, Any] = field(default_factory=dict)  # the judge's, as `load` and `report` give it
-    watched: int | None = None  # how long requests went on after the fault's end; negative: they stopped before it
+    required: float  # the availability target
+    summary: Mapping[str, Any] = field(default_factory=dict)  # the run summary, as in `load` and `report`
+    watched: int | None = None  # how long the load continued after the undo; negative if it stopped earlier
     undecided: int = 0  # requests whose end is unknown, or that a limit of the load generator ended
 
     @property
@@ -72,21 +72,21 @@ def result(
     back: int | None = 0,
     ended: Mapping[str, int] | None = None,
 ) -> Result:
-    """Judge a run and measure what a fault did to it, from `injected` to `undone` (microseconds).
+    """Judge a run, and measure the effect of a fault that lasted from `injected` to `undone` (microseconds).
 
-    `back`: when the process that the fault ended worked again; None if it never did, 0 if there is no such process.
-    `ended`: when requests that were not answered came to their end, by id, where that is known.
+    `back` is when the killed or restarted process worked again: None if it never did, 0 if there is no such process.
+    `ended` has the known end times of unanswered requests, by id.
     """
-    wanted = requirements_of(run)
-    summary = summarize(run, wanted)
-    if fault.excuse:  # the table shows the requests that the excuse keeps from the judge
+    requirements = requirements_of(run)
+    summary = summarize(run, requirements)
+    if fault.excuse:  # the table includes the maintenance window, which the verdict excludes
         run = replace(run, plan={**run.plan, "maintenance": ()})
     measures = measure(run)
-    over = max(undone, injected + WINDOW, back or 0)
+    during_end = max(undone, injected + WINDOW, back or 0)
     before = _ends(run, measures, ended or {}) < injected
-    after = measures.intended >= over
+    after = measures.intended >= during_end
     accounting = summary["accounting"]
-    required = next((each.share for each in wanted if each.subject == "service"), SERVICE)
+    required = next((requirement.share for requirement in requirements if requirement.subject == "service"), SERVICE)
     recovered = recovery(measures, injected, undone, required)
     return Result(
         name=fault.name,
@@ -112,9 +112,9 @@ def result(
 
 
 def shortfalls(fault: Fault, found: Result) -> list[str]:
-    """Name what was observed and should not have been: `accounting`, `held`, `service`, `recovery`, `steady`.
+    """Return the conditions that failed, out of `accounting`, `held`, `service`, `recovery` and `steady`.
 
-    `service` and `held` describe the run; `exit_of` leaves it to the judge what they prove.
+    `service` and `held` are descriptive: neither one by itself makes `exit_of` return NOT_MET.
     """
     served = found.whole.service.ratio or 0.0
     wrong = {
@@ -128,12 +128,12 @@ def shortfalls(fault: Fault, found: Result) -> list[str]:
 
 
 def is_unobserved(fault: Fault, found: Result) -> bool:
-    """Tell whether the evidence is too short or too incomplete to show if the system recovered in time."""
+    """Return whether the evidence is too short or incomplete to show that the system recovered in time."""
     return _is_recovered(fault, found) is None
 
 
 def exit_of(fault: Fault, found: Result) -> Exit:
-    """Return the judge's exit code for the run, made stricter by the fault's own conditions: recovery, steady state."""
+    """Return the run's exit code, made stricter by the fault's own conditions: recovery time and steady state."""
     judged, wrong = Exit(found.summary.get("exit", Exit.MET)), shortfalls(fault, found)
     if judged is Exit.BROKEN or found.broken:
         return Exit.BROKEN
@@ -143,7 +143,7 @@ def exit_of(fault: Fault, found: Result) -> Exit:
 
 
 def _is_recovered(fault: Fault, found: Result) -> bool | None:
-    """Tell whether the system recovered within the fault's limit; None if the evidence does not say."""
+    """Return whether the system recovered within the fault's limit; None if the evidence is insufficient."""
     limit = fault.recovers * 1e6
     if fault.name == NOTHING or (found.recovery is not None and found.recovery <= limit):
         return True
@@ -170,9 +170,9 @@ def longest_outage(records: Sequence[Record]) -> int:
     """
     longest = 0
     numbered = sorted((each for each in records if each.user is not None), key=lambda each: (each.user, each.intended))
-    for _user, made in groupby(numbered, key=lambda each: each.user):
+    for _user, client_records in groupby(numbered, key=lambda each: each.user):
         since = None
-        for record in made:
+        for record in client_records:
             since = record.intended if since is None else since
             longest = max(longest, (record.done or record.intended) - since)
             if record.outcome is Outcome.ACCEPTED:
@@ -181,7 +181,7 @@ def longest_outage(records: Sequence[Record]) -> int:
 
 
 def recovery(measures: Measures, injected: int, undone: int, required: float) -> int | None:
-    """Return how long after its end a fault was felt: in what was served, or in what was in flight."""
+    """Return the microseconds from the undo until service was restored and the backlog was gone; None if never."""
     if not len(measures.intended):
         return None
     back, drained = _served_again(measures, undone, required), _drained(measures, injected, undone)
@@ -189,7 +189,7 @@ def recovery(measures: Measures, injected: int, undone: int, required: float) ->
 
 
 def _served_again(measures: Measures, undone: int, required: float) -> int | None:
-    """Return the moment from which requests are served well enough for BEGINS, or to the end; None if there is none."""
+    """Return the time from which availability meets the target for BEGINS, or until the run ends; None if never."""
     later = measures.intended >= undone
     times, good = measures.intended[later], measures.served[later]
     if not len(times):
@@ -207,23 +207,23 @@ def _served_again(measures: Measures, undone: int, required: float) -> int | Non
 
 
 def _drained(measures: Measures, injected: int, undone: int) -> int | None:
-    """Return when the backlog of the fault was gone, the end of the fault if there was none; None if it stayed.
+    """Return when the fault's backlog was gone: `undone` if there was none, and None if it never cleared.
 
-    A backlog is half as much again in flight as ever before the fault. One that begins later than BEGINS after the
-    fault's end is another one.
+    A backlog is more than 1.5 times the peak in-flight count before the fault. One that starts more than BEGINS after
+    the fault or its backlog has ended is unrelated.
     """
-    whole = measures.stages[END_TO_END]
-    ended = np.where(np.isnan(whole), measures.done, measures.intended + np.nan_to_num(whole)).astype(np.int64)
+    latencies = measures.stages[END_TO_END]
+    ended = np.where(np.isnan(latencies), measures.done, measures.intended + np.nan_to_num(latencies)).astype(np.int64)
     starts, ends = np.sort(measures.intended), np.sort(ended)
     axis = np.arange(int(starts[0]), int(max(ends[-1], undone)) + STEP, STEP)
-    flying = np.searchsorted(starts, axis, side="right") - np.searchsorted(ends, axis, side="right")
-    usual = max(_LEAST, 1.5 * int(flying[axis < injected].max(initial=0)))
-    gone = undone
-    for moment in axis[(flying > usual) & (axis >= injected)].tolist():
-        if moment > gone + BEGINS:
+    in_flight = np.searchsorted(starts, axis, side="right") - np.searchsorted(ends, axis, side="right")
+    threshold = max(_LEAST, 1.5 * int(in_flight[axis < injected].max(initial=0)))
+    cleared_at = undone
+    for moment in axis[(in_flight > threshold) & (axis >= injected)].tolist():
+        if moment > cleared_at + BEGINS:
             break
-        gone = max(gone, moment + STEP)
-    return gone if gone <= int(starts[-1]) or gone == undone else None
+        cleared_at = max(cleared_at, moment + STEP)
+    return cleared_at if cleared_at <= int(starts[-1]) or cleared_at == undone else None
 
 
 def _phase(measures: Measures, chosen: Flags) -> Phase:

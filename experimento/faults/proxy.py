@@ -1,7 +1,6 @@
-"""A relay between the suite and its broker that bends what passes: `python -m experimento.faults.proxy PORT TO CONTROL`.
+"""A fault-injecting TCP proxy for the broker: `python -m experimento.faults.proxy PORT TO CONTROL`.
 
-CONTROL is a file of JSON with the mode, looked at again and again; netem would need rights and modules of the kernel
-that a laptop has not.
+The proxy polls the JSON file CONTROL for its mode. Unlike netem, it needs no privileges or kernel modules.
 """
 
 import asyncio
@@ -15,33 +14,33 @@ from typing import Any
 from comun import files
 
 PASS = {"mode": "pass"}
-_LOOK = 0.02  # seconds between two looks at the control file
+_POLL_INTERVAL = 0.02  # seconds between polls of the control file
 _CHUNK = 65_536  # bytes
 
 
 def taken(control: Path) -> Path:
-    """Return the file in which the relay says which mode it has taken."""
+    """Return the file in which the proxy acknowledges its current mode."""
     return control.with_suffix(".taken")
 
 
 class Relay:
-    """Passes bytes between clients and the server as the control file says."""
+    """Forward bytes between clients and the server, applying the mode in the control file."""
 
     def __init__(self, target: int, control: Path) -> None:
         self._target = target
         self._control = control
         self._mode: Mapping[str, Any] = PASS
-        self._open: set[_Joint] = set()
+        self._open: set[_ConnectionPair] = set()
         self._passing = asyncio.Event()
         self._passing.set()
 
     async def serve(self, port: int) -> None:
-        async with await asyncio.start_server(self._join, "127.0.0.1", port):
+        async with await asyncio.start_server(self._accept, "127.0.0.1", port):
             while True:
-                self._look()
-                await asyncio.sleep(_LOOK)
+                self._poll_control()
+                await asyncio.sleep(_POLL_INTERVAL)
 
-    def _look(self) -> None:
+    def _poll_control(self) -> None:
         try:
             mode = json.loads(files.read_text(self._control))
         except (OSError, ValueError):
@@ -51,17 +50,17 @@ class Relay:
         self._mode = mode
         files.replace(taken(self._control), json.dumps(mode))
         if mode["mode"] == "reset":
-            for joint in tuple(self._open):
-                joint.reset()
+            for pair in tuple(self._open):
+                pair.reset()
         if mode["mode"] == "half-open":
-            for joint in tuple(self._open):
-                joint.forget_server()
+            for pair in tuple(self._open):
+                pair.forget_server()
         if mode["mode"] == "blackhole":
             self._passing.clear()
         else:
             self._passing.set()
 
-    async def _join(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await self._passing.wait()
         if self._mode["mode"] == "reset":
             _reset(writer)
@@ -71,20 +70,20 @@ class Relay:
         except OSError:
             _reset(writer)
             return
-        joint = _Joint(writer, server[1])
-        self._open.add(joint)
+        pair = _ConnectionPair(writer, server[1])
+        self._open.add(pair)
         try:
             async with asyncio.TaskGroup() as tasks:
-                tasks.create_task(self._pump(reader, joint, lambda: joint.server))
-                tasks.create_task(self._pump(server[0], joint, lambda: joint.client))
+                tasks.create_task(self._pump(reader, pair, lambda: pair.server))
+                tasks.create_task(self._pump(server[0], pair, lambda: pair.client))
         finally:
-            self._open.discard(joint)
-            joint.close()
+            self._open.discard(pair)
+            pair.close()
 
     async def _pump(
-        self, reader: asyncio.StreamReader, joint: "_Joint", out: Callable[[], asyncio.StreamWriter | None]
+        self, reader: asyncio.StreamReader, joint: "_ConnectionPair", out: Callable[[], asyncio.StreamWriter | None]
     ) -> None:
-        """Pass on what comes; who no longer has another side is listened to and told nothing."""
+        """Forward one direction of a connection. On a half-open connection, the client's data is read and discarded."""
         with suppress(OSError):
             while chunk := await reader.read(_CHUNK):
                 if self._mode["mode"] == "latency":
@@ -101,8 +100,8 @@ class Relay:
             joint.close()
 
 
-class _Joint:
-    """One client's connection and the one to the server that belongs to it."""
+class _ConnectionPair:
+    """A client connection and its matching server connection."""
 
     def __init__(self, client: asyncio.StreamWriter, server: asyncio.StreamWriter) -> None:
         self.client = client
@@ -115,7 +114,7 @@ class _Joint:
             _reset(self.server)
 
     def forget_server(self) -> None:
-        """End the server's side; the client is told nothing."""
+        """Abort the server connection without notifying the client."""
         if self.server is not None:
             server, self.server = self.server, None
             _reset(server)
@@ -128,7 +127,7 @@ class _Joint:
 
 def _reset(writer: asyncio.StreamWriter) -> None:
     with suppress(OSError, RuntimeError):
-        writer.transport.abort()  # asyncio sends RST where data are left, and FIN else; the peer is cut off either way
+        writer.transport.abort()  # RST if data is pending, else FIN; either disconnects the peer
 
 
 if __name__ == "__main__":

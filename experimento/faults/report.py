@@ -1,4 +1,4 @@
-"""The table of faults for a terminal, as Markdown and as a page. Pure."""
+"""Render fault results for the terminal and as Markdown, JSON and HTML."""
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
@@ -19,7 +19,7 @@ from experimento.reports.html import make_environment
 from experimento.stats.verdict import Verdict
 
 _SLOTS = 200  # bars of a timeline
-_WIDTH, _HEIGHT = 1_000, 60  # of its picture
+_WIDTH, _HEIGHT = 1_000, 60  # size of a timeline
 STATES = {  # the name of each exit code in JSON and HTML, the most serious first
     Exit.UNAVAILABLE: "failed",
     Exit.BROKEN: "broken",
@@ -45,12 +45,12 @@ def titles() -> list[str]:
 
 
 def row(played: Played) -> list[str]:
-    found, name = played.result, f"{played.fault.name}: {played.fault.title}"
-    if found is None:
+    result, name = played.result, f"{played.fault.name}: {played.fault.title}"
+    if result is None:
         return [name, *["—"] * 9, verdict(played)]
-    figures = [known(number) for number in (found.accepted, found.lost, found.duplicated, found.unknown)]
-    phases = [phase(part) for part in (found.before, found.during, found.after)]
-    return [name, *phases, *figures, _time(found.outage or None), _time(found.recovery), verdict(played)]
+    figures = [known(number) for number in (result.accepted, result.lost, result.duplicated, result.unknown)]
+    phases = [phase(part) for part in (result.before, result.during, result.after)]
+    return [name, *phases, *figures, _time(result.outage or None), _time(result.recovery), verdict(played)]
 
 
 def known(number: int | None) -> str:
@@ -58,15 +58,15 @@ def known(number: int | None) -> str:
 
 
 def phase(part: Phase) -> str:
-    """Say an availability: by request with its interval, and by time."""
-    found = part.service
-    if found.ratio is None:
+    """Format a phase's availability: by request, with its confidence interval, and by time."""
+    service = part.service
+    if service.ratio is None:
         return "—"
-    if found.good == found.total:
+    if service.good == service.total:
         return percent(1.0)  # then every moment was served too
-    text = percent(found.ratio)
-    if found.bounded:
-        text += f" ({percent(found.interval.low)}–{percent(found.interval.high)})"
+    text = percent(service.ratio)
+    if service.bounded:
+        text += f" ({percent(service.interval.low)}–{percent(service.interval.high)})"
     return text if part.by_time is None else _("{served}; por tiempo {share}", served=text, share=percent(part.by_time))
 
 
@@ -76,28 +76,28 @@ def _time(microseconds: int | None) -> str:
 
 def line(played: Played) -> str:
     """Return the verdict and the main figures for a terminal."""
-    if (found := played.result) is None:
+    if (result := played.result) is None:
         return verdict(played)
     return _(
         "{verdict} · servicio {service} · perdidas {lost} · duplicadas {duplicated} · recuperación {recovery}",
         verdict=verdict(played),
-        service=phase(found.whole),
-        lost=known(found.lost),
-        duplicated=known(found.duplicated),
-        recovery="—" if found.recovery is None else decimal(found.recovery / 1e6, 1) + THIN + "s",
+        service=phase(result.whole),
+        lost=known(result.lost),
+        duplicated=known(result.duplicated),
+        recovery="—" if result.recovery is None else decimal(result.recovery / 1e6, 1) + THIN + "s",
     )
 
 
 def verdict(played: Played) -> str:
     """Return the verdict with its reasons."""
-    if (found := played.result) is None:
+    if (result := played.result) is None:
         return _("no se pudo hacer: {why}", why=clean("; ".join(played.failed), 200))
-    code, why = played.exit, "; ".join(_reasons(played, found))
+    code, why = played.exit, "; ".join(_reasons(played, result))
     if code is Exit.BROKEN:
         return why
     if code is not Exit.MET:
         return _("no cumple: {why}", why=why) if code is Exit.NOT_MET else _("no concluyente: {why}", why=why)
-    if found.lost is None:
+    if result.lost is None:
         return _("cumple según el cliente; nadie dice qué fue de las peticiones aceptadas")
     if played.fault.excuse:
         return _("cumple fuera del fallo y su recuperación, que no cuentan porque {why}", why=played.fault.excuse)
@@ -123,7 +123,7 @@ def _reasons(played: Played, found: Result) -> Iterator[str]:
 
 
 def exit_code(all_played: Sequence[Played]) -> Exit:
-    """Return the most serious exit code; without any fault nothing was shown."""
+    """Return the most serious exit code; INCONCLUSIVE if no fault was run."""
     codes = {played.exit for played in all_played}
     return next((code for code in STATES if code in codes), Exit.INCONCLUSIVE)
 
@@ -140,15 +140,15 @@ def _markdown_row(played: Played) -> list[str]:
 
 
 def as_document(played: Played) -> dict[str, Any]:
-    """Return a fault's figures for machines; times in microseconds."""
-    found = played.result
+    """Return a fault's result as a JSON object. Times are in microseconds."""
+    result = played.result
     return {
         "fault": played.fault.name,
         "verdict": STATES[played.exit],
         "exit": int(played.exit),
         "failed": list(played.failed),
         "shortfalls": played.shortfalls,
-        **({} if found is None else _figures(found)),
+        **({} if result is None else _figures(result)),
     }
 
 
@@ -171,7 +171,7 @@ def as_page(all_played: Sequence[Played], load: Load, made: str, experiment: str
 
 
 def timeline(played: Played) -> Mapping[str, Any] | None:
-    """Return the bars of a fault's picture: requests intended in each slot, and those of them that were not served."""
+    """Return the bars of a fault's timeline: the scheduled and the unserved requests in each time slot."""
     if played.run is None or played.result is None:
         return None
     measures = measure(replace(played.run, plan={**played.run.plan, "maintenance": ()}))
@@ -180,18 +180,18 @@ def timeline(played: Played) -> Mapping[str, Any] | None:
     slots = np.minimum((measures.intended - start) * _SLOTS // span, _SLOTS - 1)
     total = np.bincount(slots, minlength=_SLOTS)
     bad = np.bincount(slots, ~measures.served, minlength=_SLOTS)
-    scale, wide = _HEIGHT / max(1, int(total.max())), _WIDTH / _SLOTS
+    scale, bar_width = _HEIGHT / max(1, int(total.max())), _WIDTH / _SLOTS
 
     def x(moment: int) -> float:
         return round((moment - start) / span * _WIDTH, 1)
 
     bars = [
-        (round(place * wide, 1), round(float(total[place]) * scale, 1), round(float(bad[place]) * scale, 1))
-        for place in range(_SLOTS)
+        (round(slot * bar_width, 1), round(float(total[slot]) * scale, 1), round(float(bad[slot]) * scale, 1))
+        for slot in range(_SLOTS)
     ]
     return {
         "bars": bars,
-        "wide": round(wide * 0.9, 1),
+        "wide": round(bar_width * 0.9, 1),
         "marks": (x(played.result.injected), x(played.result.undone)),
         "seconds": round(span / 1e6),
     }

@@ -1,4 +1,4 @@
-"""Plays a fault on a suite in a process of its own, and measures what it did."""
+"""Run a fault's experiment in a subprocess, and measure the outcome."""
 
 import json
 import os
@@ -43,10 +43,12 @@ HOUR = 3_600_000_000  # microseconds
 
 @dataclass(frozen=True, slots=True)
 class Played:
+    """A fault that was run, with either its result or its errors."""
+
     fault: Fault
     run: Run | None = None
     result: Result | None = None
-    failed: tuple[str, ...] = ()  # what did not happen; then nothing is judged
+    failed: tuple[str, ...] = ()  # errors of the experiment; if there are any, there is no result
 
     @property
     def shortfalls(self) -> list[str]:
@@ -60,29 +62,29 @@ class Played:
 
 @contextmanager
 def interruptible() -> Iterator[None]:
-    """Take a request to end, or a terminal that is closed, for Ctrl-C: what is injected has to be undone first."""
+    """Treat SIGTERM and SIGHUP like Ctrl-C, so that an injected fault is undone before the program exits."""
 
     def interrupt(_number: int, _frame: object) -> None:
         raise KeyboardInterrupt
 
-    heard = [number for number in _SIGNALS if signal.getsignal(number) is not signal.SIG_IGN]  # nohup
-    before = [(number, signal.signal(number, interrupt)) for number in heard]
+    handled = [number for number in _SIGNALS if signal.getsignal(number) is not signal.SIG_IGN]  # nohup
+    previous = [(number, signal.signal(number, interrupt)) for number in handled]
     try:
         yield
     finally:
-        for number, handler in before:
+        for number, handler in previous:
             signal.signal(number, handler)
 
 
 def play(fault: Fault, load: Load, sandbox: Sandbox, folder: Path) -> Played:
-    """Play one fault; all that is known of it goes into `folder`. Interrupted, the fault is undone first."""
+    """Run one fault's experiment and write its files to `folder`. On interruption, the fault is undone first."""
     folder.mkdir(files.OWN_DIRECTORY, parents=True, exist_ok=True)
     document, journal = folder / "experiment.json", folder / "journal.json"
     file = Path(path) if (path := sandbox.variables.get("EXPERIMENT")) else None
     records.write_document(document, experiment(fault, load, str(folder), file=file, var_dir=sandbox.settings.var_dir))
     argv = [*sandbox.prefix, *python_command("experimento.faults.engine", str(document), str(journal))]
     with (folder / "output.txt").open("wb") as output:
-        # Without Ctrl-C, at which it would roll back only after its load has ended.
+        # The engine must not receive Ctrl-C: it would roll back only after its load had finished.
         engine = start(argv, sandbox.environment, output.fileno(), signal.SIGKILL)
     try:
         engine.wait()
@@ -91,21 +93,21 @@ def play(fault: Fault, load: Load, sandbox: Sandbox, folder: Path) -> Played:
         engine.wait()
         raise
     finally:
-        said = rollback.replay(sandbox.var_dir, experiments=False)
-        events.tell_ends(sandbox.var_dir)  # before what a closed terminal refuses
-        for sentence in said:
-            click.echo(sentence)
+        messages = rollback.replay(sandbox.var_dir, experiments=False)
+        events.tell_ends(sandbox.var_dir)  # before printing, which fails on a closed terminal
+        for message in messages:
+            click.echo(message)
     try:
-        played: Mapping[str, Any] = json.loads(files.read_text(journal))
+        entries: Mapping[str, Any] = json.loads(files.read_text(journal))
     except (OSError, ValueError):
         return Played(fault, failed=(_("el motor terminó con el código {code}", code=engine.returncode),))
-    if troubles := failed(played):
-        return Played(fault, failed=tuple(troubles))
+    if errors := failed(entries):
+        return Played(fault, failed=tuple(errors))
     try:
         run = run_folder.read(Path(files.read_text(folder / "folder")))
         scope = Scope.of_file(sandbox.settings, path)
         return measure_fault(
-            fault, run, scope, moments(played), back=process_back(played), steady=is_steady_after(played)
+            fault, run, scope, moments(entries), back=process_back(entries), steady=is_steady_after(entries)
         )
     finally:
         shutil.rmtree(sandbox.var_dir / rollback.FOLDER / BURST, ignore_errors=True)
@@ -117,8 +119,8 @@ def measure_fault(
     """Judge the run of a fault that was injected and undone at these `times` (microseconds)."""
     if not run.records:
         return Played(fault, failed=(_("La carga no ha empezado."),))
-    start, end = run.records[0].intended, max(each.done or each.intended for each in run.records)
-    accepted = {each.id for each in run.records if each.outcome is Outcome.ACCEPTED and each.id}
+    start, end = run.records[0].intended, max(record.done or record.intended for record in run.records)
+    accepted = {record.id for record in run.records if record.outcome is Outcome.ACCEPTED and record.id}
     unknown: int | None = None
     ended: dict[str, int] = {}
     # The load has read the same sources, and its summary reports one that cannot be read.
@@ -127,7 +129,7 @@ def measure_fault(
             evidence = Evidence(scope.system or read(STOCK, variables(scope.settings)), scope.settings)
             journals, _asked = evidence.question(None, 0)
             if back:
-                sent = {each.id: each.intended for each in run.records if each.id}
+                sent = {record.id: record.intended for record in run.records if record.id}
                 back = max(back, replacement_ready(events_since(journals, start), sent, *times))
             journals.read()
             ended = ended_at(evidence, journals, list(accepted))
@@ -138,17 +140,17 @@ def measure_fault(
 
 
 def _unknown(accepted: Collection[str], settings: Settings, start: int, end: int) -> int:
-    """Count the checks made meanwhile that no client had accepted, those of a burst left out."""
+    """Count the checks created during the run whose ids no client received, excluding those of an overload fault."""
     known = set(accepted)
     burst = settings.var_dir / rollback.FOLDER / BURST
     for path in burst.glob("*/"):
         if not path.is_symlink():
-            known |= {each.id for each in records.read(path) if each.id}
-    shifts = (-HOUR, 0, HOUR)  # ids bear the time of the clock that they were made by
-    between = [trails.requested_between(find(settings).logs_dir, start + by, end + by) for by in shifts]
+            known |= {record.id for record in records.read(path) if record.id}
+    shifts = (-HOUR, 0, HOUR)  # ids embed the wall clock, which a clock fault shifts
+    between = [trails.requested_between(find(settings).logs_dir, start + shift, end + shift) for shift in shifts]
     return len(set().union(*between) - known)
 
 
 def needs(fault: Fault, why: str) -> SuiteError:
-    """Return the error that says what this machine lacks for a fault."""
+    """Return the error for a fault that this machine cannot run."""
     return SuiteError(_("«{name}» no se puede hacer aquí: {why}.", name=fault.name, why=why))

@@ -1,6 +1,7 @@
-"""The surroundings of a suite that something is done to: a directory of its own, and what bends its machine.
+"""Sandboxes: temporary suites for fault experiments.
 
-Each is a context manager that starts the suite and ends it with all that was made for it.
+Each has its own VAR_DIR and, depending on its `Place`, a proxy, network namespaces or preloaded libraries. Context
+managers set up each part and tear it down.
 """
 
 import json
@@ -28,48 +29,48 @@ from experimento.supervision import broker as embedded
 from experimento.supervision import rollback
 from experimento.supervision.running import Running, supervised
 
-CONTROL, CABLE, CLOCK, SLOW = "link.json", "cable", "clock", "slow"  # files of `VAR_DIR/faults`
-DISK = "96m"  # bytes of the log manager's own
+CONTROL, CABLE, CLOCK, SLOW = "link.json", "cable", "clock", "slow"  # control files in `VAR_DIR/faults`
+DISK = "96m"  # size of the log manager's tmpfs
 UP = ("experimento", "up")  # the program that starts a suite
-READY = 60.0  # seconds a suite has to be ready, and to end
+READY = 60.0  # seconds allowed for a suite to start, and to stop
 _SOURCES = Path(__file__).parent / "preload"
 _NAMES = ("suite", "broker")  # of the two hosts
 _ADDRESSES = {"suite": "10.79.0.1", "broker": "10.79.0.2"}
-_MINE = (
+_NOT_INHERITED = (
     "BROKER_URL",
     "BROKER_URL_FILE",
     "STORE_URL",
     "STORE_URL_FILE",
     "STORE_REPLICAS",
     "RUNS_DIR",
-)  # of the environment: not those of another suite
+)  # variables that a sandbox must not inherit from another suite
 
 
 @dataclass
 class Sandbox:
-    """A suite of its own: what its processes and its commands are started with."""
+    """The settings, command prefix and environment of the system under test."""
 
     var_dir: Path  # holds its events and undo records; for another system, the experiment file's history folder
     settings: Settings
-    prefix: tuple[str, ...] = ()  # of each command: on which host it runs
-    variables: dict[str, str] = field(default_factory=dict)  # of its processes and of commands
-    bent: dict[str, str] = field(default_factory=dict)  # of its processes only: who measures has a good clock
+    prefix: tuple[str, ...] = ()  # command prefix that enters the suite's network namespace
+    variables: dict[str, str] = field(default_factory=dict)  # for both the suite's processes and the commands
+    bent: dict[str, str] = field(default_factory=dict)  # for the suite only, so that the load keeps the real clock
 
     @property
     def environment(self) -> dict[str, str]:
-        """The environment from which a command finds this suite."""
-        found = self.settings.environment()
-        return {name: value for name, value in found.items() if name not in _MINE} | self.variables
+        """The environment for commands that address this suite."""
+        inherited = self.settings.environment()
+        return {name: value for name, value in inherited.items() if name not in _NOT_INHERITED} | self.variables
 
     def suite(self) -> Running:
-        """Return what is up. Raises SuiteError when it has ended."""
+        """Return the running suite. Raises SuiteError if it has stopped."""
         if (suite := supervised(self.var_dir)) is None:
             raise SuiteError(_("La suite del experimento ha terminado: véase {path}.", path=self.var_dir / "up.txt"))
         return suite
 
 
 def missing(place: Place) -> str:
-    """Say what this machine lacks for such surroundings; empty if nothing."""
+    """Return the prerequisite that this machine lacks for a kind of sandbox, or ""."""
     linux = sys.platform == "linux"
     if place is Place.PRELOADED:
         if not linux or shutil.which("gcc") is None:
@@ -84,7 +85,7 @@ def missing(place: Place) -> str:
 
 @contextmanager
 def sandbox(place: Place, settings: Settings, folder: Path, program: Sequence[str] = UP) -> Iterator[Sandbox]:
-    """Start a suite in such surroundings and end it; `folder` becomes its VAR_DIR. Raises SuiteError."""
+    """Run a suite in a sandbox of this kind, with `folder` as its VAR_DIR. Raises SuiteError."""
     logs_dir = folder / "registros"
     for directory in (folder, folder / rollback.FOLDER, logs_dir):
         directory.mkdir(files.OWN_DIRECTORY, parents=True, exist_ok=True)
@@ -115,17 +116,17 @@ def _running(made: Sandbox, program: Sequence[str]) -> Iterator[None]:
 def _wait_ready(made: Sandbox, process: subprocess.Popen[bytes], output: Path) -> None:
     def is_ready() -> bool:
         suite = supervised(made.var_dir)
-        return bool(suite and suite.processes and all(each.state == "ready" for each in suite.processes.values()))
+        return bool(suite and suite.processes and all(child.state == "ready" for child in suite.processes.values()))
 
     if is_in_time(lambda: process.poll() is not None or is_ready(), READY) and process.poll() is None:
         return
-    said = output.read_text("utf-8", errors="replace").strip()[-500:]
-    raise SuiteError(_("La suite del experimento no arranca: {said}", said=said))
+    tail = output.read_text("utf-8", errors="replace").strip()[-500:]
+    raise SuiteError(_("La suite del experimento no arranca: {said}", said=tail))
 
 
 @contextmanager
 def _relay(made: Sandbox) -> Iterator[None]:
-    """A broker outside the suite, and a relay between both."""
+    """Run an external broker, and route the suite's connections to it through the fault-injecting proxy."""
     port = free_port()
     broker = _own_broker(made, port)
     control = made.var_dir / rollback.FOLDER / CONTROL
@@ -139,23 +140,23 @@ def _relay(made: Sandbox) -> Iterator[None]:
 
 @contextmanager
 def _hosts(made: Sandbox) -> Iterator[None]:
-    """Two hosts with a name and an address each: one for the broker, one for the suite."""
+    """Simulate two hosts with network namespaces: one for the broker and one for the suite."""
     names = {name: f"ex{os.getpid()}{name[0]}" for name in _NAMES}
     rollback.keep(made.var_dir, "hosts", [rollback.run("ip", "netns", "del", name) for name in names.values()])
     try:
         for name in names.values():
             _ip("netns", "add", name)
-        ends = {name: f"ex{os.getpid() % 100_000}{name[0]}" for name in _NAMES}
-        _ip("link", "add", ends["suite"], "netns", names["suite"], "type", "veth",
-            "peer", "name", ends["broker"], "netns", names["broker"])  # fmt: skip
-        for name, space in names.items():
-            _ip("-n", space, "addr", "add", f"{_ADDRESSES[name]}/24", "dev", ends[name])
-            for device in ("lo", ends[name]):
-                _ip("-n", space, "link", "set", device, "up")
+        interfaces = {name: f"ex{os.getpid() % 100_000}{name[0]}" for name in _NAMES}
+        _ip("link", "add", interfaces["suite"], "netns", names["suite"], "type", "veth",
+            "peer", "name", interfaces["broker"], "netns", names["broker"])  # fmt: skip
+        for name, namespace in names.items():
+            _ip("-n", namespace, "addr", "add", f"{_ADDRESSES[name]}/24", "dev", interfaces[name])
+            for device in ("lo", interfaces[name]):
+                _ip("-n", namespace, "link", "set", device, "up")
         port = 6379
         broker = _own_broker(made, port)
         argv = [*on_host(names["broker"], "broker"), *broker.argv, "--bind", _ADDRESSES["broker"]]
-        cable = f"ip -n {names['broker']} link set {ends['broker']}"
+        cable = f"ip -n {names['broker']} link set {interfaces['broker']}"
         files.replace(made.var_dir / rollback.FOLDER / CABLE, cable)
         with _started(made, argv):
             made.prefix = on_host(names["suite"], "suite")
@@ -167,7 +168,7 @@ def _hosts(made: Sandbox) -> Iterator[None]:
 
 @contextmanager
 def _preloaded(made: Sandbox) -> Iterator[None]:
-    """Wall clocks that a file sets, an fsync as slow as a file says, and a small disk for the log manager."""
+    """Preload the libraries that shift the wall clock and delay fsync, and mount a small disk for the log manager."""
     folder = made.var_dir / rollback.FOLDER
     for name in (CLOCK, SLOW):
         files.replace(folder / name, "0")
@@ -191,13 +192,13 @@ _PARTS = {Place.PLAIN: (), Place.LINKED: (_relay,), Place.PRELOADED: (_preloaded
 
 
 def library(name: str, directory: Path) -> Path:
-    """Compile one of the libraries that are preloaded into a directory. Raises SuiteError."""
-    made = directory / f"{name}.so"
-    argv = ["gcc", "-shared", "-fPIC", "-O1", "-o", str(made), str(_SOURCES / f"{name}.c")]
-    done = subprocess.run(argv, capture_output=True, text=True, check=False)
-    if done.returncode:
-        raise SuiteError(_("gcc no compila {name}.c: {why}", name=name, why=done.stderr.strip()[-300:]))
-    return made
+    """Compile one of the LD_PRELOAD libraries into `directory` and return its path. Raises SuiteError."""
+    path = directory / f"{name}.so"
+    argv = ["gcc", "-shared", "-fPIC", "-O1", "-o", str(path), str(_SOURCES / f"{name}.c")]
+    result = subprocess.run(argv, capture_output=True, text=True, check=False)
+    if result.returncode:
+        raise SuiteError(_("gcc no compila {name}.c: {why}", name=name, why=result.stderr.strip()[-300:]))
+    return path
 
 
 def _own_broker(made: Sandbox, port: int) -> embedded.Broker:
@@ -224,7 +225,7 @@ def start(
     output: int = subprocess.DEVNULL,
     orphaned: signal.Signals = signal.SIGTERM,
 ) -> subprocess.Popen[bytes]:
-    """Start a program that gets no Ctrl-C, which is ours to pass on, and `orphaned` when this process is killed."""
+    """Start a program in its own session, out of reach of Ctrl-C. On Linux it gets `orphaned` if this process dies."""
     return subprocess.Popen(
         argv,
         cwd=WORK_DIR,
@@ -238,7 +239,7 @@ def start(
 
 
 def is_in_time(condition: Callable[[], bool], seconds: float) -> bool:
-    """Wait until a condition holds; tell whether it does before the time is over."""
+    """Poll `condition` for up to `seconds`, and return whether it became true."""
     until = time.monotonic() + seconds
     while not (holds := condition()) and time.monotonic() < until:
         time.sleep(0.05)
@@ -255,16 +256,16 @@ def _end(process: subprocess.Popen[bytes]) -> None:
 
 
 def on_host(space: str, host: str) -> tuple[str, ...]:
-    """Return what runs a command in a network namespace, with a host name of its own."""
+    """Return the prefix that runs a command in a network namespace, under its own host name."""
     named = ("unshare", "--uts", "sh", "-c", f'hostname {host}; exec "$@"', "sh")
     return ("ip", "netns", "exec", space, *named)
 
 
 def _ip(*words: str) -> None:
-    done = subprocess.run(["ip", *words], capture_output=True, text=True, check=False)
-    if done.returncode:
+    result = subprocess.run(["ip", *words], capture_output=True, text=True, check=False)
+    if result.returncode:
         raise SuiteError(_("No se pueden hacer dos máquinas: ip {words}: {why}", words=" ".join(words),
-                           why=done.stderr.strip()))  # fmt: skip
+                           why=result.stderr.strip()))  # fmt: skip
 
 
 def free_port() -> int:
@@ -276,13 +277,15 @@ def free_port() -> int:
 
 @contextmanager
 def alone(var_dir: Path) -> Iterator[None]:
-    """Do one fault at a time to what is up: a second one would take the first one's doing for what was before."""
+    """Hold the lock that allows one fault at a time. A second fault would save the first one's changes as the state to
+    restore.
+    """
     folder = var_dir / rollback.FOLDER
     folder.mkdir(files.OWN_DIRECTORY, exist_ok=True)
     if (lock := files.take_lock(folder / "lock")) is None:
         raise SuiteError(_("Otro «faults run» está haciendo un fallo aquí: hay que esperar a que termine."))
     try:
-        events.tell_ends(var_dir)  # of what a killed one left, and is undone now
+        events.tell_ends(var_dir)  # for faults of a killed run that have since been undone
         yield
     finally:
         os.close(lock)

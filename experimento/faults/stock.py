@@ -1,7 +1,7 @@
-"""The same system with nothing but Celery's defaults: no outbox, no ledger, nobody re-sends. For comparison only.
+"""A baseline for comparison: the same system on Celery's defaults, without outbox, ledger or re-sending.
 
-`python -m experimento.faults.stock [late]` starts it as `up` starts the suite, so that the same faults can be done to
-it; with `late`, tasks are acknowledged late. Each answer leaves a line with the check's id and its time.
+`python -m experimento.faults.stock [late]` supervises it like `up`, so that the same faults can be injected. With
+`late`, tasks use `acks_late`. Each answer appends a line with the check's id, status and time.
 """
 
 import os
@@ -33,13 +33,13 @@ from experimento.supervision.probes import Probes
 from experimento.supervision.running import url_of
 from experimento.supervision.startup_checks import claim, settled
 
-ANSWERS, JOURNAL = "stock.txt", "stock"  # in LOGS_DIR, as stock.toml says: a line an answer, and the journals
+ANSWERS, JOURNAL = "stock.txt", "stock"  # in LOGS_DIR, as in stock.toml: the answers file and the journal folder
 _LATE = "late"
 _MODULE = "experimento.faults.stock"
 
 
 def make(*, late: bool) -> Celery:
-    """Return the application with its tasks; it connects when it is used."""
+    """Return the Celery application with its tasks. It connects on first use."""
     settings = Settings.load()
     celery_accounting.install(folder=settings.logs_dir / JOURNAL)
     app = Celery("stock", broker=settings.broker_url, set_as_current=False)
@@ -120,7 +120,7 @@ def _answers(app: Celery, name: str) -> Callable[[int], bool]:
 
 
 def __getattr__(name: str) -> Celery:
-    """Make the application that a worker's `-A` names, and none for who only starts the processes."""
+    """Create the application named by a worker's `-A` lazily, so that the supervisor does not create one."""
     if name not in ("early", "late"):
         raise AttributeError(name)
     return make(late=name == "late")

@@ -1,4 +1,4 @@
-"""What a fault is done to: the suite that VAR_DIR says is up, or the system that the file in EXPERIMENT describes."""
+"""The target of a fault: the suite running in VAR_DIR, or the system described by the file in EXPERIMENT."""
 
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
@@ -25,11 +25,11 @@ from experimento.system.reading import System, read
 from experimento.system.schema import Process
 from experimento.system.suite import variables
 
-STOCK = Path(__file__).resolve().with_name("stock.toml")  # a system whose processes are supervised as the suite's are
+STOCK = Path(__file__).resolve().with_name("stock.toml")  # the baseline system, which is supervised like the suite
 
 
 def described(settings: Settings) -> System | None:
-    """Return the system that a file describes; None if the one that is supervised here is meant."""
+    """Return the system described by the file in EXPERIMENT; None if the target is the supervised suite."""
     return Scope.of_file(settings, variable("EXPERIMENT")).system
 
 
@@ -82,7 +82,7 @@ class Scope:
 
 
 def faults_for(system: System | None) -> dict[str, Fault]:
-    """Return the faults that can be done to a system, by their names; None is the suite."""
+    """Return the faults available for a system, by name. None stands for the suite."""
     if system is None:
         return dict(FAULTS)
     named = [process.name for process in system.tables.process]
@@ -90,7 +90,7 @@ def faults_for(system: System | None) -> dict[str, Fault]:
 
 
 def running_suite(settings: Settings) -> Running:
-    """Return the suite that is up. Raises SuiteError if none is."""
+    """Return the running suite. Raises SuiteError if there is none."""
     suite = supervised(settings.var_dir)
     if suite is None:
         raise SuiteError(_("No hay ninguna suite en marcha con VAR_DIR={var_dir}.", var_dir=settings.var_dir))
@@ -98,10 +98,10 @@ def running_suite(settings: Settings) -> Running:
 
 
 class Target:
-    """The suite that a fault is done to, and what will undo it."""
+    """The supervised suite as the target of one fault: find its processes and write the fault's undo record."""
 
     def __init__(self, fault: str, settings: Settings | None = None) -> None:
-        """Raises SuiteError if none is up."""
+        """Raises SuiteError if no suite is running."""
         self.settings = settings or Settings.load()
         self.history = self.settings.var_dir
         self.suite = running_suite(self.settings)
@@ -109,7 +109,7 @@ class Target:
 
     @cached_property
     def broker_url(self) -> str:
-        """The Redis server that broker faults apply to: the store, since a RabbitMQ is somebody else's."""
+        """The Redis server that broker faults apply to. This is the store: a RabbitMQ broker is never targeted."""
         return self.suite.store
 
     @property
@@ -118,13 +118,13 @@ class Target:
         return Scope(self.settings).environment
 
     def is_running(self, name: str) -> bool:
-        """Tell whether a process runs, and is ready as far as that is known. Raises SuiteError."""
+        """Return whether a process is running and, where that can be known, ready. Raises SuiteError."""
         process = running_suite(self.settings).processes[name]
         return process.state == "ready" and process.pid is not None and rollback.born(process.pid) is not None
 
     @contextmanager
     def signalling(self, name: str) -> Iterator[None]:
-        """Raise SuiteError if a process cannot be signalled. Drop the undo record: it would start a second one."""
+        """Turn a failed signal into SuiteError, and drop the undo record, which would start a second instance."""
         try:
             yield
         except (psutil.NoSuchProcess, psutil.AccessDenied) as exc:
@@ -134,14 +134,14 @@ class Target:
             raise SuiteError(_("«{name}» no está en marcha.", name=name)) from exc
 
     def pids(self, name: str) -> list[int]:
-        """Return the numbers of the processes that are hit. Raises SuiteError."""
+        """Return the PIDs that the fault applies to. Raises SuiteError."""
         return [self.pid(name)]
 
     def started_again(self, name: str) -> None:
-        """Keep on disk what starts a killed process again: here the supervisor does."""
+        """Write the undo record that restarts a killed process. The suite needs none: its supervisor restarts it."""
 
     def restart(self, name: str) -> None:
-        """End a process in order and wait for the next one. Raises SuiteError."""
+        """Stop a process gracefully and wait for its replacement. Raises SuiteError."""
         old = self.suite.processes[name].pid if name in self.suite.processes else None
         if old is None:
             raise SuiteError(_("«{name}» no está en marcha.", name=name))
@@ -150,7 +150,7 @@ class Target:
         wait_for_another(self.settings.var_dir, name, old)
 
     def pid(self, name: str) -> int:
-        """Return a process's number; of the API, that of one of those that serve. Raises SuiteError."""
+        """Return a process's PID; for the API, the PID of one of its workers. Raises SuiteError."""
         pid = self.suite.processes[name].pid if name in self.suite.processes else None
         if pid is None:
             raise SuiteError(_("«{name}» no está en marcha.", name=name))
@@ -166,11 +166,11 @@ class Target:
         return store.command(self.broker_url, *words)
 
     def undone_by_command(self, *words: str) -> None:
-        """Keep a command of the broker's that will undo this fault."""
+        """Write an undo record that consists of one Redis command."""
         self.undone_by(rollback.command(self.broker_url, *words))
 
     def place(self, name: str) -> Path:
-        """Return a file that the surroundings were made with. Raises SuiteError where they were not."""
+        """Return the path of a sandbox control file. Raises SuiteError if this suite was started without it."""
         path = self.settings.var_dir / rollback.FOLDER / name
         if not path.exists():
             raise SuiteError(_("Esta suite no se arrancó para eso: véase «faults list»."))
@@ -178,10 +178,10 @@ class Target:
 
 
 class Described(Target):
-    """Another system, whose processes and broker its file names."""
+    """Another system as the target of one fault. Its experiment file names its processes and broker."""
 
     def __init__(self, fault: str, system: System, settings: Settings | None = None) -> None:
-        """Create the history folder. Nothing is looked at yet."""
+        """Create the history folder, without contacting the system."""
         self.settings = settings or Settings.load()
         self.history = fault_history.create(self.settings.var_dir, system.file)
         self._broker = system.broker
@@ -201,11 +201,11 @@ class Described(Target):
         return processes.find(self._processes[name], self._folder)
 
     def started_again(self, name: str, ending: int | None = None) -> None:
-        """Keep on disk how the file says that a process is started, once its main one, if that is `ending`, has ended.
+        """Write the undo record that runs the process's `start` command, after the PID `ending`, if given, has exited.
 
-        A killed child is its parent's to replace. The pid file goes first: programs refuse to start beside one whose
-        number is taken, and that of a killed process is until its parent has asked for it, for ever in a container
-        without an init.
+        A killed child process needs no record, because its parent replaces it. The pid file is removed first: programs
+        refuse to start while its PID exists, and a killed process keeps its PID until it is reaped, which never happens
+        in a container without an init process.
         """
         process = self._processes[name]
         if process.start and (ending or process.part != "child"):
@@ -224,7 +224,7 @@ class Described(Target):
 
 
 def is_there(process: Process, folder: Path) -> bool:
-    """Tell whether a process of another system runs. One that an earlier fault left paused does not."""
+    """Return whether a process of another system is running. One that an earlier fault left suspended is not."""
     try:
         return bool(psutil.Process(processes.find(process, folder)[0]).status() != psutil.STATUS_STOPPED)
     except (SuiteError, psutil.NoSuchProcess):

@@ -1,1 +1,1 @@
-"""Start, watch and end the suite's processes, the embedded broker among them."""
+"""Process supervision for `up`: the supervisor and its restart policy, the embedded broker and the console."""

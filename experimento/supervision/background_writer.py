@@ -1,18 +1,18 @@
-"""An outlet: hands lines to a terminal or a file in a thread of its own, so that a slow one stops nobody."""
+"""Write lines from a background thread, so that a slow terminal or disk never blocks the caller."""
 
 import threading
 from collections.abc import Callable
 
 from comun.store.retry import Loop
 
-HELD = 1_000_000  # bytes that wait for the taker; what comes beyond them is dropped
+HELD = 1_000_000  # buffer size in bytes; further lines are dropped
 
 
 class Outlet:
-    """Keeps what waits for a taker, and drops and counts what is too much.
+    """A bounded buffer with a writer thread. Lines that do not fit are dropped and counted.
 
-    A terminal after Ctrl-S, a pipe whose reader pauses and a disk that hangs accept nothing for as long as they please,
-    and a terminal shared with others must not be made non-blocking.
+    A write can block indefinitely: on a terminal after Ctrl-S, a pipe whose reader has paused, or a hung disk.
+    Non-blocking mode is no option, because the terminal is shared with other programs.
     """
 
     def __init__(
@@ -23,22 +23,22 @@ class Outlet:
         *,
         linger: float = 0.0,
     ) -> None:
-        """`take` gets all that waits, perhaps nothing, and how many lines were dropped after it.
+        """`take` is called with the buffered lines (possibly none) and the number of lines dropped after them.
 
-        `pause` tells after how many seconds it is called even if nothing waits; None: never. For `linger` seconds more
-        lines are gathered after the first.
+        `pause` returns the seconds until `take` is called again on an empty buffer, or None for never. After the first
+        line, the thread waits `linger` seconds to batch further lines.
         """
         self._take = take
         self._linger = linger
         self._changed = threading.Condition()
         self._waiting: list[bytes] = []
-        self._held = 0  # bytes that wait or are being taken
+        self._held = 0  # bytes that are buffered or being written
         self._dropped = 0  # lines
-        self._flushing = 0  # how many wait in `flush`: nothing is gathered meanwhile
+        self._flushing = 0  # threads waiting in `flush`; they cut the linger time short
         self._loop = Loop(name, self._hand_over, pause)
 
     def put(self, lines: bytes) -> None:
-        """Take whole lines; they are handed over soon, or dropped while HELD bytes wait."""
+        """Buffer complete lines, or drop them if the buffer would exceed HELD bytes."""
         with self._changed:
             if self._held + len(lines) > HELD:
                 self._dropped += lines.count(b"\n")
@@ -48,11 +48,11 @@ class Outlet:
         self._loop.wake()
 
     def wake(self) -> None:
-        """Have the taker called soon, whether anything waits or not."""
+        """Schedule a call to `take`, even if the buffer is empty."""
         self._loop.wake()
 
     def flush(self, seconds: float) -> None:
-        """Wait until all is handed over, but no longer than that: perhaps nobody takes it."""
+        """Wait up to `seconds` for the buffer to be written."""
         with self._changed:
             self._flushing += 1
             self._changed.notify_all()

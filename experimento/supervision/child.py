@@ -1,4 +1,4 @@
-"""One supervised process: started in a session of its own, listened to, signalled, and swept with all it started."""
+"""One supervised process: start it in its own session, read its output, signal it and kill its descendants."""
 
 import asyncio
 import os
@@ -13,14 +13,14 @@ from experimento.supervision.plan import ChildSpec
 from experimento.supervision.policy import Progress
 from experimento.supervision.running import created
 
-CHUNK = 65_536  # bytes read at once, what a pipe holds on Linux
+CHUNK = 65_536  # bytes per read; the capacity of a Linux pipe
 
 
 class Child:
-    """A process and what is known of it; only the supervisor changes it."""
+    """A supervised process and its state. Only the supervisor modifies it."""
 
     def __init__(self, spec: ChildSpec, console: Console, nursery: Nursery, lock: int) -> None:
-        """`lock` is a descriptor that the process inherits, and with it the lock of the directory."""
+        """`lock` is the descriptor of the VAR_DIR lock, which the process inherits."""
         self.spec = spec
         self.restarts = -1
         self.state = "stopped"
@@ -32,8 +32,8 @@ class Child:
         self.given_up = False  # it is in a crash loop
         self.stopping = asyncio.Event()  # it is not to be started again
         self.retry = asyncio.Event()  # cuts short the pause before its next start
-        self.reloading = False  # it was told to end because the code changed
-        self.said_ready = False  # its output had the `ready_text`
+        self.reloading = False  # it was terminated because the code changed
+        self.said_ready = False  # its output has contained `ready_text`
         self.created: float | None = None  # psutil's creation time of the current process
         self.failure = ""  # the end of its output, if its last start ended before it was ready
         self.progress: Progress | None = None
@@ -49,19 +49,19 @@ class Child:
 
     @property
     def missing(self) -> bool:
-        """Whether it was given up on and has not come back."""
+        """Whether the process is in a crash loop and not ready."""
         return self.given_up and not self.ready.is_set()
 
     @property
     def is_ending(self) -> bool:
-        """Whether the supervisor has told it to end."""
+        """Whether the supervisor has asked the process to exit."""
         return self.stopping.is_set() or self.reloading
 
     def enter(self, state: str) -> None:
         self.state, self.since = state, time.time()
 
     async def start(self) -> None:
-        """Start the process. Must run in the main thread: the kernel's death signal is about the starting thread."""
+        """Start the process. Must run in the main thread: the parent-death signal is tied to the starting thread."""
         self.restarts += 1
         self.born, self.ready_at = time.monotonic(), None
         self.ready.clear()
@@ -71,7 +71,7 @@ class Child:
         self._output_ended.clear()
         output, write_end = os.pipe()
         try:
-            # A pipe of our own: with asyncio's, Python 3.11 waits for its end before it tells that the process ended.
+            # Use our own pipe. With asyncio's, Python 3.11 reports the exit only after the pipe is closed.
             self._process = await self._nursery.start(
                 self.spec.argv,
                 is_loaded=bool(self.spec.loads),
@@ -88,10 +88,10 @@ class Child:
         self.enter("starting")
 
     async def ended(self) -> int:
-        """Wait until the process ends, kill what it leaves behind, and return its code (negative: the signal)."""
+        """Wait for the exit, kill any remaining descendants, and return the exit code (negative for a signal)."""
         assert self._process is not None  # noqa: S101 - it was started
         code = await self._process.wait()
-        self.kill()  # granian's own processes would keep the port
+        self.kill()  # granian's workers would keep the port open
         with suppress(TimeoutError):
             await asyncio.wait_for(self._output_ended.wait(), 1)
         self._process = None
@@ -125,7 +125,7 @@ class Child:
 
     def kill(self) -> None:
         if self._process:
-            with suppress(ProcessLookupError, PermissionError):  # macOS answers EPERM for a group of the dead
+            with suppress(ProcessLookupError, PermissionError):  # macOS returns EPERM for a group of zombies
                 os.killpg(self._process.pid, signal.SIGKILL)
 
     def _listen(self, output: int) -> None:

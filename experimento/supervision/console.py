@@ -1,4 +1,4 @@
-"""The console of `up`: what the supervisor says, each process's lines, and on a terminal a table that lives."""
+"""The console of `up`: supervisor messages, process output and, on a terminal, a live status table."""
 
 import os
 import time
@@ -22,19 +22,19 @@ from experimento.supervision.running import Process
 from experimento.supervision.table import Picture, frame
 from experimento.supervision.terminal import Terminal
 
-OWN = "suite"  # whose the supervisor's sentences are
+OWN = "suite"  # the name shown on the supervisor's own messages
 NAME_WIDTH = 10
 COLOURS = (36, 33, 32, 35, 34, 91)  # of the names: cyan, yellow, green, magenta, blue, light red
-LAST_LINES = 8  # of a process, which are shown when it is given up
+LAST_LINES = 8  # lines of output shown for a process in a crash loop
 KEPT_LINES = 24  # shown after a failed `restart`: the tracebacks of several API processes may be interleaved
 
 
 class Console:
-    """Takes whatever is to be seen and returns at once: threads write it, and drop what nobody takes.
+    """Non-blocking output. Background threads do the writing, and drop lines if the destination is too slow.
 
-    The terminal shows the supervisor's sentences and below them the table; with `verbose`, every process's lines with
-    its name in front; where it is no terminal, the sentences alone. Each process's lines are also in a file of
-    `directory`, the sentences in one of their own.
+    A terminal shows the supervisor's messages above a live table. Other destinations get only the messages. With
+    `verbose`, the output of every process replaces the table, each line prefixed with the process name. Each process,
+    and the supervisor itself, also has a log file in `directory`.
     """
 
     def __init__(
@@ -46,30 +46,30 @@ class Console:
         as_json: bool = False,
         besides: Callable[[], Mapping[str, str]] = dict,
     ) -> None:
-        """`as_json` makes every line a JSON object; `besides` says what stands below the table, by its name."""
-        seen = rich.console.Console(force_terminal=True)
-        terminal = os.isatty(descriptor) and not as_json and not seen.is_dumb_terminal
+        """`as_json` writes every line as a JSON object. `besides` returns the rows below the table, by label."""
+        detected = rich.console.Console(force_terminal=True)
+        is_terminal = os.isatty(descriptor) and not as_json and not detected.is_dumb_terminal
         self.verbose = verbose
-        self._bold = terminal and verbose
-        self._coloured = terminal and not seen.no_color
+        self._bold = is_terminal and verbose
+        self._coloured = is_terminal and not detected.no_color
         self._as_json = as_json
         self._directory = directory
         self._picture = Picture()
         self._besides = besides
-        self._lives = terminal and not verbose
-        self._terminal = Terminal(descriptor, self._draw if self._lives else None)
+        self._has_live_table = is_terminal and not verbose
+        self._terminal = Terminal(descriptor, self._draw if self._has_live_table else None)
         self._outlet = Outlet("console", self._take, self._terminal.pause)
         self._voices: dict[str, Voice] = {}
         self._complained = False
         self._own_file = self.file(OWN)
-        self._counted: tuple[float, int] | None = None  # when the ended checks were counted last (monotonic seconds)
+        self._counted: tuple[float, int] | None = None  # previous sample: monotonic seconds, finished checks
 
     def say(self, text: str) -> None:
-        self._outlet.put(self._own(text))
-        self._own_file.write(self._noted(text))
+        self._outlet.put(self._screen_line(text))
+        self._own_file.write(self._log_line(text))
 
     def voice(self, name: str) -> "Voice":
-        """Return what hears a process's lines; each name has its own colour on a terminal."""
+        """Create the output handler of a process. On a terminal, process names cycle through COLOURS."""
         prefix = name.ljust(NAME_WIDTH) + " │ "
         if self._coloured:
             prefix = f"\x1b[{COLOURS[len(self._voices) % len(COLOURS)]}m{prefix}\x1b[0m"
@@ -77,7 +77,7 @@ class Console:
         return self._voices[name]
 
     def cause(self, name: str, lines: int = LAST_LINES) -> str:
-        """Return the last lines of a process, and where all of them are."""
+        """Return the last output lines of a process and the path of its log file."""
         kept = list(self._voices[name].last)[-lines:]
         last = "".join(f"\n  {clean(line)}" for line in kept) or "\n" + _("  (ninguna)")
         return _(
@@ -88,11 +88,11 @@ class Console:
 
     def show(self, processes: Mapping[str, Process]) -> None:
         self._picture = replace(self._picture, processes=processes)
-        if self._lives:
+        if self._has_live_table:
             self._outlet.wake()
 
     def count(self, work: Work | None) -> None:
-        """Show how many checks are in flight and how many end in a second; None: the broker does not answer."""
+        """Update the in-flight count and the completion rate. `work` is None if the broker is unreachable."""
         now, rate = time.monotonic(), None
         ended = work.ended if work else None
         if self._counted and ended is not None and ended >= self._counted[1]:
@@ -101,32 +101,36 @@ class Console:
         self._picture = replace(self._picture, rate=rate, in_flight=work.in_flight if work else None)
 
     def resume(self) -> None:
-        """Draw the table where the cursor is now: the terminal was another program's meanwhile."""
+        """Redraw the table at the cursor, after another program has used the terminal."""
         self._terminal.forget()
         self._outlet.wake()
 
     def end_table(self) -> None:
-        """Leave the table as it is now; what is said from now on stands below it."""
+        """Freeze the table. Later messages appear below it."""
         self._terminal.end_table(partial(self._draw, picture=self._picture, now=time.time()))
         self._outlet.wake()
 
     def flush(self, seconds: float = 1.0) -> None:
-        """Wait until all is written, but no longer than that: perhaps nobody reads, or a disk hangs."""
+        """Wait up to `seconds` for pending output to be written."""
         deadline = time.monotonic() + seconds
         files = [self._own_file, *(voice.file for voice in self._voices.values())]
-        shown = self._outlet.flush
-        for flush in (shown, *(file.flush for file in files), shown):  # what a file complains of is shown too
+        flush_screen = self._outlet.flush
+        for flush in (
+            flush_screen,
+            *(file.flush for file in files),
+            flush_screen,
+        ):  # again at the end, to show file errors
             flush(max(0.0, deadline - time.monotonic()))
 
     def put(self, lines: bytes) -> None:
         self._outlet.put(lines)
 
     def file(self, name: str) -> LogFile:
-        return LogFile(self._directory / f"{name}.log", tell=self._noted_loss, complain=self._complain)
+        return LogFile(self._directory / f"{name}.log", tell=self._dropped_notice, complain=self._complain)
 
     def _take(self, lines: bytes, dropped: int) -> None:
-        if dropped:  # they came after what had waited
-            lines += self._own(
+        if dropped:  # the dropped lines came after the buffered ones
+            lines += self._screen_line(
                 ngettext(
                     "Nadie leía: se ha descartado {n} línea.",
                     "Nadie leía: se han descartado {n} líneas.",
@@ -140,24 +144,24 @@ class Console:
         shown = replace(picture or self._picture, besides=self._besides())
         return frame(shown, now or time.time(), columns, rows)
 
-    def _own(self, text: str) -> bytes:
+    def _screen_line(self, text: str) -> bytes:
         if self._as_json:
-            return self._noted(text)
+            return self._log_line(text)
         first = further = f"{OWN:{NAME_WIDTH}} │ "
-        if self._lives:
+        if self._has_live_table:
             first, further = f"{time.strftime('%H:%M:%S')} ", ""
         lines = clean_lines(text).rstrip("\n").replace("\n", f"\n{further}").split("\n")
         lines[0] = first + lines[0]
         return "".join(f"\x1b[1m{line}\x1b[0m\n" if self._bold else f"{line}\n" for line in lines).encode()
 
-    def _noted(self, text: str) -> bytes:
+    def _log_line(self, text: str) -> bytes:
         if self._as_json:
             return object_line(OWN, clean_lines(text).rstrip("\n"), iso(time.time()))
         lines = clean_lines(text).rstrip("\n").replace("\n", "\n    ")
         return f"[{time.strftime('%Y-%m-%d %H:%M:%S')}] {lines}\n".encode()
 
-    def _noted_loss(self, dropped: int) -> bytes:
-        return self._noted(
+    def _dropped_notice(self, dropped: int) -> bytes:
+        return self._log_line(
             ngettext(
                 "El disco no daba abasto: se ha descartado {n} línea.",
                 "El disco no daba abasto: se han descartado {n} líneas.",
@@ -173,7 +177,7 @@ class Console:
 
 
 class Voice:
-    """What hears one process: its lines go to its file, with `verbose` to the terminal too, and the last are kept."""
+    """The output handler of one process: log its lines, echo them if `verbose`, and keep the most recent ones."""
 
     def __init__(self, console: Console, name: str, prefix: bytes, *, as_json: bool) -> None:
         self.file = console.file(name)
@@ -185,12 +189,12 @@ class Voice:
         self._lines = Lines(LONGEST_OBJECT if as_json else LONGEST_LINE)
 
     def feed(self, chunk: bytes) -> None:
-        self._tell(self._lines.feed(chunk))
+        self._write(self._lines.feed(chunk))
 
     def end(self) -> None:
-        self._tell(self._lines.end())
+        self._write(self._lines.end())
 
-    def _tell(self, lines: bytes) -> None:
+    def _write(self, lines: bytes) -> None:
         if not lines:
             return
         self.last.extend(line.decode() for line in lines.rsplit(b"\n", KEPT_LINES + 1)[-KEPT_LINES - 1 : -1])

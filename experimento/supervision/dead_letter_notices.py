@@ -1,4 +1,4 @@
-"""Decide when the terminal of `up` announces dead letters, and with which text (pure)."""
+"""Rate-limited notices about new dead letters, for the console of `up`."""
 
 import math
 from typing import NamedTuple
@@ -7,8 +7,8 @@ from comun.i18n.language import _
 from comun.text import clean
 from experimento.runs.legacy_messages import retold_reason
 
-INTERVAL = 10.0  # seconds between two notices, at least
-_SHOWN = 200  # characters of a letter's field
+INTERVAL = 10.0  # minimum seconds between two notices
+_SHOWN = 200  # maximum characters shown per field
 
 
 class Newest(NamedTuple):
@@ -34,7 +34,7 @@ class Notices:
         self._announced = -math.inf
 
     def poll(self, newest: Newest | None, now: float) -> str:
-        """Return the notice that is due at `now` (monotonic seconds), or nothing. `newest` is None if there is none."""
+        """Return the notice due at `now` (monotonic seconds), or "". `newest` is None if the list is empty."""
         self._pending = newest is not None and (self._pending or self._is_new(newest))
         self._polled, self._previous = True, newest
         if newest is None or not self._pending or now - self._announced < self._interval:

@@ -1,4 +1,4 @@
-"""How many sockets this process may have open at once."""
+"""The limit on simultaneously open sockets."""
 
 from contextlib import suppress
 

@@ -1,4 +1,4 @@
-"""The supervisor's events on disk: `events.jsonl` in VAR_DIR, of which every run copies what lies within it."""
+"""The supervisor's event log, `events.jsonl` in VAR_DIR. Each run copies the events of its time span."""
 
 import time
 from collections.abc import Callable
@@ -10,21 +10,21 @@ from comun.i18n.language import _
 from comun.reasons import reason
 from experimento.runs.events import EVENTS, Event, Kind
 
-LARGEST = 512 * 1024  # bytes, about 4,000 events; beyond it the older half goes
+LARGEST = 512 * 1024  # bytes, about 4,000 events; above this size the older half is dropped
 
 
 class EventLog:
-    """Appends what happens; what keeps it from doing so, as a full disk, is said once and ends nothing."""
+    """Append events to the log. A write error, such as a full disk, is reported once and is not fatal."""
 
     def __init__(self, var_dir: Path, say: Callable[[str], None], *, largest: int = LARGEST) -> None:
         self._path = var_dir / EVENTS
         self._say = say
         self._largest = largest
         self._failing = False
-        self._broker_answers: bool | None = None  # None: it has not been heard of yet
+        self._broker_answers: bool | None = None  # None until the broker first responds
 
     def note(self, kind: Kind, name: str, *, code: int | None = None, at: float | None = None) -> None:
-        """Note an event, of now unless `at` (epoch seconds) is given."""
+        """Record an event at `at` (epoch seconds), by default now."""
         event = Event(kind, name, round((time.time() if at is None else at) * 1e6), code)
         try:
             self._append(event)
@@ -38,11 +38,11 @@ class EventLog:
             self._failing = False
 
     def note_broker(self, *, answers: bool, asked: float) -> None:
-        """Note when the broker stops answering, as of the first question that it left open, and when it is back."""
-        before = self._broker_answers
-        if answers or before is not None:
+        """Record the start and end of a broker outage. The start is `asked`, the time of the first failed poll."""
+        answered_before = self._broker_answers
+        if answers or answered_before is not None:
             self._broker_answers = answers
-        if before is not None and answers != before:
+        if answered_before is not None and answers != answered_before:
             self.note(Kind.BACK if answers else Kind.LOST, "broker", at=None if answers else asked)
 
     def _append(self, event: Event) -> None:
@@ -54,15 +54,15 @@ class EventLog:
 
 
 def between(var_dir: Path, start: int, end: int) -> list[Event]:
-    """Return the events from `start` to `end` (microseconds) in order; a line that is none is left out.
+    """Return the events from `start` to `end` (microseconds), oldest first. Malformed lines are skipped.
 
-    There are none without a file. Raises OSError if it cannot be read.
+    A missing file gives an empty list. Raises OSError if the file cannot be read.
     """
-    found = []
+    events = []
     for line in _lines(var_dir / EVENTS):
         with suppress(ValueError, KeyError, TypeError, RecursionError):
-            found.append(Event.from_line(line))
-    return sorted((event for event in found if start <= event.at <= end), key=lambda event: event.at)
+            events.append(Event.from_line(line))
+    return sorted((event for event in events if start <= event.at <= end), key=lambda event: event.at)
 
 
 def _lines(path: Path) -> list[str]:

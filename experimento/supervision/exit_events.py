@@ -1,4 +1,4 @@
-"""Who has ended: an event of each, and word of it in the store, so that nobody waits until its silence tells."""
+"""Record process exits in the event log and the store, so that the monitor need not wait for a heartbeat timeout."""
 
 import asyncio
 import time
@@ -12,41 +12,41 @@ from experimento.supervision.plan import BROKER, ChildSpec
 from experimento.supervision.probes import End
 from experimento.supervision.running import is_alive
 
-NAME = N_("api (uno de sus procesos)")  # whose events the ends of the API's own processes are
+NAME = N_("api (uno de sus procesos)")  # the process name in the exit events of API workers
 
 
 class Ends:
-    """Notes the ends of processes and tells them one by one, each until the store has heard it."""
+    """Record process exits and report them to the store in order, retrying until each report succeeds."""
 
     def __init__(self, events: EventLog, tell: Callable[[End], Awaitable[bool]]) -> None:
-        """`tell` returns whether it was heard, or could never be."""
+        """`tell` reports one exit, and returns False if the report should be retried."""
         self._events = events
         self._tell = tell
-        self._untold: list[End] = []
-        self._telling = asyncio.Lock()
+        self._pending: list[End] = []
+        self._reporting = asyncio.Lock()
         self._servers = Servers(is_alive)
 
     def note(self, spec: ChildSpec, pid: int, *, since: float, code: int, asked: bool) -> None:
-        """Note that a process has ended at `since` (epoch seconds); `asked` if it was told to."""
+        """Record that a process exited at `since` (epoch seconds). `asked` means that the supervisor stopped it."""
         self._events.note(Kind.STOPPED if asked else Kind.ENDED, spec.name, code=code)
         if spec.stage != BROKER and not spec.is_service:
-            self._untold.append(End(spec.role, pid, since, None if asked else _as_stored(code)))
+            self._pending.append(End(spec.role, pid, since, None if asked else _as_stored(code)))
 
     def note_servers(self, main: int | None, seen: Collection[int]) -> None:
-        """Note which of the API's own processes have ended; `main` is granian, `seen` those that are heard of."""
+        """Record the exits of API workers. `main` is granian's PID; `seen` has the worker PIDs with a heartbeat."""
         for pid in self._servers.ended(main, seen):
             self._events.note(Kind.ENDED, NAME)
-            self._untold.append(End(Role.API.id, pid, time.time(), "uno de sus procesos"))
+            self._pending.append(End(Role.API.id, pid, time.time(), "uno de sus procesos"))
 
     async def tell(self) -> None:
-        """Tell the store what it has not heard; what is left when it is away is told another time."""
-        async with self._telling:
-            while self._untold and await self._tell(self._untold[0]):
-                del self._untold[0]
+        """Report the pending exits. If the store is unreachable, they remain pending until the next call."""
+        async with self._reporting:
+            while self._pending and await self._tell(self._pending[0]):
+                del self._pending[0]
 
 
 class Servers:
-    """Remembers the API's own processes, which granian starts again by itself, saying nothing."""
+    """Track the API's worker processes, which granian restarts without notifying the supervisor."""
 
     def __init__(self, is_alive: Callable[[int], bool]) -> None:
         self._is_alive = is_alive
@@ -54,7 +54,7 @@ class Servers:
         self._known: set[int] = set()
 
     def ended(self, main: int | None, seen: Collection[int]) -> set[int]:
-        """Return those that ended since the last look; with `main`, granian itself, all of them go unmentioned."""
+        """Return the workers that exited since the last poll, except when granian itself (`main`) has changed."""
         if main != self._main:
             self._main, self._known = main, set()
         alive = {pid for pid in (*self._known, *seen) if self._is_alive(pid)}
@@ -63,6 +63,6 @@ class Servers:
 
 
 def _as_stored(code: int) -> str:
-    """Say what a process ended with as the store has it: the panel says it again in its reader's language."""
+    """Describe an exit code in Spanish, the language of stored texts. The dashboard translates it for display."""
     with speaking(LANGUAGES[0]):
         return how_it_ended(code)

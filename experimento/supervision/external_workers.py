@@ -1,4 +1,4 @@
-"""What runs besides the supervised processes, as the broker knows it: it is found by its heartbeats, not by a port."""
+"""Find unsupervised suite processes by their heartbeats in the store."""
 
 import socket
 import time
@@ -11,29 +11,29 @@ from comun.store import heartbeat
 from comun.text import clean
 from experimento.supervision.running import Process, Running, is_alive
 
-SHOWN = 60  # characters of a name that somebody else wrote
+SHOWN = 60  # maximum characters of a name read from the store
 
 
 def others(suite: Running) -> dict[str, Process]:
-    """Return the processes that work at the suite's broker and were started by hand; none if it does not answer."""
+    """Return the suite's processes that this supervisor did not start; none if the store is unreachable."""
     supervised = {process.pid for process in suite.processes.values()}
-    found = {}
+    processes = {}
     for beat in _beats(suite):
-        here = beat["host"] == socket.gethostname()
-        of_the_api = beat["role"] == Role.API.id and Role.API.id in suite.processes  # its server's own processes
-        if here and (beat["pid"] in supervised or of_the_api or not is_alive(beat["pid"])):
+        is_local = beat["host"] == socket.gethostname()
+        is_api_worker = beat["role"] == Role.API.id and Role.API.id in suite.processes  # a worker of the supervised API
+        if is_local and (beat["pid"] in supervised or is_api_worker or not is_alive(beat["pid"])):
             continue
-        where = "a mano" if here else f"en {beat['host']}"
-        found[clean(f"{beat['role']} {beat['pid']}, {where}", SHOWN)] = Process(
+        where = "a mano" if is_local else f"en {beat['host']}"
+        processes[clean(f"{beat['role']} {beat['pid']}, {where}", SHOWN)] = Process(
             beat["pid"], "ready", beat["started"], 0
         )
-    return dict(sorted(found.items()))
+    return dict(sorted(processes.items()))
 
 
 def monitor_url(suite: Running) -> str | None:
-    """Return where the suite's API listens on this machine; None if none is known to.
+    """Return the URL of the suite's API on this machine, or None if it is unknown.
 
-    Of what the broker says only the port is believed: whoever writes there must not choose a host.
+    Only the port is taken from a heartbeat: write access to the store must not allow redirecting requests to a host.
     """
     if Role.API.id in suite.processes:
         return suite.url

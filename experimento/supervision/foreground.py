@@ -22,7 +22,7 @@ from experimento.supervision.probes import Probes
 from experimento.supervision.running import Running, url_of
 from experimento.supervision.supervisor import Supervisor, Watcher
 
-LOG_DIRECTORY = "logs"  # of VAR_DIR: each process's lines
+LOG_DIRECTORY = "logs"  # in VAR_DIR; holds one log file per process
 
 
 def supervise(
@@ -36,14 +36,14 @@ def supervise(
     made_with: Mapping[str, Any] | None = None,
     watcher: Watcher | None = None,
 ) -> Exit:
-    """Keep processes running until Ctrl-C, and return what `up` ends with."""
+    """Keep the processes running until Ctrl-C, and return the command's exit code."""
     logs = settings.var_dir / LOG_DIRECTORY
     console = Console(
         sys.stdout.fileno(),
         logs,
         verbose=verbose,
         as_json=settings.log_format == "json",
-        besides=lambda: _besides(settings, logs, has_panel=any(spec.stage == API for spec in specs)),
+        besides=lambda: _footer(settings, logs, has_panel=any(spec.stage == API for spec in specs)),
     )
     console.say(_("Arrancando {specs}…", specs=", ".join(spec.name for spec in specs)))
     if (size := storage.size_of(settings.var_dir)) >= storage.LARGE:
@@ -75,7 +75,7 @@ def supervise(
 
 
 def _lacking_replicas(settings: Settings, probes: Probes) -> str:
-    """Say that the store has too few replicas to go on when one of its servers fails; empty if it has enough."""
+    """Return a warning if the store has too few replicas to survive a server failure, else ""."""
     least = settings.store_replicas + 1  # one becomes the primary
     there = probes.replicas() if settings.store_replicas else None
     if there is None or there >= least:
@@ -89,22 +89,22 @@ def _lacking_replicas(settings: Settings, probes: Probes) -> str:
     )
 
 
-def _besides(settings: Settings, logs: Path, *, has_panel: bool) -> dict[str, str]:
-    """Say what stands below the table: where things are, and how to end."""
+def _footer(settings: Settings, logs: Path, *, has_panel: bool) -> dict[str, str]:
+    """Return the rows below the live table: the dashboard URL, the directories and the key that stops the suite."""
     size = storage.size_of(settings.var_dir)
-    room = storage.megabytes(size)
+    size_text = storage.megabytes(size)
     if size >= storage.LARGE:
-        room = _("{size} (mucho: véase experimento status)", size=room)
+        size_text = _("{size} (mucho: véase experimento status)", size=size_text)
     return {
         **({"Panel": f"{url_of(settings)}/"} if has_panel else {}),
         _("Registros"): f"{shown_path(logs)}/",
-        _("Datos"): _("{size} en {directory}/", size=room, directory=shown_path(settings.var_dir)),
+        _("Datos"): _("{size} en {directory}/", size=size_text, directory=shown_path(settings.var_dir)),
         _("Detener"): _("Ctrl-C, en orden"),
     }
 
 
 def welcome(settings: Settings, seconds: float) -> str:
-    """Say where to go, once all is ready."""
+    """Return the message shown once all processes are ready: URLs, files and the next command to try."""
     url, logs = url_of(settings), settings.logs_dir
     return _(
         "Todo listo en {seconds} s. Ctrl-C detiene la suite en orden.\n"
@@ -131,7 +131,7 @@ def _load_command(url: str) -> str:
 
 
 def _python() -> str:
-    """Return how to type this interpreter: another terminal may not have the virtual environment activated."""
+    """Return the command for this interpreter, as typed in a terminal without the virtual environment activated."""
     program = Path(sys.executable)
     if shutil.which("python") == str(program) or not program.is_relative_to(ROOT):
         return "python"

@@ -1,7 +1,7 @@
 """The fork server: preloads third-party libraries and forks the suite's processes (decision 0032). Linux only.
 
-`python -m experimento.supervision.forkserver DESCRIPTOR MODULES…` is that process. An order comes with two descriptors,
-that of the new process's output and one that it keeps; the answers are its number and, once it has ended, its code.
+It runs as `python -m experimento.supervision.forkserver DESCRIPTOR MODULES…`. Each request carries two descriptors: one
+for the new process's output and one for it to inherit. The server replies with the PID, and later with the exit code.
 """
 
 import asyncio
@@ -23,58 +23,58 @@ from pathlib import Path
 from comun.installation import WORK_DIR, python_command
 from comun.signals import ending_with
 
-_LONGEST = 65_536  # bytes of an order
-_NOBODY = -1  # instead of the number of a process that could not be forked
-_PATIENCE = 10.0  # seconds for a fork, with what it loads before the first; a little less than the supervisor's GRACE
-_SILENT = 3.0  # seconds after the end of a process in which its code has to come
+_MAX_MESSAGE = 65_536  # maximum bytes of a request
+_FORK_FAILED = -1  # sent in place of a PID when the fork fails
+_FORK_TIMEOUT = 10.0  # seconds allowed for a fork, including the preload; a little below the supervisor's GRACE
+_REPORT_TIMEOUT = 3.0  # seconds allowed for the server to report an exit code
 _PROJECT = ("comun", "experimento")  # the packages that the fork server imports for itself
 
 
 class Forked:
-    """A process of the nursery's, for whoever knows those of asyncio."""
+    """A process forked by the fork server, with the interface of `asyncio.subprocess.Process`."""
 
     def __init__(self, pid: int) -> None:
         self.pid = pid
         self.code: asyncio.Future[int] = asyncio.get_running_loop().create_future()
 
     async def wait(self) -> int:
-        """Wait until it has ended and return its code (negative: the signal)."""
+        """Wait for the exit and return the exit code (negative for a signal)."""
         return await asyncio.shield(self.code)
 
     def terminate(self) -> None:
-        """Tell it to end. Raises ProcessLookupError if it has."""
+        """Send SIGTERM. Raises ProcessLookupError if the process has exited."""
         if self.code.done():
             raise ProcessLookupError
         os.kill(self.pid, signal.SIGTERM)
 
 
 class Nursery:
-    """Starts the supervisor's processes: as a fork, if it has loaded what the program needs, or else by itself."""
+    """The fork server's client. Start processes through the server if possible, else as ordinary subprocesses."""
 
     def __init__(self, environment: Mapping[str, str]) -> None:
-        """`environment` is that of every process."""
+        """`environment` is the default environment of every process."""
         self._environment = environment
         self._channel: socket.socket | None = None
         self._process: Process | None = None
-        self._asked: deque[asyncio.Future[Forked | None]] = deque()
+        self._pending: deque[asyncio.Future[Forked | None]] = deque()
         self._forked: dict[int, Forked] = {}
 
     async def load(self, modules: Iterable[str]) -> None:
-        """Have a process load these modules from now on. Must run in the main thread, as `start`."""
+        """Start the fork server, which preloads `modules`. Like `start`, this must run in the main thread."""
         try:
             os.close(os.pidfd_open(os.getpid()))
-        except (AttributeError, OSError):  # no Linux, one before 5.3, or a Python without it: `_look_after` needs it
+        except (AttributeError, OSError):  # `_watch_exit` needs pidfd_open: Linux 5.3+ and Python support
             return
-        ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)  # which keeps messages apart
+        ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)  # preserves message boundaries
         argv = python_command("experimento.supervision.forkserver", str(theirs.fileno()), *modules)
         try:
             with theirs:
                 self._process = await self._launch(argv, DEVNULL, theirs.fileno(), signal.SIGKILL)
-        except OSError:  # too many processes, or no memory: the next that is started says so
+        except OSError:  # out of processes or memory; the next start reports it
             ours.close()
             return
         ours.setblocking(False)
-        asyncio.get_running_loop().add_reader(ours, self._hear, ours)
+        asyncio.get_running_loop().add_reader(ours, self._receive, ours)
         self._channel = ours
 
     async def start(
@@ -88,10 +88,11 @@ class Nursery:
         directory: Path | None = None,
         environment: Mapping[str, str] | None = None,
     ) -> "Process | Forked":
-        """Start a program in a session of its own. Raises OSError.
+        """Start a program in its own session. Raises OSError.
 
-        `output` and `kept` are descriptors; `orphaned` is what the kernel sends it if the supervisor is killed (Linux).
-        A program that is not loaded may have its own `directory` and `environment`.
+        `output` is the descriptor for stdout and stderr; `kept` is inherited. On Linux, the kernel sends the `orphaned`
+        signal if the supervisor is killed. With `is_loaded` the program is forked; only other programs may have their
+        own `directory` and `environment`.
         """
         forked = await self._fork(argv, output, kept, orphaned) if is_loaded else None
         return forked or await self._launch(argv, output, kept, orphaned, directory=directory, environment=environment)
@@ -116,53 +117,53 @@ class Nursery:
             start_new_session=True,
             umask=0o077,
             pass_fds=(kept,),
-            preexec_fn=ending_with(os.getpid(), orphaned),  # the kernel looks at the thread that starts it
+            preexec_fn=ending_with(os.getpid(), orphaned),  # tied to the starting thread
         )
 
     async def _fork(self, argv: Sequence[str], output: int, kept: int, orphaned: signal.Signals) -> "Forked | None":
-        """Order `python -m …`; None if there is nobody to do it, or somebody who stands still: that one is ended."""
+        """Request a fork that runs `python -m …`. Return None if the server is unavailable; a hung server is killed."""
         if self._channel is None or self._process is None:
             return None
-        asked: asyncio.Future[Forked | None] = asyncio.get_running_loop().create_future()
+        reply: asyncio.Future[Forked | None] = asyncio.get_running_loop().create_future()
         try:
             socket.send_fds(self._channel, [json.dumps([*argv[2:], int(orphaned)]).encode()], [output, kept])
         except OSError:
             return None
-        self._asked.append(asked)
-        giving_up = asyncio.get_running_loop().call_later(_PATIENCE, self._process.kill)  # which answers all that ask
+        self._pending.append(reply)
+        timeout = asyncio.get_running_loop().call_later(_FORK_TIMEOUT, self._process.kill)  # fails all pending requests
         try:
-            return await asked
+            return await reply
         finally:
-            giving_up.cancel()
+            timeout.cancel()
 
     async def close(self) -> None:
-        """End it, and with it whatever it has forked and is still there."""
+        """Kill the fork server, and with it every process that it forked."""
         if self._process:
-            self._end()
+            self._disconnect()
             with suppress(ProcessLookupError):
                 self._process.kill()
             await self._process.wait()
 
-    def _hear(self, channel: socket.socket) -> None:
+    def _receive(self, channel: socket.socket) -> None:
         try:
-            message = channel.recv(_LONGEST)
+            message = channel.recv(_MAX_MESSAGE)
         except OSError:
             message = b""
         if not message:
-            self._end()
+            self._disconnect()
             return
         pid, code = json.loads(message)
-        if pid == _NOBODY:
-            self._asked.popleft().set_result(None)
+        if pid == _FORK_FAILED:
+            self._pending.popleft().set_result(None)
         elif code is None:
             self._forked[pid] = Forked(pid)
-            self._asked.popleft().set_result(self._forked[pid])
-            self._look_after(self._forked[pid])
+            self._pending.popleft().set_result(self._forked[pid])
+            self._watch_exit(self._forked[pid])
         else:
             self._forked.pop(pid).code.set_result(code)
 
-    def _look_after(self, forked: Forked) -> None:
-        """Go on without the nursery if it does not tell that a process has ended: somebody has stopped it."""
+    def _watch_exit(self, forked: Forked) -> None:
+        """Kill the fork server if it fails to report this process's exit, as happens when it is suspended."""
         loop = asyncio.get_running_loop()
 
         def doubt() -> None:
@@ -172,33 +173,33 @@ class Nursery:
         def ended() -> None:
             loop.remove_reader(descriptor)
             os.close(descriptor)
-            loop.call_later(_SILENT, doubt)
+            loop.call_later(_REPORT_TIMEOUT, doubt)
 
-        with suppress(ProcessLookupError):  # its code is on its way
+        with suppress(ProcessLookupError):  # already exited; the server is about to report it
             descriptor = os.pidfd_open(forked.pid)
             loop.add_reader(descriptor, ended)
 
-    def _end(self) -> None:
-        """Take leave of it: the kernel kills what it has forked."""
+    def _disconnect(self) -> None:
+        """Disconnect from the fork server. When it exits, the kernel kills the processes that it forked."""
         if self._channel:
             asyncio.get_running_loop().remove_reader(self._channel)
             self._channel.close()
             self._channel = None
-        while self._asked:
-            self._asked.popleft().set_result(None)
+        while self._pending:
+            self._pending.popleft().set_result(None)
         while self._forked:
             self._forked.popitem()[1].code.set_result(-signal.SIGKILL)
 
 
 def main(channel: socket.socket, modules: Iterable[str]) -> None:
-    """Fork a process for each order until the supervisor is gone."""
+    """Fork a process for each request until the supervisor closes the channel."""
     for module in modules:
-        with suppress(ImportError):  # the process that needs it says so, where it is looked for
+        with suppress(ImportError):  # the process that needs the module reports the error in its own log
             import_module(module)
-    gc.freeze()  # what is shared stays so: no collection writes into it
+    gc.freeze()  # keep the garbage collector from writing to shared pages
 
     def tell(pid: int, code: int | None) -> None:
-        with suppress(OSError):  # the supervisor is gone, which the next look shows
+        with suppress(OSError):  # the supervisor is gone; the next receive detects that
             channel.send(json.dumps([pid, code]).encode())
 
     def reap(*_: object) -> None:
@@ -207,42 +208,42 @@ def main(channel: socket.socket, modules: Iterable[str]) -> None:
                 tell(ended[0], os.waitstatus_to_exitcode(ended[1]))
 
     signal.signal(signal.SIGCHLD, reap)
-    nursery = os.getpid()
+    server_pid = os.getpid()
     while True:
-        order, descriptors, _, _ = socket.recv_fds(channel, _LONGEST, 2)
-        if not order:
+        request, descriptors, _, _ = socket.recv_fds(channel, _MAX_MESSAGE, 2)
+        if not request:
             return
-        signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGCHLD})  # its number is told before its end
+        signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGCHLD})  # report the PID before the exit code
         try:
             pid = os.fork()
-        except OSError:  # too many processes, or no memory: the supervisor tries it by itself, and says so
-            pid = _NOBODY
+        except OSError:  # out of processes or memory; the supervisor falls back to a subprocess
+            pid = _FORK_FAILED
         if not pid:
             signal.signal(signal.SIGCHLD, signal.SIG_DFL)
             signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGCHLD})
             channel.close()
-            _be(json.loads(order), descriptors[0], nursery)
+            _run_in_child(json.loads(request), descriptors[0], server_pid)
         tell(pid, None)
         for descriptor in descriptors:
             os.close(descriptor)
         signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGCHLD})
 
 
-def _be(order: Sequence[str | int], output: int, nursery: int) -> None:
-    """Be the program that was ordered, in a session of its own, and end as it does."""
-    *words, orphaned = order
+def _run_in_child(order: Sequence[str | int], output: int, nursery: int) -> None:
+    """Run the requested module as `__main__` in a new session, then exit."""
+    *argv, orphaned = order
     os.setsid()
-    if arrange := ending_with(nursery, signal.Signals(int(orphaned))):
-        arrange()
+    if set_death_signal := ending_with(nursery, signal.Signals(int(orphaned))):
+        set_death_signal()
     for descriptor in (1, 2):
         os.dup2(output, descriptor)
     os.close(output)
-    atexit.register(gc.freeze)  # else Python looks through all there is before it ends: 0.2 s
+    atexit.register(gc.freeze)  # skips the garbage collection at exit, which takes 0.2 s
     # The program imports the project from disk, as it is now.
     for name in [name for name in sys.modules if name.partition(".")[0] in _PROJECT]:
         del sys.modules[name]
     invalidate_caches()
-    module, *sys.argv[1:] = map(str, words)
+    module, *sys.argv[1:] = map(str, argv)
     runpy.run_module(module, run_name="__main__", alter_sys=True)
     sys.exit()
 

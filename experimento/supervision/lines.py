@@ -1,25 +1,25 @@
-"""Lines of a process (pure): whole, clean and of a bounded length, or one JSON object each."""
+"""Split process output into sanitised lines of bounded length, and format them as text or JSON."""
 
 import json
 import re
 
 from comun.text import clean_lines
 
-LONGEST_LINE = 4_096  # bytes; what a longer line has beyond them is dropped
-LONGEST_OBJECT = 131_072  # bytes of a line that is a JSON object: a traceback stands on one line there
+LONGEST_LINE = 4_096  # bytes; longer lines are truncated
+LONGEST_OBJECT = 131_072  # the limit for JSON logs, where a whole traceback is one line
 
 
 class Lines:
-    """Makes lines of a stream, whole chunks at a time (thousands of lines a second cost little).
+    """Split a byte stream into lines, a whole chunk at a time for speed.
 
-    What the lines hold may come from anywhere: none of it can colour, move the cursor or begin a line.
+    The content is untrusted, so it is sanitised: it cannot set colours, move the cursor or forge a new line.
     """
 
     def __init__(self, longest: int = LONGEST_LINE) -> None:
         self._longest = longest
         self._too_long = re.compile(rb"^([^\n]{%d})([^\n]+)" % longest, re.MULTILINE)
-        self._rest = b""  # the start of a line whose end has not come yet
-        self._beyond = 0  # bytes dropped of it
+        self._rest = b""  # the current incomplete line
+        self._truncated = 0  # bytes truncated from that line
 
     def feed(self, chunk: bytes) -> bytes:
         first, newline, others = chunk.partition(b"\n")
@@ -33,17 +33,17 @@ class Lines:
         return shown
 
     def end(self) -> bytes:
-        """Return what came after the last newline, as a line."""
+        """Return the text after the last newline as a final line."""
         return _clean(self._line() + b"\n") if self._rest else b""
 
     def _grow(self, part: bytes) -> None:
         room = self._longest - len(self._rest)
         self._rest += part[:room]
-        self._beyond += len(part[room:])
+        self._truncated += len(part[room:])
 
     def _line(self) -> bytes:
-        line = self._rest + (_told(self._beyond) if self._beyond else b"")
-        self._rest, self._beyond = b"", 0
+        line = self._rest + (_truncation_mark(self._truncated) if self._truncated else b"")
+        self._rest, self._truncated = b"", 0
         return line
 
 
@@ -52,7 +52,7 @@ def marked(lines: bytes, prefix: bytes) -> bytes:
 
 
 def objects(lines: bytes, component: str, now: str) -> bytes:
-    """Make each of some whole lines a JSON object: those that are one stay, the others become its `message`."""
+    """Convert complete lines to JSON objects. JSON lines pass through; any other line becomes a `message` field."""
     return b"".join(_object(line, component, now) for line in lines.splitlines() if line)
 
 
@@ -71,7 +71,7 @@ def _object(line: bytes, component: str, now: str) -> bytes:
     return object_line(component, line.decode(), now)
 
 
-# The bytes of what needs no cleaning, as nearly every line: printable ASCII, and in UTF-8 the letters of Latin-1.
+# Fast path: nearly all lines have only these bytes (printable ASCII and UTF-8 Latin-1 letters) and need no cleaning.
 _PLAIN = b"\n" + bytes(range(0x20, 0x7F)) + b"\xc3" + bytes(range(0x80, 0xC0))
 
 
@@ -81,8 +81,8 @@ def _clean(lines: bytes) -> bytes:
 
 
 def _cut(found: re.Match[bytes]) -> bytes:
-    return found[1] + _told(len(found[2]))
+    return found[1] + _truncation_mark(len(found[2]))
 
 
-def _told(dropped: int) -> bytes:
+def _truncation_mark(dropped: int) -> bytes:
     return f"… (+{dropped} bytes)".encode()

@@ -1,4 +1,4 @@
-"""The lines of one process in a file of a bounded size, for its owner only; no trouble with it ends anything."""
+"""A size-limited, owner-only log file for one process. Write errors are never fatal."""
 
 from collections.abc import Callable
 from pathlib import Path
@@ -9,17 +9,17 @@ from comun.i18n.language import _
 from comun.reasons import reason
 from experimento.supervision.background_writer import Outlet
 
-LINGER = 0.1  # seconds; for each line of a busy worker the file would be opened anew (decision 0020)
-LIMIT = 2_000_000  # bytes of a file; then it becomes the one before (`.1`), whose place it takes
+LINGER = 0.1  # seconds to batch lines, so the file is not reopened for each one (decision 0020)
+LIMIT = 2_000_000  # bytes; at this size the file is rotated to `.1`, replacing the previous one
 
 
 class LogFile:
-    """Appends whole lines to a file; what it cannot write is lost."""
+    """Append complete lines to a file in the background. Lines that cannot be written are lost."""
 
     def __init__(
         self, path: Path, *, tell: Callable[[int], bytes], complain: Callable[[str], None], limit: int = LIMIT
     ) -> None:
-        """`tell` makes the line that says how many were dropped, `complain` hears why something cannot be written."""
+        """`tell` formats the notice for a number of dropped lines. `complain` is called with write errors."""
         self.path = path
         self._tell = tell
         self._complain = complain
@@ -27,7 +27,7 @@ class LogFile:
         self._outlet = Outlet(f"log-{path.stem}", self._append, linger=LINGER)
 
     def write(self, lines: bytes) -> None:
-        """Take whole lines; they are written soon."""
+        """Queue complete lines for writing."""
         if lines:
             self._outlet.put(lines)
 
@@ -43,11 +43,11 @@ class LogFile:
             with self._open() as file:
                 file.write(lines)
         except OSError as exc:
-            what = f"{self.path}: {reason(exc)}"  # a full disk is noticed in writing, and that error names no file
+            what = f"{self.path}: {reason(exc)}"  # the error for a full disk has no file name
             self._complain(_("No se puede escribir {what}. Se sigue sin esas líneas.", what=what))
 
     def _open(self) -> BinaryIO:
-        """Open the file anew each time: it may have been removed or moved meanwhile."""
+        """Open the file, rotating it if full. It is reopened for each write in case it was moved or deleted."""
         self.path.parent.mkdir(mode=files.OWN_DIRECTORY, exist_ok=True)
         file = files.open_bytes(self.path, "ab")
         if file.tell() < self._limit:

@@ -49,7 +49,7 @@ def find(var_dir: Path, recorded: Mapping[str, Process]) -> dict[str, list[psuti
 
 
 def lock_holders(var_dir: Path) -> list[str]:
-    """Name the processes that have the directory's lock file open, each with its PID."""
+    """Return the name and PID of each process that has the directory's lock file open."""
     holders = []
     for process in psutil.process_iter():
         with suppress(psutil.Error):

@@ -1,4 +1,4 @@
-"""The table of processes: which command each one is, how one knows that it is ready, and who goes before whom."""
+"""The processes to supervise, each with its command, readiness probe and stage."""
 
 import signal
 from collections.abc import Callable, Collection, Mapping
@@ -12,10 +12,10 @@ from comun.signals import PATIENCE
 from experimento.supervision.broker import Broker, address_of
 from experimento.supervision.probes import Probes
 
-BROKER, LOGS, WORKERS, API = range(4)  # stages: the broker starts first, the rest together; they end in reverse
-SPARE = 80  # descriptors an API process needs besides its clients: a store connection for each of 64 threads, and a few
-SCARCE = 1024  # descriptors below which a connection serves one request only
-BACKLOG = 4096  # connections the kernel holds for us; above Linux's own limit it counts as that limit
+BROKER, LOGS, WORKERS, API = range(4)  # stages: the broker starts first, then the rest; shutdown is in reverse
+SPARE = 80  # non-client descriptors of an API process: 64 threads' store connections, and a few more
+SCARCE = 1024  # with fewer descriptors than this, HTTP keep-alive is disabled
+BACKLOG = 4096  # listen backlog; Linux caps it at its own limit
 # Libraries for the fork server to preload. Never a project module: a restart has to load the edited code.
 _STORE = ("redis", "hiredis", "orjson", "kombu.transport.redis", "sqlite3")
 _POOLS = ("celery.concurrency.solo", "celery.concurrency.prefork")
@@ -30,23 +30,23 @@ class ChildSpec:
     name: str
     argv: tuple[str, ...]
     stage: int
-    ready: Callable[[int], bool]  # asked with the process's pid until it says yes
-    queue: str | None = None  # the queue it works on: it is watched for hanging
+    ready: Callable[[int], bool]  # polled with the PID until it returns True
+    queue: str | None = None  # the queue it consumes; enables hang detection
     # Libraries that a Python program needs: the fork server preloads them, and forks the program.
     loads: tuple[str, ...] = ()
-    # What the kernel sends it if the supervisor is killed (Linux). Workers are made for SIGKILL, and a polite one
-    # could wait for the broker for ever; so could granian for its own, which end by themselves without it
-    # (`comun.signals`). Who has data to close must get SIGTERM.
+    # The signal that the kernel sends if the supervisor is killed (Linux). Workers tolerate SIGKILL, and on SIGTERM
+    # could wait forever for the broker. granian could likewise wait for its workers, which exit by themselves without
+    # it (`comun.signals`). A process with data to flush needs SIGTERM.
     orphaned: signal.Signals = getattr(signal, "SIGKILL", signal.SIGTERM)  # Windows: never used
     is_service: bool = False  # declared by the user; it has no heartbeat
     directory: Path | None = None  # its working directory; None: the suite's
     environment: Mapping[str, str] | None = field(default=None, repr=False, hash=False)  # None: the suite's
-    ready_text: str = ""  # it is not ready before its output has this text
+    ready_text: str = ""  # text that must appear in its output before it counts as ready
     reloads: bool = True  # whether `up --reload` restarts it
 
     @property
     def role(self) -> str:
-        """As which it beats: several may have one."""
+        """The role in its heartbeats. Several processes can share a role."""
         return self.queue or self.name
 
 
@@ -59,9 +59,9 @@ def plan(
     roles: Collection[Role] = tuple(Role),
     receptors: int = 1,
 ) -> list[ChildSpec]:
-    """Return the suite's processes, or those of some roles, with so many receptors.
+    """Return the specs of the processes for `roles`, with `receptors` callcenter workers.
 
-    `sockets` is how many a process may open, `broker` is None if one runs already.
+    `sockets` is the socket limit per process. `broker` is None if an external broker is used.
     """
     specs = [broker_spec(broker, probes)] if broker else []
     for role in Role:
@@ -72,12 +72,12 @@ def plan(
 
 
 def broker_spec(broker: Broker, probes: Probes) -> ChildSpec:
-    """Return the broker's row."""
+    """Return the spec of the embedded broker."""
     return ChildSpec("broker", broker.argv, BROKER, probes.broker_answers, orphaned=signal.SIGTERM, reloads=False)
 
 
 def _worker(role: Role, probes: Probes, number: int) -> ChildSpec:
-    """Return a worker's row: each is named like the queue it works on, from the second on with its number."""
+    """Return a worker's spec. It is named after its queue, with a numeric suffix from the second worker on."""
     name = f"{role.id}-{number + 1}" if number else role.id
     # The monitor's worker loads monitor/app.py, as the README's command does: a user's tasks are defined there.
     module = Role.API.module if role is Role.MONITOR else role.module
@@ -97,14 +97,14 @@ def _api(settings: Settings, sockets: int) -> tuple[str, ...]:
         # Connections beyond this wait in the backlog: they are served late, not refused, and no process runs out of
         # descriptors.
         "--backpressure": max(16, min(sockets - SPARE, BACKLOG)),
-        "--http1-buffer-size": 32_768,  # bytes; all headers of a request fit in, or it is refused
-        "--http1-header-read-timeout": 5_000,  # ms; a connection that says nothing gives its place back
+        "--http1-buffer-size": 32_768,  # bytes; a request with larger headers is rejected
+        "--http1-header-read-timeout": 5_000,  # ms; closes silent connections to free their slots
         "--respawn-interval": 0.1,
         "--workers-kill-timeout": PATIENCE,
-        "--log-level": "error",  # a dead process is one; starting and stopping is told by the supervisor
+        "--log-level": "error",  # includes worker crashes; the supervisor reports starts and stops
     }
-    # With few descriptors, clients that keep their connection while they pause would shut the others out for seconds
-    # (measured with `ulimit -n 256` and 1,000 clients that pause for a second: 15.6 s instead of 1.1 s at worst).
+    # With few descriptors, idle keep-alive connections would lock other clients out for seconds. Measured with `ulimit
+    # -n 256` and 1,000 clients that pause for a second: 15.6 s at worst, against 1.1 s without keep-alive.
     keep_alive = "--http1-keep-alive" if sockets >= SCARCE else "--no-http1-keep-alive"
     flags = ("--no-ws", "--respawn-failed-workers", keep_alive)
     flat = [str(word) for pair in options.items() for word in pair]

@@ -1,32 +1,32 @@
-"""The supervisor's decisions, all pure: when to start a process again, when to give up, who hangs, who ends first."""
+"""The supervisor's policy as pure functions: restart backoff, crash loops, hang detection and shutdown order."""
 
 from collections.abc import Iterable, Mapping
 from itertools import groupby
 from typing import NamedTuple
 
-FIRST_PAUSE, LONGEST_PAUSE = 0.2, 5.0  # seconds; the first end in a row costs no pause at all
-STEADY = 10.0  # seconds of being ready after which earlier ends are forgotten
-CRASH_LOOP = 5  # ends in a row for the same reason
-LONGEST_REST = 30.0  # seconds between two starts of a process that was given up on
-POLITE = (0, -15)  # how a process ends that was told to; SIGTERM is 15 everywhere
-# SIGILL, SIGABRT, SIGFPE, SIGSEGV: what a process gets for its own doing, not from outside.
+FIRST_PAUSE, LONGEST_PAUSE = 0.2, 5.0  # backoff in seconds; the first restart is immediate
+STEADY = 10.0  # seconds of readiness that reset the backoff
+CRASH_LOOP = 5  # consecutive crashes with the same cause
+LONGEST_REST = 30.0  # maximum backoff in a crash loop, in seconds
+POLITE = (0, -15)  # exit codes of a graceful shutdown; SIGTERM is 15 on every platform
+# SIGILL, SIGABRT, SIGFPE, SIGSEGV: signals that mean a crash rather than an external kill.
 OWN_FAULTS = {-4, -6, -8, -11}
 HANG = 10.0  # seconds without progress while messages wait
-LAPSE = 5.0  # seconds between two looks beyond which the observer itself was asleep (Ctrl-Z, a laptop's lid)
+LAPSE = 5.0  # a longer gap between polls, in seconds, means the supervisor was suspended (Ctrl-Z, sleep)
 
 
 class Restarts(NamedTuple):
-    """How a process has been ending lately."""
+    """The recent exit history of a process."""
 
-    recent: int = 0  # ends since it was last ready for STEADY seconds
-    row: int = 0  # ends in a row for the same reason of its own
-    reason: int | None = None  # that reason: its exit code, None if it never was ready
+    recent: int = 0  # exits since it was last ready for STEADY seconds
+    row: int = 0  # consecutive crashes with the same cause
+    reason: int | None = None  # that cause: the exit code, or None if it never became ready
 
     def after(self, *, ready: float | None, code: int) -> "Restarts":
-        """Return the record after one more end, with that code (negative: the signal).
+        """Return the history after one more exit with `code` (negative for a signal).
 
-        `ready` is for how many seconds the process was ready, None if never. One that was ready and then killed from
-        outside works, however often that happens; one that ended cleanly, as it does when told to, counts for nothing.
+        `ready` is the number of seconds the process was ready, or None if it never was. An external kill of a ready
+        process never counts towards a crash loop, and its graceful exit resets the history.
         """
         if ready is None:
             return Restarts(self.recent + 1, self.row + 1 if self.row and self.reason is None else 1)
@@ -39,7 +39,7 @@ class Restarts(NamedTuple):
 
     @property
     def given_up(self) -> bool:
-        """Whether it is in a crash loop: starting it again is a mere hope, and done ever less often."""
+        """Whether the process is in a crash loop. It is still restarted, with a longer maximum backoff."""
         return self.row >= CRASH_LOOP
 
     @property
@@ -51,32 +51,32 @@ class Restarts(NamedTuple):
 
 
 class Outlook(NamedTuple):
-    """What is to be expected of a process."""
+    """The facts about a process that `hopeless` needs."""
 
     given_up: bool
     ever_ready: bool
 
 
 def hopeless(group: Iterable[Outlook]) -> bool:
-    """Tell whether nothing useful can go on: all that were started together are given up and none was ever ready."""
+    """Return whether every process of a start group is in a crash loop and has never been ready."""
     return all(process.given_up and not process.ever_ready for process in group)
 
 
 class Progress(NamedTuple):
-    """How far a worker had come when it was last seen to progress, or to have nothing to do."""
+    """A worker's message count when it last made progress or had an empty queue."""
 
     pid: int
-    done: int  # messages taken so far, as its heartbeat tells
+    done: int  # messages consumed, according to its heartbeat
     since: float  # seconds, any monotonic clock
-    seen: float  # when it was last looked at
+    seen: float  # time of the last poll
 
     def hangs(self) -> bool:
-        """Tell whether messages have waited for HANG seconds while it took none."""
+        """Return whether the worker has consumed nothing for HANG seconds while messages were waiting."""
         return self.seen - self.since >= HANG
 
 
 def observe(last: Progress | None, *, pid: int, done: int | None, waiting: int, now: float) -> Progress:
-    """Return a worker's progress after another look; `done` is None when it was not heard of."""
+    """Return a worker's progress after a poll. `done` is None if the worker has no heartbeat."""
     same = last is not None and last.pid == pid
     if done is None:
         done = last.done if last is not None and same else -1
@@ -86,6 +86,6 @@ def observe(last: Progress | None, *, pid: int, done: int | None, waiting: int, 
 
 
 def ending_order(stages: Mapping[str, int]) -> list[list[str]]:
-    """Group process names in the order in which they end: those of the highest stage first, together."""
+    """Group process names by stage in shutdown order, highest stage first."""
     names = sorted(stages, key=lambda name: -stages[name])
     return [list(group) for _, group in groupby(names, key=lambda name: stages[name])]

@@ -1,4 +1,4 @@
-"""What the supervisor asks the running suite: is it ready, does it progress, is there work left."""
+"""The supervisor's queries to the running suite: readiness, progress and remaining work."""
 
 import http.client
 import socket
@@ -22,31 +22,31 @@ from experimento.supervision.running import is_alive
 
 
 class Work(NamedTuple):
-    """What there is to do and what was done."""
+    """A snapshot of pending and completed work."""
 
     waiting: dict[str, int]  # queue: messages in it
     done: dict[int, int]  # pid of a worker on this host: messages it has taken
     servers: frozenset[int] = frozenset()  # pids of the API's processes on this host
-    in_flight: int | None = None  # checks that have not ended
-    ended: int | None = None  # checks that have, since the store exists
-    heard: bool = True  # whether heartbeats can come: none does while the store refuses writes
+    in_flight: int | None = None  # unfinished checks
+    ended: int | None = None  # checks finished since the store was created
+    heard: bool = True  # False while the store rejects writes, which blocks heartbeats
     dead_letter: Newest | None = None
 
 
 class End(NamedTuple):
-    """A process has ended."""
+    """A process exit."""
 
     role: str
     pid: int
     at: float  # epoch seconds
-    how: str | None  # its code or signal, None if it was told to
+    how: str | None  # its exit code or signal; None if the supervisor stopped it
 
 
 class Probes:
-    """Each method asks once and returns within about two seconds; "no answer" is an answer."""
+    """Each method tries once and returns within about two seconds. An unreachable server raises no error."""
 
     def __init__(self, store_url: str, url: str, broker_url: str = "") -> None:
-        """`url` is the API's; without `broker_url` the store is the broker, too."""
+        """`url` is the API's URL. Without `broker_url`, the store is also the broker."""
         self._store_url, self._broker_url = store_url, broker_url or store_url
         self._store = store.connect(store_url)
         self._queues = queues.connect(self._broker_url, self._store)
@@ -54,25 +54,25 @@ class Probes:
         self._address = urlsplit(url)
 
     def broker_answers(self, _pid: int = 0) -> bool:
-        """Tell whether the broker answers PING, which it does once its data are loaded."""
+        """Return whether the broker answers PING, which it does once its data is loaded."""
         with suppress(StoreUnavailable), store.translated():
             return bool(self._store.ping())
         return False
 
     def trouble(self) -> str:
-        """Say which broker does not answer and why; empty if it does."""
-        asked = self._store_url
+        """Return the address and error of the store or broker if one is unreachable, else ""."""
+        url = self._store_url
         try:
             with store.translated():
                 self._store.ping()
-            asked = self._broker_url
+            url = self._broker_url
             self._queues.is_busy()
         except StoreUnavailable as exc:
-            return f"{store.masked(asked)}: {exc}"
+            return f"{store.masked(url)}: {exc}"
         return ""
 
     def worker_beats(self, pid: int) -> bool:
-        """Tell whether the worker with this pid has said that it consumes."""
+        """Return whether the worker with this PID has sent a heartbeat, which means that it is consuming."""
         with suppress(StoreUnavailable):
             return any(beat["pid"] == pid for beat in self._beats())
         return False
@@ -96,13 +96,13 @@ class Probes:
         return None
 
     def in_flight(self) -> int | None:
-        """Count the checks that have not ended; None when the broker does not answer."""
-        with suppress(StoreUnavailable, redis.ResponseError):  # of the wrong type, until a worker sets it aside
+        """Count the unfinished checks; None if the store is unreachable."""
+        with suppress(StoreUnavailable, redis.ResponseError):  # wrong key type, until a worker moves the key aside
             return self._outbox.size()
         return None
 
     def work(self) -> Work | None:
-        """Return what waits and what was done; None when the broker does not answer."""
+        """Return a snapshot of pending and completed work; None if the broker is unreachable."""
         with suppress(StoreUnavailable), store.translated():
             pipe = self._store.pipeline(transaction=False)
             pipe.zcard(store.OUTBOX)
@@ -121,12 +121,12 @@ class Probes:
         return None
 
     def tell_missing(self, names: Sequence[str]) -> None:
-        """Say in the store which processes were given up on, for `/health/ready`; said again before it expires."""
+        """Store the names of crash-looping processes for `/health/ready`. The entry expires unless refreshed."""
         with suppress(StoreUnavailable):
             heartbeat.tell_given_up(self._store, names)
 
     def tell_end(self, end: End) -> bool:
-        """Say in the store that a process has ended; False when the broker does not answer."""
+        """Record a process exit in the store. Return False if the store is unreachable."""
         with suppress(StoreUnavailable):
             here = socket.gethostname()
             beats = heartbeat.known(self._store)
@@ -140,7 +140,7 @@ class Probes:
         return False
 
     def tell_broker_stops(self) -> None:
-        """Say in the store that the broker is told to end: its next run is a start, and not a restart."""
+        """Record that the broker is being stopped on purpose, so that its next start is not reported as a restart."""
         with suppress(StoreUnavailable), store.translated():
             self._store.delete(store.BROKER_RUN)
 

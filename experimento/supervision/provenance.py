@@ -1,4 +1,4 @@
-"""What a run is made with, so that it can be defended later: machine, clock, versions and code."""
+"""The provenance of a run: machine, clock, package versions and code revision."""
 
 import hashlib
 import os
@@ -20,16 +20,16 @@ from comun.errors import StoreUnavailable
 
 PACKAGES = ("celery", "kombu", "redis", "flask", "granian")
 _CPUS, _CLOCK = Path("/proc/cpuinfo"), Path("/sys/devices/system/clocksource/clocksource0/current_clocksource")
-_PATIENCE = 5.0  # seconds for git
+_GIT_TIMEOUT = 5.0  # seconds for git
 
 
 def of_suite(settings: Settings) -> dict[str, Any]:
-    """Return what only the suite's supervisor knows for certain of what it starts: settings, versions and code."""
+    """Return the settings, package versions and code revision that the supervisor starts the suite with."""
     return {"settings": settings.shown(), "versions": versions(), **code()}
 
 
 def of_machine() -> dict[str, Any]:
-    """Return this machine and its clock; None for what it does not tell."""
+    """Describe this machine and its clock. Unavailable values are None."""
     clock = time.get_clock_info("time")
     return {
         "machine": {
@@ -47,26 +47,26 @@ def of_machine() -> dict[str, Any]:
 
 
 def of_load() -> dict[str, Any]:
-    """Return what is known where only the load is ours: this machine, and the versions and code of the load."""
+    """Return the provenance of the load generator alone, for a run against a system that is not supervised here."""
     return {"of": "load", **of_machine(), "versions": versions(), **code()}
 
 
 def versions() -> dict[str, str]:
-    """Return the versions of Python and of the packages that carry the checks."""
-    found = {"python": platform.python_version()}
+    """Return the versions of Python and of the installed PACKAGES."""
+    installed = {"python": platform.python_version()}
     for name in PACKAGES:
         try:
-            found[name] = version(name)
+            installed[name] = version(name)
         except PackageNotFoundError:
             continue
-    return found
+    return installed
 
 
 def broker_version(url: str) -> str | None:
-    """Ask the broker who it is; None if it does not answer."""
+    """Return the broker's product name and version; None if it is unreachable."""
     try:
         if is_rabbitmq(url):
-            from comun.messaging.rabbitmq import Exchanged  # noqa: PLC0415 only for who uses it
+            from comun.messaging.rabbitmq import Exchanged  # noqa: PLC0415 needed only with RabbitMQ
 
             return Exchanged(url).version()
         with store.translated():
@@ -78,7 +78,7 @@ def broker_version(url: str) -> str | None:
 
 
 def code(root: Path = ROOT) -> dict[str, str | None]:
-    """Return the commit that is checked out, and a digest of what was changed since; None without a repository."""
+    """Return the checked-out commit and a digest of the uncommitted changes. Both are None outside a repository."""
     commit = _git(root, "rev-parse", "HEAD") if (root / ".git").exists() else b""
     if not commit:
         return {"commit": None, "changes": None}
@@ -92,17 +92,17 @@ def code(root: Path = ROOT) -> dict[str, str | None]:
 def _git(root: Path, *words: str) -> bytes:
     command = ["git", "-C", str(root), *words]
     try:
-        done = subprocess.run(
-            command, capture_output=True, check=False, timeout=_PATIENCE, env=bare_environment(), cwd=root
+        result = subprocess.run(
+            command, capture_output=True, check=False, timeout=_GIT_TIMEOUT, env=bare_environment(), cwd=root
         )
     except (OSError, subprocess.TimeoutExpired):
         return b""
-    return done.stdout if done.returncode == 0 else b""
+    return result.stdout if result.returncode == 0 else b""
 
 
 def _cpu() -> str | None:
-    found = re.search(r"^(?:model name|Hardware|Model)\s*:\s*(.+)$", _read(_CPUS), re.MULTILINE)
-    return found[1].strip() if found else platform.processor() or None
+    match = re.search(r"^(?:model name|Hardware|Model)\s*:\s*(.+)$", _read(_CPUS), re.MULTILINE)
+    return match[1].strip() if match else platform.processor() or None
 
 
 def _memory() -> int | None:

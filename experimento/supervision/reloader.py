@@ -69,12 +69,12 @@ class Reloader:
                     raise
 
     def _directories(self) -> set[Path]:
-        found = set()
+        directories = set()
         for root in self._roots:
             for folder, children, _files in os.walk(root):
-                found.add(Path(folder))
+                directories.add(Path(folder))
                 children[:] = [name for name in children if self._is_watched(Path(folder, name))]
-        return found
+        return directories
 
     def _is_watched(self, path: Path) -> bool:
         if path.name.startswith(".") or path.name in _SKIPPED or path in self._ignored:

@@ -12,15 +12,16 @@ from comun.errors import SuiteError
 from comun.i18n.language import _
 from experimento.supervision.running import Running, supervised
 
-POLITE = 10.0  # seconds to end by itself
-LONGEST = 40.0  # seconds until the new process is ready
+POLITE = 10.0  # seconds between SIGTERM and SIGKILL
+LONGEST = 40.0  # seconds allowed for the new process to become ready
 
 
 def wait_for_another(var_dir: Path, name: str, old: int | None, *, restarts: int | None = None) -> int:
-    """Wait until the process is ready under another number, killing the old one if it does not end, and return it.
+    """Wait until the process is ready with a PID other than `old`, and return that PID.
 
-    Raises SuiteError when the suite ends or the time is over. With `restarts`, the process's count before, it also
-    skips the supervisor's backoff, and raises SuiteError with the process's output if the next start fails.
+    The old process is killed if it is still running after POLITE seconds. Raises SuiteError if the suite stops or the
+    wait times out. Given `restarts`, the previous restart count, this also skips the supervisor's backoff, and raises
+    SuiteError with the process's output if the next start fails.
     """
     began = time.monotonic()
     to_kill = old
@@ -63,5 +64,6 @@ def _follow_next_start(var_dir: Path, running: Running, name: str, restarts: int
 
 
 def send_signal(pid: int, number: signal.Signals) -> None:
+    """Send a signal to a process, unless it has already exited."""
     with suppress(psutil.NoSuchProcess):
         psutil.Process(pid).send_signal(number)

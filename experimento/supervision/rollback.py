@@ -1,7 +1,7 @@
-"""What has to be undone of a fault: on disk before the fault is there, so that the next start undoes what a kill left.
+"""Undo records for injected faults.
 
-A file for each fault in `VAR_DIR/faults`, or further below, of steps of JSON; whoever starts plays those whose
-experiment is gone.
+A record is a JSON file of steps in or below `VAR_DIR/faults`, written before the fault is injected. If the experiment
+is killed, the next `up` or `faults run` replays the record.
 """
 
 import json
@@ -22,50 +22,50 @@ from comun.errors import StoreUnavailable
 from comun.i18n.language import _
 from comun.reasons import reason
 
-FOLDER = "faults"  # of VAR_DIR
-EXPERIMENTS = "experiments"  # of FOLDER: one history folder for each experiment file
+FOLDER = "faults"  # in VAR_DIR
+EXPERIMENTS = "experiments"  # in FOLDER; holds one history folder per experiment file
 _PATTERN = "undo-*.json"
-_PATIENCE = 10.0  # seconds for a program, a process that ends or the broker
+_TIMEOUT = 10.0  # seconds allowed for a program, a process exit or a broker command
 Step = Mapping[str, Any]
 
 
 def resume(pid: int) -> Step:
-    """Let a stopped process go on."""
+    """Return a step that resumes a suspended process."""
     return {"do": "resume", "pid": pid, "born": born(pid)}
 
 
 def wait(pid: int) -> Step:
-    """Wait until a process that was told to end has done so."""
+    """Return a step that waits for a process to exit."""
     return {"do": "wait", "pid": pid, "born": born(pid)}
 
 
 def write(path: Path, text: str) -> Step:
-    """Put a text in a file."""
+    """Return a step that replaces a file's content."""
     return {"do": "write", "path": str(path), "text": text}
 
 
 def remove(path: Path) -> Step:
-    """Remove a file."""
+    """Return a step that removes a file."""
     return {"do": "remove", "path": str(path)}
 
 
 def command(url: str, *words: str) -> Step:
-    """Send the broker a command."""
+    """Return a step that sends a Redis command."""
     return {"do": "command", "url": url, "words": words}
 
 
 def run(*argv: str) -> Step:
-    """Run a program."""
+    """Return a step that runs a program to completion."""
     return {"do": "run", "argv": argv}
 
 
 def start(command: str, folder: Path) -> Step:
-    """Start a program again, and leave it alone."""
+    """Return a step that starts a shell command in the background."""
     return {"do": "start", "command": command, "folder": str(folder)}
 
 
 def keep(var_dir: Path, name: str, steps: Sequence[Step]) -> Path:
-    """Keep on disk what will undo a fault; it belongs to this process for as long as that lives. Raises OSError."""
+    """Write a fault's undo record. Other processes ignore it while this process is alive. Raises OSError."""
     folder = var_dir / FOLDER
     folder.mkdir(files.OWN_DIRECTORY, parents=True, exist_ok=True)
     path = _record(var_dir, name)
@@ -83,72 +83,73 @@ def _record(var_dir: Path, name: str) -> Path:
 
 
 def replay(var_dir: Path, own: str = "", *, last: bool = False, experiments: bool = True) -> list[str]:
-    """Undo what experiments left that are gone, and this process's fault `own`; return a sentence for each fault.
+    """Undo the faults of dead experiments, and this process's fault named `own`. Return a message for each.
 
-    What cannot be undone is gone with what it was done to: its file goes too. But a broker that does not answer may
-    come back with what it keeps on disk, so its commands are left for another time, unless this is the `last`.
-    With `experiments=False`, the records of experiment files are left alone.
+    A record is deleted even if a step fails, because its target is usually gone. There are two exceptions. A broker
+    that is unreachable may come back with the fault persisted, so a record with broker commands is kept, unless this is
+    the `last` attempt. A record that waits for a process is kept until that process has exited. With
+    `experiments=False`, the records of experiment files are skipped.
     """
     folder = var_dir / FOLDER
     try:
-        files.check_directory(folder)  # who may write there could have this user run anything
+        files.check_directory(folder)  # write access to it would allow running commands as this user
     except FileNotFoundError:
         return []
     except OSError as exc:
         return [f"{files.in_words(exc)}."]
-    found = sorted(folder.rglob(_PATTERN))
+    paths = sorted(folder.rglob(_PATTERN))
     if not experiments:
-        found = [path for path in found if not path.is_relative_to(folder / EXPERIMENTS)]
-    return [sentence for path in found for sentence in _replay_file(path, own, last=last)]
+        paths = [path for path in paths if not path.is_relative_to(folder / EXPERIMENTS)]
+    return [message for path in paths for message in _replay_file(path, own, last=last)]
 
 
 def _replay_file(path: Path, own: str, *, last: bool) -> Iterator[str]:
     try:
-        kept = json.loads(files.read_text(path))
-        owner, steps, name = (kept["by"], kept["born"]), list(kept["steps"]), str(kept["fault"])
+        record = json.loads(files.read_text(path))
+        owner, steps, name = (record["by"], record["born"]), list(record["steps"]), str(record["fault"])
     except FileNotFoundError:
-        return  # another one undid it just now
+        return  # another process has just replayed it
     except (OSError, ValueError, LookupError, TypeError) as exc:
         yield _("{path}: no dice qué deshacer ({why}).", path=path, why=exc)
         return
     is_alive = owner[1] is not None and born(owner[0]) == owner[1]
     if is_alive and (owner[0], name) != (os.getpid(), own):
-        return  # of an experiment that goes on
-    troubles = []
+        return  # its experiment is still running
+    errors = []
     for step in steps:
-        if trouble := _play(step):
-            if step["do"] == "wait":  # what follows would start another one beside it
-                if not last:  # it was said at the first try
+        if error := _play(step):
+            if step["do"] == "wait":  # the next steps would start a second instance
+                if not last:  # the first attempt has already reported it
                     yield _("El fallo «{name}» sigue sin deshacer: {why}. Cuando termine, lo deshará el próximo «up» o "
-                            "«faults run».", name=name, why=trouble)  # fmt: skip
+                            "«faults run».", name=name, why=error)  # fmt: skip
                 return
-            troubles.append(trouble)
-    if troubles and not last and any(step["do"] == "command" for step in steps):
+            errors.append(error)
+    if errors and not last and any(step["do"] == "command" for step in steps):
         return
     path.unlink(missing_ok=True)
-    if not troubles:
+    if not errors:
         yield _("Se ha deshecho el fallo «{name}».", name=name)
     else:
-        yield _("Del fallo «{name}» no se pudo deshacer todo: {why}.", name=name, why="; ".join(troubles))
+        yield _("Del fallo «{name}» no se pudo deshacer todo: {why}.", name=name, why="; ".join(errors))
 
 
 def _play(step: Step) -> str:
-    """Do one step; return what was in the way."""
+    """Run one step. Return its error message, or "" on success."""
     try:
-        _DOING[step["do"]](step)
+        _HANDLERS[step["do"]](step)
     except (OSError, StoreUnavailable, redis.RedisError, subprocess.SubprocessError, psutil.Error, LookupError) as exc:
         return reason(exc) if isinstance(exc, OSError) else str(exc)
     return ""
 
 
 def _resume(step: Step) -> None:
-    if born(step["pid"]) == step["born"]:  # not another one with its number
+    if born(step["pid"]) == step["born"]:  # the PID has not been reused
         with suppress(psutil.NoSuchProcess):
             psutil.Process(step["pid"]).resume()
 
 
 def _wait(step: Step) -> None:
-    until = time.monotonic() + _PATIENCE
+    until = time.monotonic() + _TIMEOUT
     while born(step["pid"]) == step["born"]:
         if time.monotonic() > until:
             raise TimeoutError(_("el proceso {pid} no termina", pid=step["pid"]))
@@ -164,20 +165,20 @@ def _remove(step: Step) -> None:
 
 
 def _command(step: Step) -> None:
-    store.command(step["url"], *step["words"], timeout=_PATIENCE)
+    store.command(step["url"], *step["words"], timeout=_TIMEOUT)
 
 
 def _run(step: Step) -> None:
-    subprocess.run(step["argv"], check=True, capture_output=True, timeout=_PATIENCE)
+    subprocess.run(step["argv"], check=True, capture_output=True, timeout=_TIMEOUT)
 
 
 def _start(step: Step) -> None:
     quiet = subprocess.DEVNULL
-    subprocess.Popen(step["command"], shell=True, cwd=step["folder"], start_new_session=True,  # noqa: S602 a user's
+    subprocess.Popen(step["command"], shell=True, cwd=step["folder"], start_new_session=True,  # noqa: S602 user's own
                      env=users_environment(), stdin=quiet, stdout=quiet, stderr=quiet)  # fmt: skip
 
 
-_DOING: Mapping[str, Callable[[Step], None]] = {
+_HANDLERS: Mapping[str, Callable[[Step], None]] = {
     do.__name__.removeprefix("_"): do for do in (_resume, _wait, _write, _remove, _command, _run, _start)
 }
 

@@ -1,4 +1,4 @@
-"""What runs now: `var/up.json` says it, `var/up.lock` proves it; commands of other terminals read both here."""
+"""Find the running suite from another terminal. `up.json` in VAR_DIR describes it; the locks show that it is alive."""
 
 import json
 import os
@@ -28,13 +28,13 @@ class Process(NamedTuple):
     state: str  # starting, ready, stopped or given up
     since: float  # epoch seconds at which the state began
     restarts: int
-    created: float | None = None  # psutil's creation time: tells the process from a later one with its PID
+    created: float | None = None  # psutil's creation time, to detect PID reuse
     failure: str = ""  # the end of its output, if its last start ended before it was ready
 
 
 @dataclass(frozen=True, slots=True)
 class Running:
-    """Where the suite is; `pid` is None when none is supervised here and the settings are the best guess."""
+    """The suite's addresses and processes. Without a supervisor, `pid` is None and the values come from the settings."""
 
     url: str
     broker_url: str
@@ -42,18 +42,18 @@ class Running:
     pid: int | None = None  # the supervisor's
     started: float = 0.0  # epoch seconds
     processes: dict[str, Process] = field(default_factory=dict)
-    made_with: dict[str, Any] = field(default_factory=dict)  # its settings, versions and code as it started
+    made_with: dict[str, Any] = field(default_factory=dict)  # settings, versions and code revision at start-up
     store_url: str = ""  # empty: the broker is the store, too
     receptor: dict[str, str] = field(default_factory=dict, repr=False)  # its RECEPTOR_… variables, for extra workers
 
     @property
     def store(self) -> str:
-        """The address of outbox, answers and figures. Raises ConfigurationError if none is known."""
+        """The URL of the store, which holds the outbox, results and counters. Raises ConfigurationError if unknown."""
         return store_of(self.broker_url, self.store_url)
 
 
 def find(settings: Settings) -> Running:
-    """Return the suite that is up for this VAR_DIR, or what the settings say when none is."""
+    """Return the suite supervised in VAR_DIR, or else the one that the settings describe."""
     running = supervised(settings.var_dir)
     if running and "logs" not in running.processes and is_configured("LOGS_DIR"):  # its log manager was started by hand
         running = replace(running, logs_dir=settings.logs_dir.resolve())
@@ -64,7 +64,7 @@ def find(settings: Settings) -> Running:
 
 @contextmanager
 def explained(suite: Running, settings: Settings) -> Iterator[None]:
-    """Say of a broker that does not answer which one it is, and how to start a suite if none is up here."""
+    """Add the store's address to a StoreUnavailable error and, if no suite is running, the command to start one."""
     try:
         yield
     except StoreUnavailable as exc:
@@ -83,12 +83,12 @@ def explained(suite: Running, settings: Settings) -> Iterator[None]:
 
 
 def supervised(var_dir: Path) -> Running | None:
-    """Return the suite that a supervisor keeps up in this directory, or None.
+    """Return the suite supervised in this directory, or None.
 
-    Raises SuiteError when it belongs to another user or cannot be read.
+    Raises SuiteError if its state file belongs to another user or cannot be read.
     """
     try:
-        text = files.read_bytes(_board(var_dir)).decode(errors="replace")
+        text = files.read_bytes(_state_path(var_dir)).decode(errors="replace")
         if supervisor_is_running(var_dir) is False:
             return None
         lock = take_lock(var_dir)
@@ -96,10 +96,10 @@ def supervised(var_dir: Path) -> Running | None:
         return None
     except OSError as exc:
         raise SuiteError(_("No se puede leer {what}", what=files.in_words(exc))) from exc
-    if lock is not None:  # nobody holds it: the file is what a killed supervisor left behind
+    if lock is not None:  # the lock was free, so the state file is stale
         os.close(lock)
         return None
-    running = _decode(_board(var_dir), text)
+    running = _decode(_state_path(var_dir), text)
     return running if is_alive(running.pid or 0) else None
 
 
@@ -107,7 +107,7 @@ def left_behind(var_dir: Path) -> dict[str, Process]:
     """Return the processes that a killed supervisor had recorded; none if it is running, or if that is unknown."""
     with suppress(OSError, SuiteError):
         # The file is read first: a supervisor that starts meanwhile takes its lock before it records any PID.
-        recorded = _decode(_board(var_dir), files.read_bytes(_board(var_dir)).decode(errors="replace"))
+        recorded = _decode(_state_path(var_dir), files.read_bytes(_state_path(var_dir)).decode(errors="replace"))
         is_running = supervisor_is_running(var_dir)
         if not (is_alive(recorded.pid or 0) if is_running is None else is_running):
             return recorded.processes
@@ -116,23 +116,23 @@ def left_behind(var_dir: Path) -> dict[str, Process]:
 
 def _decode(path: Path, text: str) -> Running:
     try:
-        known = json.loads(text)
-        known["pid"] = int(known["pid"])
-        known["logs_dir"] = Path(known["logs_dir"])
-        known["processes"] = {name: Process(**values) for name, values in known["processes"].items()}
-        return Running(**known)
+        state = json.loads(text)
+        state["pid"] = int(state["pid"])
+        state["logs_dir"] = Path(state["logs_dir"])
+        state["processes"] = {name: Process(**values) for name, values in state["processes"].items()}
+        return Running(**state)
     except (ValueError, TypeError, LookupError, AttributeError, RecursionError) as exc:
         raise SuiteError(_("{path}: no dice qué está en marcha", path=path)) from exc
 
 
 def is_alive(pid: int) -> bool:
-    """Tell whether a process of this number runs: one that was killed does not, though its parent has yet to ask."""
+    """Return whether a process with this PID is running. A zombie is not."""
     try:
         return bool(psutil.Process(pid).status() != psutil.STATUS_ZOMBIE)
     except psutil.NoSuchProcess:
         return False
     except psutil.AccessDenied:
-        return True  # somebody else's, but there
+        return True  # it exists, and belongs to another user
 
 
 def created(pid: int) -> float | None:
@@ -144,31 +144,31 @@ def created(pid: int) -> float | None:
 
 
 def publish(var_dir: Path, running: Running) -> None:
-    """Write the file in one step, for its owner only: the broker's address has the password in it."""
+    """Write the state file atomically. Only its owner can read it, because the broker URL contains the password."""
     values = asdict(running) | {"logs_dir": str(running.logs_dir)}
     values["processes"] = {name: process._asdict() for name, process in running.processes.items()}
-    files.replace(_board(var_dir), json.dumps(values, indent=1))
+    files.replace(_state_path(var_dir), json.dumps(values, indent=1))
 
 
 def withdraw(var_dir: Path) -> None:
-    """Remove the file; one that stays, as on a disk that is read-only by now, says nothing without the lock."""
+    """Remove the state file. Errors are ignored: without the lock, a leftover file is treated as stale."""
     with suppress(OSError):
-        _board(var_dir).unlink()
+        _state_path(var_dir).unlink()
 
 
 def take_lock(var_dir: Path) -> int | None:
-    """Take the directory's lock and return its descriptor, or None if somebody has it.
+    """Take the directory's lock and return its descriptor, or None if it is held.
 
-    Every child inherits the descriptor, so the lock is free only when the supervisor *and* all it started are gone:
-    two brokers on one data directory would ruin it.
+    Every child inherits the descriptor, so the lock is free only when the supervisor and all its children have exited.
+    Two brokers on one data directory would corrupt it.
     """
     return files.take_lock(var_dir / LOCK)
 
 
 def take_supervisor_lock(var_dir: Path) -> int | None:
-    """Take the lock that no child inherits and return its descriptor; None if it cannot be had (a full disk).
+    """Take the lock that children do not inherit. Return its descriptor, or None on failure (such as a full disk).
 
-    The caller holds the directory's lock, so only a command that is testing this one can be in the way, briefly.
+    The caller holds the directory's lock, so this one can only be held briefly, by a command that is testing it.
     """
     with suppress(OSError):
         for _attempt in range(500):
@@ -179,10 +179,10 @@ def take_supervisor_lock(var_dir: Path) -> int | None:
 
 
 def url_of(settings: Settings) -> str:
-    """Return the monitor's address as a client on this machine types it."""
+    """Return the monitor's base URL for a client on this machine."""
     host = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(settings.monitor_host, settings.monitor_host)  # noqa: S104 - compared
     return f"http://[{host}]:{settings.monitor_port}" if ":" in host else f"http://{host}:{settings.monitor_port}"
 
 
-def _board(var_dir: Path) -> Path:
+def _state_path(var_dir: Path) -> Path:
     return var_dir / STATE_FILE

@@ -55,7 +55,7 @@ def _is_environment(value: object) -> bool:
     )
 
 
-_KEYS: dict[str, tuple[Callable[[Any], bool], str]] = {  # key: its test, and what it must be
+_KEYS: dict[str, tuple[Callable[[Any], bool], str]] = {  # key: validator and description of valid values
     "command": (_is_command, N_("un texto o una lista de textos")),
     "directory": (_is_text, N_("un texto")),
     "env": (_is_environment, N_("una tabla de textos")),
@@ -146,9 +146,10 @@ def base_environment(settings: Settings) -> dict[str, str]:
 
 
 def _celery_variables(url: str) -> dict[str, str]:
-    """Return the variables that lead a plain Celery application to a broker.
+    """Return the environment variables that point a plain Celery application at a broker.
 
-    The `celery` command copies BROKER_URL over CELERY_BROKER_URL and knows no `unix://`. The other two take precedence.
+    The `celery` command copies BROKER_URL over CELERY_BROKER_URL and does not support `unix://`. The read and write
+    URLs take precedence over both.
     """
     if url.startswith("unix://"):
         url = "redis+socket" + url.removeprefix("unix").replace("?db=", "?virtual_host=")
@@ -156,7 +157,7 @@ def _celery_variables(url: str) -> dict[str, str]:
 
 
 def spec(service: Service, environment: Mapping[str, str]) -> ChildSpec:
-    """Return the service's row in the table of processes."""
+    """Return the process spec of a service."""
     url = service.env.get("CELERY_BROKER_URL") or service.env.get("BROKER_URL")
     if not url and not environment["BROKER_URL"].startswith("sentinel://"):  # those need transport options, too
         url = environment["BROKER_URL"]

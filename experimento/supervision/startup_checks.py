@@ -1,4 +1,4 @@
-"""What a suite needs for itself before it starts: directories that can be written, the lock of one, and a port."""
+"""Checks before the suite starts: writable directories, the VAR_DIR lock and a free port."""
 
 import errno
 import os
@@ -19,15 +19,15 @@ from experimento.supervision import orphans
 from experimento.supervision.broker import port_is_free
 from experimento.supervision.running import LOCK, left_behind, supervised, take_lock
 
-LEFTOVERS = 30.0  # seconds that the processes of a killed supervisor have to end: granian may wait 10 for its own
+LEFTOVERS = 30.0  # seconds to wait for a killed supervisor's processes; granian can take 10
 AIRPLAY_PORT = 5000  # macOS 12 and later listen on it by default
 
 
 def settled(settings: Settings, port: int | None = None, host: str | None = None, *, logs: bool = True) -> Settings:
-    """Return the settings with what the command line says and with directories that exist and can be written.
+    """Apply the command-line overrides to the settings, and create the directories and test that they are writable.
 
-    `logs`: whether the log manager is among what starts; nobody else writes into LOGS_DIR.
-    Raises SuiteError for a directory that cannot be, ConfigurationError for an address that needs a token.
+    `logs` is whether the log manager will start; no other process writes to LOGS_DIR. Raises SuiteError for an unusable
+    directory, and ConfigurationError for a listen address that requires a token.
     """
     return replace(
         settings,
@@ -56,7 +56,7 @@ def claim(settings: Settings, *, patience: float = LEFTOVERS) -> int:
     """
     require_posix()
     orphans.stop(settings.var_dir, left_behind(settings.var_dir), click.echo)
-    began, said = time.monotonic(), False
+    began, announced = time.monotonic(), False
     while (lock := _lock(settings.var_dir)) is None:
         if running := supervised(settings.var_dir):
             raise SuiteError(
@@ -79,8 +79,8 @@ def claim(settings: Settings, *, patience: float = LEFTOVERS) -> int:
                     names=", ".join(orphans.lock_holders(settings.var_dir)) or _("de otro usuario o contenedor"),
                 )
             )
-        if waited > 1 and not said:
-            said = True
+        if waited > 1 and not announced:
+            announced = True
             click.echo(
                 _(
                     "Se espera a que terminen los procesos de una suite anterior que usan {var_dir}…",
@@ -99,7 +99,7 @@ def _lock(var_dir: Path) -> int | None:
 
 
 def claim_port(settings: Settings) -> None:
-    """Keep the port for the API until this program ends. Raises SuiteError unless it can listen there."""
+    """Reserve the API's port until this program exits. Raises SuiteError if the port is unavailable."""
     host, port = settings.monitor_host, settings.monitor_port
     try:
         free = port_is_free(port, host, keep=True)
@@ -128,10 +128,10 @@ def busy_port(host: str, port: int) -> str:
 
 
 def _writable(directory: Path, variable: str) -> Path:
-    """Return the directory as an absolute path after writing to it: permissions alone do not tell (full, read-only)."""
+    """Return the directory's absolute path after a test write, which also detects a full or read-only disk."""
     path = directory.resolve()
     try:
-        if str(path).encode(errors="ignore").decode() != str(path):  # it has to stand in addresses and in records
+        if str(path).encode(errors="ignore").decode() != str(path):  # URLs and records need valid UTF-8
             raise OSError(errno.EILSEQ, os.strerror(errno.EILSEQ))
         path.mkdir(mode=files.OWN_DIRECTORY, parents=True, exist_ok=True)
         files.check_directory(path, shared=variable == "LOGS_DIR")

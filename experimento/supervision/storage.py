@@ -1,4 +1,4 @@
-"""How much the suite's own directory has grown, and what can be done about it."""
+"""Measure the size of VAR_DIR, and advise the user when it is large."""
 
 import os
 from collections.abc import Iterator
@@ -9,7 +9,7 @@ from comun.i18n.figures import decimal
 from comun.i18n.language import _
 from experimento.screen import shown_path
 
-LARGE = 30_000_000  # bytes beyond which somebody is told: some 17,000 checks
+LARGE = 30_000_000  # warning threshold in bytes; about 17,000 checks
 ADVICE = _(
     "Es casi todo el registro del broker, que se compacta solo a partir de 64 MB; lo que queda entonces lo acotan "
     "MONITOR_RESULTS_KEPT y MONITOR_MAX_IN_FLIGHT. El libro de registro está en LOGS_DIR y lo acota LEDGER_KEPT. Con "
@@ -18,15 +18,15 @@ ADVICE = _(
 
 
 def size_of(directory: Path) -> int:
-    """Add up the bytes of the files below a directory; what cannot be looked at counts for nothing."""
+    """Return the total size in bytes of the files below a directory, skipping those that cannot be accessed."""
     return sum(_sizes(directory))
 
 
 def told(directory: Path, size: int) -> str:
-    """Say how large a directory is, and what to do if that is much."""
+    """Return a message with the directory's size, followed by advice if it is large."""
     shown = shown_path(directory)
-    said = _("{directory} ocupa {size}.", directory=shown, size=megabytes(size))
-    return said if size < LARGE else f"{said} {ADVICE.format(directory=shown)}"
+    message = _("{directory} ocupa {size}.", directory=shown, size=megabytes(size))
+    return message if size < LARGE else f"{message} {ADVICE.format(directory=shown)}"
 
 
 def megabytes(size: int) -> str:

@@ -1,4 +1,4 @@
-"""The supervisor: starts the processes in order of readiness, keeps them running, and ends them in order."""
+"""The supervisor: start the processes, restart them when they exit or hang, and shut them down gracefully."""
 
 import asyncio
 import os
@@ -27,20 +27,20 @@ from experimento.supervision.probes import End, Work
 from experimento.supervision.running import Process, Running, publish, take_supervisor_lock, withdraw
 
 T = TypeVar("T")
-LOOK = 0.05  # seconds between two questions whether a process is ready
-WATCH = 1.0  # seconds between two looks at everybody's progress
-PATIENCE = 5.0  # seconds after which it is said who is not ready yet
-SILENT = 5.0  # seconds without a word of the broker after which that is not waited for: it would be back by then
-DRAIN = 15.0  # seconds that checks in flight have to end before the workers do
-CANNOT_START = 127  # what a shell ends with then
-GRACE = 12.0  # seconds a process has to end; granian gives its own processes 10
+LOOK = 0.05  # seconds between readiness probes
+WATCH = 1.0  # seconds between progress polls
+PATIENCE = 5.0  # seconds before reporting the processes that are not ready yet
+SILENT = 5.0  # seconds of broker silence that end the drain; a restart would have finished by then
+DRAIN = 15.0  # seconds for in-flight checks to finish before the workers are stopped
+CANNOT_START = 127  # the shell's exit code for a command that is not found
+GRACE = 12.0  # seconds between SIGTERM and SIGKILL; granian gives its workers 10
 
 # Runs until cancelled; it is given a function that restarts the processes, and one that prints a message.
 Watcher = Callable[[Callable[[], None], Callable[[str], None]], Coroutine[Any, Any, None]]
 
 
 class Observer(Protocol):
-    """What the supervisor asks while all runs; None means that the broker does not answer."""
+    """The supervisor's interface to the running suite. A query returns None if the broker is unreachable."""
 
     def in_flight(self) -> int | None: ...
     def work(self) -> Work | None: ...
@@ -51,7 +51,7 @@ class Observer(Protocol):
 
 
 class Supervisor:
-    """Keeps a table of processes running until Ctrl-C or until nothing useful can go on."""
+    """Keep processes running until Ctrl-C, or until a whole start group crash-loops without ever becoming ready."""
 
     def __init__(
         self,
@@ -66,12 +66,12 @@ class Supervisor:
         welcome: Callable[[float], str],
         watcher: Watcher | None = None,
     ) -> None:
-        """`welcome` makes the text for when all is ready, from the seconds that it took; `lock` is inherited."""
+        """`welcome` builds the ready message from the start-up time in seconds. Children inherit the `lock` descriptor."""
         self._nursery = Nursery(environment)
         self._children = [Child(spec, console, self._nursery, lock) for spec in specs]
         self._console = console
         self._observer = observer
-        self._board = replace(board, pid=os.getpid(), started=time.time())
+        self._state = replace(board, pid=os.getpid(), started=time.time())
         self._var_dir = var_dir
         self._welcome = welcome
         self._watcher = watcher
@@ -81,23 +81,23 @@ class Supervisor:
         self._hopeless = False
         self._troubles: set[str] = set()
         self._events = EventLog(var_dir, console.say)
-        self._ends = Ends(self._events, lambda end: self._ask(partial(observer.tell_end, end), True))
+        self._ends = Ends(self._events, lambda end: self._probe(partial(observer.tell_end, end), True))
 
     async def run(self) -> Exit:
-        """Run everything until it is over and leave no process."""
+        """Supervise until shutdown and return the exit code. No child process is left running."""
         self._listen_to_signals()
         withdraw(self._var_dir)  # a killed supervisor's file must not pass for ours if the disk is full
         self._publish()
         own_lock = take_supervisor_lock(self._var_dir)
-        work = [self._task(self._bring_up())]
+        tasks = [self._task(self._bring_up())]
         if self._watcher:
-            work.append(self._task(self._watcher(self._reload, self._console.say)))
+            tasks.append(self._task(self._watcher(self._reload, self._console.say)))
         try:
             await self._stop.wait()
-            missing = self._missing()  # before they end
-            for task in work:
+            missing = self._missing()  # read before shutdown changes their state
+            for task in tasks:
                 task.cancel()
-            ending, killing = self._task(self._end_in_order()), self._task(self._kill.wait())
+            ending, killing = self._task(self._shut_down()), self._task(self._kill.wait())
             await asyncio.wait({ending, killing}, return_when=asyncio.FIRST_COMPLETED)
             ending.cancel()
             killing.cancel()
@@ -129,41 +129,42 @@ class Supervisor:
             await self._nursery.load(loads)
         for group in (first, rest):
             for child in group:
-                self._keepers[child.spec.name] = self._task(self._keep(child, group))
+                self._keepers[child.spec.name] = self._task(self._keep_running(child, group))
             await self._all_ready(group)
         self._console.say(self._welcome(time.monotonic() - began))
 
     async def _watch(self) -> None:
-        told: list[str] = []
-        dead_letters = Notices(self._board.started)
+        reported_missing: list[str] = []
+        dead_letters = Notices(self._state.started)
         while not self._stop.is_set():
             await _wait(self._stop, WATCH)
-            asked = time.time()
-            work = await self._ask(self._observer.work, None)
-            self._events.note_broker(answers=work is not None, asked=asked)
+            polled_at = time.time()
+            work = await self._probe(self._observer.work, None)
+            self._events.note_broker(answers=work is not None, asked=polled_at)
             self._console.count(work)
             if work and (notice := dead_letters.poll(work.dead_letter, time.monotonic())):
                 self._console.say(notice)
-            self._restart_who_hangs(work)
+            self._kill_hung_workers(work)
             serving = (child for child in self._children if child.spec.stage == API and not child.is_ending)
-            main = next((child.pid for child in serving), None)  # who was told to end meanwhile ends with its own
+            # when granian is stopped, its workers' exits are expected
+            main = next((child.pid for child in serving), None)
             self._ends.note_servers(main, work.servers if work else ())
             await self._ends.tell()
-            if (missing := self._missing()) or told:
-                told = missing
-                await self._ask(partial(self._observer.tell_missing, missing), None)
+            if (missing := self._missing()) or reported_missing:
+                reported_missing = missing
+                await self._probe(partial(self._observer.tell_missing, missing), None)
 
     async def _all_ready(self, group: Sequence[Child]) -> None:
-        said, told = time.monotonic(), ""
+        reported_at, last_message = time.monotonic(), ""
         while not all(child.ready.is_set() for child in group):
             missing = [child.spec.name for child in group if not child.ready.is_set() and not child.given_up]
-            if missing and time.monotonic() - said > PATIENCE:
-                why = await self._ask(self._observer.trouble, "")
-                said, told = time.monotonic(), self._tell_who_is_awaited(missing, why, told)
+            if missing and time.monotonic() - reported_at > PATIENCE:
+                why = await self._probe(self._observer.trouble, "")
+                reported_at, last_message = time.monotonic(), self._report_not_ready(missing, why, last_message)
             await asyncio.sleep(LOOK)
 
-    def _tell_who_is_awaited(self, missing: Sequence[str], why: str, told: str) -> str:
-        """Say who is not ready yet, and why if that is the broker, unless that was said last; return what is said."""
+    def _report_not_ready(self, missing: Sequence[str], why: str, told: str) -> str:
+        """Report the processes that are not ready, with any broker error, unless that repeats `told`. Return the text."""
         names = ", ".join(missing)
         text = (
             _("Aún no están listos: {names}. Se sigue esperando: {why}.", names=names, why=why)
@@ -174,38 +175,43 @@ class Supervisor:
             self._console.say(text)
         return text
 
-    async def _keep(self, child: Child, group: Sequence[Child]) -> None:
-        past = policy.Restarts()
+    async def _keep_running(self, child: Child, group: Sequence[Child]) -> None:
+        """Run one process, and restart it with backoff until it is stopped."""
+        history = policy.Restarts()
         while not child.stopping.is_set():
             if child.reloading:  # new code: earlier failures no longer count
-                past, child.given_up = policy.Restarts(), False
+                history, child.given_up = policy.Restarts(), False
             code = await self._run_once(child)
             self._publish()
-            telling = self._task(self._ends.tell())
+            reporting = self._task(self._ends.tell())
             if child.stopping.is_set():
-                await telling
+                await reporting
                 return
             if child.reloading:
                 continue
-            past = past.after(ready=None if child.ready_at is None else time.monotonic() - child.ready_at, code=code)
-            if past.given_up and not child.given_up:
-                self._console.say(_given_up(child.spec.name, past, code, self._console.cause(child.spec.name)))
+            history = history.after(
+                ready=None if child.ready_at is None else time.monotonic() - child.ready_at, code=code
+            )
+            if history.given_up and not child.given_up:
+                self._console.say(_given_up(child.spec.name, history, code, self._console.cause(child.spec.name)))
                 self._events.note(Kind.GIVEN_UP, child.spec.name, code=code)
-            child.given_up = past.given_up
+            child.given_up = history.given_up
             self._publish()
             can_be_edited = self._watcher is not None and child.spec.reloads
-            if not can_be_edited and policy.hopeless(policy.Outlook(each.given_up, each.ever_ready) for each in group):
+            if not can_be_edited and policy.hopeless(
+                policy.Outlook(member.given_up, member.ever_ready) for member in group
+            ):
                 self._console.say(_("¡SE DETIENE TODO! Nada de lo que debía arrancar ha llegado nunca a estar listo."))
                 self._hopeless = True
                 self._stop.set()
                 return
-            name, how, pause = child.spec.name, how_it_ended(code), decimal(past.pause, 1)
+            name, how, pause = child.spec.name, how_it_ended(code), decimal(history.pause, 1)
             self._console.say(
                 _("«{name}» ha terminado ({how}). Se reinicia en {pause} s.", name=name, how=how, pause=pause)
-                if past.pause
+                if history.pause
                 else _("«{name}» ha terminado ({how}). Se reinicia.", name=name, how=how)
             )
-            await _wait(child.retry, past.pause)
+            await _wait(child.retry, history.pause)
 
     async def _run_once(self, child: Child) -> int:
         try:
@@ -220,16 +226,18 @@ class Supervisor:
             child.terminate()
         elif child.reloading:  # the code changed while it was being started
             child.reload(GRACE)
-        looking = self._task(self._look_until_ready(child))
+        probing = self._task(self._probe_until_ready(child))
         pid, code = child.pid or 0, await child.ended()
-        looking.cancel()
+        probing.cancel()
         failed = child.ready_at is None and not child.reloading
         child.failure = self._console.cause(child.spec.name, KEPT_LINES) if failed else ""
         self._ends.note(child.spec, pid, since=child.since, code=code, asked=child.is_ending)
         return code
 
-    async def _look_until_ready(self, child: Child) -> None:
-        while (pid := child.pid) and not (await self._ask(partial(child.spec.ready, pid), False) and child.said_ready):
+    async def _probe_until_ready(self, child: Child) -> None:
+        while (pid := child.pid) and not (
+            await self._probe(partial(child.spec.ready, pid), False) and child.said_ready
+        ):
             await asyncio.sleep(LOOK)
         child.ready_at, child.failure = time.monotonic(), ""
         child.enter("ready")
@@ -245,7 +253,7 @@ class Supervisor:
             if child.spec.reloads:
                 child.reload(GRACE)
 
-    def _restart_who_hangs(self, work: Work | None) -> None:
+    def _kill_hung_workers(self, work: Work | None) -> None:
         for child in self._children:
             queue, pid = child.spec.queue, child.pid
             if queue is None or pid is None or work is None or not work.heard or not child.ready.is_set():
@@ -274,11 +282,13 @@ class Supervisor:
     def _missing(self) -> list[str]:
         return [child.spec.name for child in self._children if child.missing]
 
-    async def _ask(self, question: Callable[[], T], otherwise: T) -> T:
-        """Ask in a thread; what an answer from outside makes of the question ends nothing and is said once."""
+    async def _probe(self, question: Callable[[], T], otherwise: T) -> T:
+        """Run a probe in a thread. If it raises, for example on malformed data, report that once and return
+        `otherwise`.
+        """
         try:
             return await asyncio.to_thread(question)
-        except Exception as exc:  # noqa: BLE001 the edge of the supervisor
+        except Exception as exc:  # noqa: BLE001 a failed probe must not stop the supervisor
             trouble = f"{type(exc).__name__}: {exc}"
             if trouble not in self._troubles and len(self._troubles) < 10:
                 self._troubles.add(trouble)
@@ -287,11 +297,11 @@ class Supervisor:
                 )
             return otherwise
 
-    async def _end_in_order(self) -> None:
+    async def _shut_down(self) -> None:
         self._console.end_table()
         names = {API: "API", WORKERS: _("trabajadores"), LOGS: "log manager", BROKER: "broker"}
-        there = {child.spec.stage for child in self._children}
-        parts = ", ".join(name for stage, name in names.items() if stage in there)
+        stages = {child.spec.stage for child in self._children}
+        parts = ", ".join(name for stage, name in names.items() if stage in stages)
         self._console.say(_("Deteniendo en orden: {parts} (un segundo Ctrl-C lo corta de inmediato).", parts=parts))
         by_name = {child.spec.name: child for child in self._children}
         for group in policy.ending_order({name: child.spec.stage for name, child in by_name.items()}):
@@ -302,7 +312,7 @@ class Supervisor:
     async def _end(self, child: Child) -> None:
         child.stop()
         if child.spec.stage == BROKER:
-            await self._ask(self._observer.tell_broker_stops, None)
+            await self._probe(self._observer.tell_broker_stops, None)
         child.terminate()
         keeper = self._keepers.get(child.spec.name)
         if keeper and not (await asyncio.wait({keeper}, timeout=GRACE))[0]:
@@ -314,19 +324,19 @@ class Supervisor:
             await asyncio.wait({keeper})
 
     async def _drain(self) -> None:
-        """Wait until every accepted check has ended, for a bounded time; what is left stays in the broker."""
-        began = said = heard = time.monotonic()
-        while (left := await self._ask(self._observer.in_flight, None)) != 0:
+        """Wait a limited time for the accepted checks to finish. Unfinished checks stay in the broker."""
+        began = reported_at = answered_at = time.monotonic()
+        while (left := await self._probe(self._observer.in_flight, None)) != 0:
             now = time.monotonic()
-            heard = heard if left is None else now
+            answered_at = answered_at if left is None else now
             count = _("no se sabe cuántas, el broker no responde") if left is None else str(left)
-            if now - began > DRAIN or now - heard > SILENT:
+            if now - began > DRAIN or now - answered_at > SILENT:
                 self._console.say(
                     _("Consultas sin terminar: {count}. Quedan en el broker y se retoman al arrancar.", count=count)
                 )
                 return
-            if now - said > 2:
-                said = now
+            if now - reported_at > 2:
+                reported_at = now
                 self._console.say(_("Consultas en curso: {count}…", count=count))
             await asyncio.sleep(LOOK)
 
@@ -344,7 +354,7 @@ class Supervisor:
         }
         self._console.show(processes)
         try:
-            publish(self._var_dir, replace(self._board, processes=processes))
+            publish(self._var_dir, replace(self._state, processes=processes))
         except OSError as exc:  # a full disk is no reason to stop
             text = _("No se puede anotar el estado en {var_dir}: {reason}.", var_dir=self._var_dir, reason=reason(exc))
             if text not in self._troubles:
@@ -369,7 +379,7 @@ class Supervisor:
         (self._kill if self._stop.is_set() else self._stop).set()
 
     def _task(self, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
-        """Run something beside; a defect in it ends everything instead of going unnoticed."""
+        """Start a background task. If it raises, the supervisor shuts down and re-raises the exception."""
         task = asyncio.create_task(work)
         task.add_done_callback(self._check)
         return task

@@ -1,4 +1,4 @@
-"""The table of processes (pure): what `status` shows once and `up` again and again."""
+"""Render the process table: once for `status`, and continuously for `up`."""
 
 import io
 from collections.abc import Mapping
@@ -15,27 +15,27 @@ from comun.i18n.language import _
 from experimento.screen import literal_console
 from experimento.supervision.running import Process
 
-STATES = {  # state: what it is called, and its style
+STATES = {  # state: label and style
     "starting": (_("arrancando"), "yellow"),
     "ready": (_("listo"), "green"),
     "stopped": (_("detenido"), "dim"),
     "given up": (_("abandonado"), "bold red"),
 }
-WIDE = 48  # columns that a table with restarts takes
+WIDE = 48  # minimum terminal width for the restarts column
 
 
 @dataclass(frozen=True, slots=True)
 class Picture:
-    """What `up` shows of the suite at one moment."""
+    """A snapshot of the suite for the live table."""
 
     processes: Mapping[str, Process] = field(default_factory=dict)
-    rate: float | None = None  # checks that end in a second
+    rate: float | None = None  # finished checks per second
     in_flight: int | None = None  # checks; None: the broker does not answer
-    besides: Mapping[str, str] = field(default_factory=dict)  # what else stands below, by its name
+    besides: Mapping[str, str] = field(default_factory=dict)  # extra rows below the table, by label
 
 
 def processes_table(processes: Mapping[str, Process], now: float) -> Table:
-    """Return the table as it is shown once; `now` is in epoch seconds."""
+    """Return the table for `status`. `now` is in epoch seconds."""
     result = Table(_("Proceso"), _("Estado"), "PID", _("Desde hace"), _("Reinicios"))
     for name, process in processes.items():
         pid = "—" if process.pid is None else str(process.pid)
@@ -43,8 +43,8 @@ def processes_table(processes: Mapping[str, Process], now: float) -> Table:
     return result
 
 
-def _living_table(processes: Mapping[str, Process], now: float, columns: int) -> Table:
-    """Return the table without what is for `status` only, and without restarts where there is no room for them."""
+def _live_table(processes: Mapping[str, Process], now: float, columns: int) -> Table:
+    """Return the compact table for `up`: no PIDs, and no restart counts on a narrow terminal."""
     result = Table(box=box.SIMPLE_HEAD, pad_edge=False, show_edge=False)
     for title in (_("Proceso"), _("Estado"), _("Desde hace"), _("Reinicios"))[: 4 if columns >= WIDE else 3]:
         result.add_column(title, no_wrap=True)
@@ -59,13 +59,13 @@ def _state(process: Process) -> Text:
 
 
 def frame(picture: Picture, now: float, columns: int, rows: int) -> list[bytes]:
-    """Draw the table and what stands below it as lines for a terminal, none longer than its columns."""
+    """Render the live table and its footer as terminal lines, cropped to `columns` and `rows`."""
     console = literal_console(file=io.StringIO(), force_terminal=True, width=columns, legacy_windows=False)
-    below = Table.grid(padding=(0, 2))
+    footer = Table.grid(padding=(0, 2))
     for name, text in {_("Consultas"): _flow(picture), **picture.besides}.items():
-        below.add_row(Text(name, "bold"), Text(text, no_wrap=True, overflow="ellipsis"))
+        footer.add_row(Text(name, "bold"), Text(text, no_wrap=True, overflow="ellipsis"))
     with console.capture() as drawn:
-        console.print(Group("", _living_table(picture.processes, now, columns), "", below))
+        console.print(Group("", _live_table(picture.processes, now, columns), "", footer))
     return [f"{line.rstrip()}\n".encode() for line in drawn.get().rstrip("\n").split("\n")[:rows]]
 
 

@@ -1,4 +1,4 @@
-"""The terminal of `up`: what is said stays, and below it stands a table that is drawn again and again."""
+"""Terminal output for `up`: scrolling messages above a table that is redrawn in place."""
 
 import os
 from collections import deque
@@ -6,44 +6,44 @@ from collections.abc import Callable
 from contextlib import suppress
 
 CHUNK = 65_536  # bytes written at once
-REDRAW = 1.0  # seconds between two pictures
-REMEMBERED = 12  # lines said last, which are said again on a terminal that got another size
-USUAL = os.terminal_size((80, 24))  # of a terminal that does not know its own
-CLEAR = b"\x1b[2J\x1b[H"  # what is seen of a terminal, not what was scrolled away
+REDRAW = 1.0  # seconds between redraws
+REMEMBERED = 12  # recent lines that are reprinted after a resize
+USUAL = os.terminal_size((80, 24))  # fallback when the terminal reports no size
+CLEAR = b"\x1b[2J\x1b[H"  # clears the screen but not the scrollback
 
-Draw = Callable[[int, int], list[bytes]]  # from columns and rows to lines, none longer, and no more than that
+Draw = Callable[[int, int], list[bytes]]  # renders lines that fit the given columns and rows
 
 
 class Terminal:
-    """Writes whole lines to one descriptor; a reader that went away or does not read stops nobody but this.
+    """Write complete lines to a descriptor. Write errors are ignored; a stalled reader blocks only the writing thread.
 
-    Only one thread calls `take`.
+    Only one thread may call `take`.
     """
 
     def __init__(self, descriptor: int, draw: Draw | None = None) -> None:
-        """`draw` makes the table; without it there is none."""
+        """`draw` renders the table. Without it, only messages are written."""
         self._descriptor = descriptor
         self._draw = draw
         self._last: Draw | None = None
-        self._drawn: list[bytes] = []  # the table as it stands there, above the cursor
+        self._drawn: list[bytes] = []  # the table currently on screen, above the cursor
         self._size = (0, 0)
         self._elsewhere = False  # the cursor is no longer below the table
-        self._said: deque[bytes] = deque(maxlen=REMEMBERED)
+        self._recent: deque[bytes] = deque(maxlen=REMEMBERED)
 
     def pause(self) -> float | None:
-        """Return after how many seconds `take` wants to be called again; None: not by itself."""
+        """Return the seconds until the next redraw is due, or None if there is no live table."""
         return REDRAW if self._draw else None
 
     def end_table(self, last: Draw) -> None:
-        """Have the table drawn once more, to stay; what is said from now on stands below it."""
+        """Draw the table a final time with `last`. Later messages appear below it."""
         self._last = last
 
     def forget(self) -> None:
-        """Have the next table stand where the cursor is: others have written since (Ctrl-Z and `fg`)."""
+        """Draw the next table at the cursor, because another program has written since (Ctrl-Z, then `fg`)."""
         self._elsewhere = True
 
     def take(self, lines: bytes) -> None:
-        """Say some whole lines, perhaps none, and draw the table anew."""
+        """Write complete lines, if any, and redraw the table."""
         if self._draw is None:
             self._write(lines)
             return
@@ -51,10 +51,10 @@ class Terminal:
             self._elsewhere, self._drawn = False, []
         size = self._columns_and_rows()
         same = size == self._size or not self._drawn
-        # How a terminal has wrapped a table that became too wide nobody can tell: all is drawn anew then.
-        start = _up(len(self._drawn)) if same else CLEAR + b"".join(self._said)
+        # After a resize, the terminal may have rewrapped the table unpredictably, so redraw the whole screen.
+        start = _up(len(self._drawn)) if same else CLEAR + b"".join(self._recent)
         self._size = size
-        self._said.extend(lines.splitlines(keepends=True))
+        self._recent.extend(lines.splitlines(keepends=True))
         if self._last:
             table = self._last(*size)
             self._draw = None
@@ -64,7 +64,7 @@ class Terminal:
             self._write(start + lines + b"".join(table))
 
     def _columns_and_rows(self) -> tuple[int, int]:
-        """Return how large a table may be: the last row is the cursor's."""
+        """Return the space available for the table. The last row is reserved for the cursor."""
         size = USUAL
         with suppress(OSError):
             size = os.get_terminal_size(self._descriptor)
@@ -78,5 +78,5 @@ class Terminal:
 
 
 def _up(lines: int) -> bytes:
-    """Move the cursor up to the start of a table and clear from there on; what somebody typed goes too."""
+    """Return the escape sequence that moves the cursor up `lines` rows and clears the screen from there down."""
     return f"\r\x1b[{lines}A\x1b[J".encode() if lines else b""

@@ -1,6 +1,7 @@
-"""`python -m experimento.supervision.worker APPLICATION QUEUE NAME`: a worker as `celery worker` starts it.
+"""`python -m experimento.supervision.worker APPLICATION QUEUE NAME`: start a worker like `celery worker` does.
 
-Celery's command loads all of its others first, with a shell that completes words: a third of a worker's start.
+The `celery` command first imports all its subcommands and an interactive shell, which takes a third of a worker's
+start-up time.
 """
 
 import sys
@@ -16,11 +17,11 @@ from comun.messaging.celery_app import SuiteCelery
 
 
 def main(application: str, queue: str, name: str) -> int:
-    """Work until somebody ends it, and return the exit code."""
+    """Run the worker until it is stopped, and return its exit code."""
     # Celery puts the working directory first on the path unless it is on it already. Last, it cannot shadow the
     # suite's packages, and the user's own modules (RECEPTOR_MODEL=python:…) can still be imported.
     sys.path.append(str(Path.cwd()))
-    # Celery warns root because of pickle, which this suite never opens: eight lines that hide the others.
+    # Celery's eight-line warning about running as root concerns pickle, which this suite never accepts.
     warnings.filterwarnings("ignore", "You're running the worker with superuser")
     node = host_format(default_nodename(f"{name}@%h"))
     app = find_app(application)

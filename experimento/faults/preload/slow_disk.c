@@ -1,12 +1,12 @@
-/* Preloaded into a process: each fsync(2) and fdatasync(2) takes as many milliseconds more as the file says (a decimal
- * number) that SLOW_DISK names, read at each call, so that the disk becomes slow while processes run. */
+/* LD_PRELOAD library that delays each fsync(2) and fdatasync(2). The file named by SLOW_DISK holds the delay in
+ * milliseconds, as a decimal number. It is read on every call, so the delay can change while processes run. */
 #define _GNU_SOURCE
 #include <fcntl.h>
 #include <stdlib.h>
 #include <sys/syscall.h>
 #include <unistd.h>
 
-static void wait_as_told(void) {
+static void delay(void) {
     char text[32];
     const char *name = getenv("SLOW_DISK");
     int file = name == NULL ? -1 : open(name, O_RDONLY | O_CLOEXEC);
@@ -20,11 +20,11 @@ static void wait_as_told(void) {
 }
 
 int fsync(int descriptor) {
-    wait_as_told();
+    delay();
     return (int)syscall(SYS_fsync, descriptor);
 }
 
 int fdatasync(int descriptor) {
-    wait_as_told();
+    delay();
     return (int)syscall(SYS_fdatasync, descriptor);
 }

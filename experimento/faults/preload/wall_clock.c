@@ -1,6 +1,6 @@
-/* Preloaded into a process: its wall clock is off by the seconds (a decimal number, may be negative) in the file that
- * WALL_CLOCK names, read at each call, so that a test moves it while processes run. CLOCK_MONOTONIC stays as it is.
- * The kernel's own waits (timers, select, epoll) are not touched: none of them asks this clock. */
+/* LD_PRELOAD library that shifts the wall clock. The file named by WALL_CLOCK holds the offset in seconds, as a signed
+ * decimal number. It is read on every call, so the offset can change while processes run.
+ * CLOCK_MONOTONIC and kernel waits (timers, select, epoll) are unaffected. */
 #define _GNU_SOURCE
 #include <fcntl.h>
 #include <stdlib.h>

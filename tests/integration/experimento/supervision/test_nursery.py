@@ -114,7 +114,7 @@ def test_a_nursery_that_stands_still_keeps_nobody_waiting_for_a_fork(
         nursery = psutil.Process(forked.pid).parent()
         assert nursery
         nursery.suspend()
-        monkeypatch.setattr(module, "_PATIENCE", 0.0)
+        monkeypatch.setattr(module, "_FORK_TIMEOUT", 0.0)
         started = await asyncio.wait_for(asyncio.gather(stage.start("0"), stage.start("7")), 60)
         assert [await each.wait() for each in started] == [0, 7]
         assert await forked.wait() == -signal.SIGKILL

@@ -164,7 +164,7 @@ def test_a_worker_that_takes_its_time_to_end_is_started_again_though_its_experim
 def test_who_plays_a_fault_is_told_what_is_left_undone(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setattr(rollback, "_PATIENCE", 0.1)
+    monkeypatch.setattr(rollback, "_TIMEOUT", 0.1)
     settings = Settings.load({"VAR_DIR": str(tmp_path)})
     with subprocess.Popen(["sleep", "60"]) as worker:
         kept = rollback.keep(tmp_path, "worker-restart", [rollback.wait(worker.pid)])

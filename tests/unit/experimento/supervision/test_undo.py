@@ -102,7 +102,7 @@ def test_what_cannot_be_undone_is_told_once(tmp_path: Path) -> None:
 def test_what_follows_the_end_of_a_process_is_done_once_it_has_ended(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(rollback, "_PATIENCE", 0.1)
+    monkeypatch.setattr(rollback, "_TIMEOUT", 0.1)
     (tmp_path / "worker.pid").touch()
     with subprocess.Popen(["sleep", "60"]) as worker:
         rollback.keep(tmp_path, "one", [rollback.wait(worker.pid), rollback.remove(tmp_path / "worker.pid")])
