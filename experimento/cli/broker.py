@@ -17,13 +17,13 @@ from experimento.supervision.startup_checks import claim, require_posix, settled
 
 
 @click.command(
-    help=_("Arranca solo el broker embebido y dice qué escribir en las demás terminales. Ctrl-C lo detiene.")
+    help=_("Arranca solo el broker embebido y muestra su BROKER_URL para otras terminales. Ctrl-C lo detiene.")
 )
 @click.option(
     "--port",
     type=Count(1, 65_535),
     metavar=_("PUERTO"),
-    help=_("Puerto TCP, además del socket (BROKER_PORT; ninguno)."),
+    help=_("Escuchar también en este puerto TCP (BROKER_PORT); por omisión, solo en un socket Unix."),
 )
 def command(port: int | None) -> Exit:
     require_posix()

@@ -53,9 +53,9 @@ PLACES = {
 
 @click.group(
     subcommand_metavar=_("ORDEN [ARGUMENTOS]..."),
-    help=_("""Hace fallos a propósito, con carga, y dice qué pasó: disponibilidad, pérdidas y recuperación.
+    help=_("""Inyecta fallos bajo carga y mide la disponibilidad, las pérdidas y la recuperación.
 
-    Cada fallo es un experimento de Chaos Toolkit sobre una suite propia, que empieza y termina con él.
+    Cada fallo es un experimento de Chaos Toolkit. Por omisión se ejecuta en una suite temporal.
 
     \b
     Ejemplos:
@@ -72,8 +72,8 @@ def command() -> None:
 
 def _load_options(function: Callable[..., Any]) -> Callable[..., Any]:
     help_text = _(
-        "Lo que dura la carga de cada fallo. Si ni esto, ni --requests, ni --duration, ni el archivo lo dicen: lo "
-        "bastante para decidir los requisitos, y al menos {least}\u202fs.",
+        "Duración de la carga de cada fallo. Si tampoco la fijan --requests, --duration ni el archivo, se usa la "
+        "necesaria para evaluar los requisitos, con un mínimo de {least}\u202fs.",
         least=decimal(Load().seconds, 0),
     )
     seconds = click.option("--seconds", type=Seconds(10, 3_600), help=help_text)
@@ -96,13 +96,13 @@ def _load_options(function: Callable[..., Any]) -> Callable[..., Any]:
 
 def _stock_options(function: Callable[..., Any]) -> Callable[..., Any]:
     late = click.option("--acks-late", "late", is_flag=True,
-                        help=_("Con --stock: las tareas se confirman al terminar."))  # fmt: skip
-    help_text = _("Sobre el mismo sistema con Celery tal cual: ni outbox, ni libro, ni reenvío.")
+                        help=_("Con --stock: confirmar cada tarea después de ejecutarla."))  # fmt: skip
+    help_text = _("Usar el sistema de referencia: Celery estándar, sin outbox, libro de registro ni reenvío.")
     stock = click.option("--stock", is_flag=True, help=help_text)
     return stock(late(function))
 
 
-@command.command("list", options_metavar=_("[OPCIONES]"), help=_("Muestra los fallos que hay y qué pide cada uno."))
+@command.command("list", options_metavar=_("[OPCIONES]"), help=_("Lista los fallos disponibles y sus requisitos."))
 @system_options.experiment
 def list_command(described: System | None) -> Exit:
     if (described := _other(described)) is not None:
@@ -119,7 +119,7 @@ def list_command(described: System | None) -> Exit:
 
 
 @command.command("show", options_metavar=_("[OPCIONES]"),
-                 help=_("Escribe un fallo como experimento de Chaos Toolkit, para «chaos run»."))  # fmt: skip
+                 help=_("Exporta el experimento de un fallo para «chaos run» (Chaos Toolkit)."))  # fmt: skip
 @click.argument("name", metavar=_("NOMBRE"))
 @_load_options
 def show_command(ctx: click.Context, *, name: str, described: System | None, out: Path, **_load: Any) -> Exit:
@@ -132,14 +132,14 @@ def show_command(ctx: click.Context, *, name: str, described: System | None, out
     return Exit.MET
 
 
-@command.command("run", options_metavar=_("[OPCIONES]"), help=_("""Hace uno o varios fallos y escribe la tabla.
+@command.command("run", options_metavar=_("[OPCIONES]"), help=_("""Inyecta uno o varios fallos y guarda el informe.
 
     La carga y los requisitos son los de «load», con sus opciones y su archivo; además, el sistema debe recuperarse.
-    Termina con 0 si todo cumple, 1 si algo no, 2 si no es concluyente, 3 si la contabilidad no cuadra, 69 si un fallo
-    no se pudo hacer y 130 si se interrumpe: entonces se deshace antes.
+    Códigos de salida: 0 si todo cumple, 1 si algo no cumple, 2 si no es concluyente, 3 si la contabilidad no cuadra,
+    69 si un fallo no se pudo inyectar y 130 si se interrumpe (el fallo se deshace antes de salir).
     """))  # fmt: skip
 @click.argument("names", metavar=_("NOMBRE..."), nargs=-1, required=True)
-@click.option("--here", is_flag=True, help=_("Sobre la suite que está en marcha, a la vista en su panel."))
+@click.option("--here", is_flag=True, help=_("Usar la suite en marcha; el fallo aparece en su panel."))
 @_stock_options
 @_load_options
 def run_command(
@@ -172,7 +172,7 @@ def run_command(
 
 
 @command.command("suite", options_metavar=_("[OPCIONES]"),
-                 help=_("Hace todos los fallos que se pueden hacer aquí: unos 20 minutos."))  # fmt: skip
+                 help=_("Inyecta todos los fallos que admite esta máquina (unos 20 minutos)."))  # fmt: skip
 @_stock_options
 @_load_options
 def suite_command(
@@ -231,13 +231,11 @@ def _run_faults(
     results: list[Played] = []
     with interruptible():
         for place, group in groupby(chosen, key=lambda fault: fault.place):
-            with _suite(place, settings, here=here, program=program, system=system) as environment:
+            with _suite(place, settings, here=here, program=program, system=system) as box:
                 for fault in group:
                     click.echo(_("{name}: {title}…", name=fault.name, title=fault.title))
                     times = 1 + sum(earlier.fault.name == fault.name for earlier in results)
-                    played = play(
-                        fault, load, environment, folder / (fault.name if times == 1 else f"{fault.name}-{times}")
-                    )
+                    played = play(fault, load, box, folder / (fault.name if times == 1 else f"{fault.name}-{times}"))
                     results.append(played)
                     click.echo(f"  {table.line(played)}")
                     _write_reports(results, load, folder, system)
@@ -263,11 +261,11 @@ def _suite(
     folder = settings.var_dir / rollback.FOLDER / f"suite-{os.getpid()}-{place.value}"
     _sweep(settings)
     try:
-        with sandbox(place, settings, folder, program) as made:
+        with sandbox(place, settings, folder, program) as box:
             if program != places.UP:
-                made.variables["EXPERIMENT"] = str(STOCK)
-            click.echo(_("Suite del experimento: {url}/", url=made.suite().url))
-            yield made
+                box.variables["EXPERIMENT"] = str(STOCK)
+            click.echo(_("Suite del experimento: {url}/", url=box.suite().url))
+            yield box
     except KeyboardInterrupt:
         shutil.rmtree(folder, ignore_errors=True)
         raise

@@ -24,7 +24,7 @@ SHOWN = 200  # maximum characters of a model read from the store
 @click.group(
     invoke_without_command=True,
     subcommand_metavar=_("[set [MODELO]]"),
-    help=_("""Muestra qué receptor contesta; con «set», y la suite en marcha, pone otro simulado.
+    help=_("""Muestra el receptor activo. «set» lo cambia por uno simulado con la suite en marcha.
 
     \b
     Ejemplos:
@@ -42,17 +42,17 @@ def command(ctx: click.Context) -> Exit | None:
 @command.command(
     "set",
     options_metavar=_("[OPCIONES]"),
-    help=_("""Pone otro receptor simulado; sin MODELO, el de la configuración (RECEPTOR_MODEL).
+    help=_("""Activa un receptor simulado. Sin MODELO, restaura el configurado (RECEPTOR_MODEL).
 
     \b
     Modelos:
-      bernoulli?p=0.9&seed=7           cada consulta, al azar
-      outages?mtbf=60s&mttr=6s&seed=7  caídas al azar
-      schedule?down=10s-20s            caídas a sus horas, desde que se pone
-    Y en cada uno, además:
+      bernoulli?p=0.9&seed=7           disponible con probabilidad p
+      outages?mtbf=60s&mttr=6s&seed=7  caídas aleatorias
+      schedule?down=10s-20s            caídas programadas, a partir de ahora
+    Parámetros comunes:
       latency=20ms, lognormal(5ms,0.5), uniform(5ms,20ms) o exponential(5ms)
-      hang=1%                          no contesta
-      malformed=1%                     contesta algo que no se entiende
+      hang=1%                          consultas sin respuesta
+      malformed=1%                     respuestas mal formadas
     """),
 )
 @click.argument("model", metavar=_("[MODELO]"), required=False)

@@ -15,9 +15,10 @@ from experimento.supervision.table import processes_table
 
 
 @click.command(
-    help=_("""Muestra los procesos de la suite que está en marcha; termina con 69 si alguno está abandonado.
+    help=_("""Muestra los procesos de la suite que está en marcha.
 
-    También los que se arrancaron a mano y trabajan con su broker, o con el de BROKER_URL.
+    Incluye los procesos arrancados a mano que usan el broker de la suite o el de BROKER_URL. Termina con el código 69
+    si algún proceso figura como «abandonado», es decir, si falla una y otra vez.
     """)
 )
 def command() -> Exit:

@@ -32,9 +32,9 @@ __all__ = ["LOG_DIRECTORY", "command", "supervise", "welcome"]
 @click.command(
     help=_("""Arranca toda la suite: broker, trabajadores y API. Ctrl-C la detiene en orden.
 
-    Las líneas de cada proceso quedan en VAR_DIR/logs; con --verbose se ven también aquí. Con PARTE arranca solo esas,
-    para repartir la suite entre varias máquinas o contenedores: api, platform, callcenter, monitor y logs. Todas
-    trabajan entonces con el broker de BROKER_URL.
+    La salida de cada proceso se guarda en VAR_DIR/logs; --verbose la muestra también aquí. Para repartir la suite entre
+    varias máquinas o contenedores, indique las partes que deben arrancar: api, platform, callcenter, monitor o logs. En
+    ese caso, BROKER_URL debe apuntar al broker común.
 
     \b
     Ejemplos:
@@ -53,7 +53,7 @@ __all__ = ["LOG_DIRECTORY", "command", "supervise", "welcome"]
     type=Count(1, 64),
     metavar="N",
     default=1,
-    help=_("Receptores que contestan a la vez, cada uno un proceso."),
+    help=_("Número de procesos receptores en paralelo."),
 )
 @click.option(
     "--services",
@@ -63,7 +63,7 @@ __all__ = ["LOG_DIRECTORY", "command", "supervise", "welcome"]
     help=_("Supervisar también los trabajadores y servicios propios que declara este archivo TOML."),
 )
 @click.option("--reload", is_flag=True, help=_("Reiniciar los procesos al guardar un archivo de código."))
-@click.option("-v", "--verbose", is_flag=True, help=_("Mostrar todas las líneas de cada proceso."))
+@click.option("-v", "--verbose", is_flag=True, help=_("Mostrar la salida de todos los procesos."))
 def command(
     parts: tuple[str, ...],
     port: int | None,

@@ -142,14 +142,14 @@ def exit_of(fault: Fault, found: Result) -> Exit:
     return Exit.INCONCLUSIVE if found.held or is_unobserved(fault, found) else judged
 
 
-def _is_recovered(fault: Fault, found: Result) -> bool | None:
+def _is_recovered(fault: Fault, outcome: Result) -> bool | None:
     """Return whether the system recovered within the fault's limit; None if the evidence is insufficient."""
     limit = fault.recovers * 1e6
-    if fault.name == NOTHING or (found.recovery is not None and found.recovery <= limit):
+    if fault.name == NOTHING or (outcome.recovery is not None and outcome.recovery <= limit):
         return True
-    if found.undecided or found.summary.get("gaps"):  # requests with an unknown end look like failures
+    if outcome.undecided or outcome.summary.get("gaps"):  # requests with an unknown end look like failures
         return None
-    return None if found.recovery is None and found.watched is not None and found.watched < limit else False
+    return None if outcome.recovery is None and outcome.watched is not None and outcome.watched < limit else False
 
 
 def _ends(run: Run, measures: Measures, ended: Mapping[str, int]) -> Floats:
@@ -169,8 +169,8 @@ def longest_outage(records: Sequence[Record]) -> int:
     It begins with the first request since the client's last acceptance. A load without numbered clients has none.
     """
     longest = 0
-    numbered = sorted((each for each in records if each.user is not None), key=lambda each: (each.user, each.intended))
-    for _user, client_records in groupby(numbered, key=lambda each: each.user):
+    numbered = sorted((r for r in records if r.user is not None), key=lambda r: (r.user, r.intended))
+    for _user, client_records in groupby(numbered, key=lambda r: r.user):
         since = None
         for record in client_records:
             since = record.intended if since is None else since

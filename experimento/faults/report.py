@@ -104,21 +104,21 @@ def verdict(played: Played) -> str:
     return _("cumple")
 
 
-def _reasons(played: Played, found: Result) -> Iterator[str]:
-    figures = {"share": percent(found.required), "lost": known(found.lost), "duplicated": known(found.duplicated),
-               "held": count(found.held)}  # fmt: skip
+def _reasons(played: Played, result: Result) -> Iterator[str]:
+    figures = {"share": percent(result.required), "lost": known(result.lost), "duplicated": known(result.duplicated),
+               "held": count(result.held)}  # fmt: skip
     wrong = played.shortfalls
     if played.exit is Exit.BROKEN and "accounting" not in wrong:
         yield _("la contabilidad no cuadra")
     yield from (_(SHORTFALLS[name], **figures) for name in wrong)
-    for item in found.summary.get("requirements", ()):
+    for item in result.summary.get("requirements", ()):
         if item["verdict"] != Verdict.MET and played.exit is not Exit.BROKEN:
             yield f"{item['text']} {Verdict(item['verdict']).text} ({item['reason']})"
-    if gaps := found.summary.get("gaps"):
-        if found.lost is None:
+    if gaps := result.summary.get("gaps"):
+        if result.lost is None:
             yield _("sin contabilizar: nadie dice qué fue de las peticiones aceptadas")
-        yield from (*gaps, *found.summary["run"]["warnings"])
-    elif is_unobserved(played.fault, found) and not found.held:
+        yield from (*gaps, *result.summary["run"]["warnings"])
+    elif is_unobserved(played.fault, result) and not result.held:
         yield _("la carga terminó antes de que se viera la recuperación")
 
 
@@ -197,11 +197,11 @@ def timeline(played: Played) -> Mapping[str, Any] | None:
     }
 
 
-def _figures(found: Result) -> dict[str, Any]:
-    parts = {name: getattr(found, name) for name in ("before", "during", "after", "whole")}
+def _figures(result: Result) -> dict[str, Any]:
+    parts = {name: getattr(result, name) for name in ("before", "during", "after", "whole")}
     names = ("injected", "undone", "accepted", "lost", "duplicated", "held", "unknown", "outage", "recovery", "steady")
-    judged = {name: found.summary.get(name, []) for name in ("requirements", "gaps")}
-    return {**{name: getattr(found, name) for name in names}, **judged} | {
+    judged = {name: result.summary.get(name, []) for name in ("requirements", "gaps")}
+    return {**{name: getattr(result, name) for name in names}, **judged} | {
         name: {
             "good": part.service.good,
             "total": part.service.total,

@@ -92,30 +92,30 @@ def sandbox(place: Place, settings: Settings, folder: Path, program: Sequence[st
     own = replace(settings, var_dir=folder, logs_dir=logs_dir, monitor_host="127.0.0.1", monitor_port=free_port(),
                   monitor_interval=0.0, alert_webhook="", alert_command="", traces_url="", runs_dir=folder / "runs",
                   broker_port=0, store_url="", store_replicas=0)  # fmt: skip
-    made = Sandbox(folder, own)
+    box = Sandbox(folder, own)
     with ExitStack() as stack:
         for part in _PARTS[place]:
-            stack.enter_context(part(made))
-        stack.enter_context(_running(made, program))
-        yield made
+            stack.enter_context(part(box))
+        stack.enter_context(_running(box, program))
+        yield box
 
 
 @contextmanager
-def _running(made: Sandbox, program: Sequence[str]) -> Iterator[None]:
-    output = made.var_dir / "up.txt"
-    argv = [*made.prefix, *python_command(*program)]
+def _running(box: Sandbox, program: Sequence[str]) -> Iterator[None]:
+    output = box.var_dir / "up.txt"
+    argv = [*box.prefix, *python_command(*program)]
     with output.open("wb") as file:
-        process = start(argv, made.environment | made.bent, file.fileno())
+        process = start(argv, box.environment | box.bent, file.fileno())
     try:
-        _wait_ready(made, process, output)
+        _wait_ready(box, process, output)
         yield
     finally:
         _end(process)
 
 
-def _wait_ready(made: Sandbox, process: subprocess.Popen[bytes], output: Path) -> None:
+def _wait_ready(box: Sandbox, process: subprocess.Popen[bytes], output: Path) -> None:
     def is_ready() -> bool:
-        suite = supervised(made.var_dir)
+        suite = supervised(box.var_dir)
         return bool(suite and suite.processes and all(child.state == "ready" for child in suite.processes.values()))
 
     if is_in_time(lambda: process.poll() is not None or is_ready(), READY) and process.poll() is None:
@@ -125,24 +125,24 @@ def _wait_ready(made: Sandbox, process: subprocess.Popen[bytes], output: Path) -
 
 
 @contextmanager
-def _relay(made: Sandbox) -> Iterator[None]:
+def _relay(box: Sandbox) -> Iterator[None]:
     """Run an external broker, and route the suite's connections to it through the fault-injecting proxy."""
     port = free_port()
-    broker = _own_broker(made, port)
-    control = made.var_dir / rollback.FOLDER / CONTROL
+    broker = _own_broker(box, port)
+    control = box.var_dir / rollback.FOLDER / CONTROL
     files.replace(control, json.dumps({"mode": "pass"}))
     relayed = free_port()
     argv = python_command("experimento.faults.proxy", str(relayed), str(port), str(control))
-    with _started(made, broker.argv, port), _started(made, argv, relayed):
-        made.variables["BROKER_URL"] = f"redis://:{broker.password}@127.0.0.1:{relayed}/0"
+    with _started(box, broker.argv, port), _started(box, argv, relayed):
+        box.variables["BROKER_URL"] = f"redis://:{broker.password}@127.0.0.1:{relayed}/0"
         yield
 
 
 @contextmanager
-def _hosts(made: Sandbox) -> Iterator[None]:
+def _hosts(box: Sandbox) -> Iterator[None]:
     """Simulate two hosts with network namespaces: one for the broker and one for the suite."""
     names = {name: f"ex{os.getpid()}{name[0]}" for name in _NAMES}
-    rollback.keep(made.var_dir, "hosts", [rollback.run("ip", "netns", "del", name) for name in names.values()])
+    rollback.keep(box.var_dir, "hosts", [rollback.run("ip", "netns", "del", name) for name in names.values()])
     try:
         for name in names.values():
             _ip("netns", "add", name)
@@ -154,38 +154,38 @@ def _hosts(made: Sandbox) -> Iterator[None]:
             for device in ("lo", interfaces[name]):
                 _ip("-n", namespace, "link", "set", device, "up")
         port = 6379
-        broker = _own_broker(made, port)
+        broker = _own_broker(box, port)
         argv = [*on_host(names["broker"], "broker"), *broker.argv, "--bind", _ADDRESSES["broker"]]
         cable = f"ip -n {names['broker']} link set {interfaces['broker']}"
-        files.replace(made.var_dir / rollback.FOLDER / CABLE, cable)
-        with _started(made, argv):
-            made.prefix = on_host(names["suite"], "suite")
-            made.variables["BROKER_URL"] = f"redis://:{broker.password}@{_ADDRESSES['broker']}:{port}/0"
+        files.replace(box.var_dir / rollback.FOLDER / CABLE, cable)
+        with _started(box, argv):
+            box.prefix = on_host(names["suite"], "suite")
+            box.variables["BROKER_URL"] = f"redis://:{broker.password}@{_ADDRESSES['broker']}:{port}/0"
             yield
     finally:
-        rollback.replay(made.var_dir, "hosts")
+        rollback.replay(box.var_dir, "hosts")
 
 
 @contextmanager
-def _preloaded(made: Sandbox) -> Iterator[None]:
+def _preloaded(box: Sandbox) -> Iterator[None]:
     """Preload the libraries that shift the wall clock and delay fsync, and mount a small disk for the log manager."""
-    folder = made.var_dir / rollback.FOLDER
+    folder = box.var_dir / rollback.FOLDER
     for name in (CLOCK, SLOW):
         files.replace(folder / name, "0")
     libraries = [library(name, folder) for name in ("wall_clock", "slow_disk")]
-    made.bent |= {
+    box.bent |= {
         "LD_PRELOAD": ":".join(map(str, libraries)),
         "WALL_CLOCK": str(folder / CLOCK),
         "SLOW_DISK": str(folder / SLOW),
     }
-    rollback.keep(made.var_dir, "disk", [rollback.run("umount", "-l", str(made.settings.logs_dir))])
-    mount = ["mount", "-t", "tmpfs", "-o", f"size={DISK},mode=700", "tmpfs", str(made.settings.logs_dir)]
+    rollback.keep(box.var_dir, "disk", [rollback.run("umount", "-l", str(box.settings.logs_dir))])
+    mount = ["mount", "-t", "tmpfs", "-o", f"size={DISK},mode=700", "tmpfs", str(box.settings.logs_dir)]
     if subprocess.run(mount, capture_output=True, check=False).returncode:
-        raise SuiteError(_("No se puede montar un disco pequeño en {path}.", path=made.settings.logs_dir))
+        raise SuiteError(_("No se puede montar un disco pequeño en {path}.", path=box.settings.logs_dir))
     try:
         yield
     finally:
-        rollback.replay(made.var_dir, "disk")
+        rollback.replay(box.var_dir, "disk")
 
 
 _PARTS = {Place.PLAIN: (), Place.LINKED: (_relay,), Place.PRELOADED: (_preloaded,), Place.HOSTS: (_hosts,)}
@@ -201,16 +201,16 @@ def library(name: str, directory: Path) -> Path:
     return path
 
 
-def _own_broker(made: Sandbox, port: int) -> embedded.Broker:
-    folder = made.var_dir / "other"
+def _own_broker(box: Sandbox, port: int) -> embedded.Broker:
+    folder = box.var_dir / "other"
     folder.mkdir(files.OWN_DIRECTORY, exist_ok=True)
     return embedded.prepare(folder, port)
 
 
 @contextmanager
-def _started(made: Sandbox, argv: Sequence[str], port: int = 0) -> Iterator[None]:
+def _started(box: Sandbox, argv: Sequence[str], port: int = 0) -> Iterator[None]:
     """Run a program beside the suite; with `port`, wait until it listens there."""
-    process = start(argv, made.environment)
+    process = start(argv, box.environment)
     try:
         if port and not is_in_time(lambda: process.poll() is not None or not embedded.port_is_free(port), READY):
             raise SuiteError(_("{program} no arranca.", program=argv[0]))

@@ -34,7 +34,7 @@ class Process(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Running:
-    """The suite's addresses and processes. Without a supervisor, `pid` is None and the values come from the settings."""
+    """The suite's addresses and processes. If unsupervised, `pid` is None and the values come from the settings."""
 
     url: str
     broker_url: str

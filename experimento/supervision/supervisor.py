@@ -66,7 +66,7 @@ class Supervisor:
         welcome: Callable[[float], str],
         watcher: Watcher | None = None,
     ) -> None:
-        """`welcome` builds the ready message from the start-up time in seconds. Children inherit the `lock` descriptor."""
+        """`welcome` builds the ready message from the start-up seconds. Children inherit the `lock` descriptor."""
         self._nursery = Nursery(environment)
         self._children = [Child(spec, console, self._nursery, lock) for spec in specs]
         self._console = console
@@ -146,7 +146,7 @@ class Supervisor:
                 self._console.say(notice)
             self._kill_hung_workers(work)
             serving = (child for child in self._children if child.spec.stage == API and not child.is_ending)
-            # when granian is stopped, its workers' exits are expected
+            # a stopped granian's workers are expected to exit
             main = next((child.pid for child in serving), None)
             self._ends.note_servers(main, work.servers if work else ())
             await self._ends.tell()
@@ -164,7 +164,7 @@ class Supervisor:
             await asyncio.sleep(LOOK)
 
     def _report_not_ready(self, missing: Sequence[str], why: str, told: str) -> str:
-        """Report the processes that are not ready, with any broker error, unless that repeats `told`. Return the text."""
+        """Report the unready processes and any broker error, unless that repeats `told`. Return the text."""
         names = ", ".join(missing)
         text = (
             _("Aún no están listos: {names}. Se sigue esperando: {why}.", names=names, why=why)
