@@ -1,11 +1,12 @@
-"""The load from several processes or machines, by Locust; each worker writes the records of the experiment.
+"""Generate load with Locust, from several processes or machines. Each worker writes the experiment's records.
 
     locust -f locustfile.py --headless -H http://127.0.0.1:5000 -u 1000 -r 200 -t 30s
     locust -f locustfile.py --headless -H http://127.0.0.1:5000 -u 1000 -r 200 -t 30s --master --expect-workers 2
     locust -f locustfile.py --worker        (twice; on another machine with --master-host)
 
-The master judges what is in its folder when the test ends, and the exit code is the experiment's. Records that a
-worker wrote on another machine are copied into that folder: `python -m experimento report` merges and judges them all.
+When the test ends, the master judges the records in its run folder and exits with the experiment's exit code. If
+workers ran on other machines, copy their records into that folder and run `python -m experimento report` to merge and
+judge them all.
 """
 
 import os
@@ -30,7 +31,7 @@ from comun import files
 from comun.i18n import language
 from comun.i18n.language import _
 
-language.start([])  # that of the environment: before the modules whose texts are said as they are imported
+language.start([])  # use the environment's language; the imports below translate texts at import time
 
 from comun.clock import Clock
 from comun.config.settings import Settings
@@ -53,7 +54,7 @@ TIMEOUT = 10.0  # seconds
 
 
 class Recorder:
-    """The records of this process, written as they come; nothing before a test starts."""
+    """Writes this process's request records as they are produced. Does nothing until a test starts."""
 
     def __init__(self) -> None:
         self.clock = Clock()
@@ -64,7 +65,7 @@ class Recorder:
         self.headers: dict[str, str] = {}
 
     def start(self, folder: Path, *, writes: bool) -> None:
-        """Begin a test; whoever makes requests itself writes a file of its own."""
+        """Start a test. With `writes`, this process makes requests and opens a records file of its own."""
         self._started = self.clock.now()
         if writes:
             folder.mkdir(parents=True, exist_ok=True)
@@ -72,12 +73,12 @@ class Recorder:
             self._file = files.open_text(path, "a", buffering=1)
 
     def add(self, record: Record) -> None:
-        """Keep one record."""
+        """Append one record to the file."""
         if self._file is not None:
             records.write(self._file, [record])
 
     def end(self, host: str, users: int) -> dict[str, Any]:
-        """Wait for the last requests, and return what is known of the test besides its records."""
+        """Wait for the outstanding requests, close the file and return the run's metadata."""
         self.under_way.join(TIMEOUT)
         if self._file is not None:
             self._file.close()
@@ -98,29 +99,29 @@ class Recorder:
 recorder = Recorder()
 
 
-# It would ask again, unseen, when a connection breaks: then one record stands for two requests (decision 0017).
+# Disable the silent retry on a broken connection: one record would cover two requests (decision 0017).
 geventhttpclient.client._may_retry_after_send_error = lambda _method: False
 
 
 class Client(FastHttpUser):
-    """One user: asks, waits about a second after the answer, asks again."""
+    """A simulated user that makes requests, pausing about a second after each response."""
 
-    wait_time = between(0.5, 1.5)  # all may start at once; then they drift apart
-    # Users share connections, so that thousands need no more descriptors than there are.
+    wait_time = between(0.5, 1.5)  # the jitter spreads out users that start together
+    # Users share a connection pool, so that thousands of them stay within the file descriptor limit.
     client_pool = HTTPClientPool(
         concurrency=sockets_allowed(), connection_timeout=TIMEOUT, network_timeout=TIMEOUT, insecure=True
     )
 
     @task
     def ask(self) -> None:
-        """Make one request, in a greenlet that outlives this one: Locust may end a user in the middle."""
+        """Make one request in a separate greenlet, so that it is recorded even if Locust kills this user."""
         recorder.under_way.spawn(self._ask).join()
 
     def _ask(self) -> None:
         intended = recorder.clock.now()
         headers = recorder.headers
         assert recorder.system  # noqa: S101 - a test has begun
-        url = recorder.system.tables.put.url  # not Locust's host with a path behind it: that may end in a slash
+        url = recorder.system.tables.put.url  # not Locust's host plus a path: the host may end in a slash
         with self.client.get(url, name="/status", headers=headers, catch_response=True, allow_redirects=False) as got:
             outcome, check_id, code, reached, reason = read(got)
             got.success() if outcome is Outcome.ACCEPTED else got.failure(reason)
@@ -129,9 +130,9 @@ class Client(FastHttpUser):
 
 
 def read(got: Any) -> tuple[Outcome, str | None, int | None, bool, str | None]:
-    """Judge what Locust's client has: outcome, id, HTTP status, whether it may have reached the service, and why not.
+    """Return a response's outcome, check id, HTTP status, whether it may have reached the service, and failure reason.
 
-    Whether the connection or the answer took too long cannot be told here: the check may exist.
+    A connect timeout cannot be distinguished from a read timeout here, so after either the check may exist.
     """
     error = got.request_meta["exception"]
     if error is None or isinstance(error, LocustBadStatusCode):
@@ -146,7 +147,7 @@ def read(got: Any) -> tuple[Outcome, str | None, int | None, bool, str | None]:
 
 @events.init_command_line_parser.add_listener
 def add_options(parser: LocustArgumentParser, **__: Any) -> None:
-    """Offer the folder as an option; the master tells its workers which one it is."""
+    """Add the `--run-folder` option, which the master passes on to its workers."""
     parser.add_argument(
         "--run-folder",
         env_var="LOCUST_RUN_FOLDER",
@@ -157,13 +158,13 @@ def add_options(parser: LocustArgumentParser, **__: Any) -> None:
 
 @events.init.add_listener
 def prepare(**__: Any) -> None:
-    """Bring gevent's clock up to date: it stood still during the imports, and a run time counts from it."""
+    """Refresh gevent's cached clock, which is stale after the imports and is used to time `--run-time`."""
     gevent.sleep(0)
 
 
 @events.test_start.add_listener
 def start(environment: Environment, **__: Any) -> None:
-    """Make the folder where the test is led from, and open the records where requests are made."""
+    """Create the run folder (master or standalone process) and open the records file (any process with users)."""
     options = environment.parsed_options
     if not options.run_folder:
         options.run_folder = str(records.make_folder(RUNS, "locust", datetime.now().astimezone()).resolve())
@@ -175,7 +176,7 @@ def start(environment: Environment, **__: Any) -> None:
 
 @events.test_stop.add_listener
 def stop(environment: Environment, **__: Any) -> None:
-    """Close the records; where the test is led from, reconcile and judge them."""
+    """Close the records file. The master or standalone process then reconciles and judges the run."""
     runner, options = environment.runner, environment.parsed_options
     if isinstance(runner, MasterRunner):
         stop_workers(runner)
@@ -183,7 +184,7 @@ def stop(environment: Environment, **__: Any) -> None:
     if isinstance(runner, WorkerRunner):
         return
     folder = Path(options.run_folder)
-    options.run_folder = ""  # the next test of the web page gets a folder of its own
+    options.run_folder = ""  # the next test started from the web UI gets a new folder
     try:
         settings = Settings.load()
         evidence = evidence_of(own(settings, environment.host), settings)
@@ -198,9 +199,9 @@ def stop(environment: Environment, **__: Any) -> None:
 
 
 def stop_workers(runner: MasterRunner) -> None:
-    """Wait until every worker has closed its records.
+    """Stop the workers and wait until each has closed its records file.
 
-    Without the web page, Locust tells its workers to stop only after this event, and then does not wait for them.
+    In headless mode, Locust stops its workers only after the `test_stop` event, and does not wait for them.
     """
     for client in runner.clients.all:
         runner.server.send_to_client(Message("stop", None, client.id))
@@ -211,6 +212,6 @@ def stop_workers(runner: MasterRunner) -> None:
 
 @events.quitting.add_listener
 def end(environment: Environment, **__: Any) -> None:
-    """Judge a test that Ctrl-C or SIGTERM ends: Locust looks for the exit code before it stops one."""
+    """Judge a test ended by Ctrl-C or SIGTERM now, because Locust reads the exit code before it stops the runner."""
     if environment.runner and not isinstance(environment.runner, WorkerRunner):
         environment.runner.stop()

@@ -1,7 +1,7 @@
-"""The availability test of the monitor: so many threads, so many requests each; `--help` says the rest.
+"""The monitor's availability test: a number of threads each make a number of requests. See `--help`.
 
-The experiment itself is in `experimento/`; this is its simplest front. Its seven lines at the end never change; one
-more says what their percentage alone cannot.
+This script is the simplest entry point to `experimento/`. It ends with seven summary lines in a fixed format, followed
+by a line with the exit code and its meaning, since the percentage alone does not decide the verdict.
 """
 
 import itertools
@@ -92,7 +92,7 @@ def command(
     outage: Outage | None,
     out: Path,
 ) -> Exit:
-    """Make the requests, judge the run, and print its lines."""
+    """Send the requests, judge the run and print the summary."""
     settings = Settings.load()
     order = Order(
         system=system_options.system_of(described, url, settings),
@@ -114,7 +114,7 @@ def command(
 
 
 class Lines:
-    """Prints a line a request, in colour above the bar on a terminal."""
+    """Prints one line per request; on a terminal, in colour above the progress bar."""
 
     def __init__(self) -> None:
         self._numbers = itertools.count(1)
@@ -131,13 +131,13 @@ class Lines:
 
 
 def request_line(number: int, record: Record) -> str:
-    """Say how one request ended: its HTTP status, or why there is none, and its seconds."""
+    """Format a request's HTTP status, or the reason it has none, and its latency in seconds."""
     seconds = (record.latency or 0) / 1e6
     return f"Petición {number}: {record.code or WITHOUT_CODE[record.outcome]}, {seconds:.3f}"
 
 
 def closing_lines(threads: int, requests: int, made: list[Record]) -> list[str]:
-    """Return the seven lines that end the test; a share below a limit is never rounded up to it."""
+    """Return the seven summary lines. A percentage below EXPECTED or 100 is never rounded up to that limit."""
     good = sum(record.outcome is Outcome.ACCEPTED for record in made)
     exact = 100 * good / len(made)
     shown = next((limit - 0.01 for limit in (EXPECTED, 100) if exact < limit <= round(exact, 2)), round(exact, 2))

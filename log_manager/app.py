@@ -1,4 +1,4 @@
-"""Launcher of the log manager's worker: `celery -A log_manager.celery worker -Q logs`, from the root."""
+"""The log manager's entry point. From the project root: `celery -A log_manager.celery worker -Q logs`."""
 
 import sys
 from pathlib import Path

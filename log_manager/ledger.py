@@ -1,4 +1,7 @@
-"""The ledger: SQLite beside the two text files; decides which lines are new and commits after they are written (P3)."""
+"""The ledger: a SQLite database that ensures each line is written to the two text files exactly once.
+
+A file's generation increases whenever it is rotated, deleted or replaced.
+"""
 
 import logging
 import sqlite3
@@ -33,13 +36,13 @@ from log_manager.lines import plan
 from log_manager.rotation import Rotation, release
 
 log = logging.getLogger(__name__)
-LOCK_WAIT = 5.0  # seconds for the write lock until it is said, and tried again: the supervisor takes 10 for a hang
+LOCK_WAIT = 5.0  # seconds to wait for the write lock before logging and retrying; 10 s would count as a hang
 _EVERY_HOP = (1 << len(Hop)) - 1
 _CHUNK = 900  # parameters of one SELECT; SQLite before 3.32 allows 999
 
-LOOKED_AT = _CHUNK  # rows that one cut looks at
+LOOKED_AT = _CHUNK  # rows examined per call of `cut`
 
-# Ended, and no line of it in a present file: nothing of it will be compared any more.
+# A check can be deleted once it has ended and has no line in either current file.
 CUTTABLE = (
     "status IS NOT NULL"
     f" AND (logs < {PRESENT.format(LOGS)} OR hops & ~archived = 0)"
@@ -61,9 +64,10 @@ ON CONFLICT (id) DO UPDATE SET
     line = coalesce(excluded.line, line)
 """
 
-# By which offset from UTC a time was written, unless the ledger says so. Clocks change at whole quarters of an hour; if
-# they did in this one, that was when. Otherwise an offset that is new comes from a log manager that was started in
-# another zone: what it wrote before keeps its own, but for the seconds of which messages were still waiting then.
+# Records the UTC offset in which lines are written, if it differs from the last one recorded. Daylight saving changes
+# fall on a quarter hour, so a change in the current quarter is dated to its start. Any other new offset means that the
+# log manager was restarted in another time zone. Earlier lines then keep their offset, except in the seconds whose
+# messages were still queued at the restart.
 NOTE_ZONE = """
 INSERT OR REPLACE INTO zones SELECT :since, :offset
 WHERE (SELECT utc_offset FROM zones WHERE since <= :second ORDER BY since DESC LIMIT 1) IS NOT :offset
@@ -71,10 +75,10 @@ WHERE (SELECT utc_offset FROM zones WHERE since <= :second ORDER BY since DESC L
 
 
 class Ledger:
-    """Both files and the ledger in one directory; several processes may use it at once.
+    """The ledger and both text files of one directory. Safe for use by several processes.
 
-    One transaction a batch, in this order: take the write lock, bring the files to their committed
-    length, append, commit. A crash anywhere leaves either nothing or a tail that the next transaction cuts.
+    Each batch is one transaction: take the write lock, restore the files to their committed length, append, commit. A
+    crash leaves at most an uncommitted tail, which the next transaction truncates.
     """
 
     def __init__(
@@ -86,9 +90,9 @@ class Ledger:
         kept: int = 0,
         quiet: float = 0.0,
     ) -> None:
-        """`in_flight` returns which of some ids are in the outbox; it may raise StoreUnavailable.
+        """`in_flight` returns those of the given ids that are in the outbox; it may raise StoreUnavailable.
 
-        `max_size` (bytes; 0: no rotation) and `kept` are those of Rotation, `quiet` that of AppendedFile.
+        `max_size` (bytes; 0 disables rotation) and `kept` are passed to Rotation, and `quiet` to AppendedFile.
         """
         self._directory = directory
         self._path = directory / LEDGER
@@ -96,55 +100,56 @@ class Ledger:
         self._rotation = Rotation(directory, max_size, kept) if max_size else None
         self._pruned: dict[str, int] = {}  # generation of each file when its rotated ones were last pruned
         self._db: sqlite3.Connection | None = None
-        self._generations: dict[str, int] = {}  # of the files, as of the transaction under way
+        self._generations: dict[str, int] = {}  # file name → generation, in the current transaction
         self._in_flight = in_flight
-        self._cut_from, self._cut_in = b"", dict[str, int]()  # where the next look for rows to cut begins
+        self._cut_from, self._cut_in = b"", dict[str, int]()  # the cursor of `cut`, and the generations it is valid for
         self._opened: tuple[int, int, int | None] = 0, 0, None  # owner and mode of the directory, inode of the database
-        self._wal: int | None = None  # inode of what SQLite writes first
+        self._wal: int | None = None  # inode of the write-ahead log
         self._thread_lock = threading.Lock()
 
     def record(self, hop: Hop, checks: Sequence[Check]) -> int:
-        """Write what a batch that tells of `hop` adds; return the number of event lines written.
+        """Write the new lines of a batch at `hop`, and return the number of event lines written.
 
-        Raises FilesUnavailable; nothing is then recorded and trying again is safe.
+        Raises FilesUnavailable, in which case nothing is recorded and a retry is safe.
         """
         with self._transaction() as (db, files):
             # 1. Decide what is new.
-            news = plan(self._known(db, checks), hop, checks)
-            # 2. Write a row for each check, with the number that its line among the answers will have.
+            additions = plan(self._known(db, checks), hop, checks)
+            # 2. Upsert a row for each check, with the number of its line in the answers file.
             first_line = files[ANSWERS].lines
-            numbers = {check_id: first_line + n for n, (check_id, _) in enumerate(news.answers)}
-            now_in = self._generations[LOGS], self._generations[ANSWERS]
+            line_numbers = {check_id: first_line + n for n, (check_id, _) in enumerate(additions.answers)}
+            generations = self._generations[LOGS], self._generations[ANSWERS]
             rows = [
-                (to_bytes(row.id), row.hops, row.status, *row.times, numbers.get(row.id), *now_in) for row in news.rows
+                (to_bytes(row.id), row.hops, row.status, *row.times, line_numbers.get(row.id), *generations)
+                for row in additions.rows
             ]
             db.executemany(UPSERT, rows)
-            # 3. Append the lines; the clocks may have changed between the first and the last.
-            for second in dict.fromkeys(at // 1_000_000 for at, *_ in news.events[:1] + news.events[-1:]):
+            # 3. Append the lines. The UTC offset may change between the first and the last.
+            for second in dict.fromkeys(at // 1_000_000 for at, *_ in additions.events[:1] + additions.events[-1:]):
                 offset, quarter = time.localtime(second).tm_gmtoff, second - second % 900
                 since = quarter if time.localtime(quarter - 1).tm_gmtoff != offset else second
                 db.execute(NOTE_ZONE, {"second": second, "offset": offset, "since": since})
-            answers = "".join(ANSWER_LINES[status] for _, status in news.answers)
-            files[LOGS] = self._files[LOGS].append(files[LOGS], event_lines(news.events))
+            answers = "".join(ANSWER_LINES[status] for _, status in additions.answers)
+            files[LOGS] = self._files[LOGS].append(files[LOGS], event_lines(additions.events))
             files[ANSWERS] = self._files[ANSWERS].append(files[ANSWERS], answers)
-        return len(news.events)
+        return len(additions.events)
 
     def record_plain(self, task_id: str, line: str) -> None:
-        """Write anyone's own line, once per Celery task id. Raises FilesUnavailable."""
+        """Write a custom event's line, once per Celery task id. Raises FilesUnavailable."""
         with self._transaction() as (db, files):
             values = task_id, line, self._generations[LOGS]
             if db.execute("INSERT OR IGNORE INTO plain (task_id, line, logs) VALUES (?, ?, ?)", values).rowcount:
                 files[LOGS] = self._files[LOGS].append(files[LOGS], line)
 
     def cut(self, before: int) -> int:
-        """Let checks leave that were requested before a time (microseconds), have ended and left the outbox.
+        """Delete checks that were requested before `before` (microseconds), have ended and have left the outbox.
 
-        Only those whose lines were all rotated away: the present files stay accounted for line by line. Looks at
-        LOOKED_AT rows, the next call at those after them; returns how many there were. Raises FilesUnavailable and
-        StoreUnavailable.
+        A check is deleted only if all its lines have been rotated away, so the current files can always be verified
+        line by line. Each call examines the next LOOKED_AT rows at most, and returns how many it examined. Raises
+        FilesUnavailable or StoreUnavailable.
         """
         with self._transaction() as (db, _files):
-            if self._cut_in != self._generations:  # what was too new for its file may not be so any more
+            if self._cut_in != self._generations:  # after a rotation, skipped rows may have become deletable
                 self._cut_from, self._cut_in = b"", dict(self._generations)
             query = f"SELECT id, status, {CUTTABLE} FROM checks WHERE id > ? AND id < ? ORDER BY id LIMIT {LOOKED_AT}"  # noqa: S608 constants
             rows = db.execute(query, (self._cut_from, to_bytes(new_id(before, 0)))).fetchall()
@@ -152,7 +157,7 @@ class Ledger:
                 return 0
             ended = {from_bytes(raw): status for raw, status, cuttable in rows if cuttable}
             for check_id in self._in_flight(list(ended)) if ended else ():
-                del ended[check_id]  # its messages may still bring it here
+                del ended[check_id]  # more messages for it may still arrive
             if ended:
                 self._release(db, list(ended))
                 db.executemany("DELETE FROM checks WHERE id = ?", [(to_bytes(check_id),) for check_id in ended])
@@ -170,7 +175,7 @@ class Ledger:
             self._db = None
 
     def _release(self, db: sqlite3.Connection, ids: Sequence[str]) -> None:
-        """Stop comparing the rotated files that have lines of checks about to be cut."""
+        """Exclude from verification the rotated files that have lines of checks about to be deleted."""
         if not has_rotated(db):
             return
         newest = "max(logs), max(CASE WHEN line IS NULL THEN -1 ELSE answers END)"
@@ -180,7 +185,7 @@ class Ledger:
             release(db, name, generation)
 
     def _known(self, db: sqlite3.Connection, checks: Sequence[Check]) -> dict[str, int]:
-        """Return which hops of the known checks are written; of one that was cut and comes again, every hop."""
+        """Return the written hop bits of each known check. A deleted check that is redelivered has all bits set."""
         ids = {to_bytes(check.id): check.id for check in checks}
         keys, known = list(ids), dict[str, int]()
         for start in range(0, len(keys), _CHUNK):
@@ -188,7 +193,7 @@ class Ledger:
             marks = ",".join("?" * len(chunk))
             rows = db.execute(f"SELECT id, hops FROM checks WHERE id IN ({marks})", chunk)  # noqa: S608 only question marks
             known.update((ids[key], hops) for key, hops in rows)
-        # Cut was what is unknown, as old as those that were, and no longer in flight.
+        # An unknown check was deleted earlier if it is no newer than the last deleted one and is not in flight.
         (up_to,) = db.execute("SELECT up_to FROM cut").fetchone()
         if up_to and (old := [check_id for key, check_id in ids.items() if key <= up_to and check_id not in known]):
             known |= dict.fromkeys(set(old).difference(self._in_flight(old)), _EVERY_HOP)
@@ -196,13 +201,13 @@ class Ledger:
 
     @contextmanager
     def _transaction(self) -> Iterator[tuple[sqlite3.Connection, dict[str, Committed]]]:
-        """Give the database and what is true of both files. Raises FilesUnavailable."""
+        """Yield the database and the committed state of both files, then commit. Raises FilesUnavailable."""
         with self._thread_lock:
             try:
-                # Anew if somebody deleted or replaced it, or may write here now who might not before.
-                around = self._directory.stat()
-                here = around.st_uid, around.st_mode, _inode(self._path)
-                db = self._db if self._db and here == self._opened else self._open()
+                # Reopen if the database was deleted or replaced, or the directory's owner or mode changed.
+                directory_stat = self._directory.stat()
+                identity = directory_stat.st_uid, directory_stat.st_mode, _inode(self._path)
+                db = self._db if self._db and identity == self._opened else self._open()
                 try:
                     files = self._begin(db)
                     before = files.copy()
@@ -219,13 +224,13 @@ class Ledger:
                 raise FilesUnavailable(f"no se puede escribir: {exc}") from exc
 
     def _begin(self, db: sqlite3.Connection) -> dict[str, Committed]:
-        """Take the write lock and bring both files to their committed length.
+        """Take the write lock and restore both files to their committed length.
 
-        That a file is another one, or was edited, is committed by itself before anything is appended to it: after a
-        crash our lines in it would else be taken for those that were there before.
+        A replaced or edited file is committed in a transaction of its own before anything is appended. Otherwise, after
+        a crash, the appended lines would be mistaken for the file's earlier content.
         """
         query = f"SELECT {MARK}, generation FROM files WHERE name = ?"  # noqa: S608 constants
-        rotatable = set(self._files)  # each at most once a batch
+        rotatable = set(self._files)  # rotate each file at most once per batch
         while True:
             db.execute("BEGIN IMMEDIATE")
             files, any_changed = dict[str, Committed](), False
@@ -242,13 +247,13 @@ class Ledger:
                             committed = file.settle(None)
                 files[name] = committed
                 changed = committed != before
-                another = changed and not committed.lines
-                generation = self._generations[name] = row[5] + another if row else 0
+                is_new_file = changed and not committed.lines
+                generation = self._generations[name] = row[5] + is_new_file if row else 0
                 if changed:
                     any_changed = True
                     row = (name, *committed, generation)
                     db.execute("INSERT OR REPLACE INTO files VALUES (?, ?, ?, ?, ?, ?, ?)", row)
-                if another and name == LOGS and not has_rotated(db):  # rotated files are compared in their zones
+                if is_new_file and name == LOGS and not has_rotated(db):  # verifying rotated files needs their zones
                     db.execute("DELETE FROM zones")
                 if self._rotation and self._pruned.get(name) != generation:
                     self._rotation.prune(db, name, generation)
@@ -258,33 +263,36 @@ class Ledger:
             db.execute("COMMIT")
 
     def _open(self) -> sqlite3.Connection:
-        """Open the database, in a directory that is the user's own.
+        """Open the database, after checking the directory's ownership.
 
-        Anew if somebody deleted or replaced it: SQLite would write on, for nobody.
+        Also called when the file was deleted or replaced, because SQLite would keep writing to the unlinked file.
         """
         own.check_directory(self._directory, shared=True)
         if self._db is not None:
             log.warning("file=%s changed=deleted, replaced or otherwise protected: opened again", self._path)
             self.close()
-        with own.locked(self._directory):  # one process at a time: each may find that the database is gone
+        with own.locked(self._directory):  # several processes may try to recreate the database
             wal, shm, new = (self._path.with_name(self._path.name + end) for end in ("-wal", "-shm", "-new"))
-            here = _inode(self._path)
-            if here is None or (here != self._opened[2] and self._wal and self._wal == _inode(wal)):
-                for rest in (wal, shm):  # of the ledger that was here, which another process may have open still
-                    rest.unlink(missing_ok=True)
+            inode = _inode(self._path)
+            if inode is None or (inode != self._opened[2] and self._wal and self._wal == _inode(wal)):
+                for leftover in (wal, shm):  # left by the previous database, which another process may still have open
+                    leftover.unlink(missing_ok=True)
                 self._wal = None
-            if here is None:
-                _connect(new, journal="DELETE").close()  # all of it is in the file itself
-                new.rename(self._path)  # who reads the ledger finds none, or one with its tables
+            if inode is None:
+                _connect(new, journal="DELETE").close()  # without a WAL, the single file is complete
+                new.rename(self._path)  # atomic, so readers never see a ledger without tables
             db = _connect(self._path)
             self._wal = _inode(wal)
-        around = self._directory.stat()
-        self._db, self._opened = db, (around.st_uid, around.st_mode, own.stat_regular(self._path).st_ino)
+        directory_stat = self._directory.stat()
+        self._db, self._opened = (
+            db,
+            (directory_stat.st_uid, directory_stat.st_mode, own.stat_regular(self._path).st_ino),
+        )
         return db
 
 
 def _inode(path: Path) -> int | None:
-    """Return the number by which a file is known whatever its name; None if there is none."""
+    """Return a file's inode number, or None if it does not exist."""
     return path.lstat().st_ino if lexists(path) else None
 
 
@@ -293,16 +301,16 @@ def _connect(path: Path, journal: str = "WAL") -> sqlite3.Connection:
     db = sqlite3.connect(path, timeout=LOCK_WAIT, isolation_level=None, check_same_thread=False)
     try:
         db.execute(f"PRAGMA journal_mode = {journal}")
-        db.execute("PRAGMA synchronous = NORMAL")  # process crashes are survived; decision 0006 on power cuts
+        db.execute("PRAGMA synchronous = NORMAL")  # survives process crashes; for power cuts see decision 0006
         _prepare(db, path)
     except BaseException:
-        db.close()  # else it holds its locks until the garbage is collected
+        db.close()  # otherwise it keeps its locks until garbage collection
         raise
     return db
 
 
 def _prepare(db: sqlite3.Connection, path: Path) -> None:
-    """Make the tables, or bring those of an older version to this one; several processes may do it at once."""
+    """Create or migrate the schema. Safe for concurrent processes."""
     db.execute("BEGIN IMMEDIATE")
     (version,) = db.execute("PRAGMA user_version").fetchone()
     if version > VERSION:

@@ -1,4 +1,4 @@
-"""What the log manager is to write: pure functions from what is known and what arrived to rows and lines."""
+"""Compute the ledger rows and log lines that a message adds, without any I/O."""
 
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
@@ -10,11 +10,11 @@ from comun.errors import MalformedMessage
 from comun.i18n.language import _
 from comun.messages import Check, Hop, Status
 
-LONGEST = {"component": 200, "message": 10_000, "date": 64}  # characters of a plain event
+LONGEST = {"component": 200, "message": 10_000, "date": 64}  # maximum characters in each field of a custom event
 
 
 class Row(NamedTuple):
-    """What the ledger learns of one check; times are those of the hops written now, None for the others."""
+    """The update to one check's ledger row. `times` is None for the hops that this update does not write."""
 
     id: str
     hops: int  # bit n - 1 set: the line of hop n is written
@@ -23,7 +23,7 @@ class Row(NamedTuple):
 
 
 class Plan(NamedTuple):
-    """What one batch adds: rows for the ledger, events for `logs.txt`, answers for `call_center_status.txt`."""
+    """The additions from one batch: ledger rows, events for `logs.txt` and answers for `call_center_status.txt`."""
 
     rows: list[Row]
     events: list[tuple[int, Hop, Status | None]]  # time, hop and, for RECEIVED, the status
@@ -35,23 +35,23 @@ def bit(hop: Hop) -> int:
 
 
 def plan(known: Mapping[str, int], hop: Hop, checks: Sequence[Check]) -> Plan:
-    """Decide what a batch that tells of `hop` adds to what is `known` (id → hop bits already written).
+    """Return the rows and lines to add for a batch at `hop`. `known` maps check ids to the hop bits already written.
 
-    First wins: an event already written is not written again, and a check that has ended as answered
-    or abandoned stays so. Earlier events that never arrived are rebuilt from the trail.
+    No event is written twice, and a check's first outcome (answered or abandoned) is final. Earlier events whose
+    messages have not arrived are rebuilt from the check's hop times.
     """
     written = dict(known)
     result = Plan([], [], [])
     for check in checks:
         bits = written.get(check.id, 0)
-        news, added = _news(bits, hop)
-        if not news:
+        missing, added = _missing_events(bits, hop)
+        if not missing:
             continue
         status = check.status if hop is Hop.RECEIVED else Status.UNANSWERED if hop is Hop.ABANDONED else None
         written[check.id] = bits | added
         times: list[int | None] = [None] * 6
-        for event, column, place in news:
-            time = times[column] = check.trail[place]
+        for event, column, index in missing:
+            time = times[column] = check.trail[index]
             result.events.append((time, event, status))
         result.rows.append(Row(check.id, added, status, tuple(times[1:])))
         if hop is Hop.RECEIVED and status is not None:
@@ -59,26 +59,27 @@ def plan(known: Mapping[str, int], hop: Hop, checks: Sequence[Check]) -> Plan:
     return result
 
 
-@cache  # 64 × 6 cases at the most, asked for once for every check and hop
-def _news(bits: int, hop: Hop) -> tuple[tuple[tuple[Hop, int, int], ...], int]:
-    """Return which events a message about `hop` adds to the hops in `bits`, and the bits they add.
+@cache  # at most 64 × 6 cases; called for every check at every hop
+def _missing_events(bits: int, hop: Hop) -> tuple[tuple[tuple[Hop, int, int], ...], int]:
+    """Return the events that a message for `hop` adds to the hops in `bits`, and their bits.
 
-    Each event comes with its column among the times of a row and its place in the trail.
+    Each event is a tuple of its hop, its column in the row's times and its index in the check's trail.
     """
     ended = bit(Hop.ABANDONED) | (bit(Hop.RECEIVED) if hop is Hop.ABANDONED else 0)
     if bits & ended:
         return (), 0
-    told = [Hop.REQUESTED, Hop.ABANDONED] if hop is Hop.ABANDONED else [event for event in Hop if event <= hop]
-    news = tuple((event, event - 1, place) for place, event in enumerate(told) if not bits & bit(event))
-    return news, sum(bit(event) for event, _, _ in news)
+    implied = [Hop.REQUESTED, Hop.ABANDONED] if hop is Hop.ABANDONED else [event for event in Hop if event <= hop]
+    missing = tuple((event, event - 1, index) for index, event in enumerate(implied) if not bits & bit(event))
+    return missing, sum(bit(event) for event, _, _ in missing)
 
 
 def plain_line(
     component: object = None, message: object = None, date: object = None, *rest: object, **other: object
 ) -> str:
-    """Format anyone's own event as one line of `logs.txt`; whatever would break the line becomes a space.
+    """Format a custom event as one line of `logs.txt`, replacing unprintable characters with spaces.
 
-    `date` is a text or a datetime, also as kombu writes one into JSON. Raises MalformedMessage for anything else.
+    `date` is a string, a datetime or kombu's JSON encoding of a datetime. Raises MalformedMessage for invalid
+    arguments.
     """
     if isinstance(date, dict) and date.get("__type__") == "datetime":
         with suppress(ValueError, TypeError, KeyError):
@@ -91,7 +92,7 @@ def plain_line(
         raise MalformedMessage(_("write_log espera (componente, mensaje, fecha) o (salto, consultas)"))
     for name, value in values.items():
         if not isinstance(value, str) or len(value) > LONGEST[name]:
-            given = {"name": name, "most": LONGEST[name], "found": repr(str(value)[:64])}
-            raise MalformedMessage(_("{name} debe ser un texto de hasta {most} caracteres: {found}", **given))
+            details = {"name": name, "most": LONGEST[name], "found": repr(str(value)[:64])}
+            raise MalformedMessage(_("{name} debe ser un texto de hasta {most} caracteres: {found}", **details))
     clean = {name: "".join(c if c.isprintable() else " " for c in str(value)) for name, value in values.items()}
     return f"[{clean['date']}] - {clean['component']} - {clean['message']}\n"

@@ -17,7 +17,7 @@ log = logging.getLogger(__name__)
 
 
 class Rotation:
-    """Rotates a file once it has `max_size` bytes, and keeps the newest `kept` rotated ones (0: all)."""
+    """Rotates a file once it reaches `max_size` bytes, and keeps the newest `kept` rotated files (0 keeps all)."""
 
     def __init__(self, directory: Path, max_size: int, kept: int) -> None:
         self._directory, self._max_size, self._kept = directory, max_size, kept
@@ -75,7 +75,7 @@ class Rotation:
         (number,) = db.execute("SELECT max(number) FROM rotated WHERE name = ?", (name,)).fetchone()
         if number is not None:
             return int(number)
-        # The files of a deleted ledger keep their place in the order.
+        # If the ledger was deleted, continue after the highest number on disk.
         suffixes = (path.suffix[1:] for path in self._directory.glob(f"{name}.{'[0-9]' * 6}"))
         return max(map(int, suffixes), default=0)
 
@@ -89,7 +89,7 @@ class Rotation:
 
 
 def release(db: sqlite3.Connection, name: str, generation: int) -> None:
-    """Stop comparing the rotated files up to a generation: checks with lines in them are leaving the ledger."""
+    """Exclude the rotated files up to `generation` from verification, because their checks are leaving the ledger."""
     db.execute("UPDATE rotated SET compared = 0 WHERE name = ? AND generation <= ? AND compared", (name, generation))
     _drop_earlier_hops(db)
 

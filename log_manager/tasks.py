@@ -1,4 +1,4 @@
-"""The log manager's task: write what is new, let the ended checks leave the outbox, and the old ones the ledger."""
+"""The log manager's Celery task: write new lines, remove ended checks from the outbox, and prune the ledger."""
 
 import logging
 import math
@@ -18,14 +18,14 @@ from log_manager.lines import plain_line
 
 log = logging.getLogger(__name__)
 TRAIL_LENGTH = {**{hop: int(hop) for hop in Hop}, Hop.ABANDONED: 2}  # requested and abandoned
-PAUSE = 1.0  # seconds between two looks, unless there is more to do
+PAUSE = 1.0  # seconds between retention steps, unless there is a backlog
 
 
 class Retention:
-    """Cuts the ledger as it grows: a little after each batch, so that no batch waits for it."""
+    """Deletes old checks from the ledger in small steps between batches, to avoid long pauses."""
 
     def __init__(self, ledger: Ledger, kept: float, clock: Callable[[], int], pause: float = PAUSE) -> None:
-        """`kept`: seconds from a check's request on, 0 for ever; `clock` tells microseconds since the epoch."""
+        """`kept` is in seconds from a check's request (0: for ever). `clock` returns epoch microseconds."""
         self.next = 0.0 if kept else math.inf  # monotonic seconds: when a step is due
         self._ledger = ledger
         self._kept = kept
@@ -33,7 +33,7 @@ class Retention:
         self._pause = pause
 
     def step(self) -> None:
-        """Let some of the checks leave that are old enough; what goes wrong is tried again with another batch."""
+        """Delete some expired checks. A failed step is retried after a later batch."""
         self.next = time.monotonic() + self._pause
         with suppress(SuiteError):
             if self._ledger.cut(self._clock() - int(self._kept * 1e6)) == LOOKED_AT:
@@ -43,7 +43,7 @@ class Retention:
 def register(bus: Bus, ledger: Ledger, outbox: Outbox, retention: Retention) -> None:
     @bus.celery.task(name=Route.WRITE_LOG.task, bind=True, ignore_result=True)  # type: ignore[untyped-decorator]
     def write_log(task: Any, *args: object, **named: object) -> None:
-        """Accept `(hop, batch)` from the suite, and `(component, message, date)` from anyone's own component."""
+        """Handle `(hop, batch)` from the suite's roles, or `(component, message, date)` from a user's component."""
         if len(args) != 2 or named:
             line = plain_line(*args, **named)
             insist(lambda: ledger.record_plain(task.request.id, line))

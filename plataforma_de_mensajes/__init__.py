@@ -1,1 +1,1 @@
-"""Plataforma de mensajes: relays requests to the receptor and answers to the monitor."""
+"""The messaging platform role: relays requests to the receptor and answers to the monitor."""

@@ -1,4 +1,7 @@
-"""Launcher of the platform: `celery -A app.celery worker -Q platform` (or `-A plataforma_de_mensajes.app.celery`)."""
+"""The platform's entry point: `celery -A app.celery worker -Q platform`.
+
+From the project root, use `-A plataforma_de_mensajes.app.celery`.
+"""
 
 import sys
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""The platform's two tasks: a request goes on to the receptor, an answer goes back to the monitor."""
+"""The platform's two Celery tasks, which relay requests to the receptor and answers to the monitor."""
 
 from collections.abc import Callable
 
@@ -7,9 +7,9 @@ from comun.messaging.bus import Bus
 
 
 def register(bus: Bus, portion: Callable[[], int | None]) -> None:
-    """Put the platform's tasks on the bus: the checks they return go where the map says, and then the text is said.
+    """Register the platform's tasks. Each returns the checks to forward and a message for the worker's log.
 
-    `portion` tells how many checks a message to the receptor may hold.
+    `portion` returns the maximum number of checks per message to the receptor, or None for no limit.
     """
 
     @bus.task(Route.PLATFORM_REQUEST, portion=portion)

@@ -1,1 +1,1 @@
-"""Receptor de callcenter: answers with its state; simulates an availability that can be set."""
+"""The call centre receptor role: answers each check from a simulated model or by probing a real component."""

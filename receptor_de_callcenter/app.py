@@ -1,4 +1,7 @@
-"""Launcher of the receptor: `celery -A app.celery worker -Q callcenter` (or `-A receptor_de_callcenter.app.celery`)."""
+"""The receptor's entry point: `celery -A app.celery worker -Q callcenter`.
+
+From the project root, use `-A receptor_de_callcenter.app.celery`.
+"""
 
 import sys
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""Asking many at once: a bounded number of threads, and never longer than the calls may take."""
+"""Probe a component for a batch of checks concurrently, with bounded threads and a bounded wait."""
 
 import logging
 import math
@@ -12,12 +12,12 @@ from queue import Empty, SimpleQueue
 from comun.messages import Status
 
 log = logging.getLogger(__name__)
-SLACK = 0.5  # seconds beyond what the calls may take that are waited for them
-MOST_LOST = 256  # threads in calls that never end; with so many nothing is asked any more
+SLACK = 0.5  # extra seconds to wait for a batch, beyond its calls' timeouts
+MOST_LOST = 256  # maximum hung threads; at this limit, probing stops
 
 
 class Trouble(Enum):
-    """Why a component counts as not available although it did not say so, in the words of the worker's console."""
+    """The reason why a probe gave no valid answer, as shown in the worker's log. It counts as unavailable."""
 
     LATE = "sin respuesta a tiempo"
     UNREADABLE = "con una respuesta que no se entiende"
@@ -28,12 +28,12 @@ LATE: Answer = (Status.UNAVAILABLE, Trouble.LATE)
 
 
 class Asker:
-    """Asks something that takes time about many checks, `at_once` at a time, with a time-out a call (seconds)."""
+    """Runs a probe for each check, `at_once` at a time, with a `timeout` in seconds per call."""
 
     def __init__(
         self, ask: Callable[[str], bool], *, timeout: float, at_once: int, answered: Callable[[], object] = bool
     ) -> None:
-        """`ask` is as in `components`; `answered` is called after each answer, for whoever watches progress."""
+        """`ask` is a probe, as defined in `components`. `answered` is called after each answer, to report progress."""
         self._ask = ask
         self._timeout = timeout
         self._at_once = at_once
@@ -41,24 +41,24 @@ class Asker:
         self._lost: list[threading.Thread] = []
 
     def all(self, ids: Sequence[str]) -> list[Answer]:
-        """Return the answer about each check.
+        """Return the answer for each check, in order.
 
-        A thread whose call does not end (a function of somebody's that hangs: no thread can be ended from outside) is
-        left behind; its check and those that it would have asked about are late.
+        Python cannot kill a thread, so a thread stuck in a user's function is abandoned. Its check and any checks not
+        probed by the batch's deadline are answered as LATE.
         """
         self._lost = [thread for thread in self._lost if thread.is_alive()]
         if len(self._lost) >= MOST_LOST:
             log.error("Ya no se pregunta: %d llamadas no han vuelto", len(self._lost))
             return [LATE] * len(ids)
-        left, came = deque(enumerate(ids)), SimpleQueue[tuple[int, Answer]]()
+        pending, finished = deque(enumerate(ids)), SimpleQueue[tuple[int, Answer]]()
 
         def work() -> None:
             while True:
                 try:
-                    place, check_id = left.popleft()
+                    index, check_id = pending.popleft()
                 except IndexError:
                     return
-                came.put((place, self._one(check_id)))
+                finished.put((index, self._one(check_id)))
 
         threads = [threading.Thread(target=work, daemon=True) for _ in range(min(len(ids), self._at_once))]
         for thread in threads:
@@ -67,12 +67,12 @@ class Asker:
         until = time.monotonic() + math.ceil(len(ids) / self._at_once) * self._timeout + SLACK
         for _ in ids:
             try:
-                place, answer = came.get(timeout=max(0.0, until - time.monotonic()))
+                index, answer = finished.get(timeout=max(0.0, until - time.monotonic()))
             except Empty:
-                left.clear()
+                pending.clear()
                 self._lost += threads
                 break
-            answers[place] = answer
+            answers[index] = answer
             self._answered()
         return answers
 
@@ -82,7 +82,7 @@ class Asker:
             available = self._ask(check_id)
         except TimeoutError:
             return LATE
-        except Exception as exc:  # noqa: BLE001 whatever a component of somebody's does, the check has an answer
+        except Exception as exc:  # noqa: BLE001 every check gets an answer, whatever the probe raises
             log.debug("%s: %r", check_id, exc)
             return Status.UNAVAILABLE, Trouble.UNREADABLE
         if time.monotonic() - began > self._timeout:

@@ -1,4 +1,4 @@
-"""The receptor's simulated availability: pure models that turn an id, and the time, into an answer."""
+"""Deterministic models of the receptor's availability, which map a check's id and the time to an answer."""
 
 import hashlib
 import math
@@ -16,25 +16,25 @@ _NORMAL = NormalDist()
 
 
 def bernoulli(availability: float, seed: int, check_id: str) -> Status:
-    """Answer AVAILABLE with probability `availability` (0 to 1), independently for each id.
+    """Return AVAILABLE with probability `availability` (0 to 1), independently for each id.
 
-    The answer is a pure function of (seed, id), so a check that is delivered twice is answered the same
-    twice: 64 bits of BLAKE2b keyed with the seed, read as a fraction of 2**64.
+    The result depends only on the seed and the id, so a redelivered check gets the same answer. The random number is 64
+    bits of BLAKE2b keyed with the seed, read as a fraction of 2**64.
     """
     return Status.AVAILABLE if _number(seed, check_id) < int(availability * 2**64) else Status.UNAVAILABLE
 
 
 class Behaviour(NamedTuple):
-    """What a simulated receptor does with a check."""
+    """A simulated receptor's response to one check."""
 
-    status: Status | None  # None: it answers something that nobody can read
-    seconds: float  # until it answers; infinite: it never does
+    status: Status | None  # None: a malformed answer
+    seconds: float  # the delay before the answer; infinite if it hangs
 
 
 def behave(model: Model, check_id: str, now: float, since: float) -> Behaviour:
-    """Tell what the receptor does with a check at a time; `since` is when the model was set (both epoch seconds).
+    """Return the simulated response to a check at `now`. `since` is when the model was set; both are epoch seconds.
 
-    A check that comes twice at the same time is treated the same twice: every chance is a hash of seed and id.
+    Every random choice is a hash of the seed and the id, so the same arguments give the same response.
     """
     if model.kind == "bernoulli":
         up = bool(bernoulli(model.p, model.seed, check_id))
@@ -50,12 +50,12 @@ def behave(model: Model, check_id: str, now: float, since: float) -> Behaviour:
 
 
 def is_up(model: Model, now: float) -> bool:
-    """Tell whether a receptor with random outages is up at a time (epoch seconds).
+    """Return whether a receptor with random outages is up at `now` (epoch seconds).
 
-    An alternating renewal process with exponential times up (mean MTBF) and down (mean MTTR), so its long-run
-    availability is MTBF / (MTBF + MTTR) (R. E. Barlow and F. Proschan, Statistical Theory of Reliability and Life
-    Testing, 1975, chapter 7). Each day, UTC, it starts anew in the state that a stationary one would have: whoever
-    asks, and whenever they were started, finds the same.
+    The model is an alternating renewal process with exponential uptimes (mean MTBF) and downtimes (mean MTTR), so its
+    long-run availability is MTBF / (MTBF + MTTR) (R. E. Barlow and F. Proschan, Statistical Theory of Reliability and
+    Life Testing, 1975, chapter 7). The process restarts from its stationary distribution at each UTC midnight, so all
+    workers agree regardless of when they started.
     """
     day, second = divmod(now, _DAY)
     changes, up = _changes(model, int(day))
@@ -63,7 +63,7 @@ def is_up(model: Model, now: float) -> bool:
 
 
 def seconds(latency: Latency | None, chance: float) -> float:
-    """Return the quantile `chance` (0 to 1) of how long an answer takes, in seconds."""
+    """Return the `chance` quantile (0 to 1) of the latency distribution, in seconds."""
     if latency is None:
         return 0.0
     chance = min(max(chance, 1e-12), 1 - 1e-12)
@@ -78,17 +78,17 @@ def seconds(latency: Latency | None, chance: float) -> float:
 
 @lru_cache(maxsize=4)
 def _changes(model: Model, day: int) -> tuple[list[float], bool]:
-    """Return the seconds of a day in which the receptor goes down or comes back, and whether it is up at midnight."""
-    chances = random.Random(f"{model.seed} {model.mtbf} {model.mttr} {day}")
-    up = at_midnight = chances.random() < model.mtbf / (model.mtbf + model.mttr)
+    """Return the seconds of a day at which the receptor changes state, and whether it is up at midnight."""
+    rng = random.Random(f"{model.seed} {model.mtbf} {model.mttr} {day}")
+    up = at_midnight = rng.random() < model.mtbf / (model.mtbf + model.mttr)
     changes, at = [], 0.0
-    while (at := at + chances.expovariate(1 / (model.mtbf if up else model.mttr))) < _DAY:
+    while (at := at + rng.expovariate(1 / (model.mtbf if up else model.mttr))) < _DAY:
         changes.append(at)
         up = not up
     return changes, at_midnight
 
 
 def _number(seed: int, check_id: str, of: bytes = b"") -> int:
-    """Return 64 bits that are the same for the same seed, id and purpose: BLAKE2b keyed with the seed."""
+    """Return a deterministic 64-bit hash of an id and a purpose (`of`), using BLAKE2b keyed with the seed."""
     key = seed.to_bytes(8, "big")
     return int.from_bytes(hashlib.blake2b(check_id.encode(), digest_size=8, key=key, person=of).digest(), "big")

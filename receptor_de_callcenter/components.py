@@ -1,7 +1,7 @@
-"""A component of somebody's own behind the receptor: each is asked once a check, within a bounded time and size.
+"""Probes for a real component behind the receptor: HTTP, TCP, Redis or a Python function.
 
-What asks one is called with the id and returns whether the component is available. It raises TimeoutError for an
-answer that does not come in time and anything else for one that is none; both count as not available.
+A probe (`Ask`) is called once per check with the check's id, and returns whether the component is available. It raises
+TimeoutError for a late answer and any other exception for an invalid one. Both count as unavailable.
 """
 
 import importlib
@@ -19,15 +19,15 @@ from comun.i18n.language import _
 from comun.installation import WORK_DIR
 
 Ask = Callable[[str], bool]
-LARGEST = 65_536  # bytes of an answer's body that are read; nothing in them counts
-_MOST_LOGGED = 20  # different reasons, each logged once
+LARGEST = 65_536  # maximum bytes read from a response body, whose content is ignored
+_MOST_LOGGED = 20  # maximum distinct errors logged, each once
 log = logging.getLogger(__name__)
 
 
 def connect(component: Component, timeout: float, headers: Mapping[str, str]) -> Ask:
-    """Return what asks a component; a call takes about `timeout` seconds at the most.
+    """Return the probe for a component. `timeout` (seconds) applies unless the component has its own.
 
-    Raises ConfigurationError for a function that is not there, or a bad proxy or certificate variable.
+    Raises ConfigurationError for a missing function, or an invalid proxy or certificate variable.
     """
     timeout = component.timeout or timeout
     if component.kind in WEB:
@@ -40,17 +40,19 @@ def connect(component: Component, timeout: float, headers: Mapping[str, str]) ->
 
 
 def _web(component: Component, timeout: float, headers: Mapping[str, str]) -> Ask:
-    from comun.http import client as http_client  # noqa: PLC0415 aiohttp takes a fifth of a second to import
+    from comun.http import client as http_client  # noqa: PLC0415 aiohttp takes 0.2 s to import
     from comun.http.connection import Route  # noqa: PLC0415
 
-    Route(http_client.parse_url(component.target))  # a bad proxy or certificate variable stops the worker's start
-    sent = {"User-Agent": "availability-experiment", "Accept": "*/*", "Connection": "close", **headers}
+    Route(http_client.parse_url(component.target))  # fail at startup on an invalid proxy or certificate variable
+    request_headers = {"User-Agent": "availability-experiment", "Accept": "*/*", "Connection": "close", **headers}
     follow = component.expect not in http_client.REDIRECTS
     logged: set[str] = set()
 
     def ask(check_id: str) -> bool:
         try:
-            response = http_client.fetch(component.target, timeout=timeout, headers=sent, follow=follow, limit=LARGEST)
+            response = http_client.fetch(
+                component.target, timeout=timeout, headers=request_headers, follow=follow, limit=LARGEST
+            )
             if response.diverted and response.status == component.expect:  # a login page answers 200, too
                 raise http_client.ClientLimit(_("no juzga la página a la que se redirige ({to})", to=response.diverted))
         except http_client.HttpError as exc:
@@ -74,7 +76,7 @@ def _tcp(target: str, timeout: float) -> Ask:
             socket.create_connection(address, timeout).close()
         except TimeoutError:
             raise
-        except OSError:  # refused, or no such host or way to it
+        except OSError:  # connection refused, unknown host or no route
             return False
         return True
 
@@ -109,9 +111,9 @@ def _function(target: str) -> Ask:
         raise ConfigurationError(_("RECEPTOR_MODEL=python:{target}: no es una función", target=target))
 
     def ask(check_id: str) -> bool:
-        found = function(check_id)
-        if not isinstance(found, bool):
-            raise TypeError(f"{target} returned {type(found).__name__}, not bool")
-        return found
+        result = function(check_id)
+        if not isinstance(result, bool):
+            raise TypeError(f"{target} returned {type(result).__name__}, not bool")
+        return result
 
     return ask

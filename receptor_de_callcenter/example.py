@@ -1,7 +1,8 @@
-"""Examples of a component of one's own: `RECEPTOR_MODEL=python:receptor_de_callcenter.example:has_room make run`.
+"""Example Python components: `RECEPTOR_MODEL=python:receptor_de_callcenter.example:has_room make run`.
 
-Each function is asked with the id of each check and says yes or no. What it raises, or an answer later than
-RECEPTOR_TIMEOUT, counts as no. `redundant` and `voting` are two tactics of availability (docs/experiments.md).
+Each function takes a check's id and returns whether the component is available. An exception, or a call that takes
+longer than RECEPTOR_TIMEOUT, counts as unavailable. `redundant` and `voting` demonstrate two availability tactics (see
+docs/experiments.md).
 """
 
 import shutil
@@ -19,12 +20,12 @@ Line = Callable[[str, int], bool]
 
 
 def has_room(check_id: str) -> bool:
-    """Tell whether the disk that the project is on has room left."""
+    """Return whether the project's disk has more than ENOUGH bytes free."""
     return shutil.disk_usage(WORK_DIR).free > ENOUGH
 
 
 def simulated_line(check_id: str, number: int) -> bool:
-    """Call one of the simulated lines: it takes 20 ms and is available 90 % of the time, whatever the others are."""
+    """Call a simulated phone line. It takes 20 ms and is 90 % available, independently of the other lines."""
     time.sleep(LINE_TAKES)
     return bool(bernoulli(LINE_AVAILABILITY, number, check_id))
 
@@ -35,5 +36,5 @@ def redundant(check_id: str, call: Line = simulated_line) -> bool:
 
 
 def voting(check_id: str, call: Line = simulated_line) -> bool:
-    """Call all three lines and go by the majority: 0.9³ + 3 · 0.9² · 0.1 = 97.2 %, always with three calls."""
+    """Call all three lines and take the majority: 0.9³ + 3 · 0.9² · 0.1 = 97.2 %, always with three calls."""
     return sum(call(check_id, number) for number in range(LINES)) > LINES / 2

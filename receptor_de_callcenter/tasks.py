@@ -1,4 +1,4 @@
-"""The receptor's task: answer each check by what stands behind the receptor now, a simulated model or a component."""
+"""The receptor's Celery task, which answers each check from the current model or component."""
 
 import time
 from collections import Counter
@@ -17,10 +17,10 @@ from receptor_de_callcenter.components import Ask, connect
 
 
 class Receptor:
-    """Answers batches of checks; `answered` is called after each answer that took time."""
+    """Answers batches of checks. `answered` is called after each threaded probe, to report progress."""
 
     def __init__(self, settings: Settings, chosen: Chosen, answered: Callable[[], object]) -> None:
-        """Raises ConfigurationError for a component that is not there."""
+        """Raises ConfigurationError if the configured component cannot be set up."""
         self._settings = settings
         self._chosen = chosen
         self._answered = answered
@@ -28,14 +28,14 @@ class Receptor:
 
     @classmethod
     def make_or_exit(cls, settings: Settings, chosen: Chosen, answered: Callable[[], object]) -> "Receptor":
-        """Make it; for a component that is not there end the process with a sentence."""
+        """Create a receptor, or exit with a one-line message if its component cannot be set up."""
         try:
             return cls(settings, chosen, answered)
         except ConfigurationError as exc:
             raise SystemExit(_("Configuración: {why}", why=exc)) from None
 
     def answer(self, ids: Sequence[str]) -> list[Answer]:
-        """Return the answer about each check: what it says, and why it counts as not available if it says nothing."""
+        """Return each check's status, with the reason if the probe gave no valid answer."""
         model, since = self._chosen.now()
         if isinstance(model, Component):
             return self._component.all(ids) if self._component else []
@@ -75,7 +75,7 @@ def _simulated(model: Model, since: float, timeout: float) -> Ask:
 
 
 def register(bus: Bus, receptor: Receptor) -> None:
-    """Put the receptor's task on the bus: the checks it returns go where the map says, and then the text is said."""
+    """Register the receptor's task, which returns the answered checks and a message for the worker's log."""
 
     @bus.task(Route.CALLCENTER_REQUEST, stamp_last=True)
     def callcenter_request(checks: list[Check]) -> tuple[list[Check], str]:

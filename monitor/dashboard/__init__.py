@@ -1,1 +1,1 @@
-"""Showing: the panel, its data, history, badges, documentation and metrics, from what was counted and noted."""
+"""The web panel and its JSON API, history, error budget, badges, API documentation and Prometheus metrics."""

@@ -1,4 +1,4 @@
-"""The monitor's second face: the panel, its data, history, badges, documentation and metrics; a few lines a route."""
+"""Read-only Flask routes: the panel and its data, history, badges, API documentation and metrics."""
 
 import time
 from collections.abc import Callable
@@ -23,6 +23,8 @@ from monitor.web import only
 
 
 class Sources(NamedTuple):
+    """The collaborators and settings of the routes. `target` is the required availability, from 0 to 1."""
+
     panel: Panel
     figures: CounterStore
     journal: Journal
@@ -34,7 +36,7 @@ class Sources(NamedTuple):
 
 
 def make_api(sources: Sources) -> Blueprint:
-    """Assemble the routes; nothing connects yet."""
+    """Build the blueprint, without opening any connection."""
     api = Blueprint("api", __name__)
 
     @api.get("/")
@@ -58,16 +60,16 @@ def make_api(sources: Sources) -> Blueprint:
         now = int(sources.now())
         _, length = query.window("24h")
         end = query.whole("to", now + 1, 0, query.FARTHEST)
-        wanted = history.plan(query.whole("from", max(0, end - length), 0, query.FARTHEST), end, now, sources.deadline)
+        plan = history.plan(query.whole("from", max(0, end - length), 0, query.FARTHEST), end, now, sources.deadline)
         figures, events = sources.figures, sources.journal.events()
-        chunks, sketches = figures.chunks(wanted.chunks), figures.sketches(wanted.sketched)
-        return jsonify(history.compose(wanted, chunks, events, figures.watched_since(), sketches=sketches))
+        chunks, sketches = figures.chunks(plan.chunks), figures.sketches(plan.sketched)
+        return jsonify(history.compose(plan, chunks, events, figures.watched_since(), sketches=sketches))
 
     @api.get("/api/budget")
     def show_budget() -> Response:
         only()
-        wanted, figures = budget.plan(int(sources.now()), sources.deadline), sources.figures
-        return jsonify(budget.compose(wanted, figures.chunks(wanted.chunks), figures.watched_since(), sources.target))
+        plan, figures = budget.plan(int(sources.now()), sources.deadline), sources.figures
+        return jsonify(budget.compose(plan, figures.chunks(plan.chunks), figures.watched_since(), sources.target))
 
     @api.get("/api/checks")
     def show_checks() -> Response:
@@ -109,12 +111,12 @@ def make_api(sources: Sources) -> Blueprint:
 
 
 def _service(sources: Sources) -> tuple[str, Share, str]:
-    """Return the window that is asked for, its share and the verdict on it."""
+    """Return the name of the requested window, its service availability and its verdict."""
     name, length = query.window("24h")
     now = int(sources.now())
-    wanted = window(now + 1 - length, now + 1, now, sources.deadline)
-    chunks = sources.figures.chunks(chunks_of(wanted.spans))
-    return name, measure(wanted, chunks, None).service, verdict(sample(wanted, chunks), sources.target)
+    buckets = window(now + 1 - length, now + 1, now, sources.deadline)
+    chunks = sources.figures.chunks(chunks_of(buckets.spans))
+    return name, measure(buckets, chunks, None).service, verdict(sample(buckets, chunks), sources.target)
 
 
 def _in_flight(check_id: str) -> dict[str, Any]:

@@ -1,4 +1,8 @@
-"""Availability (pure): from counters to shares with intervals, and to a verdict on the requirement."""
+"""Compute availability ratios, confidence intervals and the requirement's verdict from time buckets.
+
+Service availability is the fraction of requests answered in time. Reported availability is the fraction of answers in
+which the receptor said that it is available.
+"""
 
 from collections.abc import Iterator, Mapping, Sequence
 from math import ceil
@@ -10,12 +14,12 @@ from comun.stats.sequential import Evidence
 from monitor.observability.time_buckets import Chunk, Count, Span, cover, series, total
 
 WINDOWS = {"1m": 60, "5m": 300, "1h": 3_600, "24h": 86_400}
-DECIDING = ("5m", "1h", "24h")  # the windows that a requirement may be judged over, the shortest first
-_LOOKS = 86_400  # the windows that pass before somebody who watches for a day: a new one begins each second
+DECIDING = ("5m", "1h", "24h")  # windows on which a verdict may be based, shortest first
+_LOOKS = 86_400  # a viewer sees a new window every second; the error rate is split over a day of them
 
 
 class Share(NamedTuple):
-    """So many good ones among all, with its interval; nothing is known of a share of nothing."""
+    """A proportion of successes. Its ratio and interval are None if `total` is 0."""
 
     good: int
     total: int
@@ -26,7 +30,7 @@ class Share(NamedTuple):
 
     @property
     def interval(self) -> tuple[float, float] | None:
-        """The exact interval, each bound wrong with a chance of 2.5 %, for who looks once."""
+        """The exact (Clopper-Pearson) 95 % confidence interval, valid for a single reading."""
         return exact(self.good, self.total) if self.total else None
 
     def as_json(self) -> dict[str, float | int | None]:
@@ -35,7 +39,7 @@ class Share(NamedTuple):
 
 
 class Window(NamedTuple):
-    """The buckets of a stretch of time: those of requests that have passed their deadline, and the later ones."""
+    """The buckets of a time range: `settled` for requests past their deadline, `fresh` for later ones."""
 
     settled: list[Span]
     fresh: list[Span]
@@ -46,7 +50,7 @@ class Window(NamedTuple):
 
 
 class Measured(NamedTuple):
-    """What the buckets of a window say."""
+    """The availability figures and summed counters of a window."""
 
     service: Share
     reported: Share
@@ -62,16 +66,16 @@ class Measured(NamedTuple):
 
 
 def window(start: int, end: int, now: int, deadline: float = DEADLINE) -> Window:
-    """Return the buckets of [start, end), epoch seconds; `deadline` is seconds from a request to its end.
+    """Return the buckets of [start, end), in epoch seconds. `deadline` is the seconds allowed for an answer.
 
-    A second is settled when the last request in it has passed its deadline: what counts as bad stays bad.
+    A second is settled once its last request has passed its deadline, so its failures are final.
     """
     cut = min(end, max(start, now - ceil(deadline)))
     return Window(cover(start, cut, now), cover(cut, end, now))
 
 
 def measure(window: Window, chunks: Mapping[Chunk, Sequence[int]], watched_since: int | None) -> Measured:
-    """Add up a window; from `watched_since` on, a settled second in which nobody watched is unknown."""
+    """Sum a window's counters. Settled seconds after `watched_since` in which the monitor was down are unknown."""
     settled, fresh = total(window.settled, chunks), total(window.fresh, chunks)
     counters = [one + other for one, other in zip(settled, fresh, strict=True)]
     unknown = 0
@@ -83,54 +87,55 @@ def measure(window: Window, chunks: Mapping[Chunk, Sequence[int]], watched_since
 
 
 def service(settled: Sequence[int], fresh: Sequence[int]) -> Share:
-    """Return the share of requests that were accepted and answered.
+    """Return the proportion of requests that were accepted and answered in time.
 
-    `settled` are the counters of requests that have passed their deadline: there an accepted check without an
-    answer is a bad one, and one whose answer was late stays bad. `fresh` are the later ones: there it is still on its
-    way and does not count yet.
+    In the `settled` counters, an accepted check without an answer is a failure. In the `fresh` counters it is still in
+    flight, and is not counted yet. Late answers and refusals are failures in both.
     """
     answered = Count.AVAILABLE, Count.UNAVAILABLE
-    good = sum(counters[each] for counters in (settled, fresh) for each in answered)
+    good = sum(counters[counter] for counters in (settled, fresh) for counter in answered)
     good -= settled[Count.LATE] + fresh[Count.LATE]
     ended = [sum(counters[: Count.UNANSWERED + 1]) for counters in (settled, fresh)]
     refused = settled[Count.REFUSED] + fresh[Count.REFUSED]
-    # An API process that was killed may not have counted all that it accepted: what ended was accepted.
+    # A killed API process may have undercounted its accepted checks, but every ended check was accepted.
     return Share(good, max(ended[0], settled[Count.ACCEPTED]) + ended[1] + refused)
 
 
 def reported(counters: Sequence[int]) -> Share:
+    """Return the proportion of answers in which the receptor said that it is available."""
     good = counters[Count.AVAILABLE]
     return Share(good, good + counters[Count.UNAVAILABLE])
 
 
 class Sample(NamedTuple):
-    """What a verdict rests on: the requests of a window that have passed their deadline, and its busiest second."""
+    """The evidence for a verdict: a window's settled requests, and the request count of its busiest second."""
 
     share: Share
-    busiest: int  # requests; where the buckets are minutes or hours, of an average second of the busiest one
+    busiest: int  # for minute or hour buckets, the per-second average of the busiest bucket
 
 
 def sample(window: Window, chunks: Mapping[Chunk, Sequence[int]]) -> Sample:
-    """Return what the settled buckets of a window say; a fresh one knows its successes before its failures."""
+    """Return a window's sample. Fresh buckets are left out, because successes are known before failures."""
     nothing = [0] * len(Count)
     return Sample(
         service(total(window.settled, chunks), nothing),
-        max((ceil(_most(span, chunks) / span.level.seconds) for span in window.settled), default=0),
+        max((ceil(_peak_requests(span, chunks) / span.level.seconds) for span in window.settled), default=0),
     )
 
 
-def _most(span: Span, chunks: Mapping[Chunk, Sequence[int]]) -> int:
-    wanted = (Count.UNAVAILABLE, Count.AVAILABLE, Count.UNANSWERED, Count.ACCEPTED, Count.REFUSED)
-    counted = (series(span, chunks, counter) for counter in wanted)
-    buckets: Iterator[tuple[int, ...]] = zip(*counted, strict=True)
+def _peak_requests(span: Span, chunks: Mapping[Chunk, Sequence[int]]) -> int:
+    counters = (Count.UNAVAILABLE, Count.AVAILABLE, Count.UNANSWERED, Count.ACCEPTED, Count.REFUSED)
+    columns = (series(span, chunks, counter) for counter in counters)
+    buckets: Iterator[tuple[int, ...]] = zip(*columns, strict=True)
     return max(max(sum(ended), accepted) + refused for *ended, accepted, refused in buckets)
 
 
 def verdict(sample: Sample, target: float) -> str:
-    """Judge a window against the availability required (0 to 1), for somebody who watches all day.
+    """Return "met", "not_met" or "inconclusive" for a `target` availability (0 to 1).
 
-    An outage may hit as many requests as the busiest second has. In which order they failed is not asked: whatever
-    it was, the bets gain at least what they would if all failures had come in outages as large as that.
+    The test is sequential, so the verdict stays valid for someone who watches the panel all day. It assumes the worst
+    case for the order of failures: that they all came in outages as large as the busiest second. Any real order gives
+    at least as much evidence.
     """
     (good, requests), busiest = sample
     if not requests:
@@ -143,15 +148,15 @@ def verdict(sample: Sample, target: float) -> str:
 
 
 def least(target: float) -> int:
-    """Return how many seconds in a row without a failure show that the target is met."""
+    """Return the number of consecutive failure-free seconds needed to show that the target is met."""
     return Evidence(1 - target, alpha=ALPHA / _LOOKS).met_from()
 
 
 def deciding(samples: Mapping[str, Sample], target: float) -> str:
-    """Choose the window to judge over: the shortest that would meet the target if nothing in it had failed.
+    """Return the shortest window that would meet the target if none of its requests had failed.
 
-    Only how many requests there are decides, never how they ended, so choosing biases no verdict. Five minutes can
-    never prove 99 % (28 are needed) and an hour never 99.9 % (five hours are).
+    The choice depends only on request counts, never on outcomes, so it does not bias the verdict. Five minutes can
+    never prove 99 %, which needs 28 minutes; an hour can never prove 99.9 %, which needs five hours.
     """
     for name in DECIDING:
         (_good, requests), busiest = samples[name]

@@ -1,4 +1,4 @@
-"""Badges (pure): availability over a window as a small SVG and as shields.io's endpoint JSON."""
+"""Availability badges, as SVG and as shields.io endpoint JSON."""
 
 from html import escape
 from typing import Any
@@ -7,7 +7,7 @@ from comun.i18n.figures import THIN, percent
 from comun.i18n.language import _
 from monitor.dashboard.availability import Share
 
-CHARACTER = 6.2  # pixels of a character of 11 px Verdana, on average; textLength makes it exact
+CHARACTER = 6.2  # average character width in pixels of 11 px Verdana; textLength fits the text to it
 COLOURS = {"met": "#2a7f3f", "inconclusive": "#8a6100", "not_met": "#b3261e", "none": "#6b7280"}
 SHIELDS = {"met": "brightgreen", "inconclusive": "yellow", "not_met": "red", "none": "lightgrey"}
 
@@ -25,6 +25,7 @@ SVG = """\
 
 
 def words(window: str, share: Share) -> tuple[str, str]:
+    """Return a badge's label and message."""
     label = _("disponibilidad {window}", window=window)
     if share.ratio is None:
         return label, _("sin datos")
@@ -48,7 +49,7 @@ def svg(window: str, share: Share, verdict: str) -> str:
 
 
 def shields(window: str, share: Share, verdict: str) -> dict[str, Any]:
-    """Return what https://shields.io/badges/endpoint-badge asks for."""
+    """Return the JSON described at https://shields.io/badges/endpoint-badge."""
     label, message = words(window, share)
     colour = SHIELDS[verdict if share.total else "none"]
     return {"schemaVersion": 1, "label": label, "message": message, "color": colour}

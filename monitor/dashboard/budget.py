@@ -1,6 +1,6 @@
-"""Error budget (pure): how many failures the requirement allows, how many there were, and when none is left.
+"""The error budget: allowed and actual failures, burn rates, and a forecast of when the budget runs out.
 
-Budget and burn rate are those of Google, The Site Reliability Workbook, chapters 2 and 5.
+Budget and burn rate are defined as in Google's The Site Reliability Workbook, chapters 2 and 5.
 """
 
 from collections.abc import Mapping, Sequence
@@ -13,13 +13,13 @@ from monitor.observability.time_buckets import Chunk, chunks_of, finest
 
 DAY = 86_400
 WINDOWS = {"7d": 7 * DAY, "30d": 30 * DAY}
-RECENT = {"1h": 3_600, "6h": 21_600}  # what burn rates are measured over; the last one tells what is to come
-BLOCKS = 12  # of a recent stretch, by whose scatter outages are seen (docs/operations.md says how well)
+RECENT = {"1h": 3_600, "6h": 21_600}  # burn rate windows; the forecast uses the last one
+BLOCKS = 12  # blocks per burn rate window; their variance reveals outages (see docs/operations.md)
 OUTLOOKS = ("spent", "runs_out", "lasts", "unsure")
 
 
 class Plan(NamedTuple):
-    """Which buckets a reading needs: of each stretch of time its pieces, the oldest first."""
+    """The buckets to read: each budget window in days and each burn rate window in blocks, oldest first."""
 
     now: int
     days: dict[str, list[Window]]
@@ -32,7 +32,7 @@ class Plan(NamedTuple):
 
 
 def plan(now: int, deadline: float = DEADLINE) -> Plan:
-    """Plan a reading at `now` (epoch seconds)."""
+    """Return the buckets to read at `now` (epoch seconds)."""
     return Plan(
         now,
         {name: _pieces(length, DAY, now, deadline) for name, length in WINDOWS.items()},
@@ -43,10 +43,12 @@ def plan(now: int, deadline: float = DEADLINE) -> Plan:
 def compose(
     plan: Plan, chunks: Mapping[Chunk, Sequence[int]], watched_since: int | None, target: float
 ) -> dict[str, Any]:
-    recent = {name: [measure(each, chunks, None).service for each in blocks] for name, blocks in plan.blocks.items()}
+    """Build the response of `/api/budget` from the chunks of a plan."""
+    recent = {name: [measure(block, chunks, None).service for block in blocks] for name, blocks in plan.blocks.items()}
     last, blocks = list(recent.items())[-1]
-    pace = _sum(blocks).total * DAY / RECENT[last]
-    gained = [pace * (1 - target - share) for share in reversed(failing(blocks))]  # a day: at worst, at best
+    daily_requests = _sum(blocks).total * DAY / RECENT[last]
+    # per day: worst case, best case
+    gained = [daily_requests * (1 - target - share) for share in reversed(failing(blocks))]
     return {
         "target": target,
         "burn_rates": [{"window": name, **_burn_rate(blocks, target)} for name, blocks in recent.items()],
@@ -58,22 +60,24 @@ def compose(
 
 
 def failing(blocks: Sequence[Share]) -> Interval:
-    """Return the bounds of the share of requests that fail, from the blocks of a stretch of time.
+    """Return a confidence interval for the failure rate, from the blocks of a window.
 
-    Failures come in outages, so the sample counts as small as the scatter between its blocks says (Kish 1965).
+    Failures cluster in outages, so the sample size is divided by the design effect (Kish 1965), which is estimated from
+    the variance between blocks.
     """
     good, total = _sum(blocks)
     share = 1 - good / total if total else 0.0
     scatter = sum((block.total - block.good - share * block.total) ** 2 for block in blocks)
-    effect = max(1.0, scatter / (total * share * (1 - share))) if 0 < share < 1 else 1.0
-    low, high = exact(good / effect, total / effect)
+    design_effect = max(1.0, scatter / (total * share * (1 - share))) if 0 < share < 1 else 1.0
+    low, high = exact(good / design_effect, total / design_effect)
     return Interval(1 - high, 1 - low)
 
 
 def lasts(left: float, gained: float, leaving: Sequence[float]) -> float | None:
-    """Return the days until nothing is left of a budget, None if the window is renewed before.
+    """Return the days until a budget of `left` failures runs out, or None if it outlasts the rolling window.
 
-    Each day brings `gained` and takes with it what the oldest day in the window had left, which may be a debt.
+    Each day adds `gained` and removes the balance of the day that leaves the window. `leaving` lists those balances,
+    oldest first; they may be negative.
     """
     for day, leaves in enumerate(leaving):
         after = left + gained - leaves
@@ -84,7 +88,10 @@ def lasts(left: float, gained: float, leaving: Sequence[float]) -> float | None:
 
 
 def _pieces(length: int, step: int, now: int, deadline: float) -> list[Window]:
-    """Cut the time up to now; it begins where buckets that are kept for so long do, so that no two pieces overlap."""
+    """Split the last `length` seconds into windows of `step` seconds.
+
+    The start is aligned to the finest buckets still retained, so that no two windows share a bucket.
+    """
     end = now + 1
     size = finest(end - length, now).seconds
     return [window(at, min(at + step, end), now, deadline) for at in range((end - length) // size * size, end, step)]
@@ -95,7 +102,7 @@ def _sum(shares: Sequence[Share]) -> Share:
 
 
 def _burn_rate(blocks: Sequence[Share], target: float) -> dict[str, Any]:
-    """Return how many times faster failures come than the requirement allows; null where it allows none."""
+    """Return the failure rate as a multiple of the allowed one; null without requests or with a 100 % target."""
     good, total = _sum(blocks)
     if not total or target == 1:
         return {"total": total, "rate": None, "low": None, "high": None}
@@ -113,8 +120,8 @@ def _budget(days: Sequence[Measured], gained: Sequence[float], target: float, no
     if spent > allowed:
         outlook = "spent"
     else:
-        ends = [end for each in gained if (end := lasts(allowed - spent, each, leaving)) is not None]
-        outlook = ("lasts", "unsure", "runs_out")[len(ends)] if any(gained) else "unsure"  # if not, nobody asks
+        ends = [end for daily_gain in gained if (end := lasts(allowed - spent, daily_gain, leaving)) is not None]
+        outlook = ("lasts", "unsure", "runs_out")[len(ends)] if any(gained) else "unsure"  # no recent traffic
     return {
         "total": total,
         "allowed": allowed,

@@ -1,4 +1,4 @@
-"""History (pure): any span of time up to a year, as totals, percentiles and a series of points."""
+"""Totals, latency percentiles and a time series for any range of up to a year."""
 
 import re
 from collections.abc import Mapping, Sequence
@@ -25,6 +25,8 @@ COUNTED = (
 
 
 class Plan(NamedTuple):
+    """The buckets to read for a range: `window` for the totals, and `line` for points `step` seconds apart."""
+
     start: int
     end: int
     step: int
@@ -41,16 +43,16 @@ class Plan(NamedTuple):
 
 
 def seconds_of(text: str) -> int | None:
-    """Return the length of a window such as `5m` or `30d`, a year at the most; None for anything else."""
+    """Parse a window such as `5m` or `30d` into seconds, capped at a year. Return None if it is invalid."""
     return min(int(quantities.duration(text)), LONGEST) if re.fullmatch(WINDOW_PATTERN, text) else None
 
 
 def plan(start: int, end: int, now: int, deadline: float = DEADLINE) -> Plan:
-    """Plan [start, end), epoch seconds: what lies in the future or more than a year before the end is cut off."""
+    """Return the buckets to read for [start, end), in epoch seconds, clipped to the present and to one year."""
     end = min(end, now + 1)
     start = max(min(start, end), end - LONGEST)
     level = finest(start, now)
-    step = next((each for each in STEPS if each >= level.seconds and (end - start) / each < MOST_POINTS), STEPS[-1])
+    step = next((size for size in STEPS if size >= level.seconds and (end - start) / size < MOST_POINTS), STEPS[-1])
     first, last = start // step * step, -(-end // step) * step
     return Plan(
         start, end, step, window(start, end, now, deadline), Span(level, first // level.seconds, last // level.seconds)
@@ -65,13 +67,15 @@ def compose(
     *,
     sketches: Mapping[Chunk, Sequence[int]],
 ) -> dict[str, Any]:
-    """Put the answer together; `sketches` are those of the plan's `sketched` chunks."""
+    """Build the response of `/api/history`. `sketches` holds the chunks in `plan.sketched`."""
     measured = measure(plan.window, chunks, watched_since)
     sketch = with_histograms(merged(plan.window.spans, sketches), plan.window.spans, chunks)
-    each = plan.step // plan.line.level.seconds
-    columns = {counter.name.lower(): _summed(series(plan.line, chunks, counter), each) for counter in COUNTED}
+    buckets_per_point = plan.step // plan.line.level.seconds
+    columns = {
+        counter.name.lower(): _summed(series(plan.line, chunks, counter), buckets_per_point) for counter in COUNTED
+    }
     first = plan.line.first * plan.line.level.seconds
-    happened = [event for event in events if plan.start <= event["at"] < plan.end]
+    in_range = [event for event in events if plan.start <= event["at"] < plan.end]
     return {
         "from": plan.start,
         "to": plan.end,
@@ -79,15 +83,15 @@ def compose(
         **measured.as_json(),
         "latency_ms": milliseconds(sketch, PERCENTILES),
         "points": [
-            {"at": first + place * plan.step, **dict(zip(columns, counts, strict=True))}
-            for place, counts in enumerate(zip(*columns.values(), strict=True))
+            {"at": first + index * plan.step, **dict(zip(columns, counts, strict=True))}
+            for index, counts in enumerate(zip(*columns.values(), strict=True))
         ],
         "flips": [
             {"at": event["at"], "before": event["before"], "after": event["after"]}
-            for event in happened
+            for event in in_range
             if event["kind"] == "flip"
         ],
-        "events": [{"at": event["at"], "kind": event["kind"], "text": said(event)} for event in happened],
+        "events": [{"at": event["at"], "kind": event["kind"], "text": said(event)} for event in in_range],
     }
 
 

@@ -1,4 +1,4 @@
-"""Metrics: what Prometheus scrapes, read from the store at that moment, so all processes tell the same."""
+"""Prometheus metrics. Each scrape reads the store, so all API processes report the same values."""
 
 import time
 from collections import Counter
@@ -26,7 +26,7 @@ LIMITS = [*(f"{bound:g}" for bound in BOUNDS), "+Inf"]
 
 
 class StoreCollector(Collector):
-    """Reads the facts at a scrape. Every label has a fixed, small set of values; docs/operations.md says how many."""
+    """Reads a snapshot on each scrape. Every label has a small, fixed set of values (see docs/operations.md)."""
 
     def __init__(self, read: Read, target: float, deadline: float) -> None:
         self._read = read
@@ -34,42 +34,42 @@ class StoreCollector(Collector):
         self._deadline = deadline
 
     def describe(self) -> list[Metric]:
-        """Name no metric beforehand, so that registering reads nothing."""
+        """Declare no metrics, so that registering the collector does not read the store."""
         return []
 
     def collect(self) -> Iterator[Metric]:
-        """Yield every metric; only that the broker is down when it is."""
+        """Yield all metrics, or only `suite_broker_up` if the broker is unavailable."""
         now = time.time()
-        wanted = budget.plan(int(now), self._deadline)
+        plan = budget.plan(int(now), self._deadline)
         try:
-            facts = self._read(wanted.chunks, now)
+            snapshot = self._read(plan.chunks, now)
         except StoreUnavailable:
             yield GaugeMetricFamily("suite_broker_up", "Whether the broker's store answers.", 0)
             return
         yield GaugeMetricFamily("suite_broker_up", "Whether the broker's store answers.", 1)
-        totals = Counter(facts.totals)  # what was never counted is 0
+        totals = Counter(snapshot.totals)  # missing totals read as 0
         yield from _counters(totals)
         yield from _histograms(totals)
-        yield from _gauges(facts, now)
-        yield from _budgets(budget.compose(wanted, facts.chunks, facts.watched_since, self._target))
+        yield from _gauges(snapshot, now)
+        yield from _budgets(budget.compose(plan, snapshot.chunks, snapshot.watched_since, self._target))
 
 
 def registry(read: Read, target: float, deadline: float = DEADLINE) -> CollectorRegistry:
-    """Make a registry with nothing but the suite's metrics."""
-    made = CollectorRegistry(auto_describe=False)
-    made.register(StoreCollector(read, target, deadline))
-    return made
+    """Return a registry that contains only the suite's metrics."""
+    collectors = CollectorRegistry(auto_describe=False)
+    collectors.register(StoreCollector(read, target, deadline))
+    return collectors
 
 
 def _counters(totals: Mapping[str, int]) -> Iterator[Metric]:
     ended = [status.name.lower() for status in (Status.AVAILABLE, Status.UNAVAILABLE, Status.UNANSWERED)]
     checks, requests = ({name: totals[name] for name in names} for names in (ended, ("accepted", "refused")))
     restarts = {role: totals[f"restarts:{role}"] for role in ROLES}
-    taken = "Checks asked for: accepted into the outbox, or refused with a 503."
+    requests_help = "Checks asked for: accepted into the outbox, or refused with a 503."
     yield _counters_by("suite_checks", "Checks that ended, by class.", "status", checks)
-    yield _counters_by("suite_requests", taken, "outcome", requests)
-    told = "Workers that took the place of a silent one."
-    yield _counters_by("suite_worker_restarts", told, "role", restarts)
+    yield _counters_by("suite_requests", requests_help, "outcome", requests)
+    restarts_help = "Workers that took the place of a silent one."
+    yield _counters_by("suite_worker_restarts", restarts_help, "role", restarts)
     yield CounterMetricFamily("suite_checks_resent", "Checks sent again for want of an answer.", totals["resent"])
     yield CounterMetricFamily("suite_checks_late", "Answers that came after the deadline.", totals["late"])
     yield CounterMetricFamily("suite_duplicates_dropped", "Ends of checks that had ended.", totals["duplicates"])
@@ -77,9 +77,9 @@ def _counters(totals: Mapping[str, int]) -> Iterator[Metric]:
 
 
 def _labelled(
-    kind: type[CounterMetricFamily | GaugeMetricFamily], name: str, told: str, label: str, values: Mapping[str, float]
+    kind: type[CounterMetricFamily | GaugeMetricFamily], name: str, text: str, label: str, values: Mapping[str, float]
 ) -> Metric:
-    family = kind(name, told, labels=[label])
+    family = kind(name, text, labels=[label])
     for value, figure in values.items():
         family.add_metric([value], figure)
     return family
@@ -105,22 +105,22 @@ def _histogram(totals: Mapping[str, int], name: str) -> tuple[list[tuple[str, fl
 
 def _gauges(facts: Snapshot, now: float) -> Iterator[Metric]:
     ages = {queue: queue_age(facts, queue, now) for queue in facts.depths}
-    told = "Messages waiting, each a batch of checks."
-    yield _gauges_by("suite_queue_messages", told, "queue", facts.depths)
+    help_text = "Messages waiting, each a batch of checks."
+    yield _gauges_by("suite_queue_messages", help_text, "queue", facts.depths)
     yield _gauges_by("suite_queue_oldest_seconds", "Age of the oldest message waiting.", "queue", ages)
     alive = Counter(beat["role"] for beat in running(facts.workers, now))
     workers = {role: alive[role] for role in ROLES}
     yield _gauges_by("suite_workers", "Processes that say they are alive.", "role", workers)
-    taken = facts.unacknowledged if facts.queue_ages else nan  # a RabbitMQ tells neither
-    yield GaugeMetricFamily("suite_unacknowledged_messages", "Messages taken and not yet done.", taken)
+    unacknowledged = facts.unacknowledged if facts.queue_ages else nan  # RabbitMQ exposes neither
+    yield GaugeMetricFamily("suite_unacknowledged_messages", "Messages taken and not yet done.", unacknowledged)
     yield GaugeMetricFamily("suite_outbox_checks", "Checks accepted and not yet ended.", facts.outbox)
     oldest = max(0.0, now - facts.oldest / 1e6) if facts.oldest else 0
     yield GaugeMetricFamily("suite_outbox_oldest_seconds", "Age of the check in the outbox that is due first.", oldest)
     yield GaugeMetricFamily("suite_dead_letters", "Malformed messages kept.", facts.dead_letters)
     counts = refused(facts)
     codes = {code: counts[code] for code in sorted(store.PASSING)}
-    told = "Commands that the broker refused for now."
-    yield _gauges_by("suite_broker_refusals", told, "code", codes)
+    help_text = "Commands that the broker refused for now."
+    yield _gauges_by("suite_broker_refusals", help_text, "code", codes)
     skipped = sum(facts.unreadable.values())
     yield GaugeMetricFamily("suite_unreadable_entries", "Entries of the store that make no sense: skipped.", skipped)
     if facts.receptor.status is not None:
@@ -128,12 +128,12 @@ def _gauges(facts: Snapshot, now: float) -> Iterator[Metric]:
         yield GaugeMetricFamily("suite_receptor_available", "What is believed of the receptor.", up)
 
 
-def _budgets(told: Mapping[str, Any]) -> Iterator[Metric]:
-    yield GaugeMetricFamily("suite_target_ratio", "The share of requests that has to be served.", told["target"])
-    windows = told["windows"]
-    allowed, spent = ({each["window"]: each[name] for each in windows} for name in ("allowed", "spent"))
-    ends = {each["window"]: each["runs_out"][0] if each["runs_out"] else nan for each in windows}
-    rates = {each["window"]: nan if each["rate"] is None else each["rate"] for each in told["burn_rates"]}
+def _budgets(report: Mapping[str, Any]) -> Iterator[Metric]:
+    yield GaugeMetricFamily("suite_target_ratio", "The share of requests that has to be served.", report["target"])
+    windows = report["windows"]
+    allowed, spent = ({row["window"]: row[name] for row in windows} for name in ("allowed", "spent"))
+    ends = {row["window"]: row["runs_out"][0] if row["runs_out"] else nan for row in windows}
+    rates = {row["window"]: nan if row["rate"] is None else row["rate"] for row in report["burn_rates"]}
     yield _gauges_by("suite_error_budget_requests", "Failures allowed in a window.", "window", allowed)
     yield _gauges_by("suite_error_budget_spent_requests", "Failures in a window.", "window", spent)
     yield _gauges_by(

@@ -1,4 +1,4 @@
-"""OpenAPI (pure): the description of the HTTP API, and what the page at /docs shows of it."""
+"""The OpenAPI description of the HTTP API, and helpers for rendering it at /docs."""
 
 from collections.abc import Sequence
 from functools import cache
@@ -40,7 +40,7 @@ PROBLEMS = {
 
 
 def document() -> Json:
-    """Return the document in the language in use, made once for each."""
+    """Return the OpenAPI document in the current language, cached per language."""
     return _document(current())
 
 
@@ -72,6 +72,7 @@ def describe_api() -> Json:
 
 
 def allowed(schema: Json) -> str:
+    """Describe the values that a parameter's schema allows."""
     if "enum" in schema:
         return ", ".join(schema["enum"])
     if "maximum" in schema:
@@ -86,24 +87,24 @@ def _paths() -> Json:
     since = _parameter("from", second, _("Desde; segundos desde 1970. Por omisión, la longitud de window antes de to."))
     until = _parameter("to", second, _("Hasta, sin incluirlo; por omisión, ahora."))
     wait = _parameter("wait", {"type": "number", "minimum": 0, "maximum": 30}, _("Segundos que esperar la respuesta."))
-    many = {"type": "integer", "minimum": 1, "maximum": RECENT, "default": 20}
-    limit = _parameter("limit", many, _("Cuántas como máximo."))
-    status = _parameter("status", one_of(*(each.name.lower() for each in Status)), _("Solo las de esta clase."))
+    limit_schema = {"type": "integer", "minimum": 1, "maximum": RECENT, "default": 20}
+    limit = _parameter("limit", limit_schema, _("Cuántas como máximo."))
+    status = _parameter("status", one_of(*(member.name.lower() for member in Status)), _("Solo las de esta clase."))
     identifier = _parameter("id", id_schema(), _("El id de la consulta."), "path")
     language = _parameter("lang", one_of(*LANGUAGES), _("El idioma; por omisión, el que prefiera el navegador."))
     accepted = _answer(_("Encolada; con wait, su resultado."), {"oneOf": [ref("Accepted"), ref("Check")]})
     pending = _answer(_("Aceptada, aún sin terminar."), ref("Check"))
-    ended, away = _answer(_("Terminada."), ref("Check")), _answer(_("El broker no responde."), ref("Health"))
+    ended, broker_down = _answer(_("Terminada."), ref("Check")), _answer(_("El broker no responde."), ref("Health"))
     state = {200: _ok("State"), 304: {"description": _("No ha cambiado desde ese ETag.")}}
     budget = _("Cuántos fallos permite el requisito, cuántos hubo y cuándo se acaban")
     svg, html, text = ({200: _answer(media, STRING, media)} for media in ("image/svg+xml", "text/html", "text/plain"))
-    asked = _get(_("Pide el estado del receptor"), {200: accepted, 202: pending}, [wait], 503)
-    asked["get"]["description"] = _(WAITING, waiters=WAITERS)
+    request_check = _get(_("Pide el estado del receptor"), {200: accepted, 202: pending}, [wait], 503)
+    request_check["get"]["description"] = _(WAITING, waiters=WAITERS)
     return {
-        "/status": asked,
+        "/status": request_check,
         "/status/{id}": _get(_("Dice cómo terminó una consulta"), {200: ended, 202: pending}, [identifier], 404, 503),
         "/health/live": _public(_("Dice si el proceso vive"), {200: _ok("Health")}),
-        "/health/ready": _public(_("Dice si puede aceptar consultas"), {200: _ok("Health"), 503: away}),
+        "/health/ready": _public(_("Dice si puede aceptar consultas"), {200: _ok("Health"), 503: broker_down}),
         "/api/state": _get(_("Todo lo que muestra el panel"), state),
         "/api/history": _get(
             _("La disponibilidad de cualquier tramo, hasta un año"), {200: _ok("History")}, [window, since, until], 503
@@ -123,10 +124,10 @@ def _paths() -> Json:
 def _run_paths(html: dict[int, Json]) -> Json:
     folder = {"type": "string", "pattern": f"^{FOLDER.pattern}$", "description": _("la carpeta de una ejecución")}
     one, other = _parameter("a", folder, _("La primera.")), _parameter("b", folder, _("La otra."))
-    sides = [{**each, "required": True} for each in (one, other)]
-    word = {**STRING, "description": _("un texto")}
-    by_name = _parameter("name", word, _("La carpeta de la ejecución."), "path")
-    by_id = _parameter("id", word, _("El que dio al iniciarse."), "path")
+    sides = [{**parameter, "required": True} for parameter in (one, other)]
+    string = {**STRING, "description": _("un texto")}
+    by_name = _parameter("name", string, _("La carpeta de la ejecución."), "path")
+    by_id = _parameter("id", string, _("El que dio al iniciarse."), "path")
     flag = {"type": "integer", "minimum": 0, "maximum": 1}
     anyway = _parameter("anyway", flag, _("1: también con cargas distintas."))
     started = {202: _answer(_("Se hará."), ref("Started"))}
@@ -143,7 +144,7 @@ def _run_paths(html: dict[int, Json]) -> Json:
 
 
 def _get(summary: str, answers: dict[int, Json], parameters: Sequence[Json] = (), *problems: int) -> Json:
-    """Describe a GET; the `problems` are those that not every route has."""
+    """Describe a GET operation. `problems` are its error codes besides 400, 401 and 403."""
     answers = {**{code: _problem(code) for code in (400, 401, 403, *problems)}, **answers}
     operation = {"summary": summary, "responses": {str(code): answers[code] for code in sorted(answers)}}
     return {"get": {**operation, "parameters": list(parameters)} if parameters else operation}
@@ -183,9 +184,9 @@ def _ok(component: str) -> Json:
 
 
 def kind(answer: Json) -> str:
-    """Say what an answer consists of: schemas or a media type."""
+    """Return the schema names of a response, or its media type if it has no named schema."""
     for media, content in answer.get("content", {}).items():
         schema = content["schema"]
-        names = [each.get("$ref", "").rpartition("/")[2] for each in schema.get("oneOf", [schema])]
+        names = [option.get("$ref", "").rpartition("/")[2] for option in schema.get("oneOf", [schema])]
         return " | ".join(filter(None, names)) or media
     return ""

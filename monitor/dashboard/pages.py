@@ -1,4 +1,4 @@
-"""Pages: the two that a person opens, in the language in use, which their scripts and their other language know."""
+"""Render the two HTML pages, the panel and the API documentation, in the request's language."""
 
 from typing import Any
 
@@ -10,7 +10,7 @@ from monitor.dashboard.openapi import allowed, document, kind
 from monitor.dashboard.panel_state import STATIONS
 from monitor.middleware import HEADERS
 
-NAMES = {"es": "Español", "en": "English"}  # as each calls itself
+NAMES = {"es": "Español", "en": "English"}  # each language's name in that language
 
 
 def panel() -> str:
@@ -22,7 +22,7 @@ def docs() -> str:
 
 
 def _page(template: str, **values: Any) -> str:
-    others = [(each, NAMES[each]) for each in LANGUAGES if each != current()]
+    others = [(code, NAMES[code]) for code in LANGUAGES if code != current()]
     page = render_template(template, _=_, language=current(), others=others, **values)
     after_this_request(_restrict)
     return page

@@ -1,6 +1,6 @@
-"""Panel: the state as bytes with its ETag, read from the store at most every 0.4 s however many tabs are open.
+"""A cache of the panel's JSON state and its ETag.
 
-Those of one reading are made once for each language that somebody reads.
+The store is read at most every 0.4 s, however many tabs are open. Each snapshot is rendered once per language.
 """
 
 import hashlib
@@ -18,15 +18,15 @@ from monitor.dashboard.panel_state import Plan, compose, plan
 from monitor.dashboard.snapshot import Snapshot, nothing
 from monitor.observability.time_buckets import Chunk
 
-FRESH = 0.4  # seconds a state is served again
-AWAY = 2.0  # seconds before a broker that did not answer is asked again
+FRESH = 0.4  # seconds for which a state is cached
+AWAY = 2.0  # seconds before an unavailable broker is tried again
 
 Read = Callable[[Sequence[Chunk], float], Snapshot]
 Compose = Callable[[], dict[str, Any]]
 
 
 class Panel:
-    """Serves the last known state, marked, while the broker is away."""
+    """Serves the panel's state. While the broker is unavailable, serves the last known state, marked as stale."""
 
     def __init__(self, read: Read, target: float, deadline: float = DEADLINE) -> None:
         self._read = read
@@ -40,10 +40,10 @@ class Panel:
         self._until = 0.0
 
     def state(self) -> tuple[bytes, str]:
-        """Return the JSON and its entity tag, which the time of the poll does not change."""
+        """Return the JSON and its ETag, which does not depend on the time of the poll."""
         with self._lock:
             if time.monotonic() >= self._until:
-                self._compose, fresh_for = self._look(time.time())
+                self._compose, fresh_for = self._refresh(time.time())
                 self._until = time.monotonic() + fresh_for
                 self._served.clear()
             language = current()
@@ -53,30 +53,30 @@ class Panel:
                 self._served[language] = text.encode(), tag(state)
             return self._served[language]
 
-    def _look(self, now: float) -> tuple[Compose, float]:
-        wanted = plan(now, self._deadline)
+    def _refresh(self, now: float) -> tuple[Compose, float]:
+        new_plan = plan(now, self._deadline)
         try:
-            self._known, fresh_for = (self._read(wanted.chunks, now), wanted), FRESH
+            self._known, fresh_for = (self._read(new_plan.chunks, now), new_plan), FRESH
             self._read_at = now
         except StoreUnavailable:
             fresh_for = AWAY
-        facts, shown = self._known or (nothing(wanted.chunks), wanted)
+        snapshot, shown_plan = self._known or (nothing(new_plan.chunks), new_plan)
         broker = {"ok": True} if fresh_for == FRESH else {"ok": False, "seen": self._read_at}
         return partial(
-            compose, facts, shown, now=now, target=self._target, broker=broker, deadline=self._deadline
+            compose, snapshot, shown_plan, now=now, target=self._target, broker=broker, deadline=self._deadline
         ), fresh_for
 
 
 def tag(state: dict[str, Any]) -> str:
-    """Return a hash of all but the times that pass by themselves: two API processes agree on it.
+    """Return a hash of the state without its clock readings, so that all API processes compute the same ETag.
 
-    The timeline counts by absolute second, so that an idle system's state stays the same while it scrolls.
+    The timeline is hashed by absolute second, so an idle system keeps its ETag while the timeline scrolls.
     """
-    times = state["timeline"]
-    happened = {
-        name: [(times["start"] + place, count) for place, count in enumerate(times[name]) if count]
-        for name in times
+    timeline = state["timeline"]
+    nonzero = {
+        name: [(timeline["start"] + offset, count) for offset, count in enumerate(timeline[name]) if count]
+        for name in timeline
         if name not in ("start", "step")
     }
-    lasting = {**state, "now": None, "timeline": happened}
-    return hashlib.blake2b(json.dumps(lasting).encode(), digest_size=12).hexdigest()
+    stable = {**state, "now": None, "timeline": nonzero}
+    return hashlib.blake2b(json.dumps(stable).encode(), digest_size=12).hexdigest()

@@ -1,4 +1,4 @@
-"""Panel state (pure): from what the store says to the JSON that the panel polls."""
+"""Convert a snapshot of the store into the JSON state that the panel polls."""
 
 from collections.abc import Iterator, Mapping, Sequence
 from math import isnan, nan
@@ -18,13 +18,13 @@ VERSION = 1
 TIMELINE = 300  # seconds
 DRAWN = (
     *(Count.AVAILABLE, Count.UNAVAILABLE, Count.UNANSWERED, Count.REFUSED),
-    *(Count.OVERLOADED, Count.UNCONFIRMED),  # why they were refused
+    *(Count.OVERLOADED, Count.UNCONFIRMED),  # the reasons for refusals
 )
 RANKS = {"median_ms": 0.5, "p95_ms": 0.95, "p99_ms": 0.99}
 
 
 class Station(NamedTuple):
-    """A place on the way: whose workers they are, the hop that arriving there is, the queue they take from."""
+    """A stage of the request path in the panel's diagram, with its role, the hop it records and its input queue."""
 
     id: str
     role: Role
@@ -33,7 +33,7 @@ class Station(NamedTuple):
 
     @property
     def words(self) -> tuple[str, str, str]:
-        """Its name, which part of it this is, and what it does, in the reader's language."""
+        """The station's name, qualifier and description, in the current language."""
         name, part, does = _WORDS[self.id]
         return _(name), part and _(part), _(does)
 
@@ -46,11 +46,11 @@ class Station(NamedTuple):
 def _stations() -> Iterator[Station]:
     yield Station("api", Role.API, Hop.REQUESTED, None)
     for route in Route:
-        is_only = [each.role for each in Route].count(route.role) == 1
+        is_only = [other.role for other in Route].count(route.role) == 1
         yield Station(route.role.id if is_only else route.task, route.role, route.hop, route.queue)
 
 
-STATIONS = tuple(_stations())  # in the order of the way
+STATIONS = tuple(_stations())  # in path order
 _WORDS = {
     "api": (N_("Monitor"), N_("API"), N_("Acepta la consulta")),
     "platform_request": (N_("Plataforma de mensajes"), N_("ida"), N_("Reenvía la solicitud")),
@@ -62,6 +62,8 @@ _WORDS = {
 
 
 class Plan(NamedTuple):
+    """The buckets to read for the panel's availability windows and timeline."""
+
     windows: dict[str, Window]
     timeline: Span
 
@@ -71,7 +73,7 @@ class Plan(NamedTuple):
 
 
 def plan(now: float, deadline: float = DEADLINE) -> Plan:
-    """Plan a poll at `now` (epoch seconds)."""
+    """Return the buckets to read at `now` (epoch seconds)."""
     end = int(now) + 1
     windows = {name: window(end - seconds, end, int(now), deadline) for name, seconds in WINDOWS.items()}
     return Plan(windows, Span(SECOND, end - TIMELINE, end))
@@ -80,10 +82,10 @@ def plan(now: float, deadline: float = DEADLINE) -> Plan:
 def compose(
     facts: Snapshot, plan: Plan, *, now: float, target: float, broker: Mapping[str, Any], deadline: float = DEADLINE
 ) -> dict[str, Any]:
-    """Put the panel's state together, as /openapi.json describes it; `broker` stands in it as it is."""
-    measured = {name: measure(each, facts.chunks, facts.watched_since) for name, each in plan.windows.items()}
+    """Build the `State` object that /openapi.json describes. `broker` is included unchanged."""
+    measured = {name: measure(value, facts.chunks, facts.watched_since) for name, value in plan.windows.items()}
     samples = {name: sample(plan.windows[name], facts.chunks) for name in DECIDING}
-    over = deciding(samples, target)
+    verdict_window = deciding(samples, target)
     return {
         "now": now,
         "version": VERSION,
@@ -97,12 +99,12 @@ def compose(
         "requirement": {
             "metric": "service",
             "target": target,
-            "window": over,
-            "verdict": verdict(samples[over], target),
-            "total": measured[over].service.total,
+            "window": verdict_window,
+            "verdict": verdict(samples[verdict_window], target),
+            "total": measured[verdict_window].service.total,
             "least": least(target),
         },
-        "windows": [{"window": name, **each.as_json()} for name, each in measured.items()],
+        "windows": [{"window": name, **value.as_json()} for name, value in measured.items()],
         "timeline": timeline(facts, plan.timeline),
         "events": [_shown(event) for event in sorted(facts.events, key=lambda event: event["at"], reverse=True)],
         "stations": [_station(facts, now, station) for station in STATIONS],
@@ -128,38 +130,38 @@ def timeline(facts: Snapshot, span: Span) -> dict[str, Any]:
 
 
 def describe(check: Check, deadline: float = DEADLINE) -> dict[str, Any]:
-    """Return a check; a hop that it has not made is null, and so is the time an unended one took."""
+    """Return a check as JSON. Hops that it has not reached are null, as is the duration of a check in flight."""
     status = check.status or Status.UNAVAILABLE
-    made = dict(check.events)
-    took = check.trail[-1] - check.trail[0] if status is not Status.IN_FLIGHT else None
+    hop_times = dict(check.events)
+    duration = check.trail[-1] - check.trail[0] if status is not Status.IN_FLIGHT else None
     return {
         "id": check.id,
         "status": status.name.lower(),
-        "late": took is not None and took > deadline * 1e6,
+        "late": duration is not None and duration > deadline * 1e6,
         "requested": check.trail[0] / 1e6,
-        "total_ms": None if took is None else took / 1e3,
-        "hops": [made[hop] / 1e6 if hop in made else None for hop in WAY],
+        "total_ms": None if duration is None else duration / 1e3,
+        "hops": [hop_times[hop] / 1e6 if hop in hop_times else None for hop in WAY],
     }
 
 
 def log_lines(checks: Sequence[Check]) -> list[str]:
-    """Return the last lines that these checks left in `logs.txt`, newest last, in its format and local time."""
+    """Return the last `logs.txt` lines of these checks, in that file's format and local time, newest last."""
     events = [(time, hop, check.status) for check in checks for hop, time in check.events]
     return event_lines(sorted(events)[-SHOWN:]).splitlines()
 
 
 def _receptor(facts: Snapshot, settled: Sequence[Span], now: float, deadline: float) -> dict[str, Any]:
-    """Return what is known of the receptor now; `settled` are the buckets of requests that have passed their deadline.
+    """Return the receptor's current state. `settled` are the buckets of requests past their deadline.
 
-    What was said longer ago than the deadline is not now: while checks wait in vain it is "unanswered", since it spoke
-    last; while nobody asks, `answered` tells how old the answer is.
+    If checks are overdue and the last answer is older than the deadline, the state is "unanswered" since that answer.
+    Without traffic the last state stands, and `answered` shows its age.
     """
     status, since = facts.receptor.status, facts.receptor.since / 1e6 or None
     answers = [check.trail[-1] for check in facts.recent if check.status is not Status.UNANSWERED]
     answered = max(answers) / 1e6 if answers else None
     counters = total(settled, facts.chunks)
-    in_vain = facts.outbox > 0 and counters[Count.ACCEPTED] > sum(counters[: Count.UNANSWERED + 1])
-    if in_vain and (answered is None or now - answered > deadline):
+    has_overdue = facts.outbox > 0 and counters[Count.ACCEPTED] > sum(counters[: Count.UNANSWERED + 1])
+    if has_overdue and (answered is None or now - answered > deadline):
         first = since if status is Status.UNANSWERED else facts.oldest and facts.oldest / 1e6
         status, since = Status.UNANSWERED, answered or first
     return {"status": None if status is None else status.name.lower(), "since": since, "answered": answered}
@@ -169,11 +171,11 @@ _LIFE = (Count.ACCEPTED, Count.UNAVAILABLE, Count.AVAILABLE, Count.UNANSWERED)
 
 
 def _waiting_since(facts: Snapshot, span: Span) -> int | None:
-    """Return the first second of a span of whose accepted checks one has not ended; None if all have."""
-    counted = [series(span, facts.chunks, each) for each in _LIFE]
-    for place, (accepted, *ended) in enumerate(zip(*counted, strict=True)):
+    """Return the first second of a span that has an accepted check still in flight, or None."""
+    columns = [series(span, facts.chunks, counter) for counter in _LIFE]
+    for offset, (accepted, *ended) in enumerate(zip(*columns, strict=True)):
         if accepted > sum(ended):
-            return span.first + place
+            return span.first + offset
     return None
 
 
@@ -185,14 +187,14 @@ def _station(facts: Snapshot, now: float, station: Station) -> dict[str, Any]:
     id_, role, hop, queue = station
     workers = sum(beat["role"] == role.id for beat in running(facts.workers, now))
     depth = facts.depths[queue] if queue else None
-    place = LEGS.index(hop) * BUCKETS if hop in LEGS else len(facts.legs)
-    sketch = facts.legs[place : place + BUCKETS]
+    offset = LEGS.index(hop) * BUCKETS if hop in LEGS else len(facts.legs)
+    sketch = facts.legs[offset : offset + BUCKETS]
     age = queue_age(facts, queue, now) if queue else nan
     return {
         "id": id_,
         "title": station.title,
         "hop": hop,
-        "state": "up" if workers or role is Role.API else "down",  # the API is there: it is answering
+        "state": "up" if workers or role is Role.API else "down",  # the API is up, since it is serving this request
         "workers": workers,
         "queue": queue,
         "depth": depth,
@@ -202,15 +204,15 @@ def _station(facts: Snapshot, now: float, station: Station) -> dict[str, Any]:
 
 
 def _longest_wait(facts: Snapshot, span: Span, now: float) -> float | None:
-    """Return for how many milliseconds the oldest check in flight has waited, as far as two hints tell.
+    """Estimate the age of the oldest check in flight, in milliseconds.
 
-    The one that is due first need not be the oldest, once some were sent again.
+    The first entry of the outbox need not be the oldest after re-sends, so the per-second counters are used as well.
     """
     if not facts.outbox:
         return None
     since = _waiting_since(facts, span)
-    known = [facts.oldest, None if since is None else (since + 1) * 1_000_000]  # the end of that second
-    return max((_age(each, now) or 0.0 for each in known if each is not None), default=None)
+    estimates = [facts.oldest, None if since is None else (since + 1) * 1_000_000]  # the end of that second
+    return max((_age(at, now) or 0.0 for at in estimates if at is not None), default=None)
 
 
 def _age(microseconds: int | None, now: float) -> float | None:

@@ -1,4 +1,4 @@
-"""Query strings: unknown, repeated or impossible parameters are refused, never guessed."""
+"""Parse and validate query parameters. An invalid value gives a 400 response, never a guess."""
 
 from collections.abc import Collection
 
@@ -13,7 +13,7 @@ FARTHEST = 4_102_444_800  # the year 2100, epoch seconds
 
 
 def whole(name: str, default: int, low: int, high: int) -> int:
-    """Return a parameter that is a whole number. Raises BadRequest."""
+    """Return an integer parameter between `low` and `high`, inclusive. Raises BadRequest."""
     text = request.args.get(name)
     if text is None:
         return default
@@ -32,14 +32,14 @@ def window(default: str) -> tuple[str, int]:
 
 
 def status() -> Status | None:
-    """Return the parameter `status`, None for any. Raises BadRequest."""
-    names = {each.name.lower(): each for each in Status}
+    """Return the `status` parameter, or None if it is absent. Raises BadRequest."""
+    names = {member.name.lower(): member for member in Status}
     text = _one_of("status", names)
     return None if text is None else names[text]
 
 
 def language() -> None:
-    """Refuse a parameter `lang` that is no language of ours; which one it is has been seen to. Raises BadRequest."""
+    """Raise BadRequest if `lang` is not a supported language. The middleware has already applied a valid one."""
     _one_of("lang", LANGUAGES)
 
 

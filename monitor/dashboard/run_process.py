@@ -1,6 +1,7 @@
-"""Run process: starts a run as a person would in a terminal, one at a time, says how far it is, and stops it.
+"""Start, track and stop a load run from the panel, as an `experimento load` subprocess.
 
-The lock is held by the run itself, and what it does is told by its files: any API process can be asked.
+Only one run is allowed at a time. The subprocess holds the lock and its progress is read from files, so any API process
+can report on it.
 """
 
 import json
@@ -24,19 +25,19 @@ from comun.run_names import is_folder_name
 from comun.text import clean
 from monitor.dashboard.runs import SUMMARY
 
-THREADS, REQUESTS = 300, 100  # at most: with pauses of a second two minutes, or twenty if nobody ever answers
-PLAN = "run.json"  # in the run's folder; says when its last request has ended
+THREADS, REQUESTS = 300, 100  # upper limits; a run then takes two minutes, or twenty if every request times out
+PLAN = "run.json"  # in the run's folder; records when the last request ended
 COMPARING = 60.0  # seconds a comparison may take
 BUSY = N_("Ya hay una ejecución en marcha; se hace una a la vez.")
 _NO_LOCKS = N_("En Windows las ejecuciones se inician desde la terminal: python -m experimento load.")
 
 
 class RunRefused(SuiteError):
-    """Raised when a run cannot be started or stopped now; the text says why."""
+    """Raised when a run cannot be started, stopped or compared now. The message gives the reason."""
 
 
 class Order(NamedTuple):
-    """A run to be started: so many users, so many requests each, a second between two."""
+    """The parameters of a run: `threads` users that each make `requests` requests, a second apart."""
 
     threads: int
     requests: int
@@ -44,13 +45,13 @@ class Order(NamedTuple):
 
 
 class RunProcess:
-    """The one run that was started from the panel last, while it goes on and after."""
+    """The most recent run started from the panel, whether active or finished."""
 
     def __init__(self, settings: Settings) -> None:
-        """Prepare; no file is made and no process started."""
+        """Create no file and start no process yet."""
         self._settings = settings
         self._folder = settings.var_dir / "panel-run"
-        self._told = self._folder / "folder"  # the run writes its folder's path here
+        self._folder_file = self._folder / "folder"  # the run writes its folder's path here
         self._output = self._folder / "output.txt"
         self._comparing = threading.Lock()
 
@@ -63,52 +64,55 @@ class RunProcess:
             try:
                 return self._launch(order, lock)
             finally:
-                os.close(lock)  # the run has it now
+                os.close(lock)  # the subprocess has inherited the lock
         except OSError as exc:
             raise RunRefused(_("No se puede iniciar: {why}.", why=files.in_words(exc))) from exc
 
     def current(self) -> dict[str, Any] | None:
-        """Say how far the last run is; None if none was ever started here."""
+        """Return the progress of the most recent run, or None if the panel has never started one."""
         try:
-            known: dict[str, Any] = json.loads(files.read_bytes(self._folder / "started.json"))
+            record: dict[str, Any] = json.loads(files.read_bytes(self._folder / "started.json"))
         except (OSError, ValueError):
             return None
         folder, is_over = self._run_folder(), not self._is_held()
         return {
-            **{name: known[name] for name in ("id", "started", *Order._fields)},
+            **{name: record[name] for name in ("id", "started", *Order._fields)},
             "stage": "ended" if is_over else _stage(folder),
-            "planned": known["threads"] * known["requests"],
+            "planned": record["threads"] * record["requests"],
             "done": 0 if folder is None else _lines(folder / "records.jsonl"),
-            "stopping": known["stopped"] is not None,
+            "stopping": record["stopped"] is not None,
             "folder": None if folder is None else folder.name,
             "judged": folder is not None and (folder / SUMMARY).exists(),
-            "said": self._last_words() if is_over else "",
+            "said": self._last_output_line() if is_over else "",
         }
 
     def stop(self, run_id: str) -> None:
-        """Have a run end in order, as the first Ctrl-C does; a second time in the same stage does nothing.
+        """Stop a run gracefully, like a first Ctrl-C. A repeated call in the same stage does nothing.
 
-        Raises RunRefused if that one is not going on.
+        Raises RunRefused if that run is not active.
         """
         current = self.current()
         if current is None or current["id"] != run_id or current["stage"] == "ended":
             raise RunRefused(_("Esa ejecución ya no está en marcha."))
         path = self._folder / "started.json"
-        known = json.loads(files.read_bytes(path))
-        if known["stopped"] != current["stage"]:
-            files.replace(path, json.dumps({**known, "stopped": current["stage"]}))
+        record = json.loads(files.read_bytes(path))
+        if record["stopped"] != current["stage"]:
+            files.replace(path, json.dumps({**record, "stopped": current["stage"]}))
             with suppress(ProcessLookupError):
-                # Not SIGINT, which a suite started in the background ignores, and all that it starts. The lock is held,
-                # so that number is still the run's.
-                os.kill(known["pid"], signal.SIGTERM)
+                # Not SIGINT: a suite started in the background ignores it, and so do its children. The lock is still
+                # held, so the pid still belongs to the run.
+                os.kill(record["pid"], signal.SIGTERM)
 
     def compare(self, one: Path, other: Path, *, anyway: bool) -> tuple[int, str]:
-        """Return the exit code of `compare` and what it says. Raises RunRefused while another one is made."""
+        """Run `compare` and return its exit code and output.
+
+        Raises RunRefused if another comparison is in progress, or if the command times out or cannot be started.
+        """
         if not self._comparing.acquire(blocking=False):
             raise RunRefused(_("Ya se está haciendo una comparación; espere a que termine."))
         flags = ["--anyway"] if anyway else []
         try:
-            done = subprocess.run(
+            result = subprocess.run(
                 _experiment("compare", *flags, str(one), str(other)),
                 cwd=WORK_DIR,
                 env={**bare_environment(), **_language()},
@@ -122,17 +126,17 @@ class RunProcess:
             raise RunRefused(_("La comparación no terminó a tiempo.")) from exc
         finally:
             self._comparing.release()
-        return done.returncode, done.stdout.decode(errors="replace")
+        return result.returncode, result.stdout.decode(errors="replace")
 
     def _launch(self, order: Order, lock: int) -> str:
-        self._told.unlink(missing_ok=True)
-        words = [
+        self._folder_file.unlink(missing_ok=True)
+        arguments = [
             *("--threads", str(order.threads), "--requests", str(order.requests), "--name", order.name),
-            *("--out", str(self._settings.runs_dir.resolve()), "--folder-in", str(self._told.resolve())),
+            *("--out", str(self._settings.runs_dir.resolve()), "--folder-in", str(self._folder_file.resolve())),
         ]
         with files.open_bytes(self._output, "wb") as output:
             process = subprocess.Popen(
-                _experiment("load", *words),
+                _experiment("load", *arguments),
                 cwd=WORK_DIR,
                 env={**self._settings.environment(bare_environment()), **_language()},
                 stdin=subprocess.DEVNULL,
@@ -141,10 +145,10 @@ class RunProcess:
                 umask=0o077,
                 pass_fds=(lock,),
             )
-        threading.Thread(target=process.wait, name="run", daemon=True).start()  # so that it does not stay a zombie
-        known = {"id": secrets.token_hex(8), "pid": process.pid, "started": time.time(), "stopped": None}
-        files.replace(self._folder / "started.json", json.dumps({**known, **order._asdict()}))
-        return str(known["id"])
+        threading.Thread(target=process.wait, name="run", daemon=True).start()  # reap the child when it exits
+        record = {"id": secrets.token_hex(8), "pid": process.pid, "started": time.time(), "stopped": None}
+        files.replace(self._folder / "started.json", json.dumps({**record, **order._asdict()}))
+        return str(record["id"])
 
     def _take_lock(self, *, shared: bool = False) -> int | None:
         if sys.platform == "win32":
@@ -159,11 +163,11 @@ class RunProcess:
 
     def _run_folder(self) -> Path | None:
         with suppress(OSError, UnicodeDecodeError):
-            folder = Path(files.read_text(self._told).strip())
+            folder = Path(files.read_text(self._folder_file).strip())
             return folder if is_folder_name(folder.name) else None
         return None
 
-    def _last_words(self) -> str:
+    def _last_output_line(self) -> str:
         with suppress(OSError):
             lines = files.read_bytes(self._output).decode(errors="replace").split("\n")
             return next((clean(line, 300) for line in reversed(lines) if line.strip()), "")
@@ -175,7 +179,7 @@ def _experiment(*words: str) -> list[str]:
 
 
 def _language() -> dict[str, str]:
-    """Return what has a command speak as who asked for it."""
+    """Return the environment variables that make a command use the request's language and the suite's command name."""
     return {"LANGUAGE": current(), COMMAND_VARIABLE: command()}
 
 

@@ -1,6 +1,7 @@
-"""Runs: what the folder of runs holds, as `load` wrote it there: a summary and a report each.
+"""List the runs in the runs directory, and read their summaries and reports.
 
-The files are all there is between the two: neither imports the other. They may come from elsewhere and say anything.
+The monitor and `experimento` share only these files; neither imports the other. The files may have been copied from
+elsewhere, so their contents are not trusted.
 """
 
 import json
@@ -15,11 +16,11 @@ from comun import files, run_names
 from comun.formats import SUMMARY_VERSION
 from comun.text import clean
 
-FOLDER = run_names.FOLDER  # what a run's folder may be called: no path, no tag, not hidden
+FOLDER = run_names.FOLDER  # pattern of a run folder's name: no path, no markup, not hidden
 SHOWN = 30  # runs
-LARGEST = 32 * 1024 * 1024  # bytes of a file that is read whole
+LARGEST = 32 * 1024 * 1024  # maximum size in bytes of a file that is read
 VERDICTS = ("met", "not_met", "inconclusive", "broken")
-BROKEN = 3  # the exit code of a run whose accounting does not add up
+BROKEN = 3  # the exit code of a run that failed reconciliation
 ASKED = ("threads", "requests", "rate", "duration")
 SUMMARY, REPORT, RECORDS = "summary.json", "report.html", "records*.jsonl"
 
@@ -32,15 +33,15 @@ class Runs:
     def __init__(self, directory: Path) -> None:
         self._directory = directory
         self._lock = threading.Lock()
-        self._known: dict[Path, tuple[tuple[int, int], Json]] = {}  # summary → its time and size, what it says
+        self._known: dict[Path, tuple[tuple[int, int], Json]] = {}  # summary path → (mtime, size), parsed description
 
     def latest(self) -> list[Json]:
-        """Describe the newest runs, newest first: their names begin with the time."""
+        """Describe the newest runs, newest first. Folder names start with a timestamp, so they sort by age."""
         try:
-            found = sorted(self._directory.iterdir(), reverse=True)
-        except OSError:  # there was no run yet
+            folders = sorted(self._directory.iterdir(), reverse=True)
+        except OSError:  # no run has created the directory yet
             return []
-        shown = list(islice(filter(is_run, found), SHOWN))
+        shown = list(islice(filter(is_run, folders), SHOWN))
         with self._lock:
             self._known = {path: known for path, known in self._known.items() if path.parent in shown}
             return [self._describe(folder) for folder in shown]
@@ -56,24 +57,24 @@ class Runs:
     def _describe(self, folder: Path) -> Json:
         path = folder / SUMMARY
         try:
-            found = files.stat_regular(path)
+            stat = files.stat_regular(path)
         except OSError:
             return _described(folder, {})
-        stamp = (found.st_mtime_ns, found.st_size)
+        stamp = (stat.st_mtime_ns, stat.st_size)
         if self._known.get(path, (None,))[0] != stamp:
             self._known[path] = (stamp, _described(folder, _document(_read(path))))
         return {**self._known[path][1], "report": (folder / REPORT).is_file()}
 
 
 def is_run(folder: Path) -> bool:
-    """Tell whether that is the folder of a run; a link is none."""
+    """Return whether a path is a run folder. Symbolic links are not."""
     return not folder.is_symlink() and folder.is_dir() and any(folder.glob(RECORDS))
 
 
 def _described(folder: Path, summary: Mapping[str, Any]) -> Json:
-    """Say what a summary says of a run, and nothing that it cannot mean."""
+    """Describe a run from its summary, replacing missing or invalid values with null or 0."""
     if (_number(summary.get("version")) or 0) > SUMMARY_VERSION:
-        summary = {}  # its fields may mean something else
+        summary = {}  # a newer format, whose fields may have other meanings
     run, service = _mapping(summary.get("run")), _mapping(summary.get("service"))
     verdict = "broken" if summary.get("exit") == BROKEN else summary.get("verdict")
     started, plan = _number(run.get("started")), _mapping(run.get("plan"))
@@ -110,7 +111,7 @@ def _mapping(value: object) -> Mapping[str, Any]:
 
 
 def _number(value: object, highest: float = 1e18) -> float | None:
-    """Return a number from 0 on; None for anything else."""
+    """Return the value if it is a number between 0 and `highest`, otherwise None."""
     if isinstance(value, bool) or not isinstance(value, int | float):
         return None
-    return value if 0 <= value <= highest else None  # neither NaN nor a number that no float can hold
+    return value if 0 <= value <= highest else None  # also rejects NaN and integers too large for a float

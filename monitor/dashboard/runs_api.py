@@ -1,4 +1,4 @@
-"""The routes of the runs: list them, read a report, compare two, start one, follow it, stop it."""
+"""Flask routes to list, compare, start and stop runs, and to serve their reports."""
 
 import threading
 from typing import Any, NamedTuple
@@ -15,14 +15,14 @@ from monitor.dashboard.runs import Runs
 from monitor.middleware import HEADERS, is_unasked, why_not_act
 from monitor.web import only
 
-NAME = run_names.NAME  # as `load --name` takes it
+NAME = run_names.NAME  # the pattern that `load --name` accepts
 NAME_RULE = N_(
     "El nombre debe tener de 1 a 64 letras, cifras, puntos, guiones o guiones bajos, y no empezar por punto ni guion."
 )
-BODY = 1_000  # bytes of a request at most
-READERS = 4  # requests of one process whose body is read; one that never comes holds a thread
-# A report brings a policy of its own, with the hashes of what is in it. This one, which adds to that, keeps a page
-# that somebody put in its place away from the panel, from its user's password and from everything else.
+BODY = 1_000  # maximum bytes in a request body
+READERS = 4  # concurrent body reads per process; a stalled client occupies a thread
+# A report embeds its own Content-Security-Policy with hashes of its contents. This header adds a sandbox, so that a
+# tampered report cannot reach the panel, the user's credentials or the network.
 REPORT_POLICY = (
     "sandbox allow-scripts; default-src 'none'; script-src 'unsafe-inline'; style-src 'unsafe-inline'; img-src data:; "
     "base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
@@ -30,7 +30,7 @@ REPORT_POLICY = (
 
 
 class RunSources(NamedTuple):
-    """What the routes work with; `has_token`: who asks has shown the monitor's token."""
+    """The collaborators of the routes. `has_token` is true if the guard requires the monitor's token."""
 
     runs: Runs
     process: RunProcess
@@ -38,7 +38,7 @@ class RunSources(NamedTuple):
 
 
 def make_runs_api(sources: RunSources) -> Blueprint:
-    """Assemble the routes; nothing is started."""
+    """Build the blueprint, without starting any process."""
     api = Blueprint("runs", __name__)
     runs, process, has_token = sources
     readers = threading.Semaphore(READERS)
@@ -52,12 +52,12 @@ def make_runs_api(sources: RunSources) -> Blueprint:
     @api.post("/api/runs")
     def start_run() -> tuple[Response, int]:
         only()
-        return jsonify(id=_refused_as_conflict(process.start, _order(_asked()))), 202
+        return jsonify(id=_refused_as_conflict(process.start, _order(_authorised_body()))), 202
 
     @api.post("/api/runs/<run_id>/stop")
     def stop_run(run_id: str) -> tuple[Response, int]:
         only()
-        if _asked():
+        if _authorised_body():
             raise BadRequest(_("El cuerpo debe ser un objeto vacío."))
         _refused_as_conflict(process.stop, run_id)
         return jsonify(id=run_id), 202
@@ -65,7 +65,7 @@ def make_runs_api(sources: RunSources) -> Blueprint:
     @api.get("/api/comparison")
     def compare_runs() -> Response:
         only("a", "b", "anyway")
-        if is_unasked(request.environ):  # it costs two seconds of a core
+        if is_unasked(request.environ):  # a comparison costs two seconds of CPU
             raise Forbidden(_("Una página de otro sitio o una precarga del navegador no compara ejecuciones."))
         one, other = (runs.folder(request.args.get(side, "")) for side in ("a", "b"))
         anyway = query.whole("anyway", 0, 0, 1) == 1
@@ -84,11 +84,11 @@ def make_runs_api(sources: RunSources) -> Blueprint:
             report, mimetype="text/html", headers=dict(HEADERS) | {"Content-Security-Policy": REPORT_POLICY}
         )
 
-    def _asked() -> dict[str, Any]:
-        """Return the JSON object of a request that changes something. Raises an HTTPException unless it is ours."""
+    def _authorised_body() -> dict[str, Any]:
+        """Authorise a state-changing request and return its JSON body. Raises HTTPException."""
         if refused := why_not_act(request.environ, has_token=has_token):
             raise refused
-        if request.mimetype != "application/json":  # no form of another site can send that
+        if request.mimetype != "application/json":  # a cross-site form cannot send this content type
             raise UnsupportedMediaType(_("Hace falta un cuerpo de tipo application/json."))
         if request.content_length is None or request.content_length > BODY:
             raise RequestEntityTooLarge(

@@ -1,4 +1,4 @@
-"""Schemas (pure): the JSON that the API answers with, as OpenAPI components (JSON Schema 2020-12)."""
+"""The schemas of the API's JSON bodies, as OpenAPI components (JSON Schema 2020-12)."""
 
 from typing import Any
 
@@ -39,7 +39,7 @@ def array(items: Schema) -> Schema:
 
 
 def closed(text: str, optional: tuple[str, ...] = (), /, **properties: Schema) -> Schema:
-    """Make an object with these properties and no others, all required but the optional ones."""
+    """Return the schema of an object with exactly these properties, all required except those in `optional`."""
     names = {name.rstrip("_"): schema for name, schema in properties.items()}
     required = [name for name in names if name not in optional]
     return {
@@ -191,7 +191,7 @@ def components() -> dict[str, Schema]:
 
 
 def _budget(ratio: Schema, age: Schema) -> Schema:
-    """Return the component of the error budget; `age` is a number from 0 on, or null."""
+    """Return the error budget's schema. `age` is the schema of a nullable, non-negative number."""
     burn_rate = closed(
         _("Cuántos fallos hubo por cada uno permitido, con su intervalo del 95 %; nulo si no se sabe o no se permite."),
         window=one_of(*budget.RECENT),
@@ -217,7 +217,7 @@ def _budget(ratio: Schema, age: Schema) -> Schema:
 
 
 def _runs(age: Schema) -> dict[str, Schema]:
-    """Return the components of the runs; `age` is a number from 0 on, or null."""
+    """Return the schemas of the runs API. `age` is the schema of a nullable, non-negative number."""
     order: dict[str, Schema] = {
         "threads": {"type": "integer", "minimum": 1, "maximum": THREADS},
         "requests": {"type": "integer", "minimum": 1, "maximum": REQUESTS},

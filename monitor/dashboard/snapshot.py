@@ -1,4 +1,4 @@
-"""Snapshot: everything the panel and the metrics show, read from the store in one round trip, and from the queues."""
+"""Read the data for the panel and the metrics: one round trip to the store, plus the queue depths."""
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -33,34 +33,34 @@ SHOWN = 20  # checks, log lines and events
 
 
 class Snapshot(NamedTuple):
-    """What the store says at one moment; times in microseconds unless said otherwise."""
+    """The contents of the store at one moment. Times are in microseconds unless noted."""
 
     depths: dict[str, int]  # queue → messages
-    queue_ages: dict[str, int]  # queue → when its oldest message was sent, 0 if there was none; a RabbitMQ hides it
+    queue_ages: dict[str, int]  # queue → send time of its oldest message, 0 if empty; absent with RabbitMQ
     unacknowledged: int
     outbox: int
     oldest: int | None  # request time of the check whose next attempt is due first
     dead_letters: int
-    workers: list[dict[str, Any]]  # the last heartbeat of each, fresh or not
+    workers: list[dict[str, Any]]  # each process's last heartbeat, including stale ones
     totals: dict[str, int]
     events: list[Event]
     recent: list[Check]
     receptor: Receptor
     receptor_choice: Choice | None
     watched_since: int | None  # epoch second
-    legs: list[int]  # the sketches of the four legs, this minute and the last
+    legs: list[int]  # the latency sketches of the four legs, over this minute and the previous one
     chunks: Mapping[Chunk, Sequence[int]]
-    unreadable: dict[str, int]  # key → entries that were skipped in this reading
+    unreadable: dict[str, int]  # key → number of invalid entries skipped
 
 
 class _Field(NamedTuple):
-    asked: Sequence[Any]  # keys, or what `ask` makes them of: one answer each
+    asked: Sequence[Any]  # the arguments for `ask`; each produces one reply
     ask: Callable[[Pipeline, Any], object]
-    decode: Callable[..., Any]  # takes those answers; None for what is not there or has the wrong type
+    decode: Callable[..., Any]  # takes those replies; a missing or wrongly typed key gives None
 
 
 def _fields(minute: int, chunks: Sequence[Chunk]) -> dict[str, _Field]:
-    """Say how each field of a snapshot is asked for and decoded, in the order of the pipeline."""
+    """Return the query and decoder of each snapshot field, in pipeline order."""
     levels = [chunk.level for chunk in chunks]
     return {
         "queue_ages": _Field([store.QUEUE_AGES], Pipeline.hgetall, _ages),
@@ -81,38 +81,38 @@ def _fields(minute: int, chunks: Sequence[Chunk]) -> dict[str, _Field]:
 
 
 def read(client: redis.Redis, queues: Queues, chunks: Sequence[Chunk], now: float) -> Snapshot:
-    """Read it all, and the chunks asked for, at `now` (epoch seconds). Raises StoreUnavailable."""
+    """Read a snapshot, including `chunks`, at `now` (epoch seconds). Raises StoreUnavailable."""
     fields = _fields(int(now) // 60, chunks)
     with entries.noted() as unreadable:
         pipe = client.pipeline(transaction=False)
         for field in fields.values():
             for key in field.asked:
                 field.ask(pipe, key)
-        facts = _decoded(fields, entries.answers(pipe))._replace(depths=queues.waiting())
-    return facts._replace(unreadable=dict(sorted(unreadable.items())))
+        snapshot = _decoded(fields, entries.answers(pipe))._replace(depths=queues.waiting())
+    return snapshot._replace(unreadable=dict(sorted(unreadable.items())))
 
 
 def nothing(chunks: Sequence[Chunk]) -> Snapshot:
-    """Return the facts of a store nobody has read yet."""
+    """Return an empty snapshot, for use until the store has been read."""
     return _decoded(_fields(0, chunks), repeat(None))
 
 
 def _decoded(fields: Mapping[str, _Field], answers: Iterable[Any]) -> Snapshot:
-    left = iter(answers)
-    found = {name: field.decode(*islice(left, len(field.asked))) for name, field in fields.items()}
-    return Snapshot(**found, depths=dict.fromkeys(QUEUES, 0), unreadable={})
+    replies = iter(answers)
+    values = {name: field.decode(*islice(replies, len(field.asked))) for name, field in fields.items()}
+    return Snapshot(**values, depths=dict.fromkeys(QUEUES, 0), unreadable={})
 
 
 def queue_age(facts: Snapshot, queue: str, now: float) -> float:
-    """Return for how many seconds the oldest message of a queue has waited; not a number if the broker hides it."""
+    """Return the age in seconds of a queue's oldest message, or NaN if the broker does not expose it."""
     if not facts.depths[queue]:
         return 0.0
     sent = facts.queue_ages.get(queue)
-    return nan if sent is None else max(0.0, now - sent / 1e6) if sent else 0.0  # none waited a moment ago
+    return nan if sent is None else max(0.0, now - sent / 1e6) if sent else 0.0  # 0: empty at the last poll
 
 
 def refused(facts: Snapshot) -> Counter[str]:
-    """Return what the broker refused the processes known of since they started, by the error's code."""
+    """Return the number of commands that the broker refused, by error code, summed over the known processes."""
     return sum((Counter(beat.get("refused", {})) for beat in facts.workers), Counter())
 
 

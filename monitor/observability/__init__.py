@@ -1,1 +1,1 @@
-"""Watching: what is counted of the checks, what is noted and told, and who is alerted."""
+"""Counters, latency sketches, the event journal, alerts, scheduled checks and trace export."""

@@ -1,11 +1,12 @@
-"""Alerts (pure): which answers make the receptor's state flip, and when to say so again.
+"""Derive the receptor's up or down state from its answers, and decide when to alert.
 
-One failure in ten is normal at a receptor of 90 %, so a single answer decides nothing: it takes `failures` failed
-answers in a row to go down and `successes` to come back. With independent answers that fail with probability p, a
-false flip starts at a given answer with probability (1 - p)·p^failures. The watcher looks at no more than
-RECENT answers a second (the last ones, under load), so with p = 0.1 and the default of 10 failures there are at most
-200 · 86,400 · 0.9 · 1e-10 = 0.0016 false flips a day: one in 1.8 years under load that never ends, one in 1,700
-years at a check each 5 s.
+A receptor that is 90 % available fails one answer in ten, so a single answer never changes the state. A state change
+("flip") takes `failures` consecutive failures to go down and `successes` consecutive successes to recover.
+
+If answers fail independently with probability p, a false flip starts at a given answer with probability (1 -
+p)·p^failures. The watcher examines at most RECENT answers per second (the latest ones, under load). With p = 0.1 and
+the default of 10 failures, that gives at most 200 · 86,400 · 0.9 · 1e-10 = 0.0016 false flips per day: one in 1.8 years
+under constant load, or one in 1,700 years at one check every 5 s.
 """
 
 from collections.abc import Iterable, Sequence
@@ -18,7 +19,7 @@ from monitor.observability.events import Event, noted
 
 
 class Alert(TypedDict):
-    """What a channel delivers; `since` in epoch seconds."""
+    """The JSON payload of a notification. `since` is in epoch seconds."""
 
     kind: Literal["flip", "reminder"]
     status: str
@@ -27,14 +28,14 @@ class Alert(TypedDict):
 
 
 class Thresholds(NamedTuple):
-    """How many answers of the other kind in a row it takes to believe them."""
+    """The numbers of consecutive failures and successes that change the receptor's state."""
 
     failures: int
     successes: int
 
 
 class Flip(NamedTuple):
-    """A change of state: since `at` (microseconds), the first of the answers that made it believed."""
+    """A state change. `at` is the time of the first answer in the streak that caused it, in microseconds."""
 
     at: int
     before: Status
@@ -43,15 +44,15 @@ class Flip(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Receptor:
-    """What is believed of the receptor, and what speaks against it."""
+    """The receptor's current state, and the streak of answers that contradict it."""
 
     status: Status | None = None  # None: no answer yet
     since: int = 0  # microseconds
-    against: int = 0  # answers of the other kind, in a row
-    against_since: int = 0  # microseconds; the first of them
-    last: str = ""  # id of the last answer looked at
-    overdue: str = ""  # id of the last check that counted as a failed answer because its deadline had passed
-    said: float = 0.0  # epoch seconds; when the last alert or reminder was made
+    against: int = 0  # consecutive answers that contradict `status`
+    against_since: int = 0  # microseconds; the start of that streak
+    last: str = ""  # id of the last answer processed
+    overdue: str = ""  # id of the last check counted as a failure for missing its deadline
+    said: float = 0.0  # epoch seconds; time of the last alert or reminder, 0 if none
 
     @property
     def is_down(self) -> bool:
@@ -59,19 +60,19 @@ class Receptor:
 
 
 def follow(receptor: Receptor, checks: Sequence[Check], thresholds: Thresholds) -> tuple[Receptor, list[Flip]]:
-    """Take in answers in the order in which they arrived; those up to the last one looked at are left out.
+    """Apply answers in arrival order, skipping those already processed. Return the new state and any flips.
 
-    No id and no clock decides what is new: one answer with a time in the future would hide all that follow.
-    The very first answer is believed as it is and is no flip.
+    New answers are found by their position after `receptor.last`. Comparing ids or times would let one answer dated in
+    the future hide all later ones. The very first answer sets the state without a flip.
     """
     flips: list[Flip] = []
     ids = [check.id for check in checks]
     for check in checks[ids.index(receptor.last) + 1 :] if receptor.last in ids else checks:
         receptor = replace(receptor, last=check.id)
-        counted = check.status is Status.UNANSWERED and check.id <= receptor.overdue
-        if check.status is not None and not counted:
-            asked_or_answered = check.trail[0 if check.status is Status.UNANSWERED else -1]
-            receptor, flip = _take(receptor, check.status, asked_or_answered, thresholds)
+        already_counted = check.status is Status.UNANSWERED and check.id <= receptor.overdue
+        if check.status is not None and not already_counted:
+            at = check.trail[0 if check.status is Status.UNANSWERED else -1]
+            receptor, flip = _take(receptor, check.status, at, thresholds)
             flips += flip
     return receptor, flips
 
@@ -79,14 +80,15 @@ def follow(receptor: Receptor, checks: Sequence[Check], thresholds: Thresholds) 
 def follow_overdue(
     receptor: Receptor, ids: Iterable[str], until: float, thresholds: Thresholds
 ) -> tuple[Receptor, list[Flip]]:
-    """Take in the checks in flight that were requested before a time (epoch seconds), each once, as failed answers.
+    """Count each in-flight check requested before `until` (epoch seconds) as a failure, once.
 
-    For while nobody is answered: their deadline has passed. A clock that was set back hides none.
+    Used while the receptor is silent and checks miss their deadline. If the clock was set back, the marker of counted
+    checks is ignored, so that it cannot hide newer ones.
     """
     flips: list[Flip] = []
     limit = new_id(int(until * 1e6), 0)
-    known = receptor.overdue if receptor.overdue < limit else ""
-    for check_id in sorted(each for each in ids if known < each < limit):
+    counted_up_to = receptor.overdue if receptor.overdue < limit else ""
+    for check_id in sorted(id_ for id_ in ids if counted_up_to < id_ < limit):
         receptor, flip = _take(receptor, Status.UNANSWERED, requested_at(check_id), thresholds)
         receptor = replace(receptor, overdue=check_id)
         flips += flip
@@ -94,7 +96,7 @@ def follow_overdue(
 
 
 def is_silent(arrived: Sequence[Check], until: float) -> bool:
-    """Tell whether the receptor has answered nobody since a time (epoch seconds): the last answers say it."""
+    """Return whether `arrived` has no answer from the receptor at or after `until` (epoch seconds)."""
     return all(check.trail[-1] / 1e6 < until for check in arrived if check.status is not Status.UNANSWERED)
 
 
@@ -110,21 +112,22 @@ def _take(receptor: Receptor, status: Status, at: int, thresholds: Thresholds) -
         return receptor, []
     after = replace(receptor, status=status, since=since, against=0)
     if receptor.is_down and not receptor.said:
-        return after, []  # down by the very first answer, and nobody was told: one failure in ten is normal
+        return after, []  # only the very first answer made it "down", and no alert was sent
     return replace(after, said=receptor.said or at / 1e6), [Flip(since, before, status)]
 
 
 def is_sure(receptor: Receptor, arrived: Sequence[Check], failures: int) -> bool:
-    """Tell whether to speak of a state: of one that began with the very first answer only after `failures` in a row.
+    """Return whether the down state is certain enough for an alert.
 
-    Among those that `arrived` may be checks in flight whose deadline has passed.
+    A state set by the very first answer needs `failures` consecutive failures first. `arrived` may include in-flight
+    checks that have missed their deadline.
     """
     last = arrived[-failures:]
-    return receptor.said > 0 or (len(last) == failures and all(each.status is not Status.AVAILABLE for each in last))
+    return receptor.said > 0 or (len(last) == failures and all(check.status is not Status.AVAILABLE for check in last))
 
 
 def reminder_due(receptor: Receptor, now: float, interval: float) -> bool:
-    """Tell whether it is time to say that the receptor is down; an `interval` (seconds) of 0 means never again."""
+    """Return whether a "still down" alert is due. An `interval` (seconds) of 0 disables repeats."""
     return receptor.is_down and (not receptor.said or 0 < interval <= now - receptor.said)
 
 

@@ -1,4 +1,4 @@
-"""Batch counters (pure): what a batch of ended checks adds to every counter, with no loop over the checks in Python."""
+"""Aggregate a batch of ended checks into counter increments."""
 
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
@@ -13,21 +13,23 @@ from monitor.observability.time_buckets import Count, Increments
 
 
 class Aggregate(NamedTuple):
-    buckets: Increments  # by the second of the request
-    sketches: Increments  # by the second of the request: bucket of the whole way's latency sketch → how many more
-    legs: dict[int, dict[int, int]]  # minute of the answer → leg × BUCKETS + bucket → how many more
-    totals: dict[str, int]  # name → how many more; `4:17` is bin 17 of the way to hop 4, `check:us` a sum
+    """The increments for one batch. A leg is the time from one hop to the next."""
+
+    buckets: Increments  # request second → `Count` → increment
+    sketches: Increments  # request second → bucket of the end-to-end latency sketch → increment
+    legs: dict[int, dict[int, int]]  # answer minute → leg × BUCKETS + sketch bucket → increment
+    totals: dict[str, int]  # name → increment; `4:17` is bin 17 of the leg to hop 4, `check:us` a sum
 
 
 def aggregate(checks: Sequence[Check], deadline: float) -> Aggregate:
-    """Count ended checks; columns instead of rows, because `map` and `Counter` run in C (1.5 µs a check).
+    """Return the increments for a batch of ended checks. Answers slower than `deadline` (seconds) count as late.
 
-    What took longer than the deadline (seconds) is late.
+    Works on columns rather than rows, because `map` and `Counter` run in C (1.5 µs per check).
     """
     buckets, sketches, legs = (defaultdict[int, dict[int, int]](lambda: defaultdict(int)) for _ in range(3))
     result = Aggregate(buckets, sketches, legs, defaultdict(int))
-    ids_statuses = Counter((check.trail[0] // 1_000_000, int(check.status or 0)) for check in checks)
-    for (second, status), count in ids_statuses.items():
+    by_second_and_status = Counter((check.trail[0] // 1_000_000, int(check.status or 0)) for check in checks)
+    for (second, status), count in by_second_and_status.items():
         result.buckets[second][status] += count
         result.totals[Status(status).name.lower()] += count
     if trails := [check.trail for check in checks if check.status is not Status.UNANSWERED]:
@@ -37,23 +39,23 @@ def aggregate(checks: Sequence[Check], deadline: float) -> Aggregate:
 
 def _count_durations(trails: Sequence[tuple[int, ...]], result: Aggregate, longest: int) -> None:
     columns = list(zip(*trails, strict=True))
-    took = list(map(sub, columns[-1], columns[0]))
-    for start in [start for start, each in zip(columns[0], took, strict=True) if each > longest]:
+    durations = list(map(sub, columns[-1], columns[0]))
+    for start in [start for start, duration in zip(columns[0], durations, strict=True) if duration > longest]:
         result.buckets[start // 1_000_000][Count.LATE] += 1
         result.totals["late"] += 1
-    for (second, bucket), count in _pairs(columns[0], 1_000_000, took).items():
+    for (second, bucket), count in _pairs(columns[0], 1_000_000, durations).items():
         result.sketches[second][bucket] += count
-    for place, count in Counter(bins_of(took)).items():
-        result.totals[f"check:{place}"] += count
-    result.totals["check:us"] += max(0, sum(took))
+    for bin_, count in Counter(bins_of(durations)).items():
+        result.totals[f"check:{bin_}"] += count
+    result.totals["check:us"] += max(0, sum(durations))
     for leg, (before, after) in enumerate(pairwise(columns)):
-        took = list(map(sub, after, before))
+        durations = list(map(sub, after, before))
         hop = int(LEGS[leg])
-        for (minute, bucket), count in _pairs(columns[-1], 60_000_000, took).items():
+        for (minute, bucket), count in _pairs(columns[-1], 60_000_000, durations).items():
             result.legs[minute][leg * BUCKETS + bucket] += count
-        for place, count in Counter(bins_of(took)).items():
-            result.totals[f"{hop}:{place}"] += count
-        result.totals[f"{hop}:us"] += max(0, sum(took))
+        for bin_, count in Counter(bins_of(durations)).items():
+            result.totals[f"{hop}:{bin_}"] += count
+        result.totals[f"{hop}:us"] += max(0, sum(durations))
 
 
 def _pairs(times: Iterable[int], unit: int, took: Iterable[int]) -> Counter[tuple[int, int]]:

@@ -1,4 +1,4 @@
-"""Count buffer: what is counted in memory for a moment, and kept until the store has it."""
+"""Buffer counts in memory and flush them to the store, so that counting survives a broker outage."""
 
 import threading
 from collections import Counter, deque
@@ -13,17 +13,17 @@ from comun.store.retry import Loop
 from monitor.observability.counter_store import CounterStore, accepted, ended
 from monitor.observability.time_buckets import Count, Increments
 
-PERIOD = 0.5  # seconds between two writes; a killed process forgets what it counted since the last
-LONGEST = 3_600  # seconds of counts kept while the broker is away
+PERIOD = 0.5  # seconds between flushes; a killed process loses its unflushed counts
+LONGEST = 3_600  # seconds of counts kept while the broker is unavailable
 _REASONS: dict[type[SuiteError], Count] = {Overloaded: Count.OVERLOADED, StoreUnavailable: Count.UNCONFIRMED}
 
 Counted = tuple[Write, Increments, Mapping[str, int]]
 
 
 class CountBuffer:
-    """What has been counted and is not in the store yet.
+    """Counts that have not been written to the store yet.
 
-    What was once tried stays as it is until it is confirmed, under one identity: the store counts it once.
+    A failed flush is retried unchanged, under the same write id, so the store applies it exactly once.
     """
 
     def __init__(self, figures: CounterStore) -> None:
@@ -31,15 +31,16 @@ class CountBuffer:
         self._writer = Writer()
         self._increments: Increments = {}
         self._totals: Counter[str] = Counter()
-        self._instead: deque[Counted] = deque()  # each counts only if its write, which is another's, was not done
+        self._instead: deque[Counted] = deque()  # each applies only if the intake's write with that id did not
         self._tried: Counted | None = None
         self._lock = threading.Lock()
         self._writing = threading.Lock()
 
     def add(self, increments: Increments, totals: Mapping[str, int], unless: Write = UNNUMBERED) -> None:
-        """Count, in memory alone; the oldest seconds go beyond LONGEST, the totals stay.
+        """Add counts in memory. Beyond LONGEST seconds the oldest are dropped, but totals are kept.
 
-        `unless`: only if that write was not done, and then it never will be; of the oldest beyond LONGEST nobody asks.
+        With `unless`, the counts apply only if that write has not reached the store, and they prevent it from applying
+        later. Beyond LONGEST such entries, the oldest are counted unconditionally.
         """
         with self._lock:
             if unless.number:
@@ -49,14 +50,14 @@ class CountBuffer:
                 _, increments, totals = self._instead.popleft()
             self._totals.update(totals)
             for second, counters in increments.items():
-                mine = self._increments.setdefault(second, {})
+                buffered = self._increments.setdefault(second, {})
                 for counter, count in counters.items():
-                    mine[counter] = mine.get(counter, 0) + count
+                    buffered[counter] = buffered.get(counter, 0) + count
             while len(self._increments) > LONGEST:
                 del self._increments[min(self._increments)]
 
     def flush(self) -> None:
-        """Write what has been counted; what cannot be written now is kept. Raises StoreUnavailable."""
+        """Write the buffered counts. Raises StoreUnavailable, and keeps them for the next flush."""
         with self._writing:
             while (tried := self._tried or self._try_next()) is not None:
                 write, increments, totals = tried
@@ -74,12 +75,12 @@ class CountBuffer:
 
 
 class Tally:
-    """All that is counted on the way, see `Counting`; a thread writes what has gathered in memory."""
+    """The implementation of `monitor.results.Counting`. A background thread flushes its buffer."""
 
     accepted = staticmethod(accepted)
 
     def __init__(self, figures: CounterStore, deadline: float = DEADLINE) -> None:
-        """`deadline`: seconds after whose end an answer counts as late."""
+        """`deadline` is the number of seconds after which an answer counts as late."""
         self.counts = CountBuffer(figures)
         self._deadline = deadline
         self._loop = Loop("tally", self.counts.flush, lambda: PERIOD)
@@ -88,18 +89,18 @@ class Tally:
         return ended(checks, duplicates, self._deadline)
 
     def refused(self, ids: Iterable[str], why: BaseException, *, unless: Write = UNNUMBERED) -> None:
-        """Count checks refused with a 503 by the second of their request, also while the broker is away."""
+        """Count checks refused with a 503, by request second. Works while the broker is unavailable."""
         seconds = Counter(requested_at(check_id) // 1_000_000 for check_id in ids)
         counters = [Count.REFUSED, *(counter for kind, counter in _REASONS.items() if isinstance(why, kind))]
         increments: Increments = {second: dict.fromkeys(counters, count) for second, count in seconds.items()}
         self._add(increments, {"refused": seconds.total()}, unless)
 
     def resent(self, count: int) -> None:
-        """Count checks that were sent again, at once if the store is there."""
+        """Count re-sent checks, and flush at once if the store is available."""
         self._add({}, {"resent": count})
         with suppress(StoreUnavailable):
             self.counts.flush()
 
     def _add(self, increments: Increments, totals: Mapping[str, int], unless: Write = UNNUMBERED) -> None:
         self.counts.add(increments, totals, unless)
-        self._loop.start()  # with the first count: nothing runs before
+        self._loop.start()  # started lazily, by the first count

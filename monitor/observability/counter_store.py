@@ -1,7 +1,7 @@
-"""Counter store: the adapter that counts in the store, a few commands a batch, and reads the counters back.
+"""The Redis adapter for counters, latency sketches and the lists of recent checks.
 
-`accepted` and `ended` are what `Tally` has counted on the way; panel, API and metrics read. Memory is bounded
-whatever the load: see docs/operations.md.
+`accepted` and `ended` build the counting commands for `Tally`; the panel, the API and the metrics read the counters.
+Memory use is bounded at any load (see docs/operations.md).
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -32,18 +32,18 @@ from monitor.observability.time_buckets import (
 )
 from monitor.results import read_end, write_end
 
-RECENT = 200  # ended checks kept for the panel and the alerts, and of each class for /api/checks
-LEGS_KEPT = 180  # seconds a minute's medians are kept after its start
-GROWN_AT_ONCE = 500  # counters in one command; Lua's stack holds 8,000 words
+RECENT = 200  # ended checks kept for the panel and alerts, and per status for /api/checks
+LEGS_KEPT = 180  # seconds that a minute's per-hop latency sketches are kept, from its start
+GROWN_AT_ONCE = 500  # counters per BITFIELD command; Lua's stack holds 8,000 values
 
-# Arguments: the key of the writer, the number of the write (0: it has none), then the commands that count.
+# Arguments: the writer's key, the write's sequence number (0: no deduplication), the counting commands.
 _COUNT = f"""{RUN}{IS_NEW}
 if ARGV[2] == '0' or is_new(ARGV[1], ARGV[2]) then run(ARGV[3]) end
 """
 
 
 class CounterStore:
-    """Counters in the store: buckets on three levels, totals since the store exists, the most recent checks."""
+    """Time buckets at three resolutions, all-time totals and the most recent checks."""
 
     def __init__(self, client: redis.Redis) -> None:
         self._client = client
@@ -56,9 +56,9 @@ class CounterStore:
         write: Write = UNNUMBERED,
         besides: Sequence[Command] = (),
     ) -> None:
-        """Add to the buckets of some seconds and to some totals, and run the commands `besides`: all of it or nothing.
+        """Atomically increment time buckets and totals, and run the extra commands in `besides`.
 
-        Safe to repeat with the same `write`. Raises StoreUnavailable.
+        Idempotent for the same `write`. Raises StoreUnavailable.
         """
         counting = (*_chunk_commands(store.BUCKETS, placed(increments)), *_total_commands(totals), *besides)
         with store.translated():
@@ -81,26 +81,26 @@ class CounterStore:
         return {chunk: unpack(raw, chunk.level) for chunk, raw in zip(wanted, entries.answers(pipe), strict=True)}
 
     def totals(self) -> dict[str, int]:
-        """Read everything counted since the store exists, by name. Raises StoreUnavailable."""
+        """Read the all-time totals by name. Raises StoreUnavailable."""
         return decode_totals(entries.answer(self._client, "HGETALL", store.TOTALS))
 
     def watched_since(self) -> int | None:
-        """Read the first second (epoch) that was watched. Raises StoreUnavailable."""
+        """Read the epoch second at which monitoring first started. Raises StoreUnavailable."""
         return decode_second(entries.answer(self._client, "GET", store.WATCHED_SINCE))
 
     def arrived(self) -> list[Check]:
-        """Read the checks that ended last, in the order in which they did. Raises StoreUnavailable."""
-        found = entries.answer(self._client, "LRANGE", store.RECENT, 0, RECENT - 1)
-        return entries.decoded(store.RECENT, reversed(found or []), _recent)
+        """Read the most recently ended checks, in the order in which they ended. Raises StoreUnavailable."""
+        packed = entries.answer(self._client, "LRANGE", store.RECENT, 0, RECENT - 1)
+        return entries.decoded(store.RECENT, reversed(packed or []), _recent)
 
     def recent(self, limit: int = RECENT, status: Status | None = None) -> list[Check]:
-        """Read the checks that ended last, newest request first. Raises StoreUnavailable."""
+        """Read the most recently ended checks, newest request first. Raises StoreUnavailable."""
         key = store.RECENT if status is None else f"{store.RECENT}:{status}"
         return decode_recent(entries.answer(self._client, "LRANGE", key, 0, limit - 1))
 
 
 def ended(checks: Sequence[Check], duplicates: int, deadline: float) -> list[Command]:
-    """Return the commands that count checks which ended for the first time: some 30, however many checks."""
+    """Return the Redis commands that count newly ended checks: about 30, whatever the batch size."""
     buckets, sketches, legs, totals = aggregate(checks, deadline)
     if duplicates:
         totals["duplicates"] += duplicates
@@ -114,7 +114,7 @@ def ended(checks: Sequence[Check], duplicates: int, deadline: float) -> list[Com
 
 
 def accepted(checks: Iterable[Check]) -> list[Command]:
-    """Return the commands that count checks taken in; counting their ends says when these chunks expire."""
+    """Return the Redis commands that count accepted checks. The chunks get their expiry later, from `ended`."""
     seconds = groupby([check.trail[0] // 1_000_000 for check in checks])
     return [command for second, same in seconds for command in _accepted(second, len(list(same)))]
 
@@ -127,17 +127,17 @@ def _accepted(second: int, count: int) -> list[Command]:
 
 
 def ask_chunk(pipe: Pipeline, chunk: Chunk) -> None:
-    """Put the read of a chunk on a pipeline; its answer is for `unpack`."""
+    """Queue the read of a chunk on a pipeline. Decode the reply with `unpack`."""
     _get_bytes(pipe, _key(store.BUCKETS, chunk))
 
 
 def ask_legs(pipe: Pipeline, minute: int) -> None:
-    """Put the read of a minute's legs on a pipeline; its answer is for `unpack_legs`."""
+    """Queue the read of a minute's per-hop sketches on a pipeline. Decode the reply with `unpack_legs`."""
     _get_bytes(pipe, f"{store.LEGS}{minute}")
 
 
 def unpack_legs(raw: bytes | None) -> list[int]:
-    """Decode the sketches of the four legs, one after the other."""
+    """Decode the latency sketches of the four legs into one concatenated list."""
     size = len(LEGS) * BUCKETS * 4
     data = (raw or b"").ljust(size, b"\0")[:size]
     return [int.from_bytes(data[place : place + 4], "big") for place in range(0, len(data), 4)]
@@ -150,12 +150,12 @@ def decode_recent(found: Iterable[str] | None) -> list[Check]:
 
 
 def decode_totals(found: Mapping[str, str] | None) -> dict[str, int]:
-    """Decode everything counted since the store exists."""
+    """Decode the hash of all-time totals."""
     return dict(entries.decoded(store.TOTALS, (found or {}).items(), lambda entry: (entry[0], _count(entry[1]))))
 
 
 def decode_second(text: str | None) -> int | None:
-    """Decode the first second that was watched (epoch)."""
+    """Decode the epoch second at which monitoring first started."""
     return entries.first(store.WATCHED_SINCE, text, lambda text: int(entries.moment(int(text))))
 
 
@@ -200,16 +200,16 @@ def _recent_commands(checks: Sequence[Check]) -> Iterable[Command]:
     lists: dict[str, list[Check]] = {store.RECENT: newest[-RECENT:]}
     for status in (Status.UNAVAILABLE, Status.AVAILABLE, Status.UNANSWERED):
         lists[f"{store.RECENT}:{status}"] = [check for check in newest if check.status is status][-RECENT:]
-    for key, newcomers in lists.items():
-        if newcomers:
-            yield "LPUSH", key, *(f"{check.id},{write_end(check)}" for check in newcomers)
+    for key, added in lists.items():
+        if added:
+            yield "LPUSH", key, *(f"{check.id},{write_end(check)}" for check in added)
             yield "LTRIM", key, 0, RECENT - 1
 
 
 def _grow(key: str, places: Mapping[int, int]) -> Iterable[Command]:
     items = list(places.items())
     for first in range(0, len(items), GROWN_AT_ONCE):
-        grown: list[str | int] = []
+        operations: list[str | int] = []
         for place, count in items[first : first + GROWN_AT_ONCE]:
-            grown += ("INCRBY", "u32", f"#{place}", str(count))
-        yield "BITFIELD", key, "OVERFLOW", "SAT", *grown
+            operations += ("INCRBY", "u32", f"#{place}", str(count))
+        yield "BITFIELD", key, "OVERFLOW", "SAT", *operations

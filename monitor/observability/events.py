@@ -1,4 +1,4 @@
-"""Events (pure): what the monitor notes, and what is said of it in the reader's language."""
+"""Timeline events (state changes, restarts and faults) and their translated descriptions."""
 
 import re
 from typing import Literal, NotRequired, TypedDict, cast
@@ -9,7 +9,7 @@ from comun.messages import Role, Status
 
 ROLES = {role.id: role.title for role in Role}
 BROKER = N_("El broker")
-_ENDED = (  # what the supervisor tells, which is Spanish, and what it means
+_ENDED = (  # patterns of the supervisor's Spanish exit reasons, and their translatable texts
     (re.compile(r"código (?P<what>\d+)"), N_("código {what}")),
     (re.compile(r"señal (?P<what>\w+)"), N_("señal {what}")),
     (re.compile(r"uno de sus procesos"), N_("uno de sus procesos")),
@@ -17,28 +17,28 @@ _ENDED = (  # what the supervisor tells, which is Spanish, and what it means
 
 
 class Event(TypedDict):
-    """A fact on the timeline; `at` in epoch seconds. The text is Spanish; the rest is what it was made of."""
+    """An entry on the timeline. `at` is in epoch seconds; `text` is the Spanish rendering of the other fields."""
 
     at: float
     kind: Literal["flip", "restart", "fault"]
     text: str
-    before: NotRequired[str]  # of a flip: the status left
-    after: NotRequired[str]  # of a flip: the status taken
-    role: NotRequired[str]  # of a restart; empty: the broker's
-    how: NotRequired[str]  # of a restart: what the process ended with, where the supervisor saw it
-    lasted: NotRequired[float]  # of a fault: for how many seconds the broker was away
-    begins: NotRequired[str]  # of a fault that an experiment does: its name
+    before: NotRequired[str]  # flip: the previous status
+    after: NotRequired[str]  # flip: the new status
+    role: NotRequired[str]  # restart: the role's id, or empty for the broker
+    how: NotRequired[str]  # restart: the exit reason, if the supervisor saw it
+    lasted: NotRequired[float]  # fault: seconds for which the broker was unavailable
+    begins: NotRequired[str]  # fault: the name of an injected fault that begins or ends
     ends: NotRequired[str]
 
 
 def noted(at: float, kind: str, **made_of: str | float) -> Event:
-    """Make an event with its text. Those who note speak Spanish: they never choose a language."""
+    """Create an event. Its text is Spanish, because the processes that record events never select a language."""
     event = cast(Event, {"at": at, "kind": kind, "text": "", **made_of})
     return {**event, "text": said(event)}
 
 
 def said(event: Event) -> str:
-    """Say what happened; of an event that an earlier version noted, what it says itself."""
+    """Describe an event in the current language. An event stored without details keeps its stored text."""
     if event["kind"] == "flip":
         before, after = (_(Status[event[side].upper()].text) for side in ("before", "after"))
         return _("El receptor de call center pasó de «{before}» a «{after}»", before=before, after=after)
@@ -55,8 +55,8 @@ def said(event: Event) -> str:
     return _("{who} se reinició ({how})", who=who, how=_how(how)) if how else _("{who} se reinició", who=who)
 
 
-def _how(told: str) -> str:
+def _how(reason: str) -> str:
     for pattern, text in _ENDED:
-        if found := pattern.fullmatch(told):
-            return _(text, **found.groupdict())
-    return told
+        if match := pattern.fullmatch(reason):
+            return _(text, **match.groupdict())
+    return reason

@@ -1,4 +1,7 @@
-"""The bins of Prometheus' histograms (pure), which never change: its counters go on. Percentiles: `latency_sketch`."""
+"""The bins of the Prometheus histograms. Percentiles come from `latency_sketch` instead.
+
+The bounds must never change, because the stored counters are cumulative.
+"""
 
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator
@@ -12,12 +15,12 @@ BOUNDS = (
     *(1.0, 1.5, 2.0, 3.0, 5.0, 7.0),
     *(10.0, 15.0, 20.0, 30.0, 50.0),
 )
-"""Upper bounds in seconds, six a decade, each at most 5/3 of the one before. One more bin has no bound."""
+"""Upper bounds in seconds, six per decade, each at most 5/3 of the previous one. A final bin is unbounded."""
 
 BINS = len(BOUNDS) + 1
 _MICROSECONDS = [round(bound * 1e6) for bound in BOUNDS]
 
 
 def bins_of(durations: Iterable[int]) -> Iterator[int]:
-    """Return the bin of each duration in microseconds; one below 0, as clocks that differ make it, is in the first."""
+    """Return the bin of each duration (microseconds). Negative durations, caused by clock skew, go in the first."""
     return map(bisect_left, repeat(_MICROSECONDS), durations)

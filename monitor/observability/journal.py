@@ -1,4 +1,4 @@
-"""Journal: what happened (flips, restarts, faults), what is believed of the receptor, and alerts to be delivered."""
+"""Redis storage for timeline events, the receptor's state and each channel's queue of undelivered alerts."""
 
 import json
 from collections.abc import Iterable, Sequence
@@ -14,7 +14,7 @@ from comun.store import entries
 from monitor.observability.alerts import Alert, Receptor
 from monitor.observability.events import ROLES, Event
 
-KEPT = 1_000  # events, and alerts of a channel; older ones fall off
+KEPT = 1_000  # maximum events, and maximum alerts per channel; older ones are dropped
 
 
 class Journal:
@@ -28,7 +28,7 @@ class Journal:
         return decode_events(entries.answer(self._client, "LRANGE", store.EVENTS, 0, limit - 1))
 
     def receptor(self) -> Receptor:
-        """Read what is believed of the receptor. Raises StoreUnavailable."""
+        """Read the receptor's state. Raises StoreUnavailable."""
         return decode_receptor(entries.answer(self._client, "GET", store.RECEPTOR))
 
     def write(
@@ -39,81 +39,81 @@ class Journal:
         alerts: Sequence[Alert] = (),
         channels: Iterable[str] = (),
     ) -> None:
-        """Write all of it or nothing, alerts for each channel; at least once: a lost confirmation makes it two.
+        """Atomically store the receptor's state, add events, and queue alerts for each channel.
 
-        Raises StoreUnavailable.
+        Not idempotent: a retry after a lost reply adds the entries twice. Raises StoreUnavailable.
         """
         with store.translated():
             pipe = self._client.pipeline()
             if receptor is not None:
                 pipe.set(store.RECEPTOR, json.dumps(asdict(receptor)))
-            for key, news in ((store.EVENTS, events), *((_key(channel), alerts) for channel in channels)):
-                if news:
-                    pipe.lpush(key, *map(json.dumps, news))
+            for key, items in ((store.EVENTS, events), *((_key(channel), alerts) for channel in channels)):
+                if items:
+                    pipe.lpush(key, *map(json.dumps, items))
                     pipe.ltrim(key, 0, KEPT - 1)
             pipe.execute()
 
     def next_alert(self, channel: str) -> Alert | None:
-        """Read the oldest alert of a channel, leaving it there. Raises StoreUnavailable."""
+        """Return a channel's oldest alert without removing it, or None. Raises StoreUnavailable."""
         while True:
             with store.translated():
                 text = cast("str | None", self._client.lindex(_key(channel), -1))
             if text is None or (alert := entries.first(_key(channel), text, _alert)) is not None:
                 return None if text is None else alert
             with store.translated():
-                self._client.rpop(_key(channel))  # nobody can deliver it, and the others wait behind it
+                self._client.rpop(_key(channel))  # a corrupt alert would block the queue
 
     def drop_alert(self, channel: str, alert: Alert) -> None:
-        """Remove an alert of a channel, however many came since. Raises StoreUnavailable."""
+        """Remove this alert from a channel's queue, if it is still there. Raises StoreUnavailable."""
         with store.translated():
             self._client.lrem(_key(channel), -1, json.dumps(alert))
 
 
 def decode_events(found: Iterable[str] | None) -> list[Event]:
-    """Decode entries of the list of events; what is none is skipped."""
+    """Decode stored events, skipping invalid entries."""
     return entries.decoded(store.EVENTS, found or (), _event)
 
 
 def decode_receptor(text: str | None) -> Receptor:
-    """Decode what is believed of the receptor; nothing if there is no text, or one that says nothing."""
+    """Decode the receptor's state. A missing or invalid value gives the initial state."""
     return entries.first(store.RECEPTOR, text, _receptor) or Receptor()
 
 
 def _event(text: str) -> Event:
     event = json.loads(text)
     kind = event["kind"]
-    found = {"at": entries.moment(event["at"]), "kind": kind, "text": entries.text(event["text"])}
+    fields = {"at": entries.moment(event["at"]), "kind": kind, "text": entries.text(event["text"])}
     if kind == "flip":
-        found |= {side: Status[event[side].upper()].name.lower() for side in ("before", "after")}
+        fields |= {side: Status[event[side].upper()].name.lower() for side in ("before", "after")}
     elif kind not in ("restart", "fault"):
         raise ValueError("not a kind of event")
     if event.get("role") and event["role"] not in ROLES:
         raise ValueError("not a role")
-    found |= {name: entries.text(event[name]) for name in ("role", "how", "begins", "ends") if name in event}
-    found |= {name: entries.moment(event[name]) for name in ("lasted",) if name in event}
-    return cast(Event, found)
+    fields |= {name: entries.text(event[name]) for name in ("role", "how", "begins", "ends") if name in event}
+    fields |= {name: entries.moment(event[name]) for name in ("lasted",) if name in event}
+    return cast(Event, fields)
 
 
 def _receptor(text: str) -> Receptor:
     values = json.loads(text)
     status = values.pop("status")
-    found = Receptor(status=None if status is None else Status(status), **values)
-    for microseconds in (found.since, found.against_since):
+    receptor = Receptor(status=None if status is None else Status(status), **values)
+    for microseconds in (receptor.since, receptor.against_since):
         entries.moment(microseconds / 1_000_000)
-    entries.moment(found.said)
-    entries.text(found.last)
-    if found.overdue:
-        parse_id(found.overdue)
-    if type(found.against) is not int:
+    entries.moment(receptor.said)
+    entries.text(receptor.last)
+    if receptor.overdue:
+        parse_id(receptor.overdue)
+    if type(receptor.against) is not int:
         raise ValueError("not a number of answers")
-    return found
+    return receptor
 
 
 def _alert(text: str) -> Alert:
     alert = json.loads(text)
     entries.moment(alert["since"])
     if json.dumps(alert) != text or not isinstance(alert["text"], str) or alert["kind"] not in ("flip", "reminder"):
-        raise ValueError("not an alert of ours")  # and one that would never be found again to be dropped
+        raise ValueError("not an alert of ours")  # `drop_alert` finds an alert only by its exact JSON
     return cast(Alert, alert)
 
 

@@ -1,8 +1,8 @@
-"""Latency sketches (pure): the buckets that all of them in the store share, and percentiles out of their counts.
+"""Mergeable latency sketches (DDSketch): bucket bounds and percentiles.
 
-DDSketch: Masson, Rim and Lee (2019), "DDSketch: a fast and fully-mergeable quantile sketch with relative-error
-guarantees", PVLDB 12(12), 2195-2205. Bucket k holds what lies in (γᵏ⁻¹, γᵏ], γ = (1 + a) / (1 - a), and stands for
-2γᵏ / (γ + 1), which is off by a share of `a` at most. Sketches are merged by adding their counts (decision 0014).
+See Masson, Rim and Lee (2019), "DDSketch: a fast and fully-mergeable quantile sketch with relative-error guarantees",
+PVLDB 12(12), 2195-2205. Bucket k counts values in (γᵏ⁻¹, γᵏ], where γ = (1 + a) / (1 - a). It is represented by 2γᵏ /
+(γ + 1), whose relative error is at most `a` (ACCURACY). Sketches are merged by adding their counts (decision 0014).
 """
 
 from bisect import bisect_left
@@ -11,18 +11,18 @@ from itertools import accumulate, repeat
 from math import ceil, log
 
 ACCURACY = 0.02
-"""No percentile is off by more than this share of the true one, by nearest rank, from 10 µs to a day."""
+"""The maximum relative error of a nearest-rank percentile, for durations from 10 µs to a day."""
 
 _GAMMA = (1 + ACCURACY) / (1 - ACCURACY)
-_SHORTEST, _LONGEST = 10, 86_400_000_000  # microseconds; shorter counts as the one, longer as the other
+_SHORTEST, _LONGEST = 10, 86_400_000_000  # microseconds; durations are clamped to this range
 _FULL = ceil(log(_LONGEST / _SHORTEST, _GAMMA)) + 1
-_BOUNDS = [int(_SHORTEST * _GAMMA**bucket) for bucket in range(_FULL)]  # whole microseconds, as the durations are
+_BOUNDS = [int(_SHORTEST * _GAMMA**bucket) for bucket in range(_FULL)]  # whole microseconds, like the durations
 
 BUCKETS = _FULL + 1  # the last one has no bound
 
 
 def buckets_of(durations: Iterable[int]) -> Iterator[int]:
-    """Return the bucket of each duration in microseconds; the first, if clocks that differ make it negative."""
+    """Return the bucket of each duration (microseconds). Negative durations, from clock skew, go in the first."""
     return map(bisect_left, repeat(_BOUNDS), durations)
 
 
@@ -32,7 +32,7 @@ def upper_bound(bucket: int) -> int:
 
 
 def percentile(counts: Sequence[int], share: float) -> float | None:
-    """Return the duration in seconds that `share` (0 to 1) of those counted did not exceed; None without any."""
+    """Return the `share` quantile (0 to 1) of a sketch in seconds, or None if the sketch is empty."""
     total = sum(counts)
     if not total:
         return None
@@ -44,6 +44,6 @@ def percentile(counts: Sequence[int], share: float) -> float | None:
 
 
 def milliseconds(counts: Sequence[int], shares: Mapping[str, float]) -> dict[str, float | None]:
-    """Return percentiles by their names, as the API has them."""
-    found = {name: percentile(counts, share) for name, share in shares.items()}
-    return {name: None if seconds is None else seconds * 1e3 for name, seconds in found.items()}
+    """Return the named quantiles in `shares`, in milliseconds."""
+    quantiles = {name: percentile(counts, share) for name, share in shares.items()}
+    return {name: None if seconds is None else seconds * 1e3 for name, seconds in quantiles.items()}

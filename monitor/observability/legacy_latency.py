@@ -1,6 +1,6 @@
-"""Latency history of the first release (pure), which kept a histogram in each time bucket instead of a sketch.
+"""Read latency history stored by the first release, which kept a histogram in each time bucket.
 
-The histograms are merged with the sketches when they are read, so the store needs no migration.
+The histograms are merged with the sketches on read, so the store needs no migration.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -9,8 +9,8 @@ from monitor.observability.histogram_bins import BOUNDS
 from monitor.observability.latency_sketch import buckets_of, upper_bound
 from monitor.observability.time_buckets import WIDTH, Chunk, Count, Span, total
 
-_WEIGHT = 1_000  # of one check, so that a bin with few checks can still be spread over the sketch's buckets
-_FIRST_BIN = len(Count) - Count.LATE  # the places of the bins up to 1 ms now hold other counters
+_WEIGHT = 1_000  # per check, so that a bin with few checks can still be spread over the sketch's buckets
+_FIRST_BIN = len(Count) - Count.LATE  # the positions of the bins up to 1 ms now hold other counters
 
 
 def with_histograms(sketch: Sequence[int], spans: Iterable[Span], chunks: Mapping[Chunk, Sequence[int]]) -> list[int]:

@@ -1,4 +1,4 @@
-"""Notification: delivers alerts to a webhook and to a command, each tried again until it works or is too old."""
+"""Deliver alerts to a webhook or a command, retrying with exponential backoff."""
 
 import json
 import logging
@@ -14,38 +14,39 @@ from monitor.observability.alerts import Alert
 from monitor.observability.journal import Journal
 
 log = logging.getLogger(__name__)
-TICK = 0.5  # seconds between two looks for an alert
+TICK = 0.5  # seconds between polls of the alert queue
 ATTEMPTS = 10
-FIRST_PAUSE = 1.0  # seconds between the first two attempts; it doubles: given up after eight and a half minutes
+FIRST_PAUSE = 1.0  # seconds before the first retry; doubles each time, for 8.5 minutes in all
 TIMEOUT = 10.0  # seconds for one attempt
 
 Deliver = Callable[[Alert], None]
 
 
 def channels(settings: Settings) -> dict[str, Deliver]:
-    found: dict[str, Deliver] = {}
+    """Return the delivery function of each configured channel, by channel name."""
+    configured: dict[str, Deliver] = {}
     if settings.alert_webhook:
-        found["webhook"] = lambda alert: post(settings.alert_webhook, alert)
+        configured["webhook"] = lambda alert: post(settings.alert_webhook, alert)
     if settings.alert_command:
-        found["command"] = lambda alert: run(settings.alert_command, alert)
-    return found
+        configured["command"] = lambda alert: run(settings.alert_command, alert)
+    return configured
 
 
 def post(address: str, alert: Alert) -> None:
-    """Send an alert as JSON; raises OSError (requests' errors are) unless the answer is 2xx.
+    """POST an alert as JSON. Raises OSError (the base of requests' errors) unless the response is 2xx.
 
-    A redirect is not followed: a POST would become a GET without its body. That no proxy is asked to reach this
-    machine is in the environment, see `shut_out_others`.
+    Redirects are not followed, because the POST would become a GET without a body. Proxies are bypassed for local
+    addresses through the environment (see `shut_out_others`).
     """
-    import requests  # noqa: PLC0415 a twentieth of a second, for who is told of alerts only
+    import requests  # noqa: PLC0415 takes 50 ms to import, and only webhooks need it
 
-    answer = requests.post(address, json=alert, timeout=TIMEOUT, allow_redirects=False)
-    if not 200 <= answer.status_code < 300:
-        raise requests.HTTPError(f"status {answer.status_code}")
+    response = requests.post(address, json=alert, timeout=TIMEOUT, allow_redirects=False)
+    if not 200 <= response.status_code < 300:
+        raise requests.HTTPError(f"status {response.status_code}")
 
 
 def run(command: str, alert: Alert) -> None:
-    """Run a command, without a shell, with the alert as JSON on its input; raises if it fails or takes too long."""
+    """Run a command without a shell, with the alert as JSON on stdin. Raises if it fails or times out."""
     text = json.dumps(alert, ensure_ascii=False) + "\n"
     subprocess.run(
         shlex.split(command),
@@ -58,7 +59,7 @@ def run(command: str, alert: Alert) -> None:
 
 
 class Notifier:
-    """The loop of one channel, in a thread of the leading monitor worker."""
+    """Delivers one channel's alerts from a background thread, while this monitor worker is the leader."""
 
     def __init__(self, name: str, deliver: Deliver, journal: Journal, lease: Lease) -> None:
         self._name = name
@@ -70,21 +71,21 @@ class Notifier:
         return every(TICK, self.look, name=f"notifier-{self._name}")
 
     def look(self) -> None:
-        """Deliver what waits, if this worker leads. Raises StoreUnavailable."""
+        """Deliver the queued alerts while this worker holds the lease. Raises StoreUnavailable."""
         while self._lease.held and (alert := self._journal.next_alert(self._name)):
             if self.insist(alert) is not None:
                 self._journal.drop_alert(self._name, alert)
 
     def insist(self, alert: Alert) -> bool | None:
-        """Deliver one alert, trying again with growing pauses; tell whether it worked in the end.
+        """Deliver one alert, retrying with backoff. Return True on success and False after the last attempt.
 
-        None if after a pause it is another worker's, or has been delivered by one.
+        Returns None if, between attempts, this worker lost the lease or another worker delivered the alert.
         """
         for attempt in range(1, ATTEMPTS + 1):
             try:
                 self._deliver(alert)
             except (OSError, ValueError, subprocess.SubprocessError) as exc:
-                # Only the class: the text of the error may hold the address, and that its secret.
+                # Log only the exception's class: its message may contain the URL, which may contain a secret.
                 log.warning("alert channel=%s attempt=%d failed=%s", self._name, attempt, type(exc).__name__)
             else:
                 return True

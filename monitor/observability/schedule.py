@@ -1,4 +1,4 @@
-"""Continuous checking: with `MONITOR_INTERVAL` the monitor asks by itself, so it is also an always-on monitor."""
+"""Scheduled checks: with `MONITOR_INTERVAL` set, the monitor checks the receptor without any client request."""
 
 import logging
 import time
@@ -20,7 +20,7 @@ class Scheduler:
         self._lease = lease
 
     def start(self) -> None:
-        """Send checks for as long as the process lives; an interval of 0 means none."""
+        """Start the background thread, unless the interval is 0."""
         if self._interval:
             Loop("scheduler", self.ask, lambda: self._interval - time.time() % self._interval).start()
 

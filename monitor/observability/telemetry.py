@@ -1,7 +1,7 @@
-"""Telemetry: one OpenTelemetry trace a check, made from its finished trail and sent as OTLP over HTTP in JSON.
+"""Export one OpenTelemetry trace per ended check, as OTLP/HTTP JSON.
 
-No SDK: the times are known to the microsecond and the id of the check is the id of its trace, so the whole of it is
-the message of https://opentelemetry.io/docs/specs/otlp/#otlphttp; nothing travels with the checks.
+A check already carries its hop times, and its id serves as the trace id, so neither an SDK nor context propagation is
+needed. The format is specified at https://opentelemetry.io/docs/specs/otlp/#otlphttp.
 """
 
 import logging
@@ -15,22 +15,25 @@ from comun.messages import Check, Hop, Route, Status
 from comun.store.retry import Loop
 
 log = logging.getLogger(__name__)
-WAITING = 64  # batches; while the collector is slower than the checks, the newest are dropped
+WAITING = 64  # maximum queued batches; if the collector falls behind, new batches are dropped
 TIMEOUT = 5.0  # seconds
-INTERNAL, CONSUMER = 1, 5  # kinds of span
-OK, ERROR = 1, 2  # codes of status
+INTERNAL, CONSUMER = 1, 5  # OTLP span kinds
+OK, ERROR = 1, 2  # OTLP status codes
 _TASKS = {route.hop: route.task for route in Route if route.hop is not None}
 
 Trace = Callable[[Sequence[Check]], None]
 
 
 def tracer(address: str) -> Trace:
-    """Return what sends ended checks to a collector (its address without `/v1/traces`), or does nothing without one."""
+    """Return a function that exports ended checks, or a no-op if `address` is empty.
+
+    `address` is the collector's base URL, without `/v1/traces`.
+    """
     return Exporter(address).put if address else lambda checks: None
 
 
 def spans_of(check: Check) -> Iterable[tuple[str, dict[str, Any]]]:
-    """Yield a check's spans, each with the component it belongs to: the whole, then the way to each hop."""
+    """Yield a check's (component, span) pairs: the root span, then one child span per hop."""
     status = check.status or Status.UNAVAILABLE
     code = ERROR if status is Status.UNANSWERED else OK
     yield (
@@ -60,7 +63,7 @@ def encode(checks: Iterable[Check]) -> dict[str, Any]:
 
 
 class Exporter:
-    """Sends batches from one thread, which the first batch starts."""
+    """Sends traces from a background thread, which starts with the first batch."""
 
     def __init__(self, address: str) -> None:
         self._address = address.rstrip("/") + "/v1/traces"
@@ -68,7 +71,7 @@ class Exporter:
         self._loop = Loop("telemetry", self._send, lambda: None)
 
     def put(self, checks: Sequence[Check]) -> None:
-        """Hand over ended checks; never waits."""
+        """Queue ended checks for export, without blocking."""
         if not checks:
             return
         try:
@@ -78,7 +81,7 @@ class Exporter:
         self._loop.wake()
 
     def _send(self) -> None:
-        import requests  # noqa: PLC0415 a twentieth of a second, for who has a collector only
+        import requests  # noqa: PLC0415 takes 50 ms to import, and only trace export needs it
 
         while not self._batches.empty():
             checks = self._batches.get_nowait()

@@ -1,4 +1,7 @@
-"""Time buckets (pure): where the counters of a second, minute or hour are kept, and which make up any span of time."""
+"""The storage layout of per-second, per-minute and per-hour counters, and sums over any time range.
+
+A bucket holds the counters of one second, minute or hour. A chunk is a Redis string of consecutive buckets.
+"""
 
 import sys
 from array import array
@@ -14,25 +17,25 @@ from monitor.observability.latency_sketch import BUCKETS
 class Count(IntEnum):
     """The counters of a bucket; the first three are numbered like `Status`."""
 
-    UNAVAILABLE = 0  # ended: the receptor said that it is not available
-    AVAILABLE = 1  # ended: the receptor said that it is available
+    UNAVAILABLE = 0  # ended: the receptor answered "unavailable"
+    AVAILABLE = 1  # ended: the receptor answered "available"
     UNANSWERED = 2  # ended without an answer
-    ACCEPTED = 3  # taken in by the API (or made by the monitor itself)
-    REFUSED = 4  # answered 503 by the API
-    WATCHED = 5  # seconds in which the monitor was at work; the rest of the time is unknown
-    LATE = 6  # of those that the receptor answered: how many after the deadline
-    OVERLOADED = 7  # of those refused: how many because too many checks were in flight
-    UNCONFIRMED = 8  # of those refused: how many because the broker did not answer in time
+    ACCEPTED = 3  # accepted by the API, or scheduled by the monitor
+    REFUSED = 4  # refused by the API with a 503
+    WATCHED = 5  # seconds in which the monitor was running; availability is unknown for the rest
+    LATE = 6  # answered, but after the deadline
+    OVERLOADED = 7  # refused because too many checks were in flight
+    UNCONFIRMED = 8  # refused because the broker did not respond in time
 
 
 WIDTH = Count.LATE + BINS
-"""Room for so many counters in a bucket, unsigned 32-bit, big-endian. From LATE on the first release kept a latency
-histogram, which `legacy_latency` reads. It never used the places with a new meaning: nothing came back within a
-millisecond."""
+"""Counters per bucket, each an unsigned 32-bit big-endian integer. The first release stored a latency histogram from
+offset LATE on, which `legacy_latency` reads. The offsets that `Count` reuses were always 0, because no check ended
+within a millisecond."""
 
 
 class Level(NamedTuple):
-    """One resolution; `slots` buckets share a string in the store, which expires `kept` seconds after its end."""
+    """A resolution. Each chunk holds `slots` buckets of `seconds` each, and expires `kept` seconds after its end."""
 
     letter: str
     seconds: int
@@ -47,7 +50,7 @@ LEVELS = (SECOND, MINUTE, HOUR)
 
 
 class Span(NamedTuple):
-    """Buckets of one level, from `first` to before `last` (numbered from the epoch)."""
+    """The buckets [first, last) of one level, numbered from the epoch."""
 
     level: Level
     first: int
@@ -55,53 +58,53 @@ class Span(NamedTuple):
 
 
 class Chunk(NamedTuple):
-    """A string of `slots` buckets."""
+    """A Redis string that holds `level.slots` consecutive buckets."""
 
     level: Level
     number: int
 
     @property
     def expires(self) -> int:
-        """The epoch second from which it is no longer needed."""
+        """The epoch second at which the chunk expires."""
         return (self.number + 1) * self.level.slots * self.level.seconds + self.level.kept
 
 
-Increments = dict[int, dict[int, int]]  # second (epoch) → counter, or bucket of a sketch → how many more
-Counters = dict[Chunk, dict[int, int]]  # chunk → place of the counter in it → how many more
+Increments = dict[int, dict[int, int]]  # epoch second → counter or sketch bucket → increment
+Counters = dict[Chunk, dict[int, int]]  # chunk → offset of the counter in the chunk → increment
 
 
 def placed(increments: Mapping[int, Mapping[int, int]]) -> Counters:
-    """Tell which counters of which chunks grow, on every level."""
+    """Map per-second increments to chunk offsets, at every level."""
     return _placed(increments, lambda level, slot, counter: slot * WIDTH + counter)
 
 
 def placed_sketches(increments: Mapping[int, Mapping[int, int]]) -> Counters:
-    """Tell the same of latency sketches; a chunk has all its slots' counts of one bucket of the sketch side by side.
+    """Map per-second sketch increments to chunk offsets, at every level.
 
-    So a string in the store is only as long as the slowest of its latencies demands.
+    A chunk is ordered by sketch bucket, then by time slot, so its length grows only with its highest latency.
     """
     return _placed(increments, lambda level, slot, bucket: bucket * level.slots + slot)
 
 
 def _placed(increments: Mapping[int, Mapping[int, int]], place: Callable[[Level, int, int], int]) -> Counters:
     counters: Counters = defaultdict(lambda: defaultdict(int))
-    for second, more in increments.items():
+    for second, by_counter in increments.items():
         for level in LEVELS:
             number, slot = divmod(second // level.seconds, level.slots)
-            places = counters[Chunk(level, number)]
-            for counter, count in more.items():
-                places[place(level, slot, counter)] += count
+            offsets = counters[Chunk(level, number)]
+            for counter, count in by_counter.items():
+                offsets[place(level, slot, counter)] += count
     return counters
 
 
 def cover(start: int, end: int, now: int) -> list[Span]:
-    """Return the fewest spans that make up [start, end), epoch seconds.
+    """Return the fewest spans that cover [start, end), in epoch seconds.
 
-    An edge too old for its level's retention is moved outwards to the next coarser bucket.
+    An edge older than a level's retention is rounded outwards to the next coarser bucket.
     """
     if start >= end:
-        return []  # moved outwards, nothing would become a whole bucket
-    start, end = _kept(start, now, up=False), _kept(end, now, up=True)
+        return []  # otherwise rounding outwards would turn an empty range into a whole bucket
+    start, end = _round_to_retained(start, now, up=False), _round_to_retained(end, now, up=True)
     spans: list[Span] = []
     for level, coarser in ((SECOND, MINUTE), (MINUTE, HOUR)):
         first_whole, last_whole = -(-start // coarser.seconds), end // coarser.seconds
@@ -130,7 +133,7 @@ def chunks_of(spans: Iterable[Span]) -> list[Chunk]:
 
 
 def unpack(raw: bytes | None, level: Level) -> Sequence[int]:
-    """Decode a chunk; what was never counted is 0."""
+    """Decode a chunk, padding missing counters with 0."""
     size = level.slots * WIDTH * 4
     return _unpack((raw or b"").ljust(size, b"\0")[:size])
 
@@ -148,7 +151,7 @@ def _unpack(raw: bytes) -> Sequence[int]:
 
 
 def rows(span: Span, chunks: Mapping[Chunk, Sequence[int]]) -> Iterable[Sequence[int]]:
-    """Yield the span's counters, a sequence of WIDTH for each run of buckets in one chunk."""
+    """Yield the span's counters as one flat sequence per chunk, with WIDTH counters per bucket."""
     level, first, last = span
     for number in range(first // level.slots, (last - 1) // level.slots + 1):
         base = number * level.slots
@@ -184,7 +187,7 @@ def series(span: Span, chunks: Mapping[Chunk, Sequence[int]], counter: int) -> l
     return [count for run in rows(span, chunks) for count in run[counter::WIDTH]]
 
 
-def _kept(edge: int, now: int, *, up: bool) -> int:
+def _round_to_retained(edge: int, now: int, *, up: bool) -> int:
     size = finest(edge, now).seconds
     return (-(-edge // size) if up else edge // size) * size
 

@@ -1,4 +1,4 @@
-"""The watcher: one leader among the monitor workers notes each second what happens; panel and alerts build on it."""
+"""A once-a-second loop in the leading monitor worker, which records state changes, restarts and outages."""
 
 import logging
 import time
@@ -26,13 +26,13 @@ from monitor.observability.time_buckets import Count
 from monitor.observability.worker_restarts import is_told, restarts, sent_at
 
 log = logging.getLogger(__name__)
-TICK = 1.0  # seconds between two looks
-LOOKED_AT = 200  # checks in flight, of the latest and of those that have passed their deadline
-LONGEST_STALL = 3  # seconds between two looks over which the monitor still counts as having watched
+TICK = 1.0  # seconds between polls
+LOOKED_AT = 200  # in-flight checks sampled per poll: this many of the newest, and of the overdue
+LONGEST_STALL = 3  # maximum seconds between polls that still count as monitored time
 
 
 class Watcher:
-    """Marks the time it was at work, follows the receptor's state and the workers' heartbeats."""
+    """Records the monitor's own uptime, tracks the receptor's state, queues alerts and detects restarts."""
 
     def __init__(
         self,
@@ -54,27 +54,27 @@ class Watcher:
         self._channels = tuple(channels)
         self._watched_from = self._watched_to = 0  # epoch seconds
         self._away_since: float | None = None
-        self._back_at = 0.0  # epoch seconds; the end of an absence so long that checks ended too late for it
+        self._back_at = 0.0  # epoch seconds; end of the last broker outage long enough to make checks late
         self._looked_at = 0.0  # epoch seconds
 
     def start(self, tick: float = TICK) -> Loop:
-        """Look every `tick` seconds for as long as the process lives."""
+        """Start a background thread that polls every `tick` seconds."""
         return every(tick, self._look_if_leader, name="watcher")
 
     def _look_if_leader(self) -> None:
         now = time.time()
         try:
-            self._counts.flush()  # also of who leads no longer
+            self._counts.flush()  # even if this worker is no longer the leader
             if self.lease.renew():
                 self.look(now)
             else:
-                self._away_since = None  # who leads tells of it
+                self._away_since = None  # the leader reports the outage
         except StoreUnavailable:
             self._away_since = self._away_since or now
             raise
 
     def look(self, now: float) -> None:
-        """Look once, at `now` (epoch seconds). Raises StoreUnavailable."""
+        """Poll once; `now` is in epoch seconds. Raises StoreUnavailable."""
         self._mark(int(now))
         self._note_fault(now)
         self._follow_receptor(now)
@@ -84,11 +84,12 @@ class Watcher:
         self._note_ages()
 
     def _mark(self, second: int) -> None:
-        if not self._watched_from <= second <= self._watched_to:  # a clock that was set back comes by once more
+        # do not count a second twice if the clock was set back
+        if not self._watched_from <= second <= self._watched_to:
             if not 0 < second - self._watched_to <= LONGEST_STALL:
                 self._watched_from, self._watched_to = second, second - 1
             seconds = range(self._watched_to + 1, second + 1)
-            self._counts.add({each: {Count.WATCHED: 1} for each in seconds}, {"watched": len(seconds)})
+            self._counts.add({at: {Count.WATCHED: 1} for at in seconds}, {"watched": len(seconds)})
             self._watched_to = second
         with store.translated():
             self._client.set(store.WATCHED_SINCE, second, nx=True)
@@ -109,40 +110,45 @@ class Watcher:
         thresholds = alerts.Thresholds(settings.alert_failures, settings.alert_successes)
         after, flips = alerts.follow(before, arrived, thresholds)
         until = now - settings.check_deadline
-        had_time = not until <= self._back_at <= now  # also by a clock that was set back since
+        # false just after a broker outage, which is not the receptor's fault
+        had_time = not until <= self._back_at <= now
         if had_time and alerts.is_silent(arrived, until):
-            # Many a second, the latest would all have time left; some that have none may have been sent again.
+            # Under load, none of the newest checks has missed its deadline, so sample overdue ones too. Some checks
+            # that missed it may have been re-sent, and appear only among the newest.
             overdue = int((settings.check_deadline - settings.resend_grace) * 1e6)
             pending = {*self._outbox.latest(LOOKED_AT), *self._outbox.latest(LOOKED_AT, overdue)}
-            after, more = alerts.follow_overdue(after, pending, until, thresholds)
-            flips += more
+            after, overdue_flips = alerts.follow_overdue(after, pending, until, thresholds)
+            flips += overdue_flips
             arrived += [check for check in requested(pending) if check.trail[0] < until * 1e6]
-        told = [alerts.flip_alert(flip) for flip in flips]
+        new_alerts = [alerts.flip_alert(flip) for flip in flips]
         is_due = alerts.reminder_due(after, now, settings.alert_reminder)
-        if not told and is_due and alerts.is_sure(after, arrived, min(thresholds.failures, RECENT)):
-            told = [alerts.reminder(after)]
-        if told:
+        if not new_alerts and is_due and alerts.is_sure(after, arrived, min(thresholds.failures, RECENT)):
+            new_alerts = [alerts.reminder(after)]
+        if new_alerts:
             after = replace(after, said=now)
         if after != before:
             events = [alerts.flip_event(flip) for flip in flips]
-            self._journal.write(receptor=after, events=events, alerts=told, channels=self._channels)
+            self._journal.write(receptor=after, events=events, alerts=new_alerts, channels=self._channels)
 
     def _note_restarts(self, now: float) -> None:
-        found = restarts(heartbeat.known(self._client), now)
-        for restart in found:
+        detected = restarts(heartbeat.known(self._client), now)
+        for restart in detected:
             if not is_told(restart, self._journal.events(limit=20)):
                 self._journal.write(events=[restart.event])
-            # In one step: if this fails, the silent worker is found again, and if only its answer is lost, it is not.
-            gone = ("HDEL", store.WORKERS, restart.gone)
-            self._figures.count({}, {f"restarts:{restart.role}": 1}, self._writer.next(), [gone])
+            # Count the restart and delete the old heartbeat atomically, so that it is counted exactly once.
+            delete_heartbeat = ("HDEL", store.WORKERS, restart.gone)
+            self._figures.count({}, {f"restarts:{restart.role}": 1}, self._writer.next(), [delete_heartbeat])
 
     def _note_broker_restart(self, now: float) -> None:
-        """Notice a restart too quick for any command to fail, or that another server answers: a replica is older."""
+        """Detect a change of Redis run id: a failover, or a restart too quick for any command to fail.
+
+        The event is dated no earlier than the last poll, because a promoted replica started long before the failover.
+        """
         with store.translated():
             server = cast("dict[str, str | int]", self._client.info("server"))
-            run = str(server["run_id"])
-            before = self._client.set(store.BROKER_RUN, run, get=True)
-        if before not in (None, run):
+            run_id = str(server["run_id"])
+            previous = self._client.set(store.BROKER_RUN, run_id, get=True)
+        if previous not in (None, run_id):
             at = max(now - int(server["uptime_in_seconds"]), self._looked_at)
             self._journal.write(events=[noted(at, "restart", role="")])
 

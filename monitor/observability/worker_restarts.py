@@ -1,4 +1,4 @@
-"""Worker restarts (pure), and what else the watcher reads out of heartbeats and queues."""
+"""Detect worker restarts from heartbeats, and read the send time of a queued message."""
 
 import base64
 import binascii
@@ -11,19 +11,19 @@ from comun.ids import parse_id, requested_at
 from comun.store.heartbeat import FRESH
 from monitor.observability.events import ROLES, Event, noted
 
-TOGETHER = 2.0  # seconds between two processes of a role that restart together
+TOGETHER = 2.0  # seconds within which restarts of one role are reported as a single event
 
 Beat = dict[str, Any]
 
 
 class Restart(NamedTuple):
-    """A worker ended or fell silent, and another one takes its place."""
+    """A worker that exited or stopped sending heartbeats, and is replaced by another."""
 
     role: str
-    at: float  # epoch seconds; when it was seen to end, else when the new one started
-    gone: str  # the old one's heartbeat, which has been made use of
-    born: float  # when the old one started
-    how: str = ""  # what it ended with, where the supervisor saw it
+    at: float  # epoch seconds; the exit time if known, otherwise the replacement's start
+    gone: str  # the name of the old worker's heartbeat, to be deleted
+    born: float  # epoch seconds; the old worker's start, or its exit time if the supervisor saw it
+    how: str = ""  # the exit reason, if the supervisor saw it
 
     @property
     def event(self) -> Event:
@@ -31,40 +31,40 @@ class Restart(NamedTuple):
 
 
 def restarts(beats: Mapping[str, Beat], now: float) -> list[Restart]:
-    """Return each worker that the supervisor saw end, and match each silent one with who took its place.
+    """Return a restart for each exit that the supervisor recorded, and for each silent worker that was replaced.
 
-    That is one of its role and host that started after its last beat. A worker that nobody follows is not restarted but
-    missing; one that follows nobody was added.
+    A replacement has the same role and host, and started after the silent worker's last heartbeat. A silent worker
+    without a replacement is missing, not restarted.
     """
     ended = {name: beat for name, beat in beats.items() if beat.get("ended") is not None and beat["role"] in ROLES}
-    found = [Restart(beat["role"], beat["ended"], name, beat["ended"], beat["how"]) for name, beat in ended.items()]
-    followers = sorted(beats.keys() - ended.keys(), key=lambda name: float(beats[name]["started"]))
+    detected = [Restart(beat["role"], beat["ended"], name, beat["ended"], beat["how"]) for name, beat in ended.items()]
+    replacements = sorted(beats.keys() - ended.keys(), key=lambda name: float(beats[name]["started"]))
     for name in sorted(beats, key=lambda name: float(beats[name]["beat"])):
         old = beats[name]
         if name in ended or now - old["beat"] <= FRESH or old["role"] not in ROLES:
             continue
-        for other in followers:
+        for other in replacements:
             new = beats[other]
-            # It may start in the second in which the old one would have beaten again.
+            # Allow one second of overlap with the old worker's last heartbeat.
             if other != name and _same_place(old, new) and new["started"] >= old["beat"] - 1.0:
-                found.append(Restart(old["role"], new["started"], name, old["started"]))
-                followers.remove(other)
+                detected.append(Restart(old["role"], new["started"], name, old["started"]))
+                replacements.remove(other)
                 break
-    return found
+    return detected
 
 
 def is_told(restart: Restart, events: Iterable[Event]) -> bool:
-    """Tell whether the same was noted a moment ago: processes of one role restart together and are told once.
+    """Return whether `events` already reports this restart. Processes of a role that restart together share an event.
 
-    One that took the place of a process whose restart was noted, and restarts in its turn, is another restart.
+    A process that started after that event and then restarts itself gets a new one.
     """
     event = restart.event
-    noted = [each["at"] for each in events if each["text"] == event["text"]]
-    return any(at == event["at"] or (abs(at - event["at"]) <= TOGETHER and restart.born < at) for at in noted)
+    times = [earlier["at"] for earlier in events if earlier["text"] == event["text"]]
+    return any(at == event["at"] or (abs(at - event["at"]) <= TOGETHER and restart.born < at) for at in times)
 
 
 def sent_at(raw: str | None) -> int | None:
-    """Return when a message in a queue was sent (microseconds), as its first check tells; None if it does not."""
+    """Return the send time of a queued message in microseconds, from its first check; None if it is unreadable."""
     try:
         envelope = json.loads(raw or "")
         args, _, _ = json.loads(base64.b64decode(envelope["body"]))
