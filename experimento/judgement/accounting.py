@@ -1,13 +1,14 @@
 """Where every request of a run went: how it ended for its client, and how the check behind it ended. Pure."""
 
 from collections import Counter
-from typing import Any
 
 from comun.i18n.language import text_of
 from comun.messages import Hop, Status
+from experimento.judgement.models import Accounting, FindingSample, FindingSummary, Requests, TrailSample
 from experimento.judgement.refusals import group_reasons
 from experimento.runs.latency import PERCENTILES
 from experimento.runs.legacy_messages import retold
+from experimento.runs.models import Finding, Sample
 from experimento.runs.records import Outcome
 from experimento.runs.run_folder import ENDS, FINDINGS, Run
 
@@ -16,17 +17,20 @@ _WRITTEN = (Status.AVAILABLE.text, Status.UNAVAILABLE.text)  # in a file that a 
 _RANKS = {name: PERCENTILES[name] for name in ("p50", "p90", "p99")}
 
 
-def account_for_requests(run: Run) -> dict[str, Any]:
+def account_for_requests(run: Run) -> Requests:
     """Count the intended requests by outcome, and name the reasons of those that were not accepted."""
     outcomes = Counter(record.outcome for record in run.records)
     return {
         "intended": len(run.records),
-        **{outcome.value: outcomes[outcome] for outcome in Outcome},
+        "accepted": outcomes[Outcome.ACCEPTED],
+        "refused": outcomes[Outcome.REFUSED],
+        "failed": outcomes[Outcome.FAILED],
+        "unknown": outcomes[Outcome.UNKNOWN],
         **group_reasons(run.records),
     }
 
 
-def account_for_checks(run: Run) -> dict[str, Any] | None:
+def account_for_checks(run: Run) -> Accounting | None:
     """Shape the reconciliation for the summary, each sample with its trail; None if there was none."""
     found = run.reconciliation
     if found is None:
@@ -41,8 +45,16 @@ def account_for_checks(run: Run) -> dict[str, Any] | None:
     partial = bool(found.get("partial"))
     return {
         "accepted": accepted,
-        **counts,
-        **findings,
+        "available": counts["available"],
+        "unavailable": counts["unavailable"],
+        "unanswered": counts["unanswered"],
+        "in_flight": counts["in_flight"],
+        "lost_checks": counts["lost_checks"],
+        "cut": counts["cut"],
+        "lost": findings["lost"],
+        "duplicated": findings["duplicated"],
+        "unexpected": findings["unexpected"],
+        "altered": findings["altered"],
         "balanced": balanced,
         "clean": clean,
         "unknown": unknown,
@@ -51,7 +63,7 @@ def account_for_checks(run: Run) -> dict[str, Any] | None:
     }
 
 
-def _findings(run: Run, found: dict[str, Any]) -> dict[str, Any]:
+def _findings(run: Run, found: Finding) -> FindingSummary:
     samples = found.get("samples") or []
     return {
         "count": int(found.get("count") or 0),
@@ -59,7 +71,7 @@ def _findings(run: Run, found: dict[str, Any]) -> dict[str, Any]:
     }
 
 
-def _sample(run: Run, sample: dict[str, Any]) -> dict[str, Any]:
+def _sample(run: Run, sample: Sample) -> FindingSample:
     check_id = sample.get("id")
     hop = int(sample.get("hop") or 0)
     return {
@@ -77,7 +89,7 @@ def _hop(run: Run, number: int) -> str | None:
     return names.get(number)
 
 
-def sample_trails(run: Run, stuck: int = 5) -> list[dict[str, Any]]:
+def sample_trails(run: Run, stuck: int = 5) -> list[TrailSample]:
     """Pick trails worth a look: real checks at some percentiles of the end-to-end time, and some that never came back.
 
     `rank` names the percentile, None for a check that did not come back. A percentile is that of all requests that

@@ -8,12 +8,12 @@ from bisect import bisect_left
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
 
 from experimento.judgement.measures import held
+from experimento.judgement.models import OutageEntry, TimeAvailability
 from experimento.runs.records import Outcome, Record
 from experimento.stats.intervals import ALPHA, Flags, Floats, Interval
 from experimento.stats.time_claim import gaps_of
@@ -21,7 +21,6 @@ from experimento.stats.verdict import Verdict, compare_with_target
 
 REPAIRS = 5  # of fewer no mean time is told
 _LISTED = 100
-_REFUSED = (Outcome.REFUSED, Outcome.FAILED, Outcome.UNKNOWN)
 _NEARLY = 0.999  # of the observed time: the rest is the rounding of a constant pace
 _SIZES = 1_000  # lengths that are tried for the longest outages that a verdict holds against
 
@@ -68,24 +67,32 @@ def find_outages(intended: NDArray[np.int64], served: Flags) -> Outages:
     )
 
 
-def list_outages(outages: Outages, records: Sequence[Record], stood: NDArray[np.int64]) -> list[dict[str, int]]:
+def list_outages(outages: Outages, records: Sequence[Record], stood: NDArray[np.int64]) -> list[OutageEntry]:
     """Return the longest outages in the order of time, each with how its requests ended.
 
     `records` are those that count in the order of the intended times, and `stood` for how long the clock of the
     outages had stood at each. Some may have been accepted and not answered in time.
     """
-    found = []
+    found: list[OutageEntry] = []
     for place in sorted(np.argsort(-outages.lasted, kind="stable")[:_LISTED]):
         first, after = outages.requests[place]
         counts = Counter(record.outcome for record in records[first:after])
-        hit = {"requests": counts.total(), **{each.value: counts[each] for each in _REFUSED}}
         begin = round(outages.begins[place]) + int(stood[first])
         end = begin + round(outages.lasted[place])
-        found.append({"from": begin, "to": end, **hit})
+        found.append(
+            {
+                "from": begin,
+                "to": end,
+                "requests": counts.total(),
+                "refused": counts[Outcome.REFUSED],
+                "failed": counts[Outcome.FAILED],
+                "unknown": counts[Outcome.UNKNOWN],
+            }
+        )
     return found
 
 
-def judge_time(outages: Outages, worth: float, target: float | None) -> dict[str, Any]:
+def judge_time(outages: Outages, worth: float, target: float | None) -> TimeAvailability:
     """Say what open arrivals prove about the time: availability and verdict, MTBF and MTTR (microseconds).
 
     Outages begin at any time, so their number is Poisson's; and if none is longer than D, what was down is down / D of
@@ -98,7 +105,8 @@ def judge_time(outages: Outages, worth: float, target: float | None) -> dict[str
     verdict = None if target is None else compare_with_target(interval, target)
     few, many = expected(count)
     return {
-        **interval._asdict(),
+        "low": interval.low,
+        "high": interval.high,
         "target": target,
         "verdict": verdict,
         "holds": tolerated(outages, size, target) if target is not None and verdict is Verdict.MET else None,

@@ -1,8 +1,5 @@
 """Gaps in a run's evidence. A run with a gap is never met. Pure; called by the summary and by `compare`."""
 
-from collections.abc import Mapping
-from typing import Any
-
 import numpy as np
 
 from comun.i18n.figures import count
@@ -10,12 +7,13 @@ from comun.i18n.language import _, ngettext
 from experimento.judgement.accounting import account_for_checks
 from experimento.judgement.client_limits import has_unjudged
 from experimento.judgement.measures import measure, untimed
+from experimento.judgement.models import Accounting
 from experimento.runs.latency import END_TO_END
 from experimento.runs.records import Outcome
 from experimento.runs.run_folder import Run
 
 
-def find_gaps(run: Run, accounting: Mapping[str, Any] | None) -> list[str]:
+def find_gaps(run: Run, accounting: Accounting | None) -> list[str]:
     """Return one sentence for each gap. A run that only ever had the client's view has none for that reason."""
     gaps = _missing_evidence(run, accounting)
     if accounting is not None and run.records and not any(each.outcome is Outcome.ACCEPTED for each in run.records):
@@ -30,7 +28,7 @@ def has_unknowns(run: Run) -> bool:
     return bool(_missing_evidence(run, account_for_checks(run)) or has_unjudged(run) or is_untimed)
 
 
-def _missing_evidence(run: Run, accounting: Mapping[str, Any] | None) -> list[str]:
+def _missing_evidence(run: Run, accounting: Accounting | None) -> list[str]:
     gaps = []
     if missing := run.missing_records:
         gaps.append(_("faltan los registros de {n} de las peticiones hechas", n=count(missing)))

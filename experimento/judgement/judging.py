@@ -3,18 +3,21 @@
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from math import ceil, inf
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 import numpy as np
+from numpy.typing import NDArray
 
 from comun.config.durations import spoken
 from comun.i18n.figures import count, percent
 from comun.i18n.language import _, ngettext
 from experimento.judgement.client_limits import excuse_client
 from experimento.judgement.measures import Measures, share_of_time, undecided, untimed, with_served
+from experimento.judgement.models import Accounting, RequirementResult
 from experimento.judgement.requirements import Kind, Requirement
 from experimento.judgement.wording import between, duration, too_few
 from experimento.runs.latency import GET
+from experimento.runs.models import Plan
 from experimento.runs.run_folder import FINDINGS, Run
 from experimento.stats.intervals import Flags, Floats, longest_failure_run
 from experimento.stats.multiple_testing import tell_refuting
@@ -23,7 +26,7 @@ from experimento.stats.sequential import in_order, outage_of
 from experimento.stats.time_claim import with_time_claim
 from experimento.stats.verdict import Judgement, Verdict, judge, unproven_outage
 
-Item = dict[str, Any]
+Item = RequirementResult
 
 _UNRECONCILED = _("la ejecución no se pudo conciliar: no se sabe cómo terminó cada consulta")
 _UNTIMED = _("nadie sabe cuándo terminó cada petición, solo que terminó")
@@ -44,7 +47,7 @@ class Against(NamedTuple):
 
 
 def judge_all(
-    run: Run, measures: Measures, accounting: Mapping[str, Any] | None, requirements: Sequence[Requirement]
+    run: Run, measures: Measures, accounting: Accounting | None, requirements: Sequence[Requirement]
 ) -> list[Item]:
     """Judge every requirement; each item is ready for JSON."""
     times = measures.clock
@@ -80,7 +83,7 @@ def judge_all(
         items = [item if item["subject"] == GET else _unproven(item, _UNRECONCILED) for item in items]
     for item in items:
         item["groups_time"] = item["groups"] and item.get("groups_time")
-    return tell_refuting(items)
+    return cast("list[Item]", tell_refuting([dict(item) for item in items]))
 
 
 def _doubted(item: Item, best: Item, unknown: int) -> Item:
@@ -120,25 +123,29 @@ def _judge_one(run: Run, measures: Measures, requirement: Requirement, against: 
         return _item(requirement, Verdict.INCONCLUSIVE, _UNTIMED)
     if requirement.kind is Kind.TIME:
         item = _per_request(_judge_latency(requirement, measures, against), run.plan)
-        return with_time_claim(item, measures.clock, _within(requirement, measures), run.plan, against.pace)
+        return _with_time_claim(item, measures.clock, _within(requirement, measures), run.plan, against.pace)
     if requirement.subject == "reported":
         available = measures.available[measures.answered]
         item = _judge_share(requirement, available, against)
-        return with_time_claim(item, measures.clock[measures.answered], available, run.plan, against.pace)
+        return _with_time_claim(item, measures.clock[measures.answered], available, run.plan, against.pace)
     item = _judge_share(requirement, measures.served, against)
     if run.plan.get("sequential"):
         is_whole = len(run.records) >= (run.plan.get("planned") or 0)
         item = _judge_sequential(requirement, measures, run.plan, item, is_whole=is_whole)
     item = _per_request({**item, "by_time": share_of_time(measures.clock, measures.served)}, run.plan)
-    return with_time_claim(item, measures.clock, measures.served, run.plan, against.pace)
+    return _with_time_claim(item, measures.clock, measures.served, run.plan, against.pace)
 
 
-def is_closed(plan: Mapping[str, Any]) -> bool:
+def _with_time_claim(item: Item, times: NDArray[np.int64], good: Flags, plan: Plan, pace: float) -> Item:
+    return cast("Item", with_time_claim(dict(item), times, good, plan, pace))
+
+
+def is_closed(plan: Plan) -> bool:
     """Tell whether users put the load on who wait for their answers, as those of Locust do."""
     return plan.get("model") in ("closed", "locust")
 
 
-def _per_request(item: Item, plan: Mapping[str, Any]) -> Item:
+def _per_request(item: Item, plan: Plan) -> Item:
     """Refuse a MET that only the requests of a closed run support: its users ask less while they wait.
 
     A requirement that its requests meet and its time does not is not met by the ASR's "99 % of the time"; and as the
@@ -157,11 +164,12 @@ def _per_request(item: Item, plan: Mapping[str, Any]) -> Item:
     return {**item, "verdict": Verdict.INCONCLUSIVE.value, "reason": reason, "groups": None}
 
 
-def _judge_count(requirement: Requirement, accounting: Mapping[str, Any] | None) -> Item:
+def _judge_count(requirement: Requirement, accounting: Accounting | None) -> Item:
     if accounting is None:
         return _item(requirement, Verdict.INCONCLUSIVE, _UNRECONCILED)
     name = requirement.subject
-    found = accounting[name]["count"] if name in FINDINGS else accounting[name]
+    counts: Mapping[str, Any] = accounting
+    found = counts[name]["count"] if name in FINDINGS else counts[name]
     # A request with an unknown end may add to any count; one in flight may still be lost or go unanswered.
     undetermined = accounting["unknown"] + (accounting["in_flight"] if name in ("lost", "unanswered") else 0)
     most = inf if accounting["partial"] else found + undetermined
@@ -230,9 +238,7 @@ def _judge_share(requirement: Requirement, succeeded: Flags, against: Against) -
     return _judged(requirement, judgement, _("{good} de {total} servidas", **counted), against)
 
 
-def _judge_sequential(
-    requirement: Requirement, measures: Measures, plan: Mapping[str, Any], item: Item, *, is_whole: bool
-) -> Item:
+def _judge_sequential(requirement: Requirement, measures: Measures, plan: Plan, item: Item, *, is_whole: bool) -> Item:
     """Judge a run that was allowed to stop early: only a test made for looking often may decide it.
 
     The requests count in the order of their intended times, as the running test saw them. What was under way when it
@@ -244,19 +250,18 @@ def _judge_sequential(
     if verdict := test.update(ended, before=_END):
         short = unproven_outage(measures.served, requirement.value, outage_of(plan))
         unbounded = verdict is Verdict.MET and (item["low"] is None or short is not None)
-        if unbounded or (verdict is Verdict.MET) != (item["observed"] >= requirement.value):
+        if unbounded or (verdict is Verdict.MET) != ((item["observed"] or 0.0) >= requirement.value):
             reason = _refused(unbounded, verdict=verdict.text, n=count(test.judged), reason=item["reason"])
             return {**item, "verdict": Verdict.INCONCLUSIVE.value, "reason": reason, "groups": None}
         reason = _("decidido por la prueba secuencial tras {n} peticiones", n=count(test.judged))
         longest = max(item["groups"] or 0, outage_of(plan), longest_failure_run(~measures.served))
-        groups = {"groups": longest} if verdict is Verdict.MET else {}
         return {
             **item,
             "verdict": verdict.value,
             "reason": reason,
             "decided_after": test.judged,
             "more": None,
-            **groups,
+            "groups": longest if verdict is Verdict.MET else item["groups"],
         }
     if is_whole:
         return item  # nothing stopped it: the second half of the 5 % is for one look at the end
@@ -335,7 +340,7 @@ def _advice(judgement: Judgement, against: Against) -> str:
 
 
 def _item(requirement: Requirement, verdict: Verdict, reason: str, **figures: float | None) -> Item:
-    return {
+    item = {
         "text": requirement.text,
         "kind": requirement.kind.value,
         "subject": requirement.subject,
@@ -346,3 +351,4 @@ def _item(requirement: Requirement, verdict: Verdict, reason: str, **figures: fl
         **dict.fromkeys(_FIGURES),
         **figures,
     }
+    return cast("Item", item)

@@ -3,10 +3,10 @@
 import re
 from collections import Counter
 from collections.abc import Iterable
-from typing import Any
 
 from comun.i18n.language import _
 from comun.text import clean
+from experimento.judgement.models import Reasons
 from experimento.runs.legacy_messages import retold
 from experimento.runs.records import Outcome, Record
 
@@ -15,7 +15,7 @@ _NUMBER = re.compile(r"\d+(?:[.,]\d+)*")
 _UNTOLD = _("sin motivo anotado")
 
 
-def group_reasons(records: Iterable[Record], shown: int = SHOWN) -> dict[str, Any]:
+def group_reasons(records: Iterable[Record], shown: int = SHOWN) -> Reasons:
     """Count the requests that were not accepted by reason, the most frequent first, and what is not shown of that.
 
     Reasons that differ in their numbers only are one, in which `…` stands for each; the status code stays.

@@ -4,7 +4,7 @@ Published as docs/schemas/summary-1.json; a change that breaks its readers makes
 """
 
 from collections.abc import Mapping, Sequence
-from typing import Any
+from typing import Any, cast
 
 import numpy as np
 from numpy.typing import NDArray
@@ -18,10 +18,12 @@ from experimento.judgement.downtime import Outages, find_outages, judge_time, li
 from experimento.judgement.gaps import find_gaps
 from experimento.judgement.judging import is_closed, judge_all
 from experimento.judgement.measures import Measures, measure, share_of_time, undecided, untimed
+from experimento.judgement.models import Downtime, EventEntry, Latency, ReportedShare, RunInfo, Share, Summary, Timeline
 from experimento.judgement.requirements import Requirement
 from experimento.runs.events import Event
 from experimento.runs.latency import END_TO_END, GET, PERCENTILES, percentile, percentiles
 from experimento.runs.legacy_messages import LONGEST, retold
+from experimento.runs.models import Plan
 from experimento.runs.run_folder import Run
 from experimento.stats.intervals import LEAST_WORTH, Flags, Floats, exact, lower_bounds, upper_bounds
 from experimento.stats.multiple_testing import judge_together
@@ -42,12 +44,12 @@ _KEPT = (  # of a run's plan
 )
 
 
-def summarize(run: Run, requirements: Sequence[Requirement]) -> dict[str, Any]:
+def summarize(run: Run, requirements: Sequence[Requirement]) -> Summary:
     """Judge a run; the result is ready for JSON. Shares are from 0 to 1, times microseconds."""
     measures = measure(run)
     accounting = account_for_checks(run)
     judged = judge_all(run, measures, accounting, requirements)
-    verdict = judge_together(judged)
+    verdict = judge_together([dict(item) for item in judged])
     gaps = find_gaps(run, accounting)
     if gaps and verdict is Verdict.MET:
         verdict = Verdict.INCONCLUSIVE
@@ -92,7 +94,7 @@ def summarize(run: Run, requirements: Sequence[Requirement]) -> dict[str, Any]:
 _EXITS = {Verdict.MET: Exit.MET, Verdict.NOT_MET: Exit.NOT_MET, Verdict.INCONCLUSIVE: Exit.INCONCLUSIVE}
 
 
-def _run(run: Run, measures: Measures) -> dict[str, Any]:
+def _run(run: Run, measures: Measures) -> RunInfo:
     started = int(measures.intended.min(initial=2**62)) if len(measures.intended) else 0
     ended = int(max(measures.intended.max(initial=0), measures.done.max(initial=0)))
     seconds = max(0, ended - started) / 1e6
@@ -105,7 +107,7 @@ def _run(run: Run, measures: Measures) -> dict[str, Any]:
         "ended": ended,
         "seconds": seconds,
         "rate": len(measures.intended) / counted if counted else None,
-        "plan": {name: _shown(plan[name]) for name in _KEPT if plan.get(name) is not None},
+        "plan": cast("Plan", {name: _shown(plan[name]) for name in _KEPT if plan.get(name) is not None}),
         "sequential": bool(plan.get("sequential")),
         "interrupted": bool(plan.get("interrupted")),
         "made_with": _clean(plan.get("made_with") or {}),
@@ -124,11 +126,17 @@ def _shown(value: Any) -> Any:
     return value if isinstance(value, int | float | list) else clean(value)
 
 
-def _shown_event(event: Event) -> dict[str, Any]:
-    return {**event._asdict(), "name": clean(event.name), "detail": clean(retold(event.detail))}
+def _shown_event(event: Event) -> EventEntry:
+    return {
+        "kind": event.kind,
+        "name": clean(event.name),
+        "at": event.at,
+        "code": event.code,
+        "detail": clean(retold(event.detail)),
+    }
 
 
-def _share(found: Estimate) -> dict[str, Any]:
+def _share(found: Estimate) -> Share:
     return {
         "good": found.good,
         "total": found.total,
@@ -140,7 +148,7 @@ def _share(found: Estimate) -> dict[str, Any]:
     }
 
 
-def _downtime(run: Run, outages: Outages, worth: float, requirements: Sequence[Requirement]) -> dict[str, Any]:
+def _downtime(run: Run, outages: Outages, worth: float, requirements: Sequence[Requirement]) -> Downtime:
     """Give what is known of the time; what it proves only where the load did not wait for answers (microseconds)."""
     target = next((each.value for each in requirements if each.subject == "service"), None)
     proves = outages.observed and not is_closed(run.plan)
@@ -153,7 +161,7 @@ def _downtime(run: Run, outages: Outages, worth: float, requirements: Sequence[R
     }
 
 
-def _reported(run: Run, measures: Measures) -> dict[str, Any] | None:
+def _reported(run: Run, measures: Measures) -> ReportedShare | None:
     """Give the share of `Disponible` among the answers, and whether it fits what the receptor was set to."""
     if not run.reconciled or "experiment" in run.plan:  # other systems have no receptor that says so
         return None
@@ -164,28 +172,33 @@ def _reported(run: Run, measures: Measures) -> dict[str, Any] | None:
     return {**_share(found), "setting": setting, "fits": fits}
 
 
-def _latency(values: Floats, known: bool) -> dict[str, Any]:
+def _latency(values: Floats, known: bool) -> Latency:
     """Give percentiles over *all* intended requests: one that was not answered took longer than any limit (null)."""
     if not known or not len(values):
         return {"count": 0, "unanswered": None}
     missing = int(np.isnan(values).sum())
     found = percentiles(np.nan_to_num(values, nan=_NEVER).astype(np.int64).tolist())
-    return {
-        "count": len(values) - missing,
-        "unanswered": missing / len(values),
-        **{rank: None if value == _NEVER else value for rank, value in found.items()},
-    }
+    ranks = {rank: None if value == _NEVER else value for rank, value in found.items()}
+    return cast("Latency", {"count": len(values) - missing, "unanswered": missing / len(values), **ranks})
 
 
-def _timeline(measures: Measures, effect: float) -> dict[str, Any]:
+def _timeline(measures: Measures, effect: float) -> Timeline:
     """Count intended and served requests a step of time, and the share served from the start with its interval.
 
     `effect` is the whole run's, so that the last interval is the one that the verdict rests on; with a
     declared outage it is so nearly.
     """
-    names = ("total", "good", "ratio", "low", "high")
     if not len(measures.intended):
-        return {"start": 0, "step": _STEPS[0], **{name: [] for name in names}, "latency": {}}
+        return {
+            "start": 0,
+            "step": _STEPS[0],
+            "total": [],
+            "good": [],
+            "ratio": [],
+            "low": [],
+            "high": [],
+            "latency": {},
+        }
     start = int(measures.intended[0])
     span = (int(measures.intended[-1]) - start) / 1e6
     step = next((step for step in _STEPS if span / step < _POINTS), max(_STEPS[-1], (span + 1) / _POINTS))
@@ -195,9 +208,17 @@ def _timeline(measures: Measures, effect: float) -> dict[str, Any]:
     known = so_far / effect >= LEAST_WORTH
     low = np.where(known, lower_bounds(served / effect, so_far / effect), 0.0)
     high = np.where(known, upper_bounds(served / effect, so_far / effect), 1.0)
-    columns = zip(names, (total, good, served / so_far, low, high), strict=True)
     latency = {stage: _over_time(measures.stages[stage], slot, untimed(measures, stage)) for stage in (GET, END_TO_END)}
-    return {"start": start, "step": step, **{name: column.tolist() for name, column in columns}, "latency": latency}
+    return {
+        "start": start,
+        "step": step,
+        "total": total.tolist(),
+        "good": good.tolist(),
+        "ratio": (served / so_far).tolist(),
+        "low": low.tolist(),
+        "high": high.tolist(),
+        "latency": latency,
+    }
 
 
 def _over_time(values: Floats, slot: NDArray[np.int64], left_out: Flags) -> dict[str, list[int | None]]:

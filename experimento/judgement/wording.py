@@ -1,12 +1,10 @@
 """Titles, sentences and times as a person reads them. Pure; used by every report."""
 
-from collections.abc import Mapping
-from typing import Any
-
 from comun.i18n.figures import THIN, count, decimal, percent
 from comun.i18n.language import _, joined, ngettext
 from comun.messages import Hop
 from experimento.exits import Exit
+from experimento.judgement.models import Downtime, MoreReasons, RequirementResult, Summary, TimeAvailability
 from experimento.reconciliation.findings import END_TITLES
 from experimento.runs.latency import END_TO_END, GET
 from experimento.runs.records import Outcome
@@ -75,20 +73,20 @@ def stage_title(stage: str, request: str = "") -> str:
     return STAGE_TITLES.get(stage) or _("Hasta «{hop}»", hop=stage)
 
 
-def stage_titles(summary: Mapping[str, Any]) -> dict[str, str]:
+def stage_titles(summary: Summary) -> dict[str, str]:
     """Return what each stage of a run is called."""
-    request = summary["run"]["plan"].get("request", "")
+    request = summary["run"]["plan"].get("request") or ""
     return {stage: stage_title(stage, request) for stage in summary["latency"]}
 
 
-def ends(summary: Mapping[str, Any]) -> dict[str, str]:
+def ends(summary: Summary) -> dict[str, str]:
     """Return what each end of an accepted request is called."""
     if "experiment" in summary["run"]["plan"]:
         return _ENDS
     return {name: _(END_TITLES[name]) for name in ENDS}
 
 
-def more_reasons(more: Mapping[str, int]) -> str:
+def more_reasons(more: MoreReasons) -> str:
     """Say how many requests have a reason that is not shown."""
     return ngettext(
         "y {n} más de otro motivo",
@@ -99,7 +97,7 @@ def more_reasons(more: Mapping[str, int]) -> str:
     )
 
 
-def verdict_of(item: Mapping[str, Any]) -> str:
+def verdict_of(item: RequirementResult) -> str:
     """Say the verdict on a requirement; of one that is met, also the outage that this holds against."""
     verdict = Verdict(item["verdict"]).text
     if not item["groups"]:
@@ -137,7 +135,7 @@ def too_few(worth: float) -> str:
     )
 
 
-def outages(found: Mapping[str, Any]) -> str:
+def outages(found: Downtime) -> str:
     """Say how long the service was down, and in how many outages."""
     if not found["outages"]:
         return _("ningún corte")
@@ -151,16 +149,16 @@ def outages(found: Mapping[str, Any]) -> str:
     )
 
 
-def verdict_by_time(proven: Mapping[str, Any]) -> str:
+def verdict_by_time(proven: TimeAvailability) -> str:
     """Say whether the service is up for the share of time that was asked for, and against which outages that holds."""
-    told = {"share": percent(proven["target"]), "verdict": Verdict(proven["verdict"]).text}
+    told = {"share": percent(proven["target"]), "verdict": Verdict(proven["verdict"] or "").text}
     if proven["holds"] is None:
         return _("el {share} del tiempo: {verdict}", **told)
     longest = duration(proven["holds"])
     return _("el {share} del tiempo: {verdict}, frente a cortes de hasta {longest}", longest=longest, **told)
 
 
-def mean_times(proven: Mapping[str, Any]) -> str:
+def mean_times(proven: TimeAvailability) -> str:
     """Say the mean time between the outages that there were, and that to recovery if they were enough."""
     low, high = duration(proven["mtbf_low"]), duration(proven["mtbf_high"])
     told = _("tiempo medio entre cortes (MTBF): {time}, entre {low} y {high}", time=duration(proven["mtbf"]), low=low,

@@ -1,19 +1,18 @@
 """The forms of a report, each made from a summary: one table says which function makes which; and where it goes."""
 
 import json
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from pathlib import Path
-from typing import Any
 
 from comun.errors import SuiteError
 from comun.i18n.language import _
 from comun.reasons import reason
+from experimento.judgement.models import Summary
 from experimento.reports.html import render_html
 from experimento.reports.junit import render_junit
 from experimento.reports.text import render_csv, render_markdown, render_text
 
 SUMMARY = "summary.json"
-Summary = Mapping[str, Any]
 
 
 def render_json(summary: Summary) -> str:

@@ -5,7 +5,7 @@
 
 import base64
 import hashlib
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
 from itertools import pairwise
@@ -23,6 +23,7 @@ from comun.installation import IS_INSTALLED
 from experimento.exits import Exit
 from experimento.judgement import wording
 from experimento.judgement.judging import is_closed
+from experimento.judgement.models import EventEntry, RunInfo, Share, Summary, TimeAvailability, TrailSample
 from experimento.reconciliation.findings import FINDING_TITLES
 from experimento.reports.provenance import MODELS, rows
 from experimento.reports.run_events import clock, tell
@@ -71,7 +72,7 @@ def make_environment() -> Environment:
     return environment
 
 
-def render_html(summary: Mapping[str, Any]) -> str:
+def render_html(summary: Summary) -> str:
     environment = make_environment()
     environment.globals.update(
         between=wording.between, by_time=wording.BY_TIME, outages=wording.outages, mean_times=wording.mean_times,
@@ -102,7 +103,7 @@ def render_html(summary: Mapping[str, Any]) -> str:
         error_budget=error_budget(summary),
         service_floor=_floor(summary["service"], target),
         time_floor=_floor(summary["downtime"]["proven"], target),
-        reported_floor=_floor(reported, reported and reported["setting"]),
+        reported_floor=_floor(reported, reported["setting"] if reported else None),
         faults=tell(summary),
         made_with=rows(summary["run"]),
         marks=_marks(summary),
@@ -145,15 +146,16 @@ def _moment(microseconds: int) -> str:
         return "—"
 
 
-def _load(run: Mapping[str, Any]) -> str:
+def _load(run: RunInfo) -> str:
     plan = run["plan"]
-    parts = [MODELS[plan["model"]]] if plan.get("model") in MODELS else []
-    if "threads" in plan and "requests" in plan:
-        threads = ngettext("{n} hilo", "{n} hilos", plan["threads"], n=count(plan["threads"]))
-        requests = ngettext("{n} petición", "{n} peticiones", plan["requests"], n=count(plan["requests"]))
+    model, users, per_user, rate = plan.get("model"), plan.get("threads"), plan.get("requests"), plan.get("rate")
+    parts = [MODELS[model]] if model in MODELS else []
+    if users is not None and per_user is not None:
+        threads = ngettext("{n} hilo", "{n} hilos", users, n=count(users))
+        requests = ngettext("{n} petición", "{n} peticiones", per_user, n=count(per_user))
         parts.append(f"{threads} × {requests}")
-    if "rate" in plan:
-        parts.append(_("{n} peticiones/s previstas", n=wording.number(plan["rate"])))
+    if rate is not None:
+        parts.append(_("{n} peticiones/s previstas", n=wording.number(rate)))
     if run["rate"]:
         time = wording.duration(run["seconds"] * 1e6)
         parts.append(
@@ -162,7 +164,7 @@ def _load(run: Mapping[str, Any]) -> str:
     return " · ".join(parts)
 
 
-def _marks(summary: Mapping[str, Any]) -> dict[str, Any]:
+def _marks(summary: Summary) -> dict[str, Any]:
     """Return what is drawn on the time axis, in seconds from its start.
 
     Moments at which something failed or was back; when requests were not served or the broker was away; and when an
@@ -184,7 +186,7 @@ def _marks(summary: Mapping[str, Any]) -> dict[str, Any]:
     }
 
 
-def _spans(events: Sequence[Mapping[str, Any]], begins: Kind, ends: Kind, last: int) -> Iterator[tuple[int, int]]:
+def _spans(events: Sequence[EventEntry], begins: Kind, ends: Kind, last: int) -> Iterator[tuple[int, int]]:
     """Yield from when to when each thing of a kind lasted; one without an end, until the last moment."""
     for place, event in enumerate(events):
         if event["kind"] == begins:
@@ -192,13 +194,13 @@ def _spans(events: Sequence[Mapping[str, Any]], begins: Kind, ends: Kind, last: 
             yield event["at"], next(later, last)
 
 
-def _floor(found: Mapping[str, Any] | None, mark: float | None) -> float:
+def _floor(found: Share | TimeAvailability | None, mark: float | None) -> float:
     """Return where an axis of shares starts, so that the interval and the mark can be told apart."""
     room = 1 - min(found["low"] if found else 0.0, 1.0 if mark is None else mark)
     return next((1 - step for step in (0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5) if room * 1.1 <= step), 0.0)
 
 
-def _split(trail: Mapping[str, Any], hops: Sequence[str]) -> dict[str, Any]:
+def _split(trail: TrailSample, hops: Sequence[str]) -> dict[str, Any]:
     """Split a trail into the time each hop took, None from the hop it did not reach on."""
     times = [trail["intended"], *trail["trail"]]
     steps = [None if before is None or after is None else after - before for before, after in pairwise(times)]

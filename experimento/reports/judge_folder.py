@@ -4,17 +4,18 @@ import json
 from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import Any
 
 import numpy as np
 
 from comun import files, formats
 from comun.i18n.language import _
 from comun.reasons import reason
+from experimento.judgement.models import Summary
 from experimento.judgement.requirements import DEFAULT, Kind, Requirement, parse
 from experimento.judgement.summary import summarize
 from experimento.reports import formats as report
 from experimento.runs import records, run_folder
+from experimento.runs.models import Plan
 from experimento.runs.run_folder import Run
 from experimento.stats.outage import Outage, requests_of
 
@@ -35,7 +36,7 @@ def requirements_of(run: Run) -> tuple[Requirement, ...]:
     return tuple(each for each in usual() if run.expects_reconciliation or each.kind is not Kind.COUNT)
 
 
-def judge(folder: Path, requirements: Sequence[Requirement], outage: Outage | None = None) -> dict[str, Any]:
+def judge(folder: Path, requirements: Sequence[Requirement], outage: Outage | None = None) -> Summary:
     """Judge what the folder holds, and write the summary and the report into it.
 
     Without another outage the one that its `run.json` declares counts.
@@ -46,7 +47,7 @@ def judge(folder: Path, requirements: Sequence[Requirement], outage: Outage | No
     records.check_allowed(run.records)
     _check_summary(folder / report.SUMMARY)
     if outage is not None:
-        plan = {**run.plan, "outage": outage.text}
+        plan: Plan = {**run.plan, "outage": outage.text}
         if plan.get("rate"):  # at which requests come only on average, if the load had a shape
             plan["outage_requests"] = requests_of(outage, np.array([record.intended for record in run.counted]))
         run = replace(run, plan=plan)

@@ -4,12 +4,11 @@ Published as docs/schemas/junit-1.xsd, a part of what Jenkins, GitLab and GitHub
 """
 
 import re
-from collections.abc import Mapping
 from datetime import UTC, datetime
-from typing import Any
 from xml.etree import ElementTree as ET
 
 from comun.i18n.language import _
+from experimento.judgement.models import Summary
 from experimento.judgement.wording import verdict_of
 from experimento.reconciliation.findings import FINDING_TITLES
 from experimento.runs.run_folder import FINDINGS
@@ -19,7 +18,7 @@ _CLASS = "experimento.disponibilidad"
 _FORBIDDEN = re.compile("[^\t\n\r\u0020-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]")  # XML 1.0, production 2 (Char)
 
 
-def render_junit(summary: Mapping[str, Any]) -> str:
+def render_junit(summary: Summary) -> str:
     """Return the document: one case fails if the run is not met by it, an accounting that does not add up is an error.
 
     What is inconclusive is skipped, as JUnit's own assumptions are; so is what may be not met by chance, being one of
@@ -48,7 +47,7 @@ def written(suite: ET.Element) -> str:
     return '<?xml version="1.0" encoding="UTF-8"?>\n' + _clean(ET.tostring(suite, encoding="unicode")) + "\n"
 
 
-def _add_accounting(suite: ET.Element, summary: Mapping[str, Any]) -> None:
+def _add_accounting(suite: ET.Element, summary: Summary) -> None:
     accounting = summary["accounting"]
     case = ET.SubElement(suite, "testcase", classname=_CLASS, name="contabilidad")
     if accounting is not None and not accounting["clean"]:

@@ -5,7 +5,9 @@ from typing import Any
 
 from comun.i18n.figures import THIN, count, decimal
 from comun.i18n.language import _, ngettext
+from experimento.judgement.models import RunInfo
 from experimento.judgement.wording import number
+from experimento.runs.models import ClockInfo, Machine, Provenance
 
 UNKNOWN = _("no se sabe: la ejecución es de una versión anterior, o no lo anotó quien puso la carga")
 MODELS = {"closed": _("modelo cerrado"), "open": _("modelo abierto"), "locust": _("modelo de Locust")}
@@ -26,7 +28,7 @@ _LOAD: dict[str, Callable[[Any], str]] = {
 }
 
 
-def rows(run: Mapping[str, Any]) -> list[tuple[str, str]]:
+def rows(run: RunInfo) -> list[tuple[str, str]]:
     """Return what is known, of the summary of a run, each with its title; the changed settings are last."""
     made_with, load = run["made_with"], [(_("Carga"), _load(run["plan"]))]
     if not made_with:
@@ -51,7 +53,7 @@ def _load(plan: Mapping[str, Any]) -> str:
     return ", ".join(told) or _("no se sabe")
 
 
-def commit(made_with: Mapping[str, Any]) -> str:
+def commit(made_with: Provenance) -> str:
     """Say which commit was checked out, and whether something was changed since."""
     if not made_with.get("commit"):
         return _("no se sabe: no está en un repositorio de git")
@@ -61,14 +63,14 @@ def commit(made_with: Mapping[str, Any]) -> str:
     return _("{commit}, con cambios sin registrar (huella {digest})", commit=known, digest=changes)
 
 
-def clock(found: Mapping[str, Any]) -> str:
+def clock(found: ClockInfo) -> str:
     resolution = found.get("resolution")
     parts = [found.get("source") or "", found.get("call") or ""]
     parts += [_("resolución {n}\u202fns", n=decimal(resolution * 1e9, 0))] if resolution else []
     return ", ".join(filter(None, parts)) or "—"
 
 
-def _machine(found: Mapping[str, Any]) -> str:
+def _machine(found: Machine) -> str:
     cores, memory = found.get("cores"), found.get("memory")
     parts = [found.get("system") or "", found.get("cpu") or ""]
     parts += [ngettext("{n} núcleo", "{n} núcleos", cores, n=count(cores))] if cores else []
@@ -80,7 +82,7 @@ def gigabytes(memory: int) -> str:
     return f"{decimal(memory / 2**30, 1)}{THIN}GiB"
 
 
-def _settings(made_with: Mapping[str, Any]) -> str:
+def _settings(made_with: Provenance) -> str:
     settings = made_with.get("settings")
     if settings is None:
         return _("no se saben: la suite no tiene aquí un supervisor que los diga")

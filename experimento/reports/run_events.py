@@ -7,6 +7,7 @@ from typing import Any, NamedTuple
 
 from comun.i18n.figures import count
 from comun.i18n.language import _, ngettext
+from experimento.judgement.models import EventEntry, OutageEntry, Summary
 from experimento.judgement.wording import OUTCOME_TITLES, duration
 from experimento.runs.events import Kind, how_it_ended
 from experimento.runs.legacy_messages import retold
@@ -51,7 +52,7 @@ class Fault(NamedTuple):
         return f"{self.text}: {', '.join(times)}{more}" if times else self.text
 
 
-def tell(summary: Mapping[str, Any]) -> list[Fault]:
+def tell(summary: Summary) -> list[Fault]:
     """Say what happened to each process, one sentence for each kind of event, and when requests were not served."""
     found, source = summary["events"]["list"], summary["events"]["source"]
     told = [_fault(list(group)) for _, group in groupby(sorted(found, key=_kind), key=_kind)]
@@ -75,12 +76,12 @@ def clock(microseconds: int) -> str:
     return f"{datetime.fromtimestamp(microseconds / 1e6, UTC).astimezone():%H:%M:%S}"
 
 
-def _kind(event: Mapping[str, Any]) -> tuple[str, int, int, str]:
+def _kind(event: EventEntry) -> tuple[str, int, int, str]:
     """Return what tells events apart that are told apart: whose, which, how it ended, what the monitor said."""
     return event["name"], _ORDER.index(Kind(event["kind"])), event["code"] or 0, event["detail"]
 
 
-def _fault(events: Sequence[Mapping[str, Any]]) -> Fault:
+def _fault(events: Sequence[EventEntry]) -> Fault:
     first = events[0]
     times = ngettext("una vez", "{n} veces", len(events), n=count(len(events)))
     how = "" if first["code"] is None else f" ({how_it_ended(first['code'])})"
@@ -88,15 +89,19 @@ def _fault(events: Sequence[Mapping[str, Any]]) -> Fault:
     return Fault(text, [event["at"] for event in events[:SHOWN]], more=max(0, len(events) - SHOWN))
 
 
-def _outages(summary: Mapping[str, Any]) -> Iterator[Fault]:
+def _outages(summary: Summary) -> Iterator[Fault]:
     """Tell the longest ones, and how the requests of all of them ended."""
-    requests, service, number = summary["requests"], summary["service"], summary["downtime"]["outages"]
+    service, number = summary["service"], summary["downtime"]["outages"]
     stretches = summary["events"]["stretches"]
     if not number:
         return
-    if len(stretches) == number:  # all are listed, and no request of a maintenance window is among theirs
-        requests = {name: sum(each[name] for each in stretches) for name in OUTCOME_TITLES if name != Outcome.ACCEPTED}
-    hit = {title: requests[name] for name, title in OUTCOME_TITLES.items() if name != Outcome.ACCEPTED}
+    # The list excludes requests of maintenance windows, so it is the better source if it is complete.
+    sources: Sequence[Mapping[str, Any]] = stretches if len(stretches) == number else [summary["requests"]]
+    hit = {
+        title: sum(source[name] for source in sources)
+        for name, title in OUTCOME_TITLES.items()
+        if name != Outcome.ACCEPTED
+    }
     hit[_("Aceptadas sin respuesta a tiempo")] = max(0, service["total"] - service["good"] - sum(hit.values()))
     parts = ", ".join(f"{title.lower()} {count(requests)}" for title, requests in hit.items() if requests)
     longest = sorted(stretches, key=lambda each: each["from"] - each["to"])[:SHOWN]
@@ -106,6 +111,6 @@ def _outages(summary: Mapping[str, Any]) -> Iterator[Fault]:
     yield Fault(text, [each["from"] for each in shown], [_lasted(each) for each in shown], number - len(shown))
 
 
-def _lasted(outage: Mapping[str, int]) -> str:
+def _lasted(outage: OutageEntry) -> str:
     time, hit = duration(outage["to"] - outage["from"]), outage["requests"]
     return ngettext("durante {time} ({n} petición)", "durante {time} ({n} peticiones)", hit, time=time, n=count(hit))

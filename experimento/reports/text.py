@@ -11,6 +11,7 @@ from comun.text import csv_cell, markdown
 from experimento.exits import Exit
 from experimento.judgement import wording
 from experimento.judgement.judging import is_closed
+from experimento.judgement.models import Downtime, Share, Summary
 from experimento.reconciliation.findings import FINDING_TITLES
 from experimento.reports.provenance import rows
 from experimento.reports.run_events import tell
@@ -18,8 +19,6 @@ from experimento.runs.legacy_messages import LONGEST
 from experimento.runs.run_folder import ENDS, FINDINGS
 from experimento.screen import Paint, plain
 from experimento.stats.verdict import Verdict
-
-Summary = Mapping[str, Any]
 
 _SIGNS = {Verdict.MET: "✓", Verdict.NOT_MET: "✕", Verdict.INCONCLUSIVE: "≈"}
 _COLOURS = {Verdict.MET: "green", Verdict.NOT_MET: "red", Verdict.INCONCLUSIVE: "yellow"}
@@ -90,22 +89,26 @@ def render_csv(summary: Summary) -> str:
         _rows("run", summary["name"], {**{name: summary[name] for name in ("verdict", "exit")}, "model": model})
     )
     for item in summary["requirements"]:
-        figures = {
+        figures: dict[str, object] = {
             name: item[name]
             for name in ("verdict", "observed", "target", "limit", "low", "high", "more", "groups", "by_time")
         }
         if item["effect"] and item["low"] is None:
             figures["interval"] = _NO_INTERVAL
         writer.writerows(_rows("requirement", item["text"], figures))
-    for name in ("service", "reported"):
-        figures = {key: value for key, value in (summary[name] or {}).items() if key not in ("basis", "bounded")}
-        if figures and not summary[name]["bounded"]:
+    for name, share in (("service", summary["service"]), ("reported", summary["reported"])):
+        if not share:
+            continue
+        figures = {key: value for key, value in share.items() if key not in ("basis", "bounded")}
+        if not share["bounded"]:
             figures |= {"low": None, "high": None, "interval": _NO_INTERVAL}
         writer.writerows(_rows("availability", name, figures))
-    asked = ("intended", *wording.OUTCOME_TITLES)
-    writer.writerows(_rows("requests", "", {name: summary["requests"][name] for name in asked}))
+    requests: Mapping[str, Any] = summary["requests"]
+    writer.writerows(_rows("requests", "", {name: requests[name] for name in ("intended", *wording.OUTCOME_TITLES)}))
     if accounting := summary["accounting"]:
-        writer.writerows(_rows("checks", "", {name: accounting[name] for name in ("accepted", *ENDS)}))
+        writer.writerows(
+            _rows("checks", "", {"accepted": accounting["accepted"], **{end: accounting[end] for end in ENDS}})
+        )
         writer.writerows(_rows("findings", "", {name: accounting[name]["count"] for name in FINDINGS}))
     downtime = {**summary["downtime"], **(summary["downtime"]["proven"] or {})}
     del downtime["proven"]
@@ -148,7 +151,8 @@ def error_budget(summary: Summary) -> str | None:
 
 
 def _accounting_lines(summary: Summary) -> list[str]:
-    requests, accounting = summary["requests"], summary["accounting"]
+    requests: Mapping[str, Any] = summary["requests"]  # both are indexed by the keys of the title tables
+    accounting: Mapping[str, Any] | None = summary["accounting"]
     parts = [f"{title.lower()} {count(requests[name])}" for name, title in wording.OUTCOME_TITLES.items()]
     lines = [_("Peticiones: {total} = {parts}", total=count(requests["intended"]), parts=" + ".join(parts))]
     if accounting is None:
@@ -196,7 +200,7 @@ def _share_lines(summary: Summary) -> list[str]:
     return lines
 
 
-def _time_lines(share: str, downtime: Mapping[str, Any]) -> Iterable[str]:
+def _time_lines(share: str, downtime: Downtime) -> Iterable[str]:
     if (proven := downtime["proven"]) is None:
         yield _("Disponibilidad del servicio por tiempo: {share} ({how})", share=share, how=wording.BY_TIME)
         return
@@ -209,7 +213,7 @@ def _time_lines(share: str, downtime: Mapping[str, Any]) -> Iterable[str]:
         yield wording.sentence(wording.mean_times(proven))
 
 
-def _share(found: Mapping[str, Any]) -> str:
+def _share(found: Share) -> str:
     if not found["bounded"]:
         return f"{percent(found['ratio'])}; {wording.too_few(found['total'] / found['effect'])}"
     return f"{percent(found['ratio'])} [{percent(found['low'])}; {percent(found['high'])}]"

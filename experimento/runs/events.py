@@ -9,7 +9,9 @@ from typing import NamedTuple, Self
 
 from comun import files
 from comun.i18n.language import N_, _
-from experimento.runs import records, shape, stored_messages
+from experimento.runs import records, stored_messages
+from experimento.runs.models import EventLine
+from experimento.runs.validation import validate
 
 EVENTS = "events.jsonl"
 _NO_EVENT = N_("{path}, línea {number}: no es un suceso ({why})")
@@ -31,9 +33,6 @@ class Kind(StrEnum):
     NOTED = "noted"  # by the monitor, in the words of `detail`: what is known where nobody supervises
 
 
-_LINE = {"kind": str, "name": str, "at": int, "code": int | None, "detail": str}
-
-
 class Event(NamedTuple):
     """One of them. `at` is microseconds since the epoch, UTC, as every time in a run's folder."""
 
@@ -50,7 +49,7 @@ class Event(NamedTuple):
     def from_line(cls, line: str) -> Self:
         """Read a line back. Raises ValueError, KeyError or TypeError if it is no event."""
         fields = records.DECODER.decode(line)
-        shape.check(fields, _LINE)
+        validate(fields, EventLine)
         fields["kind"] = Kind(fields["kind"])
         return cls(**fields)
 

@@ -13,7 +13,9 @@ from comun.i18n.language import N_, _
 from comun.reasons import reason
 from comun.text import clean
 from experimento.runs import shape, stored_messages
-from experimento.runs.shape import NUMBER
+from experimento.runs.models import Plan, RecordLine
+from experimento.runs.shape import NUMBER  # noqa: F401 public under this module too
+from experimento.runs.validation import WrongShape, validate
 
 T = TypeVar("T")
 
@@ -28,41 +30,6 @@ RECONCILIATION = "reconciliation.json"  # what `load` found when it reconciled t
 VERSION = 2  # of all of a run's files, stated in PLAN; version 1 stored sentences instead of message codes
 DECODER = json.JSONDecoder(object_hook=stored_messages.decode)
 _NO_RECORD = N_("{path}, línea {number}: no es un registro ({why})")
-
-_MADE_WITH = {
-    **dict.fromkeys(("of", "commit", "changes"), str | None),
-    "machine": {**dict.fromkeys(("system", "cpu"), str | None), **dict.fromkeys(("cores", "memory"), int | None)},
-    "clock": {**dict.fromkeys(("source", "call"), str | None), "resolution": NUMBER | None},
-    "versions": {str: str | None},
-    "settings": {str: str},  # that are not their defaults, by variable; without it they are not known
-}
-_PLAN = {
-    "version": int,
-    **dict.fromkeys(
-        ("model", "url", "arrivals", "events_from", "outage", "experiment", "request", "shape"), str | None
-    ),
-    **dict.fromkeys(("threads", "requests", "planned", "outage_requests", "recorded"), int | None),
-    **dict.fromkeys(("pause", "rate", "duration", "timeout", "receptor_availability"), NUMBER | None),
-    "lockstep": bool | None,
-    "evidence": bool,  # the system has evidence besides the client's view, whether or not it could be read
-    "seed": int | None,
-    **dict.fromkeys(("deadline", "joined", "clock_step"), NUMBER),
-    "generator": {"stepped": bool},
-    "requirements": [str],
-    "hops": [str],
-    "declared_hops": [str],  # those of the experiment file, if the evidence has no times for them
-    "maintenance": [[NUMBER]],
-    "warnings": [str],
-    "made_with": _MADE_WITH,
-}
-_RECORD = {
-    "id": str | None,
-    "intended": int,
-    **dict.fromkeys(("sent", "done", "code", "user"), int | None),
-    "reason": str | None,
-    "client_limit": bool | None,
-    "lag": int | None,
-}
 
 
 class UnreadableRun(SuiteError):
@@ -116,7 +83,7 @@ class Record(NamedTuple):
     def from_line(cls, line: str) -> Self:
         """Read a line back. Raises ValueError, KeyError or TypeError if it is no record."""
         fields = DECODER.decode(line)
-        shape.check(fields, _RECORD)
+        validate(fields, RecordLine)
         fields["outcome"] = Outcome(fields["outcome"])
         return cls(**fields)
 
@@ -155,7 +122,7 @@ def read_lines(path: Path, lines: Iterable[str], read_one: Callable[[str], T], r
 
 def _why(exc: Exception) -> str:
     """Say why JSON could not be taken for what it should be: Python's own words are for programmers."""
-    if isinstance(exc, shape.WrongShape):
+    if isinstance(exc, WrongShape):
         return str(exc)
     if isinstance(exc, json.JSONDecodeError):
         return _("no es JSON")
@@ -224,27 +191,31 @@ def write_document(path: Path, document: Mapping[str, Any]) -> None:
 
 
 def read_document(path: Path, allowed: Mapping[str, Any]) -> dict[str, Any] | None:
-    """Read one of the run's files of JSON, of the shape `allowed`; None if there is none.
+    """Like `read_model`, for a shape as `shape.check` takes it."""
+    return read_model(path, shape.to_model(allowed))
 
-    Raises UnreadableRun, also if the file states a version above VERSION.
+
+def read_model(path: Path, model: type[T]) -> T | None:
+    """Read and validate a JSON file of a run. Return None if the file does not exist.
+
+    Raises UnreadableRun if it is invalid or its version is above VERSION.
     """
     try:
-        document: dict[str, Any] = DECODER.decode(read_text(path))
+        document = DECODER.decode(read_text(path))
         if isinstance(document, dict):  # before the shape, which a newer version may have changed
             formats.check_version(path, document.get("version"), VERSION)
-        shape.check(document, allowed)
+        return validate(document, model)
     except FileNotFoundError:
         return None
     except formats.NewerFormat as exc:
         raise UnreadableRun(str(exc)) from exc
-    except (TypeError, ValueError, RecursionError) as exc:
+    except (KeyError, TypeError, ValueError, RecursionError) as exc:
         raise UnreadableRun(f"{path}: {_why(exc)}") from exc
-    return document
 
 
-def read_plan(run: Path) -> dict[str, Any]:
+def read_plan(run: Path) -> Plan:
     """Read what is known of the run besides its records; empty for a run of Locust alone. Raises UnreadableRun."""
-    plan = read_document(run / PLAN, _PLAN) or {}
+    plan = read_model(run / PLAN, Plan) or Plan()
     if not all(len(window) == 2 and window[0] <= window[1] for window in plan.get("maintenance", ())):
         raise UnreadableRun(_("{path}: una ventana de mantenimiento no tiene principio y fin", path=run / PLAN))
     return plan

@@ -4,7 +4,7 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any
+from typing import Any, get_args
 
 from comun.i18n.figures import count
 from comun.i18n.language import _
@@ -12,21 +12,15 @@ from comun.messages import DEADLINE
 from experimento.runs import events, records, trails
 from experimento.runs.events import Event
 from experimento.runs.latency import HOPS
+from experimento.runs.models import End, FindingKind, Plan, Reconciliation
 from experimento.runs.records import Record
 from experimento.runs.trails import Trail
 
 RECONCILIATION = records.RECONCILIATION
-ENDS = ("available", "unavailable", "unanswered", "in_flight", "lost_checks", "cut")  # an accepted check has just one
-FINDINGS = ("lost", "duplicated", "unexpected", "altered")  # disagreements between the witnesses
+ENDS: tuple[End, ...] = get_args(End)  # final states; an accepted check has exactly one
+FINDINGS: tuple[FindingKind, ...] = get_args(FindingKind)  # disagreements between the witnesses
 
 _SAMPLES = 20  # repeated ids that are named
-_SAMPLE = {"id": str | None, "hop": int | None}
-_FOUND = {
-    **dict.fromkeys(("accepted", *ENDS), int | None),
-    **{kind: {"count": int | None, "samples": [_SAMPLE]} for kind in FINDINGS},
-    "partial": bool,  # a source is incomplete in a way that cannot be tied to single requests
-    "notes": [str],  # causes of doubt, as sentences
-}
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,8 +30,8 @@ class Run:
     name: str
     records: list[Record]
     trails: Mapping[str, Trail] = field(default_factory=dict)
-    reconciliation: Mapping[str, Any] | None = None  # None: the run could not be reconciled
-    plan: Mapping[str, Any] = field(default_factory=dict)  # run.json
+    reconciliation: Reconciliation | None = None  # None: the run could not be reconciled
+    plan: Plan = field(default_factory=Plan)  # run.json
     events: Sequence[Event] = ()  # in the order of time
 
     @property
@@ -63,7 +57,7 @@ class Run:
         """
         first = until = min((record.intended for record in self.records), default=0)
         found = []
-        for window in sorted(self.plan.get("maintenance", ())):
+        for window in sorted(map(tuple, self.plan.get("maintenance", ()))):
             start, until = (max(until, first + round(seconds * 1e6)) for seconds in window)
             found.append((start, until))
         return found
@@ -96,7 +90,7 @@ def read(path: Path) -> Run:
     """Read a run's folder, all its record files merged. Raises UnreadableRun."""
     folder = records.find_folder(path)
     plan = records.read_plan(folder)  # first: it has the version of all files
-    reconciliation = records.read_document(folder / RECONCILIATION, _FOUND)
+    reconciliation = records.read_model(folder / RECONCILIATION, Reconciliation)
     ways, made = trails.read(folder, len(plan.get("hops", HOPS))), records.read(folder)
     if reconciliation is not None and not _is_of(reconciliation, made, ways):
         told = _("lo conciliado no es de estas peticiones: se juzga solo lo que vio el cliente")
@@ -122,7 +116,7 @@ def _without_clock_steps(ways: Mapping[str, Trail], made: Sequence[Record], step
     }
 
 
-def _is_of(found: Mapping[str, Any], made: Sequence[Record], ways: Mapping[str, Trail]) -> bool:
+def _is_of(found: Reconciliation, made: Sequence[Record], ways: Mapping[str, Trail]) -> bool:
     """Tell whether a reconciliation is that of these requests: records of another machine may have come since."""
     accepted = [record.id for record in made if record.id and record.outcome is records.Outcome.ACCEPTED]
     ended = (found.get("available") or 0) + (found.get("unavailable") or 0)
@@ -130,7 +124,7 @@ def _is_of(found: Mapping[str, Any], made: Sequence[Record], ways: Mapping[str, 
     return (found.get("accepted") or 0) in (len(accepted), len(set(accepted))) and len(ways) + repeated >= ended
 
 
-def _is_clean(found: Mapping[str, Any]) -> bool:
+def _is_clean(found: Reconciliation) -> bool:
     """Tell whether a reconciliation holds nothing that the client's view alone would hide."""
     ended = (found.get("available") or 0) + (found.get("unavailable") or 0)
     findings = any((found.get(kind) or {}).get("count") for kind in FINDINGS)

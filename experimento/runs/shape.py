@@ -1,45 +1,38 @@
-"""The shape of a run's JSON: checked once, where a file is read, so that what judges it can trust it. Pure."""
+"""Validate JSON against a shape made of plain types, lists and dicts. New code uses `models` and `validation`."""
 
 from typing import Any, get_args
 
-from comun.i18n.language import _
-from comun.messages import LATEST
+from typing_extensions import TypedDict
+
+from experimento.runs.validation import Integer, Number, Text, WrongShape, validate
+
+__all__ = ["NUMBER", "WrongShape", "check", "to_model"]
 
 NUMBER = int | float
 
-
-class WrongShape(TypeError):
-    """Raised when a value is not of its shape; says so in a sentence."""
+_SCALARS: dict[object, Any] = {int: Integer, float: Number, str: Text}
 
 
 def check(found: Any, shape: Any, name: str = "") -> None:
-    """Raise WrongShape naming the first value that is not of its shape.
+    """Raise WrongShape, naming the first value in `found` that does not match `shape`."""
+    validate(found, to_model(shape), name)
 
-    A shape is a type, a list with the shape of every item, or a dict with the shapes of the keys that are looked at;
-    the key `str` stands for every key.
+
+def to_model(shape: Any) -> Any:
+    """Convert a shape to a type that `validate` accepts.
+
+    A shape is a type, a list with the shape of all its items, or a dict with the shapes of its optional keys.
+    The key `str` stands for every other key.
     """
-    if isinstance(shape, dict) and isinstance(found, dict):
-        for key, inner in shape.items():
-            for each in found if key is str else (key,):
-                if each in found:
-                    check(found[each], inner, each)
-    elif isinstance(shape, list) and isinstance(found, list):
-        for item in found:
-            check(item, shape[0], name)
-    # No time is later than LATEST, and nothing counted is more; `not <` because NaN is less than nothing.
-    elif (
-        isinstance(shape, dict | list)
-        or not isinstance(found, shape)
-        or (isinstance(found, bool) and bool not in (get_args(shape) or (shape,)))  # for Python it is a number
-        or (isinstance(found, NUMBER) and not abs(found) < LATEST)
-        or (isinstance(found, str) and not _can_be_written(found))
-    ):
-        raise WrongShape(_("el valor de «{name}» no es válido", name=name) if name else _("no es un objeto de JSON"))
-
-
-def _can_be_written(text: str) -> bool:
-    try:
-        text.encode()
-    except UnicodeEncodeError:  # JSON can name half of a character
-        return False
-    return True
+    if isinstance(shape, dict):
+        fields = {key: to_model(inner) for key, inner in shape.items()}
+        others = fields.pop(str, Any)
+        return TypedDict("Shape", fields, total=False, extra_items=others)  # type: ignore[operator]
+    if isinstance(shape, list):
+        return list[to_model(shape[0])]  # type: ignore[misc]
+    # `float` accepts integers too. Without a union, an error's location ends with the field's name.
+    members = get_args(shape) or (shape,)
+    model, *alternatives = (_SCALARS.get(kind, kind) for kind in members if kind is not int or float not in members)
+    for alternative in alternatives:
+        model |= alternative
+    return model

@@ -14,12 +14,12 @@ from comun.i18n.language import N_, _
 from comun.ids import from_bytes, new_id, requested_at, to_bytes
 from comun.ledger_format import LEDGER, VERSION
 from comun.messages import Status
-from experimento.runs import records, shape
+from experimento.runs import records
+from experimento.runs.models import TrailLine
+from experimento.runs.validation import WrongShape, validate
 
 TRAILS = "trails.jsonl"
 _NO_TRAIL = N_("{path}, línea {number}: no es un recorrido ({why})")
-
-_LINE = {"id": str, "status": int | None, "trail": [int | None]}
 
 
 class LedgerUnreadable(SuiteError):
@@ -118,9 +118,8 @@ def read(run: Path, hops: int) -> dict[str, Trail]:
 
 
 def _from_line(hops: int, line: str) -> tuple[str, Trail]:
-    fields = json.loads(line)
-    shape.check(fields, _LINE)
+    fields = validate(json.loads(line), TrailLine)
     status, times = fields["status"], tuple(fields["trail"])
     if len(times) != hops:
-        raise shape.WrongShape(_("tiene {n} de los {all} saltos", n=len(times), all=hops))
+        raise WrongShape(_("tiene {n} de los {all} saltos", n=len(times), all=hops))
     return fields["id"], Trail(None if status is None else Status(status), times)

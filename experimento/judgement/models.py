@@ -1,0 +1,253 @@
+"""Typed model of a run's summary, the input of every report. docs/schemas/summary-1.json is its JSON Schema.
+
+The values are plain dicts. Shares range from 0 to 1. Times are microseconds unless a field says otherwise.
+"""
+
+from typing import Literal, NotRequired
+
+from typing_extensions import TypedDict
+
+from experimento.runs.models import Plan, Provenance
+from experimento.stats.verdict import Verdict
+
+
+class RequirementResult(TypedDict):
+    """The verdict on one requirement. A figure that does not apply is None."""
+
+    text: str
+    kind: str  # a `requirements.Kind` value
+    subject: str
+    target: float  # the required share, or the limit of a count
+    limit: float | None  # of a latency
+    verdict: str  # a `Verdict` value
+    reason: str
+    observed: float | None  # a share, latency or count, depending on `kind`
+    low: float | None  # confidence interval of the share
+    high: float | None
+    effect: float | None  # design effect: requests per independent observation
+    chance: float | None  # p-value
+    more: int | None  # further requests that would probably decide an inconclusive result
+    groups: int | None  # a "met" holds against outages of up to this many requests
+    decided_after: int | None  # requests after which the sequential test decided
+    by_time: float | None  # the share weighted by time
+    # `judge_all` adds these two last.
+    groups_time: NotRequired[int | None]  # a "met" holds against outages of up to this duration
+    refutes: NotRequired[bool]  # it fails the whole run, after the correction for multiple testing
+
+
+class RunInfo(TypedDict):
+    """The timing, load and environment of the run."""
+
+    started: int
+    ended: int
+    seconds: float
+    rate: float | None  # requests per second
+    plan: Plan  # only the keys that reports show
+    sequential: bool
+    interrupted: bool
+    made_with: Provenance
+    warnings: list[str]
+
+
+class Reason(TypedDict):
+    """One reason why requests were not accepted."""
+
+    reason: str
+    count: int
+
+
+class MoreReasons(TypedDict):
+    """The number of unlisted reasons and of their requests."""
+
+    reasons: int
+    count: int
+
+
+class Reasons(TypedDict):
+    """The most frequent reasons why requests were not accepted."""
+
+    reasons: list[Reason]
+    more_reasons: MoreReasons
+
+
+class Requests(Reasons):
+    """Intended requests counted by `Outcome`."""
+
+    intended: int
+    accepted: int
+    refused: int
+    failed: int
+    unknown: int
+
+
+class Share(TypedDict):
+    """An observed proportion with its confidence interval."""
+
+    good: int
+    total: int
+    ratio: float | None
+    low: float
+    high: float
+    effect: float  # design effect: requests per independent observation
+    bounded: bool  # there are enough independent observations for an interval
+
+
+class ServiceShare(Share):
+    """The share of requests that were served."""
+
+    basis: Literal["answered", "accepted"]  # "accepted" if the run was not reconciled
+    deadline: float  # seconds
+    by_time: float | None
+
+
+class ReportedShare(Share):
+    """The share of answers that were `Disponible`."""
+
+    setting: float | None  # the receptor's configured availability
+    fits: bool | None  # the setting lies in the 99.9 % interval
+
+
+class TimeAvailability(TypedDict):
+    """The confidence interval of time-based availability, with its verdict, MTBF and MTTR."""
+
+    low: float
+    high: float
+    target: float | None
+    verdict: Verdict | None
+    holds: float | None  # a "met" holds against outages of up to this duration
+    mtbf: float | None
+    mtbf_low: float
+    mtbf_high: float | None
+    mttr: float | None
+
+
+class Downtime(TypedDict):
+    """Totals of the run's outages."""
+
+    observed: int
+    down: int
+    outages: int
+    longest: int
+    proven: TimeAvailability | None  # only for an open load
+
+
+class FindingSample(TypedDict):
+    """One example of a finding, with the hop timestamps of its check."""
+
+    id: str | None
+    hop: str | None
+    detail: str
+    witness: str
+    trail: list[int | None]
+
+
+class FindingSummary(TypedDict):
+    """One kind of disagreement between the witnesses."""
+
+    count: int
+    samples: list[FindingSample]
+
+
+class Accounting(TypedDict):
+    """Accepted checks counted by final state, and the findings of the reconciliation."""
+
+    accepted: int
+    available: int
+    unavailable: int
+    unanswered: int
+    in_flight: int
+    lost_checks: int
+    cut: int
+    lost: FindingSummary
+    duplicated: FindingSummary
+    unexpected: FindingSummary
+    altered: FindingSummary
+    balanced: bool  # the final states add up to `accepted`
+    clean: bool  # balanced, and without findings
+    unknown: int  # `cut` plus the accepted requests without an id
+    partial: bool  # a source is incomplete in a way that cannot be tied to single requests
+    complete: bool  # nothing is unknown, partial or in flight
+
+
+# One stage's latency. A percentile is None if it falls on an unanswered request, and absent if nothing was measured.
+Latency = TypedDict(
+    "Latency",
+    {
+        "count": int,
+        "unanswered": float | None,
+        "p50": NotRequired[int | None],
+        "p90": NotRequired[int | None],
+        "p95": NotRequired[int | None],
+        "p99": NotRequired[int | None],
+        "p99.9": NotRequired[int | None],
+        "max": NotRequired[int | None],
+    },
+)
+
+
+class Timeline(TypedDict):
+    """Time series with one point per step. `ratio`, `low` and `high` are cumulative."""
+
+    start: int
+    step: float  # seconds
+    total: list[int]
+    good: list[int]
+    ratio: list[float]
+    low: list[float]
+    high: list[float]
+    latency: dict[str, dict[str, list[int | None]]]  # by stage and percentile
+
+
+class EventEntry(TypedDict):
+    """An `events.Event` with its text sanitised."""
+
+    kind: str
+    name: str
+    at: int
+    code: int | None
+    detail: str
+
+
+# One outage, with its requests counted by outcome.
+OutageEntry = TypedDict(
+    "OutageEntry", {"from": int, "to": int, "requests": int, "refused": int, "failed": int, "unknown": int}
+)
+
+
+class Events(TypedDict):
+    """Process events and outages during the run."""
+
+    source: str | None  # "supervisor" or "monitor"
+    stretches: list[OutageEntry]
+    list: list[EventEntry]
+
+
+class TrailSample(TypedDict):
+    """The hop timestamps of one example check."""
+
+    id: str | None
+    rank: str | None  # its end-to-end percentile; None if it never completed
+    status: str
+    intended: int
+    trail: list[int | None]
+
+
+class Summary(TypedDict):
+    """`summary.json`: the verdict on a run and every figure behind it."""
+
+    version: int
+    name: str
+    verdict: str  # a `Verdict` value
+    exit: int  # an `Exit` value
+    requirements: list[RequirementResult]
+    gaps: list[str]  # missing evidence
+    run: RunInfo
+    requests: Requests
+    service: ServiceShare
+    downtime: Downtime
+    reported: ReportedShare | None  # only for reconciled runs of the suite itself
+    accounting: Accounting | None  # None if the run was not reconciled
+    latency: dict[str, Latency]  # by stage
+    timeline: Timeline
+    events: Events
+    trails: list[TrailSample]

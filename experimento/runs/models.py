@@ -1,0 +1,163 @@
+"""Typed models of the files in a run folder. Readers check them with `validation.validate`.
+
+The values are plain dicts. Unknown keys are kept, and most keys are optional, because older and interrupted runs lack
+them. Timestamps are microseconds since the epoch, UTC.
+"""
+
+from collections.abc import Sequence
+from typing import Literal, NotRequired
+
+from typing_extensions import TypedDict  # pydantic rejects `typing.TypedDict` before Python 3.12
+
+from experimento.runs.validation import Integer, Number, Text, Unchecked
+
+End = Literal["available", "unavailable", "unanswered", "in_flight", "lost_checks", "cut"]
+FindingKind = Literal["lost", "duplicated", "unexpected", "altered"]
+
+
+class Machine(TypedDict, total=False):
+    """The operating system and hardware of a run."""
+
+    system: Text | None
+    cpu: Text | None
+    cores: Integer | None
+    memory: Integer | None  # bytes
+
+
+class ClockInfo(TypedDict, total=False):
+    """The clock that produced a run's timestamps."""
+
+    source: Text | None
+    call: Text | None
+    resolution: Number | None  # seconds
+
+
+class Provenance(TypedDict, total=False):
+    """The machine, code and settings of a run."""
+
+    of: Text | None  # "suite" if this describes the system under test; otherwise it describes the load generator
+    commit: Text | None
+    changes: Text | None  # digest of the uncommitted changes
+    machine: Machine
+    clock: ClockInfo
+    versions: dict[str, Text | None]
+    settings: dict[str, Text]  # non-default values by environment variable; absent if unknown
+
+
+class GeneratorHealth(TypedDict, total=False):
+    """The load generator's measurements of itself."""
+
+    stepped: bool  # the wall clock was stepped during the run
+
+
+class Plan(TypedDict, total=False):
+    """`run.json`: the requested load and the circumstances of the run."""
+
+    version: Integer
+    # The load.
+    model: Text | None  # "closed", "open" or "locust"
+    url: Text | None
+    threads: Integer | None
+    requests: Integer | None  # per thread
+    pause: Number | None  # seconds
+    lockstep: bool | None
+    rate: Number | None  # requests per second
+    duration: Number | None  # seconds
+    arrivals: Text | None  # "constant" or "poisson"
+    shape: Text | None  # the rate profile
+    seed: Integer | None
+    timeout: Number | None  # seconds
+    planned: Integer | None  # total number of requests
+    # The criteria.
+    requirements: list[Text]
+    deadline: Number  # seconds
+    outage: Text | None  # the longest outage that the user declared
+    outage_requests: Integer | None  # that outage as a number of requests
+    maintenance: Sequence[Sequence[Number]]  # start and end of each window, in seconds from the first request
+    sequential: Unchecked[bool]  # a sequential test was allowed to stop the run early
+    # The system under test.
+    experiment: Text | None  # the experiment's name; absent when the suite itself is tested
+    request: Text | None
+    hops: list[Text]
+    declared_hops: list[Text]  # hops of the experiment file for which the evidence has no timestamps
+    receptor_availability: Number | None
+    made_with: Provenance
+    # The execution.
+    started: Unchecked[int]
+    ended: Unchecked[int]
+    joined: Number  # when the evidence was collected
+    interrupted: Unchecked[bool]
+    abandoned: Unchecked[bool]  # the load was aborted, so requests in flight left no record
+    recorded: Integer | None  # number of records written
+    evidence: bool  # the system has evidence besides the client's view, whether or not it could be read
+    events_from: Text | None  # "supervisor" or "monitor"
+    clock_step: Number  # seconds
+    generator: GeneratorHealth
+    warnings: list[Text]
+
+
+class Sample(TypedDict, total=False):
+    """One example of a finding."""
+
+    id: Text | None
+    hop: Integer | None  # from 1; 0 if unknown
+    detail: Unchecked[str]
+    witness: Unchecked[str]
+
+
+class Finding(TypedDict, total=False):
+    """One kind of disagreement between the witnesses."""
+
+    count: Integer | None
+    samples: list[Sample]
+
+
+class Reconciliation(TypedDict, total=False):
+    """`reconciliation.json`: accepted checks counted by final state (`End`), and the findings."""
+
+    accepted: Integer | None
+    available: Integer | None
+    unavailable: Integer | None
+    unanswered: Integer | None
+    in_flight: Integer | None
+    lost_checks: Integer | None  # accepted, but unknown to every witness
+    cut: Integer | None  # the evidence does not show their final state
+    lost: Finding
+    duplicated: Finding
+    unexpected: Finding
+    altered: Finding
+    partial: bool  # a source is incomplete in a way that cannot be tied to single requests
+    notes: list[Text]  # reasons to doubt the result
+
+
+class RecordLine(TypedDict):
+    """A line of `records*.jsonl`. `records.Record` describes the fields."""
+
+    id: Text | None
+    intended: Integer
+    sent: Integer | None
+    done: Integer | None
+    outcome: Unchecked[str]  # checked by its conversion to `Outcome`
+    code: Integer | None
+    reason: NotRequired[Text | None]
+    user: NotRequired[Integer | None]
+    client_limit: NotRequired[bool | None]
+    lag: NotRequired[Integer | None]
+
+
+class TrailLine(TypedDict):
+    """A line of `trails.jsonl`. `trails.Trail` describes the fields."""
+
+    id: Text
+    status: Integer | None
+    trail: list[Integer | None]
+
+
+class EventLine(TypedDict):
+    """A line of `events.jsonl`. `events.Event` describes the fields."""
+
+    kind: Text
+    name: Text
+    at: Integer
+    code: NotRequired[Integer | None]
+    detail: NotRequired[Text]
