@@ -1,20 +1,20 @@
-"""Accounts for every request of a Celery application: each process writes what happens to its tasks into a journal.
+"""Account for every request of a Celery application: each process appends its task events to a journal.
 
-Switch it on in the module of the application, which producers and workers import:
+Enable it in the application module that both producers and workers import:
 
     import celery_accounting
 
     celery_accounting.install()
 
-or without touching it, in the environment of each of them: `CELERY_LOADER=celery_accounting.loader:Loader`. Celery's
-`imports` and `include` reach the workers only.
+To enable it without changing code, set `CELERY_LOADER=celery_accounting.loader:Loader` for every producer and worker.
+Celery's `imports` and `include` settings are not enough, because only workers read them.
 
-Arguments of tasks are never written. The text of an exception is, and may hold what nobody should read:
-`CELERY_ACCOUNTING_EXCEPTIONS=type` leaves it out.
+Task arguments are not recorded. Exception messages are, and may contain sensitive data: set
+`CELERY_ACCOUNTING_EXCEPTIONS=type` to record only the exception's type.
 
-A request has the id that Celery returns to who publishes it, that of its last task, unless `request` or
-`CELERY_ACCOUNTING_ID` names another one: an argument of its first task, by its place (`0`) or its name (`order_id`), or
-`traceparent`, for the trace that OpenTelemetry follows. Each task of a plain `group` is a request of its own.
+By default a request's id is the one that Celery returns to the producer: the id of the last task. Override it with
+`request`, or set `CELERY_ACCOUNTING_ID` to an argument of the first task, by position (`0`) or name (`order_id`), or to
+`traceparent` for the OpenTelemetry trace id. Each task of a plain `group` is a separate request.
 """
 
 from __future__ import annotations
@@ -36,14 +36,15 @@ def install(
     segments: int | None = None,
     segment_size: int | None = None,
 ) -> None:
-    """Begin to write what happens to tasks; nothing else is started. Called again, it only heeds new arguments.
+    """Start recording task events, without starting any thread or process.
 
-    `folder` is where the journal is, `celery-accounting` in the working directory if nothing is said: on a local disk,
-    and the same for all processes of one user. It holds at most so many `segments` (8) of `segment_size` bytes (32 MiB)
-    for each host. `CELERY_ACCOUNTING_DIR`, `…_EXCEPTIONS`, `…_SEGMENTS` and `…_SEGMENT_SIZE` say the same where an
-    argument does not.
+    `folder` holds the journal (default: `celery-accounting` in the working directory). It must be on a local disk, and
+    the same for all processes of one user. Each host keeps at most `segments` files (8) of `segment_size` bytes (32
+    MiB). An omitted argument is read from `CELERY_ACCOUNTING_DIR`, `…_EXCEPTIONS`, `…_SEGMENTS` or `…_SEGMENT_SIZE`.
+
+    A repeated call does nothing unless it has arguments.
     """
-    from celery_accounting.receivers import RECEIVERS  # noqa: PLC0415 - who reads a journal does without Celery
+    from celery_accounting.receivers import RECEIVERS  # noqa: PLC0415 - journal readers do not need Celery
 
     if RECEIVERS.listening and not (folder or exceptions or segments or segment_size):
         return

@@ -1,4 +1,4 @@
-"""The tasks that Celery has to publish after a task succeeds (pure). Only their ids and names are read."""
+"""Find the tasks that Celery must publish after a task succeeds. Only their ids and names are read."""
 
 from __future__ import annotations
 

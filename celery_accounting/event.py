@@ -1,6 +1,6 @@
-"""What one line of a journal says (pure): the one home of its format, for who writes it and for who accounts for it.
+"""The journal's line format, shared by writers and readers.
 
-A line is eleven columns with a tab between them, so that `grep ID` and `cut` are enough to follow a request by hand.
+A line has eleven tab-separated columns, so `grep ID` and `cut` are enough to follow a request by hand.
 """
 
 from __future__ import annotations
@@ -10,10 +10,10 @@ from typing import NamedTuple
 from zlib import crc32
 
 VERSION = "1"
-"""First column of each line: a reader refuses what it does not know."""
+"""The format version, in the first column of each line. Readers reject other versions."""
 
 LONGEST = 1_000
-"""Characters of a column at the most."""
+"""Maximum characters per column."""
 
 
 CHORD_UNLOCK = "celery.chord_unlock"
@@ -35,20 +35,20 @@ class _Text(str, Enum):
 
 
 class Kind(_Text):
-    """What happened to a message, or to the run of a task that it asks for."""
+    """The type of an event in the life of a message or a task run."""
 
-    PUBLISHED = "published"  # the broker has taken the message; the detail is its queue
-    EXPIRES = "expires"  # it was published with a limit; the detail is that moment, as ISO 8601 has it
+    PUBLISHED = "published"  # the broker accepted the message; the detail is its queue
+    EXPIRES = "expires"  # it was published with an expiry; the detail is that time in ISO 8601
     RECEIVED = "received"  # a worker has the message; the detail is its queue
-    STARTED = "started"  # the detail is `attempt N`, then `broadcast` or `redelivered` if so; empty in older journals
+    STARTED = "started"  # the detail is `attempt N`, plus any `broadcast` or `redelivered`; empty in old journals
     EXPECTS = "expects"  # the task has a successor in its canvas; the detail is a `Successor`
-    FINISHED = "finished"  # the run returned; else the detail is `replaced` or `ignored`
-    RETRIED = "retried"  # the run ended, and has published the same task again; the detail says why
+    FINISHED = "finished"  # the run ended without error; the detail is empty, `replaced` or `ignored`
+    RETRIED = "retried"  # the run republished its task; the detail is the reason
     FAILED = "failed"  # the detail is the exception
-    REJECTED = "rejected"  # by the task, or by a worker that does not know it; the detail is `requeue` if it comes back
-    REVOKED = "revoked"  # expired or called back; the detail says which
+    REJECTED = "rejected"  # by the task, or as unregistered or malformed; the detail is `requeue` if requeued
+    REVOKED = "revoked"  # the detail is `expired`, `terminated` or `revoked`
     UNSENT = "unsent"  # publishing the message raised an exception; the detail is its queue
-    WORKER = "worker"  # no task: the name is this worker's node name, the detail that of another one that it hears
+    WORKER = "worker"  # not a task: the name is this worker's node name, the detail a peer seen by gossip
 
 
 class Role(_Text):
@@ -68,7 +68,7 @@ class Successor(NamedTuple):
 
     def __str__(self) -> str:
         text = column(f"{self.role} {self.name[:400]}|{self.task[:400]}")
-        return f"{text} {crc32(text.encode()):08x}"  # no other line can show that this one is corrupt
+        return f"{text} {crc32(text.encode()):08x}"  # a checksum, since no other line would reveal corruption
 
     @classmethod
     def parse(cls, detail: str) -> Successor:
@@ -82,23 +82,23 @@ class Successor(NamedTuple):
 
 
 class Event(NamedTuple):
-    """One line; every column is text, and empty where there is nothing to say."""
+    """One journal line. Every column is text, and empty if it does not apply."""
 
     version: str
-    process: str  # who wrote it, `PID.BORN-NAMESPACE-TOKEN`: no two of a host have the same
-    number: str  # counts the lines of that process from 1: a gap is a line that is missing
+    process: str  # the writer, unique per host: `PID.START_TIME-PID_NAMESPACE-TOKEN`
+    number: str  # the process's sequence number, from 1; a gap is a missing line
     time: str  # microseconds since the epoch, by the clock of that host
     kind: str
-    task: str  # the id of the message, and of each run that it causes
-    request: str  # the id of the request that all of it belongs to
-    parent: str  # the task that published this one: itself, in the `published` line of its retry
-    root: str  # the first task, as Celery counts it
-    name: str  # of the task
+    task: str  # the task id, shared by the message and each of its runs
+    request: str  # the request id
+    parent: str  # the publishing task's id; its own id in the `published` line of a retry
+    root: str  # Celery's `root_id`
+    name: str  # the task name
     detail: str
 
 
 def parse(line: str) -> Event:
-    """Read a line without its end. Raises ValueError if it is none of this version, or only a part of one."""
+    """Parse a line without its newline. Raises ValueError if it is truncated or has another version."""
     columns = line.split("\t")
     if len(columns) != len(Event._fields) or columns[0] != VERSION:
         raise ValueError(line[:100])
@@ -106,16 +106,16 @@ def parse(line: str) -> Event:
 
 
 def compose(process: str, number: int, time: int, *said: str) -> bytes:
-    """Write a line with its end; `said` are the columns from the kind on, which may hold anything."""
+    """Encode a line with its newline. `said` holds the columns from `kind` on; they are sanitised here."""
     try:
         together = "".join(said)
         plain = together.isprintable() and len(together) <= LONGEST
-    except TypeError:  # who publishes without Celery may send a number as an id
+    except TypeError:  # a producer other than Celery may send a numeric id
         plain = False
     columns = "\t".join(said if plain else map(column, said))
     return f"{VERSION}\t{process}\t{number}\t{time}\t{columns}\n".encode()
 
 
 def column(value: object) -> str:
-    """Return a value as it stands in a column: what could break the line is a space."""
+    """Convert a value to column text: truncated to LONGEST, with unprintable characters replaced by spaces."""
     return "".join(letter if letter.isprintable() else " " for letter in str(value)[:LONGEST])

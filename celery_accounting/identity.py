@@ -1,4 +1,4 @@
-"""To which request a message belongs, and how it says so: in a header that each task hands on to what it publishes."""
+"""Assign a request id to each message, and propagate it in a header to the tasks that it publishes."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ HEADER = "accounting_request"
 TRACE = "traceparent"
 
 current: ContextVar[str] = ContextVar(HEADER, default="")
-"""What the code that runs here works for: said by the message of its task, or by `request`, whichever came last."""
+"""The current request id, set by the running task's message or by `request`, whichever came last."""
 
 
 @contextmanager
 def request(identity: str) -> Iterator[None]:
-    """Say to which request belongs what is published in here, and all that follows from it.
+    """Assign the tasks published in this block, and all their descendants, to the request `identity`.
 
     with celery_accounting.request(order.id):
         chain(reserve.s(order.id), charge.s(), ship.s()).delay()
@@ -33,7 +33,7 @@ def request(identity: str) -> Iterator[None]:
 
 
 def request_id() -> str | None:
-    """Return the id of the request that this code works for; None outside of any.
+    """Return the current request id, or None outside a request.
 
     logger.info("charged request=%s", celery_accounting.request_id())
     """
@@ -41,33 +41,35 @@ def request_id() -> str | None:
 
 
 def carried_by(headers: Mapping[str, Any] | None) -> str:
-    """Return the request's id that headers carry, or nothing."""
+    """Return the request id in message headers, or an empty string."""
     return str((headers or {}).get(HEADER) or "")
 
 
 def belongs_to(headers: Mapping[str, Any], body: Any, id_from: str = "") -> str:
-    """Return the id of the request that a message about to be published belongs to; `id_from` as in `install`.
+    """Return the request id of a message about to be published. `id_from` is `CELERY_ACCOUNTING_ID`.
 
-    Empty if another task is behind it that does not run here: the worker's main process calls the errbacks of a task
-    whose process was killed. The message's `parent` leads to its request.
+    The id is empty if the parent task is not running in this context, as when the worker's main process calls the
+    errbacks of a killed task. Readers then find the request through the event's `parent`.
     """
     if known := carried_by(headers) or current.get():  # a retry has the headers of the first message
         return known
     if headers.get("parent_id"):
         return ""
     if headers.get("task") == CHORD_UNLOCK:  # it belongs to its chord, whose body is its second argument
-        return _named(body, id_from if id_from == TRACE else "") or _returned(str(headers["id"]), {"chord": body[0][1]})
-    if named := _named(body, id_from):
+        return _application_id(body, id_from if id_from == TRACE else "") or _last_task_id(
+            str(headers["id"]), {"chord": body[0][1]}
+        )
+    if named := _application_id(body, id_from):
         return named
-    return str(body["id"]) if isinstance(body, dict) else _returned(str(headers["id"]), body[2])  # protocol 1 or 2
+    return str(body["id"]) if isinstance(body, dict) else _last_task_id(str(headers["id"]), body[2])  # protocol 1 or 2
 
 
-def _returned(task_id: str, options: Mapping[str, Any]) -> str:
-    """Return the id that Celery returns to who publishes a first task: that of the last one, where a chain follows.
+def _last_task_id(task_id: str, options: Mapping[str, Any]) -> str:
+    """Return the id that Celery gives the producer of a first task: the id of the last task in its canvas.
 
-    The parts of a chord have one end, so they are one request.
+    The members of a chord share its body, so they form one request.
     """
-    while after := options.get("chord") or next(iter(options.get("chain") or ()), None):  # a chain has its end first
+    while after := options.get("chord") or next(iter(options.get("chain") or ()), None):  # chains are stored in reverse
         while after["task"] == "celery.chord":
             after = after["kwargs"]["body"]
         options = after["options"]
@@ -75,11 +77,11 @@ def _returned(task_id: str, options: Mapping[str, Any]) -> str:
     return task_id
 
 
-def _named(body: Any, id_from: str) -> str:
-    """Return the id that the application itself has for what a first task is about; nothing if it does not say."""
+def _application_id(body: Any, id_from: str) -> str:
+    """Return the application's own request id, from an argument or the current trace; empty if there is none."""
     if id_from == TRACE:
         carrier: dict[str, str] = {}
-        if "opentelemetry.trace" in sys.modules:  # who does without it need not have it
+        if "opentelemetry.trace" in sys.modules:  # optional: used only if the application has loaded it
             import_module("opentelemetry.propagate").inject(carrier)
         return carrier.get("traceparent", "").partition("-")[2].partition("-")[0]  # W3C: version-TRACE-parent-flags
     if not id_from:

@@ -1,4 +1,4 @@
-"""Writes events to the journal, one `os.write` each, and never harms who has something to tell."""
+"""Append events to the journal with one `os.write` each. Write errors never reach the application."""
 
 from __future__ import annotations
 
@@ -16,9 +16,9 @@ from typing import NamedTuple
 from celery_accounting.event import Kind, compose
 from celery_accounting.segments import Segments
 
-LOOKED_AFTER = 256  # events, or a second: how long a process may write to a segment that is full, or that is gone
+LOOKED_AFTER = 256  # events between checks for a full or removed segment; also checked after a second
 _SECOND = 1_000_000  # microseconds
-_QUIET = 60  # seconds between two warnings
+_WARNING_INTERVAL = 60  # seconds between two warnings
 
 _log = logging.getLogger(__name__)
 
@@ -29,37 +29,37 @@ class _Author(NamedTuple):
 
 
 class Journal:
-    """The journal of this host as one process writes it; its threads and greenlets share it, and need no lock.
+    """One process's writer for this host's journal. Threads and greenlets can share it without a lock.
 
-    What cannot be written is dropped. Its number is used up, so that a reader finds the gap.
+    An event that cannot be written is dropped. It still uses a sequence number, so readers see the gap.
     """
 
     def __init__(self, folder: Path, *, segments: int = 8, segment_size: int = 32 * 1024 * 1024) -> None:
         self._segments = Segments(folder, socket.gethostname(), kept=segments, size=segment_size)
-        self._path = folder  # of the segment
+        self._path = folder  # the current segment, once one is open
         self._descriptor = -1
-        self._identity: os.stat_result | None = None  # of the file that the descriptor was opened for
-        self._trouble: OSError | None = None  # why there is no segment to write to
-        self._torn = False  # the segment may end in a part of a line
-        self._missing = 0  # events since the last warning
+        self._identity: os.stat_result | None = None  # identifies the file that the descriptor was opened on
+        self._open_error: OSError | None = None  # the error that prevented opening a segment
+        self._torn = False  # the segment may end in a partial line
+        self._missing = 0  # events dropped since the last warning
         self._quiet_until = 0.0
-        self._looked = 0  # when the segment was looked at last
+        self._checked_at = 0  # time of the last segment check, in microseconds
         self._begin()
         if hasattr(os, "register_at_fork"):  # not on Windows
-            os.register_at_fork(after_in_child=self._begin_anew)
+            os.register_at_fork(after_in_child=self._after_fork)
 
     def write(self, kind: Kind, *said: str) -> None:
-        """Write one event; `said` are the columns of `Event` from the task on."""
+        """Write one event. `said` holds the columns of `Event` from `task` on."""
         now = time_ns() // 1000
         process, numbers = self._author
         number = next(numbers)
-        is_open = self._descriptor >= 0 or self._trouble
-        if not is_open or not number % LOOKED_AFTER or not 0 <= now - self._looked < _SECOND:
-            self._looked = now
-            with self._looking:
-                self._look()
-        if self._trouble:
-            self._tell(self._trouble)
+        is_open = self._descriptor >= 0 or self._open_error
+        if not is_open or not number % LOOKED_AFTER or not 0 <= now - self._checked_at < _SECOND:
+            self._checked_at = now
+            with self._check_lock:
+                self._check_segment()
+        if self._open_error:
+            self._report_loss(self._open_error)
             return
         line = compose(process, number, now, kind, *said)
         if self._torn:
@@ -67,16 +67,16 @@ class Journal:
         try:
             self._torn = os.write(self._descriptor, line) < len(line)
         except OSError as exc:
-            self._torn = True  # where a disk is full, the line of another process may have been cut
-            self._tell(exc)
+            self._torn = True  # on a full disk, another process may have left a partial line
+            self._report_loss(exc)
         else:
             if self._torn:
-                self._tell(OSError(errno.ENOSPC, os.strerror(errno.ENOSPC)))
+                self._report_loss(OSError(errno.ENOSPC, os.strerror(errno.ENOSPC)))
 
     def miss(self, reason: Exception) -> None:
-        """Leave a gap for an event that could not even be put together."""
+        """Skip a sequence number for an event that could not be built, and report the loss."""
         next(self._author.numbers)
-        self._tell(reason)
+        self._report_loss(reason)
 
     @property
     def segment(self) -> Path:
@@ -84,75 +84,77 @@ class Journal:
         return self._path
 
     def record_length(self) -> None:
-        """Record how long the journal is by now, so that a reader notices if it is truncated later."""
+        """Record the journal's current length, so that readers can detect later truncation."""
         if self._descriptor >= 0:
             with suppress(OSError, ValueError, NotImplementedError):
                 self._segments.record_length()
 
     def _begin(self) -> None:
-        self._author = _Author(f"{os.getpid()}.{_born()}-{_namespace()}-{os.urandom(4).hex()}", count(1))
-        self._looked = 0
-        self._looking = RLock()  # a signal's handler may publish a task
+        self._author = _Author(f"{os.getpid()}.{_start_time()}-{_namespace()}-{os.urandom(4).hex()}", count(1))
+        self._checked_at = 0
+        self._check_lock = RLock()  # reentrant: a signal handler may publish a task
 
-    def _begin_anew(self) -> None:
-        """Share neither numbers nor file with the process that this one was forked from.
+    def _after_fork(self) -> None:
+        """Give a forked child its own sequence numbers and file descriptor.
 
-        The file is closed here, before a daemon closes all that it inherited and the descriptor becomes another file's.
+        The inherited descriptor is closed now, because a daemonising child may close it and reuse the number for
+        another file.
         """
-        if self._held():
+        if self._stat_segment():
             os.close(self._descriptor)
         self._descriptor = -1
         self._begin()
 
-    def _look(self) -> None:
-        """Go on in the newest segment if this one is full, removed or replaced."""
-        held = self._held()
+    def _check_segment(self) -> None:
+        """Switch to the newest segment if the current one is full, removed or replaced."""
+        held = self._stat_segment()
         if held and self._segments.is_usable(self._path, held):
-            self._trouble = None
+            self._open_error = None
             return
         try:
             descriptor, self._path = self._segments.open_newest()
         except OSError as exc:
-            self._trouble = exc
+            self._open_error = exc
             return
-        self._identity, self._trouble = os.fstat(descriptor), None
+        self._identity, self._open_error = os.fstat(descriptor), None
         if held:
-            # Another thread may be about to write: what it writes to must never become a file of the application's.
+            # Keep the descriptor's number: another thread may be about to write to it, and a closed number could be
+            # reused for one of the application's files.
             os.dup2(descriptor, self._descriptor, inheritable=False)
             os.close(descriptor)
         else:
             self._descriptor = descriptor
 
-    def _held(self) -> os.stat_result | None:
-        """Return what is known of the open segment; None if there is none, or if the application has closed it."""
+    def _stat_segment(self) -> os.stat_result | None:
+        """Return the open segment's `fstat`, or None if there is none or the application has closed it."""
         try:
-            found = os.fstat(self._descriptor)
+            info = os.fstat(self._descriptor)
         except OSError:
             return None
-        return found if self._identity and os.path.samestat(found, self._identity) else None
+        return info if self._identity and os.path.samestat(info, self._identity) else None
 
-    def _tell(self, reason: Exception) -> None:
-        """Say that an event is missing: at once, then at most once a minute."""
+    def _report_loss(self, reason: Exception) -> None:
+        """Count a dropped event, and warn at most once a minute."""
         self._missing += 1
         now = monotonic()
         if now < self._quiet_until:
             return
-        self._quiet_until = now + _QUIET  # before the log is written: it may publish a task, and come here again
+        self._quiet_until = now + _WARNING_INTERVAL  # set first: a log handler may publish a task and re-enter here
         missing, self._missing = self._missing, 0
         _log.warning("events missing in the journal in %s: %d (%s)", self._segments.folder, missing, reason)
-        with suppress(OSError, NotImplementedError):  # the gap in the numbers tells, if anything follows
+        with suppress(OSError, NotImplementedError):  # if this fails, a later event still reveals the gap
             self._segments.mark_incomplete()
 
 
-def _born() -> str:
-    """Return when this process began, by no clock that anybody sets (proc(5), field 22); nothing without /proc."""
+def _start_time() -> str:
+    """Return this process's start time in clock ticks since boot (proc(5), field 22); empty without /proc."""
     with suppress(OSError):
         return Path("/proc/self/stat").read_text("utf-8", errors="replace").rpartition(")")[2].split()[19]
     return ""
 
 
 def _namespace() -> str:
-    """Return among which processes this one has its number (pid_namespaces(7)); nothing without /proc."""
+    """Return this process's PID namespace (pid_namespaces(7)); empty without /proc."""
     with suppress(OSError):
         return str(Path("/proc/self/ns/pid").stat().st_ino)
     return ""

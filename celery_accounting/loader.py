@@ -1,4 +1,4 @@
-"""Switches it on for an application that nobody touches: `CELERY_LOADER=celery_accounting.loader:Loader`."""
+"""Enable the journal without changing the application: `CELERY_LOADER=celery_accounting.loader:Loader`."""
 
 from typing import Any
 
@@ -9,9 +9,9 @@ from celery_accounting import install
 
 
 def Loader(app: Any) -> Any:
-    """Return the loader that Celery itself would have taken; it expects a class of this name.
+    """Install the journal and return the loader that Celery would have used. Celery calls this as a class.
 
-    The application that Celery makes where nobody made one has another loader, which reads `celeryconfig.py`.
+    Celery's implicit default application uses a different loader, which reads `celeryconfig.py`.
     """
     install()
     return (DefaultLoader if app.main == "default" and not app.set_as_current else AppLoader)(app=app)

@@ -1,6 +1,7 @@
-"""What Celery's signals say, one event each.
+"""Celery signal receivers that write journal events.
 
-Which of them tells of which end differs by pool and version; tests/integration/celery_accounting/test_celery_accounting.py has the table.
+The signal that reports each outcome varies by pool and Celery version. The table is in
+tests/integration/celery_accounting/test_celery_accounting.py.
 """
 
 from __future__ import annotations
@@ -22,49 +23,49 @@ from celery_accounting.event import BROADCAST, IGNORED, REDELIVERED, REPLACED, R
 from celery_accounting.identity import HEADER, belongs_to, carried_by, current
 from celery_accounting.journal import Journal
 
-LONGEST_TEXT = 200  # characters of an exception
+LONGEST_TEXT = 200  # maximum characters of an exception message
 _SCANNED = 4_096  # characters searched for credentials: a long token may reach past the recorded ones
 _USERINFO = re.compile(r"://[^/\s]*@")
 _DELAY = re.compile(r"^(?:[01]\.){28}")
 
-_Columns = tuple[str, str, str, str, str]  # of an event, from `task` to `name`
+_Columns = tuple[str, str, str, str, str]  # an event's columns from `task` to `name`
 _IDLE: tuple[_Columns, None] = (("", "", "", "", ""), None)
 _running: ContextVar[tuple[_Columns, BaseException | None]] = ContextVar("running", default=_IDLE)
-"""The run that goes on here, and what was being handled already when it began."""
+"""The running task's columns, and the exception that was already being handled when it started."""
 _resent: ContextVar[bool] = ContextVar("resent", default=False)
-"""Whether that run has published its own id again."""
+"""Whether the running task has republished its own id, as a retry does."""
 _publishing: ContextVar[tuple[int, _Columns, str] | None] = ContextVar("publishing", default=None)
 """The publication in progress here: PID, message and queue. Celery has no signal for one that fails."""
 
-_Said = dict[str, Any]  # by a signal: what Celery's documentation lists for it, and its `sender`
+_SignalArgs = dict[str, Any]  # a signal's documented arguments, and its `sender`
 
 
-def _harmless(receive: Callable[[Receivers, _Said], None]) -> Callable[..., None]:
-    """Keep what a receiver raises from Celery, which would log it each time."""
+def _never_raises(receive: Callable[[Receivers, _SignalArgs], None]) -> Callable[..., None]:
+    """Record a receiver's exception as a missed event. Otherwise Celery would log it on every call."""
 
-    def receiver(self: Receivers, **said: Any) -> None:
+    def receiver(self: Receivers, **kwargs: Any) -> None:
         try:
-            receive(self, said)
-        except Exception as exc:  # noqa: BLE001 - the application comes first
+            receive(self, kwargs)
+        except Exception as exc:  # noqa: BLE001 - never disturb the application
             self.journal.miss(exc)
 
     return receiver
 
 
 class Receivers:
-    """Listens to the signals of every Celery application in this process."""
+    """Signal receivers for every Celery application in this process."""
 
     journal: Journal
     exception_texts: bool
     id_from: str
     listening = False
-    _consumer: Any = None  # of the worker whose main process this is
-    _peers: frozenset[tuple[str, Path]] = frozenset()  # node names that are in a segment already
+    _consumer: Any = None  # the worker's consumer, in its main process
+    _peers: frozenset[tuple[str, Path]] = frozenset()  # (node name, segment) pairs already recorded
 
     def listen(self, journal: Journal, *, exception_texts: bool, id_from: str = "") -> None:
-        """Tell this journal from now on; Celery takes no receiver twice."""
+        """Connect the receivers and write to `journal`. Safe to repeat: Celery ignores duplicate receivers."""
         if not self.listening:
-            atexit.register(self._leaving)
+            atexit.register(self._at_exit)
         self.journal, self.exception_texts, self.id_from, self.listening = journal, exception_texts, id_from, True
         for signal, receiver in (
             (signals.before_task_publish, self._mark),
@@ -83,40 +84,40 @@ class Receivers:
         ):
             signal.connect(receiver, weak=False)
 
-    @_harmless
-    def _mark(self, said: _Said) -> None:
+    @_never_raises
+    def _mark(self, kwargs: _SignalArgs) -> None:
         self._record_unsent()
-        headers = said["headers"]
-        headers[HEADER] = belongs_to(headers, said["body"], self.id_from)
-        message = headers if "id" in headers else said["body"]  # protocol 1
-        _publishing.set((os.getpid(), _message_columns(headers, message["id"], message["task"]), _destination(said)))
+        headers = kwargs["headers"]
+        headers[HEADER] = belongs_to(headers, kwargs["body"], self.id_from)
+        message = headers if "id" in headers else kwargs["body"]  # protocol 1
+        _publishing.set((os.getpid(), _message_columns(headers, message["id"], message["task"]), _destination(kwargs)))
 
-    @_harmless
-    def _published(self, said: _Said) -> None:
-        headers = said["headers"]
-        message = headers if "id" in headers else said["body"]  # protocol 1
+    @_never_raises
+    def _published(self, kwargs: _SignalArgs) -> None:
+        headers = kwargs["headers"]
+        message = headers if "id" in headers else kwargs["body"]  # protocol 1
         columns, publication = _message_columns(headers, message["id"], message["task"]), _publishing.get()
         _publishing.set(None)
         if columns[0] == _running.get()[0][0]:
             _resent.set(True)
             columns = (columns[0], columns[1], columns[0], columns[3], columns[4])
-        self.journal.write(Kind.PUBLISHED, *columns, publication[2] if publication else _queue(said["routing_key"]))
+        self.journal.write(Kind.PUBLISHED, *columns, publication[2] if publication else _queue(kwargs["routing_key"]))
         if limit := message.get("expires"):
             self.journal.write(Kind.EXPIRES, *columns, limit)
         if self.id_from and message is headers:  # each member of a chord may be a request of its own
-            for successor in chord_bodies(said["body"][2]):
+            for successor in chord_bodies(kwargs["body"][2]):
                 self.journal.write(Kind.EXPECTS, *columns, str(successor))
 
-    @_harmless
-    def _received(self, said: _Said) -> None:
-        request = said["request"]
+    @_never_raises
+    def _received(self, kwargs: _SignalArgs) -> None:
+        request = kwargs["request"]
         queue = _queue(request.delivery_info["routing_key"])
-        self._tell_message(Kind.RECEIVED, request.message.headers, request.id, request.type, queue)
+        self._write_message(Kind.RECEIVED, request.message.headers, request.id, request.type, queue)
 
-    @_harmless
-    def _started(self, said: _Said) -> None:
-        task, request = said["task"], said["task"].request
-        if not request.is_eager:  # a call within this process, that no message asks for
+    @_never_raises
+    def _started(self, kwargs: _SignalArgs) -> None:
+        task, request = kwargs["task"], kwargs["task"].request
+        if not request.is_eager:  # an eager call has no message to account for
             columns = _columns(task, request)
             current.set(columns[1])
             _running.set((columns, sys.exc_info()[1]))
@@ -125,21 +126,21 @@ class Receivers:
             for successor in successors(task.name, request):
                 self.journal.write(Kind.EXPECTS, *columns, str(successor))
 
-    @_harmless
-    def _ended(self, said: _Said) -> None:
-        """Tell of the ends that have no signal of their own, and of SUCCESS only if what follows could be published."""
+    @_never_raises
+    def _ended(self, kwargs: _SignalArgs) -> None:
+        """Record outcomes that have no signal of their own, and success once the successors are published."""
         columns, handled_before = _running.get()
-        if columns[0] != said["task_id"]:
-            return  # an eager call within it
+        if columns[0] != kwargs["task_id"]:
+            return  # an eager call inside the running task
         current.set("")
         _running.set(_IDLE)
         self._record_unsent()
-        state, passing = said["state"], sys.exc_info()[1]
-        if passing is not handled_before:  # also SystemExit, and the time-out of a greenlet
-            self.journal.write(Kind.FAILED, *columns, self._in_words(passing))
+        state, active_exception = kwargs["state"], sys.exc_info()[1]
+        if active_exception is not handled_before:  # includes SystemExit and greenlet timeouts
+            self.journal.write(Kind.FAILED, *columns, self._in_words(active_exception))
         elif state in {states.SUCCESS, states.IGNORED}:
-            result = said["retval"]
-            was_replaced = isinstance(result, Ignore) and str(result) == "Replaced by new task"  # Celery's own words
+            result = kwargs["retval"]
+            was_replaced = isinstance(result, Ignore) and str(result) == "Replaced by new task"  # Celery's message
             if was_replaced:
                 self.journal.write(Kind.FINISHED, *columns, REPLACED)
             elif _resent.get():  # `retry(throw=False)`, or a swallowed Retry
@@ -147,61 +148,61 @@ class Receivers:
             else:
                 self.journal.write(Kind.FINISHED, *columns, IGNORED if state == states.IGNORED else "")
         elif state == states.REJECTED:
-            self.journal.write(Kind.REJECTED, *columns, self._rejection(said["task"], said["retval"]))
+            self.journal.write(Kind.REJECTED, *columns, self._rejection(kwargs["task"], kwargs["retval"]))
 
-    @_harmless
-    def _retried(self, said: _Said) -> None:
-        task, request, reason = said["sender"], said["request"], said.get("reason")
+    @_never_raises
+    def _retried(self, kwargs: _SignalArgs) -> None:
+        task, request, reason = kwargs["sender"], kwargs["request"], kwargs.get("reason")
         if request.is_eager:
             return
         columns = _columns(task, request)
         if reason:
             self.journal.write(Kind.RETRIED, *columns, self._in_words(reason.exc or reason))
-        else:  # the worker has lost its broker or is ending, and cancels what runs
+        else:  # the worker cancels running tasks when it loses the broker or shuts down
             self.journal.write(Kind.REJECTED, *columns, REQUEUED if task.acks_late else "cancelled")
 
-    @_harmless
-    def _failed(self, said: _Said) -> None:
-        task, task_id, exception = said["sender"], said["task_id"], said["exception"]
+    @_never_raises
+    def _failed(self, kwargs: _SignalArgs) -> None:
+        task, task_id, exception = kwargs["sender"], kwargs["task_id"], kwargs["exception"]
         if isinstance(exception, Reject) or task.request.is_eager:
-            return  # of a rejection `_ended` has told, and knows whether it comes back
-        known = task.request.id == task_id  # else the worker's main process tells of a child that is gone
+            return  # `_ended` records rejections, since it knows whether they are requeued
+        known = task.request.id == task_id  # false when the main process reports a lost pool child
         columns = _columns(task, task.request) if known else (task_id, "", "", "", task.name)
         self.journal.write(Kind.FAILED, *columns, self._in_words(exception))
 
-    @_harmless
-    def _revoked(self, said: _Said) -> None:
-        detail = "expired" if said["expired"] else "terminated" if said["terminated"] else "revoked"
-        self.journal.write(Kind.REVOKED, *_columns(said["sender"], said["request"]), detail)
+    @_never_raises
+    def _revoked(self, kwargs: _SignalArgs) -> None:
+        detail = "expired" if kwargs["expired"] else "terminated" if kwargs["terminated"] else "revoked"
+        self.journal.write(Kind.REVOKED, *_columns(kwargs["sender"], kwargs["request"]), detail)
 
-    @_harmless
-    def _unknown(self, said: _Said) -> None:
-        self._tell_message(Kind.REJECTED, said["message"].headers, said["id"], said["name"], "not registered")
+    @_never_raises
+    def _unknown(self, kwargs: _SignalArgs) -> None:
+        self._write_message(Kind.REJECTED, kwargs["message"].headers, kwargs["id"], kwargs["name"], "not registered")
 
-    @_harmless
-    def _malformed(self, said: _Said) -> None:
-        headers = said["message"].headers or {}
-        if "id" in headers:  # else nobody could follow it
-            detail = self._in_words(said["exc"])
-            self._tell_message(Kind.REJECTED, headers, headers["id"], headers.get("task", ""), detail)
+    @_never_raises
+    def _malformed(self, kwargs: _SignalArgs) -> None:
+        headers = kwargs["message"].headers or {}
+        if "id" in headers:  # without an id it cannot be traced
+            detail = self._in_words(kwargs["exc"])
+            self._write_message(Kind.REJECTED, headers, headers["id"], headers.get("task", ""), detail)
 
-    @_harmless
-    def _ready(self, said: _Said) -> None:
-        self._consumer = said["sender"]
+    @_never_raises
+    def _ready(self, kwargs: _SignalArgs) -> None:
+        self._consumer = kwargs["sender"]
         self.journal.write(Kind.WORKER, "", "", "", "", self._consumer.hostname, "")
 
-    @_harmless
-    def _checkpoint(self, _said: _Said) -> None:
-        """Record the journal's length and the workers heard by gossip, so that a reader notices what is missing."""
+    @_never_raises
+    def _checkpoint(self, _kwargs: _SignalArgs) -> None:
+        """Record the journal's length and the peers seen by gossip, so that readers detect missing data."""
         if cluster := getattr(getattr(self._consumer, "gossip", None), "state", None):
-            heard = frozenset((peer, self.journal.segment) for peer in cluster.workers)  # anew after each rotation
+            heard = frozenset((peer, self.journal.segment) for peer in cluster.workers)  # repeated per segment
             for peer, _segment in heard - self._peers:
                 self.journal.write(Kind.WORKER, "", "", "", "", self._consumer.hostname, peer)
             self._peers = heard
         self.journal.record_length()
 
-    @_harmless
-    def _leaving(self, _said: _Said) -> None:
+    @_never_raises
+    def _at_exit(self, _kwargs: _SignalArgs) -> None:
         self._record_unsent()
         self.journal.record_length()
 
@@ -213,7 +214,7 @@ class Receivers:
             if pid == os.getpid():
                 self.journal.write(Kind.UNSENT, *columns, queue)
 
-    def _tell_message(self, kind: Kind, headers: Mapping[str, Any], task_id: str, name: str, detail: str) -> None:
+    def _write_message(self, kind: Kind, headers: Mapping[str, Any], task_id: str, name: str, detail: str) -> None:
         self.journal.write(kind, *_message_columns(headers, task_id, name), detail)
 
     def _rejection(self, task: Any, reject: Reject) -> str:
@@ -222,7 +223,7 @@ class Receivers:
         return self._in_words(reject, reject.reason)
 
     def _in_words(self, exc: BaseException | None, reason: object = None) -> str:
-        """Return an exception as the last line of a traceback has it, with its own text or another reason."""
+        """Format an exception as `Type: message`, masking URL credentials. `reason` replaces the message."""
         if exc is None:
             return "unknown"
         kind = type(exc).__name__
@@ -230,18 +231,18 @@ class Receivers:
             return kind
         try:
             text = str(exc if reason is None else reason)
-        except Exception:  # noqa: BLE001 - somebody's own __str__
+        except Exception:  # noqa: BLE001 - a custom __str__ may raise anything
             text = ""
         return f"{kind}: {_USERINFO.sub('://***@', text[:_SCANNED])}"[:LONGEST_TEXT] if text else kind
 
 
 RECEIVERS = Receivers()
-"""Those of this process: one event is told once, however often somebody installs them."""
+"""The process's single instance, so that repeated calls of `install` do not duplicate events."""
 
 
 def _columns(task: Any, request: Any) -> _Columns:
-    belongs = carried_by(request.headers)
-    return request.id, belongs, request.parent_id or "", request.root_id or "", task.name
+    request_id = carried_by(request.headers)
+    return request.id, request_id, request.parent_id or "", request.root_id or "", task.name
 
 
 def _attempt(task: Any, request: Any) -> str:
@@ -258,13 +259,13 @@ def _message_columns(headers: Mapping[str, Any], task_id: str, name: str) -> _Co
     return task_id, carried_by(headers), headers.get("parent_id") or "", headers.get("root_id") or "", name
 
 
-def _destination(said: _Said) -> str:
+def _destination(kwargs: _SignalArgs) -> str:
     """Return the queue of a message about to be published, which behind an exchange need not be its routing key."""
-    exchange = getattr(said["exchange"], "name", said["exchange"])
-    bound = (queue.name for queue in said["declare"] or () if exchange and queue.exchange.name == exchange)
-    return next(bound, None) or _queue(said["routing_key"])
+    exchange = getattr(kwargs["exchange"], "name", kwargs["exchange"])
+    bound = (queue.name for queue in kwargs["declare"] or () if exchange and queue.exchange.name == exchange)
+    return next(bound, None) or _queue(kwargs["routing_key"])
 
 
 def _queue(routing_key: str) -> str:
-    """Return it without what Celery puts before it for RabbitMQ to keep a message until its eta."""
+    """Strip the prefix that Celery adds to a routing key for RabbitMQ's delayed delivery."""
     return _DELAY.sub("", routing_key) if routing_key[1:2] == "." else routing_key

@@ -1,7 +1,7 @@
-"""The files of a journal, `<host>.<number>.tsv`: which of them is written to, and when the oldest goes.
+"""Segment files of the journal, `<host>.<number>.tsv`, and their rotation.
 
-Any number of processes write to the newest one. None of them leads and there is no lock: who finds a segment full opens
-the next number, which is the same file for all of them, and removes what is then too old.
+All processes append to the newest segment, without a leader or a lock. A process that finds it full opens the next
+number, which is the same file for every process, and deletes the segments beyond the retention limit.
 """
 
 from __future__ import annotations
@@ -15,14 +15,14 @@ from pathlib import Path
 _FLAGS = (
     (os.O_WRONLY | os.O_APPEND | os.O_CREAT)
     | getattr(os, "O_NOFOLLOW", 0)
-    | getattr(os, "O_NONBLOCK", 0)  # a FIFO is refused instead of waited for
+    | getattr(os, "O_NONBLOCK", 0)  # fail on a FIFO instead of blocking
     | getattr(os, "O_BINARY", 0)  # Windows
 )
-_DIGITS = 20  # of a recorded length: each write replaces the whole of the last one
+_DIGITS = 20  # fixed width of a recorded length, so that each write fully replaces the last
 
 
 class Segments:
-    """The segments of one host in a folder, at most `kept` of `size` bytes, and a few lines more."""
+    """One host's segments in a folder: at most `kept` files of `size` bytes, which each may exceed by a few lines."""
 
     def __init__(self, folder: Path, host: str, *, kept: int, size: int) -> None:
         self.folder = folder
@@ -31,7 +31,7 @@ class Segments:
         self._size = size
 
     def open_newest(self) -> tuple[int, Path]:
-        """Open the newest segment with room, and make it if need be. Raises OSError."""
+        """Open the newest segment that has room, creating it if needed. Raises OSError."""
         self.folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         number = max(self._numbers(), default=1)
         while True:
@@ -44,14 +44,14 @@ class Segments:
             self._remove_before(number - self._kept + 1)
 
     def is_usable(self, path: Path, held: os.stat_result) -> bool:
-        """Tell whether the file that a process holds still stands under its name, and has room."""
+        """Return whether `path` is still the open file `held`, and has room."""
         try:
             return os.path.samestat(path.lstat(), held) and held.st_size < self._size
         except OSError:
             return False
 
     def mark_incomplete(self) -> None:
-        """Leave an empty file that says when events of this host were missing last. Raises OSError."""
+        """Touch `<host>.incomplete`, whose modification time marks the last lost event. Raises OSError."""
         descriptor = _open(self.folder / f"{self._host}.incomplete")
         try:
             os.utime(descriptor)
@@ -69,7 +69,8 @@ class Segments:
     def _record_length(self, number: int) -> None:
         descriptor = _open(self._path(number).with_suffix(".length"), _FLAGS & ~(os.O_WRONLY | os.O_APPEND) | os.O_RDWR)
         try:
-            recorded = int(os.read(descriptor, _DIGITS) or 0)  # before the size: another process may record a later one
+            # Read this before the size: another process may record a newer length in between.
+            recorded = int(os.read(descriptor, _DIGITS) or 0)
             size = self._path(number).stat().st_size
             if size < recorded:
                 self.mark_incomplete()

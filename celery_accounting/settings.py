@@ -1,4 +1,4 @@
-"""Where the journal is and what it may hold: what `install` was told, else the environment, else a default."""
+"""Journal settings, from the arguments of `install`, then the environment, then the defaults."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import os
 from dataclasses import dataclass
 from pathlib import Path
 
-SEGMENTS = 8  # files a host
+SEGMENTS = 8  # files per host
 SEGMENT_SIZE = 32 * 1024 * 1024  # bytes
 
 _log = logging.getLogger(__name__)
@@ -15,7 +15,7 @@ _log = logging.getLogger(__name__)
 
 @dataclass(frozen=True)
 class Settings:
-    """How one process writes the journal."""
+    """One process's journal settings."""
 
     folder: Path
     segments: int
@@ -27,14 +27,14 @@ class Settings:
 def load(
     folder: str | os.PathLike[str] | None, segments: int | None, segment_size: int | None, exceptions: str | None
 ) -> Settings:
-    """Settle what holds. A variable that says nothing sensible is told of, and stops no application."""
+    """Resolve the settings. An invalid number logs a warning and uses the default, so the application still starts."""
     exceptions = exceptions or os.environ.get("CELERY_ACCOUNTING_EXCEPTIONS") or "text"
     return Settings(
-        # Absolute: a daemon leaves the directory in which it was started.
+        # Absolute, because a daemon changes its working directory.
         folder=Path(folder or os.environ.get("CELERY_ACCOUNTING_DIR") or "celery-accounting").absolute(),
         segments=segments or _number("CELERY_ACCOUNTING_SEGMENTS", SEGMENTS),
         segment_size=segment_size or _number("CELERY_ACCOUNTING_SEGMENT_SIZE", SEGMENT_SIZE),
-        exception_texts=exceptions == "text",  # whatever else is said: no secret is written for a typing error
+        exception_texts=exceptions == "text",  # any other value omits messages, so a typo cannot leak secrets
         id_from=os.environ.get("CELERY_ACCOUNTING_ID", ""),
     )
 

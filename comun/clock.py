@@ -1,4 +1,4 @@
-"""The clock that shells read: UTC microseconds, never twice the same within a process unless it is set back."""
+"""A strictly increasing wall clock, in UTC microseconds."""
 
 import threading
 import time
@@ -6,14 +6,14 @@ import time
 from comun.errors import WrongClock
 from comun.messages import EARLIEST, LATEST
 
-SET_BACK = 1_000_000  # microseconds; a clock that goes back by more was set, and is followed
+SET_BACK = 1_000_000  # microseconds; a larger backward jump counts as a clock reset and is followed
 
 
 class Clock:
-    """Strictly increasing microseconds since the epoch, which start anew when the wall clock is set back.
+    """Strictly increasing microseconds since the epoch, except when the system clock is set back.
 
-    Two events of one process never share a time, so a line of `logs.txt` belongs to one check
-    (decision 0005). These times are for showing: nothing is ordered, aged or re-sent by them.
+    No two events of a process share a timestamp, so each line of `logs.txt` maps to one check (decision 0005). The
+    timestamps are for display: ordering, ageing and resending do not depend on them.
     """
 
     def __init__(self) -> None:
@@ -21,11 +21,11 @@ class Clock:
         self._lock = threading.Lock()
 
     def now(self) -> int:
-        """Return the next time. Raises WrongClock."""
+        """Return the next timestamp. Raises WrongClock."""
         return self.take(1)[0]
 
     def take(self, count: int) -> range:
-        """Return `count` consecutive times at once, for the checks of a batch. Raises WrongClock."""
+        """Return `count` consecutive timestamps, one for each check of a batch. Raises WrongClock."""
         with self._lock:
             wall = time.time_ns() // 1000
             if not EARLIEST <= wall < LATEST:

@@ -1,32 +1,32 @@
-"""The suite's errors: one root, each class one sentence that says when it is raised."""
+"""The suite's exception hierarchy."""
 
 
 class SuiteError(Exception):
-    """Root of every error the suite raises on purpose."""
+    """Base class of the suite's errors."""
 
-    retry_after: int | None = None  # seconds after which trying again makes sense; None: it never does
+    retry_after: int | None = None  # suggested seconds before a retry; None if the error is permanent
 
 
 class ConfigurationError(SuiteError):
-    """Raised when a setting's value is not allowed; the text names the variable, the value and what is."""
+    """Raised when a setting is invalid. The message names the variable, its value and the allowed values."""
 
 
 class AccessDenied(SuiteError):
-    """Raised when a service answers nothing but 401 or 403: what it would have done with a request is not known."""
+    """Raised when a service answers only 401 or 403, so its availability cannot be measured."""
 
 
 class MalformedMessage(SuiteError):
-    """Raised when a message or an id breaks the format; retrying it can never help."""
+    """Raised when a message or an id is malformed. Retrying cannot help."""
 
 
 class StoreUnavailable(SuiteError):
-    """Raised when the broker's store did not answer within the time allowed."""
+    """Raised when the store or the broker is unreachable, times out or temporarily refuses writes."""
 
     retry_after = 2
 
 
 class AcceptanceUncertain(StoreUnavailable):
-    """Raised when the write of a check to the outbox was not confirmed: it is there once or not at all."""
+    """Raised when an outbox write was not confirmed. The check was stored once or not at all."""
 
     def __init__(self, message: str, check_id: str) -> None:
         super().__init__(message)
@@ -34,13 +34,13 @@ class AcceptanceUncertain(StoreUnavailable):
 
 
 class Overloaded(SuiteError):
-    """Raised when accepting one more check would go beyond the limit of checks in flight."""
+    """Raised when accepting another check would exceed the limit of checks in flight."""
 
     retry_after = 1
 
 
 class WrongClock(SuiteError):
-    """Raised when this machine's clock shows a time that no check can have; it is waited for like an outage."""
+    """Raised when the system clock is outside the years 2020 to 2099. Callers retry, as in an outage."""
 
     retry_after = 5
 

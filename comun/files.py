@@ -1,4 +1,4 @@
-"""The suite's own files: regular ones only, never reached by a link, made for their user alone."""
+"""Safe access to the suite's own files: regular files only, no symlinks, owner-only permissions."""
 
 import errno
 import os
@@ -16,14 +16,14 @@ from comun.reasons import WORDS, reason
 if sys.platform != "win32":
     import fcntl
 
-OWN_FILE, OWN_DIRECTORY = 0o600, 0o700  # permissions of what is made
-_OTHERS, _GROUP = 0o002, 0o020  # who may write
+OWN_FILE, OWN_DIRECTORY = 0o600, 0o700  # modes of new files and directories
+_OTHERS, _GROUP = 0o002, 0o020  # write permission bits
 LARGEST = 2**63 - 1
-_NEVER = getattr(os, "O_NOFOLLOW", 0) | getattr(os, "O_NONBLOCK", 0)  # follow a link, or wait for a FIFO's other end
+_SAFE_FLAGS = getattr(os, "O_NOFOLLOW", 0) | getattr(os, "O_NONBLOCK", 0)  # never follow a symlink or block on a FIFO
 
 
 class NotOwned(OSError):
-    """Raised when others may change what is in a directory: they could put anything in a file's place."""
+    """Raised when other users can write to a directory, and so could replace its files."""
 
 
 def read_bytes(path: Path) -> bytes:
@@ -33,30 +33,30 @@ def read_bytes(path: Path) -> bytes:
 
 
 def read_text(path: Path) -> str:
-    """Read a regular file of UTF-8. Raises OSError as `open_bytes` does, and UnicodeDecodeError."""
+    """Read a regular UTF-8 file. Raises OSError as `open_bytes` does, and UnicodeDecodeError."""
     return read_bytes(path).decode()
 
 
 def replace(path: Path, text: str) -> None:
-    """Put a file with this text in the place of whatever has that name, in one step. Raises OSError."""
-    fresh = path.with_name(f"{path.name}.{os.getpid()}.new")
-    fresh.unlink(missing_ok=True)
+    """Atomically replace `path` with a file that contains `text`. Raises OSError."""
+    temporary = path.with_name(f"{path.name}.{os.getpid()}.new")
+    temporary.unlink(missing_ok=True)
     try:
-        with open_bytes(fresh, "xb") as file:
+        with open_bytes(temporary, "xb") as file:
             file.write(text.encode())
-        fresh.replace(path)
+        temporary.replace(path)
     except BaseException:
-        fresh.unlink(missing_ok=True)
+        temporary.unlink(missing_ok=True)
         raise
 
 
 def take_lock(path: Path, *, shared: bool = False) -> int | None:
-    """Lock a file, made if it is missing, and return its descriptor; None if somebody has the lock. Raises OSError.
+    """Lock a file, creating it if needed, and return its descriptor, or None if it is locked. Raises OSError.
 
-    `shared`: those who only look whether it is free are in nobody's way who looks, too.
+    Use `shared` to probe a lock without blocking other probes.
 
-    It is free again when all processes that inherited the descriptor are gone. That is why this is flock(2) and no lock
-    library: those drop their lock in a forked child on purpose. There is none on Windows.
+    The lock is released when every process that inherited the descriptor has exited. This needs flock(2): lock
+    libraries deliberately drop the lock in a forked child. Not available on Windows.
     """
     descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, OWN_FILE)
     try:
@@ -69,7 +69,7 @@ def take_lock(path: Path, *, shared: bool = False) -> int | None:
 
 @contextmanager
 def locked(directory: Path) -> Iterator[None]:
-    """Be alone in a directory among those that lock it, until the end; not so on Windows. Raises OSError."""
+    """Hold an exclusive advisory lock on a directory. Does nothing on Windows. Raises OSError."""
     if sys.platform == "win32":
         yield
         return
@@ -82,35 +82,35 @@ def locked(directory: Path) -> Iterator[None]:
 
 
 def stat_regular(path: Path) -> os.stat_result:
-    """Return what is known of a regular file. Raises OSError as `open_bytes` does."""
-    found = path.lstat()
-    if not stat.S_ISREG(found.st_mode):
-        raise _no_file(path, found)
-    return found
+    """Return the `lstat` result of a regular file. Raises OSError as `open_bytes` does."""
+    info = path.lstat()
+    if not stat.S_ISREG(info.st_mode):
+        raise _not_regular(path, info)
+    return info
 
 
 def check_directory(path: Path, *, shared: bool = False) -> None:
-    """Raise NotOwned, with a sentence, unless the directory is this user's and nobody else may write to it.
+    """Raise NotOwned unless the current user owns the directory and nobody else can write to it.
 
-    `shared`: its group may, and it may be root's. Raises OSError if there is no such directory.
+    `shared` also allows group write access and ownership by root. Raises OSError if the directory does not exist.
     """
-    found = path.stat()
+    info = path.stat()
     if not hasattr(os, "getuid"):
-        return  # Windows has neither owners by number nor these permissions
+        return  # Windows has no numeric owners or POSIX modes
     owners = {os.getuid(), 0} if shared else {os.getuid()}
-    if found.st_uid not in owners or found.st_mode & (_OTHERS if shared else _OTHERS | _GROUP):
+    if info.st_uid not in owners or info.st_mode & (_OTHERS if shared else _OTHERS | _GROUP):
         text = (
             _("debe ser un directorio de este usuario o de root, en el que no pueda escribir cualquiera ({remedy})")
             if shared
             else _("debe ser un directorio de este usuario en el que nadie más pueda escribir ({remedy})")
         )
-        remedy = "chown" if found.st_uid not in owners else "chmod o-w" if shared else "chmod go-w"
+        remedy = "chown" if info.st_uid not in owners else "chmod o-w" if shared else "chmod go-w"
         raise NotOwned(errno.EPERM, text.format(remedy=remedy), str(path))
 
 
 def in_words(exc: OSError) -> str:
-    """Say of which file an error is, and what is wrong with it."""
-    path = exc.filename2 or exc.filename  # the second: what was to be replaced
+    """Format an OSError as `path: reason`."""
+    path = exc.filename2 or exc.filename  # filename2 is the target of a rename
     return f"{path}: {reason(exc)}" if path else reason(exc)
 
 
@@ -118,13 +118,13 @@ def _opener(path: str, flags: int) -> int:
     if not hasattr(os, "O_NOFOLLOW"):  # Windows
         _refuse_link(Path(path))
     try:
-        descriptor = os.open(path, flags | _NEVER, OWN_FILE)
+        descriptor = os.open(path, flags | _SAFE_FLAGS, OWN_FILE)
     except OSError as exc:
         raise OSError(exc.errno, reason(exc), str(path)) from exc
     try:
-        found = os.fstat(descriptor)
-        if not stat.S_ISREG(found.st_mode):
-            raise _no_file(Path(path), found)
+        info = os.fstat(descriptor)
+        if not stat.S_ISREG(info.st_mode):
+            raise _not_regular(Path(path), info)
     except OSError:
         os.close(descriptor)
         raise
@@ -136,17 +136,17 @@ def _refuse_link(path: Path) -> None:
         raise OSError(errno.ELOOP, WORDS[errno.ELOOP], str(path))
 
 
-def _no_file(path: Path, found: os.stat_result) -> OSError:
+def _not_regular(path: Path, found: os.stat_result) -> OSError:
     kind = errno.ELOOP if stat.S_ISLNK(found.st_mode) else errno.EISDIR if stat.S_ISDIR(found.st_mode) else errno.ENXIO
     return OSError(kind, WORDS[kind], str(path))
 
 
-# `open` for regular files, with a mode of bytes (`rb`, `ab`, `xb`, …) or of UTF-8 (`a`, `x`). Raises OSError, for a
-# link and for what is no file with a sentence as its `strerror`; never waits.
+# `open` restricted to regular files, in binary modes (`rb`, `ab`, `xb`, …) or UTF-8 text modes (`a`, `x`). A symlink or
+# special file raises OSError with a readable `strerror`, without blocking.
 open_bytes = cast("Callable[..., BinaryIO]", partial(open, opener=_opener))
 open_text = cast("Callable[..., TextIO]", partial(open, encoding="utf-8", opener=_opener))
 
 
 def identity(found: os.stat_result) -> tuple[int, int]:
-    """Return device and inode, which tell one file from another, in the 63 bits that SQLite keeps (Windows has 64)."""
+    """Return a file's device and inode, masked to 63 bits for SQLite's signed integers (Windows uses 64)."""
     return found.st_dev & LARGEST, found.st_ino & LARGEST

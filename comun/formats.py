@@ -1,4 +1,4 @@
-"""Versions of the stored formats (docs/formats.md): data of a newer version is refused, never guessed at."""
+"""Version checks for stored data (docs/formats.md). Data in a newer format is rejected."""
 
 from comun.errors import ConfigurationError
 from comun.i18n.language import _

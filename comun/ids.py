@@ -1,4 +1,4 @@
-"""Check ids: UUID version 7 whose time has microseconds, so that an id alone tells when it was requested."""
+"""Check ids: version 7 UUIDs that encode the request time to the microsecond."""
 
 import re
 import uuid
@@ -21,7 +21,7 @@ def new_id(now: int, random_bits: int) -> str:
 
 
 def requested_at(check_id: object) -> int:
-    """Return the microseconds since the epoch at which an id was made. Raises MalformedMessage for none of ours."""
+    """Return an id's timestamp, in microseconds since the epoch. Raises MalformedMessage for an invalid id."""
     if isinstance(check_id, str) and _SHAPE(check_id):
         head = int(check_id[:8] + check_id[9:13] + check_id[14:18], 16)
         if head & 0xFFF < 1000:
@@ -30,7 +30,7 @@ def requested_at(check_id: object) -> int:
 
 
 def parse_id(text: object) -> str:
-    """Return the id in canonical form, or raise MalformedMessage if it is not one of ours."""
+    """Return `text` if it is a valid check id. Raises MalformedMessage otherwise."""
     requested_at(text)
     return str(text)
 

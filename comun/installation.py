@@ -57,7 +57,7 @@ def _shortest(program: str) -> str:
     """Return a program's bare name if PATH leads to it, else its path. A venv's Python is a link: do not resolve."""
     path = Path(program)
     for name in (path.stem, path.name):
-        found = shutil.which(name)
-        if found and Path(found).parent == path.parent and Path(found).stem == path.stem:
+        on_path = shutil.which(name)
+        if on_path and Path(on_path).parent == path.parent and Path(on_path).stem == path.stem:
             return name
     return shell_join(program)

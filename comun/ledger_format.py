@@ -1,6 +1,6 @@
-"""What the log manager leaves on disk (pure): two text files, the ledger beside them, and the block being appended.
+"""The log manager's on-disk formats: two text files, the SQLite ledger and the pending-block file.
 
-The log manager writes it, `experimento` reads it and the panel shows lines like it; the format stands nowhere else.
+The log manager writes them, `experimento` reads them, and the panel uses the same line format.
 """
 
 import re
@@ -16,13 +16,13 @@ LOGS, ANSWERS, LEDGER = "logs.txt", "call_center_status.txt", "ledger.sqlite3"
 
 # ---- the lines -------------------------------------------------------------------------------------------------------
 
-TEXTS = {  # of the lines of `logs.txt`, after the time
+TEXTS = {  # the text after the timestamp in each line of `logs.txt`
     (hop, status): f"{hop.component} - {hop.message(status)}"
     for hop in Hop
     for status in ((Status.UNAVAILABLE, Status.AVAILABLE) if hop is Hop.RECEIVED else (None,))
 }
 ANSWER_LINES = {status: f"{status.text}\n" for status in (Status.UNAVAILABLE, Status.AVAILABLE)}
-Event = tuple[int, Hop, Status | None]  # its time in microseconds; the status counts for RECEIVED alone
+Event = tuple[int, Hop, Status | None]  # time in microseconds, hop, and status (used only for RECEIVED)
 
 
 def event_lines(events: Iterable[Event]) -> str:
@@ -43,25 +43,25 @@ def _any_of(texts: Iterable[str], before: str = "") -> re.Pattern[bytes]:
     return re.compile(f"^{before}(?:{'|'.join(map(re.escape, texts))})[ \t\r]*$".encode(), re.MULTILINE)
 
 
-A_LINE = {  # finds a line of a check in the bytes of a file
+A_LINE = {  # file name → pattern that matches a check's line
     LOGS: _any_of(set(TEXTS.values()), r"\[\d{4}-\d\d-\d\d \d\d:\d\d:\d\d\.\d{6}\] - "),
     ANSWERS: _any_of(status.text for status in ANSWER_LINES),
 }
-_LOOKED_THROUGH = 1 << 20  # bytes at either end of a file in whose place another one may have come
+_SEARCH_BYTES = 1 << 20  # bytes searched at each end of a file that may have been replaced
 
 
 def has_ours(file: BinaryIO, name: str) -> bool:
-    """Tell whether a line of a check stands at the beginning or at the end: a rotation leaves none (decision 0018)."""
+    """Return whether a check's line is near either end of the file. A rotation leaves none (decision 0018)."""
     size = file.seek(0, SEEK_END)
-    for start in (0, max(size - _LOOKED_THROUGH, 0)):
+    for start in (0, max(size - _SEARCH_BYTES, 0)):
         file.seek(start)
-        if A_LINE[name].search(file.read(_LOOKED_THROUGH)):
+        if A_LINE[name].search(file.read(_SEARCH_BYTES)):
             return True
     return False
 
 
 def ends_a_line(file: BinaryIO, length: int) -> bool:
-    """Tell whether a line ends after so many bytes, as what is committed does; not so in a shorter file."""
+    """Return whether offset `length` is a line boundary, as committed offsets are. False beyond the file's end."""
     file.seek(max(length - 1, 0))
     return length == 0 or file.read(1) == b"\n"
 
@@ -69,10 +69,10 @@ def ends_a_line(file: BinaryIO, length: int) -> bool:
 # ---- the ledger ------------------------------------------------------------------------------------------------------
 
 
-VERSION = 2  # PRAGMA user_version of what SCHEMA makes
+VERSION = 2  # PRAGMA user_version of SCHEMA
 
-# A file that was rotated or deleted is followed by another generation of it. Which lines stand in the present one is
-# computed from the generations (decision 0012): rotating changes one row, however many checks there are.
+# Rotating or deleting a file starts a new generation of it. Queries compare generations to find the lines in the
+# current file (decision 0012), so a rotation updates one row regardless of the number of checks.
 _NEW_IN_2 = (
     """CREATE TABLE cut ( -- one row: the greatest id that left the ledger, and how those that left had ended
         up_to BLOB NOT NULL, unavailable INTEGER NOT NULL, available INTEGER NOT NULL, unanswered INTEGER NOT NULL
@@ -105,33 +105,33 @@ SCHEMA = (
     *_NEW_IN_2,
 )
 
-# From version 0, which marked every row when a file was rotated; a column with a default is added at a constant cost.
+# Version 0 updated every row at a rotation. Adding a column with a default takes constant time.
 _NEW_IN_1 = (
     "ALTER TABLE checks ADD COLUMN logs INTEGER NOT NULL DEFAULT 0",
     "ALTER TABLE checks ADD COLUMN answers INTEGER NOT NULL DEFAULT 0",
     "ALTER TABLE files ADD COLUMN generation INTEGER NOT NULL DEFAULT 0",
     "ALTER TABLE plain ADD COLUMN logs INTEGER NOT NULL DEFAULT 0",
 )
-UPGRADE = {0: (*_NEW_IN_1, *_NEW_IN_2), 1: _NEW_IN_2}  # version found → what brings it to VERSION
+UPGRADE = {0: (*_NEW_IN_1, *_NEW_IN_2), 1: _NEW_IN_2}  # stored version → statements that upgrade it to VERSION
 
-# What stands in an older generation of a file is not expected in it; version 0 marked such rows themselves.
+# SQL expressions that treat lines of older generations as archived. Version 0 marked those rows explicitly.
 PRESENT = "ifnull((SELECT generation FROM files WHERE name = '{}'), 0)"
-ARCHIVED = f"CASE logs WHEN {PRESENT.format(LOGS)} THEN archived ELSE hops END"  # of checks: bits of hops
+ARCHIVED = f"CASE logs WHEN {PRESENT.format(LOGS)} THEN archived ELSE hops END"  # hop bits, for the `checks` table
 LINE = f"CASE answers WHEN {PRESENT.format(ANSWERS)} THEN line END"
 PLAIN_ARCHIVED = f"CASE logs WHEN {PRESENT.format(LOGS)} THEN archived ELSE 1 END"
 
 
 class Committed(NamedTuple):
-    """What the ledger knows of a file: which one it is and how much of it is ours; all zero before the first line."""
+    """The ledger's record of a file: its identity and committed byte range. All zero before the first line."""
 
     device: int = 0
     inode: int = 0
-    base: int = 0  # bytes at its start that are not ours
-    length: int = 0  # bytes up to which lines are committed
-    lines: int = 0  # lines of ours after `base`
+    base: int = 0  # bytes of foreign text at the start
+    length: int = 0  # end offset of the committed lines
+    lines: int = 0  # committed lines after `base`
 
 
-MARK = ", ".join(Committed._fields)  # its columns
+MARK = ", ".join(Committed._fields)  # the matching columns of the `files` table
 
 # ---- rotation --------------------------------------------------------------------------------------------------------
 
@@ -173,12 +173,12 @@ def rotated_name(name: str, number: int) -> str:
 
 # ---- the block -------------------------------------------------------------------------------------------------------
 
-PLACE = struct.Struct(">Q")  # what the side file begins with: the place in the file that the block after it is for
+PLACE = struct.Struct(">Q")  # header of the pending-block file: the offset at which its block is appended
 
 
 def is_on_its_way(tail: bytes, place: int, kept: bytes) -> bool:
-    """Tell whether what is found at a place of the file is the block that is kept beside it, or a beginning of that.
+    """Return whether `tail`, read at offset `place`, is the pending block in `kept` or a prefix of it.
 
-    An editor may have added line endings after it.
+    Trailing line endings are ignored, because an editor may have added them.
     """
     return kept[: PLACE.size] == PLACE.pack(place) and kept[PLACE.size :].startswith(tail.rstrip(b"\r\n"))

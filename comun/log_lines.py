@@ -1,4 +1,4 @@
-"""Log lines: what a message that came from outside can do to them, which is nothing; and lines that are JSON."""
+"""Log formatting: escape untrusted values to prevent log injection, and write JSON lines."""
 
 import json
 import logging
@@ -8,16 +8,16 @@ from typing import Any
 
 from comun.text import SHOWN, clean, clean_lines
 
-NEXT_LINE = "\n    "  # a record's further lines never look like another record
-LONGEST_TRACE = 16_384  # characters of a traceback; the end is kept, it says what happened
+NEXT_LINE = "\n    "  # indent continuation lines, so that they cannot pass for new records
+LONGEST_TRACE = 16_384  # characters kept from the end of a traceback, where the error is
 
 
 class CleanRecord(logging.LogRecord):
-    """A record whose arguments are shown clean and short; the text between them is the program's own."""
+    """A log record that escapes and truncates its arguments. The format string is trusted."""
 
     @property
     def exc_text(self) -> str | None:
-        """The traceback, which quotes what was received."""
+        """The escaped traceback; it may quote untrusted input."""
         return self._exc_text
 
     @exc_text.setter
@@ -27,24 +27,24 @@ class CleanRecord(logging.LogRecord):
         self._exc_text = text and clean_lines(text).replace("\n", NEXT_LINE)
 
     def getMessage(self) -> str:
-        """Return the message on lines of its own."""
+        """Return the escaped message, with continuation lines indented."""
         message = str(self.msg)
         if self.args:
-            message %= _shown(self.args)
+            message %= _escape_args(self.args)
         return clean_lines(message).replace("\n", NEXT_LINE)
 
 
 class JsonLines(logging.Formatter):
-    """Writes each record as one JSON object on one line."""
+    """Format each record as a one-line JSON object."""
 
     def __init__(self, component: str) -> None:
-        """`component` is whose lines they are: the id of a role."""
+        """`component` is the id of the role that writes the log."""
         super().__init__()
         self._component = component
 
     def format(self, record: logging.LogRecord) -> str:
-        """Return the object: time (UTC), component, level, logger, message and, of an error, the exception."""
-        told = {
+        """Return JSON with the time (UTC), component, level, logger, message and any exception."""
+        fields = {
             "time": iso(record.created),
             "component": self._component,
             "level": record.levelname,
@@ -52,17 +52,17 @@ class JsonLines(logging.Formatter):
             "message": record.getMessage(),
         }
         if record.exc_info:
-            told["exception"] = clean_lines(self.formatException(record.exc_info))[-LONGEST_TRACE:]
-        return json.dumps(told, ensure_ascii=False)
+            fields["exception"] = clean_lines(self.formatException(record.exc_info))[-LONGEST_TRACE:]
+        return json.dumps(fields, ensure_ascii=False)
 
 
 def iso(seconds: float) -> str:
-    """Write a time (epoch seconds) as JSON lines have it: ISO 8601 in UTC, with microseconds."""
+    """Format epoch seconds as ISO 8601 in UTC, with microseconds."""
     return datetime.fromtimestamp(seconds, UTC).isoformat(timespec="microseconds").replace("+00:00", "Z")
 
 
 def speak(log_format: str, component: str) -> None:
-    """Have this process's log, with the format `json`, be JSON lines on its standard error from now on."""
+    """Switch this process's logging to JSON lines on stderr if `log_format` is `json`."""
     if log_format != "json":
         return
     handler = logging.StreamHandler()
@@ -70,8 +70,8 @@ def speak(log_format: str, component: str) -> None:
     logging.getLogger().handlers = [handler]
 
 
-class _Shown:
-    """A value that any conversion of a format shows clean."""
+class _Escaped:
+    """Wrap a log argument so that both `%s` and `%r` escape it."""
 
     def __init__(self, value: object) -> None:
         self._value = value
@@ -80,20 +80,20 @@ class _Shown:
         return clean(self._value)
 
     def __repr__(self) -> str:
-        # What is long is cut first: the representation of 100 MB takes 400.
+        # Truncate first: the repr of 100 MB can take 400 MB.
         return clean(repr(self._value[:SHOWN] if isinstance(self._value, str | bytes) else self._value))
 
 
 def keep_clean() -> None:
-    """Have every logger of this process make clean records from now on."""
+    """Install `CleanRecord` as this process's log record factory."""
     logging.setLogRecordFactory(CleanRecord)
 
 
-def _shown(args: tuple[Any, ...] | Mapping[str, Any]) -> Any:
-    if isinstance(args, Mapping):  # as Celery tells of a task
-        return {name: _one(value) for name, value in args.items()}
-    return tuple(_one(value) for value in args)
+def _escape_args(args: tuple[Any, ...] | Mapping[str, Any]) -> Any:
+    if isinstance(args, Mapping):  # Celery's task logs use named arguments
+        return {name: _escape_arg(value) for name, value in args.items()}
+    return tuple(_escape_arg(value) for value in args)
 
 
-def _one(value: Any) -> Any:
-    return value if isinstance(value, int | float) or value is None else _Shown(value)
+def _escape_arg(value: Any) -> Any:
+    return value if isinstance(value, int | float) or value is None else _Escaped(value)

@@ -1,4 +1,4 @@
-"""The map of the system: which hops a check makes, which message goes where, and how both look on the wire."""
+"""The request path: the hops of a check, the routes between roles, and the wire format of a batch."""
 
 from collections.abc import Callable, Iterable, Sequence
 from enum import Enum, IntEnum
@@ -10,33 +10,33 @@ from comun.i18n.language import N_, _, ngettext
 from comun.ids import requested_at
 
 MAX_BATCH = 5_000  # checks in one message; the publisher sends at most 1,000
-DEADLINE = 30.0  # seconds within which a check has to end, unless the setting says otherwise
-EARLIEST, LATEST = 1_577_836_800_000_000, 4_102_444_800_000_000  # years 2020 and 2100: outside, a time is absurd
+DEADLINE = 30.0  # default seconds within which a check must end (CHECK_DEADLINE)
+EARLIEST, LATEST = 1_577_836_800_000_000, 4_102_444_800_000_000  # valid timestamps: from 2020 until 2100
 
 
 class Status(IntEnum):
-    """What is known of a check; every check ends in exactly one of the first three.
+    """The state of a check. Every check ends in exactly one of the first three.
 
-    `text` are the words in the two files, in the store and of `GET /status`; `_` says them to a person.
+    `text` is the Spanish text used in the log files, the store and `GET /status`. Translate it with `_` for display.
     """
 
     text: str
 
-    UNAVAILABLE = 0, N_("No disponible :(")  # the receptor said that it is not available
-    AVAILABLE = 1, N_("Disponible :)")  # the receptor said that it is available
+    UNAVAILABLE = 0, N_("No disponible :(")  # the receptor answered "unavailable"
+    AVAILABLE = 1, N_("Disponible :)")  # the receptor answered "available"
     UNANSWERED = 2, N_("Sin respuesta")  # the limit of attempts was reached without an answer
     IN_FLIGHT = 3, N_("En curso")  # accepted, not yet ended
 
     def __new__(cls, value: int, text: str = "") -> "Status":
-        made = int.__new__(cls, value)
-        made._value_, made.text = value, text
-        return made
+        member = int.__new__(cls, value)
+        member._value_, member.text = value, text
+        return member
 
 
 class Hop(IntEnum):
-    """The events of a check, in order; each leaves one line in `logs.txt`.
+    """The events of a check, in order. Each writes one line to `logs.txt`.
 
-    `component` is who writes the line, in its words; `_` says them to a person.
+    `component` is the component's Spanish name in that line. Translate it with `_` for display.
     """
 
     component: str
@@ -59,16 +59,16 @@ class Hop(IntEnum):
         "Mensaje recibido desde el receptor de call center, enviando respuesta al monitor.",
     )
     RECEIVED = 5, "Monitor", "Respuesta recibida desde la plataforma de mensajes, Status - {status}"
-    # Not on the way: the end of a check nobody answered.
+    # Outside the request path: ends a check that was never answered.
     ABANDONED = 6, "Monitor", "Consulta sin respuesta del receptor de call center, se abandona."
 
     def __new__(cls, value: int, component: str = "", line: str = "") -> "Hop":
-        made = int.__new__(cls, value)
-        made._value_, made.component, made._line = value, component, line
-        return made
+        member = int.__new__(cls, value)
+        member._value_, member.component, member._line = value, component, line
+        return member
 
     def message(self, status: Status | None = None) -> str:
-        """The text of the line; only RECEIVED needs the status."""
+        """Return the text of the log line. Only RECEIVED needs `status`."""
         return self._line.format(status=status.text if status is not None else "")
 
 
@@ -83,7 +83,7 @@ class Role(Enum):
 
     def __init__(self, id_: str, module: str, title: str) -> None:
         self.id = id_
-        self.module = module  # where its application stands: `app` of the API, `celery` of the workers
+        self.module = module  # defines `app` (the API) or `celery` (the workers)
         self.title = title
 
 
@@ -91,13 +91,13 @@ QUEUES = tuple(role.id for role in Role if role is not Role.API)
 
 
 class Route(Enum):
-    """The way: which task of which role takes a check, the hop that its arrival there is, and which task is next."""
+    """The routing table: each task's name, the role that runs it, the hop that it records and the next route."""
 
     PLATFORM_REQUEST = ("platform_request", Role.PLATFORM, Hop.RELAYED, "CALLCENTER_REQUEST")
     CALLCENTER_REQUEST = ("callcenter_request", Role.CALLCENTER, Hop.ANSWERED, "PLATFORM_CALLBACK")
     PLATFORM_CALLBACK = ("platform_callback", Role.PLATFORM, Hop.RETURNED, "MONITOR_CALLBACK")
     MONITOR_CALLBACK = ("monitor_callback", Role.MONITOR, Hop.RECEIVED, None)
-    WRITE_LOG = ("write_log", Role.LOGS, None, None)  # beside the way: takes what each hop tells
+    WRITE_LOG = ("write_log", Role.LOGS, None, None)  # outside the request path: receives hop reports
 
     def __init__(self, task: str, role: Role, hop: Hop | None, then: str | None) -> None:
         self.task = task
@@ -108,18 +108,18 @@ class Route(Enum):
 
     @property
     def then(self) -> "Route | None":
-        """The route that a check takes next; None at the end of the way."""
+        """The next route, or None at the end of the request path."""
         return Route[self._then] if self._then else None
 
 
-LEGS = tuple(route.hop for route in Route if route.hop is not None)  # each is the way to this hop from the one before
+LEGS = tuple(route.hop for route in Route if route.hop is not None)  # each leg is named by the hop that ends it
 WAY = (Hop.REQUESTED, *LEGS)
 
 
 class Check(NamedTuple):
-    """One check on its way: its id, the receptor's answer once there is one, and its trail.
+    """A check in transit: its id, the receptor's answer (None until there is one) and its trail of timestamps.
 
-    `trail[n]` is the time of hop n + 1 in microseconds since the epoch, UTC; `trail[0]` is in the id.
+    `trail[n]` is the time of hop n + 1 in microseconds since the epoch, UTC. `trail[0]` is encoded in the id.
     """
 
     id: str
@@ -128,7 +128,7 @@ class Check(NamedTuple):
 
     @property
     def events(self) -> list[tuple[Hop, int]]:
-        """What happened to it, in order, each with its time: the hops it made or, in the end, that it was abandoned."""
+        """The check's hops with their timestamps, in order. An unanswered check has REQUESTED and ABANDONED."""
         hops = (Hop.REQUESTED, Hop.ABANDONED) if self.status is Status.UNANSWERED else WAY
         return list(zip(hops, self.trail, strict=False))
 
@@ -138,12 +138,12 @@ Wire = list[list[str | int | None]]  # a batch as JSON: [[id, status, time of ho
 
 
 def requested(ids: Iterable[str]) -> list[Check]:
-    """Make the checks at the start of their way."""
+    """Create checks at their first hop."""
     return [Check(check_id, None, (requested_at(check_id),)) for check_id in ids]
 
 
 def stamp(checks: Sequence[Check], take: Callable[[int], Iterable[int]]) -> list[Check]:
-    """Return the checks with one more time on each trail, of as many as `take` gives at once (`Clock.take`)."""
+    """Return the checks with a timestamp appended to each trail. `take(n)` returns n timestamps (`Clock.take`)."""
     times = take(len(checks))
     return [
         _check((check_id, status, (*trail, time)))
@@ -152,15 +152,15 @@ def stamp(checks: Sequence[Check], take: Callable[[int], Iterable[int]]) -> list
 
 
 def encode(checks: Iterable[Check]) -> Wire:
-    """Turn checks into what travels; the time of hop 1 stays in the id."""
+    """Convert checks to the wire format, which omits the time of hop 1 because the id has it."""
     return [[check_id, status, *trail[1:]] for check_id, status, trail in checks]
 
 
 def decode(batch: object, hops: int) -> list[Check]:
-    """Turn a batch that arrived into checks whose trails have `hops` times.
+    """Convert a batch in wire format to checks whose trails have `hops` timestamps.
 
-    Raises MalformedMessage unless it is a list of 1 to MAX_BATCH well-formed entries; a check has a status
-    exactly from hop 3 (ANSWERED) on.
+    Raises MalformedMessage unless it is a list of 1 to MAX_BATCH well-formed entries. A check must have a status from
+    hop 3 (ANSWERED) on, and none before.
     """
     if not isinstance(batch, list) or not 1 <= len(batch) <= MAX_BATCH:
         raise MalformedMessage(_("se esperaba una lista de 1 a {n} consultas", n=MAX_BATCH))

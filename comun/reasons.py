@@ -1,4 +1,4 @@
-"""What the operating system refuses, in the words of whoever reads it. Used wherever such an error is shown."""
+"""Translated descriptions of operating system errors."""
 
 import errno
 import socket
@@ -28,10 +28,10 @@ UNKNOWN_HOST = N_("nombre de equipo desconocido")
 
 
 def reason(exc: OSError) -> str:
-    """Say why something failed, without what it was done to."""
+    """Return the cause of an OSError in the current language, without the path or address."""
     if isinstance(exc, socket.gaierror):
         return _(UNKNOWN_HOST)
-    if isinstance(exc, ssl.SSLError):  # its numbers are not those of the operating system
+    if isinstance(exc, ssl.SSLError):  # its errno is not an operating system code
         return _("fallo de TLS ({why})", why=getattr(exc, "reason", None) or exc.strerror or exc)
     known = WORDS.get(exc.errno or 0)
     return _(known) if known else exc.strerror or str(exc)

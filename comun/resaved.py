@@ -1,4 +1,4 @@
-"""Recognises a text file of the log manager that an editor saved again, and converts it back.
+"""Detect a log manager text file that an editor saved in another encoding or line ending, and convert it back.
 
 The ledger counts bytes of UTF-8 with LF endings. Converting a re-saved file to that form restores those bytes, so the
 log manager and `verify` apply their usual rules to the result (decision 0018).
@@ -14,7 +14,7 @@ from typing import BinaryIO, cast
 from comun.inputs.text_reader import MIB, decode_line, detect_encoding, stream_lines
 from comun.ledger_format import Committed, ends_a_line, has_ours
 
-CONVERSION_LIMIT = 256 * MIB  # bytes that the log manager converts; more could take so long that it is restarted
+CONVERSION_LIMIT = 256 * MIB  # largest file converted; a longer conversion could trigger a restart
 _SAMPLE = MIB  # bytes examined at either end: an editor converts the whole file
 _HEAD = 256
 _LINES_AT_ONCE = 16  # few, since a line may have 16 MiB
@@ -45,7 +45,7 @@ def is_resaved(file: BinaryIO, mark: Committed | None) -> bool:
         return True
     # The lines of checks are ASCII: Windows-1252 only shows in other components' lines, which may be anywhere.
     has_moved = mark is not None and end != mark.length and end <= CONVERSION_LIMIT
-    return has_moved and any(_is_cp1252(_read(file, place, _SAMPLE)) for place in range(start, end, _SAMPLE - _HEAD))
+    return has_moved and any(_is_cp1252(_read(file, offset, _SAMPLE)) for offset in range(start, end, _SAMPLE - _HEAD))
 
 
 def converted(file: BinaryIO, name: object, size: int) -> Iterator[bytes]:

@@ -1,4 +1,4 @@
-"""The names of runs, shared by the command line and the panel: letters of any script, but no path and no markup."""
+"""Validate run names for the command line and the panel: letters of any script, but no paths or markup."""
 
 import re
 import unicodedata

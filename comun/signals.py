@@ -1,4 +1,4 @@
-"""Signals that come to a process before it serves, and when its parent has been killed."""
+"""Make child processes exit on SIGTERM during start-up, and when their parent dies."""
 
 import ctypes
 import multiprocessing
@@ -10,14 +10,14 @@ import time
 from collections.abc import Callable
 
 PR_SET_PDEATHSIG = 1  # prctl(2)
-PATIENCE = 10  # seconds that a process of granian's has to end
+PATIENCE = 10  # seconds that an orphaned granian worker gets to exit
 
 
 def of_a_server() -> None:
-    """Let a process of granian's end with SIGTERM while it is still importing its application, and with its parent.
+    """Make a granian worker exit on SIGTERM while it imports the application, and when its parent dies.
 
-    Until such a process serves, it has a handler of its parent's that forgets the signal; the parent then waits for its
-    whole kill timeout. When it serves, granian sets the handler that ends it in order.
+    Until it starts serving, the worker has its parent's handler, which discards the signal, so the parent would wait
+    for its whole kill timeout. Once it serves, granian installs its graceful shutdown handler.
     """
     if parent := multiprocessing.parent_process():
         signal.signal(signal.SIGTERM, signal.SIG_DFL)
@@ -27,9 +27,10 @@ def of_a_server() -> None:
 
 
 def _end_after(parent: int) -> None:
-    """End some time after the parent: granian hears no signal that comes just before it serves (1 of 80 seen).
+    """Force an exit PATIENCE seconds after the parent dies.
 
-    The parent itself would have killed this process then.
+    granian misses a signal that arrives just before it starts serving (seen in 1 of 80 starts). Normally the parent
+    would then kill this process.
     """
     while os.getppid() == parent:
         time.sleep(1)
@@ -38,9 +39,10 @@ def _end_after(parent: int) -> None:
 
 
 def ending_with(parent: int, sent: signal.Signals) -> Callable[[], None] | None:
-    """Return what a new process does first so that the kernel signals it when its parent is killed; None off Linux.
+    """Return a function for a new child to call, so that it receives `sent` when its parent dies.
 
-    The parent is the thread that started it: that must be the main one.
+    Returns None except on Linux. The kernel watches the thread that started the child, so start it from the main
+    thread.
     """
     prctl = getattr(ctypes.CDLL(None), "prctl", None) if sys.platform == "linux" else None
     if prctl is None:
@@ -48,7 +50,7 @@ def ending_with(parent: int, sent: signal.Signals) -> Callable[[], None] | None:
 
     def arrange() -> None:
         prctl(PR_SET_PDEATHSIG, int(sent))
-        if os.getppid() != parent:  # it was killed just before
+        if os.getppid() != parent:  # the parent died before the prctl call
             os._exit(1)
 
     return arrange

@@ -1,13 +1,13 @@
-"""Foreign text (pure): made visible, harmless and short before a terminal, a table, a file or a report shows it."""
+"""Escape and truncate untrusted text for terminals, tables, files and reports."""
 
 import re
 
 from comun.i18n.language import text_of
 
-SHOWN = 500  # characters of one foreign text
-# What a terminal obeys, what ends or reorders a line, what nobody sees and what no encoding can write:
-# C0 (with CR, LF, TAB and ESC), DEL and C1, line and paragraph separators, bidirectional controls, invisible
-# marks, lone surrogates, noncharacters and tags.
+SHOWN = 500  # default limit, in characters
+# Characters that control a terminal, break or reorder a line, are invisible or cannot be encoded: DEL and C1, line and
+# paragraph separators, bidirectional controls, invisible marks, lone surrogates, noncharacters and tags. The patterns
+# below add C0 (including CR, LF, TAB and ESC).
 _UNSEEN = (
     "\u007f-\u009f\u00ad\u061c\u180e\u200b-\u200f\u2028-\u202e\u2060-\u206f\ud800-\udfff\ufeff\ufff9-\uffff"
     "\U000e0000-\U000e0fff"
@@ -20,9 +20,9 @@ _FORMULA = re.compile(r"\s*[=+\-@\uff0b\uff0d\uff1d\uff20]")  # full-width forms
 
 
 def clean(value: object, limit: int = SHOWN) -> str:
-    r"""Return the text of anything foreign on one line: control characters as `\x1b`, cut after `limit` characters.
+    r"""Return `value` as one line, with control characters escaped (`\x1b`), truncated to `limit` characters.
 
-    What was cut away is told by its length. A backslash stays as it is: the result is for reading, not for parsing.
+    A suffix gives the number of characters dropped. Backslashes are not escaped: the result is for display only.
     """
     text = _text(value)
     rest = len(text) - limit
@@ -35,21 +35,21 @@ def clean(value: object, limit: int = SHOWN) -> str:
 
 
 def clean_lines(text: str) -> str:
-    """Return a text of several lines, every control character in it but the line feed made visible."""
+    """Escape every control character except the line feed."""
     return text if _is_plain(text.replace("\n", "")) else _CONTROLS_IN_LINES.sub(_escaped, text)
 
 
 def markdown(value: object, limit: int = SHOWN) -> str:
-    """Return foreign text as Markdown that shows it as it is: no link, image, HTML, mention or end of a table's cell.
+    """Escape untrusted text for Markdown, so that it forms no link, image, HTML, mention or table cell boundary.
 
-    CommonMark takes no character entity for markup. Mentions and references are looked for in what it has made, so
-    that a zero-width space has to follow their sign.
+    CommonMark never treats a character entity as markup. Mentions and references are detected after rendering, so `@`
+    and `#` are also followed by a zero-width space.
     """
     return _MARKDOWN.sub(lambda found: f"&#{ord(found[0])};" + "&#8203;" * (found[0] in "@#"), clean(value, limit))
 
 
 def csv_cell(value: object) -> str:
-    """Return foreign text as a cell that no spreadsheet takes for a formula, whatever stands before the sign.
+    """Escape untrusted text so that no spreadsheet reads it as a formula, even after leading whitespace.
 
     https://owasp.org/www-community/attacks/CSV_Injection
     """
@@ -58,14 +58,14 @@ def csv_cell(value: object) -> str:
 
 
 def _is_plain(text: str) -> bool:
-    """Tell at once what most texts are, whose every character costs the expressions above some time."""
+    """Return whether the text is printable ASCII: a fast path that skips the regular expressions."""
     return text.isascii() and text.isprintable()
 
 
 def _text(value: object) -> str:
     try:
         return value if isinstance(value, str) else text_of(value)
-    except Exception:  # noqa: BLE001 an exception whose own text fails
+    except Exception:  # noqa: BLE001 its `__str__` may raise anything
         return f"<{type(value).__name__}>"
 
 

@@ -1,4 +1,4 @@
-"""Addresses as settings have them: which are allowed, and what they say."""
+"""Validate the URLs in settings. Each parser returns its input, or raises ValueError with the allowed form."""
 
 import re
 from urllib.parse import SplitResult, urlsplit
@@ -8,19 +8,19 @@ from comun.i18n.language import _
 
 _HOST = r"(?:[\w.-]+|\[[\da-fA-F:]+\])(?::\d{1,5})?"
 _OPTION = r"(?:primary=[\w.-]+|sentinel_(?:username|password)=[^&#@\s]+)"
-# Login, hosts, number of the database and options; https://valkey.io/topics/sentinel/
+# Groups: login, hosts, database number and options. See https://valkey.io/topics/sentinel/
 SENTINELS = re.compile(rf"sentinel://([^/?#@]*@)?({_HOST}(?:,{_HOST})*)(/\d*)?(?:\?({_OPTION}(?:&{_OPTION})*))?")
 
 
 def is_rabbitmq(broker_url: str) -> bool:
-    """Tell whether this is the address of a RabbitMQ."""
+    """Return whether this is a RabbitMQ URL."""
     return broker_url.startswith(("amqp://", "amqps://"))
 
 
 def store_of(broker_url: str, store_url: str) -> str:
-    """Return where all is that is no message: at the broker, unless another place is named.
+    """Return the store's URL, which defaults to the broker's.
 
-    Raises ConfigurationError if that is a RabbitMQ.
+    Raises ConfigurationError if the broker is RabbitMQ and no store is given.
     """
     if not store_url and is_rabbitmq(broker_url):
         raise ConfigurationError(
@@ -30,17 +30,17 @@ def store_of(broker_url: str, store_url: str) -> str:
 
 
 def broker(text: str) -> str:
-    """Return the address of a broker. Raises ValueError that says what is allowed, as the others do."""
+    """Validate a RabbitMQ, Redis or Valkey URL."""
     if not is_rabbitmq(text):
         return store(text)
-    parts = _parted(text)
+    parts = _split(text)
     if parts is None or parts.query or parts.fragment:
         raise ValueError(_("una dirección amqp://usuario:contraseña@servidor:puerto/anfitrión-virtual"))
     return text
 
 
 def store(text: str) -> str:
-    """Return the address of a Redis or Valkey."""
+    """Validate a Redis or Valkey URL."""
     if text.startswith("unix://"):
         return _socket_url(text)
     if text.startswith("sentinel://"):
@@ -49,7 +49,7 @@ def store(text: str) -> str:
         raise ValueError(
             _("una dirección redis://…, rediss://…, unix://… o sentinel://…; BROKER_URL, también amqp://…")
         )
-    parts = _parted(text)
+    parts = _split(text)
     if (
         parts is None
         or parts.fragment
@@ -67,8 +67,8 @@ def store(text: str) -> str:
 
 
 def _has_known_options(text: str) -> bool:
-    """Tell whether the client takes what stands after the `?`; nothing is connected."""
-    import redis  # noqa: PLC0415 a tenth of a second, for who has such an address only
+    """Return whether redis-py accepts the URL's query options. Does not connect."""
+    import redis  # noqa: PLC0415 takes 0.1 s, so import it only for Redis URLs
 
     try:
         redis.Redis.from_url(text).connection_pool.make_connection()
@@ -102,17 +102,17 @@ def _sentinels(text: str) -> str:
 
 
 def http(text: str) -> str:
-    """Return the address of a web server."""
-    if not text.startswith(("http://", "https://")) or _parted(text) is None:
+    """Validate an HTTP or HTTPS URL."""
+    if not text.startswith(("http://", "https://")) or _split(text) is None:
         raise ValueError(_("una dirección http://… o https://…"))
     return text
 
 
-def _parted(url: str) -> SplitResult | None:
-    """Split an address; None if it has no host or a port that is none: Python's own error would quote a password."""
+def _split(url: str) -> SplitResult | None:
+    """Split a URL, or return None if its host or port is invalid. Python's own error could quote a password."""
     try:
         parts = urlsplit(url)
-        (parts.hostname or "").encode("idna")  # as whoever connects will
+        (parts.hostname or "").encode("idna")  # the socket module will encode it this way
         return parts if parts.hostname and parts.port != 0 else None
     except ValueError:
         return None

@@ -1,11 +1,11 @@
-"""Durations for display (pure), and lenient shortcuts to `comun.inputs.quantities`."""
+"""Format durations for display, and parse durations and rates leniently with `comun.inputs.quantities`."""
 
 from contextlib import suppress
 
 from comun.inputs import quantities
 
 UNITS = {unit: quantities.MICROSECONDS[unit] for unit in ("us", "µs", "ms", "s", "min", "m", "h", "d")}
-"""Microseconds in each."""
+"""Microseconds per unit."""
 
 
 def seconds_of(text: str) -> float | None:
@@ -23,7 +23,7 @@ def rate_of(text: str) -> float | None:
 
 
 def spoken(seconds: float) -> str:
-    """Write a time in its two largest units, whole ones: `43 s`, `6 min 43 s`, `2 h 5 min`, `3 d 4 h`."""
+    """Format a duration in its two largest whole units: `43 s`, `6 min 43 s`, `2 h 5 min`, `3 d 4 h`."""
     left = max(0, int(seconds))
     parts: list[tuple[int, str]] = []
     for unit in ("d", "h", "min", "s"):

@@ -1,4 +1,4 @@
-"""Parsers of settings (pure): each returns the value, or raises ValueError with what is allowed instead."""
+"""Parsers for settings. Each returns the value, or raises ValueError with a description of the allowed values."""
 
 import re
 from collections.abc import Callable
@@ -10,7 +10,7 @@ from comun.inputs import quantities
 
 
 def between(kind: Callable[[str], float], low: float, high: float) -> Callable[[str], float]:
-    """Parse a whole number (`int`) or any number (`float`) within limits."""
+    """Return a parser of an integer (`int`) or any number (`float`) within limits."""
     if kind is int:
         return _limited(quantities.count, low, high, N_("un número entero entre {low} y {high}"))
     read = partial(quantities.number, high=high) if kind is float else kind
@@ -18,7 +18,7 @@ def between(kind: Callable[[str], float], low: float, high: float) -> Callable[[
 
 
 def seconds(low: float, high: float) -> Callable[[str], float]:
-    """Parse a time within limits as seconds."""
+    """Return a parser of a duration within limits, in seconds."""
     allowed = N_("un número entre {low} y {high} (segundos), o ese tiempo con su unidad, como 5s o 2min")
     return _limited(partial(quantities.duration, high=high), low, high, allowed)
 
@@ -32,7 +32,7 @@ def _limited(read: Callable[[str], float], low: float, high: float, allowed: str
     def parse(text: str) -> float:
         value = quantities.or_none(read, text)
         if value is None or not low <= value <= high:
-            from comun.i18n.figures import figure  # noqa: PLC0415 only for a refusal: the workers need no Babel
+            from comun.i18n.figures import figure  # noqa: PLC0415 only on error: workers do not otherwise load Babel
 
             raise ValueError(_(allowed, low=figure(low), high=figure(high)))
         return value
@@ -41,7 +41,7 @@ def _limited(read: Callable[[str], float], low: float, high: float, allowed: str
 
 
 def duration(low: float, high: float) -> Callable[[str], float]:
-    """Parse a time as seconds; 0 is always allowed and means never."""
+    """Return a parser like `seconds` that also accepts 0, meaning never."""
 
     def parse(text: str) -> float:
         value = quantities.or_none(quantities.duration, text, high=high)

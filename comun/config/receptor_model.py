@@ -1,8 +1,8 @@
-"""What stands behind the receptor: the grammar of `RECEPTOR_MODEL`.
+"""Parse `RECEPTOR_MODEL`, which selects a simulated receptor or a real component to probe.
 
-A simulated model, `bernoulli?p=0.9&seed=7`, `outages?mtbf=60s&mttr=6s` or `schedule?down=10s-20s`, each with any of
-`latency=…`, `hang=1%` and `malformed=1%`; or a component of one's own, `http://…`, `tcp://host:port`, `redis://…` or
-`python:package.module:function`, each with `timeout=…`.
+The simulated models are `bernoulli?p=0.9&seed=7`, `outages?mtbf=60s&mttr=6s` and `schedule?down=10s-20s`. Each also
+takes `latency=…`, `hang=1%` and `malformed=1%`. A real component is `http://…`, `tcp://host:port`, `redis://…` or
+`python:package.module:function`, each with an optional `timeout=…`.
 """
 
 import re
@@ -20,34 +20,34 @@ WEB = ("http", "https")
 COMPONENTS = (*WEB, "tcp", "redis", "rediss", "python")
 OF_EACH = ("latency", "hang", "malformed")  # options of every model
 OF_MODEL = {"bernoulli": ("p", "seed"), "outages": ("mtbf", "mttr", "seed"), "schedule": ("down", "seed")}
-LATENCIES = {"lognormal": 2, "uniform": 2, "exponential": 1}  # name: how many figures
-TIMEOUTS = (0.05, 5.0)  # seconds a call may take; longer, and the supervisor would take a worker for hung
-LONGEST = 3_600.0  # seconds of any other time
+LATENCIES = {"lognormal": 2, "uniform": 2, "exponential": 1}  # distribution → number of parameters
+TIMEOUTS = (0.05, 5.0)  # timeout range in seconds; above it the supervisor would see a hung worker
+LONGEST = 3_600.0  # maximum seconds of any other duration
 _WRONG = N_("un modelo cuyo {name} sea {wanted}")
-WORK = 2.0  # seconds that a message to the receptor may take if every call takes as long as it may
+WORK = 2.0  # time budget in seconds for one message to the receptor, even if every call times out
 
 
 class Latency(NamedTuple):
-    """How long an answer takes: a constant, or a distribution with its figures (seconds, but lognormal's sigma)."""
+    """A constant response time or its distribution. Parameters are in seconds, except lognormal's sigma."""
 
-    kind: str  # of LATENCIES, or "constant"
-    first: float  # constant, median, least or mean
-    second: float = 0.0  # sigma, or most
+    kind: str  # a key of LATENCIES, or "constant"
+    first: float  # constant, median, minimum or mean
+    second: float = 0.0  # sigma or maximum
 
 
 @dataclass(frozen=True, slots=True)
 class Model:
     """A simulated receptor."""
 
-    text: str  # as it was spelled
-    kind: str  # of OF_MODEL
+    text: str  # the original specification
+    kind: str  # a key of OF_MODEL
     seed: int = 0
-    p: float = 1.0  # bernoulli: the share of checks that find it available
-    mtbf: float = 0.0  # outages: mean seconds up, and down
+    p: float = 1.0  # bernoulli: probability of "available"
+    mtbf: float = 0.0  # outages: mean seconds up (mtbf) and down (mttr)
     mttr: float = 0.0
-    down: tuple[tuple[float, float], ...] = ()  # schedule: seconds since it was set
+    down: tuple[tuple[float, float], ...] = ()  # schedule: outages, in seconds since the model was selected
     latency: Latency | None = None
-    hang: float = 0.0  # share of the checks that get no answer, and of those whose answer is unreadable
+    hang: float = 0.0  # probabilities of no answer (hang) and of an unreadable one (malformed)
     malformed: float = 0.0
 
     @property
@@ -56,37 +56,37 @@ class Model:
 
     @property
     def expected(self) -> float | None:
-        """The share of checks that each independently find it available; None where time or time-out decide too."""
+        """The independent probability that a check succeeds; None if it also depends on time or timeouts."""
         if self.kind != "bernoulli" or self.latency:
             return None
         return self.p * (1 - self.hang) * (1 - self.malformed)
 
     @property
     def shown(self) -> str:
-        """How it is spelled, for anybody to read."""
+        """The specification, for display."""
         return self.text
 
 
 @dataclass(frozen=True, slots=True)
 class Component:
-    """A component of somebody's own, which is asked."""
+    """A real service or function that the receptor probes."""
 
     text: str
-    kind: str  # of COMPONENTS
+    kind: str  # one of COMPONENTS
     target: str  # its address, or `package.module:function`
-    timeout: float | None = None  # seconds; None: as RECEPTOR_TIMEOUT says
+    timeout: float | None = None  # seconds; None uses RECEPTOR_TIMEOUT
     expect: int = 200  # the HTTP status that means "available"
     takes_time: ClassVar[bool] = True
     expected: ClassVar[None] = None
 
     @property
     def shown(self) -> str:
-        """How it is spelled, without what may be secret: who asks, and a query."""
+        """The target for display, without credentials or query string."""
         return re.sub(r"//[^/]*@", "//***@", self.target.partition("?")[0])
 
 
 def parse(text: str, *, strict: bool = True) -> Model | Component:
-    """Read a spelling of what stands behind the receptor. Raises ValueError with the sentence that says what is wrong.
+    """Parse a receptor specification. Raises ValueError with a description of the allowed form.
 
     `strict=False` is for a stored model: an ambiguous quantity keeps the reading that it was stored with.
 
@@ -129,9 +129,9 @@ def parse(text: str, *, strict: bool = True) -> Model | Component:
 
 
 def portion(model: Model | Component, timeout: float, concurrency: int) -> int | None:
-    """Return how many checks a message to the receptor may hold; None: any number.
+    """Return the maximum number of checks per message to the receptor, or None for no limit.
 
-    So many that all of them end within WORK seconds, or within one call's time, even if no call is answered in time.
+    Even if every call times out, the message is done within WORK seconds or one timeout, whichever is longer.
     """
     if not model.takes_time:
         return None
@@ -169,12 +169,12 @@ def _pairs(query: str) -> list[tuple[str, str]]:
 
 
 def _options(pairs: Iterable[tuple[str, str]]) -> dict[str, str]:
-    found: dict[str, str] = {}
+    options: dict[str, str] = {}
     for name, value in pairs:
-        if name in found:
+        if name in options:
             raise ValueError(_("opciones que no se repitan"))
-        found[name] = value
-    return found
+        options[name] = value
+    return options
 
 
 def _whole(given: Mapping[str, str], name: str, high: int) -> int:
@@ -221,21 +221,22 @@ def _spans(text: str, strict: bool) -> tuple[tuple[float, float], ...]:
 
 
 def _latency(text: str, strict: bool) -> Latency:
-    found = re.fullmatch(r"\s*(\w+)\s*\(([^()]+)\)\s*", text)
-    if found is None:
+    call = re.fullmatch(r"\s*(\w+)\s*\(([^()]+)\)\s*", text)
+    if call is None:
         return Latency("constant", _time({"latency": text}, "latency", 0.0, 0.0, TIMEOUTS[1], strict=strict))
-    kind, arguments = found[1].lower(), found[2]
+    kind, arguments = call[1].lower(), call[2]
     read_time = partial(quantities.duration, high=TIMEOUTS[1], strict=strict)
-    read_second = partial(quantities.number, strict=False) if kind == "lognormal" else read_time  # no sigma is 1,500
-    figures: tuple[float | None, float] | None = None
+    # read "1.500" as a decimal
+    read_second = partial(quantities.number, strict=False) if kind == "lognormal" else read_time
+    parameters: tuple[float | None, float] | None = None
     if LATENCIES.get(kind) == 1:
-        figures = or_none(read_time, arguments), 0.0
+        parameters = or_none(read_time, arguments), 0.0
     elif kind in LATENCIES:
-        figures = or_none(quantities.pair, arguments, ",;", read_time, read_second)
-    if figures is None or figures[0] is None or figures[1] < 0:
+        parameters = or_none(quantities.pair, arguments, ",;", read_time, read_second)
+    if parameters is None or parameters[0] is None or parameters[1] < 0:
         wanted = _("un tiempo, o lognormal(5ms,0.5), uniform(5ms,20ms) o exponential(5ms)")
         raise ValueError(_(_WRONG, name="latency", wanted=wanted))
-    return Latency(kind, figures[0], figures[1])
+    return Latency(kind, parameters[0], parameters[1])
 
 
 def _named(names: object) -> str:

@@ -1,4 +1,4 @@
-"""The one place that reads the environment: a frozen object, every value checked when it is made."""
+"""Load and validate the settings from environment variables into one frozen object."""
 
 import ipaddress
 import os
@@ -19,7 +19,7 @@ from comun.messages import DEADLINE
 
 LOOPBACK = ("localhost", "127.0.0.1", "127.0.0.0/8", "::1")
 T = TypeVar("T")
-_shut_out: dict[str, str] = {}  # what `shut_out_others` has taken out of the environment
+_shut_out: dict[str, str] = {}  # variables that `shut_out_others` removed from the environment
 
 
 def is_loopback(host: str) -> bool:
@@ -30,16 +30,16 @@ def is_loopback(host: str) -> bool:
 
 
 def setting(variable: str, default: T, parse: Callable[[str], Any] = str, *, file: str = "") -> T:
-    """Declare a field of `Settings`: its environment variable, its default and its parser.
+    """Declare a field of `Settings` with its environment variable, default and parser.
 
-    The parser raises ValueError with the sentence that says what is allowed. `file` is the variable that names a file
-    with the value instead, as Docker and Kubernetes hand secrets over.
+    The parser raises ValueError with a description of the allowed values. `file` is an alternative variable that names
+    a file with the value, as used for Docker and Kubernetes secrets.
     """
     return field(default=default, metadata={"variable": variable, "parse": parse, "file": file})
 
 
 def _given(variable: str, file: str, environ: Mapping[str, str]) -> str:
-    """Return what a variable says, or the file that another one names. Raises ConfigurationError."""
+    """Return the value of `variable`, or the content of the file named by `file`. Raises ConfigurationError."""
     if not _is_set(file, environ):
         return environ.get(variable, "").strip()
     name = environ[file].strip()
@@ -53,7 +53,7 @@ def _given(variable: str, file: str, environ: Mapping[str, str]) -> str:
         raise ConfigurationError(_("{file}={name}: no existe ese archivo", file=file, name=name)) from None
     except text_reader.UnreadableText as exc:
         raise ConfigurationError(f"{file}={name}: {exc.cause}") from None
-    except (OSError, ValueError):  # no right to, or a folder: the error itself could quote the secret
+    except (OSError, ValueError):  # unreadable, or a folder; the original error could quote the secret
         raise ConfigurationError(_("{file}={name}: no se puede leer ese archivo", file=file, name=name)) from None
     if len(text.splitlines()) != 1:
         raise ConfigurationError(_("{file}={name}: debe contener una sola línea", file=file, name=name))
@@ -62,7 +62,7 @@ def _given(variable: str, file: str, environ: Mapping[str, str]) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Settings:
-    """Everything that can be configured; `docs/configuration.md` is checked against this class."""
+    """All settings. A test checks `docs/configuration.md` against this class."""
 
     broker_url: str = setting("BROKER_URL", "redis://127.0.0.1:6379/0", addresses.broker, file="BROKER_URL_FILE")
     store_url: str = setting("STORE_URL", "", addresses.store, file="STORE_URL_FILE")
@@ -106,22 +106,22 @@ class Settings:
 
     @property
     def has_store(self) -> bool:
-        """Whether there is a place for what is no message: a RabbitMQ is none."""
+        """Whether a store is configured. A Redis broker can double as the store; RabbitMQ cannot."""
         return bool(self.store_url) or not addresses.is_rabbitmq(self.broker_url)
 
     @property
     def store(self) -> str:
-        """The address of the Redis or Valkey with outbox, answers and figures. Raises ConfigurationError if none is."""
+        """The URL of the Redis or Valkey with the outbox, results and counters. Raises ConfigurationError if unset."""
         return addresses.store_of(self.broker_url, self.store_url)
 
     @property
     def receptor(self) -> Model | Component:
-        coin = f"bernoulli?p={quantities.spelled(self.receptor_availability)}&seed={self.receptor_seed}"
-        return parse(self.receptor_model or coin)
+        default = f"bernoulli?p={quantities.spelled(self.receptor_availability)}&seed={self.receptor_seed}"
+        return parse(self.receptor_model or default)
 
     @property
     def receptor_headers(self) -> dict[str, str]:
-        """The private header that a component is asked with, if any."""
+        """The secret HTTP header to send to the probed component, if any."""
         name, _mark, value = self.receptor_header.partition(":")
         return {name: value.strip()} if name else {}
 
@@ -129,7 +129,7 @@ class Settings:
     def load(cls, environ: Mapping[str, str] = os.environ) -> "Settings":
         """Read every setting from the environment.
 
-        Raises ConfigurationError naming the variable, its value and what is allowed.
+        Raises ConfigurationError with the variable, its value and the allowed values.
         """
         values: dict[str, Any] = {}
         for item in fields(cls):
@@ -151,7 +151,7 @@ class Settings:
         return cls(**values).checked()
 
     def checked(self) -> "Settings":
-        """Return these settings, unless one forbids another. Raises ConfigurationError."""
+        """Return these settings after checking that they are consistent. Raises ConfigurationError."""
         if not (self.monitor_token or self.monitor_allow_public or is_loopback(self.monitor_host)):
             raise ConfigurationError(
                 _(
@@ -164,7 +164,7 @@ class Settings:
 
     @classmethod
     def load_or_exit(cls) -> "Settings":
-        """Read every setting; on a bad one end the process with the sentence that says what is allowed."""
+        """Load the settings and join a running suite, if any. Exit with a message if a setting is invalid."""
         try:
             settings = cls.load().with_running_broker()
             settings.store  # noqa: B018 raises if there is none
@@ -175,38 +175,38 @@ class Settings:
     def with_running_broker(self) -> "Settings":
         """Return these settings with the running suite's broker, store and receptor, unless they are configured."""
         is_given = is_configured("BROKER_URL")
-        found = None if is_given and self.has_store else discovery.running_addresses(self.var_dir)
-        if found is None or (is_given and found.broker_url != self.broker_url):
+        running = None if is_given and self.has_store else discovery.running_addresses(self.var_dir)
+        if running is None or (is_given and running.broker_url != self.broker_url):
             return self
-        receptor = found.inherited(is_configured)
+        receptor = running.inherited(is_configured)
         joined = self.load(self.environment({}) | receptor) if receptor else self
-        return replace(joined, broker_url=found.broker_url, store_url=self.store_url or found.store_url)
+        return replace(joined, broker_url=running.broker_url, store_url=self.store_url or running.store_url)
 
     def shown(self) -> dict[str, str]:
-        """Return each setting that is not its default, by its variable, with what may be secret in it masked."""
-        found = {item.metadata["variable"]: (getattr(self, item.name), item.default) for item in fields(self)}
+        """Return the non-default settings by variable name, with secrets masked."""
+        values = {item.metadata["variable"]: (getattr(self, item.name), item.default) for item in fields(self)}
         return {
             variable: _masked(variable, str(value))
-            for variable, (value, default) in found.items()
+            for variable, (value, default) in values.items()
             if (value.resolve() if isinstance(value, Path) else value)
             != (default.resolve() if isinstance(default, Path) else default)
         }
 
     def environment(self, environ: Mapping[str, str] = os.environ) -> dict[str, str]:
-        """Return the environment from which a child process loads these very settings."""
-        read = {item.metadata["file"] for item in fields(self)}  # what they held is passed on as it was read
-        kept = {name: value for name, value in environ.items() if name not in read}
+        """Return an environment from which a child process loads the same settings."""
+        file_variables = {item.metadata["file"] for item in fields(self)}  # children get the values, not the files
+        kept = {name: value for name, value in environ.items() if name not in file_variables}
         return {**kept, **{item.metadata["variable"]: _spelled(getattr(self, item.name)) for item in fields(self)}}
 
 
 def _spelled(value: object) -> str:
-    """Write a setting so that it is read back unchanged."""
+    """Format a value so that it parses back unchanged."""
     text = str(value)
     return quantities.spelled(value) if isinstance(value, float) and len(text.partition(".")[2]) == 3 else text
 
 
 def _masked(variable: str, text: str) -> str:
-    """Return what a setting says without its secrets: of an address, where it leads."""
+    """Mask the secrets in a setting's value. A URL keeps its scheme and host."""
     if any(word in variable for word in ("TOKEN", "COMMAND", "HEADER")):
         return "***"
     if variable == "RECEPTOR_MODEL":
@@ -216,16 +216,16 @@ def _masked(variable: str, text: str) -> str:
     parts = urlsplit(text)
     user, _, host = parts.netloc.rpartition("@")
     is_hook = variable not in ("BROKER_URL", "STORE_URL")
-    path = "/***" if is_hook and parts.path.strip("/") else parts.path  # a hook's is a secret
+    path = "/***" if is_hook and parts.path.strip("/") else parts.path  # a webhook's path is a secret
     return f"{parts.scheme}://{'***@' if user else ''}{host}{path}"
 
 
 def shut_out_others(environ: MutableMapping[str, str] = os.environ) -> None:
-    """Keep what is in the environment for other programs away from this process.
+    """Remove Celery's environment variables, and exempt loopback addresses from proxies.
 
-    Celery's own variables go before its configuration: `CELERY_BROKER_URL` of another project would part the broker
-    from the store, and `celery` makes one of them of each of RESULT_BACKEND, LOADER and CONFIG_MODULE. No proxy leads
-    to this machine itself. `CELERY_LOG_*` stay: a worker passes its log settings to spawned pool children in them.
+    Celery's variables override its configuration: another project's `CELERY_BROKER_URL` would separate the broker from
+    the store. The `celery` command also derives such variables from RESULT_BACKEND, LOADER and CONFIG_MODULE.
+    `CELERY_LOG_*` stay, because a worker uses them to pass its log settings to spawned pool children.
     """
     for name in [name for name in environ if name.startswith("CELERY_") and not name.startswith("CELERY_LOG_")]:
         _shut_out[name] = environ.pop(name)
@@ -235,12 +235,12 @@ def shut_out_others(environ: MutableMapping[str, str] = os.environ) -> None:
 
 
 def users_environment() -> dict[str, str]:
-    """Return the environment as it came from the user, for programs of theirs."""
+    """Return the environment with the user's Celery variables restored, for running the user's programs."""
     return {**os.environ, **_shut_out}
 
 
 def variable(name: str) -> str | None:
-    """Return what a variable says that a file of a user's names, or the file that `NAME_FILE` names; None without any.
+    """Return the value of a variable named in a user's file, or the content of `NAME_FILE`; None if unset.
 
     Raises ConfigurationError.
     """
@@ -248,7 +248,7 @@ def variable(name: str) -> str | None:
 
 
 def is_configured(variable: str, environ: Mapping[str, str] = os.environ) -> bool:
-    """Tell whether a variable is set, even if to its default, or the one that names its file."""
+    """Return whether a variable or its `_FILE` variant is set, even to the default value."""
     return _is_set(variable, environ) or _is_set(f"{variable}_FILE", environ)
 
 
@@ -257,5 +257,5 @@ def _is_set(variable: str, environ: Mapping[str, str]) -> bool:
 
 
 def bare_environment(environ: Mapping[str, str] = os.environ) -> dict[str, str]:
-    """Return what a foreign program needs of the environment, and none of its secrets."""
+    """Return a minimal environment without secrets, for third-party programs."""
     return {name: environ[name] for name in ("PATH", "HOME", "LANG") if name in environ}

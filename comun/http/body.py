@@ -1,4 +1,4 @@
-"""Content codings and charsets of an HTTP response body. Pure."""
+"""Decompress an HTTP response body and convert its charset."""
 
 import codecs
 import re
@@ -11,12 +11,12 @@ _MOST_MEMBERS = 1_000  # concatenated gzip streams
 _CHARSET = re.compile(r"""charset\s*=\s*["']?([\w.:-]{1,40})""", re.IGNORECASE | re.ASCII)
 _BOMS = (
     (codecs.BOM_UTF8, "utf-8-sig"),
-    (codecs.BOM_UTF32_LE, "utf-32"),  # before UTF-16, whose mark it starts with
+    (codecs.BOM_UTF32_LE, "utf-32"),  # before UTF-16, whose BOM is a prefix of this one
     (codecs.BOM_UTF32_BE, "utf-32"),
     (codecs.BOM_UTF16_LE, "utf-16"),
     (codecs.BOM_UTF16_BE, "utf-16"),
 )
-_NO_CHARSETS = ("idna", "punycode", "raw-unicode-escape", "unicode-escape")  # codecs of Python's own
+_NO_CHARSETS = ("idna", "punycode", "raw-unicode-escape", "unicode-escape")  # Python-specific codecs
 
 
 class UnsupportedCoding(ValueError):
@@ -67,7 +67,7 @@ def _inflate(body: bytes, coding: str) -> bytes:
 
 def _unbrotli(body: bytes) -> bytes:
     try:
-        import brotli  # type: ignore[import-untyped]  # noqa: PLC0415 few services send it unasked
+        import brotli  # type: ignore[import-untyped]  # noqa: PLC0415 few services send Brotli unrequested
     except ImportError:
         raise UnsupportedCoding("br") from None
     try:
@@ -77,9 +77,9 @@ def _unbrotli(body: bytes) -> bytes:
 
 
 def to_utf8(body: bytes, content_type: str) -> bytes:
-    """Transcode a body by its byte order mark or declared charset; without either it stays as it is.
+    """Convert a body to UTF-8 using its byte order mark or declared charset. Without either it is unchanged.
 
-    Valid UTF-8 beyond ASCII wins over the declaration, which is often a server's default.
+    Valid UTF-8 takes precedence over the declared charset, which is often just a server default.
     """
     charset = next((name for mark, name in _BOMS if body.startswith(mark)), None)
     if charset is None:

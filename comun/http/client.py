@@ -28,15 +28,15 @@ class Response(NamedTuple):
     status: int
     headers: Mapping[str, str]
     body: bytes  # decompressed, and transcoded to UTF-8 if it declares another charset
-    unread: str = ""  # why `body` is incomplete or empty: it is beyond this client's limits
-    diverted: str = ""  # the redirect that led to what may be another resource, such as a login page
+    unread: str = ""  # the client limit that left `body` incomplete or empty, if any
+    diverted: str = ""  # a redirect that may have led to another resource, such as a login page
 
 
 def parse_url(url: str) -> URL:
-    """Return a URL that can be requested. Raises ConfigurationError."""
+    """Parse an HTTP or HTTPS URL. Raises ConfigurationError."""
     try:
         parsed = URL(url)
-        (parsed.raw_host or "").encode("idna")  # as resolving it will
+        (parsed.raw_host or "").encode("idna")  # the resolver will encode it this way
         if parsed.scheme not in ("http", "https") or not parsed.raw_host or parsed.port == 0:
             raise ValueError(parsed.scheme or "—")
     except ValueError as exc:
@@ -62,19 +62,21 @@ def fetch_all(
 ) -> list[Response]:
     """GET URLs of one service, `at_once` at a time, and return the responses in order.
 
-    `timeout` is seconds for each whole request, `limit` bytes of each body.
-    Raises the first TimeoutError, HttpError or ConfigurationError.
+    `timeout` is in seconds per request, and `limit` in bytes per body. Raises the first TimeoutError, HttpError or
+    ConfigurationError.
     """
     destination, waiting = Destination(), enumerate([parse_url(url) for url in urls])
     responses: dict[int, Response] = {}
-    sent = {"Accept-Encoding": "identity", **(headers or {})}
+    request_headers = {"Accept-Encoding": "identity", **(headers or {})}
 
     async def work() -> None:
         connection = Connection(destination, limit)
         try:
             for index, url in waiting:
                 async with asyncio.timeout(timeout):
-                    responses[index] = await request(connection, "GET", url, sent, final=() if follow else REDIRECTS)
+                    responses[index] = await request(
+                        connection, "GET", url, request_headers, final=() if follow else REDIRECTS
+                    )
         finally:
             await connection.close()
 
@@ -114,7 +116,7 @@ async def request(
         # Cookies last for one chain of redirects: the requests of a load are independent of each other.
         cookies = aiohttp.CookieJar(unsafe=True) if cookies is None else cookies
         cookies.update_cookies(response.cookies, url)
-        cookie = "; ".join(f"{each.key}={each.coded_value}" for each in cookies.filter_cookies(target).values())
+        cookie = "; ".join(f"{morsel.key}={morsel.coded_value}" for morsel in cookies.filter_cookies(target).values())
         if (method, target, cookie) in visited or len(visited) > MOST_REDIRECTS:
             break
         visited.add((method, target, cookie))
@@ -124,7 +126,10 @@ async def request(
 
 
 def _redirect_target(url: URL, location: str) -> URL:
-    """Resolve a Location header. Load and credentials go to no other origin, except the same host over HTTPS."""
+    """Resolve a Location header. Other origins are refused, except an upgrade to HTTPS on the same host.
+
+    This keeps load and credentials away from third parties.
+    """
     try:
         target = url.join(URL(location)).with_fragment(None)
         same_origin = (target.scheme, target.port) == (url.scheme, url.port)

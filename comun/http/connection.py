@@ -20,7 +20,7 @@ from comun.i18n.language import _
 HEADER_LIMIT = 128 << 10  # bytes of one header
 MOST_HEADERS = 512
 _BUFFER = 65_536  # bytes
-_NAME_KEPT = 10.0  # seconds until a name is resolved again, so that a failover is followed
+_DNS_TTL = 10.0  # DNS cache lifetime in seconds; short, to follow failovers
 _ERRORS = (aiohttp.ClientError, OSError, ValueError)
 
 
@@ -33,7 +33,7 @@ class Destination:
         self._routes: dict[tuple[str, str | None, int | None], Route] = {}
 
     def route(self, url: URL) -> "Route":
-        """Return how a URL is reached. Raises ConfigurationError for a bad proxy or certificate variable."""
+        """Return the route to a URL's origin. Raises ConfigurationError for a bad proxy or certificate variable."""
         key = url.scheme, url.raw_host, url.port
         if key not in self._routes:
             self._routes[key] = Route(url)
@@ -54,7 +54,7 @@ class Connection:
     """At most one open connection, replaced when it broke or was idle for too long. One request at a time."""
 
     def __init__(self, destination: Destination, limit: int = BODY_LIMIT) -> None:
-        self.limit = limit  # bytes of a body that are read
+        self.limit = limit  # maximum body bytes to read
         self.reached = False  # set when a request has a connection; the caller resets it
         self._destination = destination
         self._session: aiohttp.ClientSession | None = None
@@ -118,7 +118,7 @@ class Connection:
             limit=1,
             resolver=self._destination.resolver,
             use_dns_cache=False,
-            keepalive_timeout=2 * keep_alive.LONGEST,  # kept beyond its use, to see whether the server keeps it
+            keepalive_timeout=2 * keep_alive.LONGEST,  # stay open past the reuse limit, to observe the server's timeout
         )
         return aiohttp.ClientSession(
             connector=connector,
@@ -138,7 +138,7 @@ class Connection:
     async def _without_retry(
         self, request: aiohttp.ClientRequest, send: aiohttp.ClientHandlerType
     ) -> aiohttp.ClientResponse:
-        """Replace the errors after which aiohttp would repeat a request that no record knows of."""
+        """Translate the errors that aiohttp would retry, because a hidden retry would go unrecorded."""
         try:
             return await send(request)
         except aiohttp.ClientConnectorError:
@@ -151,7 +151,7 @@ class Connection:
 
 
 class _Connector(aiohttp.TCPConnector):
-    """Reports the connection of each request. A TraceConfig would too, at a higher CPU cost for each request."""
+    """A connector that reports each request's connection, at less CPU cost than a TraceConfig."""
 
     def __init__(self, on_connected: Callable[[asyncio.Transport | None], None], **options: Any) -> None:
         super().__init__(**options)
@@ -164,9 +164,9 @@ class _Connector(aiohttp.TCPConnector):
 
 
 class _SharedResolver(AbstractResolver):
-    """Resolves a name once for all connections.
+    """A DNS resolver that shares each lookup among all connections.
 
-    Hundreds of lookups would queue for asyncio's few threads, and that wait would count against the service.
+    Otherwise hundreds of lookups would queue for asyncio's few threads, and the wait would count against the service.
     """
 
     def __init__(self) -> None:
@@ -177,7 +177,7 @@ class _SharedResolver(AbstractResolver):
         self, host: str, port: int = 0, family: socket.AddressFamily = socket.AF_INET
     ) -> list[ResolveResult]:
         if (now := time.monotonic()) >= self._until:
-            self._lookups, self._until = {}, now + _NAME_KEPT
+            self._lookups, self._until = {}, now + _DNS_TTL
         lookup = self._lookups.get((host, port))
         if lookup is None or (lookup.done() and _failed(lookup)):
             lookup = asyncio.create_task(aiohttp.ThreadedResolver().resolve(host, port, family))

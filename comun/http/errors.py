@@ -1,4 +1,4 @@
-"""Why an HTTP request got no response, and whether the service or this client is the cause."""
+"""Classify failed HTTP requests by cause: the service (`HttpError`) or this client (`ClientLimit`)."""
 
 import errno
 import ssl
@@ -23,8 +23,8 @@ _WORDS = {
 # Descriptors, ports, buffers, memory and processes of this machine.
 _EXHAUSTED = {errno.EMFILE, errno.ENFILE, errno.EADDRINUSE, errno.EADDRNOTAVAIL, errno.ENOBUFS, errno.ENOMEM}
 _EXHAUSTED |= {errno.EAGAIN, 10024, 10048, 10055}  # Winsock's EMFILE, EADDRINUSE and ENOBUFS
-# aiohttp has one error for all that its parser rejects. Only this text tells a response that is not HTTP from one that
-# browsers may accept; if the text changes, both become a ClientLimit. tests/integration/comun/test_http_client.py checks it.
+# aiohttp raises one error type for every parse failure. Only this text distinguishes a non-HTTP response from one that
+# browsers may accept. If it changes, both become a ClientLimit; tests/integration/comun/test_http_client.py checks it.
 _NOT_HTTP = "Bad status line"
 
 
@@ -50,7 +50,7 @@ def translate(exc: Exception, *, proxied: bool = False) -> HttpError:
     if proxied and isinstance(exc, aiohttp.ClientConnectorError) and not isinstance(exc, aiohttp.ClientSSLError):
         return ClientLimit(_("no se llega al proxy: {why}", why=describe(exc)))
     if isinstance(exc, aiohttp.ClientResponseError) and not exc.message.startswith(_NOT_HTTP):
-        why = clean(exc.message.partition("\n")[0].partition(": b")[0], 80)  # what follows quotes the response
+        why = clean(exc.message.partition("\n")[0].partition(": b")[0], 80)  # the rest quotes the response
         return ClientLimit(_("no admite las cabeceras de la respuesta ({why})", why=why))
     is_invalid_request = isinstance(exc, ValueError) and not isinstance(exc, OSError)
     return (ClientLimit if is_invalid_request or is_exhausted(exc) else HttpError)(describe(exc))

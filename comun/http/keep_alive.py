@@ -1,7 +1,7 @@
-"""How long an idle HTTP connection may be reused. Pure; times are seconds.
+"""Estimate how long an idle HTTP connection can be reused safely. Times are in seconds.
 
-A server may close an idle connection while a request is travelling to it (RFC 9112, section 9.5). Browsers retry then.
-A measurement must not retry, so it avoids the race instead.
+A server may close an idle connection while a request is in transit (RFC 9112, section 9.5). Browsers retry in that
+case. A measurement must not retry, so it avoids the race instead.
 """
 
 from math import inf
@@ -37,9 +37,10 @@ class KeepAlive:
         self._longest_open = max(self._longest_open, idle)
 
     def record_close(self, idle: float, elapsed: float) -> bool:
-        """Note that a reused connection closed `elapsed` after a request; return whether that may be the race.
+        """Record that a reused connection closed `elapsed` after a request. Return whether this may be the race.
 
-        The limit is then halved, so a server that really drops requests soon does so on new connections, which counts.
+        If so, the limit drops to half the idle time. A server that really drops requests then soon does so on new
+        connections, where the failure counts against it.
         """
         if idle <= SHORTEST or elapsed > self._margin:
             return False

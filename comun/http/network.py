@@ -47,7 +47,7 @@ def _context(bundles: tuple[tuple[str, str], ...], _directories: str) -> ssl.SSL
 
 
 def proxy_for(scheme: str, host: str, port: int) -> str | None:
-    """Return the URL of the proxy for a destination, or None to connect directly, as always to this machine.
+    """Return the proxy URL for a destination, or None to connect directly. Local addresses are never proxied.
 
     Raises ConfigurationError if HTTP_PROXY or HTTPS_PROXY is not the URL of an HTTP proxy.
     """

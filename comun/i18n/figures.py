@@ -1,4 +1,4 @@
-"""Figures as a person reads them, in the language in use: Babel's, but Spanish sets thousands apart by a space."""
+"""Format numbers in the current language with Babel. Spanish groups thousands with a narrow space."""
 
 from functools import cache
 from math import floor
@@ -11,27 +11,27 @@ THIN = "\u202f"  # narrow no-break space: between thousands, and before a unit
 
 
 def decimal(value: float, places: int) -> str:
-    """Write a number with so many decimals, thousands apart."""
+    """Format a number with `places` decimals and grouped thousands."""
     text = _written(value, "#,##0." + "0" * places if places else "#,##0")
     return message(text, decimal, value=_plain(value), places=places)
 
 
 def count(value: float | None) -> str:
-    """Write a whole number with its thousands apart; a dash if there is none."""
+    """Format a whole number with grouped thousands, or a dash for None."""
     return "—" if value is None else decimal(round(value), 0)
 
 
 def figure(value: float) -> str:
-    """Write a number with as many decimals as it has, up to three."""
+    """Format a number with up to three decimals."""
     return message(_written(value, "#,##0.###"), figure, value=_plain(value))
 
 
 def percent(share: float | None, digits: int = 2) -> str:
-    """Write a share, cut and not rounded: what is short of 100 % never reads as 100 %, however close."""
+    """Format a fraction as a percentage, rounded down so that a value below 1 never shows as 100 %."""
     if share is None:
         return "—"
     scale = 10**digits
-    cut = floor(round(share * 100 * scale, 6)) / scale  # 0.29 × 100 is short of 29 in binary
+    cut = floor(round(share * 100 * scale, 6)) / scale  # in floating point, 0.29 × 100 < 29
     cut = min(cut, 100 - 1 / scale) if share < 1 else cut
     return message(
         _written(cut, "#,##0." + "#" * digits) + _sign(current()), percent, share=float(share), digits=digits
@@ -50,7 +50,7 @@ def _written(value: float, pattern: str) -> str:
 @cache
 def _locale(language: str) -> Locale:
     locale = Locale.parse(language)
-    if language == "es":  # as the Ortografía and the SI want it; CLDR has a point there
+    if language == "es":  # follows the Ortografía and the SI; CLDR uses a point
         locale.number_symbols["latn"]["group"] = THIN
     return locale
 

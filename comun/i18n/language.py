@@ -1,7 +1,7 @@
-"""The language of what a person reads: texts are written in Spanish and looked up in a catalogue for any other.
+"""Select the language and translate messages. Source texts are Spanish; other languages use gettext catalogues.
 
-Log files, what the workers say and `GET /status` are Spanish whatever is chosen: they never choose. Needs nothing but
-the standard library of an old Python, because the first sentences come before the packages are there.
+Log files, worker output and `GET /status` are always Spanish. This module imports on old Pythons with only the standard
+library, because it reports missing dependencies.
 """
 
 import gettext
@@ -18,25 +18,25 @@ from comun.installation import MODULE_COMMAND, invoked_command
 
 LANGUAGES = ("es", "en")
 LOCALE = Path(__file__).resolve().parent / "locale"
-# Domains: our texts and those of the pages' scripts, which are Spanish; those of click, which are English.
+# gettext domains: the suite's texts and the pages' scripts (Spanish sources), and click's (English sources).
 OURS, PAGES, CLICKS = "suite", "pages", "click"
 OPTION = "--lang"
-AMOUNT = "plural"  # the value of a Message that chooses between singular and plural
-# As gettext looks them up: a list of languages first, then the locale.
+AMOUNT = "plural"  # key in `Message.values` of the number that selects singular or plural
+# In gettext's order: the language list first, then the locale.
 VARIABLES = ("LANGUAGE", "LC_ALL", "LC_MESSAGES", "LANG")
 COMMAND_VARIABLE = "EXPERIMENTO_COMMAND"  # the command as the user typed it, inherited by child processes
 
-_of_process = [LANGUAGES[0]]
-_here: "ContextVar[str | None]" = ContextVar("language", default=None)
+_process_language = [LANGUAGES[0]]
+_context_language: "ContextVar[str | None]" = ContextVar("language", default=None)
 
 
 def current() -> str:
-    """Return the language in use: that of this request, or of the process."""
-    return _here.get() or _of_process[0]
+    """Return the language of the current context, or else that of the process."""
+    return _context_language.get() or _process_language[0]
 
 
 def start(words: "list[str]") -> None:
-    """Use the language that a command's words, or the environment, ask for; the words lose what asked for it."""
+    """Set the process's language from the arguments or the environment, and remove `--lang` from `words`."""
     use(choose(words, os.environ))
     interpreter = getattr(sys, "orig_argv", [sys.executable])[0]
     os.environ.setdefault(COMMAND_VARIABLE, invoked_command(sys.argv[0], interpreter))
@@ -48,42 +48,42 @@ def command() -> str:
 
 
 def use(language: str) -> None:
-    """Use a language from now on, in the whole process. click takes its texts from the catalogue of that language."""
-    _of_process[0] = language
-    os.environ["LANGUAGE"] = language  # for click, which asks gettext, and for the commands that this one starts
+    """Set the language of the whole process, including click's messages."""
+    _process_language[0] = language
+    os.environ["LANGUAGE"] = language  # for click's gettext calls and for child processes
     gettext.bindtextdomain(CLICKS, LOCALE)
     gettext.textdomain(CLICKS)
 
 
 @contextmanager
 def speaking(language: str) -> "Iterator[None]":
-    """Use a language for what is done within, in this thread."""
-    token = _here.set(language)
+    """Override the language within a `with` block, for the current thread or task."""
+    token = _context_language.set(language)
     try:
         yield
     finally:
-        _here.reset(token)
+        _context_language.reset(token)
 
 
 def choose(words: "list[str]", environment: "Mapping[str, str]") -> str:
-    """Return the language that a command's words or its environment ask for, and take it out of the words.
+    """Return the language that the arguments or the environment select, and remove `--lang` from `words`.
 
-    An option with anything else stays, for click to refuse.
+    A `--lang` with an unsupported value stays, so that click rejects it.
     """
-    ours = words[: words.index("--")] if "--" in words else words
-    for place, word in enumerate(ours):
-        taken = ours[place + 1 : place + 2] if word == OPTION else [word[len(OPTION) + 1 :]]
-        if (word == OPTION or word.startswith(OPTION + "=")) and taken and taken[0] in LANGUAGES:
-            del words[place : place + (2 if word == OPTION else 1)]
-            return taken[0]
-    for asked in ":".join(environment.get(name, "") for name in VARIABLES).split(":"):
-        if asked[:2] in LANGUAGES and not asked[2:3].isalpha():
-            return asked[:2]
+    options = words[: words.index("--")] if "--" in words else words
+    for index, word in enumerate(options):
+        value = options[index + 1 : index + 2] if word == OPTION else [word[len(OPTION) + 1 :]]
+        if (word == OPTION or word.startswith(OPTION + "=")) and value and value[0] in LANGUAGES:
+            del words[index : index + (2 if word == OPTION else 1)]
+            return value[0]
+    for locale in ":".join(environment.get(name, "") for name in VARIABLES).split(":"):
+        if locale[:2] in LANGUAGES and not locale[2:3].isalpha():
+            return locale[:2]
     return LANGUAGES[0]
 
 
 class Message(str):
-    """Text in one language that remembers what it was made of, so that it can be stored as a code and arguments.
+    """A translated string that keeps its source and arguments, so that it can be stored and translated again.
 
     `source` is the untranslated text, its singular and plural, or the function that formatted the `values`.
     """
@@ -99,10 +99,10 @@ def message(text: str, source: object, **values: object) -> Message:
 
 
 def _message(text: str, source: object, values: "dict[str, object]") -> Message:
-    made = Message(text)
-    made.language = current()
-    made.source, made.values = source, {name: _argument(value) for name, value in values.items()}
-    return made
+    result = Message(text)
+    result.language = current()
+    result.source, result.values = source, {name: _argument(value) for name, value in values.items()}
+    return result
 
 
 def _argument(value: object) -> object:
@@ -125,12 +125,12 @@ def joined(*parts: str) -> str:
 
 
 def _(text: str, **values: object) -> str:
-    """Say a text in the language in use, with its values in their places."""
+    """Translate a text into the current language and format it with `values`."""
     return _message(_fill(_catalogue(current()).gettext(text), values), text, values)
 
 
 def ngettext(one: str, many: str, number: float, **values: object) -> str:
-    """Say a text for one thing or for many, with its values in their places."""
+    """Translate the singular or plural for `number`, and format it with `values`."""
     amount = int(number) if number == int(number) else 2
     text = _fill(_catalogue(current()).ngettext(one, many, amount), values)
     return _message(text, (one, many), {**values, AMOUNT: amount})
@@ -143,14 +143,14 @@ def _fill(text: str, values: "dict[str, object]") -> str:
 
 
 def N_(text: str) -> str:
-    """Mark a text that is said later, with `_`."""
+    """Mark a text for extraction; `_` translates it later."""
     return text
 
 
 def entries(language: str) -> "dict[str, str | list[str]]":
-    """Return the texts of the pages' scripts in a language, those for one thing or many as a list of both."""
+    """Return the translations for the pages' scripts. A plural entry is a list of its forms."""
     path = LOCALE / language / "LC_MESSAGES" / f"{PAGES}.mo"
-    if not path.exists():  # it is the language that they are written in
+    if not path.exists():  # the source language has no catalogue
         return {}
     from babel.messages import mofile  # noqa: PLC0415 only a page needs it
 

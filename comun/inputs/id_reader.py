@@ -1,7 +1,7 @@
-"""Reads a list of ids (pure): plain, quoted, with a header, as CSV or JSON, or as a database shell prints it.
+"""Read a list of ids: plain, quoted, with a header, as CSV or JSON, or as a database shell prints it.
 
-Ids that the caller already knows are the best evidence of the layout. Without them the column is chosen by its name
-and its values, and a table with several plausible columns is refused. docs/inputs.md lists the rules.
+Ids that the caller already knows are the best evidence of the layout. Without them the column is chosen by its name and
+its values, and a table with several plausible columns is rejected. docs/inputs.md lists the rules.
 """
 
 import re
@@ -17,8 +17,8 @@ from comun.inputs.tables import Line, Split
 from comun.inputs.text_reader import UnreadableText
 from comun.text import clean
 
-_SAMPLE = 1_000  # rows that decide delimiter and header
-_TITLES = 10  # lines above a header
+_SAMPLE = 1_000  # rows sampled to detect the delimiter and header
+_TITLES = 10  # maximum title lines above a header
 _SHOWN = 60  # characters of a value in a message
 _NOUNS = "request|task|job|order|check|correlation|petici[oó]n|solicitud|tarea|pedido|orden|consulta"
 _ID_NAME = re.compile(
@@ -48,10 +48,11 @@ def read_ids(
     lines: Sequence[str], name: object = "", known: Callable[[], Iterable[str]] = tuple, *, witness: bool = False,
     first_word: bool = False,
 ) -> Iterator[str]:  # fmt: skip
-    """Yield the id of each row as it is spelled, repeats included. Raises UnreadableText if the layout is ambiguous.
+    """Yield each row's id verbatim, including duplicates. Raises UnreadableText if the layout is ambiguous.
 
-    `known` returns ids that the list may contain; it is called only if the layout is in doubt. `witness`: a stray line
-    is harmless, because nobody asks for it. `first_word`: in a line that is no table row, the id is the first word.
+    `known` returns ids that the list may contain; it is called only if the layout is unclear. `witness` tolerates stray
+    lines such as totals: they match no request, so they are harmless in a witness's output. With `first_word`, the id
+    of a line outside a table is its first word.
     """
     return _Reader(lines, name, known, first_word).ids(witness)
 
@@ -112,12 +113,12 @@ class _Reader:
         return not witness and is_remark and not self._is_known(value)
 
     def _is_verbatim(self) -> bool:
-        """Tell whether the ids themselves contain what looks like markup: some such line is a known id."""
+        """Return whether lines must be read whole, because a known id contains separators or brackets."""
         marked = (text for line in self._lines if _SEPARATOR.search(text := line.strip()) or text.startswith("["))
         return self._table.header is None and any(text in self._known for text in marked)
 
     def _delimiter(self) -> Split:
-        """Return the split that exposes the most ids, else that which cuts most lines into equally many cells."""
+        """Return the splitter that reveals the most ids, or else the one that gives the most regular table."""
         lines = [line for _number, line in self._sample]
         fallback: Split = tables.by_blanks if self._first_word else tables.whole
         if not any(_SEPARATOR.search(line.strip()) or line.startswith("\t") for line in lines):
@@ -151,7 +152,9 @@ class _Reader:
             if _is_title(row, below) and not any(map(self._is_known, row)):
                 continue
             are_labels = not any(_NUMBER.match(cell) for cell in row)
-            if is_named or (are_labels and any(_names(cell, _values(below, at)) for at, cell in enumerate(row))):
+            if is_named or (
+                are_labels and any(_names(cell, _values(below, column)) for column, cell in enumerate(row))
+            ):
                 return (None, 0) if any(map(self._is_known, row)) else (row, index + 1)
             if len(row) == 1 and self._is_word_above_known_codes(row[0], _values(below, 0)):
                 return row, index + 1
@@ -172,29 +175,33 @@ class _Reader:
         self, header: Sequence[str], sample: Sequence[Sequence[str]], rows: Callable[[], Iterable[Sequence[str]]]
     ) -> int:
         """Return the index of the column of ids. Raises AmbiguousIds unless exactly one is plausible."""
-        columns = {at: values for at in range(min(max(map(len, sample)), _SAMPLE)) if (values := _values(sample, at))}
-        named = [at for at, cell in enumerate(header) if _is_id_name(cell)]
+        columns = {
+            index: values for index in range(min(max(map(len, sample)), _SAMPLE)) if (values := _values(sample, index))
+        }
+        named = [index for index, cell in enumerate(header) if _is_id_name(cell)]
         if len({*columns, *named}) < 2:
             return min({*columns, *named}, default=0)
-        evident = sorted({*named, *(at for at, values in columns.items() if _are_uuids(values))})
+        evident = sorted({*named, *(index for index, values in columns.items() if _are_uuids(values))})
         if len(evident) == 1 and _are_uuids(columns.get(evident[0], ())) and (named or not self._known):
             return evident[0]
-        matches = Counter(at for row in rows() for at, cell in enumerate(row) if self._known and self._is_known(cell))
+        matches = Counter(
+            index for row in rows() for index, cell in enumerate(row) if self._known and self._is_known(cell)
+        )
         if len(named) == 1 and evident == named and (named[0] in matches or not matches):
             return named[0]
-        candidates = sorted(matches) or evident or [at for at, values in columns.items() if _could_be_ids(values)]
+        candidates = sorted(matches) or evident or [index for index, values in columns.items() if _could_be_ids(values)]
         candidates = candidates or list(columns)
-        numeric = [at for at, values in columns.items() if all(map(str.isdecimal, values))]
+        numeric = [index for index, values in columns.items() if all(map(str.isdecimal, values))]
         if matches and matches.keys() <= set(numeric):  # a counter or a quantity matches numeric ids by chance
-            candidates = [at for at in numeric if at in named] or numeric
-        if len(sample) > 1 and not evident:  # a column of one value is a status
-            varied = [at for at in candidates if len(set(columns.get(at, ()))) > 1]
+            candidates = [index for index in numeric if index in named] or numeric
+        if len(sample) > 1 and not evident:  # a constant column is probably a status
+            varied = [index for index in candidates if len(set(columns.get(index, ()))) > 1]
             candidates = varied if varied and (not matches or matches.keys() & set(varied)) else candidates
         if len(candidates) == 1:
             return candidates[0]
         labels = [
-            f"{at + 1} («{clean(header[at] if at < len(header) else columns.get(at, ('',))[0], _SHOWN)}»)"
-            for at in candidates[:_TITLES]
+            f"{index + 1} («{clean(header[index] if index < len(header) else columns.get(index, ('',))[0], _SHOWN)}»)"
+            for index in candidates[:_TITLES]
         ]
         cause = _(
             "no se sabe cuál de las columnas {columns} tiene los ids; deje solo esa, o ponga cada id entre comillas si "

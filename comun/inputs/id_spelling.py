@@ -1,4 +1,4 @@
-"""Id equality (pure): a UUID is the same id in every spelling; any other id is compared exactly."""
+"""Compare ids: all spellings of a UUID are equal, and any other id must match exactly."""
 
 import re
 import uuid
@@ -36,7 +36,7 @@ def as_uuid(name: str) -> str | None:
 
 
 def canonical(name: str) -> str:
-    """Return the text that all spellings of an id share."""
+    """Return the canonical spelling of a UUID, or any other id unchanged."""
     return as_uuid(name) or name
 
 
@@ -62,7 +62,7 @@ def other_spellings(name: str) -> Iterator[str]:
 
 
 class Spellings:
-    """Maps every spelling of an id to one: the known spelling, or else the first that was looked up."""
+    """Map every spelling of an id to one: the known spelling, or else the first that was looked up."""
 
     def __init__(self, known: Iterable[str] = ()) -> None:
         self._known = dict.fromkeys(known)

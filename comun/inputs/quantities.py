@@ -1,9 +1,10 @@
-"""The reader of quantities (pure): one syntax for options, settings, experiment files and requirements.
+"""Parse numbers, durations, rates and sizes with one syntax for options, settings and experiment files.
 
-Each function takes text, or a number that a format such as TOML has already parsed, and raises QuantityError.
-Point and comma are both decimal marks, so `1.500` may be 1.5 or 1500: that raises AmbiguousQuantity. Two arguments
-resolve it. `high` is the caller's upper limit: a reading of ten times as much or more is ruled out (the limit itself
-is for the caller to check). `strict=False` takes the decimal reading, for text that a program wrote or stored.
+Each parser takes text, or a number already parsed from a format such as TOML, and raises QuantityError.
+
+Point and comma are both decimal marks, so `1.500` may be 1.5 or 1500 and raises AmbiguousQuantity. Two arguments
+resolve this. `high` is the caller's upper limit: a reading of ten times that or more is ruled out, but the caller must
+check the limit itself. `strict=False` takes the decimal reading, for text written by a program.
 """
 
 import re
@@ -61,11 +62,11 @@ _LIST_MARK = re.compile(r";|(?<![0-9]),|,(?![0-9])")
 
 
 class QuantityError(ValueError):
-    """Raised when a value is not a quantity of the expected kind; the text is a noun phrase for that kind."""
+    """Raised when a value is not a quantity of the expected kind. The message is a noun phrase for that kind."""
 
 
 class AmbiguousQuantity(QuantityError):
-    """Raised when a value has two readings; the text is a sentence with an unambiguous spelling of each."""
+    """Raised when a value has two readings. The message gives an unambiguous spelling of each."""
 
     def __init__(self, text: str, first: str, second: str) -> None:
         super().__init__(
@@ -163,16 +164,16 @@ def listed(text: str, read: Callable[[str], T]) -> list[T]:
 def pair(text: str, marks: str, read_first: Callable[[str], T], read_second: Callable[[str], U]) -> tuple[T, U]:
     """Read two quantities around one of the `marks`, which may also occur within them: `1,5ms,20ms`, `50 /s 30 s`."""
     readings: dict[tuple[T, U], str] = {}
-    for place, char in enumerate(text if len(text) <= 3 * MAX_LENGTH else ""):
+    for index, char in enumerate(text if len(text) <= 3 * MAX_LENGTH else ""):
         if char in marks:
-            before, after = text[:place], text[place + 1 :]
+            before, after = text[:index], text[index + 1 :]
             if _is_valid(read_first, before) and _is_valid(read_second, after):
                 readings.setdefault((read_first(before), read_second(after)), f"({before}; {after})")
     return _only(text, readings, _("dos valores"))
 
 
 def choice(value: object, allowed: Iterable[str]) -> str:
-    """Return the allowed word that a value spells, in any case."""
+    """Return the allowed word that matches `value`, ignoring case."""
     words = {word.lower(): word for word in allowed}
     if (word := words.get(_text(value))) is None:
         raise QuantityError(_(" o ").join(words.values()))
@@ -205,7 +206,7 @@ def has_unit(value: object) -> bool:
 
 
 def spelled(value: float | Decimal) -> str:
-    """Write a number so that it is read back unchanged: 1.125 becomes `1.1250`, which cannot mean 1125."""
+    """Format a number so that it parses back unchanged: 1.125 becomes `1.1250`, which cannot mean 1125."""
     text = f"{Decimal(str(value)):f}"
     text = text.rstrip("0").rstrip(".") if "." in text else text
     return f"{text}0" if "." in text and _GROUPED(text.lstrip("-")) else text
@@ -280,7 +281,7 @@ def _scaled(
     if term is None or factor is None or not readings or (readings[0].is_signed() and not signed):
         raise QuantityError(expected())
     if strict and len(readings) > 1 and abs(readings[1]) * factor < high * _IMPLAUSIBLE:
-        raise AmbiguousQuantity(str(value).strip(), *(spelled(each) + text[term.end(1) :] for each in readings))
+        raise AmbiguousQuantity(str(value).strip(), *(spelled(reading) + text[term.end(1) :] for reading in readings))
     return readings[0] * factor
 
 

@@ -1,4 +1,4 @@
-"""Splits the text that spreadsheets, database shells and scripts print into rows and cells. Pure."""
+"""Split the text output of spreadsheets, database shells and scripts into rows and cells."""
 
 import csv
 import json
@@ -10,7 +10,7 @@ from itertools import pairwise
 from comun.inputs.id_spelling import find_uuid
 
 Split = Callable[[str], list[str]]
-Line = tuple[int, str]  # with its number, from 1
+Line = tuple[int, str]  # line number (from 1) and text
 
 DELIMITERS = "\t,;|"
 _BARS = "|│║"
@@ -26,14 +26,14 @@ _RECORD = re.compile(r"-\[ RECORD \d+ \].*|\*+ \d+\. row \*+").fullmatch
 _INVISIBLE = re.compile("\x1b\\[[0-9;]*[mK]|[\u200b\u200e\u200f\u2060]")  # terminal colours, zero-width marks
 _OPENING = re.compile(r'[\t,;|] ?"')
 _CLOSING = re.compile(r'(?:[^"]|"")*+"(?:[\t,;|]|\s*$)').match
-_CELL_LINES = 100  # of one quoted cell
+_CELL_LINES = 100  # maximum lines of one quoted cell
 _QUOTES = {'"': '"', "'": "'", "“": "”"}
 _PREAMBLE = 20  # lines in which a table's first rule is expected
 
 
 @dataclass(frozen=True, slots=True)
 class Table:
-    """Lines that hold data. `split` and `header` are set if the format itself shows them."""
+    """A table's data lines. `split` and `header` are set if the format determines them."""
 
     lines: Callable[[], Iterator[Line]]
     split: Split | None = None
@@ -66,7 +66,7 @@ def unquoted(cell: str) -> str:
 
 
 def whole(line: str) -> list[str]:
-    """Split a line into one cell."""
+    """Return a line as a single cell."""
     return [unquoted(line)]
 
 
@@ -90,7 +90,7 @@ def by_delimiter(delimiter: str) -> Split:
 
 
 def _joined(lines: Sequence[str]) -> Iterator[Line]:
-    """Yield the lines without invisible marks; a quoted CSV cell that spans lines makes them one."""
+    """Yield the lines without invisible characters, joining those that one quoted CSV cell spans."""
     taken = 0
     for number, line in enumerate(lines, 1):
         if number <= taken:
@@ -98,7 +98,7 @@ def _joined(lines: Sequence[str]) -> Iterator[Line]:
         text = line
         if line.count('"') % 2 and _OPENING.search(line):
             following = range(number, min(number + _CELL_LINES, len(lines)))
-            last = next((at for at in following if lines[at].count('"') % 2), None)
+            last = next((index for index in following if lines[index].count('"') % 2), None)
             if last is not None and _CLOSING(lines[last]):
                 text, taken = " ".join(lines[number - 1 : last + 1]), last + 1
         yield number, text if text.isprintable() else _INVISIBLE.sub("", text)

@@ -1,7 +1,7 @@
-"""Reads text as editors, shells and databases write it: any common encoding, any line ending, within size limits.
+"""Read text in any common encoding and line ending, within size limits.
 
-A byte order mark selects UTF-8, UTF-16 or UTF-32. Without one, a line is UTF-8 if it is valid UTF-8 and Windows-1252
-otherwise, so a log that two programs append to stays readable. docs/inputs.md lists the forms and the limits.
+A byte order mark selects UTF-8, UTF-16 or UTF-32. Without one, each line is decoded as UTF-8 if valid and otherwise as
+Windows-1252, so a log that two programs append to stays readable. docs/inputs.md lists the formats and limits.
 """
 
 import codecs
@@ -27,10 +27,10 @@ ENTRY_LIMIT = 5_000_000  # lines of such a list
 LINE_LIMIT = 16 * MIB  # characters of one line
 
 _BLOCK = 1 << 16
-_SAMPLE = 256  # bytes that tell UTF-16 without a byte order mark
+_SAMPLE = 256  # bytes examined to detect UTF-16 without a byte order mark
 _BOMS = (
     (codecs.BOM_UTF8, "utf-8"),
-    (codecs.BOM_UTF32_LE, "utf-32-le"),  # before UTF-16, whose mark it starts with
+    (codecs.BOM_UTF32_LE, "utf-32-le"),  # before UTF-16, whose BOM is a prefix of this one
     (codecs.BOM_UTF32_BE, "utf-32-be"),
     (codecs.BOM_UTF16_LE, "utf-16-le"),
     (codecs.BOM_UTF16_BE, "utf-16-be"),

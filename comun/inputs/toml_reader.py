@@ -1,4 +1,4 @@
-"""Reads a user's TOML file within limits, which are checked before the parser can exhaust the stack or the CPU."""
+"""Read a user's TOML file, checking limits first so that the parser cannot exhaust the stack or the CPU."""
 
 import re
 import tomllib
@@ -10,7 +10,7 @@ from comun.errors import ConfigurationError
 from comun.i18n.language import _
 from comun.inputs import text_reader
 
-MAX_DEPTH = 100  # tables and arrays inside one another
+MAX_DEPTH = 100  # nesting of tables and arrays
 MAX_DIGITS = 100  # of one number
 
 # An unterminated string matches to the end of its line or of the file, so that the scan stays linear.

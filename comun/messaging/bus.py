@@ -1,4 +1,4 @@
-"""The bus: what a role speaks through. Checks arrive at a task by the map, and go on by it."""
+"""Register Celery tasks and forward each batch to its next `Route`."""
 
 import logging
 import os
@@ -25,12 +25,12 @@ __all__ = ["Bus", "keep_in_work"]
 
 log = logging.getLogger(__name__)
 Work = Callable[[list[Check]], tuple[Sequence[Check], str]]
-SMALL = 16  # checks; a batch up to this size tells the log of every hop
-LATER = (Hop.REQUESTED, Hop.ANSWERED, Hop.RETURNED)  # hops a larger batch tells of with the next one
+SMALL = 16  # checks; a batch up to this size reports every hop to the log manager
+LATER = (Hop.REQUESTED, Hop.ANSWERED, Hop.RETURNED)  # larger batches report these with the next hop
 
 
 class Bus:
-    """What a role speaks through: its Celery application, its store and its clock."""
+    """A role's Celery application, store client and clock."""
 
     def __init__(self, settings: Settings, role: Role, *, clock: Clock | None = None) -> None:
         self.celery = SuiteCelery(settings, role.id)
@@ -38,25 +38,30 @@ class Bus:
         self.store = self.celery.store
         self.queues = self.celery.queues
         self.clock = clock or Clock()
-        self.takes_time: Callable[[], bool] = lambda: False  # whether the role's batches have to be waited for
+        self.takes_time: Callable[[], bool] = lambda: False  # whether the role's tasks wait for slow answers
         self._role = role
         self._under_way = UnderWay(self.send, Outbox(self.store).in_flight)
         self._answered = 0
-        self._heart: Loop | None = None  # once it consumes
-        self._rate_limits: dict[str, Any] = {}  # task → token bucket or None, once it consumes
+        self._heart: Loop | None = None  # set when the worker starts consuming
+        self._rate_limits: dict[str, Any] = {}  # task → token bucket or None; set when the worker starts consuming
         self._when_ready: list[Callable[[], object]] = [self._beat]
         signals.worker_ready.connect(self._on_ready, weak=False)
 
     def task(
         self, route: Route, *, stamp_last: bool = False, portion: Callable[[], int | None] = lambda: None
     ) -> Callable[[Work], Work]:
-        """Make what a role does with the checks that arrive by a route a Celery task; the checks it returns go on.
+        """Return a decorator that registers a function as the Celery task of `route`.
 
-        1. Read the batch and put the time on each trail; a clock that shows an absurd time is waited for, as the next
-        hop would refuse its stamp. 2. Do the role's work; with `stamp_last` the hop is made when that is done. 3. Tell
-        the log and send the checks to the task that follows, as many in a message as `portion` says (None: all).
-        4. Say on the console what the role returned besides, now that it is true. A malformed batch ends the task with
-        MalformedMessage, and becomes a dead letter.
+        The function takes a batch and returns the checks to forward and a console message. The task does this:
+
+        1. Decode the batch and append a timestamp to each check's trail. It waits while the system clock is out of
+          range, because the next hop would reject the timestamp.
+        2. Call the function. With `stamp_last`, the timestamp is taken after this call instead.
+        3. Send the returned checks to the next task, at most `portion()` per message (None: MAX_BATCH), and report the
+          hop to the log manager.
+        4. Log the console message.
+
+        A malformed batch raises MalformedMessage and becomes a dead letter.
         """
         hop, then = route.hop, route.then
         if hop is None:
@@ -67,51 +72,52 @@ class Bus:
             def arrive(batch: object) -> None:
                 checks = decode(batch, hop - 1)
                 if self._heart and self.takes_time():
-                    self._heart.wake()  # what is in hand is not to be doubted, even if others overtake it at once
+                    self._heart.wake()  # report these checks now, or they look lost when later ones overtake them
                 if not stamp_last:
                     checks = insist(lambda: stamp(checks, self.clock.take))
-                done, said = work(checks)
+                outgoing, message = work(checks)
                 if stamp_last:
-                    done = insist(lambda: stamp(done, self.clock.take))
-                self.send(done, hop, then, portion())
-                if said:
-                    log.info(said)  # the program's own text: as an argument it would be one line, and cut
+                    outgoing = insist(lambda: stamp(outgoing, self.clock.take))
+                self.send(outgoing, hop, then, portion())
+                if message:
+                    log.info(message)  # trusted text; as an argument it would be escaped and truncated
 
             return work
 
         return register
 
     def send(self, checks: Sequence[Check], hop: Hop, to: Route | None = None, portion: int | None = None) -> None:
-        """Send checks that have made a hop to the next task, or else to the log; waits while the broker is away.
+        """Send checks that completed `hop` to the task `to`, or to the log manager. Blocks while the broker is down.
 
-        `portion` is how many a message holds at the most. Of a hop on the way the log hears if the check does not end
-        at once, and of a large batch only of one such hop: the rest is in the trail (decisions 0007 and 0033).
+        `portion` is the maximum number of checks per message. An intermediate hop is reported to the log manager only
+        if the check does not end soon after, and a large batch reports only one such hop. The trail carries the others
+        (decisions 0007 and 0033).
         """
         if not checks:
             return
         wire, size = encode(checks), portion or MAX_BATCH
-        route, first = (to, ()) if to else (Route.WRITE_LOG, (int(hop),))
-        parts = [wire[at : at + size] for at in range(0, len(wire), size)]
-        self._publish(route, [(*first, part) for part in parts])
+        route, leading_args = (to, ()) if to else (Route.WRITE_LOG, (int(hop),))
+        batches = [wire[start : start + size] for start in range(0, len(wire), size)]
+        self._publish(route, [(*leading_args, batch) for batch in batches])
         if to and (len(checks) <= SMALL or hop not in LATER):
             self._under_way.made(checks, hop)
 
     def _publish(self, route: Route, calls: Sequence[tuple[object, ...]]) -> None:
-        """Send a message for each tuple of arguments in one round trip, between Celery's two publish signals."""
-        put: list[Put] = []
+        """Publish one message per argument tuple in one round trip, and send Celery's publish signals."""
+        messages: list[Put] = []
         sent, address = [], {"exchange": "", "routing_key": route.queue}
         for args in calls:
             headers = task_headers(route, os.urandom(16).hex())
             call: dict[str, Any] = {"body": (args, {}, {}), "headers": headers, **address}
             signals.before_task_publish.send(route.task, **call, properties={}, declare=[], retry_policy={})
-            put.append((route.queue, wrap(route, headers["id"], *args, headers=headers)))
+            messages.append((route.queue, wrap(route, headers["id"], *args, headers=headers)))
             sent.append(call)
-        insist(lambda: self.queues.put(put))
+        insist(lambda: self.queues.put(messages))
         for call in reversed(sent):  # handlers may nest: OpenTelemetry's open and close a span
             signals.after_task_publish.send(route.task, **call)
 
     def when_ready(self, action: Callable[[], object]) -> None:
-        """Have `action` called once in the worker's main process when it starts consuming."""
+        """Call `action` once in the worker's main process when it starts consuming."""
         self._when_ready.append(action)
 
     def _on_ready(self, sender: Any = None, **_: Any) -> None:
@@ -121,16 +127,17 @@ class Bus:
                 action()
 
     def answered(self) -> None:
-        """Note that one more check was answered within a batch that takes time, which the heartbeat counts too."""
+        """Count one answered check of a slow batch as progress in the heartbeat."""
         self._answered += 1
 
     def _beat(self) -> None:
         self._heart = heartbeat.start(self.store, self._role.id, self._done, self._in_hand)
 
     def _done(self) -> int:
-        """Count progress for the supervisor, which restarts a worker whose count stands still while messages wait.
+        """Return the progress counter. The supervisor restarts a worker whose counter stalls while messages wait.
 
-        A user's task may run, or wait for its rate limit, for any time; and a pool's child cannot report its progress.
+        A running or rate-limited user task counts as progress, because it may take any time. So does a task in a pool
+        child, which cannot report its own.
         """
         active, limits = tuple(worker_state.active_requests), tuple(self._rate_limits.values())
         is_busy = any(request.type not in SUITE_TASKS or request.worker_pid != os.getpid() for request in active)
@@ -138,10 +145,11 @@ class Bus:
         return int(sum(worker_state.total_count.values()) + retries.total() + self._answered)
 
     def _in_hand(self) -> list[str]:
+        """Return the ids of the checks in this worker's unacknowledged batches, if its tasks are slow."""
         if not self.takes_time():
             return []
         for _turn in range(3):
-            # The set changed meanwhile (the worker takes and ends messages beside), or a batch is malformed.
+            # The worker's thread may change the set during iteration, and a batch may be malformed.
             with suppress(RuntimeError, LookupError, TypeError, ValueError):
                 batches = [request.args[0] for request in worker_state.reserved_requests if request.type in SUITE_TASKS]
                 return [check_id for batch in batches for check_id, *_rest in batch]

@@ -35,28 +35,28 @@ from comun.store import requirements as store_requirements
 from comun.store.retry import Loop, insist
 
 log = logging.getLogger(__name__)
-# Tenths of a second that a child of the pool `prefork` waits at its end until its parent has read its results. One that
-# is told to stop reads none any more: it would be 30 s.
+# How long an exiting prefork child waits for its parent to read its results, in tenths of a second. A parent that is
+# shutting down reads none, so the default would delay shutdown by 30 s.
 prefork.GUARANTEE_MESSAGE_CONSUMPTION_RETRY_LIMIT = 10
 
-SERIES = "5.7."  # of Celery and kombu: the private names in docs/architecture.md are tested with this one
+SERIES = "5.7."  # the Celery and kombu series whose private APIs the suite is tested against
 KEPT = 20.0  # seconds between two renewals of unacknowledged messages: a third of the visibility timeout
 BAD_CONFIGURATION = 64  # exit code, as in `experimento.exits`
 SUITE_TASKS = frozenset(route.task for route in Route)
 CELERY_OPTIONS: dict[str, Any] = {
-    # JSON only: a pickle is never opened, it goes to the dead letters.
+    # JSON only: a pickled message is never loaded and becomes a dead letter.
     "task_serializer": "json",
     "accept_content": ["json"],
     "task_routes": {route.task: {"queue": route.queue} for route in Route},
-    # A message is acknowledged after its work, so a killed worker's messages come back.
+    # Acknowledge after the task runs, so that a killed worker's messages are redelivered.
     "task_acks_late": True,
     "task_reject_on_worker_lost": True,
-    # 2 or more, with remote control on: with both off kombu 5.7 hangs for ever after a broker restart.
+    # Keep this at 2 or more, and remote control on. With neither, kombu 5.7 hangs after a broker restart.
     "worker_prefetch_multiplier": 2,
     "broker_connection_retry": True,
     "broker_connection_retry_on_startup": True,
-    "broker_connection_max_retries": None,  # never give up
-    "broker_channel_error_retry": True,  # nor on a broker that refuses writes for now, its disk being full
+    "broker_connection_max_retries": None,  # retry forever
+    "broker_channel_error_retry": True,  # also retry while the broker refuses writes, as with a full disk
     "worker_consumer": "comun.messaging.celery_app:SuiteConsumer",
     "worker_proc_alive_timeout": 60,  # a spawned child imports the launcher, which can take longer than Celery's 4 s
     "worker_redirect_stdouts": False,
@@ -64,12 +64,12 @@ CELERY_OPTIONS: dict[str, Any] = {
 
 
 class SuiteConsumer(Consumer):
-    """Celery's consumer, except that what it would drop becomes a dead letter and it reconnects within 2 s."""
+    """A Celery consumer that dead-letters messages instead of dropping them, and reconnects within 2 s."""
 
     _keeper: Loop | None = None
 
     def ensure_connected(self, conn: Any) -> Any:
-        """Connect, trying again every 0.5 to 2 seconds (kombu's own pace grows to 30 s)."""
+        """Connect, retrying every 0.5 to 2 seconds (kombu's default backoff grows to 30 s)."""
         conn.ensure_connection = partial(conn.ensure_connection, interval_start=0.5, interval_step=0.5, interval_max=2)
         connected = super().ensure_connected(conn)
         if not self.restart_count:
@@ -78,7 +78,7 @@ class SuiteConsumer(Consumer):
             except ConfigurationError as exc:
                 log.critical(_("Configuración: {why}", why=exc))
                 raise WorkerShutdown(BAD_CONFIGURATION) from None
-        # Before the first heartbeat does it: with a key of the wrong type in its way a worker would never get there.
+        # Heartbeats also repair keys, but a key of the wrong type could block the worker before its first one.
         insist(lambda: entries.put_right(self.app.store))
         return connected
 
@@ -92,7 +92,7 @@ class SuiteConsumer(Consumer):
         keep_in_work(self.app.queues, *self._held)
 
     def on_unknown_task(self, body: Any, message: Any, exc: Exception) -> None:
-        """Keep the message as a dead letter. One that the transport refused arrives here too, with its reason."""
+        """Store the message as a dead letter. Entries that the transport refused also arrive here."""
         if letter := message.headers.get(REFUSED):
             self.app.bury(**letter)
             message.ack()
@@ -107,12 +107,12 @@ class SuiteConsumer(Consumer):
         super().on_unknown_task(body, message, exc)
 
     def on_invalid_task(self, body: Any, message: Any, exc: Exception) -> None:
-        """Have a message refused whose headers Celery finds invalid."""
+        """Re-raise, so that the transport refuses a message whose headers Celery rejects."""
         raise exc
 
 
 class SuiteRequest(Request):
-    """Celery's request. A task that is killed at its time limit cannot write its own dead letter."""
+    """A request that writes the dead letter for a task killed at its hard time limit."""
 
     def on_timeout(self, soft: bool, timeout: float) -> None:
         if not soft:
@@ -126,16 +126,16 @@ class SuiteTask(Task):
     Request = SuiteRequest
 
     def on_failure(self, exc: Exception, task_id: str, args: Any, kwargs: Any, einfo: Any) -> None:
-        """Keep the message with the reason, unless the task lists the error in `throws` or was run locally."""
+        """Store a dead letter, unless the task lists the error in `throws` or was run locally."""
         if ENTRY in (self.request.properties or ()) and not isinstance(exc, tuple(self.throws)):
             self.app.bury(exc, **_letter(self.request, self.name, task_id))
 
 
 class SuiteCelery(Celery):
-    """Celery's application with the suite's configuration; it keeps what its workers cannot handle."""
+    """A Celery application with the suite's configuration and dead letters."""
 
     def __init__(self, settings: Settings, name: str) -> None:
-        """`name` is also its default queue. Nothing connects yet. Exits with another series of Celery or kombu."""
+        """`name` is also the default queue. Does not connect. Exits if Celery or kombu is not of SERIES."""
         for library in (celery, kombu):
             if not library.__version__.startswith(SERIES):
                 text = _("Hace falta {name} {series}x y hay {found}. Se arregla con: pip install -r requirements.txt")
@@ -146,14 +146,14 @@ class SuiteCelery(Celery):
         self.conf.update(CELERY_OPTIONS | queues.celery_options(settings.broker_url), task_default_queue=name)
         signals.worker_shutting_down.connect(_wake)
         if settings.log_format == "json":
-            _have_workers_log(JsonLines(name))
+            _set_worker_formatter(JsonLines(name))
         self.settings = settings
         self.store = store.connect(settings.store)
         self.queues = queues.connect(settings.broker_url, self.store)
 
     @property
     def store_url(self) -> str:
-        """The store's address in Celery's spelling, for use as `result_backend`."""
+        """The store's URL in Celery's syntax, for use as `result_backend`."""
         return self.settings.store.replace("unix://", "redis+socket://").replace("?db=", "?virtual_host=")
 
     def has_user_tasks(self) -> bool:
@@ -161,9 +161,9 @@ class SuiteCelery(Celery):
         return any(name not in SUITE_TASKS and not name.startswith("celery.") for name in self.tasks)
 
     def Worker(self, *, hostname: str | None = None, **options: Any) -> Any:
-        """Make a worker as Celery does, but called by its role and process unless it is given a name.
+        """Create a worker whose default node name is `role-pid@host`.
 
-        Celery calls all of them by the machine alone, and warns of each whenever it asks who is there. Mingle and
+        Celery's default name is the same for every worker on a host, which causes duplicate node warnings. Mingle and
         gossip stay off: the suite does not need them, and their messages are not validated.
         """
         name, host = nodesplit(default_nodename(hostname))
@@ -177,20 +177,20 @@ class SuiteCelery(Celery):
 
     def __reduce__(self) -> tuple[Any, ...]:
         """Pickle by reference, like a function: a spawned pool child imports the launcher, and so has every task."""
-        places = [
+        references = [
             (module_name, name)
             for module_name, module in tuple(sys.modules.items())
             for name, value in tuple(getattr(module, "__dict__", {}).items())
             if value is self
         ]
-        if not places:
+        if not references:
             return type(self), (self.settings, self.main)
         # The transport options can hold a class that cannot be pickled; the launcher sets them again.
         changes = {key: value for key, value in self.conf.changes.items() if key != "broker_transport_options"}
-        return _import_app, (places, changes)
+        return _import_app, (references, changes)
 
     def bury(self, exc: Exception, **letter: Any) -> None:
-        """Put an entry of a queue among the dead letters, waiting for the store if need be."""
+        """Store a queue entry as a dead letter, retrying until the store is available."""
         letter["reason"] = f"{type(exc).__name__}: {exc}"
         log.warning("dead_letter queue=%(queue)s task=%(task)s reason=%(reason)s", letter)
         insist(lambda: DeadLetters(self.store).bury(**letter))
@@ -231,20 +231,21 @@ def _is_shown(record: logging.LogRecord) -> bool:
 
 
 def _wake(**_: Any) -> None:
-    """Let a worker that is told to stop look at once: its loop waits up to a second for the next message.
+    """Wake the event loop at shutdown; otherwise it waits up to a second for the next message.
 
-    From another thread, because the loop's own is in a signal handler here and may hold the lock that this takes.
+    This uses another thread, because the loop's thread is in a signal handler and may hold the lock that `call_soon`
+    takes.
     """
     if loop := get_event_loop():
         threading.Thread(target=loop.call_soon, args=(bool,), daemon=True).start()
 
 
-def _have_workers_log(formatter: logging.Formatter) -> None:
-    """Give the loggers that Celery sets up when a worker starts another format."""
+def _set_worker_formatter(formatter: logging.Formatter) -> None:
+    """Set `formatter` on the loggers that Celery configures when a worker starts."""
 
     def change(logger: logging.Logger, **_: Any) -> None:
         for handler in logger.handlers:
             handler.setFormatter(formatter)
 
-    for ready in (signals.after_setup_logger, signals.after_setup_task_logger):
-        ready.connect(change, weak=False)
+    for signal in (signals.after_setup_logger, signals.after_setup_task_logger):
+        signal.connect(change, weak=False)

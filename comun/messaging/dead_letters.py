@@ -1,4 +1,4 @@
-"""Dead letters: messages no worker can handle, kept with the reason until someone looks (promise P5)."""
+"""Dead letters: messages that no worker can process, stored with the reason for inspection (promise P5)."""
 
 import base64
 import json
@@ -12,9 +12,9 @@ from comun.messaging.envelope import ENTRY_KEPT
 from comun.messaging.interface import Queues
 from comun.store import entries
 
-KEPT = 10_000  # letters; older ones fall off
-LONGEST = 255  # characters of the other fields
-_RAW = "application/octet-stream"  # the content type of an entry that is no message: its body is the whole entry
+KEPT = 10_000  # dead letters kept; the oldest are dropped
+LONGEST = 255  # maximum characters of the queue, task and id fields
+_RAW = "application/octet-stream"  # content type of an unparsable entry, whose body is the whole entry
 
 
 class DeadLetters:
@@ -24,10 +24,10 @@ class DeadLetters:
         self._client = client
 
     def bury(self, *, reason: str, queue: str, task: str, message_id: str, entry: bytes, length: int = 0) -> None:
-        """Keep an entry of a queue, byte for byte, at least once: a lost confirmation makes it two letters.
+        """Store a raw queue entry as a dead letter. Raises StoreUnavailable.
 
-        Replaying both does no harm (promise P3). Raises StoreUnavailable.
-        `length` is that of the whole entry, of which `entry` may be the beginning.
+        `length` is the original size in bytes, if `entry` is truncated. A retry after a lost reply stores a duplicate;
+        replaying both is harmless (promise P3).
         """
         letter = {
             "at": time.time(),
@@ -49,12 +49,12 @@ class DeadLetters:
             return int(self._client.llen(store.DEAD_LETTERS))
 
     def peek(self, limit: int = KEPT) -> list[dict[str, Any]]:
-        """Return up to `limit` letters, newest first, leaving them where they are."""
-        found = entries.answer(self._client, "LRANGE", store.DEAD_LETTERS, 0, limit - 1)
-        return entries.decoded(store.DEAD_LETTERS, found or (), _letter)
+        """Return up to `limit` letters, newest first, without removing them."""
+        stored = entries.answer(self._client, "LRANGE", store.DEAD_LETTERS, 0, limit - 1)
+        return entries.decoded(store.DEAD_LETTERS, stored or (), _letter)
 
     def drop_unreadable(self) -> int:
-        """Remove what is no letter, and return how much it was. Raises StoreUnavailable."""
+        """Remove the items that are not valid letters and return their number. Raises StoreUnavailable."""
         dropped = 0
         for raw in entries.undecoded(self._client, "LRANGE", store.DEAD_LETTERS, 0, -1):
             if entries.first(store.DEAD_LETTERS, raw, lambda raw: _letter(raw.decode())) is None:
@@ -65,25 +65,25 @@ class DeadLetters:
     def remove(self, letter: dict[str, Any]) -> None:
         """Remove one letter that `peek` returned; it may be gone already."""
         with store.translated():
-            # From the oldest on; written again, a letter is the very text that is in the list.
+            # Search from the oldest. `_letter` guarantees that serialising a letter reproduces the stored text.
             self._client.lrem(store.DEAD_LETTERS, -1, json.dumps(letter))
 
     def put_back(self, letter: dict[str, Any], queues: Queues) -> None:
-        """Put one letter that `peek` returned back into its queue. Raises StoreUnavailable.
+        """Requeue a letter that `peek` returned, then remove it. Raises StoreUnavailable.
 
-        In between it is in both: sent twice, it does no harm (promise P3).
+        A failure between the two steps can send it twice, which is harmless (promise P3).
         """
         queues.put([(letter["queue"], entry_of(letter))])
         self.remove(letter)
 
 
 def is_cut(letter: dict[str, Any]) -> bool:
-    """Tell whether only the beginning of a letter's message was kept."""
+    """Return whether the letter's message was truncated."""
     return bool(len(base64.b64decode(letter["entry" if "entry" in letter else "body"])) < letter["bytes"])
 
 
 def entry_of(letter: dict[str, Any]) -> bytes:
-    """Return a letter's queue entry. The first release kept the body only: its envelope is rebuilt as it did."""
+    """Return a letter's queue entry. Old letters hold only the body, so their envelope is rebuilt."""
     if "entry" in letter:
         return base64.b64decode(letter["entry"])
     if letter["content_type"] == _RAW and not letter["task"]:
@@ -107,7 +107,7 @@ def entry_of(letter: dict[str, Any]) -> bytes:
 
 
 def exported(letter: dict[str, Any]) -> dict[str, Any]:
-    """Return a letter with `entry`, `body` (both base64) and `content_type`, whichever of them it was stored with."""
+    """Return a letter with `entry`, `body` (both base64) and `content_type`, deriving any that it lacks."""
     if "entry" not in letter:
         return {**letter, "entry": base64.b64encode(entry_of(letter)).decode()}
     try:
@@ -121,13 +121,13 @@ def exported(letter: dict[str, Any]) -> dict[str, Any]:
 
 
 def _letter(text: str) -> dict[str, Any]:
-    """Decode a letter as any release's `bury` wrote it, so that it is found again to be removed."""
+    """Decode a letter of any release. It must serialise back to `text`, or `remove` could not find it."""
     letter = cast("dict[str, Any]", json.loads(text))
     entries.moment(letter["at"])
     content = ("entry",) if "entry" in letter else ("body", "content_type")
-    words = [letter[word] for word in ("reason", "queue", "task", "id", *content)]
+    values = [letter[name] for name in ("reason", "queue", "task", "id", *content)]
     base64.b64decode(letter[content[0]], validate=True)
-    typed = all(isinstance(word, str) for word in words) and type(letter["bytes"]) is int
-    if not typed or json.dumps(letter) != text:
+    has_valid_types = all(isinstance(name, str) for name in values) and type(letter["bytes"]) is int
+    if not has_valid_types or json.dumps(letter) != text:
         raise ValueError("not a dead letter")
     return letter

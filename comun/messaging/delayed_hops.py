@@ -1,4 +1,4 @@
-"""Hops of checks under way: told to the log a moment later, unless the check's end has told of them by then."""
+"""Report intermediate hops to the log manager after a short delay, skipping checks that have ended by then."""
 
 from collections import deque
 from collections.abc import Callable, Sequence
@@ -6,11 +6,11 @@ from collections.abc import Callable, Sequence
 from comun.messages import Check, Hop
 from comun.store.retry import Loop, insist, rest
 
-HELD = 0.1  # seconds that a hop waits for the check's end; twice as long at the most
+HELD = 0.1  # seconds of delay; a hop can wait up to twice this
 
 
 class UnderWay:
-    """What is held here as a process ends comes with the check's next hop: each tells of those before it."""
+    """Buffer of hops to report. Losing it at exit is harmless: a check's next report includes its earlier hops."""
 
     def __init__(
         self,
@@ -18,24 +18,24 @@ class UnderWay:
         in_flight: Callable[[Sequence[str]], Sequence[str]],
         wait: Callable[[float], object] = rest,
     ) -> None:
-        """`in_flight` returns which of some ids have not ended; it may raise StoreUnavailable."""
+        """`tell` reports a hop. `in_flight` returns the ids that have not ended; it may raise StoreUnavailable."""
         self._tell, self._in_flight, self._wait = tell, in_flight, wait
         self._held: deque[tuple[Sequence[Check], Hop]] = deque()
         self._loop = Loop("hops", self._turn, lambda: 0.0 if self._held else None)
 
     def made(self, checks: Sequence[Check], hop: Hop) -> None:
-        """Hold that these checks have made a hop; never waits."""
+        """Buffer a completed hop of these checks. Never blocks."""
         self._held.append((checks, hop))
         self._loop.wake()
 
     def _turn(self) -> None:
         by_hop: dict[Hop, list[Check]] = {}
-        for _ in range(len(self._held)):  # who comes meanwhile has the next turn
+        for _ in range(len(self._held)):  # hops added meanwhile wait for the next iteration
             checks, hop = self._held.popleft()
             by_hop.setdefault(hop, []).extend(checks)
         self._wait(HELD)
         ids = [check.id for checks in by_hop.values() for check in checks]
-        open_ = set(insist(lambda: self._in_flight(ids)))
+        unfinished = set(insist(lambda: self._in_flight(ids)))
         for hop, checks in by_hop.items():
-            if slow := [check for check in checks if check.id in open_]:
+            if slow := [check for check in checks if check.id in unfinished]:
                 self._tell(slow, hop)

@@ -21,19 +21,19 @@ from comun.errors import MalformedMessage
 from comun.i18n.language import N_, _
 from comun.messages import QUEUES, Route
 
-REFUSED = "suite_refused"  # the task of a message that only carries a refused entry, and the header with its letter
-ENTRY = "suite_entry"  # the property with the start of the original entry and its length, for a dead letter
+REFUSED = "suite_refused"  # task name and header of the placeholder message that carries a refused entry
+ENTRY = "suite_entry"  # message property with the original entry (truncated) and its length
 TASKS = {queue: {route.task for route in Route if route.queue == queue} for queue in QUEUES}
 Payload = dict[str, Any]  # a message as kombu's channels pass it on
-# kombu and Celery decode no body of this type: what was read once goes as it is to the pool, and to the task.
+# kombu and Celery do not decode this content type, so an already decoded body reaches the task unchanged.
 AS_IT_IS = {"content-type": "application/data", "content-encoding": "binary"}
 LONGEST_ID = 255  # characters
 LARGEST = 8_000_000  # bytes of an entry, and of a decompressed body
-ENTRY_KEPT = 65_536  # bytes of an entry in a dead letter; a longer one is cut and cannot be replayed
+ENTRY_KEPT = 65_536  # bytes of an entry kept in a dead letter; a truncated one cannot be replayed
 DEEPEST = 200  # levels of nesting. At about 600 Celery cannot pickle a message for its pool, and the worker exits
 NO_MESSAGE, NO_BODY = N_("no es un mensaje: {kind}"), N_("el cuerpo no es JSON: {kind}")
 NO_BASE64, NOT_COMPRESSED = N_("el cuerpo no es base64"), N_("el cuerpo no se puede descomprimir: {kind}")
-WHOLE, OPTIONS = N_("mensaje"), N_("opciones")  # what a field is one of
+WHOLE, OPTIONS = N_("mensaje"), N_("opciones")  # names of the enclosing object in error messages
 _NESTING = frozenset((dict, list))
 _DECOMPRESSORS: dict[str, Any] = {
     "application/x-gzip": zlib.decompressobj,
@@ -57,12 +57,12 @@ def _are_limits(limits: list[Any]) -> bool:
     return len(limits) == 2 and all(s is None or (type(s) in (int, float) and 0 <= s < 2**31) for s in limits)
 
 
-# The values allowed for each type: `...` for any, a container, a predicate or, of an object, its fields.
+# Maps each allowed type to its allowed values: `...` for any, a container, a predicate, or the `Fields` of an object.
 Kinds = dict[Any, Any]
 Fields = dict[str, Kinds]  # a missing field counts as None
 NONE = type(None)
 TEXT: Kinds = {str: ...}
-ZERO: Kinds = {int: (0,), NONE: ...}  # a released name
+ZERO: Kinds = {int: (0,), NONE: ...}  # unused; kept for compatibility
 TEXT_OR_NONE: Kinds = {str: ..., NONE: ...}
 FLAG: Kinds = {bool: ..., NONE: ...}
 NUMBER: Kinds = {int: range(256), NONE: ...}
@@ -111,12 +111,12 @@ EMBEDDED: Fields = {
 
 
 def wrap(route: Route, message_id: str, *args: object, headers: dict[str, Any] | None = None) -> bytes:
-    """Write the message that calls a task, as Celery's publisher leaves it in the task's queue."""
+    """Serialise a task call as the queue entry that Celery's publisher would write."""
     return enclose(route, message_id, orjson.dumps([args, {}, {}]), headers)
 
 
 def enclose(route: Route, message_id: str, body: bytes, headers: dict[str, Any] | None = None) -> bytes:
-    """Write the same of a body that is JSON already: arguments, named arguments and options."""
+    """Like `wrap`, for a body that is already JSON: `[args, kwargs, options]`."""
     return orjson.dumps(
         {
             "body": base64.b64encode(body).decode(),
@@ -143,29 +143,30 @@ def task_headers(route: Route, message_id: str) -> dict[str, Any]:
 
 
 def unwrap(raw: bytes, queue: str, tag: str) -> Payload:
-    """Validate an entry of a queue and return its message, with the body decoded. Raises MalformedMessage.
+    """Validate a queue entry and return its message, with the body decoded. Raises MalformedMessage.
 
-    `tag` is the name under which the entry is recorded as taken.
+    `tag` is the delivery tag under which the entry is recorded as unacknowledged.
     """
     if not queue:
         raise MalformedMessage(_("no es un mensaje que un trabajador tomara de una cola"))
-    wrong = NO_MESSAGE
+    error_text = NO_MESSAGE
     try:
         entry = check_fields(WHOLE, _decode(raw), ENVELOPE)
-        wrong = NO_BASE64
+        error_text = NO_BASE64
         text = base64.b64decode(entry["body"], validate=True)
-        wrong = NOT_COMPRESSED
+        error_text = NOT_COMPRESSED
         if compression := entry["headers"].pop("compression", None):
             text = _decompress(text, compression)
-        wrong = NO_BODY
+        error_text = NO_BODY
         body = _decode(text)
     except MalformedMessage:
         raise
     except Exception as exc:  # each decompressor and each of kombu's JSON types has its own errors
-        raise MalformedMessage(_(wrong, kind=type(exc).__name__)) from exc
+        raise MalformedMessage(_(error_text, kind=type(exc).__name__)) from exc
     if not isinstance(body, list) or len(body) != 3 or [type(part) for part in body[:2]] != [list, dict]:
         raise MalformedMessage(_("el cuerpo no es [argumentos, argumentos con nombre, opciones] como lo envía Celery"))
-    embedded = dict.fromkeys(EMBEDDED) | check_fields(OPTIONS, body[2] or {}, {})  # all four, or a header would fill in
+    # Set all four options: for a missing one, Celery would use a header of the same name.
+    embedded = dict.fromkeys(EMBEDDED) | check_fields(OPTIONS, body[2] or {}, {})
     if len(embedded) > len(EMBEDDED):
         raise MalformedMessage(_("el cuerpo trae opciones desconocidas"))
     body[2] = check_fields(OPTIONS, {name: value or None for name, value in embedded.items()}, EMBEDDED)
@@ -176,9 +177,9 @@ def unwrap(raw: bytes, queue: str, tag: str) -> Payload:
 
 
 def refused(raw: bytes, queue: str, tag: str, exc: Exception, length: int) -> Payload:
-    """Make the message that brings a refused entry to where it is kept: for a task that nobody has, with its letter.
+    """Wrap a refused entry in a message for the unregistered task REFUSED, which the consumer dead-letters.
 
-    The letter (see `DeadLetters.bury`) has what is legible of the entry's task and id.
+    Its header holds the arguments for `SuiteCelery.bury`, with the entry's task and id if they are readable.
     """
     try:
         headers = json.loads(raw)["headers"]
@@ -191,7 +192,7 @@ def refused(raw: bytes, queue: str, tag: str, exc: Exception, length: int) -> Pa
 
 
 def _delivery(queue: str, tag: str, redelivered: bool = False) -> dict[str, Any]:
-    """Name the queue that the message really came from: a retry is sent there."""
+    """Return delivery properties that name the actual source queue, because Celery sends retries there."""
     return {"delivery_tag": tag, "delivery_info": {"exchange": "", "routing_key": queue, "redelivered": redelivered}}
 
 
@@ -214,13 +215,13 @@ def _decode(text: bytes) -> Any:
     for _down in range(DEEPEST + 1):
         if _NESTING.isdisjoint(map(type, level)):
             return value
-        nested = (each.values() if type(each) is dict else each for each in level if type(each) in _NESTING)
+        nested = (item.values() if type(item) is dict else item for item in level if type(item) in _NESTING)
         level = list(chain.from_iterable(nested))
     raise MalformedMessage(_("el cuerpo anida más de {n} niveles", n=DEEPEST))
 
 
 def check_fields(name: str, found: object, fields: Fields) -> dict[str, Any]:
-    """Return an object whose fields have allowed values. Raises MalformedMessage, which names the field."""
+    """Return `found` if it is a dict that satisfies `fields`. Raises MalformedMessage, naming the field."""
     if not isinstance(found, dict):
         raise MalformedMessage(
             _("no es un mensaje de Celery: {name} no es un objeto sino {shown}", name=_(name), shown=_shown(found))
@@ -239,5 +240,5 @@ def check_fields(name: str, found: object, fields: Fields) -> dict[str, Any]:
 
 
 def _shown(value: object) -> str:
-    """Show the beginning of a value; one of any depth or length may stand here."""
+    """Describe a value of any size or depth briefly, for an error message."""
     return repr(value[:64]) if isinstance(value, str) else type(value).__name__

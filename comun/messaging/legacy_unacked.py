@@ -11,7 +11,8 @@ from comun.store import entries
 _FIRST_RELEASE_KEYS = ("suite:receptor-setting", "suite:latest-ended")  # no later release writes these
 _UNACKED, _UNACKED_INDEX = "unacked", "unacked_index"
 
-# Keys: the two of kombu, and the queue. Arguments: the tag and the message. Of two workers, only one moves it.
+# Keys: kombu's hash and index, and the queue. Arguments: the tag and the message. If two workers race, only one
+# requeues the message.
 _REQUEUE = """
 if redis.call('HEXISTS', KEYS[1], ARGV[1]) == 1 then
   redis.call('RPUSH', KEYS[3], ARGV[2])

@@ -1,4 +1,4 @@
-"""The suite's queues, for who puts messages in and who looks at them: lists in the store, unless RabbitMQ has them."""
+"""Select the broker from its URL, and implement `Queues` on Redis lists."""
 
 from collections.abc import Sequence
 from typing import Any
@@ -14,12 +14,12 @@ from comun.store.script import Script
 
 __all__ = ["Lists", "Put", "Queues", "celery_options", "connect"]
 
-# Arguments: of each message its queue and itself.
+# Arguments: alternating queue names and entries.
 _PUT = "for place = 1, #ARGV, 2 do redis.call('LPUSH', ARGV[place], ARGV[place + 1]) end"
 
 
 class Lists(Queues):
-    """The queues as kombu's Redis transport has them: pushed on the left, popped on the right."""
+    """`Queues` on Redis, in kombu's layout: lists that are pushed on the left and popped on the right."""
 
     def __init__(self, client: redis.Redis) -> None:
         self._client = client
@@ -35,7 +35,7 @@ class Lists(Queues):
 
     def is_busy(self) -> bool:
         with store.translated():
-            return bool(self._client.exists(*QUEUES))  # an empty list is a key that does not exist
+            return bool(self._client.exists(*QUEUES))  # Redis deletes empty lists
 
     def oldest(self) -> dict[str, str | None]:
         return self._ask("lindex", -1)
@@ -53,9 +53,9 @@ class Lists(Queues):
 
 
 def connect(broker_url: str, client: redis.Redis, **patience: float) -> Queues:
-    """Return the queues behind a broker's address; `client` is the store's, and has its own patience.
+    """Return the `Queues` for a broker URL, without connecting yet.
 
-    Nothing connects yet.
+    Redis uses `client` and its timeouts. `patience` is passed to RabbitMQ's `Exchanged`.
     """
     if is_rabbitmq(broker_url):
         from comun.messaging.rabbitmq import Exchanged  # noqa: PLC0415 load only the transport in use
@@ -65,7 +65,7 @@ def connect(broker_url: str, client: redis.Redis, **patience: float) -> Queues:
 
 
 def celery_options(broker_url: str) -> dict[str, Any]:
-    """Return what Celery has to be told to work with the broker."""
+    """Return the Celery settings for a broker URL."""
     if is_rabbitmq(broker_url):
         from comun.messaging import rabbitmq  # noqa: PLC0415 load only the transport in use
 

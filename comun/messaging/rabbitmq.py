@@ -1,7 +1,7 @@
-"""RabbitMQ as the broker: quorum queues, each publication confirmed, and a worker that believes no message.
+"""RabbitMQ as the broker, with quorum queues, publisher confirms and validation of every delivery.
 
-Delivery and confirms: https://www.rabbitmq.com/docs/confirms, quorum queues: https://www.rabbitmq.com/docs/quorum-queues.
-What is no message (outbox, answers, figures) stays in the store, `STORE_URL`.
+Everything other than messages (outbox, results, counters) stays in the store at `STORE_URL`. See
+https://www.rabbitmq.com/docs/confirms and https://www.rabbitmq.com/docs/quorum-queues.
 """
 
 import base64
@@ -35,21 +35,21 @@ from comun.store.retry import insist
 
 log = logging.getLogger(__name__)
 
-NAME = "suite-amqp"  # under which kombu knows the transport
+NAME = "suite-amqp"  # the transport's alias in kombu
 QUORUM = {"x-queue-type": "quorum"}
-PATIENCE = 5  # seconds for the server's answer, which comes when the message is on its disk
+PATIENCE = 5  # reply timeout in seconds; a confirm arrives once the message is on disk
 _ERRORS = (
     *amqp.Connection.recoverable_connection_errors,
     *(amqp.ConnectionError, amqp.ChannelError, amqp.exceptions.MessageNacked),
 )
 _FULL = _("RabbitMQ no acepta mensajes por ahora: le falta memoria o disco")
-_GONE = {"TCP_KEEPIDLE": 5, "TCP_KEEPINTVL": 2, "TCP_KEEPCNT": 3}  # after 11 s without a sign a server counts as that
+_KEEPALIVE = {"TCP_KEEPIDLE": 5, "TCP_KEEPINTVL": 2, "TCP_KEEPCNT": 3}  # detects a dead server after 11 s
 _OPTIONS = {
     "confirm_publish": True,
-    "socket_settings": {getattr(socket, name): n for name, n in _GONE.items() if hasattr(socket, name)},
+    "socket_settings": {getattr(socket, name): n for name, n in _KEEPALIVE.items() if hasattr(socket, name)},
 }
-_HEADER, _ABOUT = 2, 12  # the kind of frame that has a message's properties, and the bytes before them
-_KEPT = ("correlation_id", "reply_to", "priority")  # properties that a replayed dead letter keeps
+_HEADER_FRAME, _PROPERTIES_OFFSET = 2, 12  # type of a content header frame, and bytes before its properties
+_REPLAYED_PROPERTIES = ("correlation_id", "reply_to", "priority")  # properties that a replayed dead letter keeps
 
 
 class Channel(pyamqp.Channel):
@@ -58,7 +58,7 @@ class Channel(pyamqp.Channel):
     _tasks: Any = None  # the kombu consumer of a worker's tasks, if this channel carries them
 
     def __init__(self, *args: Any, **named: Any) -> None:
-        super().__init__(*args, **{**named, "auto_decode": False})  # a dead letter keeps every byte
+        super().__init__(*args, **{**named, "auto_decode": False})  # dead letters need the raw bytes
 
     def carry_tasks(self, consumer: Any) -> set[str]:
         """Become the worker's task channel. No tag needs renewing: the server tracks messages by connection."""
@@ -70,7 +70,7 @@ class Channel(pyamqp.Channel):
         return super().queue_declare(queue, *args, **named | ({"arguments": QUORUM} if queue in QUEUES else {}))
 
     def basic_qos(self, prefetch_size: int, prefetch_count: int, a_global: bool) -> None:
-        """Set the prefetch count by consumer, as quorum queues require, and subscribe again so that it applies.
+        """Set the prefetch count per consumer, as quorum queues require, and resubscribe so that it applies.
 
         Celery raises the count for each ETA task that it holds. With a fixed count, two of them would block the worker.
         """
@@ -88,7 +88,7 @@ class Channel(pyamqp.Channel):
         return super().basic_consume(queue, *args, callback=callback, **named)
 
     def _deliver_task(self, queue: str, callback: Callable[[Any], Any], message: amqp.Message) -> None:
-        """Deliver a message. One that is malformed, or on which Celery raises, is delivered as a refused one."""
+        """Deliver a message, or refuse it if it is malformed or makes Celery raise."""
         entry, tag = _entry(message), message.delivery_tag
         try:
             callback(unwrap(entry, queue, tag))
@@ -100,7 +100,7 @@ class Channel(pyamqp.Channel):
             callback(refused(entry[:ENTRY_KEPT], queue, tag, exc, len(entry)))
 
     def message_to_python(self, raw_message: amqp.Message | Payload) -> Any:
-        """Make kombu's message, also from a validated payload."""
+        """Build a kombu message from an AMQP message or a validated payload."""
         if not isinstance(raw_message, dict):
             return super().message_to_python(raw_message)
         properties = raw_message["properties"]
@@ -127,7 +127,7 @@ def _deliver_command(callback: Callable[[Any], Any], message: amqp.Message) -> N
 
 
 class Connection(pyamqp.Connection):
-    """A connection with that channel, that reads no properties which nobody can read."""
+    """A connection that uses the validating `Channel` and drops unparsable message properties."""
 
     Channel = Channel
 
@@ -136,34 +136,34 @@ class Connection(pyamqp.Connection):
 
 
 class Transport(pyamqp.Transport):
-    """The transport with that connection."""
+    """kombu's AMQP transport with the suite's `Connection`."""
 
     Connection = Connection
 
 
 class Exchanged(Queues):
-    """The queues as RabbitMQ has them; each process has one connection for them, made when it is needed."""
+    """`Queues` on RabbitMQ. Each process opens one connection, on first use."""
 
     def __init__(self, url: str, patience: float = PATIENCE) -> None:
-        """`patience`: seconds for each answer of the server."""
+        """`patience` is the timeout for each reply from the server, in seconds."""
         self._url = url
         self._patience = patience
-        self._lock = threading.Lock()  # a connection is one thread's at a time
+        self._lock = threading.Lock()  # the connection is not thread-safe
         self._connection: KombuConnection | None = None
         self._pid = os.getpid()
-        self._is_full = False  # the server has no memory or disk left, and reads no messages
+        self._is_full = False  # a memory or disk alarm is blocking publishers
 
     def put(self, messages: Sequence[Put]) -> None:
-        """Publish messages, each confirmed before the next one is sent.
+        """Publish messages, waiting for each confirm before sending the next.
 
-        While the server has no memory or disk left it reads none, but it will: what was sent then is waited for. Sent
-        again on another connection, it would be there as often.
+        During a memory or disk alarm the server stops reading, and resumes afterwards. So this keeps waiting for the
+        confirm: republishing on a new connection would create duplicates.
         """
         with self._channel() as channel:
             for queue, entry in messages:
                 try:
                     channel.basic_publish(_message(entry), exchange="", routing_key=queue)
-                except TimeoutError:  # for the confirm: one that cannot be written is another error
+                except TimeoutError:  # the confirm timed out; a failed write raises a different error
                     if not self._is_full:
                         raise
                     insist(lambda: self._wait_for_confirm(channel))
@@ -174,7 +174,7 @@ class Exchanged(Queues):
             channel.wait([amqp.spec.Basic.Ack, amqp.spec.Basic.Nack], callback=_confirmed, timeout=self._patience)
         except TimeoutError:
             if not was_full:
-                raise  # it is not well: the next connection may find another one
+                raise  # no alarm explains the silence; a new connection may reach another node
             raise StoreUnavailable(_FULL) from None
 
     def _note(self, *reason: str) -> None:
@@ -192,20 +192,20 @@ class Exchanged(Queues):
         return {}
 
     def keep(self, tags: Sequence[str]) -> None:
-        """Do nothing: the server knows by the connection whose messages they are."""
+        """Do nothing: RabbitMQ tracks unacknowledged messages by connection."""
 
     def version(self) -> str:
         """Return the server's name and version."""
         with self._channel() as channel:
-            about = channel.connection.server_properties
-            return f"{about.get('product', 'amqp')} {about.get('version', '')}".strip().lower()
+            properties = channel.connection.server_properties
+            return f"{properties.get('product', 'amqp')} {properties.get('version', '')}".strip().lower()
 
     @contextmanager
     def _channel(self) -> Iterator[Any]:
-        if self._pid != os.getpid():  # a child that was forked needs its own; its parent may have held the lock
+        if self._pid != os.getpid():  # a forked child needs its own connection, and the lock may be held
             self._lock, self._connection, self._pid = threading.Lock(), None, os.getpid()
         lock = self._lock
-        if not lock.acquire(timeout=self._patience):  # somebody waits for the end of an alarm
+        if not lock.acquire(timeout=self._patience):  # another thread is waiting for an alarm to clear
             raise StoreUnavailable(_FULL)
         try:
             if self._connection is None:
@@ -223,16 +223,16 @@ class Exchanged(Queues):
 
 
 def options(url: str) -> dict[str, Any]:
-    """Return what Celery has to be told to work with this broker, and make the transport known to kombu by its name."""
+    """Register the transport with kombu and return the Celery settings for this broker."""
     TRANSPORT_ALIASES[NAME] = f"{__name__}:{Transport.__name__}"
     return {
         "broker_url": url,
         "broker_transport": NAME,
         "broker_transport_options": _OPTIONS,
         "broker_use_ssl": _tls(url),
-        # None: the server would close the connection of a worker whose task takes longer. TCP notices who is gone.
+        # No heartbeats: the server would disconnect a worker during a long task. TCP keepalive detects dead peers.
         "broker_heartbeat": 0,
-        # Not exclusive: without heartbeats the server can keep a dead connection, whose lock would shut its worker out.
+        # Not exclusive: without heartbeats a dead connection can linger, and its lock would keep the worker out.
         "control_queue_exclusive": False,
         "control_queue_durable": True,
         "worker_enable_prefetch_count_reduction": False,  # each change of the count is a new subscription
@@ -240,23 +240,23 @@ def options(url: str) -> dict[str, Any]:
 
 
 def _connect(url: str, note: Callable[..., None], patience: float) -> KombuConnection:
-    """Connect, and have the queues: a message to one that is not there yet would be dropped.
+    """Connect and declare the queues, because RabbitMQ drops messages for a queue that does not exist.
 
-    `note` is called with a reason when the server reads no messages any more, and without one when it does again.
+    `note` is called with a reason when the server blocks the connection, and without one when it unblocks it.
     """
     options = {**_OPTIONS, "on_blocked": note, "on_unblocked": note}
     connection = KombuConnection(
         url, transport=Transport, ssl=_tls(url), transport_options=options, connect_timeout=patience
     )
     connection.ensure_connection(max_retries=0, reraise_as_library_errors=False)  # `connect` would try twice
-    connection.connection.sock.settimeout(patience)  # py-amqp would wait for an answer for ever
+    connection.connection.sock.settimeout(patience)  # py-amqp has no reply timeout
     for queue in QUEUES:
         _declare(connection.default_channel, queue)
     return connection
 
 
 def _tls(url: str) -> dict[str, Any] | bool:
-    """Return how the server is asked who it is; kombu takes it from the name of its own transport only."""
+    """Return the TLS options that verify the server. kombu infers TLS only for its own transport names."""
     return (
         {"cert_reqs": ssl.CERT_REQUIRED, "server_hostname": urlsplit(url).hostname}
         if url.startswith("amqps")
@@ -265,21 +265,21 @@ def _tls(url: str) -> dict[str, Any] | bool:
 
 
 def _declare(channel: Any, queue: str) -> int:
-    """Have a queue, and return how many messages wait in it."""
+    """Declare a queue and return its length."""
     declared = channel.queue_declare(queue, durable=True, auto_delete=False, arguments=QUORUM)
     return int(declared.message_count)
 
 
 def _entry(message: amqp.Message) -> bytes:
-    """Write a message as it would stand in a list of the store: it is checked and kept alike with any broker."""
-    about = dict(message.properties)
+    """Serialise an AMQP message as a Redis queue entry, so both brokers share validation and dead letters."""
+    properties = dict(message.properties)
     body = message.body.encode() if isinstance(message.body, str) else bytes(message.body)
     entry = {
         "body": base64.b64encode(body).decode(),
-        "content-type": about.pop("content_type", None),
-        "content-encoding": about.pop("content_encoding", None),
-        "headers": about.pop("application_headers", {}),
-        "properties": about
+        "content-type": properties.pop("content_type", None),
+        "content-encoding": properties.pop("content_encoding", None),
+        "headers": properties.pop("application_headers", {}),
+        "properties": properties
         | {
             "body_encoding": "base64",
             "delivery_info": {name: message.delivery_info[name] for name in ("exchange", "routing_key", "redelivered")},
@@ -293,35 +293,35 @@ def _entry(message: amqp.Message) -> bytes:
 
 
 def _message(entry: str | bytes) -> amqp.Message:
-    """Make the AMQP message of an entry; what is none goes as it is, and is refused where it arrives."""
+    """Convert an entry to an AMQP message. A malformed entry is sent as the raw body; the worker refuses it."""
     try:
-        found = loads(entry)
+        envelope = loads(entry)
         return amqp.Message(
-            base64.b64decode(found["body"]),
-            content_type=found["content-type"],
-            content_encoding=found["content-encoding"],
-            application_headers={**found["headers"]},
+            base64.b64decode(envelope["body"]),
+            content_type=envelope["content-type"],
+            content_encoding=envelope["content-encoding"],
+            application_headers={**envelope["headers"]},
             delivery_mode=2,
-            **{name: found["properties"].get(name) for name in _KEPT},
+            **{name: envelope["properties"].get(name) for name in _REPLAYED_PROPERTIES},
         )
-    except BAD:  # a dead letter that is sent again
+    except BAD:  # a replayed dead letter
         return amqp.Message(entry, delivery_mode=2)
 
 
 def _frames(connection: Any, callback: Callable[..., Any]) -> Callable[[tuple[int, int, Any]], bool]:
-    """Read frames as py-amqp does, but leave out properties that it chokes on.
+    """Return py-amqp's frame handler, wrapped to drop message properties that it cannot parse.
 
-    A date in the year 40,000 is enough: it would end the worker, and each one after it.
+    Otherwise a timestamp in the year 40,000 would crash every worker that receives the message.
     """
     handle = frame_handler(connection, callback)
 
     def on_frame(frame: tuple[int, int, Any]) -> bool:
         kind, channel, content = frame
-        if kind == _HEADER:
+        if kind == _HEADER_FRAME:
             try:
                 amqp.Message().inbound_header(content)
-            except Exception:  # noqa: BLE001 whatever it is, it is the message's fault
-                content = bytes(content[:_ABOUT]) + b"\0\0"  # no property at all
+            except Exception:  # noqa: BLE001 any error here comes from the message
+                content = bytes(content[:_PROPERTIES_OFFSET]) + b"\0\0"  # empty property flags
         return bool(handle((kind, channel, content)))
 
     return on_frame

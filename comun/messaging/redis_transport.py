@@ -1,7 +1,7 @@
-"""kombu's Redis transport, except that a worker takes a message and records it in one step, and believes no entry.
+"""kombu's Redis transport, changed to fetch and record each message atomically and to validate every entry.
 
-What a worker has taken stands in a hash of our own: another application's workers on the same broker would
-put it back by kombu's rules, or end at it.
+Unacknowledged messages live in the suite's own hash. In kombu's default hash, another application's workers on the same
+broker would restore them by kombu's rules, or crash on them.
 """
 
 import logging
@@ -27,18 +27,18 @@ from comun.store.sentinel import way_to
 
 log = logging.getLogger(__name__)
 
-NAME = "suite"  # under which kombu knows the transport
-REMOTE = b".pidbox"  # what the name of the channel for all workers ends with
-RESTORED = 100  # messages put back in one command
-# kombu counts KeyError as a lost connection, but a message can cause one too, and would then come back for ever.
+NAME = "suite"  # the transport's alias in kombu
+REMOTE = b".pidbox"  # suffix of the remote control channel
+RESTORED = 100  # maximum messages requeued per command
+# kombu treats KeyError as a lost connection, but a bad message can cause one too and would be redelivered forever.
 _BROKER_ERRORS = tuple({*redis.Transport.connection_errors, *redis.Transport.channel_errors} - {KeyError})
-_held: set[str] = set()  # tags of the messages that this process has taken, or asked for, and not acknowledged
-_abandoned: set[str] = set()  # tags that it held when a connection was lost: to be put back
+_held: set[str] = set()  # tags that this process has fetched or requested, and not acknowledged
+_abandoned: set[str] = set()  # tags held when a connection was lost, still to be requeued
 
-# Keys: what was taken, its index, the lists. Arguments: the tag of the taken message, from how many bytes on one is
-# cut, and to how many. Answers the first list that has a message, the entry, its length and whether more wait. In the
-# index first, out of the list last: a broker that refuses one of the writes, or has a key of the wrong type, loses
-# nothing. What was cut never goes back to a queue.
+# _TAKE fetches one message. Keys: the unacknowledged hash, its index, then the lists. Arguments: the delivery tag, the
+# size in bytes above which an entry is truncated, and the size to truncate it to. Returns the first non-empty list, its
+# entry, the entry's length and whether more messages wait. The entry is indexed first and popped last, so a refused
+# write or a key of the wrong type loses nothing. A truncated entry is never requeued.
 _IS_OURS = "local is_ours = {" + ", ".join(f"{queue} = true" for queue in QUEUES) + "}"
 _TAKE = f"""{_IS_OURS}
 for place = 3, #KEYS do
@@ -59,8 +59,9 @@ end
 return false
 """
 
-# Keys: what was taken, its index. Arguments: one tag, or none and the age in seconds from which on all are
-# put back, and how many at the most. Answers what cannot be put back, each with its tag, and its age starts anew.
+# Requeues messages. Keys: the unacknowledged hash and its index. Arguments: a tag, a minimum age in seconds and a
+# limit; an empty tag selects by age. Returns the tag and value of each record that cannot be requeued, and resets its
+# age.
 _RESTORE = f"""{_IS_OURS}
 local taken, index = KEYS[1], KEYS[2]
 local now = tonumber(redis.call('TIME')[1])
@@ -83,20 +84,20 @@ end
 return strange
 """
 
-# Arguments: the keys of what was taken and of its index, the tag.
+# Arguments: the keys of the unacknowledged hash and its index, then the tag.
 _ACK = "redis.call('HDEL', ARGV[1], ARGV[3]) redis.call('ZREM', ARGV[2], ARGV[3])"
 
 
 class QoS(redis.QoS):
-    """What a worker has taken and not acknowledged."""
+    """Track a worker's unacknowledged messages."""
 
     def append(self, message: Any, delivery_tag: Any) -> None:
-        """Keep a message in memory; the store has had it since it was taken, unless kombu popped it."""
-        way = virtual.QoS if message.content_type == AS_IT_IS["content-type"] else redis.QoS
-        way.append(self, message, delivery_tag)
+        """Track a message in memory. Only one that kombu popped also needs recording; _TAKE has recorded the rest."""
+        base = virtual.QoS if message.content_type == AS_IT_IS["content-type"] else redis.QoS
+        base.append(self, message, delivery_tag)
 
     def ack(self, delivery_tag: Any) -> None:
-        """Forget a message whose work is done, with one command instead of kombu's four."""
+        """Acknowledge a message with one command instead of kombu's four."""
         _held.discard(delivery_tag)
         self.channel.acknowledge(self.unacked_key, self.unacked_index_key, delivery_tag)
         virtual.QoS.ack(self, delivery_tag)
@@ -106,16 +107,16 @@ class QoS(redis.QoS):
         super().reject(delivery_tag, requeue)
 
     def restore_visible(self, *_: Any, **__: Any) -> None:
-        """Put back what has been taken for too long: its worker is gone. What makes no sense becomes a refused one."""
+        """Requeue messages past the visibility timeout. Unreadable records become dead letters."""
         self.channel.restore_unheard()
         for tag, value in self.channel.restore("", self.visibility_timeout) if self.channel.active_queues else ():
             if self.channel.carries_tasks:
                 self.channel.deliver(value, "", tag)
 
     def restore_by_tag(self, tag: Any, client: Any = None, leftmost: bool = False) -> None:
-        """Put one message back to its queue."""
-        for found in self.channel.restore(tag, 0):
-            if found[1].startswith(b"["):  # kombu recorded it: it came by broadcast, or for a consumer of the user's
+        """Requeue one message."""
+        for record in self.channel.restore(tag, 0):
+            if record[1].startswith(b"["):  # kombu's own record: a broadcast, or a message for a user's consumer
                 super().restore_by_tag(tag, client, leftmost)
 
 
@@ -130,9 +131,9 @@ class Channel(redis.Channel):
     carries_tasks = False
     _in_poll: Any
     _brpop_sent_at: Any
-    _next_tag = ""  # of the message that was asked for, until the reply is read
+    _next_tag = ""  # tag of the pending fetch, until its reply is read
     _has_more = False  # whether the last reply said that more messages wait
-    _turn = 0  # which queue is served first
+    _turn = 0  # round-robin offset of the first queue
 
     def carry_tasks(self, _consumer: Any) -> set[str]:
         """Become the worker's task channel, and return the live set of unacknowledged tags.
@@ -162,22 +163,22 @@ class Channel(redis.Channel):
         super().close()
 
     def restore(self, tag: Any, age: float) -> list[tuple[bytes, bytes]]:
-        """Put back one tag, or all older than `age` seconds; return what cannot be."""
+        """Requeue one tag or, if it is empty, all older than `age` seconds. Return the unrestorable records."""
         with self.conn_or_acquire() as client:
             return list(client.eval(_RESTORE, 2, self.unacked_key, self.unacked_index_key, tag, age, RESTORED))
 
     def restore_unheard(self) -> None:
-        """Put back the messages that were abandoned with a lost connection; what fails is tried again."""
+        """Requeue the messages abandoned with a lost connection. Failures are retried on the next call."""
         with suppress(ResponseError, *self.connection_errors):
             for tag in tuple(_abandoned):
                 self.restore(tag, 0)
                 _abandoned.discard(tag)
 
     def deliver(self, raw: bytes, queue: str, tag: Any, length: int | None = None) -> None:
-        """Give the consumer the message that an entry is; what is none, or what it chokes on, comes as a refused one.
+        """Validate an entry and pass it to the consumer, or refuse it if it is malformed or makes Celery raise.
 
-        The entry is recorded under `tag`; `length` is that of the whole of it, of which `raw` may be the beginning. No
-        message can end a worker, which would get it again for ever.
+        The entry is recorded under `tag`. `length` is its original size, if `raw` is truncated. A message must never
+        crash the worker, because it would be redelivered forever.
         """
         length = len(raw) if length is None else length
         try:
@@ -192,26 +193,26 @@ class Channel(redis.Channel):
             self.connection._deliver(refused(raw, queue, tag, exc, length), queue or self.active_queues[0])
 
     def queue_bind(self, queue: str, *args: Any, **named: Any) -> None:
-        """Write no binding of a queue of the suite's: what is sent there names it, so nobody looks a binding up."""
+        """Skip bindings for the suite's queues: publishers address them by name."""
         if queue not in QUEUES:
             super().queue_bind(queue, *args, **named)
 
     def _handle_message(self, client: Any, r: Any) -> dict[str, Any]:
         """Validate remote control commands; kombu skips a message without data."""
-        heard: dict[str, Any] = super()._handle_message(client, r)
-        if bytes(heard["channel"]).endswith(REMOTE) and isinstance(heard["data"], bytes):
+        message: dict[str, Any] = super()._handle_message(client, r)
+        if bytes(message["channel"]).endswith(REMOTE) and isinstance(message["data"], bytes):
             try:
-                heard["data"] = remote_control.validated(heard["data"])
+                message["data"] = remote_control.validated(message["data"])
             except MalformedMessage as exc:
                 log.warning("broadcast=refused reason=%s", exc)
-                heard["data"] = b""
-        return heard
+                message["data"] = b""
+        return message
 
     def _brpop_start(self, timeout: float | None = None) -> None:
-        """Ask to be woken by the next message, and then for it: both are sent together, so there is one way back.
+        """Send a blocking wait and the fetch script together, so that a fetch takes one round trip.
 
-        Moving a list's last message to where it is wakes and loses nothing. Only one list can be waited for; those of
-        other queues and priorities are polled each time the waiting ends, and nothing is waited for during a backlog.
+        The wait is a BLMOVE of a list's last element onto itself, which changes nothing. It watches only one list;
+        other queues and priorities are polled each time it returns. It is skipped while there is a backlog.
         """
         if not self.carries_tasks:
             super()._brpop_start(timeout)
@@ -233,27 +234,27 @@ class Channel(redis.Channel):
         connection.send_packed_command(connection.pack_commands([take] if self._has_more else [wait, take]))
 
     def _brpop_read(self, **options: Any) -> bool:
-        """Hear that a message came, and deliver the one that was taken out of the queues. Raises Empty."""
+        """Read the replies to `_brpop_start` and deliver the fetched message. Raises Empty if there is none."""
         if not self.carries_tasks:
             return bool(super()._brpop_read(**options))
         try:
             if not self._has_more:
                 self.client.connection.read_response()
-            found = self.client.connection.read_response()
+            reply = self.client.connection.read_response()
         except (ResponseError, *self.connection_errors) as exc:
             store.counted(exc)
             self._abandon()
             raise
         tag, self._next_tag, self._in_poll = self._next_tag, "", None
-        self._has_more = bool(found and found[3])
-        if not found:
+        self._has_more = bool(reply and reply[3])
+        if not reply:
             _held.discard(tag)
             raise Empty
-        self.deliver(found[1], found[0].decode().partition(self.sep)[0], tag, found[2])
+        self.deliver(reply[1], reply[0].decode().partition(self.sep)[0], tag, reply[2])
         return True
 
     def _abandon(self) -> None:
-        """Give up the pending request, which may have taken a message. The next turn connects again."""
+        """Abandon the pending fetch, which may have taken a message. The next fetch reconnects."""
         self.client.connection.disconnect()
         _abandoned.add(self._next_tag)
         _held.discard(self._next_tag)
@@ -261,41 +262,41 @@ class Channel(redis.Channel):
 
 
 class Transport(redis.Transport):
-    """The transport with that channel."""
+    """kombu's Redis transport with the suite's `Channel`."""
 
     Channel = Channel
 
 
 def options(url: str) -> dict[str, Any]:
-    """Return what Celery has to be told to work with this broker, and make the transport known to kombu by its name."""
+    """Register the transport with kombu and return the Celery settings for this broker."""
     TRANSPORT_ALIASES[NAME] = f"{__name__}:{Transport.__name__}"
-    at, finding = way_to(url)
-    found: dict[str, Any] = {
-        "broker_url": kombu_url(at),
+    address, sentinel_options = way_to(url)
+    settings: dict[str, Any] = {
+        "broker_url": kombu_url(address),
         "broker_transport": NAME,
         "broker_transport_options": {
-            "visibility_timeout": 60,  # seconds until a dead worker's messages come back; the outbox is quicker
+            "visibility_timeout": 60,  # seconds until redelivery; the outbox resends sooner
             "unacked_restore_interval": 5,
             "unacked_restore_throttle": 1,
-            "socket_timeout": 2,  # a frozen broker is noticed
+            "socket_timeout": 2,  # detects a frozen broker
             "socket_connect_timeout": 2,
             "socket_keepalive": True,
-            # With connections half open the suite goes on after 12 s; with 5 s here and 5 s above it was 24 s.
+            # Recovery from half-open connections takes 12 s. With 5 s here and in the socket timeouts it takes 24 s.
             "health_check_interval": 2,
-            **finding,
+            **sentinel_options,
         },
     }
     if url.startswith("rediss://"):
-        # kombu takes TLS from the name of its own transport only: ours would send the password in the clear. What the
-        # address says (`?ssl_ca_certs=…`) goes before this.
-        found["broker_use_ssl"] = {"ssl_cert_reqs": ssl.CERT_REQUIRED}
-    return found
+        # kombu infers TLS only for its own transport names, so ours would send the password in clear text. Options in
+        # the URL (`?ssl_ca_certs=…`) take precedence.
+        settings["broker_use_ssl"] = {"ssl_cert_reqs": ssl.CERT_REQUIRED}
+    return settings
 
 
 def kombu_url(url: str) -> str:
-    """Return a broker's address as kombu spells it.
+    """Convert a broker URL to kombu's syntax.
 
-    kombu knows no `unix://`, and of `redis+socket://` it takes the transport, whatever `broker_transport` says.
+    kombu does not accept `unix://`, and `redis+socket://` would select its own transport despite `broker_transport`.
     """
     if not url.startswith("unix://"):
         return url

@@ -12,8 +12,8 @@ from comun.i18n.language import _
 from comun.messaging.envelope import ENVELOPE, NONE, TEXT, WHOLE, Fields, check_fields, is_name
 
 PING = "ping"
-LARGEST = 65_536  # bytes of a broadcast; that of `celery inspect ping` has 700
-_MOST = 1_000  # workers that are named
+LARGEST = 65_536  # maximum bytes of a broadcast; `celery inspect ping` sends 700
+_MAX_DESTINATIONS = 1_000  # maximum destinations of a command
 _HARMLESS = {"enable_events", "disable_events", "heartbeat"}  # `control` commands that only concern events
 _SECRETS = re.compile(r"(?<=://)[^/\s]*(?=@)|(?<=password=)[^&\s'\"]*")  # in a URL
 _BROADCAST: Fields = {"body": TEXT, "content-type": ENVELOPE["content-type"]}
@@ -24,8 +24,11 @@ _REPLY_TO: Fields = {
 _COMMAND: Fields = {
     "method": {str: is_name},
     "arguments": {dict: ..., NONE: ...},
-    "destination": {list: lambda names: len(names) <= _MOST and all(type(each) is str for each in names), NONE: ...},
-    "matcher": {str: ("glob",), NONE: ...},  # matching a regular expression can take for ever
+    "destination": {
+        list: lambda names: len(names) <= _MAX_DESTINATIONS and all(type(each) is str for each in names),
+        NONE: ...,
+    },
+    "matcher": {str: ("glob",), NONE: ...},  # a regular expression could take unbounded time
     "pattern": {str: is_name, NONE: ...},
     "reply_to": {dict: _REPLY_TO, NONE: ...},
     "ticket": {str: is_name, NONE: ...},
@@ -66,8 +69,8 @@ def validated(raw: bytes, only: str | None = None) -> bytes:
     try:
         envelope = check_fields(WHOLE, json.loads(raw), _BROADCAST)
         command = check_fields(WHOLE, json.loads(base64.b64decode(envelope["body"], validate=True)), _COMMAND)
-        asked = {"destination": None} | {name: command[name] for name in _COMMAND if command.get(name) is not None}
-        body = base64.b64encode(json.dumps(asked).encode()).decode()
+        fields = {"destination": None} | {name: command[name] for name in _COMMAND if command.get(name) is not None}
+        body = base64.b64encode(json.dumps(fields).encode()).decode()
     except (ValueError, RecursionError) as exc:
         raise MalformedMessage(f"orden remota ilegible: {type(exc).__name__}") from exc
     if only not in (None, command["method"]) or bool(command.get("pattern")) != bool(command.get("matcher")):

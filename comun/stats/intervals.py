@@ -1,6 +1,6 @@
-"""Exact bounds for a share of successes (pure): what the verdict of a run and that of the panel both judge by.
+"""Exact (Clopper-Pearson) confidence bounds for a success rate, used by run verdicts and the panel.
 
-`scipy.special` is imported where used: 0.4 s and 45 MB, half of what `scipy.stats` takes for the same quantile.
+`scipy.special` is imported on first use: it takes 0.4 s and 45 MB, half the cost of `scipy.stats`.
 """
 
 from typing import TYPE_CHECKING, NamedTuple
@@ -10,12 +10,12 @@ if TYPE_CHECKING:
     from numpy.typing import ArrayLike, NDArray
 
 ALPHA = 0.025
-"""Chance of error allowed at *each* bound: both together are the usual 95 % interval. Judging by the very bounds that
-are shown also leaves a reserve below 5 % for failures that come in groups nobody could see (docs/statistics.md)."""
+"""Error probability of *each* bound; together they form the usual 95 % interval. Verdicts use these same bounds, which
+leaves a margin below 5 % for undetected clustering of failures."""
 
 
 class Interval(NamedTuple):
-    """Two one-sided bounds; each is wrong with a chance of at most its alpha."""
+    """Two one-sided confidence bounds, each with an error probability of at most alpha."""
 
     low: float
     high: float
@@ -30,12 +30,12 @@ def lower_bounds(good: "ArrayLike", total: "ArrayLike", alpha: float = ALPHA) ->
     from scipy.special import betaincinv  # noqa: PLC0415
 
     good, total = np.asarray(good, float), np.asarray(total, float)
-    some = good > 0
-    return np.where(some, betaincinv(np.where(some, good, 1.0), total - good + 1, alpha), 0.0)
+    has_successes = good > 0
+    return np.where(has_successes, betaincinv(np.where(has_successes, good, 1.0), total - good + 1, alpha), 0.0)
 
 
 def upper_bounds(good: "ArrayLike", total: "ArrayLike", alpha: float = ALPHA) -> "NDArray[np.float64]":
-    """Return the exact one-sided upper bounds: the lower ones of the failures, mirrored."""
+    """Return the exact one-sided upper bounds: one minus the lower bounds of the failure rate."""
     import numpy as np  # noqa: PLC0415
 
     good, total = np.asarray(good, float), np.asarray(total, float)
@@ -43,7 +43,7 @@ def upper_bounds(good: "ArrayLike", total: "ArrayLike", alpha: float = ALPHA) ->
 
 
 def exact(good: float, total: float, alpha: float = ALPHA) -> Interval:
-    """Return both exact bounds of one share; (0, 1) when nothing was tried."""
+    """Return both exact bounds of a success rate, or (0, 1) if `total` is 0."""
     if not total:
         return Interval(0.0, 1.0)
     return Interval(float(lower_bounds(good, total, alpha)), float(upper_bounds(good, total, alpha)))

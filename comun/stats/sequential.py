@@ -1,6 +1,7 @@
-"""Bets on how often a service fails that may be looked at as often as one likes (pure): `--until-decided`, the panel.
+"""Anytime-valid sequential test of the failure rate, used by `--until-decided` and the panel.
 
-Why they hold, and how often they are wrong: docs/statistics.md, "Stopping early", and decision 0024.
+Each direction is a mixture of betting martingales. Decision 0024 and the statistics pages in docs/ give the argument
+and the error rates.
 """
 
 from bisect import bisect_left
@@ -8,45 +9,48 @@ from math import exp, log
 
 from comun.stats.intervals import ALPHA
 
-FEWER = ((0.3, 0.2), (0.6, 0.2), (0.85, 0.3), (0.97, 0.3))  # bet on fewer failures than allowed, share of the stake
-MORE = ((-0.1, 0.1), (-0.5, 0.3), (-1.0, 0.3), (-2.0, 0.3))  # on more: 1 - bet times those allowed suit each best
-_MOST = 2**40  # requests; beyond them nothing is looked for
-_LARGEST = 700.0  # logarithm of a gain; much larger ones are no number any more
+FEWER = ((0.3, 0.2), (0.6, 0.2), (0.85, 0.3), (0.97, 0.3))  # (bet, weight) for a rate below the limit
+MORE = ((-0.1, 0.1), (-0.5, 0.3), (-1.0, 0.3), (-2.0, 0.3))  # above it; best at (1 - bet) × the limit
+_MAX_REQUESTS = 2**40  # search limit of `met_from`, in requests
+_MAX_LOG_GAIN = 700.0  # cap on a log gain, to keep `exp` from overflowing
 
 
 class Evidence:
-    """What outages that hit at most `longest` requests say about the share of failures that is allowed."""
+    """Evidence for and against an `allowed` failure rate, from outages of at most `longest` requests each."""
 
     def __init__(self, allowed: float, longest: int = 1, alpha: float = ALPHA) -> None:
-        """Start with nothing seen; MET and NOT MET are each ever wrong with a chance of `alpha` at most."""
+        """Start with no data. The probability of ever reaching a wrong MET, or NOT MET, is at most `alpha`."""
         self._fewer = _Stake(FEWER, allowed, longest)
         self._more = _Stake(MORE, allowed, longest)
         self._enough = 1 / alpha
 
     def add(self, failures: int, times: float = 1.0, *, goes_on: bool = False) -> None:
-        """Take so many outages of so many failures each; what only goes on refutes nothing once more."""
+        """Record `times` outages of `failures` requests each.
+
+        `goes_on` marks the continuation of an outage, which adds no evidence for NOT MET.
+        """
         self._fewer.add(failures, times)
         if not goes_on:
             self._more.add(failures, times)
 
     def is_met(self, requests: int) -> bool:
-        """Tell whether so many requests show that no more fail than are allowed; more of them only help."""
+        """Return whether `requests` in total show a failure rate within the limit. More requests favour this."""
         return self._fewer.gain(requests) >= self._enough
 
     def is_not_met(self, requests: int) -> bool:
-        """Tell whether so many requests show that more fail than are allowed; more of them only weaken it."""
+        """Return whether `requests` in total show a failure rate above the limit. More requests weaken this."""
         return self._more.gain(requests) >= self._enough
 
     def met_from(self) -> int:
-        """Return the number of requests from which on it is met, if no more fail."""
+        """Return the smallest total of requests at which `is_met` holds, assuming no further failures."""
         last = 1
-        while last < _MOST and not self.is_met(last):
+        while last < _MAX_REQUESTS and not self.is_met(last):
             last *= 2
         return bisect_left(range(last), True, key=self.is_met)
 
 
 class _Stake:
-    """One stake shared out over bets b: its gain is Σ share · exp(b · n · allowed / m) · Π (1 - b · failures / m)."""
+    """A mixture of bets b with gain Σ share · exp(b · n · allowed / m) · Π (1 - b · failures / m); m is `longest`."""
 
     def __init__(self, bets: tuple[tuple[float, float], ...], allowed: float, longest: int) -> None:
         self._bets = [(share, bet / longest, bet * allowed / longest) for bet, share in bets]
@@ -58,4 +62,4 @@ class _Stake:
 
     def gain(self, requests: int) -> float:
         pairs = zip(self._bets, self._outages, strict=True)
-        return sum(share * exp(min(pace * requests + outages, _LARGEST)) for (share, _, pace), outages in pairs)
+        return sum(share * exp(min(pace * requests + outages, _MAX_LOG_GAIN)) for (share, _, pace), outages in pairs)

@@ -1,4 +1,4 @@
-"""The broker's store: its keys, how one connects, which errors mean "not now", and what the scripts in it share."""
+"""The store's key names, client factory, transient error handling and shared Lua functions."""
 
 import os
 import re
@@ -19,45 +19,46 @@ from comun.store.sentinel import SentinelLoginRefused, way_to
 
 OUTBOX = "suite:outbox"  # sorted set: id → time of the next attempt by CLOCK, microseconds
 FORMAT = "suite:format"  # string: the version of these keys; absent means 1, and only a later version writes it
-CLOCK = "suite:clock"  # string: microseconds; goes on only while a leader looks, see comun/store/outbox.py
+CLOCK = "suite:clock"  # string: microseconds; advances only while there is a leader, see outbox.py
 WRITERS = "suite:writers:"  # + writer: string with expiry: the number of its last write
 ATTEMPTS = "suite:attempts"  # hash: id → times it was re-sent
 LATEST_ENDED = "suite:latest-ended-by-clock"  # string: the greatest score of an ended check that was never re-sent
-UNACKED = "suite:unacked"  # hash: tag → queue, space, message: what workers have taken and not acknowledged
-UNACKED_INDEX = "suite:unacked-index"  # sorted set: tag → second in which it was taken, by the broker's clock
+UNACKED = "suite:unacked"  # hash: delivery tag → "queue entry", for unacknowledged messages
+UNACKED_INDEX = "suite:unacked-index"  # sorted set: delivery tag → second of delivery, by the broker's clock
 DEAD_LETTERS = "suite:dead-letters"  # list of JSON, newest first
 WORKERS = "suite:workers"  # hash: role@host:pid → JSON heartbeat
-LEADER = "suite:leader"  # string with expiry: who re-sends
+LEADER = "suite:leader"  # string with expiry: the process that resends
 RESULTS = "suite:results:"  # + second: hash: id → status and trail
 RESULTS_COUNT = "suite:results-count"  # string: results kept in all buckets
 RESULTS_INDEX = "suite:results-index"  # sorted set: second → second, the result buckets that exist
 BUCKETS = "suite:buckets:"  # + level:chunk: string of 32-bit counters, see time_buckets.py
-SKETCHES = "suite:sketches:"  # + level:chunk: string of 32-bit counters: the whole way's latency, see latency_sketch.py
-LEGS = "suite:leg-sketches:"  # + minute: string of 32-bit counters: a latency sketch for each leg of the way
-TOTALS = "suite:totals"  # hash: what has been counted since the store exists, by name
-RECENT = "suite:recent"  # list: the checks that ended last, newest first; + :status: those of one class
-EVENTS = "suite:events"  # list of JSON, newest first: flips, restarts, faults
+SKETCHES = "suite:sketches:"  # + level:chunk: 32-bit counters of end-to-end latency, see latency_sketch.py
+LEGS = "suite:leg-sketches:"  # + minute: 32-bit counters, a latency sketch for each leg
+TOTALS = "suite:totals"  # hash: counter name → total since the store was created
+RECENT = "suite:recent"  # list: recently ended checks, newest first; + :status: those with that status
+EVENTS = "suite:events"  # list of JSON, newest first: state changes, restarts, faults
 ALERTS = "suite:alerts"  # list of JSON, newest first: alerts still to be delivered
-RECEPTOR = "suite:receptor"  # string, JSON: what the monitor believes of the receptor
-RECEPTOR_MODEL = "suite:receptor-model"  # string, JSON: what stands behind the receptor, see receptor_choice.py
-BROKER_RUN = "suite:broker-run"  # string: the run of the broker that was seen last
-WATCHER = "suite:watcher"  # string with expiry: who watches and sends checks by itself
+RECEPTOR = "suite:receptor"  # string, JSON: the receptor's state as the monitor sees it
+RECEPTOR_MODEL = "suite:receptor-model"  # string, JSON: the active receptor model, see receptor_choice.py
+BROKER_RUN = "suite:broker-run"  # string: the broker's last seen run id
+WATCHER = "suite:watcher"  # string with expiry: the process that watches and sends scheduled checks
 WATCHED_SINCE = "suite:watched-since"  # string: the first second that was watched
 GIVEN_UP = "suite:given-up"  # string with expiry: the processes that the supervisor gave up on, by name
 QUEUE_AGES = "suite:queue-ages"  # hash: queue → when its oldest message was sent, microseconds; 0 for none
-# kombu's own: sets with who hears what is said to all workers and who gets the answers, and a sorted set.
+# kombu's keys: the sets of remote control and reply bindings, and a sorted set of their deadlines.
 REMOTE_BINDINGS = ("_kombu.binding.celery.pidbox", "_kombu.binding.reply.celery.pidbox")
 BINDING_DEADLINES = "_kombu.binding_deadlines"
 
-_NOT_NOW = (redis.ConnectionError, redis.TimeoutError)
-# Codes of what passes: memory or disk full, no replica, no primary, loading, a script that takes long, and a key of the
-# wrong type, which the next heartbeat sets aside (comun/store/entries.py); one that has no fixed name, the script at once.
+_CONNECTION_ERRORS = (redis.ConnectionError, redis.TimeoutError)
+# Transient error codes: memory or disk full, no replica, no primary, loading, or a slow script. WRONGTYPE is transient
+# because the next heartbeat moves the key aside (see entries.py); scripts do that at once for keys without a fixed
+# name.
 PASSING = {
     *("OOM", "MISCONF", "NOREPLICAS", "READONLY", "LOADING", "MASTERDOWN", "CLUSTERDOWN", "TRYAGAIN", "BUSY"),
     "WRONGTYPE",
 }
-# The code is the first word of a reply, https://valkey.io/topics/protocol/#simple-errors. redis-py puts the command
-# before it in a pipeline, and the server of version 6 the place in a script.
+# The code is the first word of an error reply, https://valkey.io/topics/protocol/#simple-errors. In a pipeline redis-py
+# prefixes the command, and in a script Redis 6 prefixes the script's location.
 _CODE = re.compile(
     r"(?:Command # \d+ \(.{0,120}?\) of pipeline caused error: )?"
     r"(?:(?:ERR )?Error running script \(call to f_\w{40}\): @\w+: ?\d+: -?)?"
@@ -65,19 +66,19 @@ _CODE = re.compile(
     re.DOTALL,
 )
 
-refusals: Counter[str] = Counter()  # code → commands that the broker refused this process
+refusals: Counter[str] = Counter()  # error code → number of transient refusals in this process
 
 
 def connect(url: str, *, timeout: float = 1.0) -> redis.Redis:
-    """Make a client; nothing is sent before its first command.
+    """Create a client, which connects at its first command.
 
-    `timeout` (seconds) bounds each connection and each command. A command is tried twice at once, which is what a
-    pooled connection that a broker restart has closed needs; waiting longer is the caller's decision.
+    `timeout` (seconds) applies to each connection attempt and each command. A failed command is retried once,
+    immediately, in case a broker restart closed the pooled connection. Further retries are up to the caller.
     """
-    at, finding = way_to(url)
+    address, sentinel_options = way_to(url)
     return redis.Redis.from_url(
-        at,
-        **finding,
+        address,
+        **sentinel_options,
         socket_timeout=timeout,
         socket_connect_timeout=timeout,
         decode_responses=True,
@@ -87,33 +88,33 @@ def connect(url: str, *, timeout: float = 1.0) -> redis.Redis:
 
 
 def command(url: str, *words: str, timeout: float = 1.0) -> Any:
-    """Send one command of any kind, and return the answer. Raises StoreUnavailable."""
+    """Send one command with a new client and return the reply. Raises StoreUnavailable."""
     with translated():
         return connect(url, timeout=timeout).execute_command(*words)  # type: ignore[no-untyped-call]
 
 
 @contextmanager
 def translated() -> Iterator[None]:
-    """Turn the client's "not now" errors into StoreUnavailable."""
+    """Translate redis-py's connection errors and transient refusals into StoreUnavailable."""
     try:
         yield
     except redis.ResponseError as exc:
         if code := counted(exc):
             raise StoreUnavailable(_("el broker no admite escrituras por ahora: {code}", code=code)) from exc
-        if "DB index is out of range" in str(exc):  # the only refusal of an address that has no code
+        if "DB index is out of range" in str(exc):  # this error has no code of its own
             raise StoreUnavailable(_("el broker no tiene ninguna base de datos con ese número")) from exc
         raise
-    except _NOT_NOW as exc:
+    except _CONNECTION_ERRORS as exc:
         raise StoreUnavailable(_("el broker no responde: {why}", why=_why(exc))) from exc
 
 
 def masked(url: str) -> str:
-    """Return the broker's address without user, password and options, for a person to read."""
+    """Return a broker URL without credentials or options, for display."""
     return re.sub(r"//.*@", "//***@", url.partition("?")[0])
 
 
 def _why(exc: redis.RedisError) -> str:
-    """Say what the operating system, or else the client, has against it; the client's own words quote addresses."""
+    """Describe a connection error without redis-py's own message, which quotes addresses."""
     if isinstance(exc, SentinelLoginRefused):
         return _("los Sentinel rechazan el usuario o la contraseña; se dan con sentinel_password en la dirección")
     if isinstance(exc, redis.AuthenticationError):
@@ -127,7 +128,7 @@ def _why(exc: redis.RedisError) -> str:
 
 
 def counted(exc: BaseException | None) -> str:
-    """Count a refusal that passes, and return its code; empty if it is none."""
+    """If `exc` is a transient refusal, count it and return its code. Otherwise return an empty string."""
     code = refusal(exc) if isinstance(exc, redis.ResponseError) else ""
     if code not in PASSING:
         return ""
@@ -136,21 +137,21 @@ def counted(exc: BaseException | None) -> str:
 
 
 def refusal(exc: redis.RedisError) -> str:
-    """Return the code with which a broker refused a command, empty if it gave none."""
+    """Return the code of an error reply, or an empty string if it has none."""
     code: str = getattr(exc, "status_code", None) or ""
     if code in ("", "ERR"):
-        found = _CODE.match(str(exc))
-        code = found[1] if found else code
+        match = _CODE.match(str(exc))
+        code = match[1] if match else code
     return code
 
 
-# ---- scripts: commands that they run, and writes that are done only once ---------------------------------------------
+# ---- shared Lua functions and idempotent writes ----------------------------------------------------------------------
 
-Command = tuple[str | int, ...]  # of the store
+Command = tuple[str | int, ...]  # a Redis command and its arguments
 
-ASIDE_KEPT = 9  # keys of one name kept aside; what comes after them is dropped
+ASIDE_KEPT = 9  # copies kept per key name; further ones are deleted
 
-# Moves a key that somebody gave another type aside, under the first name that is free.
+# Renames a key of the wrong type to the first free backup name.
 SET_ASIDE = f"""
 local function set_aside(key)
   if redis.call('EXISTS', key) == 0 then return '' end
@@ -163,8 +164,8 @@ local function set_aside(key)
 end
 """
 
-# Runs commands, which are a JSON array of arrays; the second word of each is its key. What stands there and cannot be
-# counted on (another type, no number) makes way: the write has begun and must not stop.
+# Runs a JSON array of commands, each with its key as the second element. A value of the wrong type is moved aside and
+# an invalid counter is reset, because the write has begun and must complete.
 RUN = f"""{SET_ASIDE}
 local function make_way(name, key, field, reason)
   if string.find(reason, 'WRONGTYPE', 1, true) then
@@ -184,8 +185,8 @@ local function run(commands)
 end
 """
 
-# Tells whether a write is new, and remembers its number for a day: longer than any clock is wrong and any retry lasts.
-# Stands after RUN. What somebody put there that is no such number makes way: no heartbeat knows of the key.
+# Returns whether a write is new, and remembers its number for a day, which outlasts clock errors and retries. Must
+# follow RUN. It replaces an invalid value itself, because heartbeats do not repair writer keys.
 IS_NEW = """
 local function is_new(key, number)
   local last = redis.pcall('GET', key)
@@ -201,7 +202,7 @@ end
 
 
 class Write(NamedTuple):
-    """The identity of a write, which a retry keeps."""
+    """The idempotency key of a write; retries reuse it."""
 
     writer: str
     number: int
@@ -211,9 +212,9 @@ UNNUMBERED = Write("", 0)
 
 
 class Writer:
-    """Numbers the writes of one process, of which it makes one after the other (Kafka's idempotent producer).
+    """Number the sequential writes of one process, like Kafka's idempotent producer.
 
-    The store keeps the last number of each writer, so a write that comes again, or too late, does nothing.
+    The store keeps each writer's last number and ignores duplicate or late writes.
     """
 
     def __init__(self) -> None:
@@ -222,8 +223,8 @@ class Writer:
         self._number = 0
 
     def next(self) -> Write:
-        """Return the identity of the next write."""
-        if self._pid != os.getpid():  # a child that was forked is another writer
+        """Return the idempotency key of the next write."""
+        if self._pid != os.getpid():  # a forked child is a new writer
             self._pid, self._name, self._number = os.getpid(), uuid.uuid4().hex, 0
         self._number += 1
         return Write(self._name, self._number)

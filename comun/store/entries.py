@@ -1,4 +1,4 @@
-"""Entries: reads of the store that believe nothing; what cannot be read is skipped, counted and named once."""
+"""Defensive reads from the store. Unreadable entries are skipped and counted, and logged once per key."""
 
 import logging
 import math
@@ -49,10 +49,10 @@ KINDS = {
     **dict.fromkeys(store.REMOTE_BINDINGS, "set"),
     store.BINDING_DEADLINES: "zset",
 }
-NUMBERS = (store.CLOCK, store.LATEST_ENDED, store.RESULTS_COUNT)  # strings that scripts count with
+NUMBERS = (store.CLOCK, store.LATEST_ENDED, store.RESULTS_COUNT)  # string keys that must hold integers
 
-# Arguments: key and type of each, `number` for a string that is one. Looked at and moved in one step: another process's
-# heartbeat may have moved it meanwhile, and what stands there now is good.
+# Arguments: alternating keys and expected types (`number` is a string of digits). Checking and moving are atomic,
+# because another process's heartbeat may have repaired the key already.
 _PUT_RIGHT = f"""{SET_ASIDE}
 local wrong = {{}}
 for place = 1, #ARGV, 2 do
@@ -68,68 +68,68 @@ return wrong
 """
 
 skipped: Counter[str] = Counter()  # key → entries that this process could not read
-_here: ContextVar[Counter[str]] = ContextVar("skipped here")
+_skipped_in_context: ContextVar[Counter[str]] = ContextVar("skipped here")
 
 
 def decoded(key: str, entries: Iterable[T], decode: Callable[[T], R]) -> list[R]:
-    """Decode the entries of a key, except those that `decode` chokes on."""
-    found = []
+    """Decode the entries of a key, skipping those for which `decode` raises one of BAD."""
+    values = []
     for entry in entries:
         try:
-            found.append(decode(entry))
+            values.append(decode(entry))
         except BAD as exc:
             skip(key, type(exc).__name__)
-    return found
+    return values
 
 
 def first(key: str, entry: T | None, decode: Callable[[T], R]) -> R | None:
-    """Decode the one entry of a key; None if there is none or it cannot be read."""
+    """Decode a key's single entry, or return None if it is missing or unreadable."""
     return next(iter(decoded(key, [] if entry is None else [entry], decode)), None)
 
 
 def skip(key: str, reason: str) -> None:
-    """Count an entry that cannot be read, and name its key the first time."""
+    """Count an unreadable entry, and log its key the first time."""
     skipped[key] += 1
-    if (here := _here.get(None)) is not None:
-        here[key] += 1
+    if (counter := _skipped_in_context.get(None)) is not None:
+        counter[key] += 1
     if skipped[key] == 1:
         log.error("store key=%s unreadable=%s; it is skipped from now on", key, reason)
 
 
 @contextmanager
 def noted() -> Iterator[Counter[str]]:
-    """Give what cannot be read meanwhile, and by this thread: key → entries."""
-    here: Counter[str] = Counter()
-    token = _here.set(here)
+    """Yield a counter of the entries that this thread skips within the block, by key."""
+    counter: Counter[str] = Counter()
+    token = _skipped_in_context.set(counter)
     try:
-        yield here
+        yield counter
     finally:
-        _here.reset(token)
+        _skipped_in_context.reset(token)
 
 
 def undecoded(client: redis.Redis, *command: str | int) -> Any:
-    """Run a command and return its answer as bytes: what is to be removed must be named byte for byte."""
+    """Run a command and return its reply as bytes, so that invalid entries can be removed by exact value."""
     with store.translated():
         return client.execute_command(*command, **{NEVER_DECODE: []})  # type: ignore[no-untyped-call]
 
 
 def answers(pipe: Pipeline) -> list[Any]:
-    """Run a pipeline; the answer of a key of the wrong type is None. Raises StoreUnavailable."""
+    """Execute a pipeline and return its replies, with None for a key of the wrong type. Raises StoreUnavailable."""
     keys = [str(args[1]) for args, _ in pipe.command_stack]
     with store.translated():
-        found: Sequence[Any] = pipe.execute(raise_on_error=False)
-        return [_readable(key, answer) for key, answer in zip(keys, found, strict=True)]
+        replies: Sequence[Any] = pipe.execute(raise_on_error=False)
+        return [_readable(key, answer) for key, answer in zip(keys, replies, strict=True)]
 
 
 def answer(client: redis.Redis, *command: str | int) -> Any:
-    """Run one command on a key; its answer is None if the key has the wrong type. Raises StoreUnavailable."""
+    """Run one command and return its reply, or None if its key has the wrong type. Raises StoreUnavailable."""
     pipe = client.pipeline(transaction=False)
     pipe.execute_command(*command)  # type: ignore[no-untyped-call]
     return answers(pipe)[0]
 
 
 def put_right(client: redis.Redis) -> None:
-    """Move aside what has the wrong type, or is no number, so that it can be written again. Raises StoreUnavailable."""
+    """Move aside keys of the wrong type and invalid counters, so that writes succeed. Raises StoreUnavailable."""
     wanted = [word for key, kind in KINDS.items() for word in (key, "number" if key in NUMBERS else kind)]
     with store.translated():
         for key, kind, aside in cast("list[list[str]]", client.eval(_PUT_RIGHT, 0, *wanted)):
@@ -137,7 +137,7 @@ def put_right(client: redis.Redis) -> None:
 
 
 def moment(value: object) -> float:
-    """Return a time in epoch seconds. Raises ValueError if it is none that a clock can have shown."""
+    """Return `value` if it is epoch seconds before the year 2100. Raises ValueError otherwise."""
     if isinstance(value, bool) or not isinstance(value, int | float):
         raise ValueError("not a time")
     if not math.isfinite(value) or not 0 <= value < LATEST:
@@ -146,7 +146,7 @@ def moment(value: object) -> float:
 
 
 def text(value: object) -> str:
-    """Return a text that can be written anywhere. Raises ValueError if it is none."""
+    """Return a string with lone surrogates escaped, so it is valid UTF-8. Raises ValueError for other types."""
     if not isinstance(value, str):
         raise ValueError("not a text")
     return value.encode(errors="backslashreplace").decode()

@@ -1,4 +1,4 @@
-"""Heartbeats: each worker says once a second who it is and how much it has done; supervisor and panel read it."""
+"""Worker heartbeats: each process writes its identity and progress once a second, for the supervisor and panel."""
 
 import atexit
 import json
@@ -19,9 +19,9 @@ from comun.store.retry import Loop, troubles
 
 PERIOD = 1.0  # seconds between two beats
 FRESH = 5.0  # seconds after which a silent worker counts as gone
-MISSED = 2.5  # seconds after which it has missed one
-TOLD = 10  # seconds for which it is believed who was given up on: a killed supervisor takes nothing back
-FORGOTTEN = 3_600.0  # seconds after which its entry is removed
+MISSED = 2.5  # seconds of silence that count as a missed beat
+TOLD = 10  # seconds until the given-up list expires, in case the supervisor is killed
+FORGOTTEN = 3_600.0  # seconds after which a silent worker's entry is removed
 
 
 def heart(
@@ -32,27 +32,27 @@ def heart(
     port: Callable[[], int | None] = lambda: None,
     in_hand: Callable[[], Sequence[str]] = tuple,
 ) -> Loop:
-    """Return what beats, once started, for as long as the process lives; `done` counts what it has got done so far.
+    """Return a heartbeat loop, not yet started.
 
-    `port` is the one that it listens on, None if it does on none; `in_hand` the ids of checks that it has taken and
-    whose work takes time. A beat also names the loops of its process that
-    keep failing, and counts what the broker refused it. A process that ends in order takes its beat back: who starts
-    after it is no restart.
+    `done` returns the process's progress counter, `port` its listening port or None, and `in_hand` the ids of the slow
+    checks that it has not acknowledged. Each beat also reports failing loops and counts of refused commands.
+
+    A graceful exit removes the heartbeat, so that the next process does not count as a restart.
     """
-    born = dict[int, float]()
+    started_at = dict[int, float]()
 
     def key(pid: int) -> str:
-        return f"{role}@{socket.gethostname()}:{pid}"  # a laptop may get another name with its network
+        return f"{role}@{socket.gethostname()}:{pid}"  # a laptop's host name can change with its network
 
     def tell() -> None:
-        now, host, pid = time.time(), socket.gethostname(), os.getpid()  # of the process that was forked
-        if pid not in born:
+        now, host, pid = time.time(), socket.gethostname(), os.getpid()  # read each time, in case of a fork
+        if pid not in started_at:
             atexit.register(take_back, pid)
         beat = {
             "role": role,
             "pid": pid,
             "host": host,
-            "started": born.setdefault(pid, now),
+            "started": started_at.setdefault(pid, now),
             "beat": now,
         }
         beat.update(done=done(), port=port(), failing=troubles(), refused=dict(store.refusals), in_hand=in_hand())
@@ -62,25 +62,25 @@ def heart(
 
     def take_back(pid: int) -> None:
         loop.stop()
-        if pid == os.getpid():  # and not in a child that was forked since
+        if pid == os.getpid():  # forked children inherit this exit handler
             with suppress(StoreUnavailable), store.translated():
                 client.hdel(store.WORKERS, key(pid))
 
-    loop = Loop(f"heartbeat-{role}", tell, lambda: PERIOD if born else 0.0)
+    loop = Loop(f"heartbeat-{role}", tell, lambda: PERIOD if started_at else 0.0)
     return loop
 
 
 def start(
     client: redis.Redis, role: str, done: Callable[[], int], in_hand: Callable[[], Sequence[str]] = tuple
 ) -> Loop:
-    """Beat from now on."""
+    """Start a heartbeat loop and return it."""
     return heart(client, role, done, in_hand=in_hand).start()
 
 
 def of_server(client: redis.Redis, role: str) -> Callable[[object], object]:
-    """Return what a server calls with each request, and the port it came to, to start the heartbeat.
+    """Return a callback that a web server calls with the port of each request. The first call starts the heartbeat.
 
-    Only then a server has forked, and only a request says which port it listens on.
+    By then the server has forked, and only a request reveals its port.
     """
     port, begun = None, False
     loop = heart(client, role, lambda: 0, port=lambda: port)
@@ -95,11 +95,11 @@ def of_server(client: redis.Redis, role: str) -> Callable[[object], object]:
 
 
 def alive(client: redis.Redis, now: float) -> list[dict[str, Any]]:
-    """Return the last beat of every worker that is there, and drop the forgotten ones.
+    """Return the last beat of every running worker, and remove entries older than FORGOTTEN.
 
-    Each has `role`, `host`, `pid`, `started` and `beat` (epoch seconds), `done` (messages, and checks of those that
-    take time), `port` (None: it listens on none), `failing` (loops in trouble and their error), `refused` (commands
-    that the broker refused it, by the error's code) and `in_hand` (ids). Raises StoreUnavailable.
+    Each has `role`, `host`, `pid`, `started` and `beat` (epoch seconds), `done` (the progress counter), `port` (or
+    None), `failing` (loop name → error class), `refused` (error code → count) and `in_hand` (check ids). Raises
+    StoreUnavailable.
     """
     beats = known(client)
     if old := [name for name, beat in beats.items() if now - beat["beat"] > FORGOTTEN]:
@@ -109,50 +109,54 @@ def alive(client: redis.Redis, now: float) -> list[dict[str, Any]]:
 
 
 def is_running(beat: Mapping[str, Any], now: float) -> bool:
-    """Tell whether a worker counts as there: it spoke lately, and nobody has seen it end."""
+    """Return whether a worker has a fresh beat and no recorded exit."""
     return bool(beat.get("ended") is None and now - beat["beat"] <= FRESH)
 
 
 def running(beats: Iterable[Mapping[str, Any]], now: float) -> list[Mapping[str, Any]]:
-    """Return those who are there; one that missed a beat while another of its role and host started was replaced."""
-    there = [beat for beat in beats if is_running(beat, now)]
+    """Return the running workers' beats.
+
+    A worker that missed a beat counts as replaced if another with its role and host started after its last beat.
+    """
+    fresh = [beat for beat in beats if is_running(beat, now)]
     return [
         old
-        for old in there
+        for old in fresh
         if now - old["beat"] <= MISSED
         or not any(
-            (new["role"], new["host"]) == (old["role"], old["host"]) and new["started"] > old["beat"] for new in there
+            (new["role"], new["host"]) == (old["role"], old["host"]) and new["started"] > old["beat"] for new in fresh
         )
     ]
 
 
 class InHand:
-    """Which checks are worked on, by those whose beats go on for this process's clock: another host's may be wrong.
+    """Track the checks that live workers are processing.
 
-    What one of them has done with counts for `settling` seconds more: its answer is on its way.
+    Liveness is timed by this process's clock, because another host's may be wrong. A check still counts for `settling`
+    seconds after its worker last reported it, while the answer is in transit.
     """
 
     def __init__(self, client: redis.Redis, settling: float, clock: Callable[[], float] = time.monotonic) -> None:
         self._client = client
         self._settling = settling
         self._clock = clock
-        self._heard: dict[str, tuple[float, float]] = {}  # worker → its last beat, and when that was new here
-        self._worked_on: dict[str, tuple[str, float]] = {}  # check → by whom, and when that was last seen
+        self._heard: dict[str, tuple[float, float]] = {}  # worker → (last beat, local time first seen)
+        self._worked_on: dict[str, tuple[str, float]] = {}  # check id → (worker, local time last seen)
 
     def ids(self) -> set[str]:
-        """Return the ids of the checks that somebody who is there works on. Raises StoreUnavailable."""
-        at, beats = self._clock(), known(self._client)
+        """Return the ids of the checks that live workers are processing. Raises StoreUnavailable."""
+        now, beats = self._clock(), known(self._client)
         before = self._heard
         self._heard = {
-            name: before[name] if before.get(name, (None,))[0] == beat["beat"] else (beat["beat"], at)
+            name: before[name] if before.get(name, (None,))[0] == beat["beat"] else (beat["beat"], now)
             for name, beat in beats.items()
         }
-        there = {name for name, beat in beats.items() if at - self._heard[name][1] <= FRESH and beat["ended"] is None}
-        self._worked_on |= {check_id: (name, at) for name in there for check_id in beats[name]["in_hand"]}
+        live = {name for name, beat in beats.items() if now - self._heard[name][1] <= FRESH and beat["ended"] is None}
+        self._worked_on |= {check_id: (name, now) for name in live for check_id in beats[name]["in_hand"]}
         self._worked_on = {
             check_id: (name, seen)
             for check_id, (name, seen) in self._worked_on.items()
-            if name in there and at - seen <= self._settling
+            if name in live and now - seen <= self._settling
         }
         return set(self._worked_on)
 
@@ -193,9 +197,10 @@ def _beat(entry: tuple[str, str]) -> tuple[str, dict[str, Any]]:
 def tell_ended(
     client: redis.Redis, role: str, pid: int, *, at: float, how: str | None, silent: Iterable[str] = ()
 ) -> None:
-    """Say that a process of this host ended at `at` (epoch seconds), and drop the `silent` entries that it leaves.
+    """Record that a process on this host exited at `at` (epoch seconds), and remove the `silent` entries.
 
-    `how` is for a person to read; None if it was told to end, which leaves nothing to note. Raises StoreUnavailable.
+    `how` describes the exit for display. It is None for a requested shutdown, which leaves no record. Raises
+    StoreUnavailable.
     """
     host = socket.gethostname()
     name = f"{role}@{host}:{pid}"
@@ -209,13 +214,13 @@ def tell_ended(
 
 
 def _port(found: object) -> int | None:
-    """Return a port number as somebody else wrote it; None if it is none."""
+    """Parse an untrusted port number; None if it is invalid."""
     text = str(found) if type(found) in (int, str) else ""
     return int(text) if text.isascii() and text.isdecimal() and len(text) < 6 and 0 < int(text) < 65_536 else None
 
 
 def tell_given_up(client: redis.Redis, names: Sequence[str]) -> None:
-    """Say which processes the supervisor gave up on; it is believed for TOLD seconds. Raises StoreUnavailable."""
+    """Record, for TOLD seconds, the processes that the supervisor gave up on. Raises StoreUnavailable."""
     with store.translated():
         if names:
             client.set(store.GIVEN_UP, ",".join(names), ex=TOLD)

@@ -1,7 +1,7 @@
-"""The outbox: the ids of all accepted checks that have not ended, in the broker's store (promises P1 and P2).
+"""The outbox: the ids of all accepted checks that have not ended, kept in the store (promises P1 and P2).
 
-Its scores are times of a clock of its own, in the store: the leader of the re-sending sets it on by the time that
-passed for it. It stands while there is no leader or no broker, and no machine's wall clock moves it (decision 0011).
+Scores use a logical clock in the store, which the resend leader advances by its own elapsed time. That clock stops
+while there is no leader or no broker, and wall clock changes do not affect it (decision 0011).
 """
 
 from collections.abc import Sequence
@@ -18,11 +18,11 @@ from comun.ids import parse_id, requested_at
 from comun.store import IS_NEW, RUN, UNNUMBERED, Command, Write, entries
 from comun.store.script import Script
 
-REPLICATING = 500  # milliseconds that replicas have to say that they have it
-_CHUNK = 1_000  # words in one command of a script; Lua's stack holds 8,000
+REPLICATING = 500  # milliseconds to wait for replicas to confirm a write
+_CHUNK = 1_000  # ids per command; Lua's stack holds 8,000 values
 
-# Arguments: the keys of clock, outbox and writer, the number of the write (0: it has none), when the clock starts,
-# the grace period, how many ids, the ids, then the commands that count them. Answers how many are pending.
+# Arguments: the clock, outbox and writer keys, the write number (0 for none), the clock's initial value, the grace
+# period, the number of ids, the ids, then the counter commands as JSON. Returns the number of pending checks.
 _ADD = f"""{RUN}{IS_NEW}
 local clock, outbox, writer, number, start, grace, count = unpack(ARGV, 1, 7)
 local now = redis.call('GET', clock)  -- a key of the wrong type fails here, before the write is noted as done
@@ -40,9 +40,9 @@ end
 return pending
 """
 
-# Arguments: the keys of outbox, attempts and latest ended, how the keys of the ends begin, then up to 1,000 ids.
-# A check whose end this store has not seen stays: the store is that of a moment ago (a replica became the primary, or
-# the power failed), and the check will end in it once more, and be counted.
+# Arguments: the outbox, attempts and latest-ended keys, the prefix of the result keys, then up to 1,000 ids. A check
+# without a result in this store stays. That happens when the store lost recent writes in a failover or power failure;
+# the check is then resent, ends again and is counted.
 _FINISH = """
 local outbox, attempts, latest, results = unpack(ARGV, 1, 4)
 local ids = {}
@@ -65,7 +65,7 @@ redis.call('ZREM', outbox, unpack(ids))
 redis.call('HDEL', attempts, unpack(ids))
 """
 
-# Arguments: the keys of outbox and attempts, then id, score and attempts of each.
+# Arguments: the outbox and attempts keys, then the id, score and attempts of each check.
 _POSTPONE = """
 for place = 3, #ARGV, 3 do
   if redis.call('ZSCORE', ARGV[1], ARGV[place]) then
@@ -88,7 +88,7 @@ class Outbox:
     """The sorted set of pending ids, each scored by the time of its next attempt (microseconds of its clock)."""
 
     def __init__(self, client: redis.Redis, replicas: int = 0) -> None:
-        """`replicas`: how many must have an id before it counts as put in."""
+        """`replicas` is the number of replicas that must confirm an id before it counts as added."""
         self._client = client
         self._replicas = replicas
         self._add = Script(client, _ADD)
@@ -104,10 +104,11 @@ class Outbox:
         counting: Sequence[Command] = (),
         within: float | None = None,
     ) -> int:
-        """Put ids in, first attempt after `grace` (microseconds), and count them; return how many are pending now.
+        """Add ids, first due after `grace` microseconds, and run the `counting` commands. Return the outbox's size.
 
-        One round trip. Safe to repeat with the same `write`, also when the ids have ended since; without one only
-        the adding is. `within`: see `Script`; replicas are waited for all the same. Raises StoreUnavailable.
+        Takes one round trip. A retry with the same `write` is safe, even if the checks have ended since. Without
+        `write`, a retry repeats `counting`. `within` is the timeout of `Script`, and is ignored when replicas must
+        confirm. Raises StoreUnavailable.
         """
         keys = (store.CLOCK, store.OUTBOX, store.WRITERS + write.writer)
         start = requested_at(ids[0])
@@ -120,9 +121,9 @@ class Outbox:
             return int(self._confirmed(pipe)[0])
 
     def clock(self, start: int, step: int = 0) -> int:
-        """Set the clock on by a step and return its time (microseconds); it begins at `start`.
+        """Advance the clock by `step` and return its time in microseconds. A new clock begins at `start`.
 
-        What is due by then was put in before, so replicas that confirm this have it. Raises StoreUnavailable.
+        Replicas that confirm this write also have every check due by then. Raises StoreUnavailable.
         """
         with store.translated():
             pipe = self._client.pipeline(transaction=False)
@@ -131,18 +132,18 @@ class Outbox:
             return int(self._confirmed(pipe)[1])
 
     def _confirmed(self, pipe: Pipeline) -> list[Any]:
-        """Run a pipeline that writes, and return its answers once enough replicas have that."""
+        """Execute a pipeline of writes and return its replies, once enough replicas confirm them."""
         if self._replicas:
             pipe.wait(self._replicas, REPLICATING)
         answers: list[Any] = pipe.execute()
-        if self._replicas and (having := answers.pop()) < self._replicas:
+        if self._replicas and (confirmations := answers.pop()) < self._replicas:
             raise StoreUnavailable(
-                _("réplicas que confirman la escritura: {n} de {asked}", n=having, asked=self._replicas)
+                _("réplicas que confirman la escritura: {n} de {asked}", n=confirmations, asked=self._replicas)
             )
         return answers
 
     def check(self) -> None:
-        """Raise StoreUnavailable unless the store takes writes; this one writes nothing."""
+        """Raise StoreUnavailable unless the store accepts writes. Changes nothing."""
         with store.translated():
             self._client.setrange(store.CLOCK, 0, "")
 
@@ -157,79 +158,81 @@ class Outbox:
             return self._client.zscore(store.OUTBOX, check_id) is not None
 
     def in_flight(self, ids: Sequence[str]) -> list[str]:
-        """Return which of these checks are in flight."""
-        found: list[str] = []
-        for first in range(0, len(ids), _CHUNK):
-            part = list(ids[first : first + _CHUNK])
+        """Return those of `ids` that are in flight."""
+        pending: list[str] = []
+        for start in range(0, len(ids), _CHUNK):
+            chunk = list(ids[start : start + _CHUNK])
             with store.translated():
-                scores = self._client.zmscore(store.OUTBOX, part)
-            found += [check_id for check_id, score in zip(part, scores, strict=True) if score is not None]
-        return found
+                scores = self._client.zmscore(store.OUTBOX, chunk)
+            pending += [check_id for check_id, score in zip(chunk, scores, strict=True) if score is not None]
+        return pending
 
     def due(self, now: int, limit: int) -> list[Pending]:
-        """Return up to `limit` checks whose next attempt was to be made by `now`, and how often they were re-sent."""
+        """Return up to `limit` checks that are due by `now`, with their resend counts."""
         with store.translated():
-            found = cast(
+            scored = cast(
                 "list[tuple[str, float]]",
                 self._client.zrange(
                     store.OUTBOX, cast(int, "-inf"), now, byscore=True, offset=0, num=limit, withscores=True
                 ),
             )
-            if not found:
+            if not scored:
                 return []
-            attempts = cast("list[str | None]", self._client.hmget(store.ATTEMPTS, [check_id for check_id, _ in found]))
-        rows = ((check_id, due, count) for (check_id, due), count in zip(found, attempts, strict=True))
+            attempts = cast(
+                "list[str | None]", self._client.hmget(store.ATTEMPTS, [check_id for check_id, _ in scored])
+            )
+        rows = ((check_id, due, count) for (check_id, due), count in zip(scored, attempts, strict=True))
         pending = entries.decoded(store.OUTBOX, rows, _pending)
-        if len(pending) < len(found):
-            self._drop_strangers(now, limit)
+        if len(pending) < len(scored):
+            self._drop_invalid_ids(now, limit)
         return pending
 
-    def _drop_strangers(self, now: int, limit: int) -> None:
-        """Take out what is no id: it can never end, and the checks wait behind it."""
+    def _drop_invalid_ids(self, now: int, limit: int) -> None:
+        """Remove members that are not valid ids. They can never end, and would block the checks behind them."""
         command = ("ZRANGE", store.OUTBOX, "-inf", now, "BYSCORE", "LIMIT", 0, limit)
-        strangers = [raw for raw in entries.undecoded(self._client, *command) if not _is_id(raw)]
-        if strangers:
+        invalid = [raw for raw in entries.undecoded(self._client, *command) if not _is_id(raw)]
+        if invalid:
             with store.translated():
-                self._client.zrem(store.OUTBOX, *strangers)
+                self._client.zrem(store.OUTBOX, *invalid)
 
     def postpone(self, checks: Sequence[Pending]) -> None:
-        """Keep when the next attempt of each is due and how often it was sent; ids that have left stay out."""
+        """Store each check's next due time and resend count. Ids that have left the outbox are not added back."""
         with store.translated():
-            parts = [word for each in checks for word in (each.id, each.due, each.attempts)]
-            self._postpone(store.OUTBOX, store.ATTEMPTS, *parts)
+            args = [value for check in checks for value in (check.id, check.due, check.attempts)]
+            self._postpone(store.OUTBOX, store.ATTEMPTS, *args)
 
     def finish(self, ids: Sequence[str]) -> None:
-        """Take ended checks out, if this store knows their ends, and remember when the last of all was accepted."""
+        """Remove the checks whose results are in this store, and update `latest_ended`."""
         with store.translated():
             for first in range(0, len(ids), _CHUNK):
                 keys = (store.OUTBOX, store.ATTEMPTS, store.LATEST_ENDED, store.RESULTS)
                 self._finish(*keys, *ids[first : first + _CHUNK])
 
     def latest_ended(self) -> int:
-        """Return when the first attempt was due of the check accepted last among those that ended, 0 if none has.
+        """Return the greatest score of an ended check, or 0 if none has ended.
 
-        What was re-sent is left out: its time is no longer that of its acceptance.
+        Resent checks are excluded, because their score no longer reflects their acceptance time.
         """
         with store.translated():
             return int(cast("str | None", self._client.get(store.LATEST_ENDED)) or 0)
 
     def latest(self, limit: int, overdue: int | None = None) -> list[str]:
-        """Return up to `limit` ids in flight, newest request first, of those whose next attempt is farthest.
+        """Return the ids in flight among the `limit` with the latest due times, newest request first.
 
-        None that has ended and waits here for the log manager, which may be away for long. `overdue`: only those whose
-        next attempt was to be made so long ago, microseconds.
+        Checks that have a result and only await the log manager are excluded. With `overdue`, only checks overdue by at
+        least that many microseconds are considered.
         """
         with store.translated():
-            last = "+inf"
+            max_score = "+inf"
             if overdue is not None:
-                last = str(int(cast("str | None", self._client.get(store.CLOCK)) or 0) - overdue)
-            found = cast(
+                max_score = str(int(cast("str | None", self._client.get(store.CLOCK)) or 0) - overdue)
+            members = cast(
                 "list[str]",
                 self._client.zrange(
-                    store.OUTBOX, cast(int, last), cast(int, "-inf"), desc=True, byscore=True, offset=0, num=limit
+                    store.OUTBOX, cast(int, max_score), cast(int, "-inf"), desc=True, byscore=True, offset=0, num=limit
                 ),
             )
-        ids = sorted(entries.decoded(store.OUTBOX, found, parse_id), reverse=True)
+        ids = sorted(entries.decoded(store.OUTBOX, members, parse_id), reverse=True)
         pipe = self._client.pipeline(transaction=False)
         for check_id in ids:
             pipe.hexists(f"{store.RESULTS}{requested_at(check_id) // 1_000_000}", check_id)

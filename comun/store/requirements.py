@@ -55,8 +55,8 @@ def check(settings: Settings, *, timeout: float = 2.0) -> None:
 
 def check_format(client: redis.Redis) -> None:
     """Raise NewerFormat if a later release has changed the store's keys. Raises StoreUnavailable."""
-    found = entries.answer(client, "GET", store.FORMAT)
-    formats.check_version(f"broker ({store.FORMAT})", found, formats.BROKER_VERSION)
+    version = entries.answer(client, "GET", store.FORMAT)
+    formats.check_version(f"broker ({store.FORMAT})", version, formats.BROKER_VERSION)
 
 
 def probes(*, is_broker: bool, replicas: int = 0, database: int = 0) -> Iterator[list[str]]:
@@ -118,7 +118,7 @@ def _send(connection: Any, calls: list[list[str]]) -> list[tuple[list[str], redi
 
 
 def _causes(refusals: list[tuple[list[str], redis.ResponseError]]) -> list[str]:
-    """Describe the permanent refusals. A full disk or a failover passes, and is waited for elsewhere."""
+    """Describe the permanent refusals. Transient ones, such as a full disk or a failover, are retried elsewhere."""
     commands, keys, channels = set(), set(), set()
     for call, exc in refusals:
         code, text = store.refusal(exc), str(exc)

@@ -1,4 +1,4 @@
-"""Doing things again: for ever in a thread of its own (`Loop`), or until the outside lets it (`insist`)."""
+"""Background loops that survive errors (`Loop`), and retry with backoff (`insist`)."""
 
 import logging
 import math
@@ -16,19 +16,19 @@ from comun.store import translated
 
 log = logging.getLogger(__name__)
 T = TypeVar("T")
-LONGEST_PAUSE = 2.0  # seconds between two tries of `insist`
-REPEATED = 3  # failures in a row from which a loop is said to be in trouble
+LONGEST_PAUSE = 2.0  # maximum seconds between two attempts of `insist`
+REPEATED = 3  # consecutive failures after which `troubles` reports a loop
 
-retries: Counter[str] = Counter()  # class of the error → how often this process tried again
-_troubles: dict[str, str] = {}  # loop → class of the error that keeps coming back
-_said: set[str] = set()  # why some thread of this process waits, in `insist`
+retries: Counter[str] = Counter()  # error class → number of retries in this process
+_troubles: dict[str, str] = {}  # loop name → class of its recurring error
+_logged: set[str] = set()  # errors that `insist` has logged and is still retrying
 
 
 class Loop:
-    """Does `action`, pauses, and does it again for as long as the process lives, whatever `action` raises.
+    """Call `action` repeatedly in a daemon thread, whatever it raises.
 
-    `pause` is called before each turn and returns the seconds until it, None for not before `wake`. After failures
-    in a row it rests on top of that, `longest_rest` seconds at the most.
+    `pause` is called before each iteration and returns the seconds to wait, or None to wait for `wake`. Consecutive
+    failures add a backoff of at most `longest_rest` seconds.
     """
 
     def __init__(
@@ -47,7 +47,7 @@ class Loop:
         self._starting = threading.Lock()
         self._thread: threading.Thread | None = None
         self._stopped = False
-        self._failures = 0  # in a row
+        self._failures = 0  # consecutive
 
     def start(self) -> "Loop":
         """Start the thread unless it runs already."""
@@ -55,18 +55,18 @@ class Loop:
             if self._thread is None:
                 thread = threading.Thread(target=self._run, name=self._name, daemon=True)
                 thread.start()
-                self._thread = thread  # only now: whoever sees it may rely on it
+                self._thread = thread  # set last: `wake` reads it without the lock
         return self
 
     def wake(self) -> None:
-        """Have the next turn begin now. The first call starts the thread: nothing runs before there is work."""
+        """Run the next iteration now. The first call starts the thread."""
         if not self._wake.is_set():
             self._wake.set()
         if self._thread is None:
             self.start()
 
     def stop(self) -> None:
-        """Let no further turn begin."""
+        """Stop after the current iteration."""
         self._stopped = True
         self._wake.set()
 
@@ -74,11 +74,11 @@ class Loop:
         while not self._stopped:
             try:
                 self._wake.wait(self._pause())
-                self._wake.clear()  # before the work: what comes meanwhile is for the next turn
+                self._wake.clear()  # clear first, so that a wake during the action is not lost
                 if self._stopped:
                     return
                 self._action()
-            except BaseException as exc:  # noqa: BLE001 this is the edge: what passes here ends the loop for ever
+            except BaseException as exc:  # noqa: BLE001 anything that escaped would end the thread
                 with suppress(BaseException):
                     self._failed(exc)
                 rest(min(self._longest_rest, 0.1 * self._failures))
@@ -90,7 +90,7 @@ class Loop:
         self._failures += 1
         if self._failures >= REPEATED:
             _troubles[self._name] = type(exc).__name__
-        if self._failures & (self._failures - 1):  # said the 1st, 2nd, 4th, 8th … time in a row
+        if self._failures & (self._failures - 1):  # log only the 1st, 2nd, 4th, 8th … consecutive failure
             return
         expected = isinstance(exc, SuiteError) and exc.retry_after is not None
         log.log(
@@ -105,7 +105,7 @@ class Loop:
 
 
 def every(seconds: float, action: Callable[[], object], *, name: str) -> Loop:
-    """Start a loop that does `action` at once and then with a pause of `seconds` in between."""
+    """Start a loop that calls `action` immediately, and then after each pause of `seconds`."""
     loop = Loop(name, action, lambda: seconds)
     loop.wake()
     return loop
@@ -117,7 +117,7 @@ def troubles() -> dict[str, str]:
 
 
 def rest(seconds: float) -> None:
-    """Sleep, in the thread of a loop; never raises."""
+    """Sleep without ever raising, for use in a loop's thread."""
     try:
         time.sleep(seconds)
     except BaseException:  # noqa: BLE001 a sleep that fails (seen under a preloaded clock) must not make the loop spin
@@ -126,42 +126,41 @@ def rest(seconds: float) -> None:
 
 
 def insist(action: Callable[[], T], *, until: float = math.inf, longest: float = LONGEST_PAUSE) -> T:
-    """Do `action`, again and again while it raises an error that time can mend (one with `retry_after`).
+    """Call `action`, retrying with backoff while it raises a transient error (a SuiteError with `retry_after`).
 
-    Tries until a moment (monotonic seconds), pausing for 0.05 to `longest` seconds; then the last error passes. Each
-    reason is said once, however many threads wait, and that it is over: what stays wrong for a day does not fill the
-    console.
+    Pauses grow from 0.05 to `longest` seconds. At the deadline `until` (monotonic seconds), the last error is raised.
+    Each distinct error is logged once across all threads, and so is the recovery.
 
-    The message in hand stays unacknowledged meanwhile, so nothing is lost if the worker is killed. Each try counts as
-    progress in the heartbeat: a worker that waits for a full disk is not a hung one. A worker that is told to end does
-    so instead of waiting on.
+    The current message stays unacknowledged meanwhile, so killing the worker loses nothing. Each attempt counts as
+    progress in the heartbeat, so a waiting worker does not look hung. A worker that is shutting down exits instead of
+    retrying.
     """
-    pause, said = 0.05, set[str]()
+    pause, logged_here = 0.05, set[str]()
     try:
         while True:
             try:
                 with translated():
                     result = action()
-                if said:
-                    log.warning("Se pudo, tras insistir: %s", "; ".join(sorted(said)))
+                if logged_here:
+                    log.warning("Se pudo, tras insistir: %s", "; ".join(sorted(logged_here)))
                 return result
             except SuiteError as exc:
                 if exc.retry_after is None or time.monotonic() + pause >= until:
                     raise
-                if str(exc) not in _said:
-                    said.add(str(exc))
-                    _said.add(str(exc))
+                if str(exc) not in _logged:
+                    logged_here.add(str(exc))
+                    _logged.add(str(exc))
                     log.warning("Se reintenta hasta que se pueda: %s", exc)
                 retries[type(exc).__name__] += 1
             _exit_on_shutdown()
             time.sleep(pause)
             pause = min(pause * 2, longest)
     finally:
-        _said.difference_update(said)
+        _logged.difference_update(logged_here)
 
 
 def _exit_on_shutdown() -> None:
     """Raise Celery's SystemExit if the worker is shutting down, in its main thread or in one that runs a task."""
-    state = sys.modules.get("celery.worker.state")  # loaded in every worker; nobody else should pay for the import
+    state = sys.modules.get("celery.worker.state")  # loaded in every worker; other processes avoid the import
     if state and (threading.current_thread() is threading.main_thread() or sys.modules["celery"].current_task):
         state.maybe_shutdown()

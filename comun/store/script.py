@@ -1,4 +1,4 @@
-"""A Lua script in the store, over connections that it keeps: redis-py's pool costs more than the round trip."""
+"""Run a Lua script over dedicated connections, because redis-py's pool costs more than the round trip."""
 
 import hashlib
 import os
@@ -10,7 +10,7 @@ from redis.exceptions import NoScriptError
 
 
 class Script:
-    """Runs one script for any thread, with the address and the patience of a client (decision 0033)."""
+    """A thread-safe Lua script that uses a client's address and timeouts (decision 0033)."""
 
     def __init__(self, client: redis.Redis, text: str) -> None:
         self._pool = client.connection_pool
@@ -20,29 +20,29 @@ class Script:
         self._pid = os.getpid()
 
     def __call__(self, *args: str | bytes | int, within: float | None = None) -> Any:
-        """Run it with these arguments (ARGV) and return its answer. Raises redis.RedisError.
+        """Run the script with `args` as ARGV and return its reply. Raises redis.RedisError.
 
-        If a connection that was kept fails, it is tried over a new one. Not so `within` some seconds: that is
-        for who may not wait, and makes no connection either. The script may have run although this raises.
+        If an idle connection fails, the call is retried on a new one. With `within`, a timeout in seconds for callers
+        that must not block, it neither retries nor connects. The script may have run even if this raises.
         """
-        if self._pid != os.getpid():  # a fork leaves its parent's connections alone
+        if self._pid != os.getpid():  # a forked child must not use its parent's connections
             self._idle, self._pid = [], os.getpid()
         try:
-            kept = self._idle.pop()
-            return self._run(kept, args, timeout=within) if within else self._run(kept, args)
+            connection = self._idle.pop()
+            return self._run(connection, args, timeout=within) if within else self._run(connection, args)
         except (IndexError, redis.ConnectionError, redis.TimeoutError):
-            pass  # there was none, or the broker has closed it
+            pass  # no idle connection, or the broker closed it
         if within:
             raise redis.TimeoutError
         return self._run(self._pool.connection_class(**self._pool.connection_kwargs), args)
 
     def close(self) -> None:
-        """Close the connections that nobody uses."""
+        """Close the idle connections."""
         while self._idle:
             self._idle.pop().disconnect()
 
     def _run(self, connection: Any, args: tuple[str | bytes | int, ...], **patience: float) -> Any:
-        """Keep a connection only once its answer was read: the next caller would take a late one for its own."""
+        """Reuse a connection only after reading its reply, or the next caller would receive that reply."""
         try:
             try:
                 command: Any = ("EVALSHA", self._digest, 0, *args)
@@ -53,7 +53,9 @@ class Script:
                 answer = connection.read_response(**patience)
         except BaseException as exc:
             if isinstance(exc, redis.ResponseError) and not isinstance(exc, redis.ReadOnlyError):
-                self._idle.append(connection)  # a refusal is an answer; but a replica's address may lead elsewhere soon
+                # An error reply leaves the connection usable. READONLY is the exception: a failover may move the
+                # address.
+                self._idle.append(connection)
             else:
                 connection.disconnect()
             raise

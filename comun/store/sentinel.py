@@ -1,6 +1,6 @@
-"""A Redis or Valkey that sentinels watch over: each new connection asks them who is the primary now.
+"""Sentinel support: each new connection asks the sentinels for the current primary.
 
-How a client asks: https://valkey.io/topics/sentinel-clients/.
+The protocol is described at https://valkey.io/topics/sentinel-clients/.
 """
 
 from functools import lru_cache
@@ -14,7 +14,7 @@ from redis.retry import Retry
 from comun.config.addresses import SENTINELS
 
 PORT = 26_379
-PATIENCE = 0.5  # seconds for a sentinel: the others know the primary, too
+PATIENCE = 0.5  # timeout per sentinel, in seconds; short, since the others can answer too
 
 _Login = tuple[str | None, str | None]  # user name and password
 
@@ -24,12 +24,12 @@ class SentinelLoginRefused(redis.AuthenticationError):
 
 
 def way_to(url: str) -> tuple[str, dict[str, Any]]:
-    """Return an address as redis-py reads it, and what a pool has to be told to find the primary, if one is needed."""
-    if (found := SENTINELS.fullmatch(url)) is None:
+    """Return a URL that redis-py accepts and, for `sentinel://`, the pool options that find the primary."""
+    if (match := SENTINELS.fullmatch(url)) is None:
         return url, {}
-    login, hosts, database, query = found.groups("")
+    login, hosts, database, query = match.groups("")
     options = {name: unquote(value) for name, _, value in (option.partition("=") for option in query.split("&"))}
-    first = hosts.partition(",")[0]  # only its place: whoever connects asks the sentinels
+    first = hosts.partition(",")[0]  # a placeholder: each connection asks the sentinels
     connection_class = _to_primary(hosts, options.get("primary", "mymaster"), _logins(login, options))
     return f"redis://{login}{first}{database}", {"connection_class": connection_class}
 
@@ -43,15 +43,15 @@ def _logins(primary_login: str, options: dict[str, str]) -> tuple[_Login, ...]:
 
 
 class _Sentinels:
-    """Who is the primary, as the first of them says that answers.
+    """Find the primary through the first sentinel that answers.
 
-    redis-py's `discover_master` reads `SENTINEL MASTERS`. There the one that leads a failover shows the old primary for
-    some time after the new one was chosen: whoever finds that restarted works for a server that will forget it all.
+    redis-py's `discover_master` reads `SENTINEL MASTERS`, where the failover leader still lists the old primary for a
+    while after the promotion. If that server has restarted, a client would write to it and lose those writes.
     """
 
     def __init__(self, hosts: str, name: str, logins: tuple[_Login, ...]) -> None:
         addresses = [urlsplit(f"//{host}") for host in hosts.split(",")]
-        once = Retry(NoBackoff(), 0)  # whoever connects tries again; by default each of three would, for seconds
+        once = Retry(NoBackoff(), 0)  # the caller retries; default retries would take seconds per sentinel
         self._clients = [
             [
                 redis.Redis(
@@ -69,22 +69,22 @@ class _Sentinels:
             for address in addresses
         ]
         self._name = name
-        self._heard = 0  # who answered last is asked first
+        self._heard = 0  # index of the sentinel that answered last, which is asked first
 
     def primary(self) -> tuple[str, int]:
-        """Return its host and port. Raises redis.ConnectionError."""
+        """Return the primary's host and port. Raises redis.ConnectionError."""
         failure: type[redis.ConnectionError] = redis.ConnectionError
-        for place in range(self._heard, self._heard + len(self._clients)):
+        for index in range(self._heard, self._heard + len(self._clients)):
             try:
-                found = self._ask(self._clients[place % len(self._clients)])
+                address = self._ask(self._clients[index % len(self._clients)])
             except redis.AuthenticationError:
                 failure = SentinelLoginRefused
-            except redis.RedisError:  # also the answer of a server that is no sentinel
+            except redis.RedisError:  # includes the reply of a server that is not a sentinel
                 continue
             else:
-                if found:
-                    self._heard = place % len(self._clients)
-                    return cast(tuple[str, int], found)
+                if address:
+                    self._heard = index % len(self._clients)
+                    return cast(tuple[str, int], address)
         raise failure(f"no sentinel names a primary {self._name!r}")
 
     def _ask(self, clients: list[redis.Redis]) -> Any:
@@ -102,15 +102,16 @@ def _to_primary(hosts: str, name: str, logins: tuple[_Login, ...]) -> type[redis
     sentinels = _Sentinels(hosts, name, logins)
 
     class ToPrimary(redis.Connection):
-        """A connection to whoever is the primary when it is made."""
+        """A connection that looks up the primary each time it connects."""
 
         def _connect(self) -> Any:
-            # Private, but the only hook that every reconnection passes; tests/unit/comun/test_sentinel.py holds it.
+            # A private method, but the only one that every reconnection calls. tests/unit/comun/test_sentinel.py covers
+            # it.
             self.host, self.port = sentinels.primary()
             return super()._connect()  # type: ignore[no-untyped-call]
 
         def read_response(self, *args: Any, **named: Any) -> Any:
-            """Read an answer; that of a server which is the primary no more ends the connection."""
+            """Read a reply, and disconnect if it shows that the server is no longer the primary."""
             try:
                 return super().read_response(*args, **named)
             except redis.ResponseError as exc:
