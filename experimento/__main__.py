@@ -35,29 +35,29 @@ COMMANDS = {  # name: (module, help); the module has a click command called `com
     "restart": ("experimento.cli.restart", _("Reinicia un proceso de la suite que está en marcha.")),
     "receptor": (
         "experimento.cli.receptor",
-        _("Muestra qué receptor contesta, o pone otro simulado."),
+        _("Muestra el receptor activo o lo cambia por uno simulado."),
     ),
     "broker": (
         "experimento.cli.broker",
         _("Arranca solo el broker embebido, para el arranque en seis terminales."),
     ),
-    "plan": ("experimento.cli.plan", _("Dice cuántas peticiones demuestran un requisito, antes de hacerlas.")),
+    "plan": ("experimento.cli.plan", _("Calcula cuántas peticiones hacen falta para demostrar un requisito.")),
     "init": (
         "experimento.cli.init",
-        _("Mira otra aplicación en marcha y escribe el archivo que la describe."),
+        _("Genera el archivo de experimento de una aplicación en marcha."),
     ),
-    "check": ("experimento.cli.check", _("Comprueba con una petición el archivo de otro sistema.")),
-    "load": ("experimento.cli.load", _("Pone carga sobre el monitor y emite un veredicto.")),
+    "check": ("experimento.cli.check", _("Valida un archivo de experimento con una sola petición.")),
+    "load": ("experimento.cli.load", _("Ejecuta una prueba de carga y emite un veredicto.")),
     "report": ("experimento.cli.report", _("Vuelve a juzgar una ejecución ya hecha.")),
     "compare": ("experimento.cli.compare", _("Compara dos ejecuciones.")),
     "capacity": (
         "experimento.cli.capacity",
         _("Busca la mayor carga con la que aún se cumplen los requisitos."),
     ),
-    "faults": ("experimento.cli.faults", _("Hace fallos a propósito, con carga, y dice qué pasó.")),
+    "faults": ("experimento.cli.faults", _("Inyecta fallos bajo carga e informa de sus efectos.")),
     "account": (
         "experimento.cli.account",
-        _("Dice qué fue de cada petición de cualquier aplicación de Celery."),
+        _("Informa del resultado de cada petición de una aplicación de Celery."),
     ),
     "verify": ("experimento.cli.verify", _("Concilia outbox, libro de registro y archivos.")),
     "dead-letters": (

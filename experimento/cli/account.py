@@ -51,10 +51,11 @@ FORMS: dict[str, Callable[[Account, Way], str]] = {  # renderers by file extensi
 
 
 @click.command(
-    help=_("""Dice qué fue de cada petición de una aplicación de Celery: hecha, fallida, perdida y dónde, o en curso.
+    help=_("""Informa del resultado de cada petición a una aplicación de Celery: hecha, fallida, perdida o en curso.
 
-    Une los diarios que lleva celery_accounting en cada proceso (docs/es/accounting.md) con lo que hay en el broker,
-    donde solo mira, y con un testigo, si se le dice uno. FOLDERS son las carpetas de los diarios.
+    Cruza los diarios que celery_accounting escribe en cada proceso (docs/es/accounting.md) con el contenido del broker,
+    que solo lee, y con un testigo opcional. De cada petición perdida indica dónde se perdió. Cada CARPETA es una
+    carpeta de diarios.
 
     \b
     Ejemplos:
@@ -64,7 +65,7 @@ FORMS: dict[str, Callable[[Account, Way], str]] = {  # renderers by file extensi
       python -m experimento account --wait 5min diarios-de-otra-maquina/
       python -m experimento account --experiment examples/store/experiment.toml
 
-    Termina con 0 si no se perdió ni repitió nada, con 3 si sí, y con 2 si de algo no se sabe todavía.
+    Termina con 0 si no hay pérdidas ni duplicados, con 3 si los hay y con 2 si aún se desconoce algún resultado.
     """)
 )
 @click.argument("folders", metavar=_("[CARPETA]..."), nargs=-1, type=click.Path(path_type=Path))
@@ -75,7 +76,7 @@ FORMS: dict[str, Callable[[Account, Way], str]] = {  # renderers by file extensi
     envvar="BROKER_URL",
     default="redis://127.0.0.1:6379/0",
     metavar="URL",
-    help=_("Broker de la aplicación; por omisión, el de BROKER_URL."),
+    help=_("URL del broker de la aplicación; por omisión, BROKER_URL."),
 )
 @system_options.prefix
 @system_options.transport_options
@@ -89,27 +90,29 @@ FORMS: dict[str, Callable[[Account, Way], str]] = {  # renderers by file extensi
     "--witness",
     default="",
     metavar=_("ORDEN"),
-    help=_("Escribe, por cada efecto, el id de su petición o de una de sus tareas: es lo que demuestra que terminó."),
+    help=_("Orden de shell que imprime, por cada efecto, el id de su petición o de una de sus tareas."),
 )
 @click.option(
     "--ids",
     type=IdsFile(deferred=True),
     metavar=_("ARCHIVO"),
-    help=_("Solo estas peticiones, las que se aceptaron: un id por línea; «-» es stdin."),
+    help=_("Archivo con los ids de las peticiones aceptadas, uno por línea; solo se revisan esas. «-» es stdin."),
 )
 @click.option(
     "--longest",
     type=Seconds(1, 86_400 * 7),
     default="10min",
     metavar=_("TIEMPO"),
-    help=_("Lo que tarda como mucho una tarea: de otra máquina no se sabe qué procesos viven. Por omisión, 10min."),
+    help=_(
+        "Duración máxima de una tarea, para los procesos de otra máquina, que no se pueden ver. Por omisión, 10min."
+    ),
 )
 @click.option(
     "--wait",
     type=Seconds(0, 86_400 * 7),
     default="0",
     metavar=_("TIEMPO"),
-    help=_("Cuánto esperar a lo que está en curso; por omisión, nada."),
+    help=_("Espera máxima a las peticiones en curso; por omisión, no espera."),
 )
 @click.option(
     "--out",
@@ -117,7 +120,9 @@ FORMS: dict[str, Callable[[Account, Way], str]] = {  # renderers by file extensi
     multiple=True,
     type=click.Path(dir_okay=False, path_type=Path),
     callback=lambda _ctx, _param, paths: _check_extensions(paths),
-    help=_("Archivo en que se escribe también, con la forma que diga su nombre: {forms}.", forms=", ".join(FORMS)),
+    help=_(
+        "Guarda también el informe en este archivo; la extensión elige el formato: {forms}.", forms=", ".join(FORMS)
+    ),
 )
 def command(
     *,

@@ -44,11 +44,10 @@ _ANSWER = 0.01  # assumed minimum response time in seconds; avoids dividing by a
 @click.command(
     help=_("""Busca la mayor carga con la que los requisitos aún quedan demostrados.
 
-    Tras una prueba de calentamiento, prueba cada vez la carga que deja el límite igual de probable por encima que por
-    debajo, hasta acotarlo en un 10\u202f%, y repite la respuesta. Si se acaban las pruebas, dice entre qué cargas
-    estará; si una carga que cumplía ya no cumple, que el límite se mueve. Cada prueba es una ejecución completa, con
-    peticiones bastantes para demostrar los requisitos y con su conciliación. La carpeta guarda capacity.html, que
-    dibuja las pruebas.
+    Tras un calentamiento, una bisección probabilística acota el límite en un 10\u202f% y repite la prueba para
+    confirmarlo. Si se acaban las pruebas, da un intervalo. Si una carga que cumplía deja de cumplir, avisa de que el
+    límite varía. Cada prueba es una ejecución completa y conciliada, con peticiones suficientes para demostrar los
+    requisitos. El gráfico de las pruebas se guarda en capacity.html.
 
     \b
     Ejemplos:
@@ -59,18 +58,16 @@ _ANSWER = 0.01  # assumed minimum response time in seconds; avoids dividing by a
 @click.option(
     "--by",
     type=Choice(["threads", "rate"]),
-    help=_(
-        "Qué se busca: hilos a la vez, o peticiones por segundo. Por omisión, hilos, salvo que el archivo dé un ritmo."
-    ),
+    help=_("Unidad de la carga: hilos o peticiones por segundo. Por omisión, hilos, salvo que el archivo dé un ritmo."),
 )
-@common_options.number("--start", type=Count(1, 100_000), default=25, help=_("Primera carga."))
-@common_options.number("--highest", type=Count(1, 100_000), default=5_000, help=_("Mayor carga."))
+@common_options.number("--start", type=Count(1, 100_000), default=25, help=_("Carga inicial."))
+@common_options.number("--highest", type=Count(1, 100_000), default=5_000, help=_("Carga máxima que se prueba."))
 @click.option(
     "--duration",
     type=Seconds(1, 3_600),
     default="10s",
     show_default=True,
-    help=_("Lo que dura una prueba al menos."),
+    help=_("Duración mínima de cada prueba."),
 )
 @common_options.pause
 @common_options.lockstep
@@ -82,7 +79,7 @@ _ANSWER = 0.01  # assumed minimum response time in seconds; avoids dividing by a
 @common_options.settle
 @require
 @outage
-@common_options.number("--probes", type=Count(1, 40), default=MAX_PROBES, help=_("Pruebas como mucho."))
+@common_options.number("--probes", type=Count(1, 40), default=MAX_PROBES, help=_("Número máximo de pruebas."))
 @common_options.out
 def command(
     *,

@@ -37,14 +37,14 @@ Said = tuple[bool, str]  # (passed, message)
 
 
 @click.command(
-    help=_("""Hace una sola petición a un sistema, la sigue hasta el final y dice qué parte de su archivo no encaja.
+    help=_("""Valida un archivo de experimento: envía una petición, la sigue hasta el final y señala lo que no coincide.
 
     \b
     Ejemplos:
       python -m experimento check experiment.toml
       python -m experimento check examples/store/experiment.toml --wait 1min
 
-    Termina con 0 si todo encaja, con 1 si algo no, con 64 si el archivo está mal escrito y con 69 si no hay nadie.
+    Termina con 0 si todo coincide, 1 si algo no, 64 si el archivo es inválido y 69 si el sistema no responde.
     """)
 )
 @click.argument("file", metavar=_("ARCHIVO"), type=click.Path(path_type=Path))

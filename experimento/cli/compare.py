@@ -54,12 +54,15 @@ class _Sides(click.Command):
     cls=_Sides,
     help=_("""Compara dos ejecuciones, A y B, o varias por lado: disponibilidad y cada percentil, por salto.
 
-    De dos ejecuciones sueltas dice qué difiere más de lo que explica el muestreo, nunca qué es peor: no se sabe cuánto
-    cambia la propia máquina de una a otra. Con tres o más por lado, o dos carpetas que las contengan, cada ejecución
-    cuenta como una observación y el cambio se juzga. De una sola carpeta con ocho ejecuciones o más dice desde cuál, y
-    desde qué commit, algo es mejor o peor; deja fuera, y nombra, las que no son comparables con la última. Entre
-    ejecuciones del mismo sistema, en 19 de cada 20 comparaciones no aparece ningún cambio. Una petición sin respuesta
-    tardó más que cualquier tiempo (∞).
+    Con una ejecución por lado, señala las diferencias que el muestreo no explica, pero no las califica de peores,
+    porque se desconoce la variación entre ejecuciones. Con tres o más por lado, o dos carpetas que las contengan, cada
+    ejecución cuenta como una observación y el cambio se juzga.
+
+    Con una sola carpeta de ocho ejecuciones o más, indica en qué ejecución y commit mejoró o empeoró cada medida.
+    Excluye y enumera las que no son comparables con la última.
+
+    Entre ejecuciones del mismo sistema, en 19 de cada 20 comparaciones no aparece ningún cambio. Una petición sin
+    respuesta cuenta con latencia infinita (∞).
 
     \b
     Ejemplos:
@@ -69,12 +72,14 @@ class _Sides(click.Command):
       python -m experimento compare runs/
       python -m experimento compare antes/ despues/ --format markdown --out cambio.md
 
-    Termina con 0 si nada cambia a peor, con 1 si algo empeora (tres o más por lado, o una carpeta) y con 2 si dos
-    ejecuciones sueltas difieren en la disponibilidad del servicio o en algún tiempo. También con 2 si de la
-    disponibilidad del servicio o del p50 o p99 no se puede decir nada: la muestra equivale a muy pocas peticiones
-    independientes, o un solo lado dejó tantas sin respuesta que el percentil es ∞. Con 4, sin comparar nada, si fueron
-    distintos la carga, los ajustes, el código o la máquina y no se dice con --changed que eso es lo que se cambió: la
-    diferencia podría venir de ahí. También si de una carpeta quedan menos de ocho comparables.
+    Termina con 0 si nada empeora y con 1 si algo empeora (tres o más por lado, o una carpeta).
+
+    Termina con 2 si dos ejecuciones sueltas difieren en la disponibilidad del servicio o en algún tiempo. También si no
+    se pueden comparar la disponibilidad del servicio, el p50 o el p99: hay muy pocas peticiones independientes, o el
+    percentil es ∞ en un solo lado.
+
+    Termina con 4, sin comparar, si difieren la carga, los ajustes, el código o la máquina y no se declara con
+    --changed, o si una carpeta tiene menos de ocho ejecuciones comparables.
     """),
 )
 @click.argument("runs", metavar="A... [--] B...", type=click.Path(path_type=Path), nargs=-1, required=True)
@@ -83,10 +88,10 @@ class _Sides(click.Command):
     "--changed",
     multiple=True,
     type=_Aspects([aspect.text for aspect in Aspect]),
-    help=_("Lo que se cambió adrede entre A y B y no impide comparar; se dice igualmente. Se puede repetir."),
+    help=_("Aspecto cambiado adrede entre A y B: se informa, pero no impide comparar. Se puede repetir."),
 )
 @click.option(
-    "--anyway", is_flag=True, help=_("Compara aunque difieran en cualquiera de esas cosas; se dice igualmente.")
+    "--anyway", is_flag=True, help=_("Compara aunque difiera cualquier aspecto; las diferencias se informan.")
 )
 @written
 @click.pass_context

@@ -41,9 +41,9 @@ Letter = dict[str, Any]
       python -m experimento dead-letters --drop --yes
     """)
 )
-@click.option("--replay", "replaying", is_flag=True, help=_("Devuelve cada mensaje a su cola, tal como era."))
+@click.option("--replay", "replaying", is_flag=True, help=_("Devuelve cada mensaje a su cola, sin cambios."))
 @click.option("--drop", "dropping", is_flag=True, help=_("Elimina los mensajes."))
-@click.option("--yes", is_flag=True, help=_("No pide confirmación, como tampoco sin terminal."))
+@click.option("--yes", is_flag=True, help=_("No pide confirmación. Sin terminal nunca se pide."))
 @click.option("--json", "as_json", is_flag=True, help=_("Escribe la lista como JSON, con los cuerpos en base64."))
 def command(replaying: bool, dropping: bool, yes: bool, as_json: bool) -> Exit:
     if replaying + dropping + as_json > 1:

@@ -33,9 +33,10 @@ _JOURNALS = "celery-accounting"
 
 
 @click.command(
-    help=_("""Mira una aplicación en marcha y escribe un primer archivo que la describe, con un comentario donde supone.
+    help=_("""Genera un archivo de experimento inicial a partir de una aplicación en marcha.
 
-    Lee su /openapi.json y pregunta a sus trabajadores de Celery; no le pide nada más y no cambia nada en ella.
+    Solo lee su /openapi.json y consulta a sus trabajadores de Celery; no cambia nada en ella. Los valores supuestos
+    llevan un comentario.
 
     \b
     Ejemplos:
@@ -44,7 +45,7 @@ _JOURNALS = "celery-accounting"
     """)
 )
 @click.argument("url")
-@click.option("--broker", metavar="URL", help=_("Broker de la aplicación; por omisión, el de BROKER_URL."))
+@click.option("--broker", metavar="URL", help=_("URL del broker de la aplicación; por omisión, BROKER_URL."))
 @system_options.prefix
 @system_options.transport_options
 @click.option(
@@ -52,7 +53,7 @@ _JOURNALS = "celery-accounting"
     type=click.Path(dir_okay=False, path_type=Path),
     default="experiment.toml",
     show_default=True,
-    help=_("Archivo que se escribe; no puede existir."),
+    help=_("Archivo de salida; no debe existir."),
 )
 def command(
     url: str, broker: str | None, out: Path, prefix: str = "", transport_options: dict[str, Any] | None = None

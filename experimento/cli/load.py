@@ -47,7 +47,7 @@ from experimento.workload.run import Order, run_and_tell
     type=common_options.Name(),
     default=_("carga"),
     show_default=True,
-    help=_("Parte del nombre de la carpeta."),
+    help=_("Nombre de la ejecución; forma parte del nombre de su carpeta."),
 )
 @common_options.out
 @click.option("--folder-in", "told", type=click.Path(path_type=Path), hidden=True)  # lets the panel find the run

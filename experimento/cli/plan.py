@@ -44,7 +44,7 @@ class Share(click.ParamType[float]):
 
 
 @click.command(
-    help=_("""Dice cuántas peticiones demuestran un requisito, antes de hacerlas, o qué pueden demostrar unas cuantas.
+    help=_("""Calcula cuántas peticiones hacen falta para demostrar un requisito, o qué demuestra un número dado.
 
     \b
     Ejemplos:
@@ -58,16 +58,27 @@ class Share(click.ParamType[float]):
     """)
 )
 @option.experiment
-@click.option("--target", type=Share(), default="99%", show_default=True, help=_("Disponibilidad que se exige."))
-@click.option("--expected", type=Share(), help=_("La que se espera que tenga; por omisión, un nueve más."))
+@click.option("--target", type=Share(), default="99%", show_default=True, help=_("Disponibilidad exigida."))
 @click.option(
-    "--power", type=Share(), default="80%", show_default=True, help=_("Probabilidad de que entonces salga «cumple».")
+    "--expected", type=Share(), help=_("Disponibilidad real esperada; por omisión, un nueve más que la exigida.")
 )
 @click.option(
-    "--confidence", type=Share(), default="95%", show_default=True, help=_("La del intervalo con que se juzga.")
+    "--power",
+    type=Share(),
+    default="80%",
+    show_default=True,
+    help=_("Potencia: probabilidad de obtener «cumple» con la disponibilidad esperada."),
+)
+@click.option(
+    "--confidence", type=Share(), default="95%", show_default=True, help=_("Nivel de confianza del veredicto.")
 )
 @outage
-@click.option("--requests", type=Count(1, 10**9), metavar="N", help=_("Qué pueden demostrar N peticiones."))
+@click.option(
+    "--requests",
+    type=Count(1, 10**9),
+    metavar="N",
+    help=_("Muestra los requisitos que se pueden demostrar con N peticiones."),
+)
 @click.option("--rate", type=Rate(), help=_("Peticiones que llegan por segundo, como 200/s."))
 @click.option(
     "--arrivals",

@@ -241,7 +241,7 @@ def line_of(text: str, place: Place) -> int:
         else:
             continue
         depth = next((n for n, pair in enumerate(zip(key_path, names, strict=False)) if pair[0] != pair[1]),
-                    min(len(key_path), len(names)))  # fmt: skip
+                     min(len(key_path), len(names)))  # fmt: skip
         if depth > best and (not table or table[0] != names[0] or seen[table[0]] in (0, item + 1)):
             best, line = depth, number
     return line

@@ -128,7 +128,7 @@ def conclude(
     ids = [request_id for request_id in accepted if request_id]
     try:
         missing_ids = _("sin un id donde lo dice [request.id]: {n} de {all} respuestas aceptadas",
-                 n=count(len(accepted) - len(ids)), all=count(len(accepted)))  # fmt: skip
+                        n=count(len(accepted) - len(ids)), all=count(len(accepted)))  # fmt: skip
         if accepted and not ids:
             raise ConfigurationError(missing_ids)
         if len(ids) < len(accepted):

@@ -31,7 +31,7 @@ number = partial(click.option, metavar="N", show_default=True)
 
 
 # Each command sets its own default for these two.
-threads = partial(number, "--threads", type=Count(1, 10_000), help=_("Hilos a la vez."))
+threads = partial(number, "--threads", type=Count(1, 10_000), help=_("Número de hilos simultáneos."))
 each = partial(number, "--requests", type=Count(1, 10**6), help=_("Peticiones de cada hilo."))
 pause = click.option(
     "--pause",
@@ -44,13 +44,13 @@ lockstep = click.option(
     "--lockstep",
     is_flag=True,
     help=_(
-        "Pausas siempre iguales: todos los hilos piden a la vez, en ráfagas. Sin ella, cada pausa varía ±50\u202f%."
+        "Usa pausas constantes: todos los hilos piden a la vez, en ráfagas. Por omisión, cada pausa varía ±50\u202f%."
     ),
 )
 url = click.option(
     "--url",
     metavar="URL",
-    help=_("Dirección a la que se pide; por omisión, la suite que está en marcha en este equipo."),
+    help=_("URL de destino; por omisión, la de la suite que está en marcha en este equipo."),
 )
 timeout = click.option(
     "--timeout", type=Seconds(0.1, 300), default="10s", show_default=True, help=_("Espera máxima de una petición.")
@@ -58,7 +58,7 @@ timeout = click.option(
 settle = click.option(
     "--settle",
     type=Seconds(0, 3_600),
-    help=_("Espera máxima a las respuestas; por omisión, 60s o lo que diga CHECK_DEADLINE si es más."),
+    help=_("Espera máxima a las peticiones en curso tras la carga; por omisión, 60s o CHECK_DEADLINE si es mayor."),
 )
 out = click.option(
     "--out",
@@ -67,7 +67,7 @@ out = click.option(
     default=RUNS,
     envvar="RUNS_DIR",
     show_default=True,
-    help=_("Dónde va la carpeta de la ejecución."),
+    help=_("Carpeta en la que se guardan las ejecuciones."),
 )
 
 

@@ -47,26 +47,20 @@ def load_options(
         click.option(
             "--shape",
             metavar=_("PERFIL"),
-            help=_(
-                "Ritmos y lo que dura cada uno, separados por comas: «50/s 30s» es un tramo, «10/s..200/s 30s» una "
-                "rampa."
-            ),
+            help=_("Ritmos y duraciones, separados por comas: «50/s 30s» es un tramo y «10/s..200/s 30s», una rampa."),
         ),
         click.option(
             "--replay",
             type=click.Path(exists=True),
             metavar=_("ARCHIVO"),
-            help=_(
-                "Repite los momentos de otra ejecución (su carpeta), o de un archivo con un número de segundos por "
-                "línea."
-            ),
+            help=_("Repite las llegadas de la carpeta de una ejecución o de un archivo (segundos, uno por línea)."),
         ),
         click.option(
             "--duration",
             type=Seconds(0.1, 86_400),
             default=duration,
             show_default=True,
-            help=_("Lo que dura la carga con --rate."),
+            help=_("Duración de la carga con --rate."),
         ),
         arrivals,
         seed,
@@ -79,7 +73,7 @@ def load_options(
             "--maintenance",
             multiple=True,
             metavar=_("DE-A"),
-            help=_("Tramo cuyas peticiones no cuentan, como 30s-40s desde la primera; se puede repetir."),
+            help=_("Ventana cuyas peticiones no cuentan, como 30s-40s desde la primera petición; se puede repetir."),
         ),
     )
 

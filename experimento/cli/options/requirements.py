@@ -16,23 +16,23 @@ require = click.option(
     "texts",
     multiple=True,
     metavar=_("REQUISITO"),
-    help=_("Como 'service>=99%', 'p99<500ms' o 'lost==0'; se puede repetir."),
+    help=_("Requisito, como 'service>=99%', 'p99<500ms' o 'lost==0'; se puede repetir."),
 )
 
 outage = click.option(
     "--outage",
     callback=lambda ctx, param, value: None if value is None else parse_outage(value),
     metavar=_("CORTE"),
-    help=_("El mayor corte frente al que debe valer el veredicto: peticiones, como 20, o tiempo, como 5s."),
+    help=_("Corte más largo que el veredicto debe tener en cuenta, en peticiones (20) o en tiempo (5s)."),
 )
 
 form = partial(
-    click.option, "--format", "form", default="text", show_default=True, help=_("Forma en que se escribe.")
+    click.option, "--format", "form", default="text", show_default=True, help=_("Formato de salida.")
 )  # each command supplies its own choices
 written = click.option(
     "--out",
     type=click.Path(dir_okay=False, path_type=Path),
-    help=_("Archivo en que se escribe; por omisión, la salida."),
+    help=_("Archivo de salida; por omisión, la salida estándar."),
 )
 
 

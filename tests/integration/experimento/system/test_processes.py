@@ -1,4 +1,4 @@
-"""How the processes of another system are found, that faults are done to."""
+"""Locating another system's processes for fault injection."""
 
 import json
 import os
@@ -30,7 +30,7 @@ PARENT = "import subprocess, sys; subprocess.run([sys.executable, '-c', 'import 
 
 
 class Family:
-    """A process that has a child, and a word that stands in both their command lines."""
+    """A process with one child; both have the same marker word in their command lines."""
 
     def __init__(self) -> None:
         self.word = uuid4().hex
@@ -81,7 +81,7 @@ def test_a_number_that_another_process_has_since_is_not_its_own(tmp_path: Path) 
     stranger = subprocess.Popen(["sleep", "600"])
     path = tmp_path / "worker.pid"
     path.write_text(str(stranger.pid))
-    os.utime(path, (time.time() - 86_400,) * 2)  # of before the machine was started again
+    os.utime(path, (time.time() - 86_400,) * 2)  # from before a reboot
     with pytest.raises(SuiteError, match=f"es de antes de que empezara el proceso {stranger.pid}"):
         find(of(pid_file="worker.pid"), tmp_path)
     stranger.kill()
@@ -96,7 +96,7 @@ def test_by_its_command_line_the_parent_is_found_before_its_children(family: Fam
 def test_who_runs_a_unit_or_a_container_is_asked_for_its_process(
     key: str, program: str, family: Family, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The two are not there where the tests run; what they are asked, and answer, is as in their manuals."""
+    """systemctl and docker are faked, with the arguments and output that their manuals describe."""
     answers = tmp_path / program
     answers.write_text(f'#!/bin/sh\necho "$@" > "{tmp_path}/asked"\necho {family.main.pid}\n')
     answers.chmod(0o755)
@@ -117,7 +117,7 @@ def test_a_process_that_is_not_there_is_told_of_by_its_name(keys: dict[str, str]
 def test_a_killed_worker_is_started_again_though_its_number_is_still_taken(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """As Celery does, it does not start beside a pid file whose process is there: one that nobody asked for is."""
+    """Like Celery, the worker refuses to start while its PID file names an existing process, even a zombie."""
     monkeypatch.setenv("VAR_DIR", str(tmp_path))
     (tmp_path / "worker.sh").write_text("kill -0 $(cat worker.pid) || echo $$ > worker.pid")
     (tmp_path / "experiment.toml").write_text(

@@ -1,7 +1,6 @@
-"""The same trouble as users see it who wait for their answers, as arrivals see it, and by time.
+"""Coordinated omission: the same stall measured by a closed load, by an open load and by time.
 
-Each figure is held against another of the same run: on a starved machine every answer is late, and nothing is as long
-as it was meant to be.
+Each figure is compared with another from the same run, because absolute times are unreliable on an overloaded machine.
 """
 
 from pathlib import Path

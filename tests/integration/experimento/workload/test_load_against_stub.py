@@ -99,7 +99,7 @@ def test_a_name_that_was_unknown_is_looked_up_anew_for_the_next_request(monkeypa
 
 
 def look_up(monkeypatch: pytest.MonkeyPatch, knows: Callable[[int], bool]) -> list[str]:
-    """Take every name for that of this machine; look-up number n (from 1) fails unless `knows(n)`."""
+    """Resolve every name to this machine; lookup number n (from 1) fails unless `knows(n)`."""
     asked: list[str] = []
     real = socket.getaddrinfo
 
@@ -137,7 +137,7 @@ def test_more_threads_than_descriptors_share_connections(monkeypatch: pytest.Mon
 
 def test_waiting_for_a_connection_counts_as_a_late_start(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(load, "sockets_allowed", lambda: 1)
-    monkeypatch.setattr(load, "LATE", 0)  # microseconds: how late they are is the machine's business
+    monkeypatch.setattr(load, "LATE", 0)  # microseconds; the exact lateness depends on the machine
     with serving("slow:0.1") as stub:
         records, fared = put_on(stub.url, Closed(4, 1, 0))
     assert fared.limited
@@ -210,7 +210,7 @@ def test_what_waits_for_a_connection_when_a_load_is_stopped_is_not_made(monkeypa
 
         fared = generator.run(collect)
     assert len(made) == stub.served < 20
-    assert fared.unsent == 20 - len(made)  # those that waited longest are said and counted
+    assert fared.unsent == 20 - len(made)  # the unsent requests are counted and reported
 
 
 def test_arrivals_that_still_queue_when_an_open_load_is_stopped_are_counted(
@@ -243,7 +243,7 @@ def test_a_defect_of_the_generator_is_raised_and_not_counted_as_a_failure(monkey
 
 @pytest.mark.parametrize("limit", [7, 30])
 def test_the_capacity_of_a_server_with_a_known_limit_is_found_within_ten_per_cent(limit: int) -> None:
-    """The server refuses whoever comes while `limit` others are being served."""
+    """The server refuses a request while `limit` others are being served."""
     busy = threading.Semaphore(limit)
 
     def probe(threads: int) -> Probe:
@@ -263,7 +263,7 @@ def _behind(busy: threading.Semaphore, gate: threading.Barrier) -> Callable[[int
 
     def script(_: int) -> str:
         admitted = busy.acquire(blocking=False)
-        gate.wait(10)  # all hold their place together, so the outcome is no race
+        gate.wait(10)  # all are in flight together, so the outcome is deterministic
         if admitted:
             busy.release()
         return "ok" if admitted else "error:503"
@@ -309,7 +309,7 @@ def judge_against(stub: Stub, directory: Path, broker_url: str) -> dict[str, Any
     ("behaviour", "missing", "findings"),
     [
         ("ok", 7, {"lost": 1, "duplicated": 0}),  # the seventh was accepted and left no trace
-        ("same", None, {"lost": 0, "duplicated": 19}),  # twenty requests were told the same id
+        ("same", None, {"lost": 0, "duplicated": 19}),  # twenty requests received the same id
     ],
 )
 def test_accounting_that_does_not_add_up_ends_with_3_whatever_the_availability(
@@ -330,4 +330,5 @@ def test_a_ledger_that_knows_none_of_the_checks_is_that_of_another_suite(tmp_pat
         summary = judge_against(stub, tmp_path, broker_url)
     assert summary["accounting"] is None
     assert "no conoce ninguna consulta de esta carga" in summary["run"]["warnings"][0]
-    assert [item["text"] for item in summary["requirements"]] == ["service>=99%"]  # of what was lost nothing is known
+    # nothing is known about the lost requests
+    assert [item["text"] for item in summary["requirements"]] == ["service>=99%"]

@@ -22,7 +22,7 @@ SHORT = ["--threads", "2", "--requests", "3", "--pause", "0"]
 
 
 class Guarded(Handler):
-    """Lets in whoever shows the token, and keeps what it was shown."""
+    """A server that accepts requests with the token and records the credentials it receives."""
 
     def do_GET(self) -> None:
         shown = self.headers["Authorization"]
@@ -96,7 +96,7 @@ def test_a_service_that_refuses_somebody_now_and_then_is_judged(
     words = ["--threads", "4", "--requests", "100", "--pause", "0", "--require", "service>=90%"]
     with serving(lambda n: f"error:{code}" if when(n) else "ok") as server:
         judged = order(cli_load.command, ["--url", server.url, *words])
-    assert judged in (Exit.MET, Exit.INCONCLUSIVE)  # by time a refusal before a stall of this machine weighs a lot
+    assert judged in (Exit.MET, Exit.INCONCLUSIVE)  # time-weighted, a refusal just before a stall counts heavily
     assert server.served == 400
     summary = json.loads((Path("runs") / "latest" / "summary.json").read_text(encoding="utf-8"))
     refused = sum(map(when, range(400)))
@@ -129,7 +129,7 @@ def test_locust_shows_the_token_to_the_suites_own_address_only(
 
 
 def test_a_load_is_not_cut_short_by_what_is_refused_sooner_than_the_rest_is_answered(own: pytest.MonkeyPatch) -> None:
-    """Refusals are the first to come back: five of them are no shut door while thirty others are under way."""
+    """Denials return first, so five of them must not stop the load while thirty requests are in flight."""
     with serving(lambda n: "error:403" if n % 6 == 0 else "slow:0.3") as server:
         order(cli_load.command, ["--url", server.url, "--threads", "36", "--requests", "2", "--pause", "0"])
     assert server.served == 72

@@ -52,7 +52,7 @@ class Interrupted(Watch):
 
 @pytest.mark.parametrize("model", [Closed(20, 5, 0.01), Open(200, 0.5)], ids=["closed", "open"])
 def test_the_generator_says_until_when_every_intended_request_has_ended(model: Closed | Open) -> None:
-    """Whatever is handed over later was intended later, also when requests overtake one another."""
+    """Records collected later were scheduled after the watermark, even when requests finish out of order."""
     with serving(lambda n: "slow:0.3" if n % 7 == 3 else "ok") as stub:
         generator = Generator(monitor_at(stub.url), model, timeout=5)
         generator._clock = Interrupted()
@@ -87,7 +87,7 @@ def test_the_first_volley_of_many_users_does_not_end_a_run(tmp_path: Path) -> No
 
 
 def test_what_fails_during_maintenance_ends_no_run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """However long the generator takes to begin: the window counts from the first request on."""
+    """The window starts at the first request, however long the generator takes to start."""
     begin = Client.__aenter__
 
     async def begin_late(client: Client) -> Client:

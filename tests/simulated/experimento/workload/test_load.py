@@ -19,7 +19,7 @@ def starts(model: Closed, took: int = 5_000) -> list[int]:
 
 
 def availability(model: Closed, phase: float) -> float:
-    """Return the share that a server accepts that refuses during the first tenth of each second, entered at `phase`."""
+    """Return the accepted share for a server that refuses for the first tenth of each second, from `phase`."""
     asked = starts(model)
     return sum((at / 1e6 + phase) % 1 >= 0.1 for at in asked) / len(asked)
 
@@ -30,7 +30,7 @@ def test_no_phase_of_a_server_that_refuses_a_tenth_of_every_second_looks_availab
     assert max(shares) < 0.96  # 99 % is asked for; the truth is 90 %
     later = [at for at in starts(Closed(100, 10, 1, seed=seed)) if at]
     slots = Counter(at % 1_000_000 // 50_000 for at in later)
-    assert len(slots) == 20  # every 50 ms of the second is looked at
+    assert len(slots) == 20  # every 50 ms slot of the second is sampled
 
 
 def test_in_lock_step_most_phases_of_that_server_look_spotless() -> None:

@@ -1,4 +1,4 @@
-"""A load that declares an outage against which it can prove nothing says so before it begins."""
+"""A load too short to prove its target against the declared outage warns before it starts."""
 
 import pytest
 
@@ -15,7 +15,7 @@ from tests.support.monitored import monitor_at
         (Open(100, 3_600), "5s", None),
         (Open(86, 65, shape="10/s 60s, 1000/s 5s"), "5s", "1 844 440"),  # which may come when the rate is highest
         (Closed(100, 10, 1.0), "5s", "221 333"),  # as `plan` says: users start together
-        (Closed(10, 2_000, 0.0), "100ms", None),  # who never pauses asks as often as he is answered
+        (Closed(10, 2_000, 0.0), "100ms", None),  # without a pause the rate depends on response times
         (Closed(100, 10, 1.0), "20", "7 378"),
         (Closed(100, 10, 1.0), "2", None),
         (Closed(100, 10, 1.0), None, None),

@@ -1,4 +1,4 @@
-"""What stands in a list of ids that a person hands over."""
+"""Parsing of `--ids` files."""
 
 import uuid
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""The file of a system under test: what it may say, and what is said of one that is wrong."""
+"""Experiment files: valid contents, and the error messages for invalid ones."""
 
 import json
 from pathlib import Path
@@ -45,7 +45,7 @@ def test_every_file_of_the_project_is_one(path: Path) -> None:
 
 
 def test_the_published_schema_is_that_of_the_program() -> None:
-    """`make schemas` is not worth a target: what this prints when it fails is the file."""
+    """To regenerate the file, write `Experiment.model_json_schema()` to it as JSON."""
     published = ROOT / "docs" / "schemas" / "experiment-1.json"
     assert json.loads(published.read_text()) == Experiment.model_json_schema()
 
@@ -88,7 +88,7 @@ def test_the_published_schema_is_that_of_the_program() -> None:
 def test_what_is_wrong_is_said_with_its_line_its_key_and_the_nearest_one(
     tmp_path: Path, text: str, line: int, said: str
 ) -> None:
-    where = f"FILE, línea {line}" if line else "FILE"  # what concerns several lines names none
+    where = f"FILE, línea {line}" if line else "FILE"  # an error that spans several lines names none
     assert refusal(tmp_path, text).startswith(f"{where}: {said}")
 
 
@@ -137,7 +137,7 @@ def test_what_a_file_says_of_the_load_goes_before_the_options_own_defaults(tmp_p
     told = {"texts": ("service >= 99.9%", "lost==0"), "outage": "5s", "target": "99.9%"}
     assert system.defaults() == {**told, "settle": 60.0}
     system = read_text(tmp_path, LEAST + "[require]\ndeadline = '5min'\n")
-    assert system.defaults()["settle"] == 300.0  # who is given that long is waited for
+    assert system.defaults()["settle"] == 300.0  # the wait covers the deadline
 
 
 @pytest.mark.parametrize(
@@ -145,7 +145,7 @@ def test_what_a_file_says_of_the_load_goes_before_the_options_own_defaults(tmp_p
     [
         ({}, Answer(201), "7", Outcome.ACCEPTED, "7"),
         ({}, Answer(None), "7", Outcome.ACCEPTED, "7"),  # a task that the broker has
-        ({}, Answer(500), "7", Outcome.REFUSED, "7"),  # it may have been made all the same
+        ({}, Answer(500), "7", Outcome.REFUSED, "7"),  # the request may still have been made
         ({"status": [0]}, Answer(1), "7", Outcome.REFUSED, "7"),
         ({"id": {"json": "/order/id"}}, Answer(200, b'{"order": {"id": 7}}'), "", Outcome.ACCEPTED, "7"),
         ({"id": {"json": "/0/a~1b"}}, Answer(200, b'[{"a/b": "7"}]'), "", Outcome.ACCEPTED, "7"),

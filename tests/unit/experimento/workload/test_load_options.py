@@ -76,7 +76,7 @@ def test_stopping_early_needs_a_requirement_on_the_service() -> None:
         ["--shape", "10/s"],  # how long?
         ["--shape", "1/min 5s"],  # not one request
         ["--shape", "10/s 5s", "--threads", "3"],
-        ["--shape", "10/s 5s", "--duration", "60s"],  # it says itself how long it lasts
+        ["--shape", "10/s 5s", "--duration", "60s"],  # it defines its own duration
         ["--replay", "none"],
         ["--maintenance", "5s"],
         ["--maintenance", "1e29s-2e29s"],
