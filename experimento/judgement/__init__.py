@@ -1,1 +1,1 @@
-"""From records to a verdict with its uncertainty, and to reports."""
+"""Judge a run: parse the requirements, measure the run, give each requirement a verdict and build the summary."""

@@ -1,4 +1,4 @@
-"""Where every request of a run went: how it ended for its client, and how the check behind it ended. Pure."""
+"""Account for every request of a run: its outcome at the client and the final state of its check."""
 
 from collections import Counter
 
@@ -12,13 +12,13 @@ from experimento.runs.models import Finding, Sample
 from experimento.runs.records import Outcome
 from experimento.runs.run_folder import ENDS, FINDINGS, Run
 
-_SAMPLES = 20  # of each kind in a summary
-_WRITTEN = (Status.AVAILABLE.text, Status.UNAVAILABLE.text)  # in a file that a sample quotes
+_SAMPLES = 20  # maximum samples per kind of finding
+_WRITTEN = (Status.AVAILABLE.text, Status.UNAVAILABLE.text)  # quoted from log files, so never translated
 _RANKS = {name: PERCENTILES[name] for name in ("p50", "p90", "p99")}
 
 
 def account_for_requests(run: Run) -> Requests:
-    """Count the intended requests by outcome, and name the reasons of those that were not accepted."""
+    """Count the intended requests by outcome, and group the unaccepted ones by reason."""
     outcomes = Counter(record.outcome for record in run.records)
     return {
         "intended": len(run.records),
@@ -31,18 +31,18 @@ def account_for_requests(run: Run) -> Requests:
 
 
 def account_for_checks(run: Run) -> Accounting | None:
-    """Shape the reconciliation for the summary, each sample with its trail; None if there was none."""
-    found = run.reconciliation
-    if found is None:
+    """Summarise the reconciliation, adding each sample's trail. Return None if the run has none."""
+    reconciliation = run.reconciliation
+    if reconciliation is None:
         return None
-    counts = {name: int(found.get(name) or 0) for name in ENDS}
-    accepted = int(found.get("accepted") or 0)
-    findings = {name: _findings(run, found.get(name) or {}) for name in FINDINGS}
+    counts = {name: int(reconciliation.get(name) or 0) for name in ENDS}
+    accepted = int(reconciliation.get("accepted") or 0)
+    findings = {name: _findings(run, reconciliation.get(name) or {}) for name in FINDINGS}
     balanced = accepted == sum(counts.values())
     findings["lost"]["count"] = max(findings["lost"]["count"], counts["lost_checks"])
     clean = balanced and not any(finding["count"] for finding in findings.values())
     unknown = counts["cut"] + sum(record.outcome is Outcome.ACCEPTED and not record.id for record in run.records)
-    partial = bool(found.get("partial"))
+    partial = bool(reconciliation.get("partial"))
     return {
         "accepted": accepted,
         "available": counts["available"],
@@ -63,10 +63,10 @@ def account_for_checks(run: Run) -> Accounting | None:
     }
 
 
-def _findings(run: Run, found: Finding) -> FindingSummary:
-    samples = found.get("samples") or []
+def _findings(run: Run, finding: Finding) -> FindingSummary:
+    samples = finding.get("samples") or []
     return {
-        "count": int(found.get("count") or 0),
+        "count": int(finding.get("count") or 0),
         "samples": [_sample(run, sample) for sample in samples[:_SAMPLES]],
     }
 
@@ -84,25 +84,25 @@ def _sample(run: Run, sample: Sample) -> FindingSample:
 
 
 def _hop(run: Run, number: int) -> str | None:
-    """Return the name of a hop by its number, which is 0 where none is known."""
+    """Return the name of a hop, numbered from 1, or None if it is unknown."""
     names = dict(enumerate(run.hops, 1)) | ({} if "hops" in run.plan else {int(Hop.ABANDONED): "abandoned"})
     return names.get(number)
 
 
 def sample_trails(run: Run, stuck: int = 5) -> list[TrailSample]:
-    """Pick trails worth a look: real checks at some percentiles of the end-to-end time, and some that never came back.
+    """Pick example trails: checks at some end-to-end percentiles, and up to `stuck` that never completed.
 
-    `rank` names the percentile, None for a check that did not come back. A percentile is that of all requests that
-    count: one that falls on a request without an answer has no check. `max` is the slowest that came back.
+    Percentiles are over all counted requests, so one that falls on an unanswered request has no example. `max` is the
+    slowest completed check.
     """
     requests = run.counted
-    ways = [(record, trail) for record in requests if (trail := run.trails.get(record.id or ""))]
-    back = [(way[-1] - record.intended, record, trail) for record, trail in ways if (way := trail.complete)]
-    back.sort(key=lambda item: item[0])
-    places = {rank: max(0, -(-len(requests) * share // 1000) - 1) for rank, share in _RANKS.items()}
-    places["max"] = max(0, len(back) - 1)
-    chosen = [(rank, *back[place][1:]) for rank, place in places.items() if place < len(back)]
-    lost = [(None, record, trail) for record, trail in ways if None in trail.times and any(trail.times)]
+    traced = [(record, trail) for record in requests if (trail := run.trails.get(record.id or ""))]
+    completed = [(times[-1] - record.intended, record, trail) for record, trail in traced if (times := trail.complete)]
+    completed.sort(key=lambda item: item[0])
+    positions = {rank: max(0, -(-len(requests) * share // 1000) - 1) for rank, share in _RANKS.items()}
+    positions["max"] = max(0, len(completed) - 1)
+    chosen = [(rank, *completed[position][1:]) for rank, position in positions.items() if position < len(completed)]
+    incomplete = [(None, record, trail) for record, trail in traced if None in trail.times and any(trail.times)]
     return [
         {
             "id": record.id,
@@ -111,7 +111,7 @@ def sample_trails(run: Run, stuck: int = 5) -> list[TrailSample]:
             "intended": record.intended,
             "trail": list(trail.times),
         }
-        for rank, record, trail in (*chosen, *lost[:stuck])
+        for rank, record, trail in (*chosen, *incomplete[:stuck])
     ]
 
 

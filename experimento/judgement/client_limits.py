@@ -1,4 +1,4 @@
-"""The best case of a run whose load generator reached its own limits. Pure; called by the judge."""
+"""Best-case measures for a run whose load generator reached its own limits."""
 
 from dataclasses import replace
 
@@ -13,19 +13,19 @@ from experimento.stats.intervals import Flags
 
 
 def unjudged_flags(run: Run) -> Flags:
-    """Tell for each counted request whether a limit of the client ended it."""
+    """Flag each counted request that a client limit ended."""
     return np.array([bool(record.client_limit) for record in run.counted], bool)
 
 
 def has_unjudged(run: Run) -> bool:
-    """Tell whether a limit of the client ended any request."""
+    """Return whether a client limit ended any counted request."""
     return any(record.client_limit for record in run.counted)
 
 
 def excuse_client(run: Run, measures: Measures) -> tuple[Measures, str] | None:
-    """Return the measures as a perfect client might have seen them, and the cause; None if there is no difference.
+    """Return the measures that an ideal client might have seen and the cause, or None if they are the same.
 
-    Requests that a limit of the client ended are served at once, and the generator's lag is no part of a latency.
+    Requests that a client limit ended count as served instantly, and the generator's lag is subtracted from latencies.
     A "not met" stands only if these measures give it too.
     """
     limited = unjudged_flags(run)

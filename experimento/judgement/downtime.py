@@ -1,7 +1,6 @@
-"""The availability by time: outages, and what they prove about the share of time in which a service is up.
+"""Time-based availability: find outages and bound the share of time that a service is up.
 
-An outage lasts from the intended time of the first request that is not served to that of the next one that is. Pure;
-called by the summary.
+An outage lasts from the intended time of the first unserved request to that of the next served one.
 """
 
 from bisect import bisect_left
@@ -19,25 +18,25 @@ from experimento.stats.intervals import ALPHA, Flags, Floats, Interval
 from experimento.stats.time_claim import gaps_of
 from experimento.stats.verdict import Verdict, compare_with_target
 
-REPAIRS = 5  # of fewer no mean time is told
+REPAIRS = 5  # minimum number of recoveries for an MTTR
 _LISTED = 100
-_NEARLY = 0.999  # of the observed time: the rest is the rounding of a constant pace
-_SIZES = 1_000  # lengths that are tried for the longest outages that a verdict holds against
+_NEARLY = 0.999  # coverage above this share counts as full; the rest is rounding of a constant pace
+_SIZES = 1_000  # candidate outage lengths that `tolerated` searches
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Outages:
-    """All outages of a run in the order of time; times in microseconds."""
+    """All outages of a run in time order. Times are microseconds."""
 
     observed: float  # from the first intended request to the last
     repairs: int  # outages that ended
     begins: Floats
     lasted: Floats
-    requests: NDArray[np.int64]  # two columns: the places of its first request and of the next one that was served
+    requests: NDArray[np.int64]  # per outage: the indices of its first request and of the next served one
     gaps: Floats | None = None  # from each request to the next
 
     def covered(self, size: float) -> float:
-        """Return the time in which an outage of this length would have met a request."""
+        """Return the time during which an outage of length `size` would have hit a request."""
         if self.gaps is None:
             return self.observed
         covered = float(np.minimum(self.gaps, size).sum())
@@ -53,7 +52,7 @@ class Outages:
 
 
 def find_outages(intended: NDArray[np.int64], served: Flags) -> Outages:
-    """Find the outages among requests in the order of their intended times (microseconds)."""
+    """Find the outages among requests sorted by intended time (microseconds)."""
     until = np.concatenate(([0.0], np.cumsum(held(intended))))
     requests = np.flatnonzero(np.diff(np.concatenate(([True], served, [True])))).reshape(-1, 2)
     begins, ends = until[requests].T
@@ -68,18 +67,18 @@ def find_outages(intended: NDArray[np.int64], served: Flags) -> Outages:
 
 
 def list_outages(outages: Outages, records: Sequence[Record], stood: NDArray[np.int64]) -> list[OutageEntry]:
-    """Return the longest outages in the order of time, each with how its requests ended.
+    """Return the longest outages in time order, each with its requests counted by outcome.
 
-    `records` are those that count in the order of the intended times, and `stood` for how long the clock of the
-    outages had stood at each. Some may have been accepted and not answered in time.
+    `records` are the counted requests by intended time, and `stood` is the maintenance time before each one. The total
+    also includes requests that were accepted but not answered in time.
     """
-    found: list[OutageEntry] = []
-    for place in sorted(np.argsort(-outages.lasted, kind="stable")[:_LISTED]):
-        first, after = outages.requests[place]
+    entries: list[OutageEntry] = []
+    for index in sorted(np.argsort(-outages.lasted, kind="stable")[:_LISTED]):
+        first, after = outages.requests[index]
         counts = Counter(record.outcome for record in records[first:after])
-        begin = round(outages.begins[place]) + int(stood[first])
-        end = begin + round(outages.lasted[place])
-        found.append(
+        begin = round(outages.begins[index]) + int(stood[first])
+        end = begin + round(outages.lasted[index])
+        entries.append(
             {
                 "from": begin,
                 "to": end,
@@ -89,15 +88,15 @@ def list_outages(outages: Outages, records: Sequence[Record], stood: NDArray[np.
                 "unknown": counts[Outcome.UNKNOWN],
             }
         )
-    return found
+    return entries
 
 
 def judge_time(outages: Outages, worth: float, target: float | None) -> TimeAvailability:
-    """Say what open arrivals prove about the time: availability and verdict, MTBF and MTTR (microseconds).
+    """Estimate time-based availability, MTBF and MTTR (microseconds) from open arrivals, and judge the target.
 
-    Outages begin at any time, so their number is Poisson's; and if none is longer than D, what was down is down / D of
-    them at least. D is the longest that was seen, or the time of one independent request if that is longer: the run is
-    `worth` so many.
+    Outages may begin at any time, so their count is Poisson. If none is longer than D, the downtime amounts to at least
+    down / D outages. D is the longest outage seen or, if longer, the time per independent request; `worth` is the
+    effective sample size.
     """
     size = max(outages.observed / worth, outages.longest)
     up, count = outages.observed - outages.down, len(outages.lasted)
@@ -118,13 +117,13 @@ def judge_time(outages: Outages, worth: float, target: float | None) -> TimeAvai
 
 
 def availability(outages: Outages, size: float) -> Interval:
-    """Return the exact bounds of the share of time in which a service is up whose outages last `size` at the most."""
+    """Return exact confidence bounds for the share of uptime, if no outage is longer than `size`."""
     few, many = expected(outages.down / size)
     return Interval(max(0.0, 1 - many * (size / outages.covered(size))), 1 - few * (size / outages.observed))
 
 
 def tolerated(outages: Outages, size: float, target: float) -> float:
-    """Return the length of the longest outages against which the target is still met, `size` or more."""
+    """Return the longest outage length, at least `size`, against which the target is still met."""
     from scipy.special import gammaincc  # noqa: PLC0415
 
     allowed = (1 - target) * outages.observed
@@ -137,7 +136,7 @@ def tolerated(outages: Outages, size: float, target: float) -> float:
 
 
 def expected(count: float) -> tuple[float, float]:
-    """Return the exact bounds of what is expected where so many events were seen (Poisson; Garwood 1936)."""
+    """Return exact confidence bounds for a Poisson mean, given the observed count (Garwood 1936)."""
     from scipy.special import gammainccinv, gammaincinv  # noqa: PLC0415
 
     return float(gammaincinv(count, ALPHA)) if count else 0.0, float(gammainccinv(count + 1, ALPHA))

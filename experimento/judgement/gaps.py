@@ -1,4 +1,4 @@
-"""Gaps in a run's evidence. A run with a gap is never met. Pure; called by the summary and by `compare`."""
+"""Find gaps in a run's evidence. A run with a gap never gets the verdict "met"."""
 
 import numpy as np
 
@@ -14,15 +14,15 @@ from experimento.runs.run_folder import Run
 
 
 def find_gaps(run: Run, accounting: Accounting | None) -> list[str]:
-    """Return one sentence for each gap. A run that only ever had the client's view has none for that reason."""
+    """Return one message per gap. Having only the client's view is not a gap if no other evidence was expected."""
     gaps = _missing_evidence(run, accounting)
-    if accounting is not None and run.records and not any(each.outcome is Outcome.ACCEPTED for each in run.records):
+    if accounting is not None and run.records and not any(record.outcome is Outcome.ACCEPTED for record in run.records):
         gaps.append(_("no se aceptó ninguna petición"))
     return gaps
 
 
 def has_unknowns(run: Run) -> bool:
-    """Tell whether a run's figures count requests as failed or slow although their outcome or time is unknown."""
+    """Return whether the figures count requests as failed or slow although their outcome or time is unknown."""
     measures = measure(run)
     is_untimed = untimed(measures, END_TO_END).any() and np.isfinite(measures.stages[END_TO_END]).any()
     return bool(_missing_evidence(run, account_for_checks(run)) or has_unjudged(run) or is_untimed)

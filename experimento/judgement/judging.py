@@ -1,4 +1,4 @@
-"""Each requirement against the evidence of a run, with the sentence that says why. Pure; called by the summary."""
+"""Judge each requirement against a run's evidence, and explain the verdict."""
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
@@ -31,25 +31,25 @@ Item = RequirementResult
 _UNRECONCILED = _("la ejecución no se pudo conciliar: no se sabe cómo terminó cada consulta")
 _UNTIMED = _("nadie sabe cuándo terminó cada petición, solo que terminó")
 _FIGURES = ("observed", "low", "high", "effect", "chance", "more", "groups", "decided_after", "by_time")
-_END = 2**63  # microseconds: no request is intended later
+_END = 2**63  # microseconds; later than any intended time
 _COMPLIES: Mapping[str, Callable[[float, float], bool]] = {
-    "==": lambda found, value: found == value,
-    "<=": lambda found, value: found <= value,
-    "<": lambda found, value: found < value,
+    "==": lambda observed, value: observed == value,
+    "<=": lambda observed, value: observed <= value,
+    "<": lambda observed, value: observed < value,
 }
 
 
 class Against(NamedTuple):
-    """What the verdicts of a run have to hold against."""
+    """The outage size that a run's verdicts must hold against, and the pace that converts it to time."""
 
-    outage: int  # requests that the longest one declared can hit; 1 if none is
-    pace: float  # microseconds from one request to the next, on average
+    outage: int  # requests that the longest declared outage can hit; 1 if none is declared
+    pace: float  # mean microseconds between requests
 
 
 def judge_all(
     run: Run, measures: Measures, accounting: Accounting | None, requirements: Sequence[Requirement]
 ) -> list[Item]:
-    """Judge every requirement; each item is ready for JSON."""
+    """Judge every requirement, and downgrade to INCONCLUSIVE the verdicts that missing evidence could change."""
     times = measures.clock
     pace = int(times[-1] - times[0]) / (len(times) - 1) if len(times) > 1 else 0.0
     against = Against(requests_of(declared(run.plan), times), pace)
@@ -87,26 +87,26 @@ def judge_all(
 
 
 def _doubted(item: Item, best: Item, unknown: int) -> Item:
-    """Refuse a NOT_MET that rests on requests of which nobody knows how they ended: `best` takes them for served."""
+    """Downgrade a NOT_MET that depends on requests with unknown outcomes. `best` counts those as served."""
     if item["verdict"] != Verdict.NOT_MET or best["verdict"] == Verdict.NOT_MET:
         return item
-    told = _("{reason}; de {n} no se sabe cómo terminaron", reason=item["reason"], n=count(unknown))
-    return {**item, "verdict": Verdict.INCONCLUSIVE.value, "reason": told, "groups": None}
+    reason = _("{reason}; de {n} no se sabe cómo terminaron", reason=item["reason"], n=count(unknown))
+    return {**item, "verdict": Verdict.INCONCLUSIVE.value, "reason": reason, "groups": None}
 
 
 def _excused(item: Item, best: Item, cause: str) -> Item:
-    """Refuse a NOT_MET that rests on the load generator's own limits, and name them where they matter."""
+    """Downgrade a NOT_MET that depends on the load generator's limits, and name them if they affect the verdict."""
     if best["verdict"] in (item["verdict"], Verdict.NOT_MET):
         return item
     return {**item, "verdict": Verdict.INCONCLUSIVE.value, "reason": f"{item['reason']}; {cause}"}
 
 
 def _unfinished(item: Item) -> Item:
-    """Refuse a MET of a load that was broken off: the requests under way then, which may have hung, left no record."""
+    """Downgrade the MET of an aborted load: its requests in flight, which may have hung, left no record."""
     if item["verdict"] != Verdict.MET:
         return item
-    told = _("{reason}; la carga no ha llegado a su final, y faltan las peticiones en curso", reason=item["reason"])
-    return {**item, "verdict": Verdict.INCONCLUSIVE.value, "reason": told, "groups": None}
+    reason = _("{reason}; la carga no ha llegado a su final, y faltan las peticiones en curso", reason=item["reason"])
+    return {**item, "verdict": Verdict.INCONCLUSIVE.value, "reason": reason, "groups": None}
 
 
 def _unproven(item: Item, why: str) -> Item:
@@ -141,15 +141,15 @@ def _with_time_claim(item: Item, times: NDArray[np.int64], good: Flags, plan: Pl
 
 
 def is_closed(plan: Plan) -> bool:
-    """Tell whether users put the load on who wait for their answers, as those of Locust do."""
+    """Return whether the load is a closed model, in which each user waits for a response, as in Locust."""
     return plan.get("model") in ("closed", "locust")
 
 
 def _per_request(item: Item, plan: Plan) -> Item:
-    """Refuse a MET that only the requests of a closed run support: its users ask less while they wait.
+    """Downgrade the MET of a closed load if the share weighted by time misses the target.
 
-    A requirement that its requests meet and its time does not is not met by the ASR's "99 % of the time"; and as the
-    share of the time has no interval, it refutes nothing either.
+    Waiting users send fewer requests, so the share of requests understates outages, while the ASR asks for "99 % of the
+    time". The share by time has no confidence interval, so it cannot give NOT_MET either.
     """
     by_time = item["by_time"]
     if not is_closed(plan) or by_time is None:
@@ -169,21 +169,21 @@ def _judge_count(requirement: Requirement, accounting: Accounting | None) -> Ite
         return _item(requirement, Verdict.INCONCLUSIVE, _UNRECONCILED)
     name = requirement.subject
     counts: Mapping[str, Any] = accounting
-    found = counts[name]["count"] if name in FINDINGS else counts[name]
+    observed = counts[name]["count"] if name in FINDINGS else counts[name]
     # A request with an unknown end may add to any count; one in flight may still be lost or go unanswered.
     undetermined = accounting["unknown"] + (accounting["in_flight"] if name in ("lost", "unanswered") else 0)
-    most = inf if accounting["partial"] else found + undetermined
+    upper_bound = inf if accounting["partial"] else observed + undetermined
     complies = _COMPLIES[requirement.operator]
-    may_comply = complies(found, requirement.value) or found < requirement.value <= most
-    if may_comply and not (complies(found, requirement.value) and complies(most, requirement.value)):
+    may_comply = complies(observed, requirement.value) or observed < requirement.value <= upper_bound
+    if may_comply and not (complies(observed, requirement.value) and complies(upper_bound, requirement.value)):
         reason = (
-            _("{n} comprobadas; de {open} no se sabe cómo terminan", n=count(found), open=count(undetermined))
+            _("{n} comprobadas; de {open} no se sabe cómo terminan", n=count(observed), open=count(undetermined))
             if undetermined
-            else _("{n} comprobadas, pero las pruebas están incompletas", n=count(found))
+            else _("{n} comprobadas, pero las pruebas están incompletas", n=count(observed))
         )
-        return _item(requirement, Verdict.INCONCLUSIVE, reason, observed=found)
-    reason = _("{n}, comprobado id por id", n=count(found)) if found else _("ninguna, comprobado id por id")
-    return _item(requirement, Verdict.MET if may_comply else Verdict.NOT_MET, reason, observed=found)
+        return _item(requirement, Verdict.INCONCLUSIVE, reason, observed=observed)
+    reason = _("{n}, comprobado id por id", n=count(observed)) if observed else _("ninguna, comprobado id por id")
+    return _item(requirement, Verdict.MET if may_comply else Verdict.NOT_MET, reason, observed=observed)
 
 
 def _judge_latency(requirement: Requirement, measures: Measures, against: Against) -> Item:
@@ -210,7 +210,7 @@ def _percentile(times: Floats, share: float) -> float | None:
 
 
 def _within(requirement: Requirement, measures: Measures) -> Flags:
-    times = measures.stages[requirement.subject]  # NaN, no answer, is within no limit
+    times = measures.stages[requirement.subject]  # NaN (no answer) is never within the limit
     return times < requirement.value if requirement.strict else times <= requirement.value
 
 
@@ -222,8 +222,8 @@ def _judge_time(requirement: Requirement, measures: Measures, against: Against) 
     times = np.nan_to_num(measures.stages[requirement.subject], nan=np.inf)
     within = _within(requirement, measures)
     judgement = judge(within, requirement.share, outage=against.outage)
-    told = _("{good} de {total} dentro de {time}", **_counted(judgement), time=duration(requirement.value))
-    item = _judged(requirement, judgement, told, against)
+    reason = _("{good} de {total} dentro de {time}", **_counted(judgement), time=duration(requirement.value))
+    item = _judged(requirement, judgement, reason, against)
     item["by_time"] = share_of_time(measures.clock, within)
     if len(times):
         item["observed"] = _percentile(times, requirement.share)
@@ -239,11 +239,11 @@ def _judge_share(requirement: Requirement, succeeded: Flags, against: Against) -
 
 
 def _judge_sequential(requirement: Requirement, measures: Measures, plan: Plan, item: Item, *, is_whole: bool) -> Item:
-    """Judge a run that was allowed to stop early: only a test made for looking often may decide it.
+    """Judge a run that was allowed to stop early, using the sequential test.
 
-    The requests count in the order of their intended times, as the running test saw them. What was under way when it
-    decided has ended since: a decision is refused if the whole run's share lies on the other side of the target, and so
-    is a MET of a run that has no interval.
+    The test is replayed in order of intended time, as it ran live. Requests in flight at its decision have finished
+    since, so the decision is downgraded if the whole run's share lies on the other side of the target. A MET is also
+    downgraded if the run has no confidence interval or is too short for its outages.
     """
     test = in_order(requirement.value, plan)
     ended = zip(measures.intended.tolist(), measures.served.tolist(), strict=True)
@@ -251,7 +251,7 @@ def _judge_sequential(requirement: Requirement, measures: Measures, plan: Plan, 
         short = unproven_outage(measures.served, requirement.value, outage_of(plan))
         unbounded = verdict is Verdict.MET and (item["low"] is None or short is not None)
         if unbounded or (verdict is Verdict.MET) != ((item["observed"] or 0.0) >= requirement.value):
-            reason = _refused(unbounded, verdict=verdict.text, n=count(test.judged), reason=item["reason"])
+            reason = _downgrade_reason(unbounded, verdict=verdict.text, n=count(test.judged), reason=item["reason"])
             return {**item, "verdict": Verdict.INCONCLUSIVE.value, "reason": reason, "groups": None}
         reason = _("decidido por la prueba secuencial tras {n} peticiones", n=count(test.judged))
         longest = max(item["groups"] or 0, outage_of(plan), longest_failure_run(~measures.served))
@@ -264,22 +264,22 @@ def _judge_sequential(requirement: Requirement, measures: Measures, plan: Plan, 
             "groups": longest if verdict is Verdict.MET else item["groups"],
         }
     if is_whole:
-        return item  # nothing stopped it: the second half of the 5 % is for one look at the end
+        return item  # not stopped early: the other half of the 5 % error rate is for this final test
     reason = _("la ejecución terminó antes de que la prueba secuencial decidiera")
     return {**item, "verdict": Verdict.INCONCLUSIVE.value, "reason": reason, "groups": None}
 
 
-def _refused(unbounded: bool, **told: str) -> str:
+def _downgrade_reason(unbounded: bool, **values: str) -> str:
     if unbounded:
         return _(
             "la prueba secuencial decidió «{verdict}» tras {n} peticiones, pero la ejecución entera no la sostiene: "
             "{reason}",
-            **told,
+            **values,
         )
     return _(
         "la prueba secuencial decidió «{verdict}» tras {n} peticiones, pero la ejecución entera la contradice: "
         "{reason}",
-        **told,
+        **values,
     )
 
 
@@ -288,36 +288,38 @@ def _counted(judgement: Judgement) -> dict[str, str]:
 
 
 def _judged(requirement: Requirement, judgement: Judgement, reason: str, against: Against) -> Item:
-    found = judgement.estimate
-    if judgement.needed is None:  # else what the declared outage asks for says it all
-        low, high = found.interval
-        reason += f"; {between(low, high) if found.bounded else too_few(found.worth)}"
-    if found.effect > 1 and found.effect != judgement.outage:
-        worth = count(found.total / found.effect)
+    estimate = judgement.estimate
+    if judgement.needed is None:  # otherwise the advice on the outage replaces the interval
+        low, high = estimate.interval
+        reason += f"; {between(low, high) if estimate.bounded else too_few(estimate.worth)}"
+    if estimate.effect > 1 and estimate.effect != judgement.outage:
+        worth = count(estimate.total / estimate.effect)
         if requirement.kind is Kind.SHARE:
-            told = _("los fallos llegan en grupos: la muestra equivale a unas {n} independientes", n=worth)
+            clustering = _("los fallos llegan en grupos: la muestra equivale a unas {n} independientes", n=worth)
         else:
-            told = _("las que tardan más llegan en grupos: la muestra equivale a unas {n} independientes", n=worth)
-        reason += f"; {told}"
+            clustering = _(
+                "las que tardan más llegan en grupos: la muestra equivale a unas {n} independientes", n=worth
+            )
+        reason += f"; {clustering}"
     if judgement.verdict is Verdict.INCONCLUSIVE:
         reason += f"; {_advice(judgement, against)}"
     return _item(
         requirement,
         judgement.verdict,
         reason,
-        observed=found.ratio,
-        low=found.interval.low if found.bounded else None,
-        high=found.interval.high if found.bounded else None,
-        effect=found.effect,
+        observed=estimate.ratio,
+        low=estimate.interval.low if estimate.bounded else None,
+        high=estimate.interval.high if estimate.bounded else None,
+        effect=estimate.effect,
         chance=judgement.chance,
-        more=judgement.needed - found.total if judgement.needed else judgement.more,
+        more=judgement.needed - estimate.total if judgement.needed else judgement.more,
         groups=judgement.groups,
     )
 
 
 def _advice(judgement: Judgement, against: Against) -> str:
     if judgement.needed is not None:
-        told = {
+        values = {
             "outage": count(judgement.outage),
             "n": count(judgement.needed),
             "time": spoken(ceil(judgement.needed * against.pace / 1e6)),
@@ -326,9 +328,9 @@ def _advice(judgement: Judgement, against: Against) -> str:
             return _(
                 "hubo un corte de {outage} peticiones: frente a cortes así hacen falta al menos {n}, {time} a este "
                 "ritmo",
-                **told,
+                **values,
             )
-        return _("frente a cortes de hasta {outage} peticiones hacen falta al menos {n}, {time} a este ritmo", **told)
+        return _("frente a cortes de hasta {outage} peticiones hacen falta al menos {n}, {time} a este ritmo", **values)
     if judgement.more is None:
         return _("está tan cerca del límite que más peticiones no lo decidirían")
     return ngettext(

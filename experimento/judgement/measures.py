@@ -1,4 +1,4 @@
-"""A run as columns: for each intended request, in order of time, whether it was served and how long it took. Pure."""
+"""A run as NumPy columns: whether each intended request was served, and its latency at each stage."""
 
 from dataclasses import dataclass, replace
 
@@ -12,30 +12,30 @@ from experimento.runs.run_folder import Run
 from experimento.runs.trails import Trail
 from experimento.stats.intervals import Flags, Floats
 
-_MOMENT = 10_000  # microseconds: requests intended together, as in a volley, speak for their moment with one voice
+_MOMENT = 10_000  # microseconds; requests in one such slot, as in a burst, share their weight
 
 _ANSWERED = (Status.AVAILABLE, Status.UNAVAILABLE)
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Measures:
-    """One row a request, in the order of the intended times; times in microseconds, NaN where there is none."""
+    """One row per request, ordered by intended time. Times are microseconds, or NaN if missing."""
 
     intended: NDArray[np.int64]
-    clock: NDArray[np.int64]  # the intended times by a clock that stands during maintenance
-    done: NDArray[np.int64]  # the intended time where nothing came back
+    clock: NDArray[np.int64]  # intended times on a clock that pauses during maintenance
+    done: NDArray[np.int64]  # completion time; the intended time if there is none
     accepted: Flags
     served: Flags  # accepted and, if the run was reconciled, answered within the deadline
-    answered: Flags  # the receptor spoke, whenever
-    available: Flags  # and it said `Disponible`
+    answered: Flags  # the receptor answered, however late
+    available: Flags  # the answer was `Disponible`
     stages: dict[str, Floats]  # latency of the GET, of each hop and end to end
-    request: str = ""  # of another system than the suite: what it is asked
+    request: str = ""  # the request's description, for systems other than the suite
 
 
 def held(intended: NDArray[np.int64]) -> Floats:
-    """Return for how long each request, in order, speaks for the service: to the next one (microseconds).
+    """Return each request's weight in microseconds: the time until the next request (sample and hold).
 
-    Sample and hold. Those of one moment share the time until the next moment equally; those of the last one have none.
+    Requests in the same 10 ms slot share the time until the next slot equally. Those in the last slot get none.
     """
     _, firsts, where, together = np.unique(
         (intended - intended[:1]) // _MOMENT, return_index=True, return_inverse=True, return_counts=True
@@ -44,19 +44,19 @@ def held(intended: NDArray[np.int64]) -> Floats:
 
 
 def share_of_time(intended: NDArray[np.int64], good: Flags) -> float | None:
-    """Return the share of the time from the first to the last intended request, in order, in which requests succeed.
+    """Return the time-weighted share of good requests, or None if the requests span no time.
 
-    Users who wait for a service that hangs do not ask, so by request an outage weighs as much as they have hands, by
-    time as long as it lasts. None if there is no time between the requests.
+    Users who wait for a hung service send nothing. Counted by request, an outage therefore weighs only as much as the
+    number of users; counted by time, it weighs its duration.
     """
     spans = held(intended)
     return min(1.0, float(np.average(good, weights=spans))) if spans.any() else None
 
 
 def medians_of_answered(measures: Measures) -> dict[str, int]:
-    """Return the median time to reach each hop, of the checks that came back; empty if none is known to have.
+    """Return the median latency of each hop over the completed checks; empty if there are none.
 
-    Not for a verdict: overload refuses most requests, and the few others still show where they waited.
+    For diagnosis, not for verdicts: under overload most requests are refused, but the rest show where the time goes.
     """
     known = {hop: times[~np.isnan(times)] for hop, times in measures.stages.items() if hop not in (GET, END_TO_END)}
     return {hop: int(np.median(times)) for hop, times in known.items() if len(times)}
@@ -66,23 +66,24 @@ def measure(run: Run) -> Measures:
     """Join records and trails by id."""
     rows = run.counted
     hops = run.timed_hops
-    nowhere = Trail(None, (None,) * len(hops))
-    found = [run.trails.get(record.id or "", nowhere) for record in rows]
+    no_trail = Trail(None, (None,) * len(hops))
+    trails = [run.trails.get(record.id or "", no_trail) for record in rows]
     intended = np.array([record.intended for record in rows], np.int64)
     done = np.array([record.done for record in rows], float)  # None becomes NaN
     accepted = np.array([record.outcome is Outcome.ACCEPTED for record in rows], bool)
-    status = np.array([trail.status for trail in found], float)
-    ways = np.array([trail.times[: len(hops)] for trail in found], float).reshape(len(rows), len(hops))
-    # An answer may name a check of an earlier run: it ended long before it was asked for.
-    earlier = (ways[:, -1:] < (intended - run.deadline * 1e6)[:, None]).any(axis=1)
-    ways[np.isnan(ways).any(axis=1) | ~accepted | earlier] = np.nan  # a check that did not come back has no hop times
+    status = np.array([trail.status for trail in trails], float)
+    hop_times = np.array([trail.times[: len(hops)] for trail in trails], float).reshape(len(rows), len(hops))
+    # A response may name a check of an earlier run, which ended long before this request.
+    earlier = (hop_times[:, -1:] < (intended - run.deadline * 1e6)[:, None]).any(axis=1)
+    # only completed checks have hop latencies
+    hop_times[np.isnan(hop_times).any(axis=1) | ~accepted | earlier] = np.nan
     stages = {
         GET: np.where(accepted, done - intended, np.nan),
-        **dict(zip(hops, np.diff(ways, axis=1, prepend=intended[:, None]).T, strict=True)),
-        END_TO_END: ways[:, -1] - intended if hops else np.full(len(rows), np.nan),
+        **dict(zip(hops, np.diff(hop_times, axis=1, prepend=intended[:, None]).T, strict=True)),
+        END_TO_END: hop_times[:, -1] - intended if hops else np.full(len(rows), np.nan),
     }
     answered = accepted & ~earlier & np.isin(status, _ANSWERED)
-    late = stages[END_TO_END] > run.deadline * 1e6  # not so where nobody knows when: that it ended has to do
+    late = stages[END_TO_END] > run.deadline * 1e6  # an answer with an unknown time is not late
     in_time = answered & ~late
     passed = [np.clip(intended - start, 0, end - start) for start, end in run.windows]
     return Measures(
@@ -104,20 +105,24 @@ def untimed(measures: Measures, stage: str) -> Flags:
 
 
 def undecided(run: Run, measures: Measures) -> int:
-    """Return of how many accepted requests nobody knows how they ended.
+    """Return the number of accepted requests with an unknown outcome.
 
-    They have no id, have left the ledger, or were under way, with time left, when that was looked up.
+    They have no id, have expired from the ledger, or were in flight and within their deadline at reconciliation.
     """
     had_time = measures.intended + run.deadline * 1e6 > run.plan.get("joined", np.inf)
     unanswered = int((measures.accepted & ~measures.answered & had_time).sum())
     nameless = sum(not record.id for record in run.counted if record.outcome is Outcome.ACCEPTED)
-    found = run.reconciliation or {}
-    return min(unanswered, found.get("in_flight") or 0) + (found.get("cut") or 0) + nameless * run.reconciled
+    reconciliation = run.reconciliation or {}
+    return (
+        min(unanswered, reconciliation.get("in_flight") or 0)
+        + (reconciliation.get("cut") or 0)
+        + nameless * run.reconciled
+    )
 
 
 def with_served(measures: Measures, number: int) -> Measures:
-    """Return the same run with so many accepted requests that nobody answered taken for served, and at once."""
-    without = measures.accepted & ~measures.answered
-    spared = without & (np.cumsum(without) <= number)
+    """Return the measures with the first `number` accepted but unanswered requests counted as served instantly."""
+    unanswered = measures.accepted & ~measures.answered
+    spared = unanswered & (np.cumsum(unanswered) <= number)
     stages = {name: times if name == GET else np.where(spared, 0.0, times) for name, times in measures.stages.items()}
     return replace(measures, served=measures.served | spared, stages=stages)

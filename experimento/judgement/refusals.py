@@ -1,4 +1,4 @@
-"""What the API refused or did not answer, grouped by reason. Pure."""
+"""Group the requests that were not accepted by reason."""
 
 import re
 from collections import Counter
@@ -12,27 +12,27 @@ from experimento.runs.records import Outcome, Record
 
 SHOWN = 10  # reasons
 _NUMBER = re.compile(r"\d+(?:[.,]\d+)*")
-_UNTOLD = _("sin motivo anotado")
+_NO_REASON = _("sin motivo anotado")
 
 
 def group_reasons(records: Iterable[Record], shown: int = SHOWN) -> Reasons:
-    """Count the requests that were not accepted by reason, the most frequent first, and what is not shown of that.
+    """Count unaccepted requests by reason: the `shown` most frequent reasons, and totals for the rest.
 
-    Reasons that differ in their numbers only are one, in which `…` stands for each; the status code stays.
+    Reasons that differ only in their numbers are merged, with `…` for each number. The status code is kept.
     """
     counts = Counter(
-        (record.code, record.reason or _UNTOLD) for record in records if record.outcome is not Outcome.ACCEPTED
+        (record.code, record.reason or _NO_REASON) for record in records if record.outcome is not Outcome.ACCEPTED
     )
     groups: dict[tuple[int | None, str], Counter[str]] = {}
     for (code, reason), count in counts.items():
         groups.setdefault((code, _without_numbers(code, reason)), Counter())[reason] += count
-    told = [
+    ranked = [
         (next(iter(texts)) if len(texts) == 1 else pattern, texts.total()) for (_, pattern), texts in groups.items()
     ]
-    told.sort(key=lambda group: -group[1])
-    rest = told[shown:]
+    ranked.sort(key=lambda group: -group[1])
+    rest = ranked[shown:]
     return {
-        "reasons": [{"reason": clean(retold(reason)), "count": count} for reason, count in told[:shown]],
+        "reasons": [{"reason": clean(retold(reason)), "count": count} for reason, count in ranked[:shown]],
         "more_reasons": {"reasons": len(rest), "count": sum(count for _, count in rest)},
     }
 

@@ -1,4 +1,4 @@
-"""The grammar of requirements, as k6 users know it: `service>=99%`, `end_to_end_p99<500ms`, `lost==0`. Pure."""
+"""Parse requirements, written like k6 thresholds: `service>=99%`, `end_to_end_p99<500ms`, `lost==0`."""
 
 import re
 from collections.abc import Collection, Sequence
@@ -16,16 +16,16 @@ DEFAULT = ("service>=99%", "lost==0")
 
 SHARES = ("service", "reported")
 COUNTS = ("lost", "duplicated", "unexpected", "altered", "unanswered", "in_flight")
-_SHAPE = re.compile(r"(?:([a-z_]+)_)??(?:p\(?([0-9.,]+)\)?|([a-z_]+))\s*(>=|<=|==|>|<)\s*([0-9.,][^<>=]*)").fullmatch
+_SYNTAX = re.compile(r"(?:([a-z_]+)_)??(?:p\(?([0-9.,]+)\)?|([a-z_]+))\s*(>=|<=|==|>|<)\s*([0-9.,][^<>=]*)").fullmatch
 _MAX_LENGTH = 1_000  # characters
 _USUAL_LATENCY = 100  # seconds; so `p99<1.500s` is a decimal, while `p99<1.500ms` is ambiguous
 
 
 class Kind(Enum):
-    """What a requirement speaks of, and so how it is judged."""
+    """The type of metric in a requirement, which determines how it is judged."""
 
     SHARE = "share"  # of requests or answers: value is a share from 0 to 1
-    TIME = "time"  # so many of the requests within a time: value is microseconds
+    TIME = "time"  # a latency percentile: value is microseconds
     COUNT = "count"  # of checks: value is a whole number
 
 
@@ -34,7 +34,7 @@ _OPERATORS = {Kind.SHARE: (">=", ">"), Kind.TIME: ("<", "<="), Kind.COUNT: ("=="
 
 @dataclass(frozen=True, slots=True)
 class Requirement:
-    """One requirement, as a person wrote it and as it is judged."""
+    """One requirement: its text and its parsed form."""
 
     text: str
     kind: Kind
@@ -45,27 +45,27 @@ class Requirement:
 
     @property
     def strict(self) -> bool:
-        """Tell whether reaching the value exactly is not enough."""
+        """Whether the operator excludes the value itself."""
         return self.operator in "<>"
 
 
 def parse(text: str, hops: Collection[str] = HOPS, *, strict: bool = True) -> Requirement:
-    """Read one requirement on a system with such hops. Raises ConfigurationError with what is allowed.
+    """Parse a requirement for a system with these hops. Raises ConfigurationError, which says what is allowed.
 
     `strict=False` is for stored text, in which `1.500` is a decimal.
     """
-    shape = _SHAPE(text.strip().lower().replace("≥", ">=").replace("≤", "<=")) if len(text) <= _MAX_LENGTH else None
-    if shape is None:
-        raise _wrong(text, _("se espera MÉTRICA OPERADOR VALOR, por ejemplo service>=99%, p99<500ms o lost==0"))
-    stage, rank, name, operator, amount = shape.groups()
+    match = _SYNTAX(text.strip().lower().replace("≥", ">=").replace("≤", "<=")) if len(text) <= _MAX_LENGTH else None
+    if match is None:
+        raise _invalid(text, _("se espera MÉTRICA OPERADOR VALOR, por ejemplo service>=99%, p99<500ms o lost==0"))
+    stage, rank, name, operator, amount = match.groups()
     kind, subject, share = _subject(text, stage, rank, name, (GET, *hops, END_TO_END))
     if operator not in _OPERATORS[kind]:
         *others, last = _OPERATORS[kind]
-        raise _wrong(text, _("aquí el operador es {some} o {last}", some=", ".join(others), last=last))
+        raise _invalid(text, _("aquí el operador es {some} o {last}", some=", ".join(others), last=last))
     try:
         value = _value(text, kind, amount, strict)
     except quantities.AmbiguousQuantity as exc:
-        raise _wrong(text, str(exc)) from None
+        raise _invalid(text, str(exc)) from None
     return Requirement(" ".join(text.split()), kind, subject, operator, value, value if kind is Kind.SHARE else share)
 
 
@@ -79,35 +79,35 @@ def _subject(
     if rank is not None and (stage or GET) in stages:
         share = round((quantities.or_none(quantities.number, rank, strict=False) or 0.0) / 100, 9)
         if not 0 < share < 1:
-            raise _wrong(text, _("el percentil va entre 0 y 100, sin incluirlos"))
+            raise _invalid(text, _("el percentil va entre 0 y 100, sin incluirlos"))
         return Kind.TIME, stage or GET, share
     known = [*SHARES, *COUNTS, "p99", *(f"{stage}_p99" for stage in stages)]
-    raise _wrong(text, _("métrica desconocida; las hay {known} (y cualquier otro percentil)", known=", ".join(known)))
+    raise _invalid(text, _("métrica desconocida; las hay {known} (y cualquier otro percentil)", known=", ".join(known)))
 
 
 def _value(text: str, kind: Kind, amount: str, strict: bool) -> float:
     if kind is Kind.TIME:
         seconds = quantities.or_none(quantities.duration, amount, high=_USUAL_LATENCY, strict=strict)
         if seconds is None or not quantities.has_unit(amount):
-            raise _wrong(text, _("falta la unidad del tiempo: {units}", units=", ".join(UNITS)))
+            raise _invalid(text, _("falta la unidad del tiempo: {units}", units=", ".join(UNITS)))
         if not seconds:
-            raise _wrong(text, _("el tiempo debe ser mayor que cero"))
+            raise _invalid(text, _("el tiempo debe ser mayor que cero"))
         return round(seconds * 1e6, 6)  # 1.001 s is not 1,001,000 µs in binary
     if kind is Kind.COUNT:
         if (number := quantities.or_none(quantities.count, amount, strict=strict)) is None:
-            raise _wrong(text, _("el valor debe ser un número entero, sin unidad"))
+            raise _invalid(text, _("el valor debe ser un número entero, sin unidad"))
         return float(number)
     share = quantities.or_none(quantities.share, amount)
     if share is None or (share > 1 and not quantities.has_unit(amount)):
-        raise _wrong(text, _("el valor debe ser un porcentaje como 99% o una proporción como 0.99"))
+        raise _invalid(text, _("el valor debe ser un porcentaje como 99% o una proporción como 0.99"))
     share = round(share, 12)
     if share == 1:
         why = _("ninguna cantidad de peticiones puede demostrar el {all}; pida, por ejemplo, 99.9%", all=percent(1))
-        raise _wrong(text, why)
+        raise _invalid(text, why)
     if not 0 < share < 1:
-        raise _wrong(text, _("el porcentaje debe ser mayor que 0 y menor que 100"))
+        raise _invalid(text, _("el porcentaje debe ser mayor que 0 y menor que 100"))
     return share
 
 
-def _wrong(text: str, why: str) -> ConfigurationError:
+def _invalid(text: str, why: str) -> ConfigurationError:
     return ConfigurationError(_("requisito «{requirement}»: {why}", requirement=text, why=why))

@@ -1,6 +1,6 @@
-"""The summary of a run, versioned: what `summary.json` holds and every report shows. Pure.
+"""Build the summary of a run: the content of `summary.json` and the input of every report.
 
-Published as docs/schemas/summary-1.json; a change that breaks its readers makes version 2.
+Its schema is published as docs/schemas/summary-1.json. A breaking change requires version 2.
 """
 
 from collections.abc import Mapping, Sequence
@@ -32,20 +32,20 @@ from experimento.stats.verdict import Estimate, Verdict, estimate
 
 VERSION = formats.SUMMARY_VERSION
 
-_STEPS = (0.1, 0.2, 0.5, 1, 2, 5, 10, 30, 60, 300, 600, 1800, 3600)  # seconds of a point on the time axis
-_POINTS = 200  # on it at most, while a step of the table is enough
-_SELF_CHECK = 0.0005  # chance of a false alarm at each bound of the instrument's self-check: one run in a thousand
+_STEPS = (0.1, 0.2, 0.5, 1, 2, 5, 10, 30, 60, 300, 600, 1800, 3600)  # possible timeline steps, in seconds
+_POINTS = 200  # maximum timeline points
+_SELF_CHECK = 0.0005  # false alarm rate at each bound of the self-check: one run in a thousand overall
 _SOURCES = ("supervisor", "monitor")  # of events
 _RANKS_OVER_TIME = ("p50", "p99")
 _NEVER = 2**62  # microseconds: longer than any request can take
-_KEPT = (  # of a run's plan
+_PLAN_KEYS = (  # plan keys copied to the summary
     *("model", "threads", "requests", "pause", "lockstep", "rate", "duration", "arrivals", "seed", "url", "timeout"),
     *("planned", "outage", "shape", "maintenance", "experiment", "request"),
 )
 
 
 def summarize(run: Run, requirements: Sequence[Requirement]) -> Summary:
-    """Judge a run; the result is ready for JSON. Shares are from 0 to 1, times microseconds."""
+    """Judge a run and return its summary, ready to serialise as JSON."""
     measures = measure(run)
     accounting = account_for_checks(run)
     judged = judge_all(run, measures, accounting, requirements)
@@ -57,7 +57,7 @@ def summarize(run: Run, requirements: Sequence[Requirement]) -> Summary:
     source = run.plan.get("events_from")
     outages = find_outages(measures.clock, measures.served | unjudged_flags(run))
     broken = accounting is not None and not accounting["clean"]
-    # An outage may hide in a gap, or be made of it.
+    # A gap in the evidence may hide an outage or look like one.
     has_gaps = gaps or undecided(run, measures) or has_unjudged(run) or run.plan.get("abandoned")
     return {
         "version": VERSION,
@@ -77,7 +77,7 @@ def summarize(run: Run, requirements: Sequence[Requirement]) -> Summary:
         "downtime": _downtime(run, outages, service.worth, [] if has_gaps else requirements),
         "reported": _reported(run, measures),
         "accounting": accounting,
-        "latency": {  # when something ended, only who knows its hops can say
+        "latency": {  # stages other than the GET need usable hop timestamps
             name: _latency(values[~untimed(measures, name)], name == GET or (run.reconciled and bool(run.timed_hops)))
             for name, values in measures.stages.items()
         },
@@ -98,8 +98,8 @@ def _run(run: Run, measures: Measures) -> RunInfo:
     started = int(measures.intended.min(initial=2**62)) if len(measures.intended) else 0
     ended = int(max(measures.intended.max(initial=0), measures.done.max(initial=0)))
     seconds = max(0, ended - started) / 1e6
-    stood = measures.intended - measures.clock  # the maintenance until each of them
-    counted = seconds - (int(np.ptp(stood)) / 1e6 if len(stood) else 0)
+    maintenance = measures.intended - measures.clock  # maintenance time before each request
+    counted = seconds - (int(np.ptp(maintenance)) / 1e6 if len(maintenance) else 0)
     plan: Mapping[str, Any] = run.plan
     warnings = [*(plan.get("warnings") or ()), *((run.reconciliation or {}).get("notes") or ())]
     return {
@@ -107,7 +107,7 @@ def _run(run: Run, measures: Measures) -> RunInfo:
         "ended": ended,
         "seconds": seconds,
         "rate": len(measures.intended) / counted if counted else None,
-        "plan": cast("Plan", {name: _shown(plan[name]) for name in _KEPT if plan.get(name) is not None}),
+        "plan": cast("Plan", {name: _shown(plan[name]) for name in _PLAN_KEYS if plan.get(name) is not None}),
         "sequential": bool(plan.get("sequential")),
         "interrupted": bool(plan.get("interrupted")),
         "made_with": _clean(plan.get("made_with") or {}),
@@ -116,7 +116,7 @@ def _run(run: Run, measures: Measures) -> RunInfo:
 
 
 def _clean(value: Any) -> Any:
-    """Return a value of JSON with every text in it harmless."""
+    """Sanitise every string in a JSON value."""
     if isinstance(value, Mapping):
         return {clean(key): _clean(inner) for key, inner in value.items()}
     return value if value is None or isinstance(value, int | float) else clean(value)
@@ -136,21 +136,21 @@ def _shown_event(event: Event) -> EventEntry:
     }
 
 
-def _share(found: Estimate) -> Share:
+def _share(share: Estimate) -> Share:
     return {
-        "good": found.good,
-        "total": found.total,
-        "ratio": found.ratio,
-        "low": found.interval.low,
-        "high": found.interval.high,
-        "effect": found.effect,
-        "bounded": found.bounded,
+        "good": share.good,
+        "total": share.total,
+        "ratio": share.ratio,
+        "low": share.interval.low,
+        "high": share.interval.high,
+        "effect": share.effect,
+        "bounded": share.bounded,
     }
 
 
 def _downtime(run: Run, outages: Outages, worth: float, requirements: Sequence[Requirement]) -> Downtime:
-    """Give what is known of the time; what it proves only where the load did not wait for answers (microseconds)."""
-    target = next((each.value for each in requirements if each.subject == "service"), None)
+    """Summarise the outages. Only an open load, which does not wait for responses, gets an interval and verdict."""
+    target = next((requirement.value for requirement in requirements if requirement.subject == "service"), None)
     proves = outages.observed and not is_closed(run.plan)
     return {
         "observed": round(outages.observed),
@@ -162,31 +162,31 @@ def _downtime(run: Run, outages: Outages, worth: float, requirements: Sequence[R
 
 
 def _reported(run: Run, measures: Measures) -> ReportedShare | None:
-    """Give the share of `Disponible` among the answers, and whether it fits what the receptor was set to."""
-    if not run.reconciled or "experiment" in run.plan:  # other systems have no receptor that says so
+    """Return the share of `Disponible` among the answers, and whether it fits the receptor's setting."""
+    if not run.reconciled or "experiment" in run.plan:  # other systems have no receptor
         return None
-    found = estimate(measures.available[measures.answered])
+    share = estimate(measures.available[measures.answered])
     setting = run.plan.get("receptor_availability")
-    wide = exact(found.good, found.total, _SELF_CHECK)
-    fits = bool(wide.low <= setting <= wide.high) if setting is not None and found.bounded else None
-    return {**_share(found), "setting": setting, "fits": fits}
+    wide = exact(share.good, share.total, _SELF_CHECK)
+    fits = bool(wide.low <= setting <= wide.high) if setting is not None and share.bounded else None
+    return {**_share(share), "setting": setting, "fits": fits}
 
 
 def _latency(values: Floats, known: bool) -> Latency:
-    """Give percentiles over *all* intended requests: one that was not answered took longer than any limit (null)."""
+    """Return percentiles over all intended requests. Unanswered ones count as infinitely slow, shown as None."""
     if not known or not len(values):
         return {"count": 0, "unanswered": None}
     missing = int(np.isnan(values).sum())
-    found = percentiles(np.nan_to_num(values, nan=_NEVER).astype(np.int64).tolist())
-    ranks = {rank: None if value == _NEVER else value for rank, value in found.items()}
+    by_rank = percentiles(np.nan_to_num(values, nan=_NEVER).astype(np.int64).tolist())
+    ranks = {rank: None if value == _NEVER else value for rank, value in by_rank.items()}
     return cast("Latency", {"count": len(values) - missing, "unanswered": missing / len(values), **ranks})
 
 
 def _timeline(measures: Measures, effect: float) -> Timeline:
-    """Count intended and served requests a step of time, and the share served from the start with its interval.
+    """Count intended and served requests per step, with the cumulative served share and its interval.
 
-    `effect` is the whole run's, so that the last interval is the one that the verdict rests on; with a
-    declared outage it is so nearly.
+    `effect` is the design effect of the whole run, so the last interval equals the verdict's (approximately, if an
+    outage is declared).
     """
     if not len(measures.intended):
         return {
@@ -222,15 +222,15 @@ def _timeline(measures: Measures, effect: float) -> Timeline:
 
 
 def _over_time(values: Floats, slot: NDArray[np.int64], left_out: Flags) -> dict[str, list[int | None]]:
-    """Give percentiles of the requests of each step: null without any, or where one falls on an unanswered one."""
+    """Return percentiles per step: None for an empty step or a percentile that falls on an unanswered request."""
     if np.isnan(values).all():
         return {}
     borders = np.searchsorted(slot[~left_out], np.arange(1, slot[-1] + 1))
-    each = np.split(np.nan_to_num(values[~left_out], nan=_NEVER), borders)
-    ordered = [np.sort(step) for step in each]
+    steps = np.split(np.nan_to_num(values[~left_out], nan=_NEVER), borders)
+    ordered = [np.sort(step) for step in steps]
     return {rank: [_ranked(step, PERCENTILES[rank]) for step in ordered] for rank in _RANKS_OVER_TIME}
 
 
 def _ranked(ordered: Floats, thousandths: int) -> int | None:
-    found = percentile(ordered, thousandths) if len(ordered) else _NEVER  # type: ignore[arg-type]
-    return int(found) if found < _NEVER else None
+    value = percentile(ordered, thousandths) if len(ordered) else _NEVER  # type: ignore[arg-type]
+    return int(value) if value < _NEVER else None

@@ -1,7 +1,7 @@
-"""Titles, sentences and times as a person reads them. Pure; used by every report."""
+"""Translated titles and phrases shared by all report formats."""
 
-from comun.i18n.figures import THIN, count, decimal, percent
-from comun.i18n.language import _, joined, ngettext
+from comun.i18n.figures import count, decimal, percent
+from comun.i18n.language import _, ngettext
 from comun.messages import Hop
 from experimento.exits import Exit
 from experimento.judgement.models import Downtime, MoreReasons, RequirementResult, Summary, TimeAvailability
@@ -9,6 +9,7 @@ from experimento.reconciliation.findings import END_TITLES
 from experimento.runs.latency import END_TO_END, GET
 from experimento.runs.records import Outcome
 from experimento.runs.run_folder import ENDS
+from experimento.stats.formatting import duration as duration  # noqa: PLC0414 - re-exported
 from experimento.stats.intervals import LEAST_WORTH
 from experimento.stats.verdict import Verdict
 
@@ -22,7 +23,7 @@ STAGE_TITLES = {
     END_TO_END: _("De extremo a extremo"),
 }
 
-STAGE_NAMES = {  # what takes the time, in a word or two
+STAGE_NAMES = {  # short labels
     GET: "GET",
     Hop.REQUESTED.name.lower(): _("encolar"),
     Hop.RELAYED.name.lower(): _("reenviar"),
@@ -37,7 +38,7 @@ OUTCOME_TITLES = {
     Outcome.FAILED.value: _("Sin conexión"),
     Outcome.UNKNOWN.value: _("Sin respuesta a tiempo"),
 }
-_ENDS = {  # of requests to another system than the suite
+_ENDS = {  # titles for systems other than the suite
     "available": _("terminadas"),
     "unanswered": _("fallidas"),
     "in_flight": _("en curso"),
@@ -67,27 +68,27 @@ NEW_LOOK = _(
 
 
 def stage_title(stage: str, request: str = "") -> str:
-    """Return what a stage of the latency is called; `request`: of another system than the suite, what it is asked."""
+    """Return the title of a latency stage. `request` describes the request to a system other than the suite."""
     if request and stage != END_TO_END:
         return request if stage == GET else _("Hasta «{hop}»", hop=stage)
     return STAGE_TITLES.get(stage) or _("Hasta «{hop}»", hop=stage)
 
 
 def stage_titles(summary: Summary) -> dict[str, str]:
-    """Return what each stage of a run is called."""
+    """Return the title of each latency stage of a run."""
     request = summary["run"]["plan"].get("request") or ""
     return {stage: stage_title(stage, request) for stage in summary["latency"]}
 
 
 def ends(summary: Summary) -> dict[str, str]:
-    """Return what each end of an accepted request is called."""
+    """Return the title of each final state of an accepted request."""
     if "experiment" in summary["run"]["plan"]:
         return _ENDS
     return {name: _(END_TITLES[name]) for name in ENDS}
 
 
 def more_reasons(more: MoreReasons) -> str:
-    """Say how many requests have a reason that is not shown."""
+    """Describe how many requests have an unlisted reason."""
     return ngettext(
         "y {n} más de otro motivo",
         "y {n} más de otros {reasons} motivos",
@@ -98,7 +99,7 @@ def more_reasons(more: MoreReasons) -> str:
 
 
 def verdict_of(item: RequirementResult) -> str:
-    """Say the verdict on a requirement; of one that is met, also the outage that this holds against."""
+    """Describe a requirement's verdict and, if it is met, the outage size that it holds against."""
     verdict = Verdict(item["verdict"]).text
     if not item["groups"]:
         return verdict
@@ -121,13 +122,13 @@ def verdict_of(item: RequirementResult) -> str:
 
 
 def between(low: float, high: float) -> str:
-    """Say an interval of confidence."""
+    """Describe a 95 % confidence interval."""
     sure = percent(0.95)
     return _("con un {sure} de confianza, entre {low} y {high}", sure=sure, low=percent(low), high=percent(high))
 
 
 def too_few(worth: float) -> str:
-    """Say, in the place of an interval, that there is none."""
+    """Explain that the effective sample size `worth` is too small for a confidence interval."""
     return _(
         "demasiado pocas peticiones independientes para un intervalo: la muestra equivale a {n}, y hacen falta {least}",
         n=count(worth),
@@ -136,7 +137,7 @@ def too_few(worth: float) -> str:
 
 
 def outages(found: Downtime) -> str:
-    """Say how long the service was down, and in how many outages."""
+    """Describe the number and duration of the outages."""
     if not found["outages"]:
         return _("ningún corte")
     return ngettext(
@@ -150,53 +151,34 @@ def outages(found: Downtime) -> str:
 
 
 def verdict_by_time(proven: TimeAvailability) -> str:
-    """Say whether the service is up for the share of time that was asked for, and against which outages that holds."""
-    told = {"share": percent(proven["target"]), "verdict": Verdict(proven["verdict"] or "").text}
+    """Describe the verdict on time-based availability, and the outage length that it holds against."""
+    values = {"share": percent(proven["target"]), "verdict": Verdict(proven["verdict"] or "").text}
     if proven["holds"] is None:
-        return _("el {share} del tiempo: {verdict}", **told)
+        return _("el {share} del tiempo: {verdict}", **values)
     longest = duration(proven["holds"])
-    return _("el {share} del tiempo: {verdict}, frente a cortes de hasta {longest}", longest=longest, **told)
+    return _("el {share} del tiempo: {verdict}, frente a cortes de hasta {longest}", longest=longest, **values)
 
 
 def mean_times(proven: TimeAvailability) -> str:
-    """Say the mean time between the outages that there were, and that to recovery if they were enough."""
+    """Describe the MTBF and, if there were enough recoveries, the MTTR."""
     low, high = duration(proven["mtbf_low"]), duration(proven["mtbf_high"])
-    told = _("tiempo medio entre cortes (MTBF): {time}, entre {low} y {high}", time=duration(proven["mtbf"]), low=low,
+    mtbf = _("tiempo medio entre cortes (MTBF): {time}, entre {low} y {high}", time=duration(proven["mtbf"]), low=low,
         high=high)  # fmt: skip
     if proven["mttr"] is None:
-        return told
-    return f"{told}; " + _("de recuperación (MTTR): {time}", time=duration(proven["mttr"]))
-
-
-def duration(microseconds: float | None) -> str:
-    """Write a time in the unit that suits it, with three digits that count."""
-    if microseconds is None:
-        return "—"
-    if abs(microseconds) < 1_000:
-        return f"{microseconds:.0f}{THIN}µs"
-    if abs(microseconds) < 999_500:
-        return joined(_digits(microseconds / 1_000), f"{THIN}ms")
-    if abs(microseconds) < 120e6:
-        return joined(_digits(microseconds / 1e6), f"{THIN}s")
-    return joined(_digits(microseconds / 60e6), f"{THIN}min")
+        return mtbf
+    return f"{mtbf}; " + _("de recuperación (MTTR): {time}", time=duration(proven["mttr"]))
 
 
 def latency(microseconds: float | None) -> str:
-    """Write a percentile of the latency; None stands for requests that were never answered."""
+    """Format a latency percentile. None, for unanswered requests, is shown as infinity."""
     return "∞" if microseconds is None else duration(microseconds)
 
 
 def sentence(text: str) -> str:
-    """Begin a text with a capital."""
+    """Capitalise the first letter."""
     return text[:1].upper() + text[1:]
 
 
 def number(value: float) -> str:
-    """Write a number with the decimals that it has, as a setting of a load: six at most."""
+    """Format a load setting with up to six decimals and no trailing zeros."""
     return decimal(value, len(f"{value:.6f}".rstrip("0").partition(".")[2]))
-
-
-def _digits(value: float) -> str:
-    size = abs(value)
-    places = 0 if size >= 99.95 or value == int(value) else 1 if size >= 9.995 else 2
-    return decimal(value, places)

@@ -1,1 +1,1 @@
-"""Run reports. Add a format as a module here, and register it in `formats`."""
+"""Render a run's summary as a report. To add a format, write a module here and register it in `formats`."""

@@ -1,4 +1,4 @@
-"""The forms of a report, each made from a summary: one table says which function makes which; and where it goes."""
+"""The registry of report formats, and writing a report to a file."""
 
 import json
 from collections.abc import Callable
@@ -16,7 +16,7 @@ SUMMARY = "summary.json"
 
 
 def render_json(summary: Summary) -> str:
-    """Return the summary as `summary.json` has it."""
+    """Render the summary as in `summary.json`."""
     return json.dumps(summary, ensure_ascii=False, indent=1) + "\n"
 
 
@@ -31,10 +31,11 @@ FORMATS: dict[str, Callable[[Summary], str]] = {
 
 
 class ReportUnwritable(SuiteError):
-    """Raised when a report cannot be written where it should go."""
+    """Raised when a report cannot be written to its destination."""
 
 
 def render(summary: Summary, form: str) -> str:
+    """Render the summary in one of FORMATS."""
     return FORMATS[form](summary)
 
 

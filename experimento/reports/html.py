@@ -1,6 +1,6 @@
-"""The report as one HTML file that needs no network: template, style, script and uPlot are put into it.
+"""Render the report as one self-contained HTML file, with its styles, scripts and uPlot inlined.
 
-`capacity` draws its page in the same way.
+Other pages, such as that of `capacity`, use the same Jinja environment.
 """
 
 import base64
@@ -34,15 +34,15 @@ from experimento.runs.run_folder import FINDINGS
 
 _TEMPLATES = Path(__file__).resolve().parent / "templates"
 _COLOURS = 5  # of hops, in report.css
-_BAD = (Kind.ENDED, Kind.STOPPED, Kind.KILLED, Kind.GIVEN_UP, Kind.LOST, Kind.NOTED)  # marks of two kinds
+_BAD = (Kind.ENDED, Kind.STOPPED, Kind.KILLED, Kind.GIVEN_UP, Kind.LOST, Kind.NOTED)  # event markers on the time axis
 _GOOD = (Kind.READY, Kind.BACK)
 _STATES = {Exit.MET: "met", Exit.NOT_MET: "not_met", Exit.INCONCLUSIVE: "inconclusive", Exit.BROKEN: "broken"}
 
 
 class _Compiled(FileSystemBytecodeCache):
-    """Compiled templates, kept where Python keeps its own; where nothing may be written, each process compiles them.
+    """A template bytecode cache in `__pycache__`. If that is not writable, each process compiles the templates.
 
-    Each language has its own: what does not change, as `{{ 0.95 | percent }}`, is worded when it is compiled.
+    Each language has its own entries, because constants such as `{{ 0.95 | percent }}` are formatted at compile time.
     """
 
     def __init__(self) -> None:
@@ -55,7 +55,7 @@ class _Compiled(FileSystemBytecodeCache):
 
 
 def make_environment() -> Environment:
-    """Return what renders pages: their templates extend page.html."""
+    """Return the Jinja environment for templates that extend page.html."""
     environment = Environment(
         loader=FileSystemLoader(_TEMPLATES),
         bytecode_cache=None if IS_INSTALLED else _Compiled(),  # an installed package is never written to
@@ -73,6 +73,7 @@ def make_environment() -> Environment:
 
 
 def render_html(summary: Summary) -> str:
+    """Render the summary as an HTML page."""
     environment = make_environment()
     environment.globals.update(
         between=wording.between, by_time=wording.BY_TIME, outages=wording.outages, mean_times=wording.mean_times,
@@ -107,42 +108,42 @@ def render_html(summary: Summary) -> str:
         faults=tell(summary),
         made_with=rows(summary["run"]),
         marks=_marks(summary),
-        splits=[_split(trail, hops) for trail in summary["trails"] if hops],  # none after the clock was set
+        splits=[_split(trail, hops) for trail in summary["trails"] if hops],  # no hops after a clock step
     )
 
 
 class _Placed:
-    """Rules for what is placed by figures: the page's policy lets no element have a style of its own."""
+    """Collect CSS rules for data-dependent positions, since the Content Security Policy forbids inline styles."""
 
     def __init__(self) -> None:
         self._rules: list[str] = []
 
     def __call__(self, rule: str) -> Markup:
-        """Keep a rule, and return the attribute that it applies to."""
+        """Store a rule and return the attribute that selects it."""
         self._rules.append(rule)
         return Markup(' data-place="{}"').format(len(self._rules)).strip()
 
     def rules(self) -> Markup:
-        """Return all of them; they hold numbers only."""
+        """Return all rules as CSS. Their values are numbers only, so they need no escaping."""
         return Markup("\n".join(f'[data-place="{n}"] {{{rule}}}' for n, rule in enumerate(self._rules, 1)))  # noqa: S704
 
 
 def _source(text: str) -> Markup:
-    """Return what the policy calls the one script or style that is this text."""
+    """Return the Content Security Policy hash source of an inline script or style."""
     digest = base64.b64encode(hashlib.sha256(text.encode()).digest()).decode()
     return Markup("'sha256-{}'").format(digest)
 
 
 def _inlined(name: str) -> Markup:
-    """Return a file of this repository as it is (uPlot: the panel's); it never holds anything of the run's."""
+    """Return one of the project's own files unescaped. It never contains data from a run."""
     return Markup((ROOT / name).read_text(encoding="utf-8"))  # noqa: S704
 
 
 def _moment(microseconds: int) -> str:
-    """Write a time in UTC; the page's script turns it into the reader's own."""
+    """Format a timestamp in UTC. The page's script converts it to the reader's time zone."""
     try:
         return f"{datetime.fromtimestamp(microseconds / 1e6, UTC):%Y-%m-%d %H:%M:%S.%f}"
-    except (ValueError, OverflowError, OSError):  # another system's clock may say anything
+    except (ValueError, OverflowError, OSError):  # another system's timestamp may be out of range
         return "—"
 
 
@@ -165,43 +166,43 @@ def _load(run: RunInfo) -> str:
 
 
 def _marks(summary: Summary) -> dict[str, Any]:
-    """Return what is drawn on the time axis, in seconds from its start.
+    """Return the annotations of the time axis, in seconds from its start.
 
-    Moments at which something failed or was back; when requests were not served or the broker was away; and when an
-    experiment did a fault.
+    `bad` and `good` are failure and recovery events, `spans` are service and broker outages, and `faults` are injected
+    faults.
     """
     events, start, end = summary["events"]["list"], summary["timeline"]["start"], summary["run"]["ended"]
-    outages = [(each["from"], each["to"]) for each in summary["events"]["stretches"]]
+    outages = [(outage["from"], outage["to"]) for outage in summary["events"]["stretches"]]
     spans = {
         "spans": [*_spans(events, Kind.LOST, Kind.BACK, end), *outages],
         "faults": _spans(events, Kind.INJECTED, Kind.UNDONE, end),
     }
     return {
-        "bad": [(each["at"] - start) / 1e6 for each in events if each["kind"] in _BAD],
-        "good": [(each["at"] - start) / 1e6 for each in events if each["kind"] in _GOOD],
+        "bad": [(event["at"] - start) / 1e6 for event in events if event["kind"] in _BAD],
+        "good": [(event["at"] - start) / 1e6 for event in events if event["kind"] in _GOOD],
         **{
-            name: [[(first - start) / 1e6, (last - start) / 1e6] for first, last in each]
-            for name, each in spans.items()
+            name: [[(first - start) / 1e6, (last - start) / 1e6] for first, last in periods]
+            for name, periods in spans.items()
         },
     }
 
 
 def _spans(events: Sequence[EventEntry], begins: Kind, ends: Kind, last: int) -> Iterator[tuple[int, int]]:
-    """Yield from when to when each thing of a kind lasted; one without an end, until the last moment."""
-    for place, event in enumerate(events):
+    """Pair each `begins` event with the next `ends` event of the same name, or with `last` if there is none."""
+    for index, event in enumerate(events):
         if event["kind"] == begins:
-            later = (each["at"] for each in events[place:] if (each["kind"], each["name"]) == (ends, event["name"]))
+            later = (other["at"] for other in events[index:] if (other["kind"], other["name"]) == (ends, event["name"]))
             yield event["at"], next(later, last)
 
 
-def _floor(found: Share | TimeAvailability | None, mark: float | None) -> float:
-    """Return where an axis of shares starts, so that the interval and the mark can be told apart."""
-    room = 1 - min(found["low"] if found else 0.0, 1.0 if mark is None else mark)
+def _floor(share: Share | TimeAvailability | None, mark: float | None) -> float:
+    """Return the lower end of a share axis, zoomed in so that the interval and the mark are distinguishable."""
+    room = 1 - min(share["low"] if share else 0.0, 1.0 if mark is None else mark)
     return next((1 - step for step in (0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5) if room * 1.1 <= step), 0.0)
 
 
 def _split(trail: TrailSample, hops: Sequence[str]) -> dict[str, Any]:
-    """Split a trail into the time each hop took, None from the hop it did not reach on."""
+    """Add the duration of each hop to a trail; None for hops that it did not reach."""
     times = [trail["intended"], *trail["trail"]]
     steps = [None if before is None or after is None else after - before for before, after in pairwise(times)]
     known = [time for time in times if time is not None]

@@ -1,4 +1,4 @@
-"""Judging what a run's folder holds: what `load`, `report` and every probe of `capacity` end with."""
+"""Judge a run folder and write its summary and report: the last step of `load`, `report` and `capacity` probes."""
 
 import json
 from collections.abc import Sequence
@@ -21,7 +21,7 @@ from experimento.stats.outage import Outage, requests_of
 
 
 def usual() -> tuple[Requirement, ...]:
-    """Return the requirements that hold when none are given."""
+    """Return the default requirements."""
     return tuple(parse(text) for text in DEFAULT)
 
 
@@ -33,22 +33,21 @@ def requirements_of(run: Run) -> tuple[Requirement, ...]:
     if texts := run.plan.get("requirements"):
         hops = (*run.hops, *run.plan.get("declared_hops", ()))
         return tuple(parse(text, hops, strict=False) for text in texts)
-    return tuple(each for each in usual() if run.expects_reconciliation or each.kind is not Kind.COUNT)
+    return tuple(default for default in usual() if run.expects_reconciliation or default.kind is not Kind.COUNT)
 
 
 def judge(folder: Path, requirements: Sequence[Requirement], outage: Outage | None = None) -> Summary:
-    """Judge what the folder holds, and write the summary and the report into it.
+    """Judge the run in `folder`, and write `summary.json` and `report.html` there.
 
-    Without another outage the one that its `run.json` declares counts.
-    Without other requirements the run's own count.
-    Raises UnreadableRun, AccessDenied or ReportUnwritable.
+    The requirements and the outage default to those in `run.json`. Raises UnreadableRun, AccessDenied or
+    ReportUnwritable.
     """
     run = run_folder.read(folder)
     records.check_allowed(run.records)
     _check_summary(folder / report.SUMMARY)
     if outage is not None:
         plan: Plan = {**run.plan, "outage": outage.text}
-        if plan.get("rate"):  # at which requests come only on average, if the load had a shape
+        if plan.get("rate"):  # with a rate profile this is only the mean rate, so count the actual requests
             plan["outage_requests"] = requests_of(outage, np.array([record.intended for record in run.counted]))
         run = replace(run, plan=plan)
     summary = summarize(run, requirements or requirements_of(run))
@@ -57,13 +56,13 @@ def judge(folder: Path, requirements: Sequence[Requirement], outage: Outage | No
         records.write_document(folder / report.SUMMARY, summary)
         files.replace(folder / "report.html", page)
     except OSError as exc:
-        told = _("{folder}: no se puede escribir en ella ({why})", folder=folder, why=reason(exc))
-        raise report.ReportUnwritable(told) from exc
+        message = _("{folder}: no se puede escribir en ella ({why})", folder=folder, why=reason(exc))
+        raise report.ReportUnwritable(message) from exc
     return summary
 
 
 def _check_summary(path: Path) -> None:
-    """Raise UnreadableRun rather than overwrite a newer release's summary; a damaged one is simply renewed."""
+    """Raise UnreadableRun rather than overwrite a newer release's summary. A damaged one may be replaced."""
     try:
         formats.check_version(path, json.loads(files.read_bytes(path))["version"], formats.SUMMARY_VERSION)
     except formats.NewerFormat as exc:

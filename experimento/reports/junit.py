@@ -1,6 +1,6 @@
-"""The verdicts as JUnit XML, for a CI that shows test results: one case a requirement, one for the accounting.
+"""Render the verdicts as JUnit XML: one test case per requirement and one for the accounting.
 
-Published as docs/schemas/junit-1.xsd, a part of what Jenkins, GitLab and GitHub's readers accept.
+The schema, docs/schemas/junit-1.xsd, is a subset of the format that Jenkins, GitLab and GitHub's readers accept.
 """
 
 import re
@@ -19,27 +19,28 @@ _FORBIDDEN = re.compile("[^\t\n\r\u0020-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff
 
 
 def render_junit(summary: Summary) -> str:
-    """Return the document: one case fails if the run is not met by it, an accounting that does not add up is an error.
+    """Render the summary so that a CI reaches the same result as from the exit code.
 
-    What is inconclusive is skipped, as JUnit's own assumptions are; so is what may be not met by chance, being one of
-    several requirements: a CI that reads this has to come to the same end as one that reads the exit code.
+    A requirement that fails the run is a failure, and broken accounting is an error. An inconclusive requirement is
+    skipped, like a failed JUnit assumption. So is a "not met" that does not survive the correction for multiple
+    testing.
     """
     seconds = f"{summary['run']['seconds']:.3f}"
     suite = ET.Element("testsuite", name=_clean(summary["name"]), time=seconds)
     suite.set("timestamp", f"{datetime.fromtimestamp(summary['run']['started'] / 1e6, UTC):%Y-%m-%dT%H:%M:%S}")
     for requirement in summary["requirements"]:
         case = ET.SubElement(suite, "testcase", classname=_CLASS, name=_clean(requirement["text"]), time=seconds)
-        told = _clean(f"{verdict_of(requirement)}: {requirement['reason']}")
+        message = _clean(f"{verdict_of(requirement)}: {requirement['reason']}")
         if requirement["verdict"] == Verdict.MET:
-            ET.SubElement(case, "system-out").text = told
+            ET.SubElement(case, "system-out").text = message
         else:
-            ET.SubElement(case, "failure" if requirement["refutes"] else "skipped", message=told)
+            ET.SubElement(case, "failure" if requirement["refutes"] else "skipped", message=message)
     _add_accounting(suite, summary)
     return written(suite)
 
 
 def written(suite: ET.Element) -> str:
-    """Return a suite with its cases as a document; it counts them."""
+    """Set the suite's test counts and serialise it as an XML document."""
     counts = {"tests": "testcase", "failures": ".//failure", "errors": ".//error", "skipped": ".//skipped"}
     for name, path in counts.items():
         suite.set(name, str(len(suite.findall(path))))
@@ -62,5 +63,5 @@ def _add_accounting(suite: ET.Element, summary: Summary) -> None:
 
 
 def _clean(text: str) -> str:
-    """Leave out what XML cannot hold, such as control characters in an answer's body."""
+    """Replace characters that XML forbids, such as control characters from a response body."""
     return _FORBIDDEN.sub("\ufffd", text)

@@ -1,4 +1,4 @@
-"""What a run was made with, in words: machine and clock, code and versions, settings. Pure; used by every report."""
+"""Describe a run's provenance for the reports: load, machine, clock, code, versions and settings."""
 
 from collections.abc import Callable, Mapping
 from typing import Any
@@ -13,48 +13,51 @@ UNKNOWN = _("no se sabe: la ejecución es de una versión anterior, o no lo anot
 MODELS = {"closed": _("modelo cerrado"), "open": _("modelo abierto"), "locust": _("modelo de Locust")}
 _ARRIVALS = {"constant": _("llegadas a ritmo constante"), "poisson": _("llegadas de Poisson")}
 _LOAD: dict[str, Callable[[Any], str]] = {
-    "model": lambda found: MODELS.get(found, str(found)),
-    "threads": lambda found: ngettext("{n} hilo", "{n} hilos", found, n=count(found)),
-    "requests": lambda found: ngettext("{n} petición cada uno", "{n} peticiones cada uno", found, n=count(found)),
-    "pause": lambda found: _("pausa de {n}\u202fs", n=number(found)),
-    "lockstep": lambda found: _("en ráfagas") if found else _("sin ráfagas"),
-    "rate": lambda found: _("{n} peticiones/s", n=number(found)),
-    "duration": lambda found: _("durante {n}\u202fs", n=number(found)),
-    "arrivals": lambda found: _ARRIVALS.get(found, str(found)),
-    "shape": lambda found: _("según {shape}", shape=found),
-    "seed": lambda found: _("semilla {n}", n=found),
-    "timeout": lambda found: _("espera máxima de {n}\u202fs", n=number(found)),
-    "url": lambda found: _("a {url}", url=found),
+    "model": lambda value: MODELS.get(value, str(value)),
+    "threads": lambda value: ngettext("{n} hilo", "{n} hilos", value, n=count(value)),
+    "requests": lambda value: ngettext("{n} petición cada uno", "{n} peticiones cada uno", value, n=count(value)),
+    "pause": lambda value: _("pausa de {n}\u202fs", n=number(value)),
+    "lockstep": lambda value: _("en ráfagas") if value else _("sin ráfagas"),
+    "rate": lambda value: _("{n} peticiones/s", n=number(value)),
+    "duration": lambda value: _("durante {n}\u202fs", n=number(value)),
+    "arrivals": lambda value: _ARRIVALS.get(value, str(value)),
+    "shape": lambda value: _("según {shape}", shape=value),
+    "seed": lambda value: _("semilla {n}", n=value),
+    "timeout": lambda value: _("espera máxima de {n}\u202fs", n=number(value)),
+    "url": lambda value: _("a {url}", url=value),
 }
 
 
 def rows(run: RunInfo) -> list[tuple[str, str]]:
-    """Return what is known, of the summary of a run, each with its title; the changed settings are last."""
+    """Return the provenance as (title, text) rows. The changed settings come last."""
     made_with, load = run["made_with"], [(_("Carga"), _load(run["plan"]))]
     if not made_with:
         return [*load, (_("Máquina, código y ajustes"), UNKNOWN)]
     versions = [f"{name} {number}" for name, number in made_with.get("versions", {}).items() if number]
-    told = ", ".join(versions)
+    versions_text = ", ".join(versions)
     if made_with.get("of") != "suite":
-        told = _("{versions} (son las de quien puso la carga; las del sistema no se saben desde aquí)", versions=told)
+        versions_text = _(
+            "{versions} (son las de quien puso la carga; las del sistema no se saben desde aquí)",
+            versions=versions_text,
+        )
     return [
         *load,
         (_("Máquina"), _machine(made_with.get("machine", {}))),
         (_("Reloj"), clock(made_with.get("clock", {}))),
         (_("Código"), commit(made_with)),
-        (_("Versiones"), told),
+        (_("Versiones"), versions_text),
         *([] if "experiment" in run["plan"] else [(_("Ajustes cambiados"), _settings(made_with))]),
     ]
 
 
 def _load(plan: Mapping[str, Any]) -> str:
     plan = {**plan, "arrivals": None} if plan.get("shape") and plan.get("arrivals") == "constant" else plan
-    told = (say(plan[name]) for name, say in _LOAD.items() if plan.get(name) is not None)
-    return ", ".join(told) or _("no se sabe")
+    parts = (describe(plan[name]) for name, describe in _LOAD.items() if plan.get(name) is not None)
+    return ", ".join(parts) or _("no se sabe")
 
 
 def commit(made_with: Provenance) -> str:
-    """Say which commit was checked out, and whether something was changed since."""
+    """Describe the checked-out commit and any uncommitted changes."""
     if not made_with.get("commit"):
         return _("no se sabe: no está en un repositorio de git")
     known, changes = f"{made_with['commit']:.12}", made_with.get("changes")
@@ -64,15 +67,16 @@ def commit(made_with: Provenance) -> str:
 
 
 def clock(found: ClockInfo) -> str:
+    """Describe the clock's source, system call and resolution."""
     resolution = found.get("resolution")
     parts = [found.get("source") or "", found.get("call") or ""]
     parts += [_("resolución {n}\u202fns", n=decimal(resolution * 1e9, 0))] if resolution else []
     return ", ".join(filter(None, parts)) or "—"
 
 
-def _machine(found: Machine) -> str:
-    cores, memory = found.get("cores"), found.get("memory")
-    parts = [found.get("system") or "", found.get("cpu") or ""]
+def _machine(machine: Machine) -> str:
+    cores, memory = machine.get("cores"), machine.get("memory")
+    parts = [machine.get("system") or "", machine.get("cpu") or ""]
     parts += [ngettext("{n} núcleo", "{n} núcleos", cores, n=count(cores))] if cores else []
     parts += [gigabytes(memory)] if memory else []
     return ", ".join(filter(None, parts)) or "—"

@@ -1,4 +1,4 @@
-"""What happened during a run, in sentences: which process ended, was killed or started, and when."""
+"""Describe the process events, injected faults and outages of a run for the reports."""
 
 from collections.abc import Iterator, Mapping, Sequence
 from datetime import UTC, datetime
@@ -13,7 +13,7 @@ from experimento.runs.events import Kind, how_it_ended
 from experimento.runs.legacy_messages import retold
 from experimento.runs.records import Outcome
 
-SHOWN = 10  # times in a sentence
+SHOWN = 10  # maximum timestamps listed per line
 UNKNOWN = _("de los procesos de la suite no se sabe nada: ni su supervisor ni su monitor lo dicen desde aquí")
 OTHERS = _("de los procesos de este sistema no se sabe nada; de lo que se le hizo a propósito, sí, y no fue nada")
 NONE = _("nada: ningún proceso terminó y el broker contestó siempre")
@@ -36,16 +36,16 @@ _ORDER = tuple(_WORDS)
 
 
 class Fault(NamedTuple):
-    """What happened, how often, and when."""
+    """One report line: a group of like events or outages, with their times."""
 
     text: str
     at: Sequence[int] = ()  # microseconds; the first SHOWN
-    lasted: Sequence[str] = ()  # how long each of them, where it lasted
-    more: int = 0  # times that are not shown
+    lasted: Sequence[str] = ()  # formatted duration of each, if it has one
+    more: int = 0  # occurrences that are not listed
 
     @property
     def sentence(self) -> str:
-        """All of it, in the zone of this machine."""
+        """The whole line, with times in the local time zone."""
         lasted = self.lasted or [""] * len(self.at)
         times = [f"{clock(at)} {how_long}".rstrip() for at, how_long in zip(self.at, lasted, strict=True)]
         more = " " + _("y {n} más", n=count(self.more)) if self.more else ""
@@ -53,11 +53,11 @@ class Fault(NamedTuple):
 
 
 def tell(summary: Summary) -> list[Fault]:
-    """Say what happened to each process, one sentence for each kind of event, and when requests were not served."""
-    found, source = summary["events"]["list"], summary["events"]["source"]
-    told = [_fault(list(group)) for _, group in groupby(sorted(found, key=_kind), key=_kind)]
-    if not told:
-        told = [
+    """Return one line per process and kind of event, followed by a line for the outages, if any."""
+    events, source = summary["events"]["list"], summary["events"]["source"]
+    lines = [_fault(list(group)) for _, group in groupby(sorted(events, key=_kind), key=_kind)]
+    if not lines:
+        lines = [
             Fault(
                 OTHERS
                 if "experiment" in summary["run"]["plan"]
@@ -68,16 +68,16 @@ def tell(summary: Summary) -> list[Fault]:
                 else _NONE_NOTED
             )
         ]
-    return [*told, *_outages(summary)]
+    return [*lines, *_outages(summary)]
 
 
 def clock(microseconds: int) -> str:
-    """Write a time of the day, of this machine's zone."""
+    """Format a timestamp as a local time of day."""
     return f"{datetime.fromtimestamp(microseconds / 1e6, UTC).astimezone():%H:%M:%S}"
 
 
 def _kind(event: EventEntry) -> tuple[str, int, int, str]:
-    """Return what tells events apart that are told apart: whose, which, how it ended, what the monitor said."""
+    """Return the key that groups events into lines: name, kind, exit code and detail."""
     return event["name"], _ORDER.index(Kind(event["kind"])), event["code"] or 0, event["detail"]
 
 
@@ -90,7 +90,7 @@ def _fault(events: Sequence[EventEntry]) -> Fault:
 
 
 def _outages(summary: Summary) -> Iterator[Fault]:
-    """Tell the longest ones, and how the requests of all of them ended."""
+    """Yield a line with the longest outages and the request outcomes of all outages."""
     service, number = summary["service"], summary["downtime"]["outages"]
     stretches = summary["events"]["stretches"]
     if not number:
@@ -104,11 +104,11 @@ def _outages(summary: Summary) -> Iterator[Fault]:
     }
     hit[_("Aceptadas sin respuesta a tiempo")] = max(0, service["total"] - service["good"] - sum(hit.values()))
     parts = ", ".join(f"{title.lower()} {count(requests)}" for title, requests in hit.items() if requests)
-    longest = sorted(stretches, key=lambda each: each["from"] - each["to"])[:SHOWN]
-    shown = sorted(longest, key=lambda each: each["from"])
+    longest = sorted(stretches, key=lambda outage: outage["from"] - outage["to"])[:SHOWN]
+    shown = sorted(longest, key=lambda outage: outage["from"])
     text = ngettext("un corte del servicio ({parts})", "{n} cortes del servicio ({parts})", number, n=count(number),
         parts=parts)  # fmt: skip
-    yield Fault(text, [each["from"] for each in shown], [_lasted(each) for each in shown], number - len(shown))
+    yield Fault(text, [outage["from"] for outage in shown], [_lasted(outage) for outage in shown], number - len(shown))
 
 
 def _lasted(outage: OutageEntry) -> str:

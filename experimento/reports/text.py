@@ -1,4 +1,4 @@
-"""The report for a terminal, for a pull request and for a spreadsheet."""
+"""Render the report as terminal text, Markdown or CSV."""
 
 import csv
 import io
@@ -24,12 +24,12 @@ _SIGNS = {Verdict.MET: "✓", Verdict.NOT_MET: "✕", Verdict.INCONCLUSIVE: "≈
 _COLOURS = {Verdict.MET: "green", Verdict.NOT_MET: "red", Verdict.INCONCLUSIVE: "yellow"}
 EXIT_COLOURS = {Exit.MET: "green", Exit.NOT_MET: "red", Exit.INCONCLUSIVE: "yellow", Exit.BROKEN: "red"}
 _RANKS = ("p50", "p90", "p99", "max")
-_NO_INTERVAL = "too few independent requests"  # a figure of the CSV, whose words are English
-_MISSING = _("sin respuesta")  # the share that no percentile of the answered ones would show
+_NO_INTERVAL = "too few independent requests"  # a CSV value; the CSV is always in English
+_MISSING = _("sin respuesta")  # column title for the share of unanswered requests
 
 
 def render_text(summary: Summary, paint: Paint = plain) -> str:
-    """Return what a terminal shows of a judged run: accounting, both availabilities, latency and the verdict last.
+    """Render the summary for a terminal: accounting, availability, latency and finally the verdict.
 
     `paint` colours the verdicts.
     """
@@ -49,13 +49,14 @@ def render_text(summary: Summary, paint: Paint = plain) -> str:
     lines.append(_("Veredicto: {verdict}", verdict=painted))
     for item in summary["requirements"]:
         verdict = Verdict(item["verdict"])
-        said = paint(f"{_SIGNS[verdict]} {item['text']}: {wording.verdict_of(item)}", _COLOURS[verdict])
-        lines.append(f"  {said} ({item['reason']})")
+        label = paint(f"{_SIGNS[verdict]} {item['text']}: {wording.verdict_of(item)}", _COLOURS[verdict])
+        lines.append(f"  {label} ({item['reason']})")
     lines += [f"  {paint(f'{_SIGNS[Verdict.INCONCLUSIVE]} {gap}', 'yellow')}" for gap in gaps_of(summary)]
     return "\n".join(lines) + "\n"
 
 
 def render_markdown(summary: Summary) -> str:
+    """Render the summary as Markdown, for example for a pull request."""
     lines = [f"## {headline(summary)} · {markdown(summary['name'])}", ""]
     titles = (_("Requisito"), _("Veredicto"), _("Por qué"))
     lines += [f"| | {' | '.join(titles)} |", "| --- | --- | --- | --- |"]
@@ -84,7 +85,7 @@ def render_csv(summary: Summary) -> str:
     out = io.StringIO()
     writer = csv.writer(out, lineterminator="\n")
     writer.writerow(("section", "subject", "figure", "value"))
-    model = summary["run"]["plan"].get("model")  # closed: every share and percentile is per request of its users
+    model = summary["run"]["plan"].get("model")  # in a closed model, shares and percentiles are per request
     writer.writerows(
         _rows("run", summary["name"], {**{name: summary[name] for name in ("verdict", "exit")}, "model": model})
     )
@@ -123,7 +124,7 @@ def render_csv(summary: Summary) -> str:
 
 
 def headline(summary: Summary) -> str:
-    """Say in a word or two how the run ended; broken accounting comes before any verdict."""
+    """Return the run's result in a few words. Broken accounting takes precedence over the verdict."""
     return wording.HEADLINES[Exit(summary["exit"])]
 
 
@@ -137,11 +138,12 @@ def _rows(section: str, subject: str, figures: Mapping[str, Any]) -> Iterable[tu
 
 
 def required_service(summary: Summary) -> float | None:
+    """Return the target of the first `service` requirement, if there is one."""
     return next((item["target"] for item in summary["requirements"] if item["subject"] == "service"), None)
 
 
 def error_budget(summary: Summary) -> str | None:
-    """Say how many of the failures that the requirement allows in so many requests there were."""
+    """Describe the failures that occurred and the number that the `service` requirement allows."""
     service, target = summary["service"], required_service(summary)
     if target is None or not service["total"]:
         return None
@@ -158,22 +160,22 @@ def _accounting_lines(summary: Summary) -> list[str]:
     if accounting is None:
         return [*lines, _("Consultas: la ejecución no se pudo conciliar")]
     shown = ((name, title) for name, title in wording.ends(summary).items() if accounting[name] or name != "cut")
-    told = {
+    values = {
         "total": count(accounting["accepted"]),
         "parts": " + ".join(f"{title} {count(accounting[name])}" for name, title in shown),
     }
     if "experiment" in summary["run"]["plan"]:
-        lines.append(_("Peticiones aceptadas: {total} = {parts}", **told))
+        lines.append(_("Peticiones aceptadas: {total} = {parts}", **values))
     else:
-        lines.append(_("Consultas aceptadas: {total} = {parts}", **told))
-    found = [f"{_(FINDING_TITLES[name]).lower()} {count(accounting[name]['count'])}" for name in FINDINGS]
+        lines.append(_("Consultas aceptadas: {total} = {parts}", **values))
+    findings = [f"{_(FINDING_TITLES[name]).lower()} {count(accounting[name]['count'])}" for name in FINDINGS]
     if accounting["clean"] and not accounting.get("complete", True):
-        return [*lines, _("Conciliación incompleta: {parts}", parts=", ".join(found))]
-    return [*lines, _("Conciliación: {parts}", parts=", ".join(found))]
+        return [*lines, _("Conciliación incompleta: {parts}", parts=", ".join(findings))]
+    return [*lines, _("Conciliación: {parts}", parts=", ".join(findings))]
 
 
 def _reasons(summary: Summary) -> list[str]:
-    """Return a line a reason for which requests were not accepted, with its count, and how much is not shown."""
+    """Return a line per reason for unaccepted requests, with its count, and one for the unlisted reasons."""
     requests = summary["requests"]
     lines = [f"{count(item['count'])} × {item['reason']}" for item in requests["reasons"]]
     more = requests["more_reasons"]
@@ -186,17 +188,17 @@ def _share_lines(summary: Summary) -> list[str]:
     if service["basis"] == "answered":
         lines = [_("Disponibilidad del servicio: {share} (atendidas a tiempo)", share=share)]
     else:
-        told = _("Disponibilidad del servicio: {share} (aceptadas; no se pudo conciliar su respuesta)", share=share)
-        lines = [told]
+        line = _("Disponibilidad del servicio: {share} (aceptadas; no se pudo conciliar su respuesta)", share=share)
+        lines = [line]
     if service["by_time"] is not None:
         lines += _time_lines(percent(service["by_time"]), summary["downtime"])
     if budget := error_budget(summary):
         lines.append(budget)
     if reported is not None:
-        told = _("Disponibilidad que informa el receptor: {share}", share=_share(reported))
+        line = _("Disponibilidad que informa el receptor: {share}", share=_share(reported))
         if reported["setting"] is not None:
-            told += _(", configurado al {share}", share=percent(reported["setting"]))
-        lines.append(told)
+            line += _(", configurado al {share}", share=percent(reported["setting"]))
+        lines.append(line)
     return lines
 
 
@@ -213,10 +215,10 @@ def _time_lines(share: str, downtime: Downtime) -> Iterable[str]:
         yield wording.sentence(wording.mean_times(proven))
 
 
-def _share(found: Share) -> str:
-    if not found["bounded"]:
-        return f"{percent(found['ratio'])}; {wording.too_few(found['total'] / found['effect'])}"
-    return f"{percent(found['ratio'])} [{percent(found['low'])}; {percent(found['high'])}]"
+def _share(share: Share) -> str:
+    if not share["bounded"]:
+        return f"{percent(share['ratio'])}; {wording.too_few(share['total'] / share['effect'])}"
+    return f"{percent(share['ratio'])} [{percent(share['low'])}; {percent(share['high'])}]"
 
 
 def _latencies(summary: Summary) -> Iterable[tuple[str, Mapping[str, Any]]]:
@@ -225,13 +227,13 @@ def _latencies(summary: Summary) -> Iterable[tuple[str, Mapping[str, Any]]]:
 
 def _warnings(summary: Summary) -> list[str]:
     reported = summary["reported"]
-    found = list(summary["run"]["warnings"])
+    warnings = list(summary["run"]["warnings"])
     if reported is not None and reported["fits"] is False:
-        found.append(_("lo que informa el receptor no encaja con su configuración: revise el instrumento"))
+        warnings.append(_("lo que informa el receptor no encaja con su configuración: revise el instrumento"))
     if is_closed(summary["run"]["plan"]):
-        found.append(wording.CLOSED)
+        warnings.append(wording.CLOSED)
     if summary["run"]["interrupted"]:
-        found.append(_("la ejecución no ha llegado a su final: se juzga lo que se hizo"))
+        warnings.append(_("la ejecución no ha llegado a su final: se juzga lo que se hizo"))
     if summary["verdict"] != Verdict.MET:
-        found.append(wording.NEW_LOOK)
-    return found
+        warnings.append(wording.NEW_LOOK)
+    return warnings

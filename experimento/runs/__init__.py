@@ -1,1 +1,1 @@
-"""What a run is: its folder, its records, the ways of its checks and how long they took."""
+"""Run folders: typed models, readers and writers for request records, trails, events and latencies."""

@@ -1,4 +1,4 @@
-"""What happened to the suite meanwhile: one line an event in `events.jsonl`, of the supervisor and of each run."""
+"""Process, broker and fault events, stored one per line in the `events.jsonl` of the supervisor and of each run."""
 
 import json
 from collections.abc import Iterable
@@ -18,28 +18,28 @@ _NO_EVENT = N_("{path}, línea {number}: no es un suceso ({why})")
 
 
 class Kind(StrEnum):
-    """What can happen to a process, and to the broker as the supervisor sees it."""
+    """The type of an event."""
 
     STARTED = "started"
     READY = "ready"
-    ENDED = "ended"  # by itself or by somebody else's hand: `code` says how
-    STOPPED = "stopped"  # it ended as the supervisor had told it to
-    KILLED = "killed"  # by the supervisor, since it did not progress or did not end
-    GIVEN_UP = "given_up"  # it is in a crash loop
+    ENDED = "ended"  # exited without the supervisor's request; `code` says how
+    STOPPED = "stopped"  # exited at the supervisor's request
+    KILLED = "killed"  # by the supervisor, because it made no progress or did not exit
+    GIVEN_UP = "given_up"  # no longer restarted, because it is in a crash loop
     LOST = "lost"  # the broker no longer answers
-    BACK = "back"  # it answers again
-    INJECTED = "injected"  # an experiment does the fault of this name
-    UNDONE = "undone"  # and has undone it
-    NOTED = "noted"  # by the monitor, in the words of `detail`: what is known where nobody supervises
+    BACK = "back"  # the broker answers again
+    INJECTED = "injected"  # an experiment injected the named fault
+    UNDONE = "undone"  # the experiment rolled that fault back
+    NOTED = "noted"  # logged by the monitor in `detail`; the only source without a supervisor
 
 
 class Event(NamedTuple):
-    """One of them. `at` is microseconds since the epoch, UTC, as every time in a run's folder."""
+    """One event. `at` is in microseconds since the epoch, UTC, like every timestamp in a run folder."""
 
     kind: Kind
     name: str  # of the process, or of the fault
     at: int
-    code: int | None = None  # that it ended with; negative: the signal
+    code: int | None = None  # exit code; negative for a signal
     detail: str = ""
 
     def to_line(self) -> str:
@@ -47,7 +47,7 @@ class Event(NamedTuple):
 
     @classmethod
     def from_line(cls, line: str) -> Self:
-        """Read a line back. Raises ValueError, KeyError or TypeError if it is no event."""
+        """Parse a line. Raises ValueError, KeyError or TypeError if it is not an event."""
         fields = records.DECODER.decode(line)
         validate(fields, EventLine)
         fields["kind"] = Kind(fields["kind"])
@@ -55,12 +55,12 @@ class Event(NamedTuple):
 
 
 def write(run: Path, events: Iterable[Event]) -> None:
-    """Keep the events of a run in its folder. Raises OSError."""
+    """Write a run's events to its folder. Raises OSError."""
     files.replace(run / EVENTS, "".join(event.to_line() for event in events))
 
 
 def read(run: Path) -> list[Event]:
-    """Read them back in the order of time; a run of which nobody knew has none. Raises UnreadableRun."""
+    """Return a run's events in time order, or an empty list if it has no event file. Raises UnreadableRun."""
     path = run / EVENTS
     try:
         lines = records.read_text(path).splitlines()
@@ -70,11 +70,11 @@ def read(run: Path) -> list[Event]:
 
 
 def how_it_ended(code: int) -> str:
-    """Say what a process ended with; a negative code is the signal."""
+    """Describe a process's exit code; a negative code is a signal number."""
     if code >= 0:
         return _("código {code}", code=code)
     try:
         name = Signals(-code).name
-    except ValueError:  # a real-time one, which has no name
+    except ValueError:  # real-time signals have no name
         name = str(-code)
     return _("señal {name}", name=name)

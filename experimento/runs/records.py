@@ -1,4 +1,4 @@
-"""The records of a run: one line an intended request in `records*.jsonl`, and the run's folder that holds them."""
+"""Request records (`records*.jsonl`, one line per intended request), and file access for run folders."""
 
 import json
 from collections.abc import Callable, Iterable, Mapping, Set
@@ -19,28 +19,28 @@ from experimento.runs.validation import WrongShape, validate
 
 T = TypeVar("T")
 
-NAME = run_names.NAME  # what a run may be called: no path, no tag, no hidden folder
+NAME = run_names.NAME  # valid run names: no paths, markup or hidden folders
 NAME_RULE = _(
     "un nombre tiene de 1 a 64 letras, cifras, puntos, guiones o guiones bajos, y no empieza por punto ni guion"
 )
-RUNS = Path("runs")  # where the folders go unless one says otherwise
+RUNS = Path("runs")  # default parent of the run folders
 RECORDS = "records.jsonl"  # a run from several load machines has one `records-<worker>.jsonl` each
-PLAN = "run.json"  # what was asked for, when it ran and how the generator fared
-RECONCILIATION = "reconciliation.json"  # what `load` found when it reconciled the run's checks
-VERSION = 2  # of all of a run's files, stated in PLAN; version 1 stored sentences instead of message codes
+PLAN = "run.json"  # the requested load, its timing and the generator's health
+RECONCILIATION = "reconciliation.json"  # the result of reconciling the run's checks
+VERSION = 2  # covers all files and is stored in PLAN; version 1 has sentences instead of message codes
 DECODER = json.JSONDecoder(object_hook=stored_messages.decode)
 _NO_RECORD = N_("{path}, línea {number}: no es un registro ({why})")
 
 
 class UnreadableRun(SuiteError):
-    """Raised when a folder is not that of a run, or one of its files cannot be read."""
+    """Raised when a folder is not a run folder, or one of its files cannot be read."""
 
 
 class Outcome(StrEnum):
-    """How an intended request ended, as its client saw it; exactly one each."""
+    """The result of an intended request, as the client saw it."""
 
     ACCEPTED = "accepted"  # 200 with the id of a check, or 202
-    REFUSED = "refused"  # any other answer, among them a 200 whose body names no check
+    REFUSED = "refused"  # any other response, including a 200 without a check id
     FAILED = "failed"  # no connection (`sent` is null), or it broke before the answer was complete
     UNKNOWN = "unknown"  # sent, and no answer within the time allowed: the check may exist
 
@@ -48,25 +48,25 @@ class Outcome(StrEnum):
 class Record(NamedTuple):
     """One intended request; times are microseconds since the epoch, UTC."""
 
-    id: str | None  # of its check, as answered; a 503 may carry one too: that check may exist
+    id: str | None  # check id in the response; a 503 may carry one too, and that check may exist
     intended: int
     sent: int | None  # None: nothing was sent
     done: int | None
     outcome: Outcome
     code: int | None  # HTTP status, None without an answer
     reason: str | None = None  # why it was not accepted, for a person to read
-    user: int | None = None  # of a closed load: which of its users asked
+    user: int | None = None  # the virtual user that sent it, in a closed load
     client_limit: bool = False  # a limit of the load generator ended it: it is no evidence for or against the service
     lag: int = 0  # microseconds of its latency that the load generator caused; 0 if negligible
 
     @property
     def lateness(self) -> int:
-        """Microseconds the generator itself was late, 0 if nothing was sent."""
+        """The generator's delay in sending, in microseconds; 0 if nothing was sent."""
         return 0 if self.sent is None else self.sent - self.intended
 
     @property
     def latency(self) -> int | None:
-        """Microseconds from the intended time to the end."""
+        """Microseconds from the intended time to completion."""
         return None if self.done is None else self.done - self.intended
 
     def to_line(self) -> str:
@@ -81,7 +81,7 @@ class Record(NamedTuple):
 
     @classmethod
     def from_line(cls, line: str) -> Self:
-        """Read a line back. Raises ValueError, KeyError or TypeError if it is no record."""
+        """Parse a line. Raises ValueError, KeyError or TypeError if it is not a record."""
         fields = DECODER.decode(line)
         validate(fields, RecordLine)
         fields["outcome"] = Outcome(fields["outcome"])
@@ -93,9 +93,9 @@ def write(file: TextIO, records: Iterable[Record]) -> None:
 
 
 def read(run: Path) -> list[Record]:
-    """Read every record file of a run, merged in the order of the intended times.
+    """Read and merge all record files of a run, ordered by intended time.
 
-    A last line without its end, which a killed writer leaves, is ignored. Raises UnreadableRun.
+    An unterminated last line, as left by a killed writer, is ignored. Raises UnreadableRun.
     """
     paths = sorted(run.glob("records*.jsonl"))
     if not paths:
@@ -110,18 +110,18 @@ def _read_file(path: Path) -> list[Record]:
 
 
 def read_lines(path: Path, lines: Iterable[str], read_one: Callable[[str], T], refusal: str) -> list[T]:
-    """Read the lines of one of the run's files. Raises UnreadableRun with the sentence `refusal` for another line."""
-    found = []
+    """Parse each line with `read_one`. Raises UnreadableRun, formatted from `refusal`, at the first bad line."""
+    parsed = []
     for number, line in enumerate(lines, 1):
         try:
-            found.append(read_one(line))
+            parsed.append(read_one(line))
         except (ValueError, KeyError, TypeError, RecursionError) as exc:
             raise UnreadableRun(_(refusal, path=path, number=number, why=_why(exc))) from exc
-    return found
+    return parsed
 
 
 def _why(exc: Exception) -> str:
-    """Say why JSON could not be taken for what it should be: Python's own words are for programmers."""
+    """Explain a parsing error to the user, since Python's own messages are meant for programmers."""
     if isinstance(exc, WrongShape):
         return str(exc)
     if isinstance(exc, json.JSONDecodeError):
@@ -132,10 +132,10 @@ def _why(exc: Exception) -> str:
 
 
 def make_folder(out: Path, name: str, now: datetime, *, is_run: bool = True) -> Path:
-    """Make `<out>/<YYYYmmdd-HHMMSS>-<name>` and point `<out>/latest` at it if it is a run.
+    """Create `<out>/<YYYYmmdd-HHMMSS>-<name>` and, if `is_run`, point `<out>/latest` at it.
 
-    A second run within the second gets `-2`. Where links are not allowed, `latest` is a file with the folder's name.
-    Raises ConfigurationError if `out` cannot hold it, or the name could be a path or a tag.
+    A second run in the same second gets the suffix `-2`. Without symlink support, `latest` is a file with the folder's
+    name. Raises ConfigurationError if the name is invalid or the folder cannot be created.
     """
     if (valid := run_names.normalized(name)) is None:
         raise ConfigurationError(_("«{name}»: {rule}", name=clean(name, 64), rule=NAME_RULE))
@@ -160,16 +160,16 @@ def make_folder(out: Path, name: str, now: datetime, *, is_run: bool = True) -> 
 
 
 def _point_at(run: Path) -> None:
-    fresh = run.with_name(f".latest-{run.name}")  # replaced in one step: another run may do the same now
+    temporary = run.with_name(f".latest-{run.name}")  # renamed atomically: another run may be doing the same
     try:
-        fresh.symlink_to(run.name, target_is_directory=True)
+        temporary.symlink_to(run.name, target_is_directory=True)
     except OSError:
-        files.replace(fresh, run.name + "\n")
-    fresh.replace(run.with_name("latest"))
+        files.replace(temporary, run.name + "\n")
+    temporary.replace(run.with_name("latest"))
 
 
 def find_folder(path: Path) -> Path:
-    """Return the run's folder, following a `latest` that is a file. Raises UnreadableRun."""
+    """Resolve the path of a run folder, following `latest` (a symlink or a file). Raises UnreadableRun."""
     try:
         if path.name == "latest" and (path.is_symlink() or path.is_file()):
             name = str(path.readlink()) if path.is_symlink() else read_text(path).strip()
@@ -184,7 +184,7 @@ def find_folder(path: Path) -> Path:
 
 
 def write_document(path: Path, document: Mapping[str, Any]) -> None:
-    """Write a file of JSON. The two that are read again, in any language, store their messages as codes."""
+    """Write a JSON file. PLAN and RECONCILIATION store messages as codes, to be read in any language."""
     if path.name in (PLAN, RECONCILIATION):
         document = stored_messages.encode(dict(document))
     files.replace(path, json.dumps(document, ensure_ascii=False, indent=1) + "\n")
@@ -202,7 +202,7 @@ def read_model(path: Path, model: type[T]) -> T | None:
     """
     try:
         document = DECODER.decode(read_text(path))
-        if isinstance(document, dict):  # before the shape, which a newer version may have changed
+        if isinstance(document, dict):  # check the version first: a newer one may have another model
             formats.check_version(path, document.get("version"), VERSION)
         return validate(document, model)
     except FileNotFoundError:
@@ -214,7 +214,7 @@ def read_model(path: Path, model: type[T]) -> T | None:
 
 
 def read_plan(run: Path) -> Plan:
-    """Read what is known of the run besides its records; empty for a run of Locust alone. Raises UnreadableRun."""
+    """Read `run.json`. The plan is empty if there is none, as after a plain Locust run. Raises UnreadableRun."""
     plan = read_model(run / PLAN, Plan) or Plan()
     if not all(len(window) == 2 and window[0] <= window[1] for window in plan.get("maintenance", ())):
         raise UnreadableRun(_("{path}: una ventana de mantenimiento no tiene principio y fin", path=run / PLAN))
@@ -222,7 +222,7 @@ def read_plan(run: Path) -> Plan:
 
 
 def read_text(path: Path) -> str:
-    """Read one of the run's files. Raises FileNotFoundError, and UnreadableRun for any other reason."""
+    """Read a text file of a run. Raises FileNotFoundError, or UnreadableRun for any other failure."""
     try:
         return files.read_text(path)
     except FileNotFoundError:
@@ -234,7 +234,7 @@ def read_text(path: Path) -> str:
 
 
 def check_allowed(made: Iterable[Record]) -> None:
-    """Raise AccessDenied if the service let nobody in: nothing can be judged then."""
+    """Raise AccessDenied if the service denied every request, which leaves nothing to judge."""
     if is_denied(made):
         raise AccessDenied(
             _(
@@ -245,13 +245,13 @@ def check_allowed(made: Iterable[Record]) -> None:
 
 
 def is_denied(made: Iterable[Record]) -> bool:
-    """Tell whether every answer asked for a token, or did not take the one it was given.
+    """Return whether every response was a 401 or 403.
 
-    Among others, a 401 or 403 is a request that failed: an application may refuse one now and then.
+    Mixed with other responses they count as ordinary failures, since an application may deny a request now and then.
     """
     return are_refusals({record.code for record in made if record.code is not None})
 
 
 def are_refusals(codes: Set[int]) -> bool:
-    """Tell the same by the codes of all answers."""
+    """Return whether there are status codes and all of them are 401 or 403."""
     return bool(codes) and codes <= {401, 403}

@@ -1,4 +1,4 @@
-"""All that a run left behind, read back from its folder: what every report and comparison rests on."""
+"""Load a run folder into a `Run`, the input of every verdict, report and comparison."""
 
 from collections import Counter
 from collections.abc import Mapping, Sequence
@@ -20,19 +20,19 @@ RECONCILIATION = records.RECONCILIATION
 ENDS: tuple[End, ...] = get_args(End)  # final states; an accepted check has exactly one
 FINDINGS: tuple[FindingKind, ...] = get_args(FindingKind)  # disagreements between the witnesses
 
-_SAMPLES = 20  # repeated ids that are named
+_SAMPLES = 20  # maximum number of repeated ids to list
 
 
 @dataclass(frozen=True, slots=True)
 class Run:
-    """One run: its requests, the ways of their checks and the result of reconciling them."""
+    """One run: its requests, the trails of their checks and the result of reconciling them."""
 
     name: str
     records: list[Record]
     trails: Mapping[str, Trail] = field(default_factory=dict)
     reconciliation: Reconciliation | None = None  # None: the run could not be reconciled
     plan: Plan = field(default_factory=Plan)  # run.json
-    events: Sequence[Event] = ()  # in the order of time
+    events: Sequence[Event] = ()  # in time order
 
     @property
     def deadline(self) -> float:
@@ -41,36 +41,36 @@ class Run:
 
     @property
     def hops(self) -> tuple[str, ...]:
-        """The names of the hops whose times the trails have."""
+        """The names of the hops that the trails have timestamps for."""
         return tuple(self.plan.get("hops", HOPS))
 
     @property
     def timed_hops(self) -> tuple[str, ...]:
-        """Those whose times can be held against the requests': none if the wall clock was set meanwhile."""
+        """The hops whose timestamps are comparable with the requests'; none if the wall clock was stepped."""
         return () if (self.plan.get("generator") or {}).get("stepped") else self.hops
 
     @property
     def windows(self) -> list[tuple[int, int]]:
-        """When there was maintenance, in microseconds: the windows are said in seconds from the first request on.
+        """The maintenance windows as timestamps in microseconds, trimmed so that they do not overlap.
 
-        What several of them cover is in the first one only.
+        The plan states them in seconds from the first request.
         """
         first = until = min((record.intended for record in self.records), default=0)
-        found = []
+        trimmed = []
         for window in sorted(map(tuple, self.plan.get("maintenance", ()))):
             start, until = (max(until, first + round(seconds * 1e6)) for seconds in window)
-            found.append((start, until))
-        return found
+            trimmed.append((start, until))
+        return trimmed
 
     @property
     def counted(self) -> list[Record]:
-        """The requests that count, in the order of their intended times: those of a maintenance window do not."""
+        """The requests outside maintenance windows, ordered by intended time."""
         rows, windows = sorted(self.records, key=lambda record: record.intended), self.windows
         return [row for row in rows if not any(start <= row.intended < end for start, end in windows)]
 
     @property
     def reconciled(self) -> bool:
-        """Tell whether the fate of the accepted checks is known."""
+        """Whether the final states of the accepted checks are known."""
         return self.reconciliation is not None or bool(self.trails)
 
     @property
@@ -89,50 +89,52 @@ class Run:
 def read(path: Path) -> Run:
     """Read a run's folder, all its record files merged. Raises UnreadableRun."""
     folder = records.find_folder(path)
-    plan = records.read_plan(folder)  # first: it has the version of all files
+    plan = records.read_plan(folder)  # read first: it holds the format version of all files
     reconciliation = records.read_model(folder / RECONCILIATION, Reconciliation)
-    ways, made = trails.read(folder, len(plan.get("hops", HOPS))), records.read(folder)
-    if reconciliation is not None and not _is_of(reconciliation, made, ways):
-        told = _("lo conciliado no es de estas peticiones: se juzga solo lo que vio el cliente")
+    run_trails, requests = trails.read(folder, len(plan.get("hops", HOPS))), records.read(folder)
+    if reconciliation is not None and not _covers(reconciliation, requests, run_trails):
+        warning = _("lo conciliado no es de estas peticiones: se juzga solo lo que vio el cliente")
         is_merged = len(list(folder.glob("records*.jsonl"))) > 1 and _is_clean(reconciliation)
-        reconciliation, ways = None, {}
-        plan = {**plan, "evidence": not is_merged, "warnings": [*plan.get("warnings", ()), told]}
+        reconciliation, run_trails = None, {}
+        plan = {**plan, "evidence": not is_merged, "warnings": [*plan.get("warnings", ()), warning]}
     if step := round(plan.get("clock_step", 0) * 1e6):
-        ways = _without_clock_steps(ways, made, step)
-    return Run(folder.name, made, ways, reconciliation, plan, events.read(folder))
+        run_trails = _without_clock_steps(run_trails, requests, step)
+    return Run(folder.name, requests, run_trails, reconciliation, plan, events.read(folder))
 
 
-def _without_clock_steps(ways: Mapping[str, Trail], made: Sequence[Record], step: int) -> dict[str, Trail]:
-    """Subtract whole steps of the clock (microseconds) from the hop times: a clock that was set is no latency."""
-    intended = {each.id: each.intended for each in made}
+def _without_clock_steps(run_trails: Mapping[str, Trail], requests: Sequence[Record], step: int) -> dict[str, Trail]:
+    """Remove whole clock steps (microseconds) from the hop timestamps, so they do not count as latency."""
+    intended = {record.id: record.intended for record in requests}
 
     def nearest(time: int | None, start: int) -> int | None:
         return None if time is None else time - round((time - start) / step) * step
 
     return {
         check_id: trail._replace(times=tuple(nearest(time, intended[check_id]) for time in trail.times))
-        for check_id, trail in ways.items()
+        for check_id, trail in run_trails.items()
         if check_id in intended
     }
 
 
-def _is_of(found: Reconciliation, made: Sequence[Record], ways: Mapping[str, Trail]) -> bool:
-    """Tell whether a reconciliation is that of these requests: records of another machine may have come since."""
-    accepted = [record.id for record in made if record.id and record.outcome is records.Outcome.ACCEPTED]
-    ended = (found.get("available") or 0) + (found.get("unavailable") or 0)
+def _covers(reconciliation: Reconciliation, requests: Sequence[Record], run_trails: Mapping[str, Trail]) -> bool:
+    """Return whether a reconciliation covers these requests. Records of another machine may have been added since."""
+    accepted = [record.id for record in requests if record.id and record.outcome is records.Outcome.ACCEPTED]
+    ended = (reconciliation.get("available") or 0) + (reconciliation.get("unavailable") or 0)
     repeated = len(accepted) - len(set(accepted))
-    return (found.get("accepted") or 0) in (len(accepted), len(set(accepted))) and len(ways) + repeated >= ended
+    return (reconciliation.get("accepted") or 0) in (len(accepted), len(set(accepted))) and len(
+        run_trails
+    ) + repeated >= ended
 
 
-def _is_clean(found: Reconciliation) -> bool:
-    """Tell whether a reconciliation holds nothing that the client's view alone would hide."""
-    ended = (found.get("available") or 0) + (found.get("unavailable") or 0)
-    findings = any((found.get(kind) or {}).get("count") for kind in FINDINGS)
-    return found.get("accepted") == ended and not findings and not found.get("partial")
+def _is_clean(reconciliation: Reconciliation) -> bool:
+    """Return whether a reconciliation is complete, with every accepted check answered and no findings."""
+    ended = (reconciliation.get("available") or 0) + (reconciliation.get("unavailable") or 0)
+    findings = any((reconciliation.get(kind) or {}).get("count") for kind in FINDINGS)
+    return reconciliation.get("accepted") == ended and not findings and not reconciliation.get("partial")
 
 
 def with_repeated(found: dict[str, Any], ids: Sequence[str]) -> dict[str, Any]:
-    """Count an id that was given to several requests as duplicated: the other witnesses cannot see that."""
+    """Count ids that several requests received as duplicates, in place. Only the client can see these."""
     repeated = [(check_id, times - 1) for check_id, times in Counter(ids).items() if times > 1]
     duplicated = found["duplicated"]
     duplicated["count"] += sum(times for _, times in repeated)

@@ -22,7 +22,7 @@ _FIGURES: dict[str, Callable[..., str]] = {
 }
 _JOINED = "joined"
 _CAUSES = ("why", "what")  # arguments that may hold any error's text
-_MOST_DIGITS = 20
+_MAX_DIGITS = 20
 
 
 def encode(value: Any) -> Any:
@@ -46,7 +46,7 @@ def encode(value: Any) -> Any:
 def decode(fields: dict[str, Any]) -> Any:
     """Render a JSON object that is a stored message, and return any other unchanged: an `object_hook` for `json`.
 
-    A message with an unknown code or unfit arguments is shown as its code and arguments.
+    A message with an unknown code or invalid arguments is shown as its code and arguments.
     """
     if fields.keys() != {"code", "args"} or not isinstance(fields["code"], str):
         return fields
@@ -61,7 +61,7 @@ def _render(code: str, args: Any) -> str:
     if code == _JOINED:
         return joined(*map(_cause, args))
     if code in _FIGURES:
-        if not all(0 <= args.get(name, 0) <= _MOST_DIGITS for name in ("places", "digits")):
+        if not all(0 <= args.get(name, 0) <= _MAX_DIGITS for name in ("places", "digits")):
             raise ValueError(code)
         return _FIGURES[code](**args)
     source = sources()[code]

@@ -1,4 +1,4 @@
-"""The ways of a run's checks: read from the log manager's ledger, kept in the run's folder as `trails.jsonl`."""
+"""Trails, the hop timestamps of each check: read from the ledger and stored in a run's `trails.jsonl`."""
 
 import json
 import sqlite3
@@ -23,25 +23,25 @@ _NO_TRAIL = N_("{path}, línea {number}: no es un recorrido ({why})")
 
 
 class LedgerUnreadable(SuiteError):
-    """Raised when the log manager's ledger is not there or cannot be read."""
+    """Raised when the log manager's ledger is missing or cannot be read."""
 
 
 class Trail(NamedTuple):
-    """How far a request came."""
+    """The status and hop timestamps of one request."""
 
     status: int | None  # comun.messages.Status; None while in flight
     times: tuple[int | None, ...]  # of each hop, microseconds
 
     @property
     def complete(self) -> tuple[int, ...] | None:
-        """The five times of a check that came back, else None."""
+        """The timestamps if every hop has one, else None."""
         known = tuple(time for time in self.times if time is not None)
         return known if len(known) == len(self.times) else None
 
 
 @contextmanager
 def open_ledger(logs_dir: Path) -> Iterator[sqlite3.Connection]:
-    """Open the ledger in one read transaction; it changes nothing and hinders no writer. Raises LedgerUnreadable."""
+    """Open the ledger in one read-only transaction, which blocks no writer. Raises LedgerUnreadable."""
     path = logs_dir.resolve() / LEDGER
     try:
         files.stat_regular(path)
@@ -58,7 +58,7 @@ def open_ledger(logs_dir: Path) -> Iterator[sqlite3.Connection]:
         ) from None
     except OSError as exc:
         raise LedgerUnreadable(_("No se puede leer {what}.", what=files.in_words(exc))) from exc
-    except (sqlite3.Error, TypeError, ValueError) as exc:  # the last two: columns of other types than ours
+    except (sqlite3.Error, TypeError, ValueError) as exc:  # the last two: unexpected column types
         raise LedgerUnreadable(_("{path}: no se puede leer el libro de registro ({why})", path=path, why=exc)) from exc
 
 
@@ -74,25 +74,25 @@ def _open_known_ledger(logs_dir: Path) -> Iterator[sqlite3.Connection]:
 
 
 def from_ledger(logs_dir: Path, ids: Collection[str]) -> dict[str, Trail]:
-    """Read what the ledger knows of these ids; the others are left out. Raises LedgerUnreadable."""
+    """Return the trails of these ids, omitting those that the ledger lacks. Raises LedgerUnreadable."""
     if not ids:
         return {}
     with _open_known_ledger(logs_dir) as ledger:
         rows = ledger.execute(
             "SELECT id, status, t2, t3, t4, t5 FROM checks WHERE id BETWEEN ? AND ?",
-            (to_bytes(min(ids)), to_bytes(max(ids))),  # ids sort by time: a run is one stretch of the table
+            (to_bytes(min(ids)), to_bytes(max(ids))),  # ids sort by time, so a run is one range of the table
         )
         wanted = set(ids)
-        found = ((from_bytes(raw), status, times) for raw, status, *times in rows)
+        checks = ((from_bytes(raw), status, times) for raw, status, *times in rows)
         return {
             check_id: Trail(status, (requested_at(check_id), *times))
-            for check_id, status, times in found
+            for check_id, status, times in checks
             if check_id in wanted
         }
 
 
 def requested_between(logs_dir: Path, start: int, end: int) -> set[str]:
-    """Return the ids that the ledger knows of checks requested meanwhile (microseconds). Raises LedgerUnreadable."""
+    """Return the ledger's ids of checks requested from `start` to `end` (µs). Raises LedgerUnreadable."""
     first, last = to_bytes(new_id(start, 0)), to_bytes(new_id(end + 1, 0))
     with _open_known_ledger(logs_dir) as ledger:
         rows = ledger.execute("SELECT id FROM checks WHERE id BETWEEN ? AND ?", (first, last))
@@ -100,7 +100,7 @@ def requested_between(logs_dir: Path, start: int, end: int) -> set[str]:
 
 
 def write(run: Path, trails: Mapping[str, Trail]) -> None:
-    """Keep the trails in the run's folder."""
+    """Write the trails to the run folder."""
     lines = (
         json.dumps({"id": check_id, "status": status, "trail": times}) for check_id, (status, times) in trails.items()
     )
@@ -108,7 +108,7 @@ def write(run: Path, trails: Mapping[str, Trail]) -> None:
 
 
 def read(run: Path, hops: int) -> dict[str, Trail]:
-    """Read them back, each with so many hops; a run that was not reconciled has none. Raises UnreadableRun."""
+    """Read a run's trails, each with `hops` timestamps. An unreconciled run has none. Raises UnreadableRun."""
     path = run / TRAILS
     try:
         lines = records.read_text(path).splitlines()
