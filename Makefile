@@ -21,7 +21,7 @@ help: ## Muestra esta lista | Shows this list
 	@grep -E '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## /\1|/' | while IFS='|' read -r name es en; do \
 		printf '  make %-10s %s\n' "$$name" "$${$(SPOKEN)# }"; done
 
-run: venv/.requirements ## Arranca toda la suite (make run PORT=8080 elige otro puerto); Ctrl-C la detiene en orden| Starts the whole suite (make run PORT=8080 chooses another port); Ctrl-C stops it in order
+run: venv/.requirements ## Arranca toda la suite (make run PORT=8080 elige otro puerto); Ctrl-C la detiene en orden| Starts the whole suite (make run PORT=8080 chooses another port); Ctrl-C stops it gracefully
 	@exec $(BIN)/python -m experimento up $(if $(PORT),--port $(PORT)) $(ARGS)
 
 # Thousands of processes start: each would compile the program anew where Python may keep nothing.
