@@ -15,11 +15,15 @@ import numpy as np
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
+from typing import cast
+
 from benchmarks.processes import Durations, Times
 from benchmarks.simulate_verdicts import SEED, TARGET, Cell, print_table
 from experimento.judgement.judging import judge_all
 from experimento.judgement.measures import Measures
+from experimento.judgement.models import RequirementResult
 from experimento.judgement.requirements import parse
+from experimento.runs.models import Plan
 from experimento.runs.run_folder import Run
 from experimento.stats.intervals import ALPHA, Flags
 from experimento.stats.outage import parse as parse_outage
@@ -79,7 +83,7 @@ def _one_user(service: Service, times: Times, hang: str) -> tuple[Times, Flags]:
     return times, service.down_for(times) == 0
 
 
-def judged(run: Durations, load: Load, target: float = TARGET) -> dict[str, Any]:
+def judged(run: Durations, load: Load, target: float = TARGET) -> RequirementResult:
     """Judge the service share as `load` does; a sequential run ends where its test decides."""
     plan = {"model": "open" if load.get("rate") else "closed", **load}
     if load.get("sequential"):
@@ -88,7 +92,7 @@ def judged(run: Durations, load: Load, target: float = TARGET) -> dict[str, Any]
         run = run.until(int(run.intended[test.judged - 1])) if stopped else run
     nothing = np.zeros_like(run.served)
     measures = Measures(run.intended, run.intended, run.ended, run.served, run.served, nothing, nothing, {})
-    return judge_all(Run("", [], plan=plan), measures, None, [parse(f"service>={target:.10g}")])[0]
+    return judge_all(Run("", [], plan=cast("Plan", plan)), measures, None, [parse(f"service>={target:.10g}")])[0]
 
 
 def claimed(

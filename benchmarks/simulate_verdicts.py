@@ -16,6 +16,8 @@ import numpy as np
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
+from typing import cast
+
 from benchmarks import processes
 from benchmarks.processes import Durations, Model, Rows, bursts_of, drifting, independent, outages_of
 from experimento.comparison.two_runs import RANKS, percentile_intervals
@@ -23,6 +25,7 @@ from experimento.judgement.downtime import find_outages, judge_time
 from experimento.judgement.judging import judge_all
 from experimento.judgement.measures import Measures
 from experimento.judgement.requirements import parse
+from experimento.runs.models import Plan
 from experimento.runs.run_folder import Run
 from experimento.stats.intervals import ALPHA, Flags, exact
 from experimento.stats.multiple_testing import judge_together, tell_refuting
@@ -192,7 +195,7 @@ def by_time(failed: Rows, target: float = TARGET, *, declared: int | None = None
     seconds, verdicts = np.arange(failed.shape[1], dtype=np.int64) * 1_000_000, []
     for row in failed:
         worth = len(row) / declared if declared else estimate(~row).worth
-        verdicts.append(judge_time(find_outages(seconds, ~row), worth, target)["verdict"])
+        verdicts.append(cast("Verdict", judge_time(find_outages(seconds, ~row), worth, target)["verdict"]))
     return Rates.of(verdicts)
 
 
@@ -243,7 +246,7 @@ def _stopped_at(run: Durations, test: InOrder) -> int:
 def _judged(run: Durations, plan: Mapping[str, Any], target: float) -> Verdict:
     nothing: Flags = np.zeros_like(run.served)
     measures = Measures(run.intended, run.intended, run.ended, run.served, run.served, nothing, nothing, {})
-    (item,) = judge_all(Run("", [], plan=plan), measures, None, [parse(f"service>={target:.10g}")])
+    (item,) = judge_all(Run("", [], plan=cast("Plan", plan)), measures, None, [parse(f"service>={target:.10g}")])
     return Verdict(item["verdict"])
 
 

@@ -23,6 +23,7 @@ _shut_out: dict[str, str] = {}  # variables that `shut_out_others` removed from 
 
 
 def is_loopback(host: str) -> bool:
+    """Return whether a host name or address refers to this machine."""
     try:
         return ipaddress.ip_address(host).is_loopback
     except ValueError:

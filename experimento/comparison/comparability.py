@@ -2,11 +2,11 @@
 
 from collections.abc import Callable, Mapping, Sequence
 from enum import StrEnum
-from typing import Any
 
 from comun.i18n.language import N_, _
 from experimento.judgement.wording import number
 from experimento.reports.provenance import commit, gigabytes
+from experimento.runs.models import Provenance
 from experimento.runs.run_folder import Run
 
 
@@ -93,30 +93,30 @@ def _is_complete(told: Mapping[str, str] | None) -> bool:
     return told is not None and all(told.values())
 
 
-def _load(run: Run, _made_with: Mapping[str, Any]) -> dict[str, str] | None:
+def _load(run: Run, _made_with: Provenance) -> dict[str, str] | None:
     # A plan without a deadline uses the default one.
     plan = {**run.plan, "deadline": run.deadline, "reconciled": run.reconciled}
     return {name: _in_words(plan.get(key)) for key, name in _LOAD.items()}
 
 
-def _settings(_run: Run, made_with: Mapping[str, Any]) -> dict[str, str] | None:
+def _settings(_run: Run, made_with: Provenance) -> dict[str, str] | None:
     settings = made_with.get("settings")
     return (
         None if settings is None else {name: text for name, text in settings.items() if name not in _LOCATION_SETTINGS}
     )
 
 
-def _code(_run: Run, made_with: Mapping[str, Any]) -> dict[str, str] | None:
+def _code(_run: Run, made_with: Provenance) -> dict[str, str] | None:
     if not made_with:
         return None
     return {_("versión"): commit(made_with) if made_with.get("commit") else "", **_versions(made_with)}
 
 
-def _versions(made_with: Mapping[str, Any]) -> dict[str, str]:
+def _versions(made_with: Provenance) -> dict[str, str]:
     return {name: number or "" for name, number in made_with.get("versions", {}).items()}
 
 
-def _machine(_run: Run, made_with: Mapping[str, Any]) -> dict[str, str] | None:
+def _machine(_run: Run, made_with: Provenance) -> dict[str, str] | None:
     if not (machine := made_with.get("machine")):
         return None
     memory = machine.get("memory")
@@ -129,7 +129,7 @@ def _machine(_run: Run, made_with: Mapping[str, Any]) -> dict[str, str] | None:
     }
 
 
-_READERS: dict[Aspect, Callable[[Run, Mapping[str, Any]], dict[str, str] | None]] = {
+_READERS: dict[Aspect, Callable[[Run, Provenance], dict[str, str] | None]] = {
     Aspect.LOAD: _load,
     Aspect.SETTINGS: _settings,
     Aspect.CODE: _code,

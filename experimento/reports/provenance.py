@@ -83,6 +83,7 @@ def _machine(machine: Machine) -> str:
 
 
 def gigabytes(memory: int) -> str:
+    """Format a size in bytes as GiB."""
     return f"{decimal(memory / 2**30, 1)}{THIN}GiB"
 
 

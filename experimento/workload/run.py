@@ -17,6 +17,7 @@ from comun.errors import ConfigurationError, StoreUnavailable
 from comun.i18n.figures import count, percent
 from comun.i18n.language import _, joined
 from experimento.exits import Exit
+from experimento.judgement.models import Summary
 from experimento.judgement.requirements import Kind, Requirement
 from experimento.judgement.wording import number
 from experimento.progress import make_console
@@ -62,7 +63,7 @@ class Done:
 
     folder: Path
     attack: Attack
-    summary: dict[str, Any]
+    summary: Summary
 
     @property
     def exit(self) -> Exit:
@@ -112,7 +113,7 @@ def conclude(
     *,
     longest: float,
     requirements: Sequence[Requirement] = (),
-) -> dict[str, Any]:
+) -> Summary:
     """Reconcile the folder's records with the system's evidence, write the results and return the summary.
 
     Waits at most `longest` seconds for in-flight requests. The records may come from any load generator. Raises

@@ -44,7 +44,11 @@ def _somewhere(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     """Times are shown in the zone of the machine, and styles and scripts are put into a page: neither is the matter."""
     monkeypatch.setenv("TZ", "America/Bogota")
     time.tzset()
-    monkeypatch.setattr(report_html, "_inlined", lambda name: name)
+    monkeypatch.setattr(
+        report_html,
+        "_inlined",
+        lambda name: name.replace("experimento/reports/templates/", "experimento/judgement/templates/"),
+    )
     yield
     monkeypatch.undo()
     time.tzset()
