@@ -1,4 +1,4 @@
-# The whole suite, or a part of it, in one image; compose.yaml starts one of each.
+# One image for the whole suite or a single role; compose.yaml starts a container per role.
 ARG BASE=python:3.13-slim
 FROM ${BASE} AS packages
 WORKDIR /app
@@ -9,7 +9,7 @@ FROM ${BASE}
 WORKDIR /app
 COPY --from=packages /app/venv venv
 COPY . .
-# The program writes into these folders only, and makes its own in them: a volume may come as root's.
+# The only writable folders. The program creates its own subfolders, because a mounted volume may belong to root.
 RUN python3 -m compileall -q -x '^\./venv' . && install -d -o 10001 -g 10001 -m 700 /data /logs /runs
 ENV VAR_DIR=/data/var LOGS_DIR=/logs/suite RUNS_DIR=/runs
 USER 10001:10001

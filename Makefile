@@ -1,14 +1,14 @@
-# Each target says what it does in `make help`. Everything happens in venv/, which is made when it is missing.
+# `make help` describes the targets. They use venv/, which is created on demand.
 PYTHON ?= python3
 PORT ?=
 ARGS ?=# more options for `up`, such as --reload
-JOBS ?= 6# tests at once: most of them wait for processes
+JOBS ?= 6# parallel test workers; most tests wait on subprocesses
 UV ?= $(shell command -v uv)# installs in seconds; `make UV=` uses pip
 BIN := venv/bin
 LOCK = $(BIN)/uv pip compile --quiet --universal --python-version 3.11 --generate-hashes --annotation-style line \
 	--custom-compile-command 'make lock' $(UPGRADE)
 
-# The language that is asked for, as comun/i18n/language.py chooses it: $(call say,en español,in English); $(,) is a comma.
+# Message language, chosen as in comun/i18n/language.py. Usage: $(call say,en español,in English); $(,) is a comma.
 , := ,
 ASKED := $(subst :, ,$(LANGUAGE):$(LC_ALL):$(LC_MESSAGES):$(LANG))
 SPOKEN := $(firstword $(filter es en,$(foreach each,$(ASKED),$(firstword $(subst _, ,$(subst ., ,$(each)))))) es)
@@ -21,24 +21,24 @@ help: ## Muestra esta lista | Shows this list
 	@grep -E '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## /\1|/' | while IFS='|' read -r name es en; do \
 		printf '  make %-10s %s\n' "$$name" "$${$(SPOKEN)# }"; done
 
-run: venv/.requirements ## Arranca toda la suite (make run PORT=8080 elige otro puerto); Ctrl-C la detiene en orden| Starts the whole suite (make run PORT=8080 chooses another port); Ctrl-C stops it gracefully
+run: venv/.requirements ## Arranca toda la suite (make run PORT=8080 elige otro puerto); Ctrl-C la detiene de forma ordenada| Starts the whole suite (make run PORT=8080 chooses another port); Ctrl-C stops it gracefully
 	@exec $(BIN)/python -m experimento up $(if $(PORT),--port $(PORT)) $(ARGS)
 
-# Thousands of processes start: each would compile the program anew where Python may keep nothing.
+# Allow bytecode caching: the tests start thousands of processes, and each would otherwise recompile the program.
 test test-unit: export PYTHONDONTWRITEBYTECODE :=
 
-test: venv/.requirements-dev ## Ejecuta las pruebas de la suite: unos cinco minutos en dos núcleos (ALL=1, también con otros brokers, máquinas, aplicaciones y herramientas)| Runs the tests of the suite: some five minutes on two cores (ALL=1: also with other brokers, hosts, applications and tools)
+test: venv/.requirements-dev ## Ejecuta las pruebas de la suite: unos cinco minutos en dos núcleos (ALL=1, también con otros brokers, máquinas, aplicaciones y herramientas)| Runs the test suite: about five minutes on two cores (ALL=1: also with other brokers, hosts, applications and tools)
 	@exec $(BIN)/python -m pytest -m "not slow$(if $(ALL),, and not elsewhere)" -n $(JOBS) --dist worksteal --durations=15
 
 test-unit: venv/.requirements-dev ## Ejecuta solo las pruebas unitarias: sin broker| Runs the unit tests only: no broker
 	@exec $(BIN)/python -m pytest tests/unit -n auto
 
-coverage: venv/.requirements-dev ## Ejecuta todas esas pruebas y dice qué líneas no pasa ninguna| Runs all those tests and says which lines none of them passes
+coverage: venv/.requirements-dev ## Ejecuta las pruebas (como ALL=1) y muestra las líneas sin cubrir| Runs the tests (as with ALL=1) and shows uncovered lines
 	@$(BIN)/python -m coverage erase
 	@ended=0; $(BIN)/python -m coverage run -m pytest -m "not slow" -n $(JOBS) --dist worksteal || ended=$$?; \
 		$(BIN)/python -m coverage combine --quiet; $(BIN)/python -m coverage report; exit $$ended
 
-mutants: venv/.requirements-dev ## Cambia el núcleo en un lugar cada vez y dice qué cambios no nota ninguna prueba (una muestra; ALL=1, todos)| Changes the core in one place at a time and names the changes that no test notices (a sample; ALL=1: all)
+mutants: venv/.requirements-dev ## Ejecuta pruebas de mutación del núcleo y lista los mutantes que sobreviven (una muestra; ALL=1, todos)| Runs mutation tests on the core and lists surviving mutants (a sample; ALL=1: all)
 	@exec nice -n 15 $(BIN)/python -m tools.mutants $(if $(ALL),--sample 0) $(if $(SEED),--seed $(SEED)) $(FILES)
 
 lint: venv/.requirements-dev ## Revisa estilo, tipos e importaciones: ruff, mypy, import-linter y hadolint| Checks style, types and imports: ruff, mypy, import-linter and hadolint
@@ -48,29 +48,29 @@ lint: venv/.requirements-dev ## Revisa estilo, tipos e importaciones: ruff, mypy
 	$(BIN)/lint-imports --no-cache
 	$(BIN)/hadolint Dockerfile
 
-bench: venv/.requirements-dev ## Mide el rendimiento: las cifras del README| Measures the performance: the figures of the README
+bench: venv/.requirements-dev ## Mide el rendimiento: las cifras del README| Runs the benchmarks behind the README's figures
 	@exec $(BIN)/python -m benchmarks
 
-assets: venv/.requirements-dev ## Hace de nuevo las imágenes del README con el programa de verdad| Makes the pictures of the README anew with the real program
+assets: venv/.requirements-dev ## Regenera las capturas del README ejecutando el programa| Regenerates the README's screenshots by running the program
 	@exec $(BIN)/python -m assets.make_assets
 
-tour: ## Dice dónde se describe el camino de una consulta| Names the page that describes the path of a check
+tour: ## Muestra la ruta de la página de arquitectura| Prints the path of the architecture page
 	@echo docs/architecture.md
 
-catalogues: venv/.requirements-dev ## Recoge los textos del programa, para traducirlos en comun/i18n/locale, y compila lo traducido| Gathers the texts of the program, to be translated in comun/i18n/locale, and compiles them
+catalogues: venv/.requirements-dev ## Extrae los textos traducibles a comun/i18n/locale y compila los catálogos| Extracts translatable messages to comun/i18n/locale and compiles the catalogues
 	@exec $(BIN)/python -m tools.catalogues
 
-faults: venv/.requirements-dev ## Ejecuta las pruebas largas (matar procesos una y otra vez) y deja la tabla de fallos| Runs the long tests (killing processes again and again) and leaves the table of faults
+faults: venv/.requirements-dev ## Ejecuta las pruebas largas de inyección de fallos y genera la tabla de fallos| Runs the long fault-injection tests and produces the fault table
 	@exec $(BIN)/python -m pytest -m slow -rP tests/acceptance
 
-lock: venv/.requirements-dev ## Fija de nuevo cada paquete con sus sumas (make lock UPGRADE=--upgrade toma lo más nuevo)| Pins every package with its hashes anew (make lock UPGRADE=--upgrade takes the newest)
+lock: venv/.requirements-dev ## Regenera los archivos de versiones fijadas, con hashes (UPGRADE=--upgrade las actualiza)| Regenerates the lock files, with hashes (UPGRADE=--upgrade updates the versions)
 	$(LOCK) -o requirements.txt pyproject.toml
 	$(LOCK) -c requirements.txt --no-strip-extras --extra chaos --group dev -o requirements-dev.txt pyproject.toml
 
-sbom: venv/.requirements-dev ## Escribe sbom.cdx.json: qué paquetes y archivos ajenos se distribuyen (CycloneDX)| Writes sbom.cdx.json: which packages and files of others are distributed (CycloneDX)
+sbom: venv/.requirements-dev ## Escribe sbom.cdx.json, el inventario de componentes de terceros (CycloneDX)| Writes sbom.cdx.json, the software bill of materials (CycloneDX)
 	$(BIN)/python tools/sbom.py > sbom.cdx.json
 
-clean: ## Borra venv/ y lo que dejan las herramientas; los datos (var/, runs/, logs.txt) se quedan| Removes venv/ and what the tools leave; the data (var/, runs/, logs.txt) stays
+clean: ## Borra venv/, dist/ y las cachés; conserva los datos (var/, runs/, logs.txt)| Removes venv/, dist/ and caches; keeps the data (var/, runs/, logs.txt)
 	rm -rf venv dist .mypy_cache .pytest_cache .ruff_cache .hypothesis .coverage*
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +
 

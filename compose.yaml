@@ -1,9 +1,8 @@
-# The suite in containers, a part in each: `docker compose up`, and http://127.0.0.1:5000/ shows it.
+# The suite with a container per role: run `docker compose up` and open http://127.0.0.1:5000/.
 # `PORT=8080 docker compose up` publishes it on another port.
-# `docker compose run --rm load` puts load on it and accounts for every request; its report is on the panel.
-# `docker compose --profile metrics up` has Prometheus beside, and Grafana at http://127.0.0.1:3000/.
-# `export MESSAGES_URL=amqp://suite:suite@rabbitmq:5672//` and `docker compose --profile rabbitmq up` have RabbitMQ carry
-# the messages.
+# `docker compose run --rm load` runs a load test and accounts for every request; its report is on the panel.
+# `docker compose --profile metrics up` adds Prometheus, and Grafana at http://127.0.0.1:3000/.
+# `export MESSAGES_URL=amqp://suite:suite@rabbitmq:5672//` and `docker compose --profile rabbitmq up` switch the broker to RabbitMQ.
 name: experimento
 
 x-part: &part
@@ -22,7 +21,7 @@ x-part: &part
   restart: unless-stopped
 
 services:
-  broker: # nobody outside this project's network reaches it
+  broker: # reachable only from this project's network
     image: valkey/valkey:9-alpine
     command: [valkey-server, --appendonly, "yes", --appendfsync, "no", --save, "", --maxmemory-policy, noeviction]
     volumes: ["broker:/data"]
@@ -35,8 +34,8 @@ services:
     command: [up, api, --host, 0.0.0.0]
     environment:
       <<: *environment
-      MONITOR_ALLOW_PUBLIC: "sí" # of the outside only this machine gets in, see `ports`; else set MONITOR_TOKEN
-      MONITOR_HOSTS: api # as Prometheus asks for it
+      MONITOR_ALLOW_PUBLIC: "sí" # `ports` binds to localhost only; otherwise set MONITOR_TOKEN
+      MONITOR_HOSTS: api # the host name that Prometheus uses
     ports: ["127.0.0.1:${PORT:-5000}:5000"]
     volumes: ["runs:/runs"]
 
@@ -48,16 +47,16 @@ services:
     <<: *part
     command: [up, platform]
 
-  callcenter: # --callcenter 4, or `docker compose up --scale callcenter=4`, for a receptor that takes time
+  callcenter: # --callcenter 4, or `docker compose up --scale callcenter=4`, scales a slow receptor
     <<: *part
     command: [up, callcenter]
 
-  logs: # one only: it writes both files
+  logs: # single instance: it writes both files
     <<: *part
     command: [up, logs]
     volumes: ["logs:/logs"]
 
-  load: # beside the API, and with the files: so it knows what became of each check
+  load: # shares the API's network and the log files, to reconcile each check
     <<: *part
     profiles: [load]
     command: [load, --threads, "100", --requests, "10"]
@@ -68,8 +67,8 @@ services:
   rabbitmq:
     profiles: [rabbitmq]
     image: rabbitmq:4-alpine
-    environment: {RABBITMQ_DEFAULT_USER: suite, RABBITMQ_DEFAULT_PASS: suite} # nobody outside this network reaches it
-    hostname: rabbitmq # its data go by that
+    environment: {RABBITMQ_DEFAULT_USER: suite, RABBITMQ_DEFAULT_PASS: suite} # reachable only from this network
+    hostname: rabbitmq # RabbitMQ keys its data by host name
     volumes: ["rabbitmq:/var/lib/rabbitmq"]
     restart: unless-stopped
 

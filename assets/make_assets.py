@@ -1,4 +1,4 @@
-"""`make assets`: makes every picture of the README from the real program."""
+"""`make assets`: regenerate the README's screenshots from the running program."""
 
 import sys
 import tempfile
@@ -11,7 +11,7 @@ from rich.syntax import Syntax
 from assets.pictures import Camera, camera, picture
 from assets.stage import ROOT, Suite, suite, until
 
-CONSOLES = {  # picture: (process of `up`, its title, what its lines must tell)
+CONSOLES = {  # screenshot: (process name, title, text to wait for)
     "console_platform_request": ("platform", "Plataforma de mensajes", "Solicitudes reenviadas"),
     "console_callcenter": ("callcenter", "Receptor de call center", "Consultas respondidas"),
     "console_platform_callback": ("platform", "Plataforma de mensajes", "Respuestas enviadas"),
@@ -20,7 +20,7 @@ CONSOLES = {  # picture: (process of `up`, its title, what its lines must tell)
 
 
 def main() -> None:
-    """Play the experiment as the README tells it, and picture each step."""
+    """Run the experiment as the README describes it and capture each step."""
     with tempfile.TemporaryDirectory() as folder, camera() as pictures:
         with suite(Path(folder, "normal")) as running:
             one_check(pictures, running)
@@ -33,7 +33,7 @@ def main() -> None:
 
 
 def one_check(pictures: Camera, running: Suite) -> None:
-    """The request in the browser and what each console tells of it."""
+    """Capture one request in the browser and each worker's console output for it."""
     pictures.address("request_browser", f"{running.url}/status")
     for name, (process, title, told) in CONSOLES.items():
         running.wait_for(process, told)
@@ -53,7 +53,7 @@ def files(pictures: Camera, running: Suite) -> None:
 
 
 def normal_load(pictures: Camera, running: Suite) -> None:
-    """The load script at 100 and at 300 threads, and where that is set."""
+    """Capture the load script with 100 and 300 threads, and the source line that sets the count."""
     for threads, name in (("100", "availability"), ("300", "availability_300")):
         pictures.terminal(name, "Prueba de disponibilidad", abridged(load(running, threads)))
     source = (ROOT / "test_monitor.py").read_text()
@@ -89,7 +89,7 @@ def panel(pictures: Camera, running: Suite) -> None:
 
 
 def overload(pictures: Camera, running: Suite) -> None:
-    """A requirement that is not met, on purpose: far fewer checks may be in flight than come at once."""
+    """Provoke NOT MET by sending far more simultaneous requests than the in-flight limit allows."""
     output = load(running, "300", "--lockstep")
     lines = output.splitlines()
     screens = [lines[start : start + 16] for start in range(len(lines))]
@@ -103,13 +103,13 @@ def overload(pictures: Camera, running: Suite) -> None:
 
 
 def load(running: Suite, threads: str, *more: str) -> str:
-    """Run the load script and return its terminal, without the frames of the bar that is redrawn over itself."""
+    """Run the load script and return its output without the progress bar."""
     output = running.type(sys.executable, "test_monitor.py", "--threads", threads, *more)
     return "\n".join(line for line in output.splitlines() if "Carga" not in line)
 
 
 def abridged(output: str) -> str:
-    """Return the command, its first requests, the accounting, and what it says at the end."""
+    """Shorten the output to the command, the first requests, the accounting and the verdict."""
     lines = output.splitlines()
     account, end = (
         next(number for number, line in enumerate(lines) if line.startswith(start))

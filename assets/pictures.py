@@ -1,4 +1,4 @@
-"""Pictures of real output: terminal text and web pages, rasterised by Chromium; nothing is drawn by hand."""
+"""Screenshots of real terminal output and web pages, rendered by Chromium."""
 
 import base64
 import html
@@ -30,20 +30,20 @@ img {{ display: block; }}
 
 
 class Camera:
-    """Takes the pictures and puts them beside this file."""
+    """Takes screenshots and saves them next to this file."""
 
     def __init__(self, browser: Browser) -> None:
         self._browser = browser
 
     def terminal(self, name: str, title: str, output: str) -> None:
-        """Picture text as a terminal shows it, colours included."""
+        """Capture text as a terminal shows it, with colours."""
         console = Console(record=True, width=COLUMNS, file=io.StringIO(), force_terminal=True, color_system="truecolor")
         console.print(Text.from_ansi(output.rstrip()), soft_wrap=False)
         code = console.export_html(theme=MONOKAI, inline_styles=True, code_format="<pre>{code}</pre>")
         self._framed(name, title, code)
 
     def address(self, name: str, url: str) -> None:
-        """Picture what the browser shows at an address, with the address over it."""
+        """Capture the page at `url`, with the URL as its caption."""
         with self.page(url, width=900, height=90, sharpness=SHARPNESS) as page:
             shown = base64.b64encode(page.screenshot()).decode()
         self._framed(name, url, f'<img width="900" src="data:image/png;base64,{shown}">')
@@ -52,7 +52,7 @@ class Camera:
     def page(
         self, url: str, *, width: int = 1440, height: int = 900, scheme: Any = "light", sharpness: float = 1
     ) -> Iterator[Page]:
-        """Open a page for pictures of it; `sharpness` is in pixels of the picture to one of the page."""
+        """Open a page for screenshots; `sharpness` is the device scale factor."""
         size: Any = {"width": width, "height": height}
         context = self._browser.new_context(
             viewport=size, color_scheme=scheme, locale="es-CO", device_scale_factor=sharpness
@@ -71,7 +71,7 @@ class Camera:
 
 
 def picture(name: str) -> Path:
-    """Return where the picture of that name goes, and say that it is made."""
+    """Print and return the path of the named screenshot."""
     click.echo(f"assets/{name}.png")
     return FOLDER / f"{name}.png"
 

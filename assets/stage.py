@@ -1,4 +1,4 @@
-"""The real suite on a free port in directories of its own, and commands typed beside it, all in recorded terminals."""
+"""Run the suite and other commands in recorded terminals, on a free port and in temporary directories."""
 
 import os
 import pty
@@ -16,7 +16,7 @@ from pathlib import Path
 import requests
 
 ROOT = Path(__file__).resolve().parent.parent
-DEADLINE = 60.0  # seconds for whatever is waited for
+DEADLINE = 60.0  # timeout of each wait, in seconds
 
 
 class Terminal:
@@ -42,20 +42,20 @@ class Terminal:
         return self.output
 
     def _read(self, master: int) -> None:
-        with suppress(OSError):  # how Linux tells that the last writer has gone
+        with suppress(OSError):  # Linux raises EIO once the last writer has closed the pty
             while chunk := os.read(master, 65_536):
                 self._chunks.append(chunk)
         os.close(master)
 
 
 class Suite:
-    """The suite that is up."""
+    """A running suite."""
 
     def __init__(self, terminal: Terminal, url: str, logs: Path, env: Mapping[str, str]) -> None:
         self._terminal, self.url, self.logs, self._env = terminal, url, logs, env
 
     def console(self, process: str) -> str:
-        """What one process has written, without the name that `up` puts before each line."""
+        """Return one process's output without the name prefix that `up` adds."""
         prefix = re.compile(rf"^\x1b\[\d+m{process} +│ \x1b\[0m")
         return "\n".join(prefix.sub("", line) for line in self._terminal.output.splitlines() if prefix.match(line))
 
@@ -82,7 +82,7 @@ class Suite:
 
 @contextmanager
 def suite(folder: Path, **variables: str) -> Iterator[Suite]:
-    """Bring the suite up with these variables, wait until it is ready, and end it in order afterwards."""
+    """Start the suite with these environment variables, wait until it is ready, and shut it down on exit."""
     port, logs = free_port(), folder / "logs"
     env = {**os.environ, "VAR_DIR": str(folder / "var"), "LOGS_DIR": str(logs), "COLUMNS": "112", **variables}
     terminal = Terminal([sys.executable, "-m", "experimento", "up", "--verbose", "--port", str(port)], env, ROOT)
@@ -95,7 +95,7 @@ def suite(folder: Path, **variables: str) -> Iterator[Suite]:
 
 
 def until(what: str, condition: Callable[[], bool]) -> None:
-    """Wait for a condition; raise TimeoutError naming it when it does not come."""
+    """Wait for a condition; raise TimeoutError after `DEADLINE` seconds."""
     end = time.monotonic() + DEADLINE
     while not condition():
         if time.monotonic() > end:
@@ -104,7 +104,7 @@ def until(what: str, condition: Callable[[], bool]) -> None:
 
 
 def free_port() -> int:
-    """Return a port nobody listens on."""
+    """Return a free TCP port."""
     with socket.socket() as probe:
         probe.bind(("127.0.0.1", 0))
         return int(probe.getsockname()[1])

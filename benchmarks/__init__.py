@@ -1,1 +1,1 @@
-"""What backs each figure in the README: the suite beside other ways to do the same work, under the same load."""
+"""Benchmarks and statistical simulations that produce the figures in the README and the docs."""

@@ -1,4 +1,4 @@
-"""`python -m benchmarks`: measures the suite beside other ways to do the same work (docs/performance.md)."""
+"""`python -m benchmarks`: compare the suite with alternative implementations (docs/performance.md)."""
 
 import signal
 import sys
@@ -162,8 +162,8 @@ def _say(text: str) -> None:
 
 
 def run() -> int:
-    """Run the command and map every error to a sentence and an exit code."""
-    signal.signal(signal.SIGTERM, signal.default_int_handler)  # ends the contestants as Ctrl-C does
+    """Run the command, mapping errors to a message and an exit code."""
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # stop the contestants, as on Ctrl-C
     try:
         return int(main(standalone_mode=False) or 0)
     except click.ClickException as exc:

@@ -1,10 +1,10 @@
-"""Kills the worker of an ordinary Celery application again and again, and holds `account` against its own count.
+"""Kill a Celery application's worker repeatedly and check `account` against the application's own records.
 
     python -m benchmarks.account_kills                       the table of docs/accounting.md
     python -m benchmarks.account_kills --runs 1 "redis early prefork"
 
-The count is the application's: the orders that were accepted, and a row for each that was shipped. What the account
-says of every single order has to agree with it.
+The application records each accepted order and writes a row for each shipment. The accounted outcome of every order
+must agree with those records.
 """
 
 import os
@@ -38,24 +38,24 @@ SETUPS = (
     *(f"redis {acks} {pool}" for acks in ("early", "late") for pool in POOLS),
     *(f"rabbitmq {queues} prefork" for queues in ("classic", "quorum")),
 )
-STILL = 3.0  # seconds without an event after which nothing more comes
-STARTED = 15.0  # seconds within which a worker is at work, on a busy machine too
+STILL = 3.0  # seconds without an event before the run counts as finished
+STARTED = 15.0  # seconds allowed for a worker to start, even on a busy machine
 LONGEST = 300.0
 DONE = (Fate.DONE, Fate.STARTED_TWICE)
-# Incomplete, too: a thread may be killed between the number of an event and its line. The account does not guess then.
+# Includes INCOMPLETE: a thread can be killed after numbering an event but before writing it to the journal.
 NOT_DONE = (Fate.LOST, Fate.INCOMPLETE, Fate.FAILED, Fate.UNDER_WAY)
 
 
 class Result(NamedTuple):
-    """One run."""
+    """The outcome of one run."""
 
     kills: int
     account: Account
-    wrong: dict[str, str]  # orders of which the account says something else than the application
+    wrong: dict[str, str]  # orders on which the account and the application disagree
 
 
 class Shop:
-    """The application in a directory of its own: its worker is killed, and started again."""
+    """The example application in its own directory, with a worker that can be killed and restarted."""
 
     def __init__(self, stand: Stand, variables: Mapping[str, str], pool: str) -> None:
         self.journal = stand.directory / "journal"
@@ -76,7 +76,7 @@ class Shop:
         self._stand.python(self._name, "celery", "-A", SHOP.stem, *options, env=self.variables)
 
     def kill(self, chance: random.Random) -> None:
-        """Kill -9 the main process, one that runs tasks, or all of them; whoever is gone is started again."""
+        """SIGKILL the main process, a pool child or all processes; start a new worker if the main process died."""
         main = psutil.Process(self._stand.processes()[self._name])
         children = main.children(recursive=True)
         whom = chance.choice(["main", "child", "all"]) if children else "main"
@@ -98,7 +98,7 @@ class Shop:
 
 @contextmanager
 def application(setup: str) -> Iterator[tuple[Shop, str]]:
-    """Start broker and worker, and give both; messages are acknowledged late unless the setup says `early`."""
+    """Start a broker and a worker; yield the shop and the broker URL. Acks are late unless `setup` says `early`."""
     kind, how, pool = setup.split()
     with Stand("shop") as stand:
         results = stand.broker()
@@ -111,13 +111,13 @@ def application(setup: str) -> Iterator[tuple[Shop, str]]:
 
 
 def play(setup: str, *, orders: int, kills: int, seed: int) -> Result:
-    """Take orders while the worker is killed, wait until nothing moves, and account for each."""
+    """Submit orders, kill the worker repeatedly, wait until it is idle and account for each order."""
     chance = random.Random(seed)
     with application(setup) as (shop, url):
         accepted = shop.run("put", str(orders)).split()
         for _ in range(kills):
             _wait_for_work(shop.journal)
-            time.sleep(chance.uniform(0, 0.7))  # the moment is a matter of chance, also within a task
+            time.sleep(chance.uniform(0, 0.7))  # kill at a random time, possibly mid-task
             shop.kill(chance)
         _wait_for_work(shop.journal)
         _wait_until_still(shop.journal, url)
@@ -132,7 +132,7 @@ def play(setup: str, *, orders: int, kills: int, seed: int) -> Result:
 def _disagreements(
     account: Account, accepted: Sequence[str], shipped: Mapping[str, int], url: str
 ) -> Iterator[tuple[str, str]]:
-    """Yield each order whose account is not what the application's rows and the broker's raw messages say."""
+    """Yield each order whose accounted outcome contradicts the application's rows or the broker's raw messages."""
     waiting = _raw_messages(url)
     if account.endings.keys() != set(accepted):
         yield "", f"{len(account.endings)} requests of {len(accepted)} orders"
@@ -149,7 +149,7 @@ def _disagreements(
 
 
 def _raw_messages(url: str) -> str:
-    """Return all that Redis has of messages, as it stands there; nothing of RabbitMQ, which is empty by then."""
+    """Return the raw queued and unacknowledged messages in Redis. RabbitMQ is empty by now, so it is not read."""
     if not url.startswith("redis"):
         return ""
     client = redis.Redis.from_url(url, decode_responses=True)
@@ -157,14 +157,14 @@ def _raw_messages(url: str) -> str:
 
 
 def _wait_for_work(journal: Path) -> None:
-    """Wait until a new worker has begun, or until it is clear that all is done."""
+    """Wait until the journal grows, or for `STARTED` seconds if no work is left."""
     before, since = _size(journal), time.monotonic()
     while _size(journal) == before and time.monotonic() - since < STARTED:
         time.sleep(0.02)
 
 
 def _wait_until_still(journal: Path, url: str) -> None:
-    """Wait until no message waits and no event has come for a while."""
+    """Wait until the queue is empty and the journal has not grown for `STILL` seconds."""
     began = since = time.monotonic()
     before = -1
     while time.monotonic() - since < STILL and time.monotonic() - began < LONGEST:

@@ -1,9 +1,9 @@
-"""What `celery_accounting` costs: the CPU of the same tasks with and without it, by turns, on the same broker.
+"""Measure the CPU overhead of `celery_accounting` by running the same tasks alternately with and without it.
 
     python -m benchmarks.accounting_cost [--rounds N] [--tasks N]
 
-A task's CPU is that of who publishes it and of its worker (prefork, one child). Its events are four: published,
-received, started, finished.
+Both variants use the same broker. A task's CPU time covers the producer and the worker (prefork, one child). Each task
+emits four events: published, received, started and finished.
 """
 
 import os
@@ -28,11 +28,11 @@ from experimento.supervision import broker as embedded
 from experimento.supervision.probes import Probes
 
 EVENTS = 4
-TURNS = 10  # in a round, of which the cheapest counts: what else the machine does only ever adds to it
+TURNS = 10  # repetitions per round; the fastest counts, because background load only adds time
 
 
 class Side:
-    """An application of a worker and a producer, accounted for or not."""
+    """A worker and a producer, with or without accounting."""
 
     def __init__(self, url: str, queue: str, stack: ExitStack, **variables: str) -> None:
         environment = os.environ | {"BROKER_URL": url, "PYTHONPATH": str(ROOT)} | variables
@@ -42,7 +42,7 @@ class Side:
         self._producer = stack.enter_context(_running(f"{route}produce()", environment))
 
     def cost(self, task: str, count: int) -> float:
-        """Run some tasks and return the CPU seconds of each."""
+        """Run `count` tasks and return the CPU seconds per task."""
         before = self._used()
         print(task, count, file=self._producer.stdin, flush=True)
         used = cast("IO[str]", self._producer.stdout).readline()
@@ -66,7 +66,7 @@ def _running(code: str, environment: dict[str, str]) -> Iterator[subprocess.Pope
 
 
 def row(name: str, costs: "np.ndarray[tuple[int, int], np.dtype[np.float64]]") -> str:
-    """Return a row of the table; `costs` are seconds a task, a round each, without and with the journal."""
+    """Format a table row. `costs` holds seconds per task: a row per round, columns without and with the journal."""
     without, accounted = costs.T
     ratios = np.log(accounted / without)
     spread = t.ppf(0.975, len(ratios) - 1) * ratios.std(ddof=1) / len(ratios) ** 0.5 if len(ratios) > 1 else np.inf
@@ -83,7 +83,7 @@ def row(name: str, costs: "np.ndarray[tuple[int, int], np.dtype[np.float64]]") -
 @click.option("--tasks", default=1_000, type=click.IntRange(100), help="That do nothing, a round; a tenth that works.")
 def main(rounds: int, tasks: int) -> None:
     """Measure and print a table."""
-    signal.signal(signal.SIGTERM, signal.default_int_handler)  # ends what was started as Ctrl-C does
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # stop the child processes, as on Ctrl-C
     with tempfile.TemporaryDirectory() as folder, ExitStack() as stack:
         broker = embedded.prepare(Path(folder), free_port())
         server = stack.enter_context(subprocess.Popen(broker.argv, stdout=subprocess.DEVNULL))
@@ -97,9 +97,9 @@ def main(rounds: int, tasks: int) -> None:
 
 
 def one_round(url: str, loader: Mapping[str, str], tasks: int) -> list[list[float]]:
-    """Return the CPU seconds a task, for each kind of task without and with the journal.
+    """Return the CPU seconds per task for each kind of task, without and with the journal.
 
-    The processes are new each time: where a process has its code in memory makes it some percent slower or faster.
+    Each round starts new processes, because memory layout changes a process's speed by a few percent.
     """
     with ExitStack() as stack:
         sides = Side(url, "without", stack), Side(url, "accounted", stack, **loader)

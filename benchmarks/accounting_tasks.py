@@ -25,11 +25,11 @@ def work() -> None:
 
 @app.task
 def last() -> None:
-    """A worker with one child has done everything before."""
+    """Mark the end of a batch: a worker with one child runs this after all earlier tasks."""
 
 
 def produce() -> None:
-    """Publish what each line of the input says, and answer with the CPU seconds that it took."""
+    """For each `NAME COUNT` line on stdin, publish the tasks and print the CPU seconds spent publishing."""
     for line in sys.stdin:
         name, count = line.split()
         task, before = globals()[name], time.process_time()

@@ -1,7 +1,8 @@
-"""One closed load without pauses, in a process of its own: `drive.py KIND URL USERS REQUESTS-OF-EACH`; prints JSON.
+"""Run one closed-loop load without pauses and print the result as JSON.
 
-KIND is `generator`, the one of the project on the import path (which may be another checkout), or `bare`, the least
-that aiohttp can do. Imports nothing else of the project for that reason.
+Usage: `drive.py KIND URL USERS REQUESTS-PER-USER`. KIND is `bare` (a minimal aiohttp client) or `generator` (the load
+generator of the project on the import path). That project may be another checkout, so this script imports nothing else
+from it.
 """
 
 import asyncio
@@ -15,12 +16,12 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from experimento.runs.records import Record
 
-Codes = Counter[int | None]  # answers by status; None: there was no answer
+Codes = Counter[int | None]  # responses by status code; None means no response
 _TIMEOUT = 30.0  # seconds
 
 
 def generator(url: str, users: int, each: int) -> Codes:
-    """Put the load on with the project's generator."""
+    """Run the load with the project's generator."""
     from comun.config.settings import Settings  # noqa: PLC0415 - whichever project is on the path
     from experimento.system.suite import own  # noqa: PLC0415
     from experimento.workload.load import Closed, Generator  # noqa: PLC0415
@@ -35,12 +36,12 @@ def generator(url: str, users: int, each: int) -> Codes:
 
 
 def bare(url: str, users: int, each: int) -> Codes:
-    """Put the load on with one session of aiohttp; nothing is recorded but the status."""
+    """Run the load with one aiohttp session, recording only status codes."""
     return asyncio.run(_bare(url, users, each))
 
 
 async def _bare(url: str, users: int, each: int) -> Codes:
-    import aiohttp  # noqa: PLC0415 - a generator without it does not pay for it
+    import aiohttp  # noqa: PLC0415 - keeps the import cost out of the other kind
 
     codes = Codes()
     timeout = aiohttp.ClientTimeout(total=_TIMEOUT)
@@ -60,7 +61,7 @@ KINDS: dict[str, Callable[[str, int, int], Codes]] = {"generator": generator, "b
 
 
 def main(kind: str, url: str, users: str, each: str) -> None:
-    """Put one load on and print what it made, how long it took and what it cost."""
+    """Run one load and print its request counts, duration and CPU time."""
     started, cpu = time.monotonic(), time.process_time()
     codes = KINDS[kind](url, int(users), int(each))
     taken, used = time.monotonic() - started, time.process_time() - cpu

@@ -1,4 +1,4 @@
-"""The figures of a load, their medians over the rounds and the ratios that are quoted; pure."""
+"""Benchmark metrics, their medians across rounds and the ratios between contestants."""
 
 import math
 from collections.abc import Sequence
@@ -8,17 +8,17 @@ from statistics import median
 
 @dataclass(frozen=True)
 class Figures:
-    """What one load on one contestant gave; None where it has no queue or the figure was not taken."""
+    """Metrics of one load on one contestant; None marks a metric that needs a queue or was not measured."""
 
     round: int
     contestant: str
     connections: int
     http_per_second: float
-    checks_per_second: float | None  # from the start of the load until the status file stands still
+    checks_per_second: float | None  # from the start of the load until the status file stops growing
     done_at_stop: float | None  # status lines when the load stops, as a share of the accepted checks
-    not_200: int  # 4xx, 5xx and requests that failed on the way
-    lost: int | None  # accepted checks without a status line once the file stands still
-    drained: bool  # False: the file still grew when the patience ended, so nothing can be said to be lost
+    not_200: int  # 4xx and 5xx responses, plus socket errors
+    lost: int | None  # accepted checks without a status line once the file stops growing
+    drained: bool  # False if the file was still growing at the timeout, so `lost` is unreliable
     cpu_per_1000: float  # CPU seconds of all processes per 1000 checks (requests, where there is no queue)
     peak_memory: float  # MB of all processes
     get_p50_ms: float  # of `GET /status` under the load
@@ -28,12 +28,12 @@ class Figures:
     idle_line_p99_ms: float | None
 
 
-Goals = tuple[tuple[int, float], ...]  # connections, rising, and what is wanted from so many on
+Goals = tuple[tuple[int, float], ...]  # (minimum connections, goal), in ascending order
 
 
 @dataclass(frozen=True)
 class Column:
-    """How a figure is shown, and what the suite's should be at the most."""
+    """Display format of a metric and the suite's goals for it (upper bounds)."""
 
     field: str
     title: str
@@ -60,7 +60,7 @@ COLUMNS = (
 
 @dataclass(frozen=True)
 class Ratio:
-    """A figure of one contestant over one of another, and what it should be at the least."""
+    """The ratio of two contestants' metrics, with its goals (lower bounds)."""
 
     title: str
     above: tuple[str, str]  # contestant, field
@@ -83,7 +83,7 @@ RATIOS = (
 
 
 def goal(goals: Goals, connections: int) -> float | None:
-    """Return what is wanted at so many connections."""
+    """Return the goal that applies at this number of connections, if any."""
     return next((wanted for least, wanted in reversed(goals) if least <= connections), None)
 
 
@@ -100,9 +100,9 @@ def middle(figures: Sequence[Figures], contestant: str, field: str) -> float | N
 
 
 def ratios(figures: Sequence[Figures], ratio: Ratio) -> list[float]:
-    """Return a ratio for each round, in order.
+    """Return the ratio for each round, in order.
 
-    Both figures are of the same round, minutes apart, so a slower or faster spell of the machine cancels out.
+    Both values come from the same round, minutes apart, so drift in the machine's speed cancels out.
     """
     pairs = zip(values(figures, *ratio.above), values(figures, *ratio.below), strict=False)
     return [above / below for above, below in pairs if below]

@@ -1,4 +1,4 @@
-"""The load generator beside the least that aiohttp can do and, if asked, beside another checkout's generator."""
+"""Compare the load generator with a minimal aiohttp client and, optionally, another checkout's generator."""
 
 import json
 import subprocess
@@ -15,14 +15,14 @@ from comun.config.settings import ROOT
 
 SERVERS = ("ceiling", "suite")
 _DRIVE = ROOT / "benchmarks" / "drive.py"
-# A load ends by its number: the collector of a thousand busy threads gets no turn in which to look at the clock.
+# Loads end by request count: with a thousand busy threads, the collector gets no chance to check a deadline.
 _PACE = 2_500  # requests for each second of the plan
-_LIMIT = 300  # seconds of one load
+_LIMIT = 300  # timeout of one load, in seconds
 
 
 @dataclass(frozen=True)
 class Driven:
-    """What one load of one generator gave."""
+    """The result of one load from one generator."""
 
     round: int
     server: str
@@ -34,7 +34,7 @@ class Driven:
 
 
 def in_turn(users: Sequence[int], beside: Path | None, plan: Plan, say: Say) -> Iterator[Driven]:
-    """Put the same load on each server with each generator in turn, on a fresh stand each, round after round."""
+    """In each round, run the same load for every server and generator, each on a fresh stand."""
     kinds = {"bare": ("bare", ROOT), "here": ("generator", ROOT)}
     if beside is not None:
         kinds["beside"] = ("generator", beside.resolve())

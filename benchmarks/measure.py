@@ -1,4 +1,4 @@
-"""Measures one contestant: getting it ready, idle latency, and a load with what it costs."""
+"""Measure one contestant: warm-up, idle latency, and throughput and resource use under load."""
 
 import http.client
 import time
@@ -18,10 +18,10 @@ IDLE_PAUSE = 0.05  # seconds between single requests, so that each finds the sys
 
 @dataclass(frozen=True)
 class Loaded:
-    """A load, what became of it and what it cost."""
+    """The results and resource use of one load."""
 
     load: wrk.Load
-    lines: int  # status lines it left
+    lines: int  # status lines written
     lines_at_stop: int
     seconds: float  # from its start to the last status line
     drained: bool
@@ -31,7 +31,7 @@ class Loaded:
 
 
 class Measured:
-    """A contestant on its stand and the status file that tells what it has done."""
+    """A running contestant and the status file that records its completed checks."""
 
     def __init__(self, running: Running) -> None:
         self.running = running
@@ -39,7 +39,7 @@ class Measured:
         self._connection = http.client.HTTPConnection("127.0.0.1", running.port, timeout=30)
 
     def get(self) -> int:
-        """Send one `GET /status` and return the code of its answer; 0 if there was none."""
+        """Send one `GET /status` and return the status code, or 0 if there was no response."""
         try:
             self._connection.request("GET", "/status")
             answer = self._connection.getresponse()
@@ -76,10 +76,10 @@ class Measured:
         return to_answer, to_line
 
     def load(self, connections: int, seconds: int) -> Loaded:
-        """Put on the load and wait until the status file stands still."""
+        """Run the load and wait until the status file stops growing."""
         with Meter(self.running.processes) as meter:
             before = self.file.lines() if self.file else 0
-            start = time.time()  # wall clock, as the file's time of change is
+            start = time.time()  # wall clock, to compare with the file's mtime
             load = wrk.drive(f"http://127.0.0.1:{self.running.port}/status", connections, seconds)
             at_stop = self.file.lines() - before if self.file else 0
             drained = self.file.wait_still(before + load.accepted, DRAIN_LIMIT) if self.file else True

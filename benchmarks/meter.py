@@ -1,4 +1,4 @@
-"""What a contestant costs: CPU time and memory of all its processes, the broker's included, read from the system."""
+"""Measure the CPU time and memory of all of a contestant's processes, including the broker."""
 
 import threading
 from collections.abc import Callable, Mapping
@@ -7,8 +7,8 @@ from typing import Self
 
 import psutil
 
-# Seconds between samples. One takes 20 to 30 ms of CPU, so more often would disturb what is measured; a process that
-# ends is charged what it had used at the last one.
+# Seconds between samples. A sample costs 20 to 30 ms of CPU, so sampling more often would distort the measurement. A
+# process that exits is charged the CPU time of its last sample.
 PERIOD = 2.0
 
 
@@ -26,7 +26,7 @@ class Meter:
         self.peak_memory = 0  # bytes of all processes at once
 
     def __enter__(self) -> Self:
-        """Take the first sample and go on from a thread."""
+        """Take the first sample and start the sampling thread."""
         self._before = self._sample()
         self._thread.start()
         return self

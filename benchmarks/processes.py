@@ -1,6 +1,6 @@
-"""How services fail, how long their answers take and how runs scatter: what the simulators draw from. Pure, seeded.
+"""Random models of failures, latencies and run-to-run variation for the simulations.
 
-A row is a run, a column a request in the order of the intended times; True where it failed.
+In the arrays, a row is a run and a column is a request, ordered by intended start time. True marks a failure.
 """
 
 import heapq
@@ -19,18 +19,18 @@ Rows = NDArray[np.bool_]
 Times = NDArray[np.int64]  # microseconds
 Model = Callable[[np.random.Generator, int, int, float], Rows]  # (rng, runs, requests, share of failures)
 
-_SETTLING = 500  # values of an autoregressive series that are thrown away: 0.99 to this power is 0.7 %
+_SETTLING = 500  # burn-in samples of an autoregressive series: 0.99 to this power is 0.7 %
 _MEDIANS = (7.0, 7.6, 6.9, 6.6, 6.8)  # of the hops, as logarithms of microseconds
 _SPREAD = 0.4  # standard deviation of the logarithm of a time
 
 
 def independent(rng: np.random.Generator, runs: int, requests: int, share: float) -> Rows:
-    """Each request fails by itself."""
+    """Requests fail independently."""
     return rng.random((runs, requests)) < share
 
 
 def groups_of(size: int) -> Model:
-    """Requests fail in whole groups of `size` neighbours; a rest that makes no group is left out."""
+    """Requests fail in groups of `size` consecutive requests; an incomplete last group is dropped."""
 
     def groups(rng: np.random.Generator, runs: int, requests: int, share: float) -> Rows:
         return independent(rng, runs, requests // size, share).repeat(size, axis=1)
@@ -39,15 +39,15 @@ def groups_of(size: int) -> Model:
 
 
 def drifting(rng: np.random.Generator, runs: int, requests: int, share: float) -> Rows:
-    """Twenty stretches of time, each with its own share of failures, exponentially distributed around the mean."""
+    """Twenty periods, each with its own failure rate, drawn from an exponential distribution with mean `share`."""
     shares = rng.exponential(share, (runs, 20)).repeat(requests // 20, axis=1)
     return rng.random((runs, requests)) < shares
 
 
 def bursts_of(mean: float, failing: float = 1.0) -> Model:
-    """Bad states that last a geometric number of requests, `mean` on average, in which the share `failing` fails.
+    """Bursts of geometric length, `mean` requests on average, during which the fraction `failing` of requests fails.
 
-    All of them: Gilbert (1960); some: Elliott (1963).
+    This is the model of Gilbert (1960) if `failing` is 1, and of Elliott (1963) otherwise.
     """
 
     def bursts(rng: np.random.Generator, runs: int, requests: int, share: float) -> Rows:
@@ -65,7 +65,7 @@ def bursts_of(mean: float, failing: float = 1.0) -> Model:
 
 
 def outages_of(length: int, failing: int) -> Model:
-    """Scattered outages: of `length` requests in a row `failing` fail, drawn anew each time. They may overlap."""
+    """Outages of `length` consecutive requests, of which a random `failing` fail. Outages may overlap."""
 
     def outages(rng: np.random.Generator, runs: int, requests: int, share: float) -> Rows:
         start = (1 - (1 - share) ** (1 / length)) * length / failing
@@ -82,7 +82,7 @@ def outages_of(length: int, failing: int) -> Model:
 
 
 def scattering(scatter: float) -> Model:
-    """Independent failures whose share differs from run to run by a log-normal factor, one on average."""
+    """Independent failures whose rate varies between runs by a log-normal factor with mean 1."""
 
     def scattered(rng: np.random.Generator, runs: int, requests: int, share: float) -> Rows:
         factors = np.exp(rng.normal(-(scatter**2) / 2, scatter, (runs, 1)))
@@ -91,7 +91,7 @@ def scattering(scatter: float) -> Model:
     return scattered
 
 
-Repairs = Callable[[np.random.Generator, int], Floats]  # (rng, outages) → how long each lasts, one on average
+Repairs = Callable[[np.random.Generator, int], Floats]  # (rng, outages) → durations with mean 1
 
 REPAIRS: dict[str, Repairs] = {
     "exponential": lambda rng, outages: rng.exponential(1, outages),
@@ -104,7 +104,7 @@ REPAIRS: dict[str, Repairs] = {
 
 
 def repaired(repairs: Repairs, length: int) -> Model:
-    """Outages that begin at any time and last `length` requests on average, which need not be whole ones."""
+    """Continuous-time outages with a mean duration of `length` request intervals."""
 
     def outages(rng: np.random.Generator, runs: int, requests: int, share: float) -> Rows:
         many = round(2 * requests * share / length) + 20
@@ -122,7 +122,7 @@ scattered_outages = outages_of(10, failing=5)
 
 
 def waves(rng: np.random.Generator, series: int, length: int, memory: float) -> Floats:
-    """Draw standard normal series that remember their past (AR(1) with coefficient `memory`), one a row."""
+    """Draw standard normal AR(1) series with coefficient `memory`, one per row."""
     from scipy.signal import lfilter  # noqa: PLC0415
 
     noise = rng.standard_normal((series, length + _SETTLING))
@@ -131,7 +131,7 @@ def waves(rng: np.random.Generator, series: int, length: int, memory: float) -> 
 
 
 def late(memory: float) -> Model:
-    """Latencies that remember their past, against a limit that the given share exceeds: how `p99<500ms` is judged."""
+    """Autocorrelated latencies, of which the fraction `share` exceeds a limit; models `p99<500ms`."""
 
     def exceeding(rng: np.random.Generator, runs: int, requests: int, share: float) -> Rows:
         from scipy.stats import norm  # noqa: PLC0415
@@ -150,7 +150,7 @@ def system(
     share: float = 0.005,
     fails: Model = independent,
 ) -> Measures:
-    """Make a run of a system whose log-normal hop times remember their past, all of them slower by a factor."""
+    """Simulate a run with autocorrelated log-normal hop latencies, all multiplied by `slower`."""
     served = ~fails(rng, 1, requests, share)[0]
     hops = slower * np.exp(np.array(_MEDIANS)[:, None] + _SPREAD * waves(rng, len(HOPS), requests, memory))
     hops[:, ~served] = np.nan
@@ -169,22 +169,22 @@ class Durations:
     served: Flags
 
     def looks(self) -> Times:
-        """Return the moments at which the load's collector looks at what has ended."""
+        """Return the times at which the load's collector polls for finished requests."""
         return np.arange(1, int(self.ended.max() / 1e6 / TICK) + 2) * round(TICK * 1e6)
 
     def ended_before(self, moment: int) -> int:
-        """Return the time before which every request had ended at that moment, as the generator does."""
+        """Return the time before which all started requests have finished at `moment`, as the generator does."""
         under_way = (self.intended <= moment) & (self.ended > moment)
         return min(moment, int(self.intended[under_way].min(initial=moment)))
 
     def until(self, moment: int) -> "Durations":
-        """Return the run if it was stopped at that moment: what had started still ends."""
+        """Return the run as if stopped at `moment`; requests already started still finish."""
         made = self.intended <= moment
         return Durations(self.intended[made], self.ended[made], self.served[made])
 
 
 def with_durations(model: Closed, failed: Flags, *, success: int = 20_000, timeout: int = 10_000_000) -> Durations:
-    """Let users make the requests: a success ends after `success`, a failure hangs to its time-out (microseconds)."""
+    """Simulate a closed-loop load in which a success takes `success` µs and a failure hangs for `timeout` µs."""
     pauses = [model.pauses(user) for user in range(model.threads)]
     waiting = [(0, user) for user in range(model.threads)]
     left = [model.requests] * model.threads

@@ -1,4 +1,4 @@
-"""What a benchmark run leaves: the tables on the console, and the same as JSON and Markdown."""
+"""Benchmark output: console tables, and the same results as JSON and Markdown."""
 
 import json
 import os
@@ -25,7 +25,7 @@ Rows = list[list[str]]  # the first one is the header
 
 
 def figures_rows(figures: Sequence[Figures]) -> Rows:
-    """Lay out the medians of loads with the same connections: a row a figure, a column a contestant."""
+    """Tabulate the medians for one connection count: a row per metric, a column per contestant."""
     names = list(dict.fromkeys(one.contestant for one in figures))
     connections = figures[0].connections
     rows = [[f"Conexiones: {connections} (mediana de las rondas)", *names, "Meta de suite"]]
@@ -46,7 +46,7 @@ def ratios_rows(figures: Sequence[Figures]) -> Rows:
 
 
 def growth_rows(slices: Sequence[Slice]) -> Rows:
-    """Lay out the first stretch of a long run beside the last, and the ratio of the two."""
+    """Tabulate the first and last slices of a long run, and their ratio."""
     first, last = slices[0], slices[-1]
     rows = [["Crecimiento", f"hasta la {first.checks}", f"hasta la {last.checks}", "Razón"]]
     costs = sum(first.cpu_per_1000.values()), sum(last.cpu_per_1000.values())
@@ -62,7 +62,7 @@ def growth_rows(slices: Sequence[Slice]) -> Rows:
 
 
 def receptors_rows(shared: Sequence[Shared]) -> Rows:
-    """Lay out what several receptors did together, beside one."""
+    """Tabulate the throughput for each number of receptors, relative to one receptor."""
     rows = [["Receptores", "Consultas por segundo", "Razón", "Reenviadas"]]
     for one in shared:
         ratio = f"{one.per_second / shared[0].per_second:.2f}"
@@ -71,7 +71,7 @@ def receptors_rows(shared: Sequence[Shared]) -> Rows:
 
 
 def generators_rows(driven: Sequence[Driven]) -> Rows:
-    """Lay out what each load generator made of each server: medians of the rounds, and each round's requests/s."""
+    """Tabulate each generator against each server: medians across rounds, and each round's requests/s."""
     rows = [["Servidor", "Usuarios", "Generador", "Peticiones/s", "Por ronda", "CPU por 1000, ms", "No son 200"]]
     for server, users, name in dict.fromkeys((one.server, one.users, one.generator) for one in driven):
         same = [one for one in driven if (one.server, one.users, one.generator) == (server, users, name)]
@@ -83,7 +83,7 @@ def generators_rows(driven: Sequence[Driven]) -> Rows:
 
 
 def show(rows: Rows) -> None:
-    """Print a table; where the output is no terminal, as wide as it needs."""
+    """Print a table, 160 columns wide if the output is not a terminal."""
     console = Console()
     if not console.is_terminal:
         console = Console(width=160)

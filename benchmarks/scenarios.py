@@ -1,4 +1,4 @@
-"""The scenarios: rounds of all contestants side by side, growth, start, and `verify`."""
+"""Benchmark scenarios: side-by-side rounds, growth, receptor scaling, startup time and `verify` time."""
 
 import json
 import statistics
@@ -17,35 +17,35 @@ from benchmarks.stand import BenchmarkFailed, Stand
 from benchmarks.status_file import StatusFile
 
 VERIFY_LIMIT = 120  # seconds
-# A receptor that takes its time. How many checks a message to it holds goes by its time-out.
+# A slow receptor. Its timeout determines how many checks are batched into one message.
 SLOW = {"RECEPTOR_MODEL": "bernoulli?p=0.9&latency=20ms", "RECEPTOR_TIMEOUT": "0.1"}
 Say = Callable[[str], None]
 
 
 @dataclass(frozen=True)
 class Plan:
-    """How hard and how long."""
+    """The duration and repetition counts of a benchmark."""
 
     rounds: int
     seconds: int
     samples: int  # single requests for the idle latency
-    starts: int  # measured ones, after one that warms the disk's cache
+    starts: int  # measured starts, after one that warms the disk cache
 
 
 @dataclass(frozen=True)
 class Slice:
-    """A stretch of a long run."""
+    """The metrics of one segment of a long run."""
 
     checks: int  # done since the start of the run, this slice included
     per_second: float
     cpu_per_1000: dict[str, float]  # seconds of each process
     memory: dict[str, int]  # bytes of each process
-    written: dict[str, float]  # bytes a check in each file beside the one with the answers, since the start
+    written: dict[str, float]  # bytes per check since the start, for each file in the status file's folder
 
 
 @dataclass(frozen=True)
 class Shared:
-    """What so many receptors did together."""
+    """The combined throughput of a number of receptors."""
 
     receptors: int
     per_second: float  # checks
@@ -53,7 +53,7 @@ class Shared:
 
 
 def side_by_side(names: Sequence[str], connections: int, plan: Plan, say: Say) -> Iterator[Figures]:
-    """Put the same load on each contestant in turn, round after round, so that drift of the machine cancels out."""
+    """Run the same load on each contestant in every round, so that drift in the machine's speed cancels out."""
     wrk.require(connections)
     for number in range(1, plan.rounds + 1):
         for name in names:
@@ -66,7 +66,7 @@ def side_by_side(names: Sequence[str], connections: int, plan: Plan, say: Say) -
 
 
 def grow(measured: Measured, checks: int, connections: int, seconds: int, say: Say) -> Iterator[Slice]:
-    """Put on load after load until that many checks are done; each is a slice."""
+    """Repeat the load until `checks` checks have completed, yielding a slice per load."""
     wrk.require(connections)
     done = 0
     while done < checks:
@@ -89,7 +89,7 @@ def _written(measured: Measured) -> dict[str, float]:
 
 
 def receptors(connections: int, seconds: int, say: Say) -> Iterator[Shared]:
-    """Put the same load on one, two and four receptors that take their time."""
+    """Run the same load against one, two and four slow receptors."""
     wrk.require(connections)
     for count in (1, 2, 4):
         say(f"Receptores: {count}…")
@@ -102,7 +102,7 @@ def receptors(connections: int, seconds: int, say: Say) -> Iterator[Shared]:
 
 
 def start_times(starts: int, say: Say) -> list[float]:
-    """Return the seconds from `up` until it calls itself ready, a fresh directory each."""
+    """Return the seconds that `up` takes to become ready, using a fresh directory for each start."""
     taken = []
     for number in range(starts + 1):
         say(f"Arranque {number} de {starts}…")
@@ -153,7 +153,7 @@ def _figures(
         connections=connections,
         http_per_second=load.requests / load.seconds,
         checks_per_second=loaded.lines / loaded.seconds if queued else None,
-        # Those under way when wrk stops are not in its count, and may be done.
+        # wrk does not count requests in flight when it stops, but they may have completed.
         done_at_stop=min(1.0, loaded.lines_at_stop / max(1, load.accepted)) if queued else None,
         not_200=load.not_200 + load.socket_errors,
         lost=max(0, load.accepted - loaded.lines) if queued else None,

@@ -1,8 +1,8 @@
-"""How often a capacity search is wrong: searches on planted limits that make a table of docs/statistics.md.
+"""Estimate the error rates of the capacity search on simulated systems with known limits.
 
     python benchmarks/simulate_capacity.py
 
-A minute or two on two cores. The test suite runs the same functions with fewer repetitions.
+Takes a minute or two on two cores. The test suite runs the same functions with fewer repetitions.
 """
 
 import sys
@@ -22,7 +22,7 @@ from experimento.cli.capacity import enough
 from experimento.judgement.requirements import parse
 from experimento.stats.verdict import Verdict, decide
 
-LIMITS = 50, 4_000  # each search has a limit of its own between these, all orders of size equally likely
+LIMITS = 50, 4_000  # each search draws its limit log-uniformly from this range
 TARGET = 0.99
 SEED = 20_241
 SEARCHES = 1_000
@@ -30,13 +30,13 @@ SEARCHES = 1_000
 
 @dataclass(frozen=True)
 class System:
-    """A service that holds its requirements up to a limit, with what makes single probes unlucky."""
+    """A service that meets its requirements up to a load limit, with sources of noise in single probes."""
 
     constant: float = 0.0  # share of requests that fail at any load
     fails: Model = independent
     beyond: float = 0.5  # share that fails above the limit
-    cold: int = 0  # first probes that answer late
-    hiccups: float = 0.0  # share of probes that half fail at any load
+    cold: int = 0  # number of initial probes in which half of the requests fail
+    hiccups: float = 0.0  # share of probes in which half of the requests fail, at any load
     leak: float = 0.0  # share of the limit that each probe uses up
 
 
@@ -56,18 +56,18 @@ SYSTEMS = {
 
 @dataclass(frozen=True)
 class Searched:
-    """The share of searches that ended below 90 % of the truth, above it, and told of a limit that moves."""
+    """The shares of searches that ended below 90 % of the true limit, ended above it, or reported a moving limit."""
 
     below: float
     above: float
     moved: float
     probes: float  # on average
     most: int  # no search needed more probes
-    width: float  # in nine searches of ten the load that failed is at most this share above the answer
+    width: float  # 90th percentile of the relative gap between the result and the load that failed
 
 
 def searches(system: System, number: int, rng: np.random.Generator) -> Searched:
-    """Search so many times; the truth is what was left of the limit in the last probe."""
+    """Run `number` searches. The true limit is the one in effect during the last probe."""
     below = above = moved = 0
     probes, widths = [], []
     for _ in range(number):

@@ -1,8 +1,8 @@
-"""How often `compare` is wrong: seeded runs of one system, two, several a side or a history, for docs/statistics.md.
+"""Estimate the error rates of `compare` on seeded simulations of single runs, repeated runs and histories.
 
     python benchmarks/simulate_comparison.py [single | several | history]
 
-A few minutes on two cores together. The test suite runs the same functions with fewer repetitions.
+All three take a few minutes on two cores. The test suite runs the same functions with fewer repetitions.
 """
 
 import sys
@@ -25,7 +25,7 @@ SEED = 20_242
 PAIRS = 1_000
 HISTORIES = 300
 LENGTH = 20  # runs of a history
-POOL = 300  # runs that are made once; each history takes its own out of them
+POOL = 300  # pre-generated runs from which each history is sampled
 FAILURES: dict[str, Model] = {
     "independent": independent,
     "drifting": drifting,
@@ -33,9 +33,9 @@ FAILURES: dict[str, Model] = {
     "Gilbert-Elliott": gilbert_elliott,
 }
 
-Single = tuple[float, float, str, int]  # memory of the latencies, scatter of the runs, failures, requests
-Several = tuple[float, float, str, int]  # scatter of the runs, memory of the latencies, failures, runs a side
-History = tuple[float, float]  # scatter of the runs, and how much of it the next run still has
+Single = tuple[float, float, str, int]  # latency autocorrelation, run-to-run scatter, failure model, requests
+Several = tuple[float, float, str, int]  # run-to-run scatter, latency autocorrelation, failure model, runs per side
+History = tuple[float, float]  # run-to-run scatter and its autocorrelation
 
 SINGLE: tuple[Single, ...] = (
     *((memory, 0.0, "independent", 1_000) for memory in (0.99, 0.95, 0.8, 0.5, 0.0)),
@@ -54,7 +54,7 @@ HISTORY: tuple[History, ...] = ((0.0, 0.0), (0.02, 0.0), (0.05, 0.0), (0.05, 0.5
 
 @dataclass(frozen=True)
 class Splits:
-    """The share of histories in which a change is found: any, the right one only, that give or take a run."""
+    """The shares of histories with any change point, with exactly the right one, and with one within a run of it."""
 
     found: float
     right: float
@@ -72,7 +72,7 @@ def seen(
     requests: int = 1_000,
     fails: Model = independent,
 ) -> float:
-    """Return the share of comparisons, of single runs or of several a side, that see any difference."""
+    """Return the share of comparisons, with `runs` runs per side, that detect any difference."""
     found = 0
     for _ in range(pairs):
         one, other = (
@@ -85,12 +85,12 @@ def seen(
 
 
 def _factor(rng: np.random.Generator, scatter: float) -> float:
-    """Draw how much slower or faster a run is as a whole, log-normal."""
+    """Draw a log-normal speed factor for a whole run."""
     return float(np.exp(rng.normal(0, scatter)))
 
 
 def split(rng: np.random.Generator, histories: int, scatter: float, slower: float = 1.0, memory: float = 0.0) -> Splits:
-    """Look for changes in so many histories that become slower in the middle, or stay as they are."""
+    """Detect change points in simulated histories whose second half is slower by the factor `slower`."""
     made = {key: np.array(values) for key, values in figures_of(system(rng, 1_000, 0.0) for _ in range(POOL)).items()}
     middle, places = LENGTH // 2, []
     for factors in np.exp(scatter * waves(rng, histories, LENGTH, memory)):

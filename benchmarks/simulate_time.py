@@ -1,4 +1,4 @@
-"""Claims about time and promises of `plan`, against the real judge: two tables of docs/statistics.md.
+"""Check outage-duration claims and the predictions of `plan` against the real verdict code, by simulation.
 
     python benchmarks/simulate_time.py [claims | plans]
 
@@ -37,7 +37,7 @@ _NEVER = 2**62
 
 
 class Service:
-    """Is down for a share of the time, in outages of one length that begin at random; times are microseconds."""
+    """A service that is down for a share of the time, in random outages of fixed length. Times are in µs."""
 
     def __init__(self, rng: np.random.Generator, share: float, length: int, horizon: float) -> None:
         count = int(3 * horizon * share / length) + 30
@@ -46,7 +46,7 @@ class Service:
         self._length = length
 
     def down_for(self, times: Times) -> Times:
-        """Return for how much longer it is down at each time; 0 where it is up."""
+        """Return the remaining outage duration at each time, or 0 where the service is up."""
         latest = self._begins[np.searchsorted(self._begins, times, "right") - 1]
         return np.asarray(np.maximum(0, latest + self._length - times))
 
@@ -104,7 +104,7 @@ def claimed(
 
 
 def promised(rng: np.random.Generator, load: Load, runs: int, hang: str = "") -> tuple[int, float, float]:
-    """Return the requests that `plan` advises at a true 99.9 %, its chance of "met", and the judge's."""
+    """Return the request count that `plan` advises at a true 99.9 %, and the predicted and observed rates of MET."""
     aim = aim_for(TARGET, ALPHA, load)
     requests = aim.needed(aim.outages_to_expect(0.999, 0.8) or 0)
     length = round((parse_outage(load["outage"]).seconds or 0) * SECOND) if "outage" in load else 1_000

@@ -1,8 +1,8 @@
-"""How often the verdicts are wrong: seeded experiments in memory that make the tables of docs/statistics.md.
+"""Estimate the error rates of the verdicts with seeded in-memory simulations.
 
     python benchmarks/simulate_verdicts.py [NAME of a table …]
 
-All of them take about ten minutes on one core. The test suite runs the same functions with fewer repetitions.
+All tables take about ten minutes on one core. The test suite runs the same functions with fewer repetitions.
 """
 
 import sys
@@ -44,9 +44,9 @@ from monitor.dashboard.availability import Sample, Share, verdict
 
 TARGET = 0.99
 SEED = 20_240
-LOAD = Closed(threads=100, requests=10, pause=1.0)  # what `load` does if nothing is said
+LOAD = Closed(threads=100, requests=10, pause=1.0)  # the defaults of `load`
 
-Cell = str | float | tuple[float, int]  # a text, a share, or a share and the replications that it rests on
+Cell = str | float | tuple[float, int]  # text, a share, or a share and its number of replications
 
 
 @dataclass(frozen=True)
@@ -69,16 +69,16 @@ def fixed(failed: Rows, target: float = TARGET) -> Rates:
 
 
 def planned(rng: np.random.Generator, model: Model, outage: int, share: float, runs: int) -> Rates:
-    """Judge whole runs that were planned for outages of at most so many requests, and to see one of them."""
-    requests = -(-requests_needed(outage, TARGET, outage) // 20) * 20  # drifting takes twenty stretches
+    """Judge whole runs sized for outages of up to `outage` requests, with room for one such outage."""
+    requests = -(-requests_needed(outage, TARGET, outage) // 20) * 20  # `drifting` needs a multiple of 20
     batches = (model(rng, 100, requests, share) for _ in range(runs // 100))  # all at once would fill the memory
     return Rates.of(decide(~row, TARGET, outage=outage)[0] for batch in batches for row in batch)
 
 
 def together(rng: np.random.Generator, shares: Sequence[float], runs: int) -> tuple[Rates, float]:
-    """Judge several requirements at once, each with its own share of failures.
+    """Judge several requirements at once, each with its own failure rate.
 
-    The last figure is how often one of them alone is not met, which nobody should take for the whole.
+    The second value is the share of runs with any single NOT MET, before correcting for multiple testing.
     """
     verdicts, alone = [], 0
     for rows in zip(*(independent(rng, runs, 1_000, share) for share in shares), strict=True):
@@ -108,11 +108,11 @@ def student(failed: Rows, target: float = TARGET) -> Rates:
 
 
 def sequential(failed: Rows, target: float = TARGET, outage: int = 1) -> Rates:
-    """Stop when the sequential test decides; judge as a whole run what it does not. `outage`: the declared one."""
+    """Stop when the sequential test decides, else judge the whole run. `outage` is the declared outage length."""
     verdicts, used = [], 0
     for row in failed:
         test = SequentialTest(target, outage)
-        for number, failure in enumerate(row.tolist(), 1):  # noqa: B007 - where it stopped is what is wanted
+        for number, failure in enumerate(row.tolist(), 1):  # noqa: B007 - used after the loop
             if verdict := test.update(not failure):
                 break
         used += number
@@ -121,7 +121,7 @@ def sequential(failed: Rows, target: float = TARGET, outage: int = 1) -> Rates:
 
 
 def until_decided(failed: Rows, load: Closed = LOAD, target: float = TARGET) -> Rates:
-    """Put the load on a service whose failures hang to the time-out, stop as `--until-decided` does, and judge that."""
+    """Judge runs whose failures hang until the timeout, stopping early as `--until-decided` does."""
     plan = {"sequential": True, "planned": load.planned, **asdict(load)}
     verdicts, used = [], 0
     for row in failed:
@@ -133,7 +133,7 @@ def until_decided(failed: Rows, load: Closed = LOAD, target: float = TARGET) -> 
 
 
 def as_they_end(failed: Rows, load: Closed = LOAD, target: float = TARGET) -> Rates:
-    """Put the same load on, and believe the test in the order in which requests *end*, which nobody should."""
+    """Like `until_decided`, but feed the test in completion order: a biased method, shown for comparison."""
     verdicts, used = [], 0.0
     for row in failed:
         run = processes.with_durations(load, row)
@@ -145,9 +145,9 @@ def as_they_end(failed: Rows, load: Closed = LOAD, target: float = TARGET) -> Ra
 
 
 def watched(failed: Rows, judged: Callable[[int, int], str], window: int = 3_600) -> tuple[float, float]:
-    """Return the shares of days in which somebody who looks each second ever reads MET, and ever NOT MET.
+    """Return the shares of days on which a sliding window, judged every second, ever shows MET and NOT MET.
 
-    A row is a day and a column a second with one check; `judged` says what so many good ones among so many are.
+    A row is a day and a column is a second with one check. `judged(good, total)` returns a window's verdict.
     """
     sums = np.cumsum(np.pad(failed, ((0, 0), (1, 0))), axis=1, dtype=np.int32)
     failures = sums[:, window:] - sums[:, :-window]
@@ -161,20 +161,21 @@ def by_panel(good: int, total: int) -> str:
 
 
 def by_interval(good: int, total: int) -> str:
-    """Judge it by an interval that is made for one look."""
+    """Judge an hour with a fixed-sample interval, which is not valid for continuous monitoring."""
     return compare_with_target(exact(good, total), TARGET).value
 
 
 def repeated(failed: Rows, tries: int, target: float = TARGET) -> float:
-    """Return the share of series of whole runs that end in MET if a run is repeated until it does, at most so often."""
+    """Return how often a run is eventually MET when it may be tried up to `tries` times."""
     verdicts = [decide(~row, target)[0] is Verdict.MET for row in failed]
     return float(np.reshape(verdicts, (-1, tries)).any(axis=1).mean())
 
 
 def settled(failed: Rows, first: int, target: float = TARGET) -> tuple[float, float, int]:
-    """Return how often following the advice of an inconclusive start settles it, and the mean number advised.
+    """Evaluate the advice given after an inconclusive first `first` requests.
 
-    The last figure is how many rows have such a start: what the first one rests on.
+    Return the share of such runs that the advised extra requests decide, the mean number advised and the number of such
+    runs.
     """
     found, advised = [], []
     for row in failed:
@@ -191,7 +192,7 @@ def settled(failed: Rows, first: int, target: float = TARGET) -> tuple[float, fl
 
 
 def by_time(failed: Rows, target: float = TARGET, *, declared: int | None = None) -> Rates:
-    """Judge the time of whole runs of open arrivals, one a second, against outages of `declared` seconds if given."""
+    """Judge time-based availability at one arrival per second, assuming outages of `declared` seconds if given."""
     seconds, verdicts = np.arange(failed.shape[1], dtype=np.int64) * 1_000_000, []
     for row in failed:
         worth = len(row) / declared if declared else estimate(~row).worth
@@ -200,9 +201,10 @@ def by_time(failed: Rows, target: float = TARGET, *, declared: int | None = None
 
 
 def by_variance(failed: Rows, target: float = TARGET) -> float:
-    """Return how often the ratio of time down to time up is MET by an F interval with the variance that was seen.
+    """Return how often an F interval for the ratio of downtime to uptime gives MET.
 
-    What a handbook of reliability does for exponential times, with as many degrees of freedom as the repairs scatter.
+    This is the textbook method for exponential times, with degrees of freedom fitted to the observed variance of the
+    repair times.
     """
     from scipy.stats import f  # noqa: PLC0415
 
@@ -216,7 +218,7 @@ def by_variance(failed: Rows, target: float = TARGET) -> float:
 
 
 def coverage(rng: np.random.Generator, runs: int, requests: int, memory: float) -> dict[str, tuple[float, float]]:
-    """Return for each percentile how often an interval of 95 % is given, and how often those hold the truth."""
+    """For each percentile, return how often a 95 % interval exists and how often it covers the true value."""
     from scipy.stats import norm  # noqa: PLC0415
 
     given, held = dict.fromkeys(RANKS, 0), dict.fromkeys(RANKS, 0)

@@ -1,4 +1,4 @@
-"""A stand: the directory, free ports and processes of one contestant; whatever was started on it is ended with it."""
+"""The stand, a sandbox for one contestant: a temporary directory, free ports and child processes."""
 
 import os
 import random
@@ -28,7 +28,7 @@ class BenchmarkFailed(SuiteError):
 
 
 class Stand:
-    """Starts processes in a temporary directory of its own; as a context manager it ends them all, Ctrl-C included."""
+    """Runs processes in a temporary directory and kills them all when the context exits, including on Ctrl-C."""
 
     def __init__(self, contestant: str) -> None:
         self.contestant = contestant
@@ -37,20 +37,20 @@ class Stand:
         self._started: dict[str, subprocess.Popen[bytes]] = {}
 
     def __enter__(self) -> Self:
-        """Give the stand itself."""
+        """Return the stand."""
         return self
 
     def __exit__(self, kind: type[BaseException] | None, exc: BaseException | None, tb: TracebackType | None) -> None:
-        """End every process and what it started, then remove the directory."""
+        """Kill every process and its descendants, then remove the directory."""
         try:
             _kill(self._started.values())
         finally:
             self._temporary.cleanup()
 
     def spawn(self, name: str, *args: str, env: Mapping[str, str] | None = None) -> None:
-        """Start `args` in the stand's directory; its output goes to `<name>.out` there.
+        """Start `args` in the stand's directory, with output to `<name>.out`.
 
-        A session of its own keeps the terminal's Ctrl-C away from it: the stand ends it.
+        The process gets its own session, so it does not receive the terminal's Ctrl-C; the stand kills it.
         """
         with (self.directory / f"{name}.out").open("wb") as output:
             self._started[name] = subprocess.Popen(
@@ -64,20 +64,20 @@ class Stand:
             )
 
     def environment(self, more: Mapping[str, str]) -> dict[str, str]:
-        """Return the environment of a process: every default of the suite's, and the project on the import path."""
+        """Return a child's environment: the suite's settings unset, and the project on the import path."""
         settings = {item.metadata["variable"] for item in fields(Settings)}
         mine = {name: value for name, value in os.environ.items() if name not in settings}
-        return {**mine, "PYTHONPATH": str(ROOT), "TMPDIR": str(self.directory), **more}  # the killed clean nothing up
+        # killed processes leave temp files
+        return {**mine, "PYTHONPATH": str(ROOT), "TMPDIR": str(self.directory), **more}
 
     def python(self, name: str, *args: str, env: Mapping[str, str] | None = None) -> None:
         """Start a Python module (`args` as after `python -m`) with the interpreter of the benchmark."""
         self.spawn(name, sys.executable, "-m", *args, env=env)
 
     def broker(self) -> str:
-        """Start a Valkey and return its URL.
+        """Start a Valkey server and return its URL.
 
-        It writes nothing to disk, which flatters every contestant but the suite, whose broker keeps its
-        append-only file.
+        Persistence is off. This favours the other contestants over the suite, whose broker keeps an append-only file.
         """
         port = free_port()
         nothing = ("--save", "", "--appendonly", "no")
@@ -108,7 +108,7 @@ class Stand:
 
 
 def free_port() -> int:
-    """Return a TCP port nobody listens on, below those that systems give to outgoing connections."""
+    """Return a free TCP port below the ephemeral port range."""
     return next(port for port in random.sample(range(20_000, 32_000), 100) if port_is_free(port))
 
 
@@ -118,8 +118,8 @@ def _listens(port: int) -> bool:
 
 
 def _kill(processes: Iterable[subprocess.Popen[bytes]]) -> None:
-    # All at once and without asking: the figures are taken and the data thrown away, while a polite end may wait for
-    # a backlog of minutes. The trees are listed first: once its parent is gone, a child is nobody's descendant.
+    # Use SIGKILL: the data is disposable, and a graceful shutdown could spend minutes on a backlog. List the process
+    # trees first, because orphaned children can no longer be found through their parent.
     trees: list[psutil.Process] = []
     for process in processes:
         with suppress(psutil.NoSuchProcess):

@@ -1,4 +1,4 @@
-"""How soon the suite is ready and a killed process back, and what that takes: medians, to be compared by turns.
+"""Measure startup time, restart time after a kill, CPU time and memory; print the medians.
 
 python -m benchmarks.starts [--rounds N]
 """

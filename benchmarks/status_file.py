@@ -1,12 +1,12 @@
-"""The status file seen from outside: the one witness of finished checks that every contestant has."""
+"""Track completed checks through the status file, which every contestant with a queue writes."""
 
 import time
 from pathlib import Path
 
 from benchmarks.stand import BenchmarkFailed
 
-COMPLETE = 1.0  # seconds without a new line that mean "all there" once there are as many lines as accepted checks
-STUCK = 10.0  # the same while lines are missing: longer than any contestant pauses, re-sending of the suite included
+COMPLETE = 1.0  # quiet seconds to wait once every accepted check has its line
+STUCK = 10.0  # quiet seconds to wait if lines are missing; exceeds any contestant's pause, including resends
 LINE_LIMIT = 10.0  # seconds to wait for the line of a single check
 
 
@@ -19,14 +19,14 @@ class StatusFile:
         self._lines = 0
 
     def size(self) -> int:
-        """Return the file's bytes; 0 before it is there."""
+        """Return the file's size in bytes, or 0 if it does not exist yet."""
         try:
             return self._path.stat().st_size
         except FileNotFoundError:
             return 0
 
     def lines(self) -> int:
-        """Count the lines there are by now."""
+        """Return the number of lines written so far."""
         if self.size() > self._read:
             with self._path.open("rb") as file:
                 file.seek(self._read)
@@ -40,9 +40,9 @@ class StatusFile:
         return self._path.stat().st_mtime if self.size() else 0.0
 
     def wait_still(self, expected: int, limit: float) -> bool:
-        """Wait until the file stands still; `expected` lines make that certain sooner.
+        """Wait until the file stops growing; the required quiet period is shorter once it has `expected` lines.
 
-        Return False if it still grew after `limit` seconds.
+        Return False if that has not happened after `limit` seconds.
         """
         size, changed = self.size(), time.monotonic()
         deadline = changed + limit
@@ -63,4 +63,4 @@ class StatusFile:
         while self.size() == size:
             if time.monotonic() > deadline:
                 raise BenchmarkFailed(f"una consulta no dejó su línea en {self._path.name} en {LINE_LIMIT:g} s.")
-            time.sleep(0.00005)  # about 0.1 ms in all: far finer than what is measured, and leaves the processor free
+            time.sleep(0.00005)  # about 0.1 ms in practice: precise enough, without busy-waiting

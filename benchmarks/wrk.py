@@ -1,4 +1,4 @@
-"""wrk, the load generator: closed model, each connection asks again as soon as it has its answer."""
+"""Wrapper for wrk, a closed-loop load generator: each connection sends its next request after a response."""
 
 import json
 import resource
@@ -20,7 +20,7 @@ class WrkUnavailable(SuiteError):
 
 @dataclass(frozen=True)
 class Load:
-    """What wrk saw."""
+    """The results reported by wrk."""
 
     requests: int  # answered, whatever the code
     seconds: float
@@ -31,9 +31,10 @@ class Load:
 
     @property
     def accepted(self) -> int:
-        """Requests answered 200.
+        """The number of 200 responses.
 
-        wrk does not wait for those under way when the time is up: up to one a connection more may be accepted.
+        wrk does not wait for requests in flight when time is up, so the server may have accepted one more per
+        connection.
         """
         return self.requests - self.not_200
 
@@ -51,15 +52,15 @@ def require(connections: int) -> None:
     needed = connections + SPARE_FILES
     if hard != resource.RLIM_INFINITY and hard < needed:
         raise WrkUnavailable(f"{connections} conexiones necesitan «ulimit -n» de {needed}; aquí el máximo es {hard}.")
-    # Contestants inherit the raised limit: none shall fail for want of descriptors.
+    # Contestants inherit the raised limit, so none runs out of file descriptors.
     if soft != resource.RLIM_INFINITY and soft < needed:
         resource.setrlimit(resource.RLIMIT_NOFILE, (hard if hard != resource.RLIM_INFINITY else needed, hard))
 
 
 def drive(url: str, connections: int, seconds: int) -> Load:
-    """Ask `url` over `connections` connections for `seconds` seconds.
+    """Request `url` over `connections` connections for `seconds` seconds.
 
-    One thread drives them all: it can do ten times what the fastest contestant answers.
+    One wrk thread is enough: it can send requests faster than any contestant answers them.
     """
     options = ("-t", "1", "-c", str(connections), "-d", f"{seconds}s", "--timeout", f"{TIMEOUT}s", "--latency")
     done = subprocess.run(

@@ -1,4 +1,4 @@
--- Called once, after the load: the figures as one line of JSON, which wrk's own output is not.
+-- Called once after the load: prints the results as one line of JSON, which wrk cannot do itself.
 function done(summary, latency, requests)
   local errors = summary.errors
   io.write(string.format(

@@ -1,6 +1,6 @@
-"""`make catalogues`: gathers the texts of the program into the catalogues, and compiles what was translated.
+"""`make catalogues`: extract translatable messages into the gettext catalogues and compile them.
 
-Each catalogue has the texts of one kind of source in the language that they are not written in.
+Each catalogue covers one kind of source and translates it into the other language.
 """
 
 from collections.abc import Iterator
@@ -15,12 +15,12 @@ from comun.config.settings import ROOT
 from comun.i18n.language import CLICKS, LOCALE, OURS, PAGES
 
 KEYWORDS = {"_": None, "N_": None, "ngettext": (1, 2), "gettext": None}
-UNDATED = datetime(2026, 1, 1, tzinfo=UTC)  # what is compiled changes with its texts only
+UNDATED = datetime(2026, 1, 1, tzinfo=UTC)  # a fixed date keeps the compiled files reproducible
 TEMPLATE_OPTIONS = {"extensions": "jinja2.ext.i18n", "trim_blocks": "true"}
 
 
 class Kind(NamedTuple):
-    """A catalogue: its domain, the language it translates to, and where its texts stand (folder, pattern, how)."""
+    """A catalogue: its domain, target language and sources (folder, glob pattern, extraction method)."""
 
     domain: str
     language: str
@@ -28,7 +28,7 @@ class Kind(NamedTuple):
 
     @property
     def path(self) -> Path:
-        """Where its texts are translated by hand; the compiled file stands beside it."""
+        """The editable .po file; the compiled .mo file is next to it."""
         return LOCALE / self.language / "LC_MESSAGES" / f"{self.domain}.po"
 
 
@@ -54,7 +54,7 @@ KINDS = (
 
 
 def found(kind: Kind) -> Catalog:
-    """Return the texts that stand in the sources, untranslated."""
+    """Return the messages extracted from the sources, untranslated."""
     catalogue = Catalog(locale=kind.language, fuzzy=False, creation_date=UNDATED, revision_date=UNDATED)
     for place, text, line in sorted(_texts(kind), key=lambda each: (str(each[0]), each[2])):
         catalogue.add(text, locations=[(place, line)])
@@ -72,7 +72,7 @@ def _texts(kind: Kind) -> Iterator[tuple[str, str | tuple[str, ...], int]]:
 
 
 def kept(kind: Kind) -> Catalog:
-    """Return the catalogue as it was translated."""
+    """Return the existing catalogue with its translations."""
     if not kind.path.exists():
         return Catalog(locale=kind.language)
     with kind.path.open("rb") as source:
@@ -80,7 +80,7 @@ def kept(kind: Kind) -> Catalog:
 
 
 def main() -> None:
-    """Bring every catalogue up to date; say what is still to be translated."""
+    """Update every catalogue and print the number of untranslated messages."""
     for kind in KINDS:
         wanted, had = found(kind), kept(kind)
         for message in wanted:
@@ -95,7 +95,7 @@ def main() -> None:
 
 
 def is_translated(string: str | tuple[str, ...] | None) -> bool:
-    """Tell whether a text has its translation, or each of its numbers has one."""
+    """Return whether a message is translated, including all its plural forms."""
     return bool(string) and all([string] if isinstance(string, str) else string)
 
 

@@ -1,7 +1,7 @@
-"""`make mutants`: changes the pure core in one place at a time, and names the changes that no test notices.
+"""`make mutants`: run mutation tests on the core packages and list the surviving mutants.
 
-The tests are collected once; each change is a fork that runs those that reach the changed function, short ones that
-reach little else first.
+Tests are collected once. Each mutant runs in a fork, against the tests that reach the mutated function, fast and narrow
+tests first.
 """
 
 import ast
@@ -28,7 +28,7 @@ from typing import Any
 import click
 import pytest
 import scipy.optimize
-import scipy.stats  # noqa: F401 else each fork would import it
+import scipy.stats  # noqa: F401 preloaded so that each fork need not import it
 from _pytest.runner import runtestprotocol
 
 from comun.stats.intervals import exact
@@ -44,18 +44,18 @@ CORE = (
     "experimento/reconciliation",
 )
 TESTS = ("tests/unit", "tests/simulated")
-SLOW = 5  # seconds of a processor; a test that takes longer is left out
-LONGEST = 60  # seconds that one may take, if it only waits
+SLOW = 5  # CPU seconds; slower tests are excluded
+LONGEST = 60  # wall-clock limit per test, in seconds
 
 
 class Trial:
-    """Goes in the place of pytest's loop over the tests that it has collected."""
+    """A pytest plugin that replaces the test loop with mutation testing."""
 
     def __init__(self, files: list[str], sample: int, seed: str) -> None:
         self.files, self.sample, self.seed = files, sample, seed
-        self.tests = defaultdict[tuple[str, int], list[pytest.Item]](list)  # by a file and which of its functions
+        self.tests = defaultdict[tuple[str, int], list[pytest.Item]](list)  # by (file, function index)
         self.seconds: dict[pytest.Item, float] = {}
-        self.owner: dict[tuple[str, int], int] = {}  # by file and line: which function that line is of
+        self.owner: dict[tuple[str, int], int] = {}  # (file, line) → function index
 
     def pytest_runtestloop(self, session: pytest.Session) -> bool:
         mutants = [mutant for file in self.files for mutant in self.mutants(file)]
@@ -73,7 +73,7 @@ class Trial:
         gc.unfreeze()
         known = (each for each in gc.get_objects() if isinstance(each, FunctionType))
         self.live = [each for each in known if each.__code__.co_filename in self.files]
-        gc.freeze()  # a fork that visited all there is would copy it
+        gc.freeze()  # stop garbage collection in forks from copying shared pages
         within = [mutant for mutant in mutants if mutant[:2] in self.tests]
         tried = random.Random(self.seed).sample(within, min(self.sample or len(within), len(within)))
         alive = [mutant for mutant, survived in in_forks(self.survives, tried) if survived]
@@ -88,7 +88,7 @@ class Trial:
                 yield Mutant(file, place, number, getattr(node, "lineno", first))
 
     def reach(self, item: pytest.Item) -> bool:
-        """Run a test as all is, and note the functions that it reaches."""
+        """Run a test on unmutated code and record the functions it calls."""
         resource.setrlimit(resource.RLIMIT_CPU, (SLOW, SLOW))
         seen = set[tuple[str, int]]()
 
@@ -104,14 +104,14 @@ class Trial:
         return passed
 
     def survives(self, mutant: Mutant) -> bool:
-        """Put the changed code into the function and those that it has made, whoever holds them; run its tests."""
+        """Patch the mutant into the live function and its closures; return whether its tests still pass."""
         codes = [compile(made(mutant)[1], mutant.file, "exec")]
         for code in codes:
             codes += [each for each in code.co_consts if isinstance(each, CodeType)]
         known = {(code.co_filename, code.co_name, code.co_firstlineno): code for code in codes}
         for function in self.live:
             own = function.__code__
-            with suppress(ValueError):  # made at import, around variables that the changed one does not use
+            with suppress(ValueError):  # a closure created at import whose free variables differ
                 function.__code__ = known.get((own.co_filename, own.co_name, own.co_firstlineno), own)
         return all(map(self.passes_in_time, self.tests[mutant[:2]]))
 
@@ -127,7 +127,7 @@ def passes(item: pytest.Item) -> bool:
 
 
 def in_forks(work: Callable[[Any], bool], jobs: list[Any]) -> Iterator[tuple[Any, bool]]:
-    """Yield each job, and whether `work` says yes to it in time and in a process of its own."""
+    """Run `work` on each job in a fork; yield the job and whether it returned True in time."""
     with ThreadPool(os.cpu_count()) as pool:
         for number, done in enumerate(pool.imap(partial(_forked, work), jobs)):
             if number % 100 == 0:
@@ -144,7 +144,7 @@ def _forked(work: Callable[[Any], bool], job: Any) -> bool:
         os._exit(1)
     _, status = os.waitpid(pid, 0)
     with suppress(ProcessLookupError):
-        os.killpg(pid, signal.SIGKILL)  # what its tests have left
+        os.killpg(pid, signal.SIGKILL)  # processes left behind by the tests
     return status == 0
 
 
@@ -167,7 +167,7 @@ def tell(mutants: list[Mutant], reached: list[Mutant], tried: list[Mutant], aliv
 @click.option("--seed", default=str(date.today()), help="Another text draws others.")  # noqa: DTZ011
 @click.argument("begin", nargs=-1)
 def main(sample: int, seed: str, begin: tuple[str, ...]) -> None:
-    """Try the mutants of the files whose paths begin so."""
+    """Test the mutants of the files whose paths start with BEGIN."""
     paths = sorted(path for package in CORE for path in (ROOT / package).rglob("*.py"))
     files = [str(path) for path in paths if str(path.relative_to(ROOT)).startswith(begin or "")]
     sys.exit(pytest.main([*TESTS, "--timeout=0", "-p", "no:cacheprovider"], plugins=[Trial(files, sample, seed)]))

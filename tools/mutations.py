@@ -1,6 +1,7 @@
-"""Mutations (pure): what else could stand in a function, one place at a time; `mutants.py` beside it tries them.
+"""Generate the AST mutations that `mutants.py` tests.
 
-Numbers, operators, conditions, calls and what is returned change; texts, the log and what no function holds do not.
+Numbers, operators, conditions, calls and return values are mutated. Strings, logging calls and code outside functions
+are not.
 """
 
 import ast
@@ -18,13 +19,13 @@ OTHER: dict[type, Any] = dict(PAIRS) | {other: one for one, other in PAIRS} | {a
 
 class Mutant(NamedTuple):
     file: str
-    function: int  # which of the file's
-    change: int  # which of the function's
+    function: int  # index within the file
+    change: int  # index within the function
     line: int
 
 
 def functions(file: str) -> Iterator[tuple[Any, ast.Module]]:
-    """Yield the functions and methods of a file, each also as a module without anything else."""
+    """Yield each function and method of a file, with a module that contains only that definition."""
     for top in ast.parse(Path(file).read_text()).body:
         for node in top.body if isinstance(top, ast.ClassDef) else [top]:
             if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
@@ -33,9 +34,9 @@ def functions(file: str) -> Iterator[tuple[Any, ast.Module]]:
 
 
 def mutate(function: Any) -> Iterator[ast.AST]:
-    """Make each change of a function in its place, one at a time; yield what stands there meanwhile."""
+    """Apply each mutation in place, yield the mutated node, then undo the mutation."""
     nodes = [node for statement in function.body for node in ast.walk(statement)]
-    unused = [node.annotation for node in nodes if isinstance(node, ast.AnnAssign)]  # nobody evaluates them
+    unused = [node.annotation for node in nodes if isinstance(node, ast.AnnAssign)]  # never evaluated
     unused += [node.value for node in nodes if isinstance(node, ast.keyword) and node.arg == "strict"]  # a safeguard
     left_out = {id(part) for node in unused for part in ast.walk(node)}
     for node in (node for node in nodes if id(node) not in left_out):
@@ -47,13 +48,13 @@ def mutate(function: Any) -> Iterator[ast.AST]:
 
 
 def made(mutant: Mutant) -> tuple[ast.AST, ast.Module]:
-    """Return what stands in a mutant's line, and its function as a module."""
+    """Return a mutant's changed node and a module that contains its function."""
     function, module = next(islice(functions(mutant.file), mutant.function, None))
     return next(islice(mutate(function), mutant.change, None)), ast.fix_missing_locations(module)
 
 
 def _changes(node: ast.AST) -> Iterator[tuple[str, Any]]:
-    """Yield fields of a node, each with what else could stand there."""
+    """Yield (field, replacement) for each mutation of a node."""
     match node:
         case ast.Compare(ops=ops):
             yield from (("ops", [*ops[:n], OTHER[type(op)](), *ops[n + 1 :]]) for n, op in enumerate(ops))

@@ -1,4 +1,4 @@
-"""The contestants: one table, and the one protocol that each of them follows."""
+"""Registry and common interface of the contestants, the implementations that the benchmark compares."""
 
 import importlib
 from collections.abc import Callable, Mapping
@@ -22,7 +22,7 @@ CONTESTANTS = {  # name: module with `start(stand) -> Running`, which returns be
     "suite": "benchmarks.contestants.suite",
     "hooked": "benchmarks.contestants.hooked",
 }
-ASKED_FOR = {  # likewise, but each runs only when it is named
+ASKED_FOR = {  # optional contestants, run only when named with --only
     "rabbitmq": "benchmarks.contestants.rabbitmq",
     "cell": "benchmarks.contestants.cell",
 }
@@ -33,7 +33,7 @@ class Running:
     """A contestant that has been started on a stand and can be put under load."""
 
     port: int  # answers `GET /status`
-    status_file: Path | None  # gets a line for each check that came back; None: there is no queue behind it
+    status_file: Path | None  # one line per completed check; None for a contestant without a queue
     processes: Callable[[], Mapping[str, int]]  # pid of each process, by name
 
 
@@ -43,7 +43,7 @@ def start(name: str, stand: Stand) -> Running:
 
 
 def served(application: str, port: int, *, wsgi: bool = True) -> list[str]:
-    """Return the suite's own server command for another application: WSGI, with a thread a request, or ASGI."""
+    """Return the suite's server command adapted to another application: WSGI (a thread per request) or ASGI."""
     settings = replace(Settings(), monitor_port=port)
     probes = Probes(settings.broker_url, url_of(settings))
     api = plan(settings, probes, sockets=sockets_allowed(), broker=None)[-1]

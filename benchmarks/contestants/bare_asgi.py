@@ -1,4 +1,4 @@
-"""The limit: a bare ASGI application behind the same server, which sends a constant answer and does nothing else."""
+"""Upper bound for the HTTP server: a bare ASGI application that returns a constant response."""
 
 import json
 from typing import Any

@@ -1,4 +1,4 @@
-"""The suite behind a balancer, as each cell of examples/cells is: what that costs beside the suite."""
+"""The suite behind a load balancer, as in examples/cells, to measure the balancer's overhead."""
 
 import shutil
 
@@ -8,7 +8,7 @@ from comun.config.settings import ROOT
 
 
 def start(stand: Stand) -> Running:
-    """Start the suite and HAProxy before it, with the example's own configuration."""
+    """Start the suite behind HAProxy, using the example's configuration."""
     if shutil.which("haproxy") is None:
         raise BenchmarkFailed("HAProxy no está instalado (apt-get install haproxy).")
     running, port = suite.start(stand), str(free_port())

@@ -1,4 +1,4 @@
-"""The suite with one no-op Flask hook, which turns off the shortcut: every check goes through Flask."""
+"""The suite with a no-op Flask hook, which disables the fast path so that every check goes through Flask."""
 
 import shutil
 from pathlib import Path
@@ -13,7 +13,7 @@ HOOK = "\napp.before_request(lambda: None)\n"
 
 
 def copy_project(folder: Path) -> dict[str, str]:
-    """Copy the suite's packages, to be edited; return the variables with which Python imports the copy."""
+    """Copy the suite's packages to `folder`; return the environment variables that make Python import the copy."""
     for package in PACKAGES:
         shutil.copytree(ROOT / package, folder / package)
     return {"PYTHONPATH": str(folder), "PYTHONSAFEPATH": "1"}

@@ -1,4 +1,4 @@
-"""The suite with its messages in a RabbitMQ: what that broker costs beside the embedded one."""
+"""The suite with RabbitMQ as its message broker, for comparison with the embedded broker."""
 
 from benchmarks.contestants import Running, suite
 from benchmarks.stand import BenchmarkFailed, Stand, free_port
@@ -6,7 +6,7 @@ from tests.support.rabbitmq import SERVER, RabbitMQ
 
 
 def start(stand: Stand) -> Running:
-    """Start a RabbitMQ of the stand's, and the suite with it; `up` brings the store for the rest."""
+    """Start RabbitMQ and the suite on the stand; `up` starts the embedded store itself."""
     if not SERVER.exists():
         raise BenchmarkFailed("RabbitMQ no está instalado (apt-get install rabbitmq-server).")
     names = free_port()

@@ -1,4 +1,4 @@
-"""The suite itself, started as anyone starts it, with every default and every promise on."""
+"""The suite itself, with default settings and all delivery guarantees enabled."""
 
 import json
 from typing import Any
@@ -21,7 +21,7 @@ def start(stand: Stand, *options: str, **variables: str) -> Running:
 
 
 def is_ready(stand: Stand) -> bool:
-    """Tell whether `up` calls each of its processes ready: workers consume, and the API says 200 to `/health/ready`."""
+    """Return whether `up` reports every process ready: workers are consuming and `/health/ready` returns 200."""
     processes = _supervised(stand)
     return bool(processes) and all(process["state"] == "ready" for process in processes.values())
 
@@ -34,5 +34,5 @@ def _supervised(stand: Stand) -> dict[str, Any]:
     try:
         processes: dict[str, Any] = json.loads((stand.directory / "var" / "up.json").read_text())["processes"]
     except FileNotFoundError:
-        return {}  # it has not written it yet
+        return {}  # `up` has not written the file yet
     return processes

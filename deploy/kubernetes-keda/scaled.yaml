@@ -1,4 +1,4 @@
-# A receptor that takes its time gets messages of 16 checks, if nothing else is set: two that wait are worth another receptor.
+# By default a slow receptor gets 16 checks per message. Add a receptor for every two queued messages.
 apiVersion: keda.sh/v1alpha1
 kind: ScaledObject
 metadata: {name: callcenter}

@@ -1,4 +1,4 @@
-# The same with the messages in a RabbitMQ that is there already, ideally of three nodes.
+# The suite with an existing RabbitMQ, ideally a three-node cluster, as its message broker.
 # kubectl -n experimento create secret generic rabbitmq --from-literal=url=amqp://user:password@rabbitmq.other.svc:5672/vhost
 # kubectl apply -k deploy/kubernetes-rabbitmq
 apiVersion: kustomize.config.k8s.io/v1beta1

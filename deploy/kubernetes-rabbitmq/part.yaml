@@ -1,4 +1,4 @@
-# Laid over each part: the messages there, all else in the store.
+# Patch for every role: messages go through RabbitMQ, all other state stays in the store.
 kind: any
 metadata: {name: any}
 spec:
@@ -7,7 +7,7 @@ spec:
       containers:
         - name: suite
           env:
-            - name: BROKER_PASSWORD # again: it has to stand before what quotes it
+            - name: BROKER_PASSWORD # repeated: it must precede the variable that references it
               valueFrom: {secretKeyRef: {name: experimento, key: broker}}
             - name: BROKER_URL
               value: null

@@ -15,8 +15,8 @@ spec:
           env:
             - name: MONITOR_TOKEN
               valueFrom: {secretKeyRef: {name: experimento, key: token}}
-            - {name: MONITOR_HOSTS, value: api} # and the name under which an Ingress shows it
-            - {name: RUNS_DIR, value: /data/runs} # of runs started from the panel, for as long as this pod lives
+            - {name: MONITOR_HOSTS, value: api} # add the Ingress host name, if any
+            - {name: RUNS_DIR, value: /data/runs} # runs started from the panel; lost with the pod
           ports: [{name: http, containerPort: 5000}]
           readinessProbe:
             httpGet: {path: /health/live, port: http}

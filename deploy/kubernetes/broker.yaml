@@ -1,4 +1,4 @@
-# Its data are the checks that were accepted and have not ended: they outlive the pod.
+# The broker holds accepted, unfinished checks, so its data must outlive the pod.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata: {name: broker}

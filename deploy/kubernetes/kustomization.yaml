@@ -11,7 +11,7 @@ images:
   - name: suite # the image of this repository's Dockerfile
     newName: experimento-de-disponibilidad
     newTag: "1.2.0"
-# What every part of the suite has.
+# Settings shared by all roles.
 patches:
   - target: {labelSelector: app.kubernetes.io/component=part}
     path: part.yaml

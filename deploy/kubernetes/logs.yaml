@@ -1,4 +1,4 @@
-# One only: it writes both files, each line once.
+# Single instance: it writes each line of both files exactly once.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:

@@ -1,9 +1,9 @@
-# Only the parts reach the broker, and nobody reaches them but who asks the API.
+# Only the suite's pods can reach the broker; the API is the only other ingress allowed.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata: {name: parts}
 spec:
-  podSelector: {matchLabels: {app.kubernetes.io/part-of: experimento}} # and no other application of this namespace
+  podSelector: {matchLabels: {app.kubernetes.io/part-of: experimento}} # leaves the namespace's other pods alone
   policyTypes: [Ingress]
 ---
 apiVersion: networking.k8s.io/v1

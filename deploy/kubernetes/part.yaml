@@ -1,5 +1,5 @@
-# Laid over each part: who it is, where its broker is, and what it may do. Its supervisor restarts what hangs; the probe
-# sees whether that one is there, and has given up on nobody.
+# Patch for every role: user, broker address and privileges. The pod's supervisor restarts hung processes.
+# The probe checks that the supervisor is running and has not given up on a process.
 kind: any
 metadata: {name: any}
 spec:

@@ -1,4 +1,4 @@
-# The leading monitor worker asks by itself, counts and alerts; another one takes over within five seconds.
+# The leader among the monitor workers sends scheduled checks, aggregates and alerts; failover takes up to five seconds.
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -29,7 +29,7 @@ spec:
         - name: suite
           args: [up, platform]
 ---
-# As many as the receptor needs: `kubectl scale deployment callcenter --replicas=4`.
+# Scale to suit the receptor: `kubectl scale deployment callcenter --replicas=4`.
 apiVersion: apps/v1
 kind: Deployment
 metadata:

@@ -1,4 +1,4 @@
-# What the rules do, checked with `promtool test rules alerts_test.yml`.
+# Tests of the alert rules; run with `promtool test rules alerts_test.yml`.
 rule_files:
   - alerts.yml
 evaluation_interval: 1m

@@ -1,4 +1,4 @@
-# Scrapes the API of compose.yaml, from beside it.
+# Scrapes the API service of compose.yaml over the Compose network.
 global:
   scrape_interval: 15s
 rule_files:

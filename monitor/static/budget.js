@@ -1,11 +1,11 @@
-// The error budget: asks /api/budget once a minute and says how many failures the requirement still allows.
+// Error budget: polls /api/budget once a minute and shows how many more failures the requirement allows.
 
 import { $, _, count, day, get, make, mark, share, spanHead, write } from './common.js';
 
-const EVERY_MS = 60_000; // it moves slowly, and reads more than a poll of the state
-const AGAIN_MS = 5_000; // after it could not be read
+const EVERY_MS = 60_000; // the budget changes slowly and costs more to read than the state
+const AGAIN_MS = 5_000; // retry delay after a failed request
 const WINDOWS = { '7d': _('7 días'), '30d': _('30 días') };
-const OUTLOOKS = { // what comes if all goes on, and the status whose colour and sign it has
+const OUTLOOKS = { // forecast: [status that sets the colour and icon, label]
   spent: ['not_met', _('Ya se han agotado')],
   runs_out: ['waiting'],
   lasts: ['met', _('No se agotan')],
@@ -16,7 +16,7 @@ let due = 0;
 
 export async function refreshBudget() {
   if (performance.now() < due) return;
-  due = Infinity; // one question at a time
+  due = Infinity; // one request at a time
   const [response, body] = await get('api/budget', { signal: AbortSignal.timeout(5000) });
   due = performance.now() + (response.ok ? EVERY_MS : AGAIN_MS);
   if (!response.ok) return;

@@ -1,22 +1,22 @@
-// The chart of answers: the last minutes from the state, longer spans from /api/history; events as marks on it.
+// Response chart with event markers. The last five minutes come from the state, longer spans from /api/history.
 
 import { $, WORDS, _, at, count, day, get, lasting, make, minute, ngettext, serverNow, write } from './common.js';
 
 const CLASSES = ['available', 'unavailable', 'unanswered', 'refused']; // from the bottom up
-const REASONS = { // why something was refused; what is left over is the clock's doing
+const REASONS = { // rejection reasons; the remainder (OTHER) is due to causes such as an invalid clock
   overloaded: (n) => _('{n} porque ya había demasiadas consultas en curso', { n }),
   unconfirmed: (n) => _('{n} porque el broker no respondió a tiempo', { n }),
 };
 const OTHER = (n) => _('{n} por otra causa, como un reloj absurdo en esta máquina', { n });
-const LIVE = '5m'; // the span that the state itself brings
-export const SPANS = { // seconds, words, seconds between two readings, seconds between two marks of the time axis
+const LIVE = '5m'; // the span included in /api/state
+export const SPANS = { // length, label, refresh interval and candidate tick intervals; times in seconds
   '5m': { length: 300, words: _('los últimos 5 minutos'), every: 5, marks: [60] },
   '1h': { length: 3600, words: _('la última hora'), every: 10, marks: [300, 600, 900, 1800] },
   '24h': { length: 86400, words: _('las últimas 24 horas'), every: 60, marks: [7200, 10800, 21600] },
   '7d': { length: 604800, words: _('los últimos 7 días'), every: 300, marks: [86400, 172800] },
   '30d': { length: 2592000, words: _('los últimos 30 días'), every: 300, marks: [259200, 432000, 864000] },
 };
-const AGAIN = 5; // seconds after which a reading that failed is tried again
+const AGAIN = 5; // retry delay after a failed request, in seconds
 const SHOWN = 6; // events that are listed below the chart; all are marked on it
 const HEIGHT = 190;
 const WHOLE_STEPS = [1, 2, 5].flatMap((n) => [1, 10, 100, 1e3, 1e4, 1e5, 1e6].map((ten) => n * ten)).sort((a, b) => a - b);
@@ -44,7 +44,7 @@ function draw() {
   showEvents();
 }
 
-/** What is drawn: a start, a step, and for each class and reason its counts. */
+/** Return the chart data: start, step, and the counts for each class and rejection reason. */
 function series() {
   if (chart.span === LIVE) return chart.state.timeline;
   const names = [...CLASSES, ...Object.keys(REASONS)];
@@ -80,13 +80,13 @@ function showReasons(figure) {
 
 // ---- longer spans -------------------------------------------------------------------------------------------------
 
-/** Ask for the span's history if it is old; the percentiles of the last five minutes come from there too. */
+/** Fetch the span's history when due. It also supplies the latency percentiles of the live span. */
 export async function refresh() {
   const { span } = chart;
   if (performance.now() < chart.due) return;
-  chart.due = Infinity; // one question at a time
+  chart.due = Infinity; // one request at a time
   const [response, body] = await get(`api/history?window=${span}`, { signal: AbortSignal.timeout(5000) });
-  if (span !== chart.span) return; // another one was chosen meanwhile
+  if (span !== chart.span) return; // another span was selected meanwhile
   chart.due = performance.now() + (response.ok ? SPANS[span].every : AGAIN) * 1000;
   if (response.ok) chart.history = body;
   showLatency(response.ok);
@@ -146,7 +146,7 @@ function drawEvents({ ctx, bbox, valToPos }) {
   ctx.restore();
 }
 
-// ---- the picture ----------------------------------------------------------------------------------------------------
+// ---- plot ---------------------------------------------------------------------------------------------------------
 
 function makePlot() {
   const box = $('chart');

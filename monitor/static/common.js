@@ -1,8 +1,8 @@
-// What every part of the panel uses: texts, figures, elements, and how it asks the monitor.
+// Shared helpers of the panel: translation, number and time formatting, DOM elements and API requests.
 
 export const $ = (id) => document.getElementById(id);
 
-// ---- texts: Spanish, or what the page's catalogue has for them ---------------------------------------------------
+// ---- translation: Spanish source text, looked up in the catalogue ---------------------------------------------------
 
 export const LANGUAGE = document.documentElement.lang;
 const catalogue = JSON.parse($('catalogue').textContent);
@@ -17,7 +17,7 @@ export function ngettext(one, many, number, values = {}) {
 }
 
 export const WORDS = {
-  // The words of every state; its colour and its sign are in panel.css under the same name.
+  // Status labels. panel.css defines each status's colour and icon under the same name.
   available: _('Disponible :)'),
   unavailable: _('No disponible :('),
   unanswered: _('Sin respuesta'),
@@ -29,12 +29,12 @@ export const WORDS = {
   unknown: _('Sin datos todavía'),
   up: _('En marcha'),
   down: _('Detenido'),
-  silent: _('Sin noticias'), // the broker, which would tell, is away
+  silent: _('Sin noticias'), // state unknown because the broker is unreachable
 };
 
-// ---- figures ------------------------------------------------------------------------------------------------------
+// ---- formatting ---------------------------------------------------------------------------------------------------
 
-/** What writes numbers in the page's language; Spanish thousands stand apart by a space, as the program writes them. */
+/** Return a number formatter for the page's language. Spanish groups thousands with a space, as in the CLI. */
 function numbers(options) {
   const format = new Intl.NumberFormat(LANGUAGE, { useGrouping: 'always', ...options });
   const apart = { literal: '\u00a0', ...(LANGUAGE === 'es' && { group: '\u202f' }) };
@@ -43,12 +43,12 @@ function numbers(options) {
 
 const times = (options) => new Intl.DateTimeFormat(LANGUAGE, { hourCycle: 'h23', ...options });
 const integer = numbers({ maximumFractionDigits: 0 });
-export const share = numbers({ style: 'percent', maximumFractionDigits: 3 }); // of what was set
+export const share = numbers({ style: 'percent', maximumFractionDigits: 3 }); // for configured values
 const measured = numbers({
   style: 'percent', minimumFractionDigits: 2, maximumFractionDigits: 2,
   roundingMode: 'floor', // 99.999 % must not read 100 %
 });
-export const perSecond = numbers({ maximumFractionDigits: 3 }); // of what was asked for
+export const perSecond = numbers({ maximumFractionDigits: 3 }); // for requested rates
 const micros = numbers({ minimumIntegerDigits: 1, minimumFractionDigits: 6, maximumFractionDigits: 6 });
 const clock = times({ hour: '2-digit', minute: '2-digit', second: '2-digit' });
 export const minute = times({ hour: '2-digit', minute: '2-digit' });
@@ -62,16 +62,16 @@ export const exactly = (seconds) => at(seconds) + micros(Math.round((seconds % 1
 export const percent = (value) => (value == null ? '—' : measured(value));
 export const between = (low, high) => _('{low} a {high}', { low: percent(low).replace(/\s*%/, ''), high: percent(high) });
 export const count = (value) => (value == null ? '—' : integer(value));
-export const server = { offset: 0 }; // how many seconds its clock is ahead of this one
+export const server = { offset: 0 }; // seconds by which the server's clock is ahead of the browser's
 export const serverNow = () => Date.now() / 1000 + server.offset;
 
-const UNITS = [ // from how many milliseconds on, the unit's milliseconds, its name
+const UNITS = [ // [threshold in ms, unit size in ms, unit name]
   [1728e5, 864e5, 'day'], [72e5, 36e5, 'hour'], [12e4, 6e4, 'minute'], [1e3, 1e3, 'second'], [0, 1, 'millisecond'],
 ];
 
 export function lasting(ms, digits) {
   if (ms == null) return '—';
-  const [, size, unit] = UNITS.find(([least]) => Math.abs(ms) >= least); // two clocks may tell of less than nothing
+  const [, size, unit] = UNITS.find(([least]) => Math.abs(ms) >= least); // clock skew can make a duration negative
   const places = digits ?? (size < 6e4 && ms / size < 10 ? 1 : 0);
   return numbers({ style: 'unit', unit, minimumFractionDigits: places, maximumFractionDigits: places })(ms / size);
 }
@@ -98,20 +98,20 @@ export function mark(element, status, text = WORDS[status]) {
   write(element, text);
 }
 
-/** The first cell of a row about a stretch of time: its words, and how much of it nobody watched. */
+/** Return the header cell of a time window's row: its label and its unmonitored time. */
 export function spanHead(words, unknown) {
   const head = make('th', { scope: 'row' }, words);
   if (unknown) head.append(make('small', {}, _('{time} sin vigilar', { time: lasting(unknown * 1000) })));
   return head;
 }
 
-// ---- asking the monitor -------------------------------------------------------------------------------------------
+// ---- API requests ----- -------------------------------------------------------------------------------------------
 
-/** Return the response and what its JSON says; if none comes, one that is not ok. */
+/** Return [response, parsed JSON body]. A network or parse error gives a response with `ok: false`. */
 export async function get(path, options = {}) {
   try {
     const headers = { 'Accept-Language': LANGUAGE, ...options.headers };
-    const address = new URL(path, location.origin + location.pathname); // the page's own may hold a password: no fetch then
+    const address = new URL(path, location.origin + location.pathname); // drop URL credentials, which fetch rejects
     const response = await fetch(address, { cache: 'no-store', ...options, headers });
     return [response, response.status === 304 ? null : await response.json()];
   } catch {

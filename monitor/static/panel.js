@@ -1,4 +1,4 @@
-// The panel: asks /api/state once a second and draws the answer; sends a check and shows its way.
+// Panel entry point: polls /api/state once a second and renders it; sends single checks and animates their path.
 
 import { refreshBudget } from './budget.js';
 import { SPANS, refresh, showTimeline } from './chart.js';
@@ -11,25 +11,25 @@ import { HOPS, openTrail } from './trail.js';
 
 const STATIONS = [...document.querySelectorAll('.station')].map(({ id }) => id.slice('station-'.length)); // in order
 const WINDOWS = { '1m': '1 min', '5m': '5 min', '1h': '1 h', '24h': '24 h' };
-const RULES = { // what the verdict is worth: somebody may look at it all day
+const RULES = { // explanation of each verdict, which must stay valid under continuous monitoring
   met: _('Cumple aunque se mire todo el día y haya cortes de hasta un segundo.'),
   not_met: _('No cumple: si cumpliera, casi nunca fallaría tanto.'),
   inconclusive: _('Todavía no se puede decidir: como el panel se mira todo el día, exige más pruebas que el intervalo.'),
 };
-const REFUSALS = { // why a check was refused, from how long to wait: `GET /status` itself speaks nothing but Spanish
+const REFUSALS = { // rejection reasons by Retry-After value, because `GET /status` responds only in Spanish
   1: _('ya hay demasiadas consultas en curso'),
   2: _('el broker no pudo guardarla a tiempo'),
   5: _('el reloj de la máquina del monitor marca una hora absurda'),
 };
 const POLL_MS = 1000;
 const STALE_MS = 3000;
-const STUCK_MS = 2000; // from when on a message in a queue waits, instead of passing through
-const TRAVEL_MS = 3200; // how long the picture takes to show a trip that really lasts a few milliseconds
+const STUCK_MS = 2000; // age at which a queued message counts as stuck
+const TRAVEL_MS = 3200; // animation time for a round trip that really takes a few milliseconds
 
 const calm = matchMedia('(prefers-reduced-motion: reduce)');
 const live = { state: null, etag: null, seen: 0, resumed: Date.now(), asking: false };
 
-// ---- the state, part by part --------------------------------------------------------------------------------------
+// ---- rendering the state --- --------------------------------------------------------------------------------------
 
 function show(state) {
   live.state = state;
@@ -82,7 +82,7 @@ function showVerdict({ broker, requirement: { metric, target, verdict, window, l
   write($('verdict-note'), sentences.join(' '));
   $('target').hidden = got?.ratio == null || target === 1;
   if ($('target').hidden) return;
-  const from = Math.max(0, 2 * target - 1); // what is required stands in the middle of the scale, 100 % at its right end
+  const from = Math.max(0, 2 * target - 1); // the target is at the middle of the scale, 100 % at its right end
   const zoomed = (value) => Math.max(0, (value - from) / (1 - from));
   drawInterval($('target').querySelector('.interval'), zoomed(got.low), zoomed(got.ratio), zoomed(got.high));
   write($('target-low'), `≤ ${share(from)}`);
@@ -106,7 +106,7 @@ function ratioCell({ ratio, low, high, total }) {
 }
 
 function showStation(station) {
-  const { oldest_ms: age } = station;  // null: the broker hides it
+  const { oldest_ms: age } = station;  // null if the broker does not report it
   const element = $(`station-${station.id}`);
   const fill = (name, text) => {
     const place = element.querySelector(`[data-fill="${name}"]`);
@@ -173,7 +173,7 @@ function showFacts({ broker, resent, dead_letters: dead, failing, refused, unrea
     make('div', bad ? { class: 'bad' } : {}, make('dt', {}, name), make('dd', {}, text))));
 }
 
-// ---- lists that keep still while someone reads them -----------------------------------------------------------------
+// ---- lists, which pause while hovered or focused -- -----------------------------------------------------------------
 
 const beingRead = (list) => list.matches(':hover, :has(:focus-visible)'); // a tap leaves the focus behind
 
@@ -191,7 +191,7 @@ function showChecks(checks) {
   if (beingRead(body)) return;
   const old = new Map([...body.children].map((row) => [row.dataset.id, row]));
   body.replaceChildren(...checks.map((check) => old.get(check.id) ?? checkRow(check)));
-  checks.forEach(({ requested }, place) => // a row may outlive its day
+  checks.forEach(({ requested }, place) => // add the date once midnight has passed
     write(body.children[place].querySelector('button'), moment(requested, serverNow())));
 }
 
@@ -214,7 +214,7 @@ function showLogs(lines) {
   }));
 }
 
-// ---- one check, sent from here and watched ------------------------------------------------------------------------
+// ---- sending and animating a single check  ------------------------------------------------------------------------
 
 const legs = (hops) => hops.slice(1).flatMap((time, index) => (time && hops[index] ? [(time - hops[index]) * 1000] : []));
 const seconds = (iso) => (iso ? Math.floor(Date.parse(iso) / 1000) + Number(/\.\d+/.exec(iso)?.[0] ?? 0) : null);
@@ -238,7 +238,7 @@ async function endOfCheck() {
   let [response, body] = await get('status?wait=10');
   const { id } = body;
   const isAccepted = response.ok;
-  while (response.status === 202 || (isAccepted && response.status === 503)) { // 503: the broker is away, and the check safe
+  while (response.status === 202 || (isAccepted && response.status === 503)) { // 503: broker unreachable; the check is stored
     await pause(500);
     [response, body] = await get(`status/${id}`);
   }
@@ -297,10 +297,10 @@ async function travel(from, to, ms) {
 async function poll() {
   const headers = live.etag ? { 'If-None-Match': live.etag } : {};
   const [response, state] = await get('api/state', { headers, signal: AbortSignal.timeout(2500) });
-  if (response.status !== 304 && !response.ok) return; // `tick` tells that the figures grow old
+  if (response.status !== 304 && !response.ok) return; // `tick` shows the stale-data warning
   live.seen = Date.now();
   if (state) show(state);
-  else showLists(live.state); // somebody may have stopped reading
+  else showLists(live.state); // a paused list may be free to update now
   live.etag = response.headers.get('ETag');
 }
 
@@ -313,7 +313,7 @@ function tick() {
   $('link').dataset.link = stale ? 'lost' : live.seen ? 'live' : 'waiting';
   write($('link'), { lost: _('Sin conexión'), live: _('En directo'), waiting: _('Conectando…') }[$('link').dataset.link]);
   if (live.state) write($('receptor-note'), receptorNote(live.state));
-  const known = live.state && !stale ? [WORDS[live.state.receptor.status ?? 'unknown']] : []; // all of a tab in the background
+  const known = live.state && !stale ? [WORDS[live.state.receptor.status ?? 'unknown']] : []; // visible in a background tab
   document.title = [...known, _('Experimento de disponibilidad')].join(' · ');
   const { seen } = live.state?.broker ?? {};
   write($('broker-age'), seen ? _('Datos de {ago}.', { ago: ago(seen, serverNow()) }) : _('Todavía no hay datos.'));
@@ -321,7 +321,7 @@ function tick() {
 
 async function loop() {
   try {
-    if (!document.hidden) { // a tab nobody sees costs nothing
+    if (!document.hidden) { // hidden tabs do not poll
       refresh();
       refreshBudget();
       refreshRuns();

@@ -1,4 +1,4 @@
-// The runs: a list with a report each, two of them compared; one started from here, followed and stopped.
+// Load runs: list them with their reports, compare two, and start, follow or stop one.
 
 import { $, _, at, between, count, day, get, lasting, make, mark, minute, percent, perSecond, WORDS, write } from './common.js';
 
@@ -6,16 +6,16 @@ const VERDICTS = { ...WORDS, broken: _('La contabilidad no cuadra') };
 const STAGES = {
   starting: _('Empieza'), loading: _('Pone carga'), settling: _('Espera las últimas respuestas y concilia'),
 };
-const EVERY = { going: 1000, idle: 5000 }; // ms between two looks
-const SHOWN = 8; // runs, until somebody asks for all
+const EVERY = { going: 1000, idle: 5000 }; // poll interval in ms
+const SHOWN = 8; // runs listed until the user expands the list
 const INCOMPARABLE = 4; // exit code of a comparison of runs under different loads
 const JSON_TYPE = { 'Content-Type': 'application/json' };
 
 const known = { marked: [], drawn: '', asked: -Infinity, current: null, seen: null, all: false, silent: false };
 
-// ---- asking -------------------------------------------------------------------------------------------------------
+// ---- requests -----------------------------------------------------------------------------------------------------
 
-/** Look at the list and at the run that goes on, if it is time to. */
+/** Fetch the run list and the active run when a poll is due. */
 export async function refreshRuns() {
   const isGoing = known.current && known.current.stage !== 'ended';
   if (performance.now() - known.asked < EVERY[isGoing ? 'going' : 'idle']) return;
@@ -45,9 +45,9 @@ function refuse(text) {
 
 function show({ runs, current, refusal }) {
   const isGoing = current !== null && current.stage !== 'ended';
-  if (!isGoing && known.current && known.current.stage !== 'ended') refuse(''); // that one goes on is no longer true
+  if (!isGoing && known.current && known.current.stage !== 'ended') refuse(''); // clear any "run in progress" error
   known.current = current;
-  if (isGoing) known.seen = current.id; // how it ended is news only to who saw it go
+  if (isGoing) known.seen = current.id; // show the result only for runs seen in progress
   showCurrent(current, isGoing);
   for (const element of $('start').elements) element.disabled = isGoing || refusal !== null;
   write($('start-why'), refusal ?? '');
@@ -59,7 +59,7 @@ function show({ runs, current, refusal }) {
   if (drawn !== known.drawn) {
     const held = $('runs').contains(document.activeElement) && document.activeElement.getAttribute('aria-label');
     $('runs').replaceChildren(...runs.map(runRow));
-    if (held) $('runs').querySelector(`[aria-label="${CSS.escape(held)}"]`)?.focus(); // who reads keeps the place
+    if (held) $('runs').querySelector(`[aria-label="${CSS.escape(held)}"]`)?.focus(); // keep keyboard focus
   }
   known.drawn = drawn;
   write($('all-runs'), _('Mostrar las {n}', { n: count(runs.length) }));
@@ -87,7 +87,7 @@ function showCurrent(current, isGoing) {
       ? _('«{name}» terminó: sin informe. Lo último que dijo: {said}', { name, said })
       : _('«{name}» terminó: sin informe, y no dijo nada', { name }));
   }
-  // Read aloud when it changes, not with every request.
+  // Screen readers announce stage changes only, not every request.
   write($('current-said'), isGoing ? doing : _('«{name}» terminó', { name }));
   $('current-bar').value = planned ? done / planned : 0;
   $('current-bar').hidden = $('stop').hidden = !isGoing;
@@ -129,11 +129,11 @@ function load({ threads, requests, rate }, seconds) {
   return seconds == null ? asked : `${asked} · ${lasting(seconds * 1000, 0)}`;
 }
 
-// ---- two compared ---------------------------------------------------------------------------------------------------
+// ---- comparison - ---------------------------------------------------------------------------------------------------
 
 function choose(name, isMarked) {
   known.marked = known.marked.filter((each) => each !== name);
-  if (isMarked) known.marked = [...known.marked, name].slice(-2); // a third one takes the place of the first
+  if (isMarked) known.marked = [...known.marked, name].slice(-2); // keep the two latest selections
   showMarked();
 }
 
@@ -144,7 +144,7 @@ function showMarked() {
 
 async function compare(anyway) {
   const [a, b] = [...known.marked].sort(); // the older one first
-  const mine = known.comparison = {}; // an answer about two others may still come
+  const mine = known.comparison = {}; // token for discarding responses to earlier comparisons
   write($('comparison-text'), _('Comparando…'));
   $('anyway').hidden = true;
   if (!$('comparison').open) $('comparison').showModal();

@@ -1,9 +1,9 @@
-// The trail of a check: the hops it made, as a sequence diagram and as a table.
+// Shows the hops of one check as a sequence diagram and a table.
 
 import { $, _, exactly, lasting, make, mark, write } from './common.js';
 
 export const HOPS = [
-  // What happened at each hop, and in which lane of the sequence diagram.
+  // Each hop's labels and its lane in the sequence diagram.
   { hop: 'requested', what: _('Solicitada'), where: _('Monitor (API)'), lane: 0 },
   { hop: 'relayed', what: _('Reenviada'), where: _('Plataforma'), lane: 1 },
   { hop: 'answered', what: _('Respondida'), where: _('Receptor'), lane: 2 },

@@ -1,4 +1,4 @@
-"""The system as a tutorial writes it: Celery's defaults, `flask run`, and a message an event."""
+"""A tutorial-style implementation: Celery's defaults, `flask run` and one message per event."""
 
 from benchmarks.contestants import Running
 from benchmarks.stand import Stand, free_port
@@ -7,7 +7,7 @@ WORKERS = {"log_manager": "logs", "monitor": "monitor", "message_platform": "pla
 
 
 def start(stand: Stand) -> Running:
-    """Start broker, four workers and Flask's own server, each as the README's terminals do."""
+    """Start a broker, four workers and Flask's development server, as in the README's manual setup."""
     env = {"CELERY_BROKER_URL": stand.broker()}
     for module, queue in WORKERS.items():
         stand.python(

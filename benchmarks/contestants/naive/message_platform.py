@@ -1,4 +1,4 @@
-"""The message platform: relays requests one way and answers the other."""
+"""The message platform: relays requests to the receptor and responses to the monitor."""
 
 from datetime import UTC, datetime
 

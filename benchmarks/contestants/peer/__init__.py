@@ -1,4 +1,4 @@
-"""The best peer: huey, each event a task, Flask behind the same server as the suite."""
+"""A huey implementation: one task per event, with Flask behind the same server as the suite."""
 
 from benchmarks.contestants import Running, served
 from benchmarks.stand import Stand, free_port

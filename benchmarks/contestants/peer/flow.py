@@ -1,4 +1,4 @@
-"""The five roles as huey tasks, a queue each."""
+"""The roles as huey tasks, with one queue per worker role."""
 
 import os
 import random

@@ -4,7 +4,7 @@
   const { probes, curve, knee, requirements } = JSON.parse(document.getElementById("data").textContent);
   const inks = { met: "good", not_met: "bad", inconclusive: "unsure" };
   const highest = Math.max(1, ...probes.map(({ load }) => load)) * 1.04;
-  // A load that was asked several times has its probes side by side.
+  // Repeated probes at the same load are drawn side by side.
   const places = probes.map(({ load }, place) => probes.slice(0, place).filter((other) => other.load === load).length);
 
   const byLoad = (root, [y, vertical], series, data, extra) => makeChart(root, {
@@ -17,7 +17,7 @@
 
   function drawIntervals(root) {
     const { target, probes: judged } = requirements[root.dataset.requirement];
-    const low = Math.max(0, 1 - (1 - target) * 6); // what fails by far ends at the lower edge
+    const low = Math.max(0, 1 - (1 - target) * 6); // lower values are clipped to the bottom edge
     const draw = (plot) => {
       const { ctx } = plot;
       const wide = 4 * devicePixelRatio;

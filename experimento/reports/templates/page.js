@@ -1,10 +1,10 @@
 "use strict";
-// What every drawn page needs: colours, numbers and times in the reader's language and zone, and charts that follow the window.
+// Shared helpers of the report pages: colours, localised numbers and times, and responsive charts.
 
 const colour = (name) => getComputedStyle(document.documentElement).getPropertyValue(`--${name}`).trim();
 const faint = (ink, share) => ink + Math.round(share * 255).toString(16).padStart(2, "0"); // every colour is #rrggbb
 const language = document.documentElement.lang;
-// As comun.i18n.figures writes them: in Spanish a narrow space stands between thousands and before the percent sign.
+// Matches comun.i18n.figures: Spanish uses a narrow space between thousands and before the percent sign.
 const number = (value, options) => new Intl.NumberFormat(language, { useGrouping: "always", ...options })
   .formatToParts(value)
   .map(({ type, value: part }) => (language === "es" && (type === "group" || type === "literal") ? "\u202f" : part))
@@ -35,7 +35,7 @@ function showOwnTimes() {
 }
 
 
-// A chart as large as its place, which shows nothing but itself.
+// A chart that fills its container, without legend or cursor.
 const makeChart = (root, options, data) => new uPlot({
   width: root.clientWidth, height: root.clientHeight, legend: { show: false }, cursor: { show: false }, ...options,
 }, data, root);
@@ -61,7 +61,7 @@ function drawTarget(plot, target) {
   stroke(plot, "text", `M${left} ${Math.round(plot.valToPos(target, "y", true))}h${width}`, [6, 5]);
 }
 
-/** Draw the charts that `make` returns, and again in another size or other colours. */
+/** Draw the charts that `make` returns, and redraw them when the window size or colour scheme changes. */
 function keepDrawn(make) {
   let charts = [];
   const draw = () => {

@@ -14,7 +14,7 @@
     ...extra,
   });
 
-  // Where spans of time begin on a chart, and how wide they are: as much of them as it shows, however short they are.
+  // Return [left, width] in pixels for each time span, clipped to the chart and at least 2 CSS pixels wide.
   const placed = (spans, { bbox, valToPos }) => spans
     .map(([first, last]) => [
       Math.max(bbox.left, valToPos(first, "x", true)),
@@ -23,7 +23,7 @@
     .filter(([from, to]) => to >= from)
     .map(([from, to]) => [from, Math.max(to - from, 2 * devicePixelRatio)]);
 
-  // What happened, on each chart: outages behind the figures, moments and faults that were done on purpose over them.
+  // Annotations on every chart: outages are drawn behind the data, events and injected faults over it.
   function drawSpans(plot) {
     const { ctx, bbox } = plot;
     ctx.save();
@@ -48,7 +48,7 @@
 
   const marked = (...more) => ({ drawClear: [drawSpans], draw: [...more, drawMarks] });
 
-  // The first intervals of a run are very wide; the axis shows the last three quarters of them whole.
+  // Early confidence intervals are very wide, so the axis is fitted to the last three quarters of the run.
   function floor() {
     const settled = timeline.low.slice(Math.floor(timeline.low.length / 4));
     const lowest = Math.min(...settled, ...timeline.ratio.slice(Math.floor(timeline.ratio.length / 4)), target ?? 1);
