@@ -154,7 +154,7 @@ def dead_broker(stub: PanelStub) -> None:
             hidden_ages,
             (
                 "Todo está en marcha; el broker no dice cuánto esperan los mensajes.",
-                "Everything is running; the broker does not tell how long messages have waited.",
+                "Everything is running; the broker does not report how long messages have waited.",
             ),
         ),
         (dead_broker, ("El broker no responde", "The broker is not responding")),
@@ -583,7 +583,7 @@ def test_not_a_word_of_the_english_page_is_spanish_whatever_happens(stub: PanelS
     expect(page.locator("#answer")).to_have_text("Refused: the broker could not store it in time")
     stub.current = make_current()  # another tab was quicker
     page.get_by_role("button", name="Start run").click()
-    expect(page.locator("#run-refusal")).to_have_text("A run is already going on; they are made one at a time.")
+    expect(page.locator("#run-refusal")).to_have_text("A run is already in progress; only one can run at a time.")
     for situation, shown in (
         (nothing_yet, "No data yet"),
         (dead_worker, "41\u00a0sec"),
@@ -595,7 +595,7 @@ def test_not_a_word_of_the_english_page_is_spanish_whatever_happens(stub: PanelS
         assert spanish(page.evaluate(TEXTS)) == []
     expect(page.locator("#current-text")).to_contain_text("reconciling, stopping: 333 of 1,000 requests")
     stub.current = {**make_current(), "stage": "ended"}
-    expect(page.locator("#current-text")).to_have_text("“panel” ended: no report, and it said nothing")
+    expect(page.locator("#current-text")).to_have_text("“panel” ended: no report and no output")
     stub.stop()
     expect(page.locator("#stale")).to_contain_text("No connection to the monitor. Data from")
     assert spanish(page.evaluate(TEXTS)) == []

@@ -90,7 +90,7 @@ def test_a_verdict_reads_as_an_english_engineer_would_write_it(made: dict[str, d
 
 
 def test_a_sentence_that_the_run_keeps_is_said_again(made: dict[str, dict[str, str]]) -> None:
-    assert "Warning: the run has not reached its end: what was done is judged" in made["again"]["text"]
+    assert "Warning: the run did not finish: only the completed part is judged" in made["again"]["text"]
 
 
 @pytest.mark.parametrize(

@@ -141,7 +141,7 @@ def test_what_was_found_is_said_in_english_too() -> None:
     with language.speaking("en"):
         assert conclusion(found, "rate") == [
             "Capacity: 1 request per second; at 8 it is no longer proven.",
-            "There are no more probes (--probes): the limit is most likely between 1 and 727.",
+            "Probe limit reached (--probes): the capacity is most likely between 1 and 727.",
         ]
 
 
