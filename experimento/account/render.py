@@ -251,7 +251,7 @@ def as_junit(account: Account, made: datetime) -> str:
     for name, element, groups in (
         (_("nada se perdió"), "error", places(account, Fate.LOST)),
         (_("nada tuvo efecto dos veces"), "error", places(account, Fate.EFFECT_TWICE)),
-        (_("de todo se sabe cómo terminó"), "skipped", unknown),
+        (_("se conocen todos los resultados"), "skipped", unknown),
         (_("las fuentes concuerdan"), "error", places(replace(account, endings=account.contradictions), Fate.FAILED)),
     ):
         case = ET.SubElement(suite, "testcase", classname="experimento.account", name=name)

@@ -66,7 +66,7 @@ def command(file: Path, wait: float) -> Exit:
 
 
 def _run_checks(system: System, settings: Settings, wait: float) -> Iterator[Said]:
-    yield True, _("{path}: bien escrito", path=system.file)
+    yield True, _("{path}: válido", path=system.file)
     _wait_until_reachable(system, wait)
     record, body = ask_once(system)
     answer = clean(body.decode(errors="replace"), _SHOWN)
@@ -79,7 +79,7 @@ def _run_checks(system: System, settings: Settings, wait: float) -> Iterator[Sai
     for process in system.tables.process:
         try:
             pids = processes.find(process, system.folder)
-            yield True, _("[[process]] {name}: es el {pid}", name=process.name, pid=pids[0])
+            yield True, _("[[process]] {name}: PID {pid}", name=process.name, pid=pids[0])
         except SuiteError as exc:
             yield False, f"[[process]] {exc}"
 
@@ -116,7 +116,7 @@ def _follow_in_application(system: System, settings: Settings, record: Record, w
     """Follow a request to another system through its journals, broker and witnesses."""
     evidence, tables = Evidence(system, settings), system.tables
     if tables.app is None and not tables.witness:
-        yield False, _("ni [app] ni [[witness]]: de una petición no se sabrá más que su respuesta")
+        yield False, _("ni [app] ni [[witness]]: solo se conocerá la respuesta de cada petición")
         return
     request_id = record.id or ""
     try:
@@ -142,7 +142,14 @@ def _follow_in_application(system: System, settings: Settings, record: Record, w
         if hop.task in task_names:
             yield True, f"[[hop]] {hop.task}"
         elif not hop.optional:
-            yield False, _("[[hop]] {task}: no la hubo; hubo {seen}", task=hop.task, seen=", ".join(task_names) or "—")
+            yield (
+                False,
+                _(
+                    "[[hop]] {task}: no se observó esta tarea; tareas observadas: {seen}",
+                    task=hop.task,
+                    seen=", ".join(task_names) or "—",
+                ),
+            )
     for witness, trouble in evidence.silent(name, request_tasks):
         message = trouble or _("la conoce")
         yield not trouble, f"[[witness]] {witness}: {message}"

@@ -113,7 +113,7 @@ def command(
     sides = [[run_folder.read(path) for path in side] for side in (before, after)]
     all_runs = [run for side in sides for run in side]
     if denied := [run.name for run in all_runs if records.is_denied(run.records)]:
-        raise AccessDenied(_("No se dejó entrar a nadie (401 o 403) en: {names}.", names=", ".join(denied)))
+        raise AccessDenied(_("Se denegaron todas las peticiones (401 o 403) en: {names}.", names=", ".join(denied)))
     blocking = _report_differences(all_runs) - allowed
     if blocking:
         _suggest_overrides(blocking)

@@ -45,8 +45,8 @@ from experimento.system.reading import System
 _LONG = 60  # a load longer than this many seconds has its duration announced
 PLACES = {
     Place.PLAIN: _("como la arranca «up»"),
-    Place.LINKED: _("un relé entre la suite y su broker"),
-    Place.PRELOADED: _("relojes y discos que se doblan"),
+    Place.LINKED: _("un proxy entre la suite y su broker"),
+    Place.PRELOADED: _("fallos simulados de reloj y de disco"),
     Place.HOSTS: _("dos máquinas"),
 }
 

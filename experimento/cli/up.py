@@ -79,7 +79,7 @@ def command(
     if parts and not is_configured("BROKER_URL"):
         raise ConfigurationError(_("una parte de la suite necesita el broker de las demás: defina BROKER_URL"))
     if receptors > 1 and Role.CALLCENTER not in roles:
-        raise click.UsageError(_("--callcenter solo va con la parte callcenter."))
+        raise click.UsageError(_("--callcenter requiere la parte callcenter."))
     settings = Settings.load()
     declared = services.read(services_file, services.base_environment(settings)) if services_file else []
     settings = settled(settings, port, host, logs=Role.LOGS in roles)

@@ -15,7 +15,7 @@ WORKER, BROKER = 5.0, 10.0  # recovery limits in seconds
 # Reasons why availability may fall below 99 % during a fault. The accounting must still be exact.
 _NO_API = _("no queda ningún proceso de la API que atienda")
 _BUDGET = _("dura tanto como el plazo que la API tiene para aceptar")
-_REFUSES = _("por encima de lo que cabe, la API rechaza")
+_REFUSES = _("la API rechaza las peticiones que superan su capacidad")
 _OF_ANY = ("nothing", "kill", "pause", "restart", "drop_connections", "freeze_writes", "configure")
 NOTHING = "nothing"  # the baseline, which injects no fault
 
@@ -60,7 +60,7 @@ def _of_processes(names: Iterable[str] = PROCESSES) -> Iterator[Fault]:
         yield Fault(f"{name}-pause", _("{who} en pausa 5 s (SIGSTOP)", who=who), "pause", {"process": name},
                     excuse=_BUDGET if name == "api" else "")  # fmt: skip
         excuse = _NO_API if name == "api" else ""
-        title = _("reinicio en orden de «{name}»", name=name)
+        title = _("reinicio ordenado de «{name}»", name=name)
         yield Fault(f"{name}-restart", title, "restart", {"process": name}, 0, excuse=excuse)
 
 
@@ -69,7 +69,7 @@ def _of_the_broker() -> Iterator[Fault]:
         return Fault(f"broker-{name}", title, action, arguments, lasts, recovers=BROKER, excuse=excuse)
 
     yield fault("kill", _("kill -9 al broker"), "kill", 0, process="broker")
-    yield fault("restart", _("reinicio en orden del broker"), "restart", 0, process="broker")
+    yield fault("restart", _("reinicio ordenado del broker"), "restart", 0, process="broker")
     yield fault("pause", _("el broker en pausa 5 s (SIGSTOP)"), "pause", excuse=_BUDGET, process="broker")
     yield fault("drop", _("todas las conexiones con el broker cortadas"), "drop_connections", 0)
     yield fault("freeze", _("escrituras del broker congeladas 5 s"), "freeze_writes", excuse=_BUDGET)
@@ -85,10 +85,12 @@ def _of_the_link() -> Iterator[Fault]:
 
     yield fault("latency", _("20 ms más en cada sentido entre la suite y el broker, 5 s"), mode="latency", delay=0.02)
     yield fault("reset", _("cada conexión con el broker cortada con RST, 5 s"), _BUDGET, mode="reset")
-    yield fault("blackhole", _("nada pasa entre la suite y el broker, 5 s"), _BUDGET, mode="blackhole")
+    yield fault(
+        "blackhole", _("se descarta todo el tráfico entre la suite y el broker, 5 s"), _BUDGET, mode="blackhole"
+    )
     yield fault("half-open", _("conexiones con el broker a medio abrir"), lasts=0, mode="half-open")
     yield fault("cut", _("cada conexión con el broker cortada tras 64 KiB, 5 s"), mode="cut", after=65_536)
-    yield Fault("hosts-cut", _("cable cortado 5 s entre la suite y el broker, en dos máquinas"), "cut_cable",
+    yield Fault("hosts-cut", _("partición de red de 5 s entre la suite y el broker, en dos máquinas"), "cut_cable",
                 place=Place.HOSTS, recovers=BROKER, excuse=_BUDGET)  # fmt: skip
 
 
@@ -98,7 +100,7 @@ def _of_the_receptor() -> Iterator[Fault]:
 
     yield fault("slow", _("el receptor tarda 50 ms, 5 s"), "bernoulli?p=0.9&latency=50ms")
     yield fault("hanging", _("una de cada diez consultas al receptor no contesta, 5 s"), "bernoulli?p=0.9&hang=10%")
-    yield fault("malformed", _("el receptor contesta sin sentido la mitad de las veces, 5 s"),
+    yield fault("malformed", _("el receptor da respuestas no válidas la mitad de las veces, 5 s"),
                 "bernoulli?p=0.9&malformed=50%")  # fmt: skip
     yield fault("down", _("el receptor caído, 5 s"), "bernoulli?p=0")
 
@@ -121,12 +123,12 @@ def _of_clients() -> Iterator[Fault]:
         {"rate": 1_500},
         excuse=_REFUSES,
     )
-    yield Fault("api-connections", _("500 conexiones abiertas que no piden nada, 5 s"), "hold_connections",
+    yield Fault("api-connections", _("500 conexiones abiertas e inactivas, 5 s"), "hold_connections",
                 {"count": 500})  # fmt: skip
 
 
 def _table() -> Iterator[Fault]:
-    yield Fault(NOTHING, _("nada: para comparar"), "nothing", lasts=0)
+    yield Fault(NOTHING, _("sin fallo: la referencia"), "nothing", lasts=0)
     yield from _of_processes()
     yield from _of_the_broker()
     yield from _of_the_receptor()

@@ -117,7 +117,7 @@ def _bend_link(target: Target, **mode: Any) -> None:
     target.undone_by(rollback.write(control, before))
     files.replace(control, json.dumps(mode))
     if not is_in_time(lambda: taken(control).exists() and json.loads(files.read_text(taken(control))) == mode, QUIET):
-        raise SuiteError(_("El relé no contesta."))
+        raise SuiteError(_("El proxy no responde."))
 
 
 def _cut_cable(target: Target) -> None:

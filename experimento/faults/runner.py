@@ -153,4 +153,4 @@ def _unknown(accepted: Collection[str], settings: Settings, start: int, end: int
 
 def needs(fault: Fault, why: str) -> SuiteError:
     """Return the error for a fault that this machine cannot run."""
-    return SuiteError(_("«{name}» no se puede hacer aquí: {why}.", name=fault.name, why=why))
+    return SuiteError(_("«{name}» no se puede inyectar aquí: {why}.", name=fault.name, why=why))

@@ -264,7 +264,7 @@ def on_host(space: str, host: str) -> tuple[str, ...]:
 def _ip(*words: str) -> None:
     result = subprocess.run(["ip", *words], capture_output=True, text=True, check=False)
     if result.returncode:
-        raise SuiteError(_("No se pueden hacer dos máquinas: ip {words}: {why}", words=" ".join(words),
+        raise SuiteError(_("No se pueden crear las dos máquinas: ip {words}: {why}", words=" ".join(words),
                            why=result.stderr.strip()))  # fmt: skip
 
 
@@ -283,7 +283,7 @@ def alone(var_dir: Path) -> Iterator[None]:
     folder = var_dir / rollback.FOLDER
     folder.mkdir(files.OWN_DIRECTORY, exist_ok=True)
     if (lock := files.take_lock(folder / "lock")) is None:
-        raise SuiteError(_("Otro «faults run» está haciendo un fallo aquí: hay que esperar a que termine."))
+        raise SuiteError(_("Otro «faults run» está inyectando un fallo aquí: espere a que termine."))
     try:
         events.tell_ends(var_dir)  # for faults of a killed run that have since been undone
         yield

@@ -173,7 +173,7 @@ class Target:
         """Return the path of a sandbox control file. Raises SuiteError if this suite was started without it."""
         path = self.settings.var_dir / rollback.FOLDER / name
         if not path.exists():
-            raise SuiteError(_("Esta suite no se arrancó para eso: véase «faults list»."))
+            raise SuiteError(_("Esta suite no se arrancó con soporte para ese fallo: véase «faults list»."))
         return path
 
 

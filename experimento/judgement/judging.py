@@ -29,7 +29,7 @@ from experimento.stats.verdict import Judgement, Verdict, judge, unproven_outage
 Item = RequirementResult
 
 _UNRECONCILED = _("la ejecución no se pudo conciliar: no se sabe cómo terminó cada consulta")
-_UNTIMED = _("nadie sabe cuándo terminó cada petición, solo que terminó")
+_UNTIMED = _("se sabe que las peticiones terminaron, pero no cuándo")
 _FIGURES = ("observed", "low", "high", "effect", "chance", "more", "groups", "decided_after", "by_time")
 _END = 2**63  # microseconds; later than any intended time
 _COMPLIES: Mapping[str, Callable[[float, float], bool]] = {

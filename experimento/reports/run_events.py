@@ -23,7 +23,7 @@ _WORDS = {
     Kind.ENDED: _("«{name}» terminó {times}{how}"),
     Kind.STOPPED: _("«{name}» se detuvo como se pidió {times}{how}"),
     Kind.KILLED: _("el supervisor mató a «{name}» {times}, porque no avanzaba o no terminaba"),
-    Kind.GIVEN_UP: _("se abandonó «{name}» {times}, porque no se sostenía"),
+    Kind.GIVEN_UP: _("se abandonó «{name}» {times}, porque terminaba una y otra vez"),
     Kind.STARTED: _("«{name}» arrancó {times}"),
     Kind.READY: _("«{name}» volvió a estar listo {times}"),
     Kind.LOST: _("el broker dejó de contestar {times}"),

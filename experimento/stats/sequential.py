@@ -72,7 +72,7 @@ class SequentialTest:
         if not 0 < target < 1:
             ends = {"low": percent(0), "high": percent(1)}
             raise ConfigurationError(
-                _("decidir sobre la marcha necesita un objetivo mayor que {low} y menor que {high}", **ends)
+                _("la prueba secuencial necesita un objetivo mayor que {low} y menor que {high}", **ends)
             )
         self._allowed, self._alpha = 1 - target, alpha
         self._evidence = Evidence(self._allowed, longest, alpha)

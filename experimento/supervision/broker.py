@@ -194,7 +194,7 @@ def _socket(data: Path) -> Path:
         return fallback / SOCKET
     raise SuiteError(
         _(
-            "No hay dónde poner el socket del broker: ni en {data} ni en {fallback}. Ayuda un VAR_DIR más corto.",
+            "No se puede crear el socket del broker en {data} ni en {fallback}. Use un VAR_DIR más corto.",
             data=data,
             fallback=fallback,
         )

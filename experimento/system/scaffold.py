@@ -100,7 +100,7 @@ def _lines(
     yield f"name = {_text(name)}"
     yield from ("", "[put]")
     if operation is None:
-        yield _("# Supuesto: la aplicación no dice qué pide (no tiene /openapi.json).")
+        yield _("# Supuesto: la aplicación no describe su API (no tiene /openapi.json).")
         yield f"url = {_text(url)}"
     else:
         yield f"method = {_text(operation.method)}"
@@ -114,11 +114,11 @@ def _lines(
         yield _("# Supuesto, por el nombre: dónde está en la respuesta el id de la petición.")
         yield f"id = {{ json = {_text(operation.pointer)} }}"
     else:
-        yield _("# Falta decir dónde está en la respuesta el id de la petición.")
+        yield _("# Pendiente: indicar dónde está el id de la petición en la respuesta.")
         yield 'id = { json = "/id" }'
     yield from _about_workers(app, workers)
     yield ""
-    yield _("# Quien sabe que una petición tuvo efecto; sin nadie, vale que terminen sus tareas.")
+    yield _("# Un testigo confirma que una petición tuvo efecto; sin testigo, basta con que terminen sus tareas.")
     yield from (
         "# [[witness]]",
         "# sql = \"SELECT id FROM orders WHERE state = 'shipped'\"",
@@ -143,7 +143,7 @@ def _about_workers(app: list[str], workers: Sequence[Worker]) -> Iterator[str]:
     for number, worker in enumerate(workers, 1):
         yield from ("", "[[process]]", f'name = "worker{number if number > 1 else ""}"')
         yield f"{worker.key} = {_text(worker.value)}"
-        yield _('# Falta lo que lo arranca otra vez después de un fallo, si no hay quien lo haga: start = "…"')
+        yield _('# Pendiente: el comando que lo reinicia tras un fallo, si no se reinicia solo: start = "…"')
 
 
 def _text(text: str) -> str:

@@ -44,9 +44,9 @@ class StoreCollector(Collector):
         try:
             snapshot = self._read(plan.chunks, now)
         except StoreUnavailable:
-            yield GaugeMetricFamily("suite_broker_up", "Whether the broker's store answers.", 0)
+            yield GaugeMetricFamily("suite_broker_up", "Whether the store is reachable.", 0)
             return
-        yield GaugeMetricFamily("suite_broker_up", "Whether the broker's store answers.", 1)
+        yield GaugeMetricFamily("suite_broker_up", "Whether the store is reachable.", 1)
         totals = Counter(snapshot.totals)  # missing totals read as 0
         yield from _counters(totals)
         yield from _histograms(totals)
@@ -65,15 +65,15 @@ def _counters(totals: Mapping[str, int]) -> Iterator[Metric]:
     ended = [status.name.lower() for status in (Status.AVAILABLE, Status.UNAVAILABLE, Status.UNANSWERED)]
     checks, requests = ({name: totals[name] for name in names} for names in (ended, ("accepted", "refused")))
     restarts = {role: totals[f"restarts:{role}"] for role in ROLES}
-    requests_help = "Checks asked for: accepted into the outbox, or refused with a 503."
-    yield _counters_by("suite_checks", "Checks that ended, by class.", "status", checks)
+    requests_help = "Check requests, accepted into the outbox or refused with a 503."
+    yield _counters_by("suite_checks", "Completed checks, by status.", "status", checks)
     yield _counters_by("suite_requests", requests_help, "outcome", requests)
-    restarts_help = "Workers that took the place of a silent one."
+    restarts_help = "Workers that replaced one whose heartbeat had stopped."
     yield _counters_by("suite_worker_restarts", restarts_help, "role", restarts)
-    yield CounterMetricFamily("suite_checks_resent", "Checks sent again for want of an answer.", totals["resent"])
-    yield CounterMetricFamily("suite_checks_late", "Answers that came after the deadline.", totals["late"])
-    yield CounterMetricFamily("suite_duplicates_dropped", "Ends of checks that had ended.", totals["duplicates"])
-    yield CounterMetricFamily("suite_watched_seconds", "Seconds the monitor was at work.", totals["watched"])
+    yield CounterMetricFamily("suite_checks_resent", "Checks resent because no answer arrived.", totals["resent"])
+    yield CounterMetricFamily("suite_checks_late", "Answers received after the deadline.", totals["late"])
+    yield CounterMetricFamily("suite_duplicates_dropped", "Duplicate check results dropped.", totals["duplicates"])
+    yield CounterMetricFamily("suite_watched_seconds", "Seconds the monitor was running.", totals["watched"])
 
 
 def _labelled(
@@ -89,10 +89,10 @@ _counters_by, _gauges_by = partial(_labelled, CounterMetricFamily), partial(_lab
 
 
 def _histograms(totals: Mapping[str, int]) -> Iterator[Metric]:
-    whole = HistogramMetricFamily("suite_check_seconds", "From the request to the answer.")
+    whole = HistogramMetricFamily("suite_check_seconds", "End-to-end check latency.")
     whole.add_metric([], *_histogram(totals, "check"))
     yield whole
-    hops = HistogramMetricFamily("suite_hop_seconds", "From the hop before to this one.", labels=["hop"])
+    hops = HistogramMetricFamily("suite_hop_seconds", "Latency since the previous hop.", labels=["hop"])
     for hop in LEGS:
         hops.add_metric([hop.name.lower()], *_histogram(totals, str(int(hop))))
     yield hops
@@ -105,31 +105,31 @@ def _histogram(totals: Mapping[str, int], name: str) -> tuple[list[tuple[str, fl
 
 def _gauges(facts: Snapshot, now: float) -> Iterator[Metric]:
     ages = {queue: queue_age(facts, queue, now) for queue in facts.depths}
-    help_text = "Messages waiting, each a batch of checks."
+    help_text = "Queued messages; each is a batch of checks."
     yield _gauges_by("suite_queue_messages", help_text, "queue", facts.depths)
-    yield _gauges_by("suite_queue_oldest_seconds", "Age of the oldest message waiting.", "queue", ages)
+    yield _gauges_by("suite_queue_oldest_seconds", "Age of the oldest queued message.", "queue", ages)
     alive = Counter(beat["role"] for beat in running(facts.workers, now))
     workers = {role: alive[role] for role in ROLES}
-    yield _gauges_by("suite_workers", "Processes that say they are alive.", "role", workers)
+    yield _gauges_by("suite_workers", "Worker processes with a recent heartbeat.", "role", workers)
     unacknowledged = facts.unacknowledged if facts.queue_ages else nan  # RabbitMQ exposes neither
-    yield GaugeMetricFamily("suite_unacknowledged_messages", "Messages taken and not yet done.", unacknowledged)
-    yield GaugeMetricFamily("suite_outbox_checks", "Checks accepted and not yet ended.", facts.outbox)
+    yield GaugeMetricFamily("suite_unacknowledged_messages", "Unacknowledged deliveries.", unacknowledged)
+    yield GaugeMetricFamily("suite_outbox_checks", "Accepted checks that have not completed.", facts.outbox)
     oldest = max(0.0, now - facts.oldest / 1e6) if facts.oldest else 0
     yield GaugeMetricFamily("suite_outbox_oldest_seconds", "Age of the check in the outbox that is due first.", oldest)
     yield GaugeMetricFamily("suite_dead_letters", "Malformed messages kept.", facts.dead_letters)
     counts = refused(facts)
     codes = {code: counts[code] for code in sorted(store.PASSING)}
-    help_text = "Commands that the broker refused for now."
+    help_text = "Commands that the broker temporarily refused."
     yield _gauges_by("suite_broker_refusals", help_text, "code", codes)
     skipped = sum(facts.unreadable.values())
-    yield GaugeMetricFamily("suite_unreadable_entries", "Entries of the store that make no sense: skipped.", skipped)
+    yield GaugeMetricFamily("suite_unreadable_entries", "Invalid store entries that were skipped.", skipped)
     if facts.receptor.status is not None:
         up = facts.receptor.status is Status.AVAILABLE
-        yield GaugeMetricFamily("suite_receptor_available", "What is believed of the receptor.", up)
+        yield GaugeMetricFamily("suite_receptor_available", "Whether the receptor is considered available.", up)
 
 
 def _budgets(report: Mapping[str, Any]) -> Iterator[Metric]:
-    yield GaugeMetricFamily("suite_target_ratio", "The share of requests that has to be served.", report["target"])
+    yield GaugeMetricFamily("suite_target_ratio", "Availability target, as a share of requests.", report["target"])
     windows = report["windows"]
     allowed, spent = ({row["window"]: row[name] for row in windows} for name in ("allowed", "spent"))
     ends = {row["window"]: row["runs_out"][0] if row["runs_out"] else nan for row in windows}
@@ -137,6 +137,6 @@ def _budgets(report: Mapping[str, Any]) -> Iterator[Metric]:
     yield _gauges_by("suite_error_budget_requests", "Failures allowed in a window.", "window", allowed)
     yield _gauges_by("suite_error_budget_spent_requests", "Failures in a window.", "window", spent)
     yield _gauges_by(
-        "suite_error_budget_runs_out_timestamp_seconds", "When it is spent at the soonest, if it is.", "window", ends
+        "suite_error_budget_runs_out_timestamp_seconds", "Earliest forecast exhaustion, or NaN.", "window", ends
     )
-    yield _gauges_by("suite_error_budget_burn_rate", "Failures for each one allowed.", "window", rates)
+    yield _gauges_by("suite_error_budget_burn_rate", "Observed failures per allowed failure.", "window", rates)

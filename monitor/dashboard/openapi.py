@@ -88,7 +88,7 @@ def _paths() -> Json:
     until = _parameter("to", second, _("Hasta, sin incluirlo; por omisión, ahora."))
     wait = _parameter("wait", {"type": "number", "minimum": 0, "maximum": 30}, _("Segundos que esperar la respuesta."))
     limit_schema = {"type": "integer", "minimum": 1, "maximum": RECENT, "default": 20}
-    limit = _parameter("limit", limit_schema, _("Cuántas como máximo."))
+    limit = _parameter("limit", limit_schema, _("Número máximo de resultados."))
     status = _parameter("status", one_of(*(member.name.lower() for member in Status)), _("Solo las de esta clase."))
     identifier = _parameter("id", id_schema(), _("El id de la consulta."), "path")
     language = _parameter("lang", one_of(*LANGUAGES), _("El idioma; por omisión, el que prefiera el navegador."))
@@ -96,15 +96,19 @@ def _paths() -> Json:
     pending = _answer(_("Aceptada, aún sin terminar."), ref("Check"))
     ended, broker_down = _answer(_("Terminada."), ref("Check")), _answer(_("El broker no responde."), ref("Health"))
     state = {200: _ok("State"), 304: {"description": _("No ha cambiado desde ese ETag.")}}
-    budget = _("Cuántos fallos permite el requisito, cuántos hubo y cuándo se acaban")
+    budget = _("El presupuesto de errores: fallos permitidos, fallos observados y cuándo se agota")
     svg, html, text = ({200: _answer(media, STRING, media)} for media in ("image/svg+xml", "text/html", "text/plain"))
     request_check = _get(_("Pide el estado del receptor"), {200: accepted, 202: pending}, [wait], 503)
     request_check["get"]["description"] = _(WAITING, waiters=WAITERS)
     return {
         "/status": request_check,
-        "/status/{id}": _get(_("Dice cómo terminó una consulta"), {200: ended, 202: pending}, [identifier], 404, 503),
-        "/health/live": _public(_("Dice si el proceso vive"), {200: _ok("Health")}),
-        "/health/ready": _public(_("Dice si puede aceptar consultas"), {200: _ok("Health"), 503: broker_down}),
+        "/status/{id}": _get(
+            _("Devuelve el resultado de una consulta"), {200: ended, 202: pending}, [identifier], 404, 503
+        ),
+        "/health/live": _public(_("Indica si el proceso está vivo"), {200: _ok("Health")}),
+        "/health/ready": _public(
+            _("Indica si el monitor puede aceptar consultas"), {200: _ok("Health"), 503: broker_down}
+        ),
         "/api/state": _get(_("Todo lo que muestra el panel"), state),
         "/api/history": _get(
             _("La disponibilidad de cualquier tramo, hasta un año"), {200: _ok("History")}, [window, since, until], 503
@@ -123,21 +127,26 @@ def _paths() -> Json:
 
 def _run_paths(html: dict[int, Json]) -> Json:
     folder = {"type": "string", "pattern": f"^{FOLDER.pattern}$", "description": _("la carpeta de una ejecución")}
-    one, other = _parameter("a", folder, _("La primera.")), _parameter("b", folder, _("La otra."))
+    one, other = (
+        _parameter("a", folder, _("La primera ejecución.")),
+        _parameter("b", folder, _("La segunda ejecución.")),
+    )
     sides = [{**parameter, "required": True} for parameter in (one, other)]
     string = {**STRING, "description": _("un texto")}
     by_name = _parameter("name", string, _("La carpeta de la ejecución."), "path")
-    by_id = _parameter("id", string, _("El que dio al iniciarse."), "path")
+    by_id = _parameter("id", string, _("El id devuelto al iniciar la ejecución."), "path")
     flag = {"type": "integer", "minimum": 0, "maximum": 1}
     anyway = _parameter("anyway", flag, _("1: también con cargas distintas."))
-    started = {202: _answer(_("Se hará."), ref("Started"))}
+    started = {202: _answer(_("Aceptada para su procesamiento."), ref("Started"))}
     compared = {200: _ok("Comparison")}
     return {
         "/api/runs": {
             **_get(_("Las ejecuciones, y cómo va la iniciada desde el panel"), {200: _ok("Runs")}),
             **_post(_("Inicia una ejecución contra esta suite"), started, "Order"),
         },
-        "/api/runs/{id}/stop": _post(_("La detiene en orden, como Ctrl-C"), started, "Nothing", by_id),
+        "/api/runs/{id}/stop": _post(
+            _("Detiene la ejecución de forma ordenada, como Ctrl-C"), started, "Nothing", by_id
+        ),
         "/api/comparison": _get(_("Compara dos ejecuciones"), compared, [*sides, anyway], 404, 409),
         "/runs/{name}/report.html": _get(_("El informe de una ejecución"), html, [by_name], 404),
     }

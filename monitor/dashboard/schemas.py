@@ -62,7 +62,9 @@ def components() -> dict[str, Schema]:
     ended = one_of(*(status.name.lower() for status in Status if status is not Status.IN_FLIGHT))
     any_status = one_of(*(status.name.lower() for status in Status))
     measured = {"service": ref("Share"), "reported": ref("Share"), "unknown_seconds": COUNT}
-    event = closed(_("Lo que el monitor anotó."), at=NUMBER, kind=one_of("restart", "fault", "flip"), text=STRING)
+    event = closed(
+        _("Eventos registrados por el monitor."), at=NUMBER, kind=one_of("restart", "fault", "flip"), text=STRING
+    )
     counted = {counter.name.lower(): COUNT for counter in COUNTED}
     return {
         "Problem": closed(
@@ -84,7 +86,9 @@ def components() -> dict[str, Schema]:
             hops=closed("", tuple(hop.name.lower() for hop in Hop), **{hop.name.lower(): INSTANT for hop in Hop}),
         ),
         "Health": closed(
-            _("Qué responde y qué no."), ok=array(STRING), failing={"type": "object", "additionalProperties": STRING}
+            _("El estado de cada dependencia."),
+            ok=array(STRING),
+            failing={"type": "object", "additionalProperties": STRING},
         ),
         "Share": closed(
             _(
@@ -108,7 +112,11 @@ def components() -> dict[str, Schema]:
         ),
         "Checks": closed(_("Consultas, la más reciente primero."), checks=array(ref("Trail"))),
         "Shields": closed(
-            _("Lo que espera shields.io."), schemaVersion={"const": 1}, label=STRING, message=STRING, color=STRING
+            _("El formato de respuesta de shields.io."),
+            schemaVersion={"const": 1},
+            label=STRING,
+            message=STRING,
+            color=STRING,
         ),
         "History": closed(
             _("La disponibilidad de un tramo de tiempo; horas en segundos desde 1970."),
@@ -181,7 +189,7 @@ def components() -> dict[str, Schema]:
             failing=array(
                 closed(_("Un bucle de fondo que falla una y otra vez."), process=STRING, loop=STRING, error=STRING)
             ),
-            refused=array(closed(_("Órdenes que el broker rechazó por ahora."), code=STRING, commands=COUNT)),
+            refused=array(closed(_("Comandos que el broker rechazó temporalmente."), code=STRING, commands=COUNT)),
             unreadable=array(closed(_("Entradas del almacén que no se entienden."), key=STRING, entries=COUNT)),
             resent=COUNT,
             checks=array(ref("Trail")),
@@ -234,7 +242,7 @@ def _runs(age: Schema) -> dict[str, Schema]:
         stopping={"type": "boolean"},
         folder=nullable(STRING),
         judged={"type": "boolean"},
-        said={**STRING, "description": _("Lo último que dijo, cuando ya terminó.")},
+        said={**STRING, "description": _("Su última salida, una vez terminada.")},
     )
     run = closed(
         _("Una ejecución, según su resumen; nulo lo que no consta."),
@@ -251,7 +259,7 @@ def _runs(age: Schema) -> dict[str, Schema]:
         "Order": closed(_("Una ejecución que iniciar: hilos, peticiones de cada uno y nombre."), **order),
         "Nothing": closed(_("Un objeto vacío.")),
         "Started": closed(_("El id de la ejecución iniciada o detenida."), id=STRING),
-        "Comparison": closed(_("Lo que dice `compare`, y su código de salida."), exit={"type": "integer"}, text=STRING),
+        "Comparison": closed(_("La salida de `compare` y su código de salida."), exit={"type": "integer"}, text=STRING),
         "Runs": closed(
             _("Las ejecuciones, la más reciente primero; `refusal` dice por qué desde aquí no se puede iniciar otra."),
             runs=array(run),

@@ -12,9 +12,9 @@ import { HOPS, openTrail } from './trail.js';
 const STATIONS = [...document.querySelectorAll('.station')].map(({ id }) => id.slice('station-'.length)); // in order
 const WINDOWS = { '1m': '1 min', '5m': '5 min', '1h': '1 h', '24h': '24 h' };
 const RULES = { // explanation of each verdict, which must stay valid under continuous monitoring
-  met: _('Cumple aunque se mire todo el día y haya cortes de hasta un segundo.'),
+  met: _('Cumple, aun con observación continua y cortes de hasta un segundo.'),
   not_met: _('No cumple: si cumpliera, casi nunca fallaría tanto.'),
-  inconclusive: _('Todavía no se puede decidir: como el panel se mira todo el día, exige más pruebas que el intervalo.'),
+  inconclusive: _('Todavía no se puede decidir: la observación continua exige más evidencia que el intervalo mostrado.'),
 };
 const REFUSALS = { // rejection reasons by Retry-After value, because `GET /status` responds only in Spanish
   1: _('ya hay demasiadas consultas en curso'),

@@ -99,7 +99,7 @@ def chosen_way(ctx: click.Context) -> str:
             _("--{option} no va con --rate: en el modelo abierto no hay hilos que pausen.", option=name)
         )
     for name in typed(ctx, _IGNORED.get(way, ())):
-        raise click.UsageError(_("--{option} solo va con --rate.", option=name))
+        raise click.UsageError(_("--{option} requiere --rate.", option=name))
     return way
 
 
