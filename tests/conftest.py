@@ -1,4 +1,4 @@
-"""What holds for every test: it reads Spanish, and what its processes leave in the temporary directory goes."""
+"""Global test setup: Spanish messages, and a temporary directory that is removed after the session."""
 
 import gc
 import os
@@ -9,35 +9,35 @@ from multiprocessing import current_process
 
 import pytest
 
-os.environ["LANGUAGE"] = "es"  # in which the tests read what the program says, whatever the machine's language
+os.environ["LANGUAGE"] = "es"  # tests assert on Spanish messages, whatever the locale
 os.environ["EXPERIMENTO_COMMAND"] = "python -m experimento"  # in hints, wherever the interpreter is
-os.environ["BROKER_URL"] = "redis://127.0.0.1:1/0"  # where the default leads, another test may have a broker
+os.environ["BROKER_URL"] = "redis://127.0.0.1:1/0"  # another test may have a broker at the default URL
 
 
-gc.disable()  # until all tests are collected: there is no garbage to find among what is imported
+gc.disable()  # during test collection, which creates little garbage
 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtestloop() -> None:
-    """Leave what was collected, and all that was imported for it, out of every collection of garbage to come."""
+    """Exclude the objects created during test collection from garbage collection, and re-enable it."""
     gc.freeze()
     gc.enable()
 
 
 @pytest.fixture(scope="session", autouse=True)
 def _ctrl_c() -> None:
-    """Let what a test starts be ended by Ctrl-C: a shell that runs the tests in the background has it ignored."""
+    """Restore SIGINT for child processes: a shell ignores it for background jobs."""
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
 @pytest.fixture(scope="session", autouse=True)
 def _temporary_directory(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
-    """Give the session, and all that it starts, a temporary directory of its own.
+    """Give the session and its subprocesses a private temporary directory.
 
-    Killed processes clean up nothing: each killed API left a `pymp-…` folder of multiprocessing behind.
+    Killed processes do not clean up: a killed API leaves multiprocessing's `pymp-…` folder behind.
     """
-    tmp_path_factory.getbasetemp()  # stays where it is: pytest keeps the last three, to look into after a failure
+    tmp_path_factory.getbasetemp()  # create it outside: pytest keeps the last three for debugging
     with pytest.MonkeyPatch.context() as patch, tempfile.TemporaryDirectory(prefix="suite-") as own:
         patch.setenv("TMPDIR", own)
         patch.setattr(tempfile, "tempdir", own)

@@ -63,7 +63,7 @@ class Suite:
         return [sys.executable, "-m", "experimento", *words]
 
     def run(self, *words: str, **variables: str) -> subprocess.CompletedProcess[str]:
-        """Run one of the program's commands about this suite and return how it ended."""
+        """Run a CLI command against this suite and return the completed process."""
         return subprocess.run(
             self.command(*words),
             env=self.env | variables,
@@ -75,13 +75,13 @@ class Suite:
         )
 
     def wait_ready(self, said: str = "Todo listo", timeout: float = 40) -> "Suite":
-        """Wait until it says where to go."""
+        """Wait until the ready message appears."""
         wait_until(lambda: said in self.output() or self.process.poll() is not None, timeout)
         assert self.process.poll() is None, self.output()
         return self
 
     def is_whole(self) -> bool:
-        """Tell whether it is as a new one is, except for its files; what was killed may be on its way back."""
+        """Return whether the suite is healthy enough to reuse, allowing time for killed processes to restart."""
         with suppress(AssertionError):
             wait_until(lambda: self.process.poll() is not None or self._answers(), timeout=3)
             return self.process.poll() is None
@@ -98,7 +98,7 @@ class Suite:
         return answer.status_code == 200 and self.outbox_size() == 0
 
     def begin(self) -> None:
-        """Forget what its files hold: from now on they tell of another test."""
+        """Record the current file sizes, so that reads return only the next test's output."""
         files = (
             self._console,
             *self.logs_dir.glob("*.txt"),
@@ -128,7 +128,7 @@ class Suite:
         return supervised(self.var_dir)
 
     def pid(self, name: str) -> int:
-        """Return a process's number, waiting for it if it is being started again."""
+        """Return a process's pid, waiting if it is restarting."""
 
         def number() -> int | None:
             board = self.board()
@@ -137,7 +137,7 @@ class Suite:
         return cast(int, wait_until(number, 20))
 
     def ready_pid(self, name: str) -> int | None:
-        """Return a process's number if it is ready now."""
+        """Return a process's pid if it is ready, else None."""
         process = board.processes[name] if (board := self.board()) else None
         return process.pid if process and process.state == "ready" else None
 
@@ -168,7 +168,7 @@ class Suite:
         return self.read(self.logs_dir / name).count("\n")
 
     def processes(self) -> list[int]:
-        """Return the numbers of all that runs with its VAR_DIR, orphans too, except the supervisor itself."""
+        """Return the pids of the suite's processes, including orphans but not the supervisor."""
         return [each.pid for each in running_for(self.var_dir) if each.pid != self.process.pid]
 
     def interrupt(self) -> int:
@@ -177,7 +177,7 @@ class Suite:
         return self.process.wait(60)
 
     def end(self) -> list[str]:
-        """End it however it may be, and return the command lines of the processes that it left behind."""
+        """Stop the suite, by force if needed; kill leftover processes and return their command lines."""
         if self.process.poll() is None:
             self.process.send_signal(signal.SIGINT)
             try:
@@ -194,7 +194,7 @@ class Suite:
 
 @contextmanager
 def launching(directory: Path) -> Iterator[Callable[..., Suite]]:
-    """Give what starts suites in a directory, without waiting for anything, and end them."""
+    """Yield a function that starts suites in `directory` without waiting; stop them all on exit."""
     try:
         find_binary()
     except SuiteError as exc:
@@ -212,20 +212,20 @@ def launching(directory: Path) -> Iterator[Callable[..., Suite]]:
 
 @pytest.fixture
 def launch_suite(tmp_path: Path) -> Iterator[Callable[..., Suite]]:
-    """Return what starts a suite with extra environment variables, without waiting for anything."""
+    """Return a function that starts a suite with extra environment variables, without waiting."""
     with launching(tmp_path) as launch:
         yield launch
 
 
 @pytest.fixture
 def start_suite(launch_suite: Callable[..., Suite]) -> Callable[..., Suite]:
-    """Return what starts a suite with extra environment variables and waits until it is ready."""
+    """Return a function that starts a suite with extra environment variables and waits until it is ready."""
     return lambda **variables: launch_suite(**variables).wait_ready()
 
 
 @pytest.fixture(scope="session")
 def take_suite(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[[], Suite]]:
-    """Return what gives the suite that the test before had, if that left it whole, else a new one."""
+    """Return a function that reuses the previous test's suite if it is healthy, or else starts a new one."""
     with launching(tmp_path_factory.mktemp("suites")) as launch:
         taken: list[Suite] = []
 
@@ -242,15 +242,15 @@ def take_suite(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[[]
 
 @pytest.fixture
 def suite(take_suite: Callable[[], Suite]) -> Suite:
-    """A suite that is up, with the files of other tests: `lines`, `output` and `log` tell only of this one."""
+    """A running suite shared between tests; `lines`, `output` and `log` cover only the current test."""
     return take_suite()
 
 
 @pytest.fixture
 def clone(tmp_path: Path) -> Iterator[Path]:
-    """The project as its reader has it; what the commands leave in it is the test's."""
+    """A project folder with a private copy of the examples and no existing `runs/` or `var/`."""
     folder = tmp_path / "clone"
-    left = shutil.ignore_patterns("__pycache__", "*.pid", "*.log", "*.sqlite3*", "cell-*")  # by whoever tried them
+    left = shutil.ignore_patterns("__pycache__", "*.pid", "*.log", "*.sqlite3*", "cell-*")  # leftovers of manual runs
     shutil.copytree(ROOT / "examples", folder / "examples", ignore=left)
     for path in ROOT.iterdir():
         if path.name not in ("examples", "runs", "var"):

@@ -22,7 +22,7 @@ _started: list[Loop] = []
 
 @pytest.fixture(autouse=True)
 def _loops(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
-    """Stop the loops that a test starts: else they go on until the session ends, and complain all the time."""
+    """Stop the loops that a test starts; otherwise they would run and log errors until the session ends."""
     start = Loop.start
 
     def start_and_note(loop: Loop) -> Loop:
@@ -105,7 +105,7 @@ def four_workers(
 
 @pytest.fixture
 def monitor(broker_url: str) -> Monitor:
-    """The API and what feeds it."""
+    """The API and its collaborators."""
     return Monitor(broker_url)
 
 

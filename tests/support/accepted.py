@@ -1,4 +1,4 @@
-"""Results whose checks were all accepted before they end, as in the suite."""
+"""A `Results` that adds each check to the outbox before settling it, as the real request path does."""
 
 from collections.abc import Sequence
 

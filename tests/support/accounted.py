@@ -1,4 +1,4 @@
-"""Workers and producers of a Celery application that is accounted for, and what their journal says."""
+"""Run workers and producers with `celery_accounting` enabled, and read their journal."""
 
 import json
 import os
@@ -15,13 +15,13 @@ ROOT = Path(__file__).parents[2]
 
 
 def environment(folder: Path, **more: str) -> dict[str, str]:
-    """What a process needs to be accounted for in a folder, and to find the tests' applications there or here."""
+    """Return an environment that journals to `folder` and imports applications from it or the project."""
     return {**os.environ, "PYTHONPATH": f"{folder}:{ROOT}", "CELERY_ACCOUNTING_DIR": str(folder / "journal"), **more}
 
 
 @contextmanager
 def worker(app: str, variables: Mapping[str, str], *options: str, output: Path) -> Iterator[None]:
-    """Run a worker, and end it; it may have ended by itself."""
+    """Run a worker for the duration of the block; it may exit earlier by itself."""
     argv = [sys.executable, "-m", "celery", "-A", app, "worker", "-l", "info", "-c", "2", *options]
     with output.open("wb") as file:
         process = subprocess.Popen(argv, env=variables, stdout=file, stderr=subprocess.STDOUT)
@@ -37,7 +37,7 @@ def worker(app: str, variables: Mapping[str, str], *options: str, output: Path) 
 
 
 def produce(code: str, variables: Mapping[str, str], directory: Path) -> Any:
-    """Run lines of Python in a process of their own, and return what the last one is worth."""
+    """Run Python code in a subprocess and return the value of its last line, through JSON."""
     *lines, last = code.splitlines()
     argv = [sys.executable, "-c", "\n".join(["import json", *lines, f"print(json.dumps({last}))"])]
     return json.loads(subprocess.run(argv, env=variables, cwd=directory, stdout=subprocess.PIPE, check=True).stdout)

@@ -1,4 +1,4 @@
-"""A Celery application whose tasks end in every way there is, and are called in every way there is."""
+"""A Celery application that covers every task outcome and every way of calling a task."""
 
 import os
 import signal
@@ -69,7 +69,7 @@ def be_killed() -> None:
 
 @app.task
 def take_note(task_id: str) -> None:
-    """What is sent as a message when another task has failed: anything with one argument."""
+    """An errback. It takes one argument, so Celery sends it as a message instead of calling it inline."""
 
 
 @app.task
@@ -83,7 +83,7 @@ def replace_itself(self: Any) -> None:
 
 
 def end_in_every_way(*more: str) -> dict[str, str]:
-    """Ask for a task of each end, and for those that a pool has besides; return their ids."""
+    """Publish a task for each outcome, plus the pool-specific tasks in `more`; return their ids by name."""
     while not app.control.ping(timeout=1, limit=1):
         pass  # the worker is still starting
     revoked = uuid()
@@ -96,12 +96,12 @@ def end_in_every_way(*more: str) -> dict[str, str]:
     asked["malformed"] = succeed.apply_async(headers={"eta": "never"})
     for comes_again in (try_again, requeue_late):
         asked[comes_again.name].get(timeout=60)
-    asked["leave"] = leave.delay()  # the last: a worker without a pool dies of it
+    asked["leave"] = leave.delay()  # last, because it kills a worker without a pool
     return {name.rpartition(".")[2]: result.id for name, result in asked.items()}
 
 
 def call_in_every_way() -> dict[str, int]:
-    """Make a request of each way to call tasks; return of how many runs each consists, by its id."""
+    """Make a request for each way of calling tasks; return the expected task runs by request id."""
     one = succeed.si
     ways = {
         "chain": (chain(one(), one(), one()), 3),

@@ -1,4 +1,4 @@
-"""A real broker whose life a test decides about, and what waits in it."""
+"""A real broker that a test can start, kill, freeze and inspect."""
 
 import base64
 import json
@@ -17,7 +17,7 @@ from tests.support.waiting import wait_until
 
 
 def stranger(url: str) -> Celery:
-    """Somebody else's application, configured in no way but with the broker's address as kombu spells it."""
+    """Return an unrelated Celery application with default settings on the same broker."""
     return Celery(broker=url.replace("unix://", "redis+socket://"), set_as_current=False)
 
 

@@ -1,4 +1,4 @@
-"""The browser that tests and pictures look through."""
+"""Locate the Chromium used for browser tests and screenshots."""
 
 import shutil
 

@@ -24,7 +24,7 @@ SETTINGS = ("BROKER_", "STORE_", "VAR_DIR", "LOGS_DIR", "LOG_FORMAT", "RUNS_DIR"
 
 
 class Project:
-    """The copy. No variable tells its commands where the broker or VAR_DIR is."""
+    """A copy of the project, run without broker or VAR_DIR environment variables."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder

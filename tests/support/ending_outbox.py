@@ -1,4 +1,4 @@
-"""An outbox for tests that are about it alone: what is taken out has its end in the store, as on the way."""
+"""An outbox for isolated tests: it stores a result for each check it finishes, as the real request path does."""
 
 from collections.abc import Sequence
 
@@ -8,7 +8,7 @@ from comun.store.outbox import Outbox
 
 
 class EndingOutbox(Outbox):
-    """Keeps an end of each check before it is taken out."""
+    """Stores a result for each check before removing it."""
 
     def finish(self, ids: Sequence[str]) -> None:
         with store.translated():

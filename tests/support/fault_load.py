@@ -1,4 +1,4 @@
-"""A small closed-model load for the fault tests: threads that ask again once they are answered."""
+"""A small closed-loop load for the fault tests: each thread sends its next request after a response."""
 
 import http.client
 import json
@@ -9,11 +9,11 @@ from urllib.parse import urlsplit
 
 @dataclass
 class Seen:
-    """What the clients saw."""
+    """The outcomes that the clients observed."""
 
     accepted: list[str] = field(default_factory=list)  # ids that came with a 200
     refused: int = 0
-    broken: int = 0  # no answer at all: the check is there once or not at all
+    broken: int = 0  # no response; the check may or may not have been accepted
 
     @property
     def availability(self) -> float:

@@ -1,4 +1,4 @@
-"""A hostile voice on the channel that all workers listen to: what no worker may end or change anything for."""
+"""Malformed and unwanted remote-control broadcasts, none of which may stop or reconfigure a worker."""
 
 import base64
 import json
@@ -11,7 +11,7 @@ WRONG: list[Any] = [
     *(None, 5, -1, 1.5, 10**30, float("nan"), True, "", "x", "\x00\x1b[2J", "\ud800", [], [1], [[[]]], {}, {"a": 1}),
     *(["a", None], "ñ" * 300, {"exchange": 5}, {"exchange": "", "routing_key": "logs"}, ["\ud800"], "x" * 100_000),
 ]
-# What Celery's workers obey, and what would stop the suite for whoever can publish.
+# Celery's remote-control commands, with which any publisher could otherwise disrupt the suite.
 OBEYED: dict[str, dict[str, Any]] = {
     "rate_limit": {"task_name": "platform_request", "rate_limit": "1/h"},
     "time_limit": {"task_name": "write_log", "hard": 1, "soft": 1},

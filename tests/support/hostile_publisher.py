@@ -1,4 +1,4 @@
-"""A hostile publisher: seeded generator of broken queue entries, of every layer from the bytes to the check."""
+"""Seeded generator of malformed queue entries, at every layer from raw bytes to the check's fields."""
 
 import base64
 import json
@@ -18,7 +18,7 @@ DEEP = 200_000
 
 
 class Broken(NamedTuple):
-    """An entry that no worker can handle, and the queue it stands in."""
+    """An entry that no worker can handle, and its queue."""
 
     layer: str
     queue: str
@@ -47,7 +47,7 @@ def valid(task: str, message_id: str, args: list[Any]) -> dict[str, Any]:
 
 
 def packed(message: dict[str, Any]) -> bytes:
-    """The message as it stands in a queue."""
+    """Serialise a message as it is stored in a queue."""
     body = message["body"]
     if not isinstance(body, bytes):
         body = json.dumps(body).encode()
@@ -68,7 +68,7 @@ def arguments(task: str, batch: object) -> list[Any]:
 
 
 def message(task: str, rng: random.Random) -> dict[str, Any]:
-    """A message that is handled."""
+    """Return a valid message for the task."""
     return valid(task, f"{rng.getrandbits(64):016x}", arguments(task, [check(task, rng)]))
 
 
@@ -133,7 +133,7 @@ NEEDED = {"body", "headers", "properties", "content-type", "content-encoding", "
 
 
 def _tag(task: str, rng: random.Random) -> bytes:
-    """The five that ended the suite, among others."""
+    """Corrupt the transport properties: body encoding, delivery info or delivery tag."""
     spoilt = message(task, rng)
     name, wrong = rng.choice(
         [

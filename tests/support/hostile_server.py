@@ -25,7 +25,7 @@ def _bomb() -> bytes:
 
 
 class HostileHandler(Handler):
-    """Adds the behaviours that are meant to end, fill or hold whoever asks."""
+    """Adds behaviours that try to crash a client, exhaust its memory or make it hang."""
 
     def setup(self) -> None:
         super().setup()
@@ -36,7 +36,7 @@ class HostileHandler(Handler):
         self.answer(200, "[" * 200_000)
 
     def surrogate(self) -> None:
-        """Name a reason that no encoding can write down."""
+        """Send an error detail with a lone surrogate, which cannot be encoded."""
         self.answer(500, '{"detail": "mal \\ud800"}')
 
     def surrogate_id(self) -> None:
@@ -71,7 +71,7 @@ class HostileHandler(Handler):
         self.close_connection = True
 
     def compressed(self) -> None:
-        """Compress a good answer for whoever can read that."""
+        """Send a valid response, gzipped if the client accepts that."""
         body, headers = b'{"id": "%s"}' % self.server.fresh_id().encode(), list[str]()
         if "gzip" in self.headers.get("Accept-Encoding", ""):
             body, headers = gzip.compress(body), ["Content-Encoding: gzip"]
@@ -79,7 +79,7 @@ class HostileHandler(Handler):
         self._send(body)
 
     def once(self) -> None:
-        """Answer, and close the connection without having said so."""
+        """Respond, then close the connection without a `Connection: close` header."""
         self.ok()
         self.close_connection = True
 
@@ -119,7 +119,7 @@ class HostileHandler(Handler):
         self._send("\r\n".join(["HTTP/1.1 200 OK", "Content-Type: application/json", *headers, "", ""]).encode())
 
     def _send(self, part: bytes) -> bool:
-        """Tell whether it could be sent and the test still wants more."""
+        """Send `part`; return False if that failed or the test has ended."""
         with suppress(OSError):
             self.wfile.write(part)
             return not self.server.released.is_set()
@@ -130,7 +130,7 @@ class HostileHandler(Handler):
 def attacking(script: str | Callable[[int], str]) -> AbstractContextManager[Stub]:
     """Run the server until the block ends; a plain text is the behaviour for every request."""
     if script == "gzip_bomb":
-        _bomb()  # now: it takes half a second, on a starved machine several
+        _bomb()  # build it up front: half a second, or several on a busy machine
     return serving(script, HostileHandler)
 
 
@@ -151,7 +151,7 @@ def refusing(
 
 
 def hanging(*, start: float, length: float) -> Callable[[int], str]:
-    """Never answer what comes within `length` seconds, once, `start` seconds after the first request."""
+    """Hang all requests in one window of `length` seconds, `start` seconds after the first request."""
     began = 0.0
 
     def script(number: int) -> str:
@@ -166,7 +166,7 @@ def hanging(*, start: float, length: float) -> Callable[[int], str]:
 def stalling(
     *, length: float = 2.0, every: float = 10.0, clock: Callable[[], float] = time.monotonic
 ) -> Callable[[int], str]:
-    """Hold every request that comes in the last `length` seconds of each `every` until these are over."""
+    """Stall for the last `length` seconds of each period of `every` seconds, then respond."""
     began = 0.0
 
     def script(number: int) -> str:

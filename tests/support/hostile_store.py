@@ -1,4 +1,4 @@
-"""A hostile hand in the broker's store: bad entries for every key, and keys of the wrong type."""
+"""Corrupt the store with invalid entries in every key, or with keys of the wrong type."""
 
 import json
 
@@ -28,7 +28,7 @@ BAD = [
     '{"at": 1e300, "kind": "fault", "text": "x"}',
     '{"at": 1, "kind": "flip", "text": "sin antes ni después"}',
     '{"at": 1, "kind": "otra", "text": "x"}',
-    '{"at": 1, "kind": "fault", "text": "\\ud800"}',  # a lone surrogate is no text, but it is shown
+    '{"at": 1, "kind": "fault", "text": "\\ud800"}',  # a lone surrogate: invalid text, but still displayed
     '{"role": "logs", "host": 1, "pid": "x", "started": null, "beat": "ayer", "done": []}',
     '{"role": [], "host": "h", "pid": 1, "started": 1, "beat": 1, "done": 1}',
     *(json.dumps({**BEAT, **more}) for more in ({"refused": {"OOM": 10**400}}, {"done": 10**400}, {"done": -1})),
@@ -38,7 +38,7 @@ BAD = [
     f"{new_id(1_700_000_000_000_000, 1)},1,{10**30}",
     f"{new_id(1_700_000_000_000_000, 1)},99",
     f"{new_id(1_700_000_000_000_000, 1)},1,1,1,1,1,1,1,1",
-    f"{new_id(1_700_000_000_000_000, 1)},3,1,1,1,1",  # an end that is none
+    f"{new_id(1_700_000_000_000_000, 1)},3,1,1,1,1",  # an invalid final status
     f"{new_id(1_700_000_000_000_000, 1)},1,1",  # an answer that made two hops
     f"{new_id(1_700_000_000_000_000, 1)},2,1,1,1,1",
     "no-es-un-id,1,2",
@@ -51,7 +51,7 @@ LISTS = [
 ]
 HASHES = [store.WORKERS, store.TOTALS, store.QUEUE_AGES, store.ATTEMPTS]
 STRINGS = [store.RECEPTOR, store.RECEPTOR_MODEL, store.WATCHED_SINCE]
-COUNTED = [store.CLOCK, store.LATEST_ENDED, store.RESULTS_COUNT]  # strings that scripts count with
+COUNTED = [store.CLOCK, store.LATEST_ENDED, store.RESULTS_COUNT]  # counters used by Lua scripts
 
 
 def plant(client: redis.Redis, bad: str | bytes) -> None:

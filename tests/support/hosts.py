@@ -1,4 +1,4 @@
-"""Two machines, as far as a test needs them: network namespaces joined by a cable, and the test runs in one of them."""
+"""Simulate two hosts with network namespaces joined by a veth pair; the test runs in one of them."""
 
 import ctypes
 import os
@@ -17,13 +17,13 @@ _CLONE_NEWNET = 0x4000_0000
 
 @dataclass(frozen=True)
 class OtherHost:
-    """The other end of the cable."""
+    """The host at the other end of the link."""
 
-    prefix: tuple[str, ...]  # what runs a command there
+    prefix: tuple[str, ...]  # command prefix that runs a command on this host
 
     @contextmanager
     def cut_off(self) -> Iterator[None]:
-        """Have the cable pulled out until the end."""
+        """Take the link down for the duration of the block."""
         _ip("link", "set", _CABLE, "down")
         try:
             yield
@@ -33,9 +33,9 @@ class OtherHost:
 
 @contextmanager
 def another_host(name: str) -> Iterator[OtherHost]:
-    """Move this thread, and what it starts, to a host with the address HERE that has another one beside it.
+    """Move this thread and its children to a namespace with the address HERE, and yield the peer host.
 
-    Without the right to do so the test is skipped, and fails in CI.
+    Without the required privileges the test is skipped locally and fails in CI.
     """
     here, there = f"here{os.getpid()}", f"there{os.getpid()}"
     try:
@@ -49,7 +49,7 @@ def another_host(name: str) -> Iterator[OtherHost]:
             _ip("-n", space, "addr", "add", f"{address}/24", "dev", _CABLE)
             for device in ("lo", _CABLE):
                 _ip("-n", space, "link", "set", device, "up")
-        with open("/proc/thread-self/ns/net") as before:  # noqa: PTH123 it is no file that a path's methods read
+        with open("/proc/thread-self/ns/net") as before:  # noqa: PTH123 only its descriptor is used
             _enter(f"/run/netns/{here}")
             try:
                 yield OtherHost(on_host(there, name))

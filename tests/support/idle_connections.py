@@ -1,4 +1,4 @@
-"""Connections that take a place and ask for nothing: reusable against any HTTP server."""
+"""Idle connections that occupy an HTTP server's connection slots."""
 
 import selectors
 import socket
@@ -8,7 +8,7 @@ from enum import Enum
 
 
 class Kind(Enum):
-    """What an idle connection sends before it stays."""
+    """The bytes that a connection sends before going idle."""
 
     SILENT = b""
     DRIPPING = b"GET /status HTTP/1.1\r\nHost: 127.0.0.1\r\nX-Slow: "  # and then a byte from time to time
@@ -16,21 +16,21 @@ class Kind(Enum):
 
 
 class IdleConnections:
-    """Those that the server has not closed yet."""
+    """The idle connections that the server has not closed yet."""
 
     def __init__(self) -> None:
         self._open: dict[socket.socket, Kind] = {}
         self._readable = selectors.DefaultSelector()
 
     def add(self, connection: socket.socket, kind: Kind) -> None:
-        """Take a connection on."""
+        """Send the connection's initial bytes and track it."""
         connection.sendall(kind.value)
         connection.setblocking(False)
         self._open[connection] = kind
         self._readable.register(connection, selectors.EVENT_READ)
 
     def look(self) -> int:
-        """Drip a byte where it drips, forget what the server has closed, and count what is left."""
+        """Send a byte on each dripping connection, drop the closed ones and return the number still open."""
         for connection in [connection for connection, kind in self._open.items() if kind is Kind.DRIPPING]:
             try:
                 connection.send(b"x")

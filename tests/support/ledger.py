@@ -1,4 +1,4 @@
-"""What the tests of the log manager share: checks with known times, and what stands in its files."""
+"""Helpers for log manager tests: checks with known timestamps, and readers for the ledger and files."""
 
 import signal
 import sqlite3
@@ -24,7 +24,7 @@ def status_of(number: int) -> Status:
 
 
 def told_by(hop: Hop, number: int) -> Check:
-    """Check `number` as the message that tells of `hop` carries it; no two of its times are another check's."""
+    """Return check `number` as the message for `hop` carries it. Timestamps are unique across checks."""
     start = START + number * 1_000
     check_id = new_id(start, number)
     if hop is Hop.ABANDONED:
@@ -33,7 +33,7 @@ def told_by(hop: Hop, number: int) -> Check:
 
 
 def line_of(number: int, hop: Hop) -> str:
-    """The line that the event leaves in `logs.txt`, without its end."""
+    """Return the event's line in `logs.txt`, without the newline."""
     time = told_by(hop, number).trail[-1]
     return event_lines([(time, hop, status_of(number) if hop is Hop.RECEIVED else None)]).removesuffix("\n")
 
@@ -49,21 +49,21 @@ def statuses_of(*numbers: int) -> list[str]:
 
 
 def read_lines(path: Path) -> list[str]:
-    """The lines of a file that must end with a whole one."""
+    """Return a file's lines, asserting that the last one is complete."""
     text = path.read_text()
     assert text.endswith("\n") or not text, f"torn: {text[-80:]!r}"
     return text.split("\n")[:-1]
 
 
 def row(directory: Path, number: int) -> dict[str, int | None]:
-    """What the ledger says of a check."""
+    """Return a check's ledger row, which must exist."""
     found = known_row(directory, number)
     assert found is not None
     return found
 
 
 def known_row(directory: Path, number: int) -> dict[str, int | None] | None:
-    """What the ledger says of a check, None if it does not know it."""
+    """Return a check's ledger row, or None."""
     names = ("hops", "status", "t2", "t3", "t4", "t5", "t6", "line", "archived")
     key = to_bytes(told_by(Hop.REQUESTED, number).id)
     columns = ", ".join((*names[:7], LINE, ARCHIVED))
@@ -72,7 +72,7 @@ def known_row(directory: Path, number: int) -> dict[str, int | None] | None:
 
 
 def known_hops(directory: Path, check_id: str) -> int:
-    """The bits of the hops whose lines the ledger says are written; 0 if it does not know the check."""
+    """Return the bitmask of hops that the ledger records as written; 0 for an unknown check."""
     with suppress(sqlite3.OperationalError):  # the ledger is not there yet, or only half
         if found := _one(directory / LEDGER, "SELECT hops FROM checks WHERE id = ?", to_bytes(check_id)):
             return int(found[0])
@@ -80,19 +80,19 @@ def known_hops(directory: Path, check_id: str) -> int:
 
 
 def committed(directory: Path, name: str) -> dict[str, int]:
-    """What the ledger says of a file; all zero before its first line."""
+    """Return the ledger's commit record for a file; all zero before its first line."""
     path = directory / LEDGER
     found = _one(path, f"SELECT {MARK} FROM files WHERE name = ?", name) if path.exists() else None  # noqa: S608
     return Committed(*found or ())._asdict()
 
 
 def receive(ledger: Ledger, *numbers: int) -> None:
-    """Record that these checks have come back, which tells of all their events."""
+    """Record the final hop of these checks, which carries all their events."""
     ledger.record(Hop.RECEIVED, [told_by(Hop.RECEIVED, number) for number in numbers])
 
 
 def aside(directory: Path, name: str) -> list[bytes]:
-    """What was kept aside of a file, in order."""
+    """Return the contents of a file's quarantined `.ajeno-*` parts, in order."""
     return [path.read_bytes() for path in sorted(directory.glob(f"{name}.ajeno-*"))]
 
 
@@ -121,9 +121,9 @@ Ledger(directory).record(Hop.RECEIVED, [told_by(Hop.RECEIVED, n) for n in (1, 2)
 
 
 def kill_a_writer(directory: Path, name: str, kept: int) -> None:
-    """Let another process record that checks 1 and 2 have come back, and die between append and commit.
+    """Record checks 1 and 2 in a subprocess that is killed between append and commit.
 
-    It dies with `kept` bytes of its lines in the file of that name; -1: all of them.
+    `kept` bytes of its lines remain in the file `name`; -1 keeps all of them.
     """
     argv = [sys.executable, "-c", _KILLED_WRITER, str(directory), name, str(kept)]
     assert subprocess.run(argv, cwd=ROOT, check=False).returncode == -signal.SIGKILL

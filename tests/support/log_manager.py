@@ -1,4 +1,4 @@
-"""The real log manager's ledger without queues: checks that travel past it, and somebody who edits its files."""
+"""Drive the real ledger without queues, and edit its files externally."""
 
 import random
 from collections.abc import Callable
@@ -13,7 +13,7 @@ Change = Callable[[list[str]], list[str]]
 
 
 class Writer:
-    """Lets checks travel past the real log manager, without queues."""
+    """Simulates the hops of checks and records them directly in the ledger."""
 
     def __init__(self, directory: Path, seed: int = 1) -> None:
         self._ledger, self._clock, self._rng = Ledger(directory), Clock(), random.Random(seed)

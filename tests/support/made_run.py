@@ -1,4 +1,4 @@
-"""Makes the evidence of a run that never happened: seeded, in memory or as a folder."""
+"""Generate seeded synthetic runs, in memory or as a run folder."""
 
 import random
 from collections.abc import Callable
@@ -46,7 +46,7 @@ def make_run(
 
 
 def reconcile(ways: dict[str, Trail], **findings: int) -> dict[str, Any]:
-    """Count the ends as a clean reconciliation would, with `lost=2` and the like on top."""
+    """Build a clean reconciliation of the trails, plus any findings given, such as `lost=2`."""
     ends = [trail.status for trail in ways.values()]
     first = next(iter(ways), None)
     kinds = {

@@ -1,4 +1,4 @@
-"""The API over a real store, without a server, and what its answers must look like."""
+"""The API over a real store, without an HTTP server, and schema validation of its responses."""
 
 import random
 from functools import partial
@@ -32,7 +32,7 @@ from tests.support.accepted import AcceptedResults
 
 
 class Monitor:
-    """The API and what feeds it."""
+    """The API and its collaborators."""
 
     def __init__(self, url: str, **values: Any) -> None:
         settings = Settings(broker_url=url, **values)
@@ -85,5 +85,5 @@ class Monitor:
 
 
 def check(component: str, value: object) -> None:
-    """Hold a value against a schema that the API describes."""
+    """Validate a value against a schema of the OpenAPI document."""
     Draft202012Validator({"$ref": f"#/components/schemas/{component}", **describe_api()}).validate(value)

@@ -6,5 +6,5 @@ from experimento.system.suite import own
 
 
 def monitor_at(url: str) -> System:
-    """Return what is asked, and how it answers, as the suite's own monitor does."""
+    """Return a system under test that treats `url` as the suite's own monitor."""
     return own(Settings(), url)

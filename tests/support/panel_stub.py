@@ -141,7 +141,7 @@ def scripted_state(now: float, seed: int = 7) -> dict[str, Any]:
 
 
 def scripted_budget(now: float) -> dict[str, Any]:
-    """What /api/budget answers: a week whose budget runs out, in a month that is well."""
+    """Return a /api/budget response: the weekly budget runs out, the monthly one lasts."""
     week = {"window": "7d", "total": 2_889_131, "allowed": 28_891.31, "spent": 21_402, "unknown_seconds": 5_400}
     month = {"window": "30d", "total": 12_381_990, "allowed": 123_819.9, "spent": 31_077, "unknown_seconds": 5_400}
     rate = {"total": 103_183, "rate": 1.8, "low": 1.4, "high": 2.3}
@@ -156,7 +156,7 @@ def scripted_budget(now: float) -> dict[str, Any]:
 
 
 def scripted_runs(now: float) -> list[dict[str, Any]]:
-    """What /api/runs lists: every verdict there is, a run that was interrupted and one nobody judged."""
+    """Return a /api/runs list with every verdict, an interrupted run and an unjudged run."""
     verdicts = [
         ("panel", "met"),
         ("carga", "inconclusive"),
@@ -180,7 +180,7 @@ def scripted_runs(now: float) -> list[dict[str, Any]]:
 
 
 def make_current(threads: int = 100, requests: int = 10, name: str = "panel") -> dict[str, Any]:
-    """A run that goes on, as /api/runs tells it."""
+    """Return a run in progress, as /api/runs reports it."""
     return {
         "id": "5f0c",
         **{"started": time.time(), "threads": threads, "requests": requests, "name": name},
@@ -197,14 +197,14 @@ class PanelStub:
         self.state = scripted_state(time.time())
         self.version = 0
         self.answer = "available"  # status of the next check, or "refused"
-        self.waits = 0  # how often the next check is said to be in flight still
+        self.waits = 0  # number of polls for which the next check stays in flight
         self.not_modified = 0  # polls answered with 304
         self.polls = 0
         self.budget = scripted_budget(time.time())
         self.runs = scripted_runs(time.time())
         self.current: dict[str, Any] | None = None
         self.refusal: str | None = None
-        self.orders: list[Any] = []  # what the page asked to start
+        self.orders: list[Any] = []  # bodies of the page's start requests
         self.stopped: list[str] = []
         self.port = port
         self._server: BaseWSGIServer | None = None
@@ -248,7 +248,7 @@ class PanelStub:
 
     def _state(self) -> Response:
         self.polls += 1
-        version = self.version  # before the state: a change in between is told with the next poll, not never
+        version = self.version  # read before the state, so the next poll sees a concurrent change
         titles = {station.id: station.title for station in STATIONS}
         stations = [{**each, "title": titles[each["id"]]} for each in self.state["stations"]]
         events = [{**each, "text": said(each)} for each in self.state["events"]]

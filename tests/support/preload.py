@@ -1,4 +1,4 @@
-"""Libraries that are preloaded into the suite's processes to make the machine hostile."""
+"""LD_PRELOAD libraries that inject system-level faults into the suite's processes."""
 
 import shutil
 import sys
@@ -16,7 +16,7 @@ def library(name: str, directory: Path) -> Path:
 
 
 class WallClock:
-    """The wall clock of some processes, by seconds off the machine's; a test moves it while they run."""
+    """A wall-clock offset, in seconds, that a test can change while the affected processes run."""
 
     def __init__(self, directory: Path, offset: float = 0) -> None:
         self._offset = directory / "offset"
@@ -27,7 +27,7 @@ class WallClock:
         self.set(offset)
 
     def set(self, offset: float) -> None:
-        """Move it; no process reads half a number."""
+        """Set the offset atomically."""
         written = self._offset.with_suffix(".new")
         written.write_text(f"{offset:.0f}")
         written.replace(self._offset)

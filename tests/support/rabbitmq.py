@@ -1,4 +1,4 @@
-"""A RabbitMQ of the tests' own: in a directory that it is given, on loopback, with no daemon that outlives it."""
+"""A private RabbitMQ for tests, on loopback and in a given directory, that leaves no daemon behind."""
 
 import os
 import signal
@@ -10,14 +10,14 @@ from pathlib import Path
 
 from tests.support.waiting import free_port, missing, wait_until
 
-SERVER = Path("/usr/lib/rabbitmq/bin/rabbitmq-server")  # what /usr/sbin has becomes another user first
+SERVER = Path("/usr/lib/rabbitmq/bin/rabbitmq-server")  # the /usr/sbin wrapper would switch user
 
 
 class RabbitMQ:
     """The server, which the test may kill and start again."""
 
     def __init__(self, directory: Path, names: int) -> None:
-        """`names` is the port of Erlang's directory of nodes."""
+        """`names` is the port of epmd, Erlang's port mapper."""
         self._port = free_port()
         self.url = f"amqp://guest:guest@127.0.0.1:{self._port}//"
         self.environment = {
@@ -42,14 +42,14 @@ class RabbitMQ:
         wait_until(self.answers, timeout=60)
 
     def answers(self) -> bool:
-        """Tell whether it speaks AMQP: it listens before it does."""
+        """Return whether the server answers an AMQP handshake; its port opens earlier than that."""
         with suppress(OSError), socket.create_connection(("127.0.0.1", self._port), timeout=5) as client:
             client.sendall(b"AMQP\0\0\x09\x01")
             return bool(client.recv(1))
         return False
 
     def have_memory(self, share: float) -> None:
-        """Say how much of the machine's memory it may take; with next to none it has an alarm."""
+        """Set the memory high watermark; a value near zero triggers the memory alarm."""
         words = ("-n", self.environment["RABBITMQ_NODENAME"], "set_vm_memory_high_watermark", str(share))
         subprocess.run([SERVER.with_name("rabbitmqctl"), *words], env=self.environment, check=True, capture_output=True)
 
@@ -72,7 +72,7 @@ def rabbitmq(directory: Path) -> Iterator[RabbitMQ]:
     if not SERVER.exists():
         missing("RabbitMQ is not installed (apt-get install rabbitmq-server)")
     directory.mkdir(exist_ok=True)
-    # Erlang's directory of nodes as a child of ours: the server would start one that stays.
+    # Start epmd as our child; otherwise the server starts one as a daemon that outlives the test.
     names = free_port()
     with subprocess.Popen(["epmd", "-port", str(names), "-address", "127.0.0.1"]) as epmd:
         server = RabbitMQ(directory, names)

@@ -1,4 +1,4 @@
-"""What tests of the reconciliation ask of a report, and the pasts they damage."""
+"""Assertions on reconciliation reports, and synthetic histories for tests to corrupt."""
 
 from collections import Counter
 
@@ -27,13 +27,13 @@ def named(report: Report, kind: Kind, witness: Witness, hop: Hop | None, owner: 
 
 
 def counted(report: Report, **kinds: int) -> None:
-    """Exactly so many findings of these kinds, and none of any other."""
+    """Assert exactly these finding counts, and no findings of other kinds."""
     assert {kind.value: count for kind, count in report.counts.items() if count} == kinds
     assert report.clean == (not kinds)
 
 
 def past(seed: int) -> World:
-    """A past whose present files hold enough lines to damage some."""
+    """Return a history whose current files have enough lines to corrupt."""
     while len((world := World(seed, 30)).logs) < 20 or len(world.answers) < 8:
         seed += 1_000
     return world

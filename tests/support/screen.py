@@ -1,4 +1,4 @@
-"""A terminal's screen: what a person sees of what a program writes. It knows what `up` uses of ECMA-48 and no more."""
+"""A minimal terminal emulator, supporting only the ECMA-48 sequences that `up` uses."""
 
 import re
 
@@ -18,17 +18,17 @@ class Screen:
 
     @property
     def seen(self) -> list[str]:
-        """What stands there, from the first row to the last that is not empty."""
+        """The visible rows, up to the last non-empty one."""
         last = max((number for number, line in enumerate(self._lines) if line.strip()), default=-1)
         return [line.rstrip() for line in self._lines[: last + 1]]
 
     @property
     def everything(self) -> list[str]:
-        """What stands there and what was scrolled away."""
+        """The scrollback followed by the visible rows."""
         return [*self.gone, *self.seen]
 
     def feed(self, written: bytes) -> "Screen":
-        """Obey what a program wrote, once its line is complete; fail at what it must not write."""
+        """Process the complete lines of a program's output; fail on unsupported sequences."""
         whole, newline, self._rest = (self._rest + written).rpartition(b"\n")
         text = (whole + newline).decode()
         place = 0
@@ -48,7 +48,7 @@ class Screen:
         return self
 
     def resize(self, columns: int, rows: int) -> None:
-        """Become another size as most terminals do: what is too long now goes on in the next row."""
+        """Resize the screen and rewrap long lines, as most terminals do."""
         whole = self._lines[: self._row + 1]
         self.columns, self.rows = columns, rows
         self._lines, self._row, self._column = [""] * rows, 0, 0

@@ -18,7 +18,7 @@ NAME, PASSWORD = "main", "a/b"
 
 
 class Watched:
-    """The servers, by their ports."""
+    """The servers and sentinels, identified by port."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -46,14 +46,14 @@ class Watched:
         wait_until(self._is_whole, timeout=40)
 
     def replace_primary(self, *, cut_off: float = 0) -> None:
-        """Kill the primary, and start it again once another one is; it becomes a replica of that.
+        """Kill the primary, wait for the failover and restart it as a replica.
 
-        Its replicas hear nothing of its last `cut_off` seconds.
+        Writes from its last `cut_off` seconds are not replicated.
         """
         port = self._primary()
         if cut_off:
             with self.replication_cut():
-                time.sleep(cut_off)  # what is to be lost, not a wait for anything
+                time.sleep(cut_off)  # the window of lost writes
                 self._end(port)
         else:
             self._end(port)
@@ -62,7 +62,7 @@ class Watched:
 
     @contextmanager
     def replicas_frozen(self) -> Iterator[None]:
-        """Let the replicas do nothing until the end."""
+        """Suspend the replicas for the duration of the block."""
         frozen = [self._processes[port] for port in self._servers if port != self._primary()]
         for process in frozen:
             process.send_signal(signal.SIGSTOP)
@@ -72,7 +72,7 @@ class Watched:
 
     @contextmanager
     def replication_cut(self) -> Iterator[None]:
-        """Let no replica hear of the primary's writes, nor follow another one, until the end."""
+        """Block replication, from any primary, for the duration of the block."""
         replicas = [port for port in self._servers if port != self._primary()]
         self._tell(replicas, "CONFIG", "SET", "masterauth", "wrong")
         self._tell([self._primary()], "CLIENT", "KILL", "TYPE", "replica")
@@ -130,7 +130,7 @@ class Watched:
         return False
 
     def _follow(self) -> bool:
-        """Tell whether both replicas have what the primary has."""
+        """Return whether both replicas are online."""
         with redis.Redis(port=self._primary(), password=PASSWORD, socket_timeout=5) as client:
             found = client.info("replication")
             replicas = [found.get(f"slave{place}", {}).get("state") for place in range(2)]

@@ -29,7 +29,7 @@ class Stub(ThreadingHTTPServer):
         self.url = f"http://{host}:{self.server_address[1]}/status"
         self.released = threading.Event()  # ends every hanging request
         self.ids: list[str] = []
-        self.accepted: Callable[[str], None] = lambda check_id: None  # is told of each id before the client is
+        self.accepted: Callable[[str], None] = lambda check_id: None  # called with each id before the response
         self.served = 0
         self.most_at_once = 0  # connections open together
         self._open = 0
@@ -56,7 +56,7 @@ class Stub(ThreadingHTTPServer):
             self.most_at_once = max(self.most_at_once, self._open)
 
     def handle_error(self, request: Any, client_address: Any) -> None:
-        """Say nothing: clients that hang up are part of the tests."""
+        """Ignore errors: the tests include clients that disconnect."""
 
 
 class Handler(BaseHTTPRequestHandler):
@@ -99,7 +99,7 @@ class Handler(BaseHTTPRequestHandler):
         self.close_connection = True
 
     def cut(self) -> None:
-        """Promise a longer body than comes."""
+        """Close the connection before the declared Content-Length is reached."""
         self.send_response(200)
         self.send_header("Content-Length", "1000")
         self.end_headers()

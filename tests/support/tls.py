@@ -1,4 +1,4 @@
-"""A broker behind TLS: what ends it on a port and hands on what it hears, as stunnel does in front of a real one."""
+"""A TLS-terminating proxy in front of a broker, like stunnel."""
 
 import select
 import shutil
@@ -26,7 +26,7 @@ def certificate(directory: Path) -> tuple[Path, Path]:
 
 @contextmanager
 def ended_here(made: Path, key: Path, broker: Path | int) -> Iterator[int]:
-    """Listen on a port of loopback, speak TLS there and hand on to `broker`, a socket or a port; give the port."""
+    """Terminate TLS on a loopback port and forward to `broker` (a Unix socket or a port); yield the port."""
     family, address = (
         (socket.AF_INET, ("127.0.0.1", broker)) if isinstance(broker, int) else (socket.AF_UNIX, str(broker))
     )
@@ -39,7 +39,7 @@ def ended_here(made: Path, key: Path, broker: Path | int) -> Iterator[int]:
                 threading.Thread(target=relay, args=listener.accept()[:1], daemon=True).start()
 
     def relay(client: socket.socket) -> None:
-        """Hand on until one of both has ended."""
+        """Relay data until either side closes."""
         with client, suppress(OSError), socket.socket(family) as behind:
             behind.connect(address)
             with context.wrap_socket(client, server_side=True) as end:
@@ -55,4 +55,4 @@ def ended_here(made: Path, key: Path, broker: Path | int) -> Iterator[int]:
         try:
             yield listener.getsockname()[1]
         finally:
-            listener.shutdown(socket.SHUT_RDWR)  # wakes who waits in `accept`
+            listener.shutdown(socket.SHUT_RDWR)  # unblocks `accept`

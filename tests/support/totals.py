@@ -1,4 +1,4 @@
-"""What must agree after any fault: the panel's totals, the ledger and the files."""
+"""Check that the panel's totals, the ledger and the files agree after a fault."""
 
 import sqlite3
 from contextlib import closing
@@ -10,7 +10,7 @@ from monitor.observability.counter_store import CounterStore
 
 
 def assert_totals_agree(figures: CounterStore, in_flight: int, logs_dir: Path) -> None:
-    """Hold what the panel counts against the ledger's rows, the answers' lines and the checks in flight."""
+    """Compare the panel's totals with the ledger rows, the status lines and the checks in flight."""
     totals = figures.totals()
     with closing(sqlite3.connect(f"file:{logs_dir / LEDGER}?mode=ro", uri=True)) as ledger:
         ended = dict(

@@ -1,4 +1,4 @@
-"""A store that is away once, before a write or only for its confirmation."""
+"""Simulate a single store outage, either before a write or before its confirmation."""
 
 from collections.abc import Callable
 from typing import Any

@@ -1,4 +1,4 @@
-"""What several test suites share: waiting with a deadline, free ports, and what a missing service means."""
+"""Shared test helpers: waiting with a deadline, free ports, process lookup and missing services."""
 
 import os
 import socket
@@ -13,15 +13,15 @@ import psutil
 import pytest
 
 T = TypeVar("T")
-FIRST_PORT, PORTS = 10_000, 1_000  # of each of 20 workers of a run, below those that the kernel hands out by itself
-PATIENCE = 5  # a machine that others use, too, may be so many times slower; what succeeds never waits for it
+FIRST_PORT, PORTS = 10_000, 1_000  # per xdist worker (up to 20), below the ephemeral range
+PATIENCE = 5  # timeout multiplier for busy machines; it does not slow passing tests
 _asked = count()
 
 
 def wait_until(condition: Callable[[], T], timeout: float, step: float = 0.02) -> T:
-    """Call `condition` until it returns something true and return that.
+    """Poll `condition` until it returns a truthy value, and return that value.
 
-    Fails after `timeout`, the seconds that do on an idle machine, times PATIENCE.
+    Fails after `timeout * PATIENCE` seconds, so choose `timeout` for an idle machine.
     """
     deadline = time.monotonic() + timeout * PATIENCE
     while not (result := condition()):
@@ -32,10 +32,10 @@ def wait_until(condition: Callable[[], T], timeout: float, step: float = 0.02) -
 
 
 def free_port() -> int:
-    """Return a port that nobody listens on and that no other test of this run is given.
+    """Return a free port that no other test of this run is using.
 
-    What the kernel hands out, it hands out again before the test's program listens there; and granian lets another one
-    listen beside it (SO_REUSEPORT), so two suites would share their requests.
+    A kernel-assigned port could be assigned again before the test binds it. Granian uses SO_REUSEPORT, so two suites
+    would then silently share their requests.
     """
     worker = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
     while True:
@@ -54,10 +54,10 @@ def is_gone(pid: int) -> bool:
 
 
 def running_for(var_dir: Path) -> list[psutil.Process]:
-    """Return all that runs with this VAR_DIR, or one inside it, orphans too."""
+    """Return the processes, including orphans, whose VAR_DIR or working directory is inside `var_dir`."""
     found = []
     for process in psutil.process_iter():
-        with suppress(psutil.Error):  # what ends right now, or is another user's
+        with suppress(psutil.Error):  # the process just exited, or belongs to another user
             # The broker writes its title over its environment, but it works in its data directory.
             places = map(Path, (process.environ().get("VAR_DIR", "/"), process.cwd()))
             if any(place.is_relative_to(var_dir) for place in places) and not is_gone(process.pid):
@@ -66,7 +66,7 @@ def running_for(var_dir: Path) -> list[psutil.Process]:
 
 
 def missing(reason: str) -> None:
-    """Skip for want of a service on a developer's machine; fail where it has to be there."""
+    """Skip the test because a service is missing; in CI, fail it instead."""
     if os.environ.get("CI"):
         pytest.fail(reason)
     pytest.skip(reason)

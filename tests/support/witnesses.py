@@ -1,6 +1,6 @@
-"""A made-up past of the suite that is consistent in itself: the checks, the ledger, both files and the outbox.
+"""A consistent synthetic history of the suite: checks, ledger, both files and outbox.
 
-Tests damage one witness and see whether the reconciliation says which, where and whose.
+Tests corrupt one witness and verify that reconciliation identifies the witness, the hop and the check.
 """
 
 import random
@@ -109,14 +109,14 @@ class World:
             [
                 f"[{self._now}] - Otro - algo\n",
                 "[x] - Repetido - igual\n",
-                event_line(Hop.REQUESTED, None, self._now + 1),  # somebody's component that talks like ours
+                event_line(Hop.REQUESTED, None, self._now + 1),  # a third-party line identical in format to ours
             ]
         )
         self.plain[task] = line, 0
         self.logs.append(Event(task, Hop.REQUESTED if "Monitor" in line else None, line))
 
     def rotate(self) -> None:
-        """Let both files be other ones from now on."""
+        """Simulate the rotation of both files."""
         for row in self.rows.values():
             row.archived, row.line = row.hops, None
         self.plain = {task: (line, 1) for task, (line, _) in self.plain.items()}

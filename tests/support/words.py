@@ -1,4 +1,4 @@
-"""Tells one language in what should be the other: its signs, and the words that no sentence does without."""
+"""Detect stray Spanish or English text by its characters and most common words."""
 
 import re
 

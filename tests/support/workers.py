@@ -40,10 +40,10 @@ def workers(
     pool: str = "solo",
     quiet: bool = False,
 ) -> Iterator[None]:
-    """Run a worker for each queue, all of them ready; afterwards they are ended, and waited for.
+    """Run a worker per queue and wait until all are ready; stop them on exit.
 
-    What they print goes to `output`/<queue>-<n>.txt. `path` is where an app is found that is not of the project.
-    `quiet` is how `up` runs them.
+    Output goes to `output`/<queue>-<n>.txt. `path` is the import path for apps outside the project. `quiet` runs the
+    workers as `up` does.
     """
     environment = settings.environment() | {"PYTHONPATH": str(path)}
     with ExitStack() as stack:
@@ -58,7 +58,7 @@ def workers(
 
 
 def alive(settings: Settings) -> set[int]:
-    """The process numbers of the workers that consume."""
+    """Return the pids of the workers that are consuming."""
     with suppress(StoreUnavailable):
         return {beat["pid"] for beat in heartbeat.alive(store.connect(settings.store), time.time())}
     return set()
@@ -85,7 +85,7 @@ def _worker(
 
 
 def _work(words: list[str], environment: dict[str, str], output: Path) -> None:
-    """Do what `celery` does with these words in a terminal of the project."""
+    """Run the `celery` command with these arguments from the project root."""
     os.environ.clear()
     os.environ.update(environment)
     sys.path.insert(0, environment["PYTHONPATH"])
@@ -100,4 +100,4 @@ def _work(words: list[str], environment: dict[str, str], output: Path) -> None:
     try:
         sys.exit(celery())
     finally:
-        atexit._run_exitfuncs()  # a fork ends without: its heartbeat would stay, and its coverage be lost
+        atexit._run_exitfuncs()  # forks skip atexit, which clears the heartbeat and saves coverage
