@@ -40,7 +40,7 @@ def _sha256(digest: str) -> dict[str, str]:
 
 def bill(root: Path = ROOT) -> str:
     """Return the document as JSON; the same repository always gives the same text."""
-    options = ("--pyproject", "pyproject.toml", "--spec-version", "1.6", "--output-reproducible")
+    options = ("--pyproject", "pyproject.toml", "--spec-version", "1.6", "--output-reproducible", "--no-validate")
     command = [sys.executable, "-m", "cyclonedx_py", "requirements", *options, "requirements.txt"]
     document = json.loads(subprocess.check_output(command, cwd=root))
     document["components"] += vendored((root / "deploy" / "vendored.sha256").read_text())

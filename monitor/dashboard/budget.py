@@ -14,7 +14,7 @@ from monitor.observability.time_buckets import Chunk, chunks_of, finest
 DAY = 86_400
 WINDOWS = {"7d": 7 * DAY, "30d": 30 * DAY}
 RECENT = {"1h": 3_600, "6h": 21_600}  # burn rate windows; the forecast uses the last one
-BLOCKS = 12  # blocks per burn rate window; their variance reveals outages (see docs/operations.md)
+BLOCKS = 12  # blocks per burn rate window; their variance reveals outages (see docs/monitoring.md)
 OUTLOOKS = ("spent", "runs_out", "lasts", "unsure")
 
 

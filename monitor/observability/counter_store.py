@@ -1,7 +1,7 @@
 """The Redis adapter for counters, latency sketches and the lists of recent checks.
 
 `accepted` and `ended` build the counting commands for `Tally`; the panel, the API and the metrics read the counters.
-Memory use is bounded at any load (see docs/operations.md).
+Memory use is bounded at any load (see docs/storage.md).
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence

@@ -137,7 +137,7 @@ def test_a_result_takes_as_much_as_the_documentation_says(bench: Bench) -> None:
         bench.results.settle(checks)
         return sum(bench.store.memory_usage(key, samples=0) for key in bench.store.keys("suite:results*")) / len(checks)
 
-    assert each(bench.checks(5_000)) == pytest.approx(133, rel=0.1)  # docs/operations.md
+    assert each(bench.checks(5_000)) == pytest.approx(133, rel=0.1)  # docs/storage.md
     assert each([bench.checks(1, at=bench.now - 10 * n)[0] for n in range(5_000)]) == pytest.approx(400, rel=0.1)
 
 

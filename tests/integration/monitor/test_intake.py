@@ -272,8 +272,9 @@ def test_a_group_whose_write_failed_looks_accepted_to_none_of_its_requests(
     futures = here.accept_in_two_groups(followers=10)
     errors = [future.exception(20) for future in futures]
     assert all(isinstance(each, AcceptanceUncertain) for each in errors)
-    assert here.outbox.taken == []
-    here.outbox.breaks_with = None
+    with here.intake._writing:  # a request can give up just before the writer's last retry
+        assert here.outbox.taken == []
+        here.outbox.breaks_with = None
     check_id = here.intake.accept()
     assert here.outbox.all_ids() == [check_id]
     wait_until(lambda: here.broker.sent("platform") == [[[[check_id, None]]]], timeout=20)

@@ -100,7 +100,7 @@ def test_every_route_is_described_and_nothing_else():
 
 
 def test_no_route_takes_anything_but_a_question_except_to_start_and_to_stop_a_run():
-    """Those keep to rules of their own: see "A panel that starts runs" in docs/operations.md."""
+    """Those keep to rules of their own: see "Starting runs from the panel" in docs/security.md."""
     acting = {rule.rule for rule in make_app().url_map.iter_rules() if rule.methods - {"GET", "HEAD", "OPTIONS"}}
     assert acting == {"/api/runs", "/api/runs/<run_id>/stop"}
 
