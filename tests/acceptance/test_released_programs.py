@@ -41,7 +41,7 @@ def test_the_released_locustfile_writes_a_judged_run(project):
     options = f"--headless -H http://127.0.0.1:{project.port} -u 4 -r 4 -t 3s --run-folder locust-run"
     done = project.run(f"python -m locust -f locustfile.py {options}")
     assert done.returncode in (Exit.MET, Exit.INCONCLUSIVE), done.stdout + done.stderr
-    assert '"accepted"' in project.read("locust-run/records.jsonl")
+    assert any('"accepted"' in path.read_text() for path in project.folder.glob("locust-run/records*.jsonl"))
     assert latest_accounting(project.folder / "locust-run")["lost"]["count"] == 0
 
 
