@@ -84,3 +84,15 @@ def header(text: str) -> str:
     if not re.fullmatch(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+: *[ -~]+", text):
         raise ValueError(_("una cabecera de HTTP, como «Authorization: Bearer …»"))
     return text
+
+
+def alert_urls(text: str) -> str:
+    """Check the outline of a list of Apprise URLs. Apprise validates each when its channel is created."""
+    if not all(re.match(r"[A-Za-z0-9]+://", url) for url in split_urls(text)):
+        raise ValueError(_("direcciones de Apprise separadas por espacios, como ntfys://ntfy.sh/mi-tema"))
+    return text
+
+
+def split_urls(text: str) -> list[str]:
+    """Split URLs at white space, or at a comma that precedes a scheme. Other commas belong to a URL."""
+    return re.split(r"[,\s]*\s[,\s]*|,+(?=[A-Za-z0-9]+://)", text.strip(", \t\r\n"))

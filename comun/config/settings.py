@@ -104,6 +104,8 @@ class Settings:
     worker_control: bool = setting("WORKER_CONTROL", False, parsers.yes_or_no)
     logs_max_size: int = setting("LOGS_MAX_SIZE", 0, quantities.size)
     logs_kept: int = setting("LOGS_KEPT", 0, parsers.between(int, 0, 100_000))
+    targets: str = setting("TARGETS", "", os.path.abspath)
+    alert_urls: str = setting("ALERT_URLS", "", parsers.alert_urls, file="ALERT_URLS_FILE")
 
     @property
     def has_store(self) -> bool:
@@ -208,7 +210,7 @@ def _spelled(value: object) -> str:
 
 def _masked(variable: str, text: str) -> str:
     """Mask the secrets in a setting's value. A URL keeps its scheme and host."""
-    if any(word in variable for word in ("TOKEN", "COMMAND", "HEADER")):
+    if any(word in variable for word in ("TOKEN", "COMMAND", "HEADER", "ALERT_URLS")):
         return "***"
     if variable == "RECEPTOR_MODEL":
         return parse(text).shown
