@@ -7,9 +7,10 @@ from typing import Any
 from comun.i18n.language import LANGUAGES, N_, _, current, speaking
 from comun.messages import Status
 from monitor.dashboard.history import WINDOW_PATTERN
+from monitor.dashboard.json_schema import COUNT, STRING, id_schema, one_of, ref
 from monitor.dashboard.query import FARTHEST
 from monitor.dashboard.runs import FOLDER
-from monitor.dashboard.schemas import COUNT, STRING, components, id_schema, one_of, ref
+from monitor.dashboard.schemas import components
 from monitor.observability.counter_store import RECENT
 from monitor.web import WAITERS
 

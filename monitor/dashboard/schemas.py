@@ -1,58 +1,24 @@
 """The schemas of the API's JSON bodies, as OpenAPI components (JSON Schema 2020-12)."""
 
-from typing import Any
-
-from comun import run_names
 from comun.i18n.language import _
 from comun.messages import Hop, Status
-from monitor.dashboard import budget
+from monitor.dashboard import budget, runs_schemas
 from monitor.dashboard.availability import DECIDING, WINDOWS
 from monitor.dashboard.history import COUNTED, PERCENTILES
+from monitor.dashboard.json_schema import (
+    COUNT,
+    INSTANT,
+    NUMBER,
+    STRING,
+    Schema,
+    array,
+    closed,
+    id_schema,
+    nullable,
+    one_of,
+    ref,
+)
 from monitor.dashboard.panel_state import DRAWN, RANKS, STATIONS
-from monitor.dashboard.run_process import REQUESTS, THREADS
-from monitor.dashboard.runs import ASKED, VERDICTS
-
-Schema = dict[str, Any]
-
-MICROSECONDS = "([0-2][0-9a-f]{2}|3([0-9a-d][0-9a-f]|e[0-7]))"  # 0 to 999, see comun/ids.py
-UUID_PATTERN = f"^[0-9a-f]{{8}}-[0-9a-f]{{4}}-7{MICROSECONDS}-[89ab][0-9a-f]{{3}}-[0-9a-f]{{12}}$"
-STRING: Schema = {"type": "string"}
-COUNT: Schema = {"type": "integer", "minimum": 0}
-NUMBER: Schema = {"type": "number"}
-INSTANT: Schema = {"type": "string", "format": "date-time"}
-
-
-def ref(name: str) -> Schema:
-    return {"$ref": f"#/components/schemas/{name}"}
-
-
-def id_schema() -> Schema:
-    return {"type": "string", "pattern": UUID_PATTERN, "description": _("un UUID versión 7")}
-
-
-def nullable(schema: Schema) -> Schema:
-    return {"oneOf": [schema, {"type": "null"}]}
-
-
-def array(items: Schema) -> Schema:
-    return {"type": "array", "items": items}
-
-
-def closed(text: str, optional: tuple[str, ...] = (), /, **properties: Schema) -> Schema:
-    """Return the schema of an object with exactly these properties, all required except those in `optional`."""
-    names = {name.rstrip("_"): schema for name, schema in properties.items()}
-    required = [name for name in names if name not in optional]
-    return {
-        "type": "object",
-        "description": text,
-        "properties": names,
-        "required": required,
-        "additionalProperties": False,
-    }
-
-
-def one_of(*values: str) -> Schema:
-    return {"type": "string", "enum": list(values)}
 
 
 def components() -> dict[str, Schema]:
@@ -130,7 +96,7 @@ def components() -> dict[str, Schema]:
             events=array(event),
         ),
         "Budget": _budget(ratio, age),
-        **_runs(age),
+        **runs_schemas.components(age),
         "State": closed(
             _("Todo lo que muestra el panel; horas en segundos desde 1970, duraciones en milisegundos."),
             now=NUMBER,
@@ -222,48 +188,3 @@ def _budget(ratio: Schema, age: Schema) -> Schema:
         burn_rates=array(burn_rate),
         windows=array(window),
     )
-
-
-def _runs(age: Schema) -> dict[str, Schema]:
-    """Return the schemas of the runs API. `age` is the schema of a nullable, non-negative number."""
-    order: dict[str, Schema] = {
-        "threads": {"type": "integer", "minimum": 1, "maximum": THREADS},
-        "requests": {"type": "integer", "minimum": 1, "maximum": REQUESTS},
-        "name": {"type": "string", "pattern": f"^{run_names.NAME.pattern}$"},
-    }
-    current = closed(
-        _("La última ejecución que se inició desde el panel."),
-        id=STRING,
-        started=NUMBER,
-        **order,
-        stage=one_of("starting", "loading", "settling", "ended"),
-        planned=COUNT,
-        done=COUNT,
-        stopping={"type": "boolean"},
-        folder=nullable(STRING),
-        judged={"type": "boolean"},
-        said={**STRING, "description": _("Su última salida, una vez terminada.")},
-    )
-    run = closed(
-        _("Una ejecución, según su resumen; nulo lo que no consta."),
-        name=STRING,
-        started=age,
-        seconds=age,
-        verdict=nullable(one_of(*VERDICTS)),
-        interrupted={"type": "boolean"},
-        asked=closed("", **dict.fromkeys(ASKED, age)),
-        service=ref("Share"),
-        report={"type": "boolean"},
-    )
-    return {
-        "Order": closed(_("Una ejecución que iniciar: hilos, peticiones de cada uno y nombre."), **order),
-        "Nothing": closed(_("Un objeto vacío.")),
-        "Started": closed(_("El id de la ejecución iniciada o detenida."), id=STRING),
-        "Comparison": closed(_("La salida de `compare` y su código de salida."), exit={"type": "integer"}, text=STRING),
-        "Runs": closed(
-            _("Las ejecuciones, la más reciente primero; `refusal` dice por qué desde aquí no se puede iniciar otra."),
-            runs=array(run),
-            current=nullable(current),
-            refusal=nullable(STRING),
-        ),
-    }
