@@ -1,12 +1,18 @@
-"""Check ids: version 7 UUIDs that encode the request time to the microsecond."""
+"""Check ids: UUIDs that encode the request time to the microsecond, and the check's target.
 
+The call center's checks have version 7. A named target's have version 8, with the same time layout and the target's key
+in the last eight hexadecimal digits.
+"""
+
+import hashlib
 import re
 import uuid
 
 from comun.errors import MalformedMessage
 from comun.i18n.language import _
 
-_SHAPE = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-7[0-3][0-9a-f]{2}-[89ab][0-9a-f]{3}-[0-9a-f]{12}").fullmatch
+DEFAULT_KEY = ""  # the key of the call center
+_SHAPE = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-[78][0-3][0-9a-f]{2}-[89ab][0-9a-f]{3}-[0-9a-f]{12}").fullmatch
 
 
 def new_id(now: int, random_bits: int) -> str:
@@ -18,6 +24,21 @@ def new_id(now: int, random_bits: int) -> str:
     milliseconds, microseconds = divmod(now, 1000)
     text = f"{(milliseconds << 16) | 0x7000 | microseconds:016x}{(0b10 << 62) | random_bits & (1 << 62) - 1:016x}"
     return f"{text[:8]}-{text[8:12]}-{text[12:16]}-{text[16:20]}-{text[20:]}"
+
+
+def target_key(name: str) -> str:
+    """Return the key of a named target: 32 bits of BLAKE2b, as eight hexadecimal digits."""
+    return hashlib.blake2b(name.encode(), digest_size=4).hexdigest()
+
+
+def for_target(check_id: str, key: str) -> str:
+    """Turn the result of `new_id` into the id of a named target's check. 30 random bits remain."""
+    return f"{check_id[:14]}8{check_id[15:28]}{key}"
+
+
+def key_of(check_id: str) -> str:
+    """Return the key of a valid id's target; DEFAULT_KEY (empty) for the call center."""
+    return DEFAULT_KEY if check_id[14] == "7" else check_id[28:]
 
 
 def requested_at(check_id: object) -> int:

@@ -5,6 +5,7 @@ from enum import Enum, IntEnum
 from functools import partial
 from typing import NamedTuple
 
+from comun.causes import UNRECORDED, Cause, unpack
 from comun.errors import MalformedMessage
 from comun.i18n.language import N_, _, ngettext
 from comun.ids import requested_at
@@ -120,6 +121,9 @@ class Check(NamedTuple):
     """A check in transit: its id, the receptor's answer (None until there is one) and its trail of timestamps.
 
     `trail[n]` is the time of hop n + 1 in microseconds since the epoch, UTC. `trail[0]` is encoded in the id.
+
+    The cause of an "unavailable" is not a field, because programs unpack the three fields. It takes no part in
+    comparisons, and `_replace` drops it.
     """
 
     id: str
@@ -132,9 +136,28 @@ class Check(NamedTuple):
         hops = (Hop.REQUESTED, Hop.ABANDONED) if self.status is Status.UNANSWERED else WAY
         return list(zip(hops, self.trail, strict=False))
 
+    @property
+    def cause(self) -> Cause | None:
+        """The cause of an "unavailable" (UNRECORDED if the answer gave none); None for any other status."""
+        return getattr(self, "_cause", UNRECORDED) if self.status is Status.UNAVAILABLE else None
+
+
+class _FailedCheck(Check):
+    """A check that carries a cause."""
+
+    _cause: Cause = UNRECORDED
+
+
+def failed(check_id: str, trail: tuple[int, ...], cause: Cause) -> Check:
+    """Create a check that is unavailable because of `cause`."""
+    check = tuple.__new__(_FailedCheck, (check_id, Status.UNAVAILABLE, trail))
+    check._cause = cause
+    return check
+
 
 _check: Callable[[tuple[object, ...]], Check] = partial(tuple.__new__, Check)  # `Check(…)` in half the time
-Wire = list[list[str | int | None]]  # a batch as JSON: [[id, status, time of hop 2, time of hop 3, …], …]
+# A batch as JSON: [[id, status, time of hop 2, time of hop 3, …], …]. An unavailable check may end with its cause.
+Wire = list[list[str | int | None]]
 
 
 def requested(ids: Iterable[str]) -> list[Check]:
@@ -146,29 +169,40 @@ def stamp(checks: Sequence[Check], take: Callable[[int], Iterable[int]]) -> list
     """Return the checks with a timestamp appended to each trail. `take(n)` returns n timestamps (`Clock.take`)."""
     times = take(len(checks))
     return [
-        _check((check_id, status, (*trail, time)))
-        for (check_id, status, trail), time in zip(checks, times, strict=True)
+        failed(check[0], (*check[2], time), check._cause)
+        if type(check) is _FailedCheck and check[1] is _UNAVAILABLE
+        else _check((check[0], check[1], (*check[2], time)))
+        for check, time in zip(checks, times, strict=True)
     ]
 
 
 def encode(checks: Iterable[Check]) -> Wire:
     """Convert checks to the wire format, which omits the time of hop 1 because the id has it."""
-    return [[check_id, status, *trail[1:]] for check_id, status, trail in checks]
+    return [
+        [check[0], check[1], *check[2][1:], check._cause.packed]
+        if type(check) is _FailedCheck and check[1] is _UNAVAILABLE
+        else [check[0], check[1], *check[2][1:]]
+        for check in checks
+    ]
 
 
 def decode(batch: object, hops: int) -> list[Check]:
     """Convert a batch in wire format to checks whose trails have `hops` timestamps.
 
     Raises MalformedMessage unless it is a list of 1 to MAX_BATCH well-formed entries. A check must have a status from
-    hop 3 (ANSWERED) on, and none before.
+    hop 3 (ANSWERED) on, and none before. Only an unavailable check may have a cause.
     """
     if not isinstance(batch, list) or not 1 <= len(batch) <= MAX_BATCH:
         raise MalformedMessage(_("se esperaba una lista de 1 a {n} consultas", n=MAX_BATCH))
     checks, is_answered = [], hops >= Hop.ANSWERED
     for entry in batch:
-        if not isinstance(entry, list) or len(entry) != hops + 1:
+        if isinstance(entry, list) and len(entry) == hops + 1:
+            check_id, status, *times = entry
+            cause = None
+        elif isinstance(entry, list) and len(entry) == hops + 2 and entry[1] == 0 and type(entry[-1]) is str:
+            check_id, status, *times, cause = entry
+        else:
             raise _wrong_length(entry, hops)
-        check_id, status, *times = entry
         trail = (requested_at(check_id), *times)
         for time in trail:
             if type(time) is not int or not EARLIEST <= time < LATEST:
@@ -177,11 +211,19 @@ def decode(batch: object, hops: int) -> list[Check]:
             status = _ANSWERS[status]
         elif is_answered or status is not None:
             raise _wrong_status(status, hops)
-        checks.append(_check((check_id, status, trail)))
+        checks.append(_check((check_id, status, trail)) if cause is None else failed(check_id, trail, _cause(cause)))
     return checks
 
 
 _ANSWERS = (Status.UNAVAILABLE, Status.AVAILABLE)
+_UNAVAILABLE = Status.UNAVAILABLE
+
+
+def _cause(packed: str) -> Cause:
+    try:
+        return unpack(packed)
+    except ValueError:
+        raise MalformedMessage(_("causa desconocida: {found!r}", found=packed[:64])) from None
 
 
 def _wrong_length(entry: object, hops: int) -> MalformedMessage:

@@ -7,9 +7,9 @@ from typing import Protocol, cast
 import orjson
 import redis
 
-from comun import store
+from comun import causes, store
 from comun.ids import requested_at
-from comun.messages import WAY, Check, Status
+from comun.messages import WAY, Check, Status, failed
 from comun.store import RUN, SET_ASIDE, UNNUMBERED, Command, Write, entries
 from comun.store.script import Script
 
@@ -192,16 +192,20 @@ def _decode_result(check_id: str, packed: str) -> Check | None:
 
 
 def write_end(check: Check) -> str:
-    """Encode a result as comma-separated integers: the status, then the hop times after the first."""
-    return orjson.dumps((check.status, *check.trail[1:]))[1:-1].decode()
+    """Encode a result: the status and the hop times after the first, separated by commas, then `;` and any cause."""
+    numbers = orjson.dumps((check.status, *check.trail[1:]))[1:-1].decode()
+    if check.status or (cause := check.cause) is None or cause == causes.UNRECORDED:
+        return numbers
+    return f"{numbers};{cause.packed}"
 
 
 def read_end(check_id: str, packed: str) -> Check:
     """Decode and validate the output of `write_end`. Raises ValueError or OverflowError."""
-    status, *times = map(int, packed.split(","))
+    numbers, _mark, cause = packed.partition(";")
+    status, *times = map(int, numbers.split(","))
     check = Check(check_id, Status(status), (requested_at(check_id), *times))
     for microseconds in check.trail:
         entries.moment(microseconds / 1_000_000)
     if check.status is Status.IN_FLIGHT or len(check.trail) != (2 if check.status is Status.UNANSWERED else len(WAY)):
         raise ValueError("not an end")
-    return check
+    return failed(check_id, check.trail, causes.unpack(cause)) if cause and not status else check

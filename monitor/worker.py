@@ -1,5 +1,6 @@
 """Wiring of the monitor's Celery worker. `up` starts the worker from here, which avoids importing Flask."""
 
+from comun.config import targets_file
 from comun.config.settings import Settings
 from comun.messages import Role
 from comun.messaging.bus import Bus
@@ -17,6 +18,7 @@ from monitor.results import Results
 from monitor.tasks import register
 
 settings = Settings.load_or_exit()
+targets = targets_file.load_or_exit(settings)
 bus = Bus(settings, Role.MONITOR)
 outbox = Outbox(bus.store, settings.store_replicas)
 figures = CounterStore(bus.store)

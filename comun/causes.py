@@ -1,0 +1,82 @@
+"""The cause of an "unavailable": a code, translated for display, and a short detail that needs no translation."""
+
+from dataclasses import dataclass, field
+from enum import StrEnum
+from functools import lru_cache
+
+from comun.i18n.language import N_, _
+from comun.text import clean
+
+MAX_DETAIL = 200  # characters
+
+
+class Code(StrEnum):
+    """The kinds of cause. The values are stored and sent, so they never change. Each comment shows a typical detail."""
+
+    text: str
+
+    STATUS = "status", N_("código de estado inesperado")  # HTTP 500
+    TIMEOUT = "timeout", N_("tiempo de espera agotado")  # 2 s
+    REFUSED = "refused", N_("conexión rechazada")
+    DNS = "dns", N_("el DNS no resuelve el nombre")  # api.example
+    TLS = "tls", N_("fallo de TLS")  # certificate has expired
+    CONNECTION = "connection", N_("fallo de conexión")  # ECONNRESET
+    PROTOCOL = "protocol", N_("respuesta no válida")  # too many redirects
+    BODY = "body", N_("el cuerpo no cumple la condición")  # body_contains "ok"
+    JSON = "json", N_("el JSON no cumple la condición")  # status = "DOWN" ≠ "UP"
+    LATENCY = "latency", N_("respuesta demasiado lenta")  # 812 ms > 500 ms
+    CERTIFICATE = "certificate", N_("el certificado caduca pronto")  # 3 d < 14 d
+    EXCEPTION = "exception", N_("excepción")  # NameError: name 'x' is not defined
+    REPORTED = "reported", N_("el componente se declara no disponible")  # a function returned False
+    HEARTBEAT = "heartbeat", N_("el latido no llegó a tiempo")  # 95 s > 60 s
+    NO_HEARTBEAT = "no_heartbeat", N_("nunca ha llegado un latido")
+    SIMULATED = "simulated", N_("fallo simulado")
+    UNKNOWN_TARGET = "unknown_target", N_("el receptor no tiene ese destino en su archivo")  # the key
+    CLIENT = "client", N_("el receptor no pudo hacer la consulta")  # EMFILE
+    UNRECORDED = "unrecorded", N_("causa no registrada")  # the answer or the stored result has none
+
+    def __new__(cls, value: str, text: str = "") -> "Code":
+        member = str.__new__(cls, value)
+        member._value_, member.text = value, text
+        return member
+
+
+@dataclass(frozen=True, slots=True)
+class Cause:
+    """A code and its detail. The detail is escaped and truncated here; the caller removes secrets from it first."""
+
+    code: Code
+    detail: str = ""
+    packed: str = field(init=False, repr=False, compare=False)  # `code` or `code:detail`, as sent and stored
+
+    def __post_init__(self) -> None:
+        detail = str(clean(self.detail[: MAX_DETAIL + 1], MAX_DETAIL + 1))
+        if len(detail) > MAX_DETAIL:
+            detail = f"{detail[: MAX_DETAIL - 1]}…"
+        object.__setattr__(self, "detail", detail)
+        object.__setattr__(self, "packed", f"{self.code.value}:{detail}" if detail else self.code.value)
+
+    def describe(self) -> str:
+        """Return the cause in the current language, such as `unexpected status code (HTTP 500)`."""
+        return f"{_(self.code.text)} ({self.detail})" if self.detail else _(self.code.text)
+
+    def as_json(self) -> dict[str, str]:
+        """Return the cause as the HTTP API shows it."""
+        return {"code": self.code.value, "detail": self.detail, "text": self.describe()}
+
+
+SIMULATED = Cause(Code.SIMULATED)
+UNRECORDED = Cause(Code.UNRECORDED)
+
+
+def unpack(packed: str) -> Cause:
+    """Decode `Cause.packed`. Raises ValueError for an unknown code or an overlong detail."""
+    if len(packed) > 2 * MAX_DETAIL:  # checked first, so that the cache holds only short texts
+        raise ValueError("the cause is too long")
+    return _unpack(packed)
+
+
+@lru_cache(maxsize=1_024)
+def _unpack(packed: str) -> Cause:
+    code, _mark, detail = packed.partition(":")
+    return Cause(Code(code), detail)

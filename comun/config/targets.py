@@ -1,0 +1,98 @@
+"""Named targets: the components that the suite checks besides the call center. `targets_file` reads them."""
+
+import re
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, field
+
+from comun import ids
+from comun.config.receptor_model import Component, Model
+
+DEFAULT = "default"  # the name of the call center; no named target may have it
+HEARTBEAT = "heartbeat"
+JsonValue = str | int | float | bool
+
+
+@dataclass(frozen=True, slots=True)
+class Conditions:
+    """Requirements on a response. All must hold for the answer to be "available"."""
+
+    statuses: frozenset[int] = frozenset()  # accepted HTTP statuses; never empty for an HTTP target
+    body_contains: tuple[str, ...] = ()
+    body_matches: re.Pattern[str] | None = None  # searched anywhere in the body
+    json: tuple[tuple[tuple[str, ...], JsonValue], ...] = ()  # (path, expected value); a step is a key or a list index
+    max_latency: float | None = None  # seconds
+    certificate_valid_for: float | None = None  # minimum seconds until the certificate expires
+
+
+@dataclass(frozen=True, slots=True)
+class Heartbeat:
+    """The schedule of a target that calls the monitor. It is unavailable `period + grace` seconds after a call."""
+
+    period: float
+    grace: float
+    token: str = field(default="", repr=False)
+
+
+@dataclass(frozen=True, slots=True)
+class Target:
+    """One `[[target]]`. `probe` is a simulated model, a component to call, or a heartbeat to wait for."""
+
+    name: str
+    probe: Model | Component | Heartbeat = field(repr=False)  # a URL may hold a password
+    interval: float = 10.0  # seconds between scheduled checks
+    timeout: float = 2.0  # seconds
+    headers: tuple[tuple[str, str], ...] = field(default=(), repr=False)
+    conditions: Conditions = Conditions()
+    failures: int = 3  # consecutive failed checks that open an incident
+    successes: int = 2  # consecutive good checks that close it
+    secrets: tuple[str, ...] = field(default=(), repr=False)  # texts that `redact` hides
+    key: str = field(init=False)  # identifies the target in its checks' ids
+
+    def __post_init__(self) -> None:
+        object.__setattr__(self, "key", ids.target_key(self.name))
+
+    @property
+    def kind(self) -> str:
+        """`heartbeat`, the URL's scheme, or the name of a simulated model."""
+        return HEARTBEAT if isinstance(self.probe, Heartbeat) else self.probe.kind
+
+    @property
+    def shown(self) -> str:
+        """The address for display, without credentials, query string or the values of variables."""
+        return f"/heartbeat/{self.name}" if isinstance(self.probe, Heartbeat) else self.redact(self.probe.shown)
+
+    def redact(self, text: str) -> str:
+        """Return `text` with this target's secrets masked."""
+        for secret in sorted(self.secrets, key=len, reverse=True):
+            text = text.replace(secret, "***")
+        return text
+
+
+class Targets:
+    """The named targets, in file order. The call center is not one of them."""
+
+    def __init__(self, targets: Iterable[Target] = ()) -> None:
+        self._by_name = {target.name: target for target in targets}
+        self._by_key = {target.key: target for target in self._by_name.values()}
+
+    def __iter__(self) -> Iterator[Target]:
+        return iter(self._by_name.values())
+
+    def __len__(self) -> int:
+        return len(self._by_name)
+
+    def named(self, name: str) -> Target | None:
+        return self._by_name.get(name)
+
+    def with_key(self, key: str) -> Target | None:
+        return self._by_key.get(key)
+
+    def name_of(self, key: str) -> str:
+        """Return the name for a key (`ids.key_of`): DEFAULT for the call center, `#key` if no target has it."""
+        if key == ids.DEFAULT_KEY:
+            return DEFAULT
+        target = self._by_key.get(key)
+        return target.name if target else f"#{key}"
+
+
+NO_TARGETS = Targets()
