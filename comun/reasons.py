@@ -25,6 +25,13 @@ WORDS = {
     errno.EROFS: N_("sistema de archivos de solo lectura"),
 }
 UNKNOWN_HOST = N_("nombre de equipo desconocido")
+_EXHAUSTED = {errno.EMFILE, errno.ENFILE, errno.EADDRINUSE, errno.EADDRNOTAVAIL, errno.ENOBUFS, errno.ENOMEM}
+_EXHAUSTED |= {errno.EAGAIN, 10024, 10048, 10055}  # Winsock's EMFILE, EADDRINUSE and ENOBUFS
+
+
+def is_exhausted(exc: BaseException) -> bool:
+    """Tell whether this machine ran out of descriptors, ports, buffers, memory or processes."""
+    return isinstance(exc, OSError) and exc.errno in _EXHAUSTED
 
 
 def reason(exc: OSError) -> str:

@@ -45,10 +45,16 @@ def parse_url(url: str) -> URL:
 
 
 def fetch(
-    url: str, *, timeout: float, headers: Mapping[str, str] | None = None, follow: bool = True, limit: int = BODY_LIMIT
+    url: str,
+    *,
+    timeout: float,
+    headers: Mapping[str, str] | None = None,
+    follow: bool = True,
+    limit: int = BODY_LIMIT,
+    verify: bool = True,
 ) -> Response:
     """GET a URL on a new connection; see `fetch_all`."""
-    return fetch_all([url], timeout=timeout, headers=headers, follow=follow, limit=limit)[0]
+    return fetch_all([url], timeout=timeout, headers=headers, follow=follow, limit=limit, verify=verify)[0]
 
 
 def fetch_all(
@@ -59,13 +65,14 @@ def fetch_all(
     follow: bool = True,
     limit: int = BODY_LIMIT,
     at_once: int = 32,
+    verify: bool = True,
 ) -> list[Response]:
     """GET URLs of one service, `at_once` at a time, and return the responses in order.
 
-    `timeout` is in seconds per request, and `limit` in bytes per body. Raises the first TimeoutError, HttpError or
-    ConfigurationError.
+    `timeout` is in seconds per request, and `limit` in bytes per body. Without `verify`, any TLS certificate is
+    accepted. Raises the first TimeoutError, HttpError or ConfigurationError.
     """
-    destination, waiting = Destination(), enumerate([parse_url(url) for url in urls])
+    destination, waiting = Destination(verify), enumerate([parse_url(url) for url in urls])
     responses: dict[int, Response] = {}
     request_headers = {"Accept-Encoding": "identity", **(headers or {})}
 
@@ -93,7 +100,7 @@ async def request(
     url: URL,
     headers: Mapping[str, str],
     *,
-    body: str | None = None,
+    body: str | bytes | None = None,
     final: Container[int] = (),
 ) -> Response:
     """Make a request and follow redirects within its origin, except those whose status is in `final`.
@@ -134,10 +141,11 @@ def _redirect_target(url: URL, location: str) -> URL:
         target = url.join(URL(location)).with_fragment(None)
         same_origin = (target.scheme, target.port) == (url.scheme, url.port)
     except ValueError as exc:
-        raise HttpError(_("redirige a algo que no es una dirección")) from exc
+        raise HttpError(_("redirige a algo que no es una dirección"), detail="Location") from exc
     if target.raw_host != url.raw_host or not (same_origin or (url.scheme, target.scheme) == ("http", "https")):
         origin = clean(f"{target.scheme}://{target.host_port_subcomponent or ''}", 80)
-        raise ClientLimit(_("no sigue la redirección a otro origen, {origin}", origin=origin))
+        why = _("no sigue la redirección a otro origen, {origin}", origin=origin)
+        raise ClientLimit(why, detail=f"HTTP 3xx → {origin}")
     return target.with_user(url.user).with_password(url.password)
 
 
@@ -160,7 +168,8 @@ def _decode(response: aiohttp.ClientResponse, raw: bytes, limit: int, diverted: 
         except UnsupportedCoding as exc:
             body, unread = b"", _("no descomprime {coding}", coding=clean(str(exc), 20))
         except CorruptBody as exc:
-            raise HttpError(_("el cuerpo de la respuesta no es {coding} válido", coding=exc)) from exc
+            why = _("el cuerpo de la respuesta no es {coding} válido", coding=exc)
+            raise HttpError(why, detail=f"Content-Encoding: {exc}") from exc
     if len(raw) > limit or len(body) > BODY_LIMIT:
         unread = _("no lee más de {n} MiB de una respuesta", n=format(limit / 2**20, "g"))
     return Response(response.status, headers, to_utf8(body, headers.get("Content-Type", "")), unread, diverted)

@@ -27,7 +27,9 @@ _ERRORS = (aiohttp.ClientError, OSError, ValueError)
 class Destination:
     """State that all connections to one service share: DNS results, proxy, TLS context and keep-alive estimate."""
 
-    def __init__(self) -> None:
+    def __init__(self, verify: bool = True) -> None:
+        """Without `verify`, any TLS certificate is accepted."""
+        self._verify = verify
         self.resolver = _SharedResolver()
         self.keep_alive = keep_alive.KeepAlive()
         self._routes: dict[tuple[str, str | None, int | None], Route] = {}
@@ -36,18 +38,18 @@ class Destination:
         """Return the route to a URL's origin. Raises ConfigurationError for a bad proxy or certificate variable."""
         key = url.scheme, url.raw_host, url.port
         if key not in self._routes:
-            self._routes[key] = Route(url)
+            self._routes[key] = Route(url, self._verify)
         return self._routes[key]
 
 
 class Route:
     """The proxy and the TLS context for one origin."""
 
-    def __init__(self, url: URL) -> None:
+    def __init__(self, url: URL, verify: bool = True) -> None:
         proxy = proxy_for(url.scheme, url.raw_host or "", url.port or 0)
         self.proxy = URL(proxy) if proxy else None
         uses_tls = url.scheme == "https" or (self.proxy is not None and self.proxy.scheme == "https")
-        self.tls = tls_context() if uses_tls else None
+        self.tls = tls_context(verify=verify) if uses_tls else None
 
 
 class Connection:
@@ -56,6 +58,7 @@ class Connection:
     def __init__(self, destination: Destination, limit: int = BODY_LIMIT) -> None:
         self.limit = limit  # maximum body bytes to read
         self.reached = False  # set when a request has a connection; the caller resets it
+        self.certificate: Mapping[str, Any] | None = None  # the peer's verified certificate on the last connection
         self._destination = destination
         self._session: aiohttp.ClientSession | None = None
         self._transport: asyncio.Transport | None = None
@@ -64,7 +67,7 @@ class Connection:
         self._sent = 0.0
 
     async def exchange(
-        self, method: str, url: URL, headers: Mapping[str, str], body: str | None
+        self, method: str, url: URL, headers: Mapping[str, str], body: str | bytes | None
     ) -> tuple[aiohttp.ClientResponse, bytes]:
         """Send one request; return the response and its raw body, cut one byte beyond the limit.
 
@@ -92,7 +95,7 @@ class Connection:
             raise translate(exc, proxied=route.proxy is not None) from exc
         self._used = time.monotonic()
         if route.proxy is not None and response.status == HTTPStatus.PROXY_AUTHENTICATION_REQUIRED:
-            raise ClientLimit(_("el proxy responde {code}", code=response.status))
+            raise ClientLimit(_("el proxy responde {code}", code=response.status), detail="proxy: HTTP 407")
         return response, b"".join(parts)
 
     async def close(self) -> None:
@@ -134,6 +137,8 @@ class Connection:
 
     def _on_connected(self, transport: asyncio.Transport | None) -> None:
         self.reached, self._reused, self._transport = True, transport is self._transport, transport
+        if transport is not None and not self._reused:
+            self.certificate = transport.get_extra_info("peercert")
 
     async def _without_retry(
         self, request: aiohttp.ClientRequest, send: aiohttp.ClientHandlerType
@@ -172,6 +177,11 @@ class _SharedResolver(AbstractResolver):
     def __init__(self) -> None:
         self._lookups: dict[tuple[str, int], asyncio.Task[list[ResolveResult]]] = {}
         self._until = 0.0
+
+    @property
+    def is_waiting(self) -> bool:
+        """Whether a lookup is still unanswered."""
+        return not all(lookup.done() for lookup in self._lookups.values())
 
     async def resolve(
         self, host: str, port: int = 0, family: socket.AddressFamily = socket.AF_INET

@@ -9,6 +9,7 @@ import aiohttp
 from comun.errors import SuiteError
 from comun.i18n.language import N_, _
 from comun.reasons import UNKNOWN_HOST, reason
+from comun.reasons import is_exhausted as is_exhausted  # noqa: PLC0414 a public name of this module
 from comun.text import clean
 
 _CLOSED = N_("el servicio la cerró")
@@ -20,9 +21,6 @@ _WORDS = {
     errno.EADDRINUSE: _NO_PORTS,
     errno.EADDRNOTAVAIL: _NO_PORTS,
 }
-# Descriptors, ports, buffers, memory and processes of this machine.
-_EXHAUSTED = {errno.EMFILE, errno.ENFILE, errno.EADDRINUSE, errno.EADDRNOTAVAIL, errno.ENOBUFS, errno.ENOMEM}
-_EXHAUSTED |= {errno.EAGAIN, 10024, 10048, 10055}  # Winsock's EMFILE, EADDRINUSE and ENOBUFS
 # aiohttp raises one error type for every parse failure. Only this text distinguishes a non-HTTP response from one that
 # browsers may accept. If it changes, both become a ClientLimit; tests/integration/comun/test_http_client.py checks it.
 _NOT_HTTP = "Bad status line"
@@ -31,14 +29,14 @@ _NOT_HTTP = "Bad status line"
 class HttpError(SuiteError):
     """Raised when a request gets no complete response; the text is the reason, without the URL."""
 
+    def __init__(self, *args: object, detail: str = "") -> None:
+        """`detail` is a language-neutral summary, for reasons that the underlying error does not give."""
+        super().__init__(*args)
+        self.detail = detail
+
 
 class ClientLimit(HttpError):
     """Raised when this client, its machine or its proxy ends a request, which says nothing about the service."""
-
-
-def is_exhausted(exc: BaseException) -> bool:
-    """Tell whether this machine ran out of descriptors, ports, buffers, memory or processes."""
-    return isinstance(exc, OSError) and exc.errno in _EXHAUSTED
 
 
 def translate(exc: Exception, *, proxied: bool = False) -> HttpError:
@@ -46,12 +44,12 @@ def translate(exc: Exception, *, proxied: bool = False) -> HttpError:
     if isinstance(exc, aiohttp.ClientHttpProxyError):
         # With a 5xx the proxy reports that it cannot reach the service.
         kind = HttpError if exc.status >= HTTPStatus.INTERNAL_SERVER_ERROR else ClientLimit
-        return kind(_("el proxy responde {code}", code=exc.status))
+        return kind(_("el proxy responde {code}", code=exc.status), detail=f"proxy: HTTP {exc.status}")
     if proxied and isinstance(exc, aiohttp.ClientConnectorError) and not isinstance(exc, aiohttp.ClientSSLError):
-        return ClientLimit(_("no se llega al proxy: {why}", why=describe(exc)))
+        return ClientLimit(_("no se llega al proxy: {why}", why=describe(exc)), detail="proxy")
     if isinstance(exc, aiohttp.ClientResponseError) and not exc.message.startswith(_NOT_HTTP):
         why = clean(exc.message.partition("\n")[0].partition(": b")[0], 80)  # the rest quotes the response
-        return ClientLimit(_("no admite las cabeceras de la respuesta ({why})", why=why))
+        return ClientLimit(_("no admite las cabeceras de la respuesta ({why})", why=why), detail="HTTP headers")
     is_invalid_request = isinstance(exc, ValueError) and not isinstance(exc, OSError)
     return (ClientLimit if is_invalid_request or is_exhausted(exc) else HttpError)(describe(exc))
 

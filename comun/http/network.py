@@ -15,14 +15,25 @@ from comun.reasons import reason
 _BUNDLES = ("SSL_CERT_FILE", "REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE")
 
 
-def tls_context() -> ssl.SSLContext:
+def tls_context(*, verify: bool = True) -> ssl.SSLContext:
     """Return a context that trusts the system's authorities, certifi's and those that the environment names.
 
-    Raises ConfigurationError if a variable names a file without certificates.
+    Without `verify` it accepts any certificate. Raises ConfigurationError if a variable names a file without
+    certificates.
     """
+    if not verify:
+        return _unverified_context()
     environment = users_environment()
     bundles = tuple((name, environment[name]) for name in _BUNDLES if environment.get(name))
     return _context(bundles, environment.get("SSL_CERT_DIR", ""))
+
+
+@lru_cache(maxsize=1)
+def _unverified_context() -> ssl.SSLContext:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    context.set_alpn_protocols(["http/1.1"])
+    return context
 
 
 @lru_cache(maxsize=4)  # loading the certificates takes tens of milliseconds
