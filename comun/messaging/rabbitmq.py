@@ -56,6 +56,7 @@ class Channel(pyamqp.Channel):
     """A channel that declares the suite's queues as quorum queues, and validates tasks and remote control commands."""
 
     _tasks: Any = None  # the kombu consumer of a worker's tasks, if this channel carries them
+    _prefetch = 0  # the count that the server applies; 0: no limit
 
     def __init__(self, *args: Any, **named: Any) -> None:
         super().__init__(*args, **{**named, "auto_decode": False})  # dead letters need the raw bytes
@@ -73,7 +74,12 @@ class Channel(pyamqp.Channel):
         """Set the prefetch count per consumer, as quorum queues require, and resubscribe so that it applies.
 
         Celery raises the count for each ETA task that it holds. With a fixed count, two of them would block the worker.
+        Resubscribing requeues the messages in transit and marks them as redelivered, so a count that falls is applied
+        only once it has halved.
         """
+        if self._prefetch // 2 < prefetch_count <= self._prefetch:
+            return
+        self._prefetch = prefetch_count
         super().basic_qos(prefetch_size, prefetch_count, False)
         if self._tasks:
             self._tasks.cancel()  # unacknowledged messages stay with the channel

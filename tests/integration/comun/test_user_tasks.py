@@ -115,7 +115,9 @@ def test_headers_priority_and_time_limits_reach_the_request(system: System, prio
 
 def test_a_retry_keeps_its_headers_and_is_no_dead_letter(system: System) -> None:
     result = system.call("flaky", 2, headers={"tenant": "a"})
-    assert system.get(result) == [2, {"tenant": "a"}]
+    retries, headers = system.get(result)
+    headers.pop("x-delivery-count", None)  # RabbitMQ adds it to a message that it had to requeue
+    assert (retries, headers) == (2, {"tenant": "a"})
     assert system.letter(result.id) is None
 
 
