@@ -37,6 +37,7 @@ COMMANDS = {  # name: (module, help); the module has a click command called `com
         "experimento.cli.receptor",
         _("Muestra el receptor activo o lo cambia por uno simulado."),
     ),
+    "test-alert": ("experimento.cli.send_alert", _("Envía una alerta de prueba a los canales configurados.")),
     "broker": (
         "experimento.cli.broker",
         _("Arranca solo el broker embebido, para el arranque en seis terminales."),

@@ -76,6 +76,15 @@ def test_a_webhook_that_fails_is_tried_again(broker_url: str, hook: Hook, monkey
     assert hook.alerts == [ALERT]
 
 
+def test_a_failed_delivery_logs_its_http_status(broker_url, hook, monkeypatch, caplog):
+    monkeypatch.setattr("monitor.observability.notify.ATTEMPTS", 1)
+    deliver = notify.channels(Settings(alert_webhook=f"http://127.0.0.1:{hook.server_port}/secreto"))["webhook"]
+    client = store.connect(broker_url)
+    assert notify.Notifier("webhook", deliver, Journal(client), Lease(client, "lease")).insist(ALERT) is False
+    assert "channel=webhook attempt=1 failed=HTTP 500" in caplog.text
+    assert "secreto" not in caplog.text
+
+
 def test_a_command_gets_the_alert_on_its_input(tmp_path: Path) -> None:
     script = tmp_path / "guardar.py"
     script.write_text("import sys; open(sys.argv[1], 'w').write(sys.stdin.read())")

@@ -1,0 +1,1 @@
+"""Alert delivery, shared by the monitor worker and the `test-alert` command."""

@@ -1,0 +1,88 @@
+"""The configured alert channels: a webhook, a command, and one for each Apprise URL."""
+
+import json
+import shlex
+import subprocess
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import Any
+
+from comun.config.parsers import split_urls
+from comun.config.settings import Settings, bare_environment
+from comun.i18n.language import _
+from comun.reasons import reason
+
+TIMEOUT = 10.0  # seconds for one attempt
+FAILURES = (OSError, ValueError, subprocess.SubprocessError)  # the errors of a failed delivery
+
+Deliver = Callable[[Mapping[str, Any]], None]
+
+
+class DeliveryFailed(OSError):
+    """Raised when a service does not accept an alert. The message holds no secret."""
+
+
+def channels(settings: Settings) -> dict[str, Deliver]:
+    """Return the delivery function of each configured channel, by channel name.
+
+    Raises ConfigurationError for a URL that Apprise does not accept.
+    """
+    configured: dict[str, Deliver] = {}
+    if settings.alert_webhook:
+        configured["webhook"] = partial(post, settings.alert_webhook)
+    if settings.alert_command:
+        configured["command"] = partial(run, settings.alert_command)
+    if settings.alert_urls:
+        from comun.alerts.services import Service  # noqa: PLC0415 Apprise takes a second and 26 MB to import
+
+        for position, url in enumerate(split_urls(settings.alert_urls), 1):
+            service = Service(url, position)
+            configured[service.name] = partial(_send, service.send)
+    return configured
+
+
+def _send(send: Callable[[Mapping[str, Any], float], str | None], alert: Mapping[str, Any]) -> None:
+    if (failure := send(alert, TIMEOUT)) is not None:
+        raise DeliveryFailed(failure)
+
+
+def post(address: str, alert: Mapping[str, Any]) -> None:
+    """POST an alert as JSON. Raises OSError (the base of requests' errors) unless the response is 2xx.
+
+    Redirects are not followed, because the POST would become a GET without a body. Proxies are bypassed for local
+    addresses through the environment (see `shut_out_others`).
+    """
+    import requests  # noqa: PLC0415 takes 50 ms to import, and only webhooks need it
+
+    response = requests.post(address, json=alert, timeout=TIMEOUT, allow_redirects=False)
+    if not 200 <= response.status_code < 300:
+        raise requests.HTTPError(f"status {response.status_code}", response=response)
+
+
+def run(command: str, alert: Mapping[str, Any]) -> None:
+    """Run a command without a shell, with the alert as JSON on stdin. Raises if it fails or times out."""
+    text = json.dumps(alert, ensure_ascii=False) + "\n"
+    subprocess.run(
+        shlex.split(command),
+        input=text.encode(),
+        env=bare_environment(),
+        timeout=TIMEOUT,
+        check=True,
+        stdout=subprocess.DEVNULL,
+    )
+
+
+def describe(failure: Exception) -> str:
+    """Describe a failed delivery. The error's own message is avoided: it may quote a secret URL or command."""
+    if isinstance(failure, DeliveryFailed):
+        return str(failure)
+    if (response := getattr(failure, "response", None)) is not None:
+        return f"HTTP {response.status_code}"
+    if isinstance(failure, subprocess.CalledProcessError):
+        return _("código de salida {code}", code=failure.returncode)
+    cause: BaseException | None = failure
+    while cause is not None:  # requests wraps the system's error several times
+        if isinstance(cause, OSError) and cause.errno:
+            return f"{type(failure).__name__}: {reason(cause)}"
+        cause = cause.__cause__ or cause.__context__
+    return type(failure).__name__

@@ -1,0 +1,73 @@
+"""Send alerts to chat, push and mail services through Apprise (https://appriseit.com/services)."""
+
+import hashlib
+import logging
+import re
+from collections.abc import Mapping
+from typing import Any
+from urllib.parse import unquote
+
+import apprise
+
+from comun.errors import ConfigurationError
+from comun.i18n.language import _
+from comun.text import clean
+
+# Apprise's messages can quote parts of a URL, such as an ntfy topic. `send` returns them with those parts masked.
+logging.getLogger("apprise").propagate = False
+_HTTP_STATUS = re.compile(r"\berror[=:] ?([1-5]\d\d)\b")  # Apprise reports the status only in its log message
+_SHORTEST_SECRET = 4
+
+
+class Service:
+    """One Apprise URL. `name` identifies it in logs and in the store without revealing it."""
+
+    def __init__(self, url: str, position: int) -> None:
+        """Raises ConfigurationError, which names the URL by its `position` in the setting."""
+        scheme, _separator, rest = url.partition("://")
+        self._apprise = apprise.Apprise(asset=apprise.AppriseAsset(app_id="Monitor", async_mode=False))
+        service = apprise.Apprise.instantiate(url, asset=self._apprise.asset)
+        if service is None or not self._apprise.add(service):
+            raise ConfigurationError(
+                _(
+                    "ALERT_URLS: Apprise no acepta la dirección {position} ({scheme}://…). Cada servicio tiene su "
+                    "formato: https://appriseit.com/services. Para un webhook propio, use ALERT_WEBHOOK",
+                    position=position,
+                    scheme=scheme,
+                )
+            )
+        self.name = f"{scheme.lower()}-{hashlib.sha256(url.encode()).hexdigest()[:8]}"
+        parts = {part for text in (rest, unquote(rest)) for part in re.split(r"[/:@?&=,#]", text)}
+        self._secrets = sorted((part for part in parts if len(part) >= _SHORTEST_SECRET), key=len, reverse=True)
+
+    def send(self, alert: Mapping[str, Any], timeout: float) -> str | None:
+        """Send an alert once. Return None on success, otherwise the reason. `timeout` is in seconds."""
+        title, kind = _heading(alert)
+        with self._apprise.notify(
+            body=alert["text"],
+            title=title,
+            notify_type=kind,
+            body_format=apprise.NotifyFormat.TEXT,
+            timeout=timeout,
+            log_level=logging.WARNING,
+        ) as result:
+            if result:
+                return None
+            messages = " ".join(entry.message for entry in result.logs()) or result.status.name
+        if status := _HTTP_STATUS.search(messages):
+            return f"HTTP {status[1]}"
+        for secret in self._secrets:
+            messages = messages.replace(secret, "***")
+        return clean(messages, 300)
+
+
+def _heading(alert: Mapping[str, Any]) -> tuple[str, apprise.NotifyType]:
+    if alert["kind"] == "test":
+        return _("Alerta de prueba"), apprise.NotifyType.INFO
+    name = alert.get("target", "default")
+    name = _("Receptor call center") if name == "default" else name
+    if alert["status"] == "available":
+        return _("Recuperado: {name}", name=name), apprise.NotifyType.SUCCESS
+    if alert["kind"] == "reminder":
+        return _("Sigue caído: {name}", name=name), apprise.NotifyType.WARNING
+    return _("Caído: {name}", name=name), apprise.NotifyType.FAILURE
