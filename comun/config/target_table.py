@@ -21,7 +21,7 @@ DAY = 86_400.0
 INTERVAL = 10.0  # default seconds between checks
 LONGEST_TIMEOUT = 20.0  # seconds; below the default CHECK_DEADLINE
 
-_COMMON = ("name", "interval", "failures", "successes")
+_COMMON = ("name", "interval", "failures", "successes", "objective")
 _OF_PROBES = ("url", "timeout", "max_latency")
 _OF_HTTP = ("headers", "status", "body_contains", "body_matches", "json")
 _OF_HTTPS = ("certificate_valid_for",)
@@ -71,6 +71,7 @@ def build(table: Mapping[str, Any], variable: Callable[[str], str | None], timeo
         interval=values.get("interval", _time(0.1, DAY), target.interval),
         failures=values.get("failures", _count, target.failures),
         successes=values.get("successes", _count, target.successes),
+        objective=values.get("objective", parsers.share, None),
         secrets=tuple(sorted({*_secrets(target, values.substituted)})),
     )
 

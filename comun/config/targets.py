@@ -45,6 +45,7 @@ class Target:
     conditions: Conditions = Conditions()
     failures: int = 3  # consecutive failed checks that open an incident
     successes: int = 2  # consecutive good checks that close it
+    objective: float | None = None  # required availability, from 0 to 1; None uses MONITOR_TARGET
     secrets: tuple[str, ...] = field(default=(), repr=False)  # texts that `redact` hides
     key: str = field(init=False)  # identifies the target in its checks' ids
 

@@ -1,0 +1,109 @@
+"""The calls of heartbeat targets. All times come from the store's clock, so the hosts' clocks need not agree."""
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+import redis
+
+from comun import store
+from comun.causes import Cause, Code
+from comun.config.durations import spoken
+from comun.config.targets import Heartbeat, Target
+from comun.store import entries
+
+TARGET_CALLS = "suite:target-calls"
+PAUSE = 5.0  # seconds beyond a target's interval without a scheduled check that mean that the suite was not running
+_FIELDS = ("called", "since", "seen")
+
+
+class Record(NamedTuple):
+    """The stored times of a heartbeat target, in epoch seconds; 0 means never."""
+
+    called: float = 0.0  # its last call
+    since: float = 0.0  # the start of its current allowance, if the monitor was not listening before
+    seen: float = 0.0  # the scheduler's last visit
+
+    def lateness(self, heartbeat: Heartbeat, now: float) -> float:
+        """Return the seconds by which the next call is overdue; negative while there is still time."""
+        return now - (max(self.called, self.since) or now) - heartbeat.period - heartbeat.grace
+
+    def cause(self, heartbeat: Heartbeat, now: float) -> Cause | None:
+        """Return the cause if the target is unavailable at `now`."""
+        if self.lateness(heartbeat, now) <= 0:
+            return None
+        if not self.called:
+            return Cause(Code.NO_HEARTBEAT)
+        return Cause(Code.HEARTBEAT, f"{_shown(now - self.called)} > {_shown(heartbeat.period + heartbeat.grace)}")
+
+    def visited(self, heartbeat: Heartbeat, interval: float, now: float) -> "Record":
+        """Return the record after a visit of the scheduler.
+
+        A new target gets a whole period for its first call. So does one whose call fell due while the suite was
+        stopped, because that call could not arrive. A target that was already late stays late.
+        """
+        was_stopped = now - self.seen > interval + PAUSE
+        fell_due = now - max(self.called, self.since) > heartbeat.period and self.lateness(heartbeat, self.seen) <= 0
+        is_new = not self.called and not self.since
+        return Record(self.called, now if is_new or (was_stopped and fell_due) else self.since, now)
+
+
+class TargetCalls:
+    """Stores each heartbeat target's `Record` in one hash. Every method raises StoreUnavailable."""
+
+    def __init__(self, client: redis.Redis) -> None:
+        self._client = client
+
+    def record(self, target: Target) -> None:
+        """Note a call from the target. For the API."""
+        with store.translated():
+            seconds, microseconds = self._client.time()
+            self._client.hset(TARGET_CALLS, f"{target.key}:called", f"{seconds}.{microseconds:06d}")
+
+    def causes(self, targets: Sequence[Target]) -> list[Cause | None]:
+        """Return the cause of each heartbeat target that is unavailable now, and None for the others."""
+        now, records = self._read(targets)
+        return [record.cause(_heartbeat(target), now) for target, record in zip(targets, records, strict=True)]
+
+    def visit(self, targets: Sequence[Target]) -> list[Target]:
+        """Note the scheduler's visit and return the targets to check.
+
+        A target that is still within its allowance, without having called, is neither available nor unavailable.
+        """
+        now, records = self._read(targets)
+        ready, fields = [], {}
+        for target, stored in zip(targets, records, strict=True):
+            heartbeat = _heartbeat(target)
+            record = stored.visited(heartbeat, target.interval, now)
+            fields[f"{target.key}:since"], fields[f"{target.key}:seen"] = record.since, record.seen
+            if record.called >= record.since or record.lateness(heartbeat, now) > 0:
+                ready.append(target)
+        if fields:
+            with store.translated():
+                self._client.hset(TARGET_CALLS, mapping=fields)  # type: ignore[arg-type]
+        return ready
+
+    def _read(self, targets: Sequence[Target]) -> tuple[float, list[Record]]:
+        if not targets:
+            return 0.0, []
+        pipe = self._client.pipeline(transaction=False)
+        pipe.hmget(TARGET_CALLS, [f"{target.key}:{name}" for target in targets for name in _FIELDS])
+        pipe.time()
+        with store.translated():
+            texts, (seconds, microseconds) = pipe.execute()
+        times = [(text and entries.first(TARGET_CALLS, text, _moment)) or 0.0 for text in texts]
+        size = len(_FIELDS)
+        return seconds + microseconds / 1e6, [Record(*times[at : at + size]) for at in range(0, len(times), size)]
+
+
+def _moment(text: str) -> float:
+    return float(text) and entries.moment(float(text))
+
+
+def _heartbeat(target: Target) -> Heartbeat:
+    if not isinstance(target.probe, Heartbeat):
+        raise TypeError(f"{target.name} is not a heartbeat target")
+    return target.probe
+
+
+def _shown(seconds: float) -> str:
+    return f"{round(seconds, 1):g} s" if seconds < 120 else spoken(seconds)
