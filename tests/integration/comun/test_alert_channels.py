@@ -130,7 +130,7 @@ def test_a_refusal_reports_the_http_status_and_no_secret(service, log):
 
 def test_mail_has_the_title_as_its_subject():
     class Mailbox:
-        async def handle_DATA(self, _server, _session, envelope):  # noqa: N802 named by aiosmtpd
+        async def handle_DATA(self, _server, _session, envelope):
             mails.append(message_from_bytes(envelope.content, policy=policy.default))
             return "250 OK"
 
