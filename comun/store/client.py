@@ -45,6 +45,14 @@ WATCHER = "suite:watcher"  # string with expiry: the process that watches and se
 WATCHED_SINCE = "suite:watched-since"  # string: the first second that was watched
 GIVEN_UP = "suite:given-up"  # string with expiry: the processes that the supervisor gave up on, by name
 QUEUE_AGES = "suite:queue-ages"  # hash: queue → when its oldest message was sent, microseconds; 0 for none
+PROBING = "suite:probing"  # sorted set: id of a check being probed → end of its lease by CLOCK, see probe_leases.py
+TARGET_CALLS = "suite:target-calls"  # hash: key:called|since|seen → epoch seconds, for heartbeat targets
+TARGET_STATES = "suite:target-states"  # hash: a named target's key → JSON, its state as the monitor sees it
+TARGET_REVISION = "suite:target-revision"  # string: changes with each write of RECEPTOR or TARGET_STATES
+TARGET_ANSWERS = "suite:target-answers"  # list, oldest first: named targets' answers that the watcher has not read
+TARGET_TOTALS = "suite:target-totals"  # hash: key:counter name → total of a named target
+TARGET_DATA = "suite:target:"  # + key:kind: a target's time buckets, recent checks and closed incidents
+INCIDENTS = "suite:incidents"  # list of JSON, newest first: the closed incidents of all targets
 # kombu's keys: the sets of remote control and reply bindings, and a sorted set of their deadlines.
 REMOTE_BINDINGS = ("_kombu.binding.celery.pidbox", "_kombu.binding.reply.celery.pidbox")
 BINDING_DEADLINES = "_kombu.binding_deadlines"
