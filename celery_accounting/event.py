@@ -25,6 +25,7 @@ REPLACED = "replaced"
 IGNORED = "ignored"
 REDELIVERED = "redelivered"
 BROADCAST = "broadcast"
+ETA = "eta="  # followed by the time in ISO 8601
 
 
 class _Text(str, Enum):
@@ -40,7 +41,7 @@ class Kind(_Text):
     PUBLISHED = "published"  # the broker accepted the message; the detail is its queue
     EXPIRES = "expires"  # it was published with an expiry; the detail is that time in ISO 8601
     RECEIVED = "received"  # a worker has the message; the detail is its queue
-    STARTED = "started"  # the detail is `attempt N`, plus any `broadcast` or `redelivered`; empty in old journals
+    STARTED = "started"  # the detail is `attempt N [eta=TIME] [broadcast|redelivered]`; empty in old journals
     EXPECTS = "expects"  # the task has a successor in its canvas; the detail is a `Successor`
     FINISHED = "finished"  # the run ended without error; the detail is empty, `replaced` or `ignored`
     RETRIED = "retried"  # the run republished its task; the detail is the reason

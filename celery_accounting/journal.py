@@ -79,6 +79,16 @@ class Journal:
         self._report_loss(reason)
 
     @property
+    def folder(self) -> Path:
+        """The folder of the journal's files."""
+        return self._segments.folder
+
+    @property
+    def process(self) -> str:
+        """This process's name in the journal's lines."""
+        return self._author.process
+
+    @property
     def segment(self) -> Path:
         """The file that this process wrote to last."""
         return self._path

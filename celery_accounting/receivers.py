@@ -7,6 +7,7 @@ tests/integration/celery_accounting/test_celery_accounting.py.
 from __future__ import annotations
 
 import atexit
+import logging
 import os
 import re
 import sys
@@ -19,14 +20,18 @@ from celery import signals, states
 from celery.exceptions import Ignore, MaxRetriesExceededError, Reject
 
 from celery_accounting.canvas import chord_bodies, successors
-from celery_accounting.event import BROADCAST, IGNORED, REDELIVERED, REPLACED, REQUEUED, Kind
+from celery_accounting.delivery import consumed, describe
+from celery_accounting.event import BROADCAST, ETA, IGNORED, REDELIVERED, REPLACED, REQUEUED, Kind
 from celery_accounting.identity import HEADER, belongs_to, carried_by, current
 from celery_accounting.journal import Journal
+from celery_accounting.worker_record import WorkerRecord
 
 LONGEST_TEXT = 200  # maximum characters of an exception message
 _SCANNED = 4_096  # characters searched for credentials: a long token may reach past the recorded ones
 _USERINFO = re.compile(r"://[^/\s]*@")
 _DELAY = re.compile(r"^(?:[01]\.){28}")
+
+_log = logging.getLogger(__name__)
 
 _Columns = tuple[str, str, str, str, str]  # an event's columns from `task` to `name`
 _IDLE: tuple[_Columns, None] = (("", "", "", "", ""), None)
@@ -60,6 +65,7 @@ class Receivers:
     id_from: str
     listening = False
     _consumer: Any = None  # the worker's consumer, in its main process
+    _record: WorkerRecord | None = None
     _peers: frozenset[tuple[str, Path]] = frozenset()  # (node name, segment) pairs already recorded
 
     def listen(self, journal: Journal, *, exception_texts: bool, id_from: str = "") -> None:
@@ -81,6 +87,7 @@ class Receivers:
             (signals.worker_ready, self._ready),
             (signals.heartbeat_sent, self._checkpoint),
             (signals.worker_shutdown, self._checkpoint),
+            (signals.worker_shutdown, self._stopped),
         ):
             signal.connect(receiver, weak=False)
 
@@ -113,6 +120,7 @@ class Receivers:
         request = kwargs["request"]
         queue = _queue(request.delivery_info["routing_key"])
         self._write_message(Kind.RECEIVED, request.message.headers, request.id, request.type, queue)
+        self._update_record()  # a worker may run without heartbeats
 
     @_never_raises
     def _started(self, kwargs: _SignalArgs) -> None:
@@ -190,6 +198,20 @@ class Receivers:
     def _ready(self, kwargs: _SignalArgs) -> None:
         self._consumer = kwargs["sender"]
         self.journal.write(Kind.WORKER, "", "", "", "", self._consumer.hostname, "")
+        try:
+            self._record = WorkerRecord(self.journal.folder, self.journal.process, describe(self._consumer))
+        except Exception as exc:  # noqa: BLE001 - a custom pool or task class; no event is missing
+            _log.warning("cannot read the worker's settings (%s)", type(exc).__name__)
+        self._update_record()
+
+    @_never_raises
+    def _stopped(self, _kwargs: _SignalArgs) -> None:
+        if self._record:
+            self._record.close()
+
+    def _update_record(self) -> None:
+        if self._record and self._record.is_due:
+            self._record.update(consumed(self._consumer), getattr(self._consumer, "restart_count", 0))
 
     @_never_raises
     def _checkpoint(self, _kwargs: _SignalArgs) -> None:
@@ -199,6 +221,7 @@ class Receivers:
             for peer, _segment in heard - self._peers:
                 self.journal.write(Kind.WORKER, "", "", "", "", self._consumer.hostname, peer)
             self._peers = heard
+        self._update_record()
         self.journal.record_length()
 
     @_never_raises
@@ -248,6 +271,8 @@ def _columns(task: Any, request: Any) -> _Columns:
 def _attempt(task: Any, request: Any) -> str:
     """Return the detail of a `started` line."""
     attempt, delivery = f"attempt {(request.retries or 0) + 1}", request.delivery_info or {}
+    if request.eta:
+        attempt = f"{attempt} {ETA}{request.eta}"
     if name := delivery.get("exchange"):
         exchanges = (queue.exchange for queue in task.app.amqp.queues.values() if queue.exchange)
         if any(exchange.name == name and exchange.type == "fanout" for exchange in exchanges):

@@ -6,7 +6,6 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from itertools import chain
 from math import inf
-from pathlib import Path
 from typing import Any
 
 from comun.errors import ConfigurationError, StoreUnavailable
@@ -21,9 +20,8 @@ from experimento.account.journals import Journals
 from experimento.account.structure import Part, held_against
 from experimento.account.tasks import Task
 from experimento.account.witnesses.result_backend import Results
-from experimento.supervision.rollback import born
+from experimento.account.worker_records import is_running, read_workers
 
-_NAMESPACE = Path("/proc/self/ns/pid")  # its inode identifies this process's PID namespace
 _PAUSE = 3.0  # seconds between polls: longer than a starved worker needs to record a message that it took
 
 
@@ -117,14 +115,15 @@ def look(journals: Journals, asked: Asked, reading: Callable[[int], object] = la
     witness, effects = _effects(journals, asked, spelled)
     states, doubts = _states(journals, asked)
     doubts += witness.doubts if witness else []
-    gaps = journals.gaps()
+    gaps, workers = journals.gaps(), read_workers(journals.folders)
 
     def joined(held: Held) -> Account:
         result = account(
             tasks, held, gaps, lives=lives, effects=effects, accepted=asked.accepted, states=states, doubts=doubts,
             counts_effects=witness is None or witness.counts,
         )  # fmt: skip
-        return replace(held_against(result, asked.parts, result.gaps), respelled=respelled)
+        result = held_against(result, asked.parts, result.gaps)
+        return replace(result, respelled=respelled, workers=workers, broker=held.details)
 
     result = joined(held)
     is_doubted = any(doubt.only is None for doubt in held.doubts)
@@ -177,7 +176,7 @@ def _consumed_now(tasks: Mapping[str, Task]) -> set[str]:
     """Return the queues from which a live worker on this host has received."""
     here = socket.gethostname()
     workers = {(task.queue, *task.receiver.partition("/")[::2]) for task in tasks.values() if task.receiver}
-    return {queue for queue, host, process in workers if queue and host == here and _is_there(process)}
+    return {queue for queue, host, process in workers if queue and host == here and is_running(process)}
 
 
 class _Liveness:
@@ -191,20 +190,6 @@ class _Liveness:
     def __call__(self, task: Task) -> bool:
         host, _slash, process = task.process.partition("/")
         if task.process not in self._known:
-            self._known[task.process] = _is_there(process) if host == self._here else None
+            self._known[task.process] = is_running(process) if host == self._here else None
         known = self._known[task.process]
         return task.at > self._since if known is None else known
-
-
-def _is_there(process: str) -> bool | None:
-    """Return whether a process is alive, allowing for PID reuse; None if it is in another PID namespace.
-
-    The wall clock is not used, because it may have been adjusted.
-    """
-    pid, _dot, token = process.partition(".")
-    began, dash, rest = token.partition("-")
-    namespace = rest.rpartition("-")[0]  # absent in older journals
-    if namespace and not (_NAMESPACE.exists() and namespace == str(_NAMESPACE.stat().st_ino)):
-        return None
-    start_time = born(int(pid)) if pid.isdecimal() else None
-    return start_time is not None and (not dash or start_time in (began, ""))

@@ -4,9 +4,11 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum
 
+from experimento.account.brokers.details import Details
 from experimento.account.evidence import Doubt
 from experimento.account.gaps import Gap
 from experimento.account.tasks import Stage, Task
+from experimento.findings.worker import Worker
 
 
 class Fate(Enum):
@@ -73,6 +75,7 @@ class Held:
     counts: Mapping[str, int] = field(default_factory=dict)
     dropped: float = 0.0  # messages that expired before this epoch time may have been dropped; 0: none are
     doubts: Sequence[Doubt] = ()  # reasons to think that the application's messages are elsewhere
+    details: Details = field(default_factory=Details)
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,6 +89,8 @@ class Account:
     is_partial: bool = False  # journal gaps could hide a request or a run, so the account cannot pass
     gaps: Sequence[Gap] = ()
     respelled: Mapping[str, str] = field(default_factory=dict)  # accepted UUID → its spelling in the journals
+    workers: Sequence[Worker] = ()  # those whose settings are recorded, oldest first
+    broker: Details = field(default_factory=Details)
 
     def request(self, name: str) -> str:
         """Return the request of an accepted id, as `endings` names it."""

@@ -9,6 +9,7 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from enum import Enum
 from sys import intern
+from typing import NamedTuple
 
 from celery_accounting.event import BROADCAST, IGNORED, REDELIVERED, REPLACED, REQUEUED, Event, Kind, Successor
 
@@ -19,6 +20,7 @@ _COUNTERS = {  # (kind, detail) → counter; other events use the counter named 
 }
 _ATTEMPT = re.compile(r"attempt (\d{1,3})")
 _KINDS = frozenset(map(str, Kind)) - {str(Kind.WORKER)}
+_STEPS = 64  # worker events kept per task; a crash loop has no end
 
 
 class Stage(Enum):
@@ -42,6 +44,15 @@ class Stage(Enum):
     @property
     def is_pending(self) -> bool:
         return self in (Stage.QUEUED, Stage.TAKEN, Stage.RUNNING)
+
+
+class Step(NamedTuple):
+    """One event of a task in a worker. The time is in epoch microseconds, on the clock of the process's host."""
+
+    kind: str
+    time: int
+    process: str
+    detail: str
 
 
 @dataclass(slots=True)
@@ -79,6 +90,7 @@ class Task:
     runners: tuple[str, ...] = ()  # processes with a run that has no end yet
     is_open: bool = False  # the last worker event is `received` or `started`
     successors: tuple[Successor, ...] = ()
+    steps: tuple[Step, ...] = ()  # its first worker events, as evidence of a cause
     has_canvas: bool = False  # its journal records successors; older ones do not
     was_redelivered: bool = False  # by the broker's own flag
     is_broadcast: bool = False  # every worker runs it
@@ -112,6 +124,8 @@ class Task:
             self.resent += kind == "published" and self._is_resent(event, process)
         else:
             self._note_worker(counter, event.detail, process)
+            if len(self.steps) < _STEPS:
+                self.steps += (Step(intern(kind), time, process, event.detail),)
         setattr(self, counter, getattr(self, counter) + 1)
         if counter in ("finished", "ignored") and not self.ended:
             self.ended = time

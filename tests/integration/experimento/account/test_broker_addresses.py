@@ -293,11 +293,11 @@ def test_a_queue_without_the_live_workers_consumer_is_a_namesake(rabbit, tmp_pat
     lines = (journal / "host.1.tsv").read_text().replace("celery", "stale")
     (journal / "host.1.tsv").write_text(lines)
     monkeypatch.setattr(collect.socket, "gethostname", lambda: "host")
-    monkeypatch.setattr(collect, "_is_there", lambda _process: True)
+    monkeypatch.setattr(collect, "is_running", lambda _process: True)
     code, output, fates = run_account(tmp_path, journal, "--broker", rabbit)
     assert (code, fates) == (Exit.INCONCLUSIVE, {"done": 1, "incomplete": 1})
     assert "ningún trabajador consume «stale» en el vhost «/»" in output
-    monkeypatch.setattr(collect, "_is_there", lambda _process: False)
+    monkeypatch.setattr(collect, "is_running", lambda _process: False)
     assert run_account(tmp_path, journal, "--broker", rabbit)[0] == Exit.BROKEN
 
 

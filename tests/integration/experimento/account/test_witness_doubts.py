@@ -248,7 +248,7 @@ def test_a_request_that_ends_while_a_slow_witness_answers_has_its_times(seen_bef
             self.answer(200, {})
 
     monkeypatch.setattr(collect, "_PAUSE", 0.01)
-    monkeypatch.setattr(collect, "_is_there", lambda _process: True)
+    monkeypatch.setattr(collect, "is_running", lambda _process: True)
     journal = write_journal(tmp_path, old=DONE, a=DONE) / "host.1.tsv"
     whole = journal.read_bytes()
     journal.write_bytes(b"".join(whole.splitlines(keepends=True)[: len(DONE) + len(seen_before)]))

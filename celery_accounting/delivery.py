@@ -1,0 +1,122 @@
+"""Read a running worker's delivery settings from Celery. Credentials and task arguments are never read."""
+
+from __future__ import annotations
+
+import platform
+import re
+from collections.abc import Mapping
+from datetime import timedelta
+from typing import Any
+
+import celery
+import kombu
+
+_VISIBILITY_TIMEOUTS = {"redis": 3600, "sqs": 1800}  # kombu's defaults in seconds; other transports have none
+_TRANSIENT = (1, "transient")  # delivery modes that RabbitMQ keeps only in memory
+_KEY_OPTIONS = ("global_keyprefix", "sep", "master_name", "unacked_key", "unacked_index_key")
+_SCHEME = re.compile(r"[\w+.-]+")
+_NEXT_URL = re.compile(r";(?=[\w+.-]+://)")
+_PLAIN_SCHEMES = re.compile(r"rediss?|redis\+socket|sentinel|(py)?amqps?|db\+[\w+]+|file")  # secrets only before the @
+
+
+def describe(consumer: Any) -> dict[str, Any]:
+    """Return a worker's effective settings, after its command line. Times are in seconds.
+
+    `tasks` has every registered task, with the settings in which it differs from `defaults`.
+    """
+    app, worker, connection = consumer.app, consumer.controller, consumer.connection
+    transport, options = connection.transport.driver_type, connection.transport_options
+    timeout = _VISIBILITY_TIMEOUTS.get(transport)
+    defaults = _task_settings(app.tasks["celery.backend_cleanup"], worker)  # a built-in task that overrides nothing
+    return {
+        "node": consumer.hostname,
+        "versions": {"celery": celery.__version__, "kombu": kombu.__version__, "python": platform.python_version()},
+        "transport": transport,
+        "broker_url": without_secrets(app.conf.broker_read_url),
+        "broker_options": _key_options(options),
+        "visibility_timeout": timeout and _seconds(options.get("visibility_timeout", timeout)),
+        "persistent_messages": app.conf.task_default_delivery_mode not in _TRANSIENT,
+        "pool": _module(consumer.pool),
+        "concurrency": worker.concurrency,
+        "prefetch_multiplier": consumer.prefetch_multiplier,
+        "result_backend": "" if type(app.backend).__name__ == "DisabledBackend" else _module(app.backend),
+        "result_backend_url": without_secrets(app.backend_cls or app.conf.result_backend),
+        "result_backend_options": _key_options(app.conf.result_backend_transport_options or {}),
+        "result_expires": _seconds(app.conf.result_expires),
+        "chord_expires": _seconds(getattr(app.backend, "chord_expires", app.conf.result_expires)),
+        "accept_content": sorted(map(str, app.conf.accept_content or ())),
+        "defaults": defaults,
+        "tasks": {
+            name: {key: value for key, value in _task_settings(task, worker).items() if value != defaults[key]}
+            for name, task in app.tasks.items()
+        },
+    }
+
+
+def consumed(consumer: Any) -> dict[str, list[str]]:
+    """Return the queues that a worker consumes now, which remote control can change; empty while it reconnects."""
+    queues = getattr(consumer.task_consumer, "queues", None)
+    if queues is None:
+        return {}
+    return {
+        "queues": sorted(queue.name for queue in queues),
+        "transient_queues": sorted(queue.name for queue in queues if not queue.durable),
+    }
+
+
+def _task_settings(task: Any, worker: Any) -> dict[str, Any]:
+    acks_on_error = task.acks_on_failure_or_timeout  # newer versions of Celery split it in two
+    retries = getattr(task, "retry_on_worker_lost", None)  # None: this Celery does not have the setting
+    return {
+        "acks_late": bool(task.acks_late),
+        "reject_on_worker_lost": bool(task.reject_on_worker_lost),
+        "retry_on_worker_lost": None if retries is None else bool(retries),
+        "acks_on_failure": bool(getattr(task, "acks_on_failure", acks_on_error)),
+        "acks_on_timeout": bool(getattr(task, "acks_on_timeout", acks_on_error)),
+        "time_limit": _seconds(task.time_limit or worker.time_limit),
+        "soft_time_limit": _seconds(task.soft_time_limit or worker.soft_time_limit),
+        "expires": _seconds(task.expires),
+        "ignore_result": bool(task.ignore_result),
+        "serializer": str(task.serializer),
+    }
+
+
+def without_secrets(urls: object) -> str:
+    """Return one URL or a failover list, with `***` for the user and password, and without the query."""
+    text = ";".join(map(str, urls)) if isinstance(urls, (list, tuple)) else urls
+    return ";".join(map(_masked, _NEXT_URL.split(text))) if isinstance(text, str) else ""
+
+
+def _masked(url: str) -> str:
+    scheme, separator, rest = url.partition("://")
+    if not _SCHEME.fullmatch(scheme):
+        return ""
+    location, _mark, query = rest.partition("?")
+    if "@" in query or not _PLAIN_SCHEMES.fullmatch(scheme):  # a secret could be anywhere in it
+        return scheme + separator
+    _login, at, address = location.rpartition("@")
+    return f"{scheme}{separator}{'***@' if at else ''}{address}"
+
+
+def _key_options(options: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the transport options that locate an application's keys. Others may hold passwords."""
+    known: dict[str, Any] = {name: str(options[name]) for name in _KEY_OPTIONS if options.get(name)}
+    if steps := options.get("priority_steps"):
+        known["priority_steps"] = [int(step) for step in steps]
+    return known
+
+
+def _module(instance: object) -> str:
+    """Name a pool or a result backend by its module: `prefork`, `thread`, `redis`, `database`."""
+    return type(instance).__module__.rpartition(".")[2]
+
+
+def _seconds(value: object) -> float | None:
+    """Return a duration in seconds; None if it is unset, zero or not a duration."""
+    if isinstance(value, timedelta):
+        return value.total_seconds() or None
+    try:
+        seconds = float(value)  # type: ignore[arg-type]  # settings from the environment are strings
+    except (TypeError, ValueError):
+        return None
+    return seconds if 0 < seconds < float("inf") else None

@@ -1,0 +1,1 @@
+"""Findings about a Celery application: their causes, evidence and remedies."""

@@ -1,0 +1,67 @@
+"""A Celery application whose defects are chosen by environment variables. By default it has none.
+
+- `BROKER`, `BACKEND`: the addresses. `FOLDER`: where tasks leave their effects and look for gates.
+- `CONFIG`: a JSON object of Celery settings, applied over the sound ones.
+- `WITHOUT`: the name of a task that this process does not register.
+- `DIE_AFTER_POP`: the worker kills itself between popping a message from Redis and recording it as unacknowledged.
+"""
+
+import json
+import os
+import signal
+import time
+from pathlib import Path
+
+from celery import Celery
+from kombu.transport.redis import QoS
+
+import celery_accounting
+
+celery_accounting.install()
+FOLDER = Path(os.environ["FOLDER"])
+SOUND = {
+    "task_acks_late": True,
+    "task_reject_on_worker_lost": True,
+    "worker_lost_wait": 0.1,
+    "broker_connection_retry_on_startup": True,
+}
+PROMPT_RESTORE = {"unacked_restore_interval": 0.2, "unacked_restore_throttle": 1}  # by default, every 100 s
+
+app = Celery("flawed", broker=os.environ["BROKER"], backend=os.environ.get("BACKEND") or None)
+app.conf.update(SOUND | json.loads(os.environ.get("CONFIG", "{}")))
+if os.environ["BROKER"].startswith("redis"):
+    app.conf.broker_transport_options = PROMPT_RESTORE | app.conf.broker_transport_options
+if os.environ.get("DIE_AFTER_POP"):
+    QoS.append = lambda *_arguments: os.killpg(0, signal.SIGKILL) if os.getpgid(0) == os.getpid() else os._exit(1)
+
+
+def task(function):
+    name = function.__name__
+    return function if name == os.environ.get("WITHOUT") else app.task(name=name, shared=False)(function)
+
+
+@task
+def work(*_results, seconds=0.0, gate=""):
+    """Sleep, wait until the file `gate` exists, and append the request's id to `effects`."""
+    time.sleep(seconds)
+    while gate and not (FOLDER / gate).exists():
+        time.sleep(0.02)
+    with (FOLDER / "effects").open("a") as effects:
+        effects.write(f"{celery_accounting.request_id()}\n")
+
+
+@task
+def part(gate=""):
+    """A member of a chord's header, without an effect."""
+    while gate and not (FOLDER / gate).exists():
+        time.sleep(0.02)
+
+
+@task
+def crash():
+    os.kill(os.getpid(), signal.SIGKILL)
+
+
+@task
+def fail(text):
+    raise ConnectionError(text)
