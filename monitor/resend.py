@@ -17,6 +17,7 @@ from comun.messages import Check, Hop, Route, Status, requested
 from comun.messaging.bus import Bus
 from comun.store import heartbeat
 from comun.store.outbox import Outbox, Pending
+from comun.store.probe_leases import ProbeLeases
 from comun.store.retry import Loop, every
 from monitor.lease import Lease
 from monitor.results import Counting, Results
@@ -91,6 +92,7 @@ class Resender:
         self._trace = trace
         self._lease = Lease(bus.store, store.LEADER)
         self._in_hand = heartbeat.InHand(bus.store, settings.resend_grace)
+        self._probes = ProbeLeases(bus.store)
         self._idle_since: float | None = None
         self._looked_at: float | None = None  # monotonic seconds; the last poll made as leader
 
@@ -121,6 +123,9 @@ class Resender:
             limit=self._settings.resend_limit,
             in_hand=in_hand,
         )
+        # Read the leases last: a receptor takes them before it answers the checks that overtake these.
+        if leased := self._probes.leased([check.id for checks in decision for check in checks], now):
+            decision = Decision(*([check for check in checks if check.id not in leased] for checks in decision))
         if decision.resend:
             self._outbox.postpone(
                 [

@@ -1,30 +1,46 @@
-"""The receptor's Celery task, which answers each check from the current model or component."""
+"""The receptor's Celery task, which answers each check from its target's model, probe or last heartbeat."""
 
+import logging
 import time
 from collections import Counter
 from collections.abc import Callable, Sequence
+from typing import Any
 
+from celery import signals
+
+from comun.causes import SIMULATED, Cause
 from comun.config.receptor_model import Component, Model
 from comun.config.settings import Settings
 from comun.errors import ConfigurationError
 from comun.i18n.language import _
-from comun.messages import Check, Route, Status
+from comun.ids import key_of
+from comun.messages import Check, Route
 from comun.messaging.bus import Bus
+from comun.store.probe_leases import ProbeLeases
 from comun.store.receptor_choice import Chosen
-from receptor_de_callcenter.asking import Answer, Asker
+from receptor_de_callcenter.asking import Answer, answer_for
 from receptor_de_callcenter.availability import behave, bernoulli
-from receptor_de_callcenter.components import Ask, connect
+from receptor_de_callcenter.background import Background, with_answer
+from receptor_de_callcenter.cause_log import CauseLog
+from receptor_de_callcenter.components import default_target, probe_of
+from receptor_de_callcenter.named_targets import NamedTargets
+from receptor_de_callcenter.probe_queue import ProbeQueue
+from receptor_de_callcenter.probes import SimulatedProbe, simulated_cause
+
+log = logging.getLogger(__name__)
 
 
 class Receptor:
-    """Answers batches of checks. `answered` is called after each threaded probe, to report progress."""
+    """Answers the call center's checks. `answered` is called after each probe, to report progress."""
 
     def __init__(self, settings: Settings, chosen: Chosen, answered: Callable[[], object]) -> None:
         """Raises ConfigurationError if the configured component cannot be set up."""
-        self._settings = settings
+        self.settings = settings
         self._chosen = chosen
         self._answered = answered
-        self._component = self._connected(settings.receptor)
+        self._queues: dict[tuple[Model | Component, float], ProbeQueue] = {}  # only the latest slow model's
+        configured = settings.receptor
+        self._component = self._new_queue(configured, 0.0) if isinstance(configured, Component) else None
 
     @classmethod
     def make_or_exit(cls, settings: Settings, chosen: Chosen, answered: Callable[[], object]) -> "Receptor":
@@ -36,53 +52,75 @@ class Receptor:
 
     def answer(self, ids: Sequence[str]) -> list[Answer]:
         """Return each check's status, with the reason if the probe gave no valid answer."""
+        return [answer_for(cause) for cause in self.causes(ids)]
+
+    def causes(self, ids: Sequence[str]) -> list[Cause | None]:
+        """Wait for the answers, and return the cause of each "unavailable" and None for each "available"."""
         model, since = self._chosen.now()
-        if isinstance(model, Component):
-            return self._component.all(ids) if self._component else []
-        if model.takes_time or model.malformed:
-            return self._asker(_simulated(model, since, self._settings.receptor_timeout)).all(ids)
-        if model.kind == "bernoulli":
-            return [(bernoulli(model.p, model.seed, check_id), None) for check_id in ids]
+        if isinstance(model, Component) or model.takes_time:
+            failures = self._queue_of(model, since).run_all(ids, self._answered)
+            return [failure.cause if failure else None for failure in failures]
+        if model.kind == "bernoulli" and not model.malformed:
+            return [None if bernoulli(model.p, model.seed, check_id) else SIMULATED for check_id in ids]
         now = time.time()
-        return [(behave(model, check_id, now, since).status or Status.UNAVAILABLE, None) for check_id in ids]
+        return [simulated_cause(behave(model, check_id, now, since).status) for check_id in ids]
 
-    def _connected(self, model: Model | Component) -> Asker | None:
+    def queue(self) -> ProbeQueue | None:
+        """Return the queue of the call center's probes, or None if it answers at once."""
+        model, since = self._chosen.now()
+        return self._queue_of(model, since) if model.takes_time else None
+
+    def _queue_of(self, model: Model | Component, since: float) -> ProbeQueue:
+        if isinstance(model, Component) and self._component:
+            return self._component
+        queue = self._queues.get((model, since)) or self._new_queue(model, since)
+        self._queues = {(model, since): queue}
+        return queue
+
+    def _new_queue(self, model: Model | Component, since: float) -> ProbeQueue:
+        target = default_target(model, self.settings.receptor_timeout, self.settings.receptor_headers)
+        at_once = self.settings.receptor_concurrency
         if isinstance(model, Model):
-            return None
-        timeout = model.timeout or self._settings.receptor_timeout
-        return self._asker(connect(model, timeout, self._settings.receptor_headers), timeout)
-
-    def _asker(self, ask: Ask, timeout: float | None = None) -> Asker:
-        return Asker(
-            ask,
-            timeout=timeout or self._settings.receptor_timeout,
-            at_once=self._settings.receptor_concurrency,
-            answered=self._answered,
-        )
+            return ProbeQueue(target, SimulatedProbe(model, since), at_once=at_once)
+        return ProbeQueue(target, probe_of(target, model), at_once=at_once, observe=CauseLog(target).observe)
 
 
-def _simulated(model: Model, since: float, timeout: float) -> Ask:
-    def ask(check_id: str) -> bool:
-        status, seconds = behave(model, check_id, time.time(), since)
-        time.sleep(min(seconds, timeout))
-        if seconds >= timeout:
-            raise TimeoutError
-        if status is None:
-            raise ValueError("unreadable")
-        return status is Status.AVAILABLE
+def register(bus: Bus, receptor: Receptor, named: NamedTargets | None = None) -> None:
+    """Register the receptor's task. Without `named`, a check of a named target is answered as unknown."""
+    targets = NamedTargets((), bus.store, receptor.settings) if named is None else named
 
-    return ask
+    def forward(answers: list[Check]) -> None:
+        bus.forward(answers, Route.CALLCENTER_REQUEST)
+        log.info(_summary(answers))
 
+    background = Background(ProbeLeases(bus.store), forward, receptor.settings.resend_grace, bus.answered)
 
-def register(bus: Bus, receptor: Receptor) -> None:
-    """Register the receptor's task, which returns the answered checks and a message for the worker's log."""
+    def shut_down(**_signal: Any) -> None:
+        background.shut_down()
+
+    signals.worker_shutdown.connect(shut_down, weak=False)
+    signals.worker_process_shutdown.connect(shut_down, weak=False)  # a prefork child runs its own probes
 
     @bus.task(Route.CALLCENTER_REQUEST, stamp_last=True)
     def callcenter_request(checks: list[Check]) -> tuple[list[Check], str]:
-        """Answer each check with the receptor's state."""
-        answers = receptor.answer([check.id for check in checks])
-        answered = [Check(id_, status, trail) for (id_, _, trail), (status, _) in zip(checks, answers, strict=True)]
-        said = Counter(status for status, _ in answers)
-        text = f"Consultas respondidas: {said[Status.AVAILABLE]} disponible, {said[Status.UNAVAILABLE]} no disponible"
-        why = Counter(trouble.value for _, trouble in answers if trouble)
-        return answered, text + "".join(f", {count} {trouble}" for trouble, count in why.items())
+        """Return the answers that are known at once, and a message for the log. Probe the rest in the background.
+
+        Without named targets there is nobody to delay, so the task waits for the call center's probes too.
+        """
+        answers: list[Check] = []
+        if others := [check for check in checks if key_of(check[0])]:
+            checks = [check for check in checks if not key_of(check[0])]
+            answers, probes = targets.split(others)
+            background.start(probes)
+        if checks and targets and (queue := receptor.queue()):
+            background.wait_for_room()
+            background.start([(check, queue) for check in checks])
+        elif checks:
+            answers += map(with_answer, checks, receptor.causes([check[0] for check in checks]))
+        return answers, _summary(answers) if answers else ""
+
+
+def _summary(answers: Sequence[Check]) -> str:
+    causes = Counter(cause.code for check in answers if not check[1] and (cause := check.cause))
+    text = f"Consultas respondidas: {len(answers) - causes.total()} disponible, {causes.total()} no disponible"
+    return f"{text} ({', '.join(f'{code}: {count}' for code, count in causes.items())})" if causes else text

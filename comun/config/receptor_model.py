@@ -24,6 +24,9 @@ LATENCIES = {"lognormal": 2, "uniform": 2, "exponential": 1}  # distribution →
 TIMEOUTS = (0.05, 5.0)  # timeout range in seconds; above it the supervisor would see a hung worker
 LONGEST = 3_600.0  # maximum seconds of any other duration
 _WRONG = N_("un modelo cuyo {name} sea {wanted}")
+_NEXT = re.compile(
+    r"""(?:[,;|+&]|\s)["' ]*(?:(?:https?|tcp|rediss?)://|python:\w)""", re.IGNORECASE
+)  # a further component
 WORK = 2.0  # time budget in seconds for one message to the receptor, even if every call times out
 
 
@@ -93,6 +96,8 @@ def parse(text: str, *, strict: bool = True) -> Model | Component:
     >>> parse("outages?mtbf=60s&mttr=6s&seed=7").mttr
     6.0
     """
+    if _has_several(text):
+        raise ValueError(_("un solo componente; para vigilar varios, use python -m experimento up --targets ARCHIVO"))
     kind = re.split("[:?]", text)[0].lower()
     if kind in COMPONENTS:
         return _component(text, kind)
@@ -137,6 +142,11 @@ def portion(model: Model | Component, timeout: float, concurrency: int) -> int |
         return None
     longest = timeout if isinstance(model, Model) or model.timeout is None else model.timeout
     return concurrency * max(1, int(WORK / longest))
+
+
+def _has_several(text: str) -> bool:
+    """Tell whether `text` is a list of components. A URL as the value of a query parameter, or in a path, is not."""
+    return any(not re.search(r"[?&][^&=]*=[^&]*//[^&]*$", text[: mark.start()]) for mark in _NEXT.finditer(text))
 
 
 def _component(text: str, kind: str) -> Component:

@@ -86,6 +86,12 @@ class Bus:
 
         return register
 
+    def forward(self, checks: Sequence[Check], route: Route) -> None:
+        """Timestamp and send on checks that the task of `route` held back. Blocks while the broker is down."""
+        if route.hop is None:
+            raise ValueError(f"no check arrives by {route}")
+        self.send(insist(lambda: stamp(checks, self.clock.take)), route.hop, route.then)
+
     def send(self, checks: Sequence[Check], hop: Hop, to: Route | None = None, portion: int | None = None) -> None:
         """Send checks that completed `hop` to the task `to`, or to the log manager. Blocks while the broker is down.
 

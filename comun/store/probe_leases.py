@@ -1,0 +1,43 @@
+"""Leases on the checks that receptors are probing in the background. A leased check is slow, not lost.
+
+A lease ends at a time of the outbox clock, so it is unaffected by wall clocks and outlasts a broker outage.
+"""
+
+from collections.abc import Sequence
+
+import redis
+
+from comun import store
+from comun.store.script import Script
+
+_CHUNK = 1_000  # ids per command
+
+# Arguments: the clock and lease keys, the lease's duration, then the ids.
+_RENEW = """
+local now = tonumber(redis.call('GET', ARGV[1])) or 0
+redis.call('ZREMRANGEBYSCORE', ARGV[2], '-inf', string.format('%.0f', now))
+local ends = string.format('%.0f', now + ARGV[3])
+for place = 4, #ARGV do redis.call('ZADD', ARGV[2], ends, ARGV[place]) end
+"""
+
+
+class ProbeLeases:
+    """The sorted set of leased ids, scored by the end of each lease. All methods raise StoreUnavailable."""
+
+    def __init__(self, client: redis.Redis) -> None:
+        self._client = client
+        self._renew = Script(client, _RENEW)
+
+    def renew(self, ids: Sequence[str], seconds: float) -> None:
+        """Lease checks for `seconds` from now, and remove the expired leases. With 0 seconds, this releases them."""
+        with store.translated():
+            for start in range(0, len(ids), _CHUNK):
+                self._renew(store.CLOCK, store.PROBING, int(seconds * 1e6), *ids[start : start + _CHUNK])
+
+    def leased(self, ids: Sequence[str], now: int) -> set[str]:
+        """Return those of `ids` whose lease lasts beyond `now`, in microseconds of the outbox clock."""
+        if not ids:
+            return set()
+        with store.translated():
+            ends = self._client.zmscore(store.PROBING, list(ids))
+        return {check_id for check_id, end in zip(ids, ends, strict=True) if end is not None and end > now}

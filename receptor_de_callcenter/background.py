@@ -1,0 +1,105 @@
+"""Probe checks after their task has returned, and forward the answers as they complete (decision 0034).
+
+The checks' message is already acknowledged. If this process dies, their leases expire and the outbox re-sends them.
+"""
+
+import threading
+from collections import deque
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from functools import partial
+
+from comun.causes import Cause
+from comun.config.receptor_model import TIMEOUTS
+from comun.errors import StoreUnavailable
+from comun.ids import key_of
+from comun.messages import Check, Status, failed
+from comun.store.probe_leases import ProbeLeases
+from comun.store.retry import Loop, rest
+from receptor_de_callcenter.failures import Failure
+from receptor_de_callcenter.probe_queue import ProbeQueue
+
+RENEWAL = 1.0  # seconds between renewals of the leases
+PAUSE = 0.05  # seconds after each message, so that a busy receptor sends few, large ones
+DRAIN = 5.0  # maximum seconds that a graceful shutdown waits for running probes
+ROOM = 1_000  # checks of the call center that one process holds; more wait in the broker
+_AVAILABLE = Status.AVAILABLE
+
+
+def with_answer(check: Check, cause: Cause | None) -> Check:
+    """Return the check as available, or as unavailable because of `cause`."""
+    return Check(check[0], _AVAILABLE, check[2]) if cause is None else failed(check[0], check[2], cause)
+
+
+class Background:
+    """The checks that this process holds, from their task until the broker has their answer. Thread-safe."""
+
+    def __init__(
+        self,
+        leases: ProbeLeases,
+        forward: Callable[[list[Check]], object],
+        grace: float,
+        answered: Callable[[], object] = bool,
+    ) -> None:
+        """`forward` sends answered checks, and blocks while the broker is down. `grace` is the resend grace period.
+
+        `answered` is called after each answer, to report progress.
+        """
+        self._leases = leases
+        self._forward = forward
+        self._lease = grace + 2 * RENEWAL  # seconds; the grace period covers the answer's remaining hops
+        self._answered = answered
+        self._held: set[str] = set()
+        self._changed = threading.Condition()
+        self._answers: deque[Check] = deque()
+        self._sender = Loop("answers", self._send, lambda: 0.0 if self._answers else None)
+        self._renewer = Loop("leases", self._renew, lambda: RENEWAL)
+
+    def start(self, probes: Sequence[tuple[Check, ProbeQueue]]) -> None:
+        """Start probing checks, except those that this process already holds."""
+        with self._changed:
+            new = {check.id: (check, queue) for check, queue in probes if check.id not in self._held}
+            self._held.update(new)
+        if not new:
+            return
+        # Lease first: in a backlog the checks are already due, and the fast ones are about to overtake the slow ones.
+        with suppress(StoreUnavailable):  # the next renewal includes them
+            self._leases.renew(list(new), self._lease)
+        self._renewer.start()
+        for check, queue in new.values():
+            queue.submit(check.id, partial(self._done, check))
+
+    def wait_for_room(self) -> None:
+        """Block while ROOM checks of the call center are held, at most for the time that one message can take."""
+        with self._changed:
+            self._changed.wait_for(lambda: sum(not key_of(held) for held in self._held) < ROOM, TIMEOUTS[1] + 1)
+
+    def shut_down(self, timeout: float = DRAIN) -> None:
+        """Wait for the answers of the running probes. Release the other checks, so that they are re-sent at once."""
+        with self._changed:
+            self._changed.wait_for(lambda: not self._held, timeout)
+            unanswered = list(self._held)
+        self._renewer.stop()
+        with suppress(StoreUnavailable):
+            self._leases.renew(unanswered, 0)
+
+    def _done(self, check: Check, failure: Failure | None) -> None:
+        self._answers.append(with_answer(check, failure.cause if failure else None))
+        self._answered()
+        self._sender.wake()
+
+    def _send(self) -> None:
+        if not (answers := [self._answers.popleft() for _ in range(len(self._answers))]):
+            return
+        try:
+            self._forward(answers)
+        finally:
+            with self._changed:
+                self._held.difference_update(check.id for check in answers)
+                self._changed.notify_all()
+        rest(PAUSE)
+
+    def _renew(self) -> None:
+        with self._changed:
+            held = list(self._held)
+        self._leases.renew(held, self._lease)

@@ -1,0 +1,102 @@
+"""Route each check of a named target to its probe, or answer it at once."""
+
+import logging
+import math
+import time
+from collections.abc import Iterable, Sequence
+
+import redis
+
+from comun.causes import Cause, Code
+from comun.config.receptor_model import Component, Model
+from comun.config.settings import Settings
+from comun.config.targets import Target
+from comun.errors import ConfigurationError
+from comun.i18n.language import _
+from comun.ids import key_of
+from comun.messages import Check
+from comun.store.retry import insist
+from comun.store.target_calls import TargetCalls
+from receptor_de_callcenter.availability import behave
+from receptor_de_callcenter.background import with_answer
+from receptor_de_callcenter.cause_log import CauseLog
+from receptor_de_callcenter.components import probe_of
+from receptor_de_callcenter.failures import Failure
+from receptor_de_callcenter.probe_queue import ProbeQueue
+from receptor_de_callcenter.probes import Probe, SimulatedProbe, simulated_cause
+
+log = logging.getLogger(__name__)
+SHARE_AFTER = 2.0  # seconds of waiting for a probe after which a target's checks share one
+
+
+class NamedTargets:
+    """The receptor's view of the targets file. It is false if there are no targets."""
+
+    def __init__(self, targets: Iterable[Target], client: redis.Redis, settings: Settings) -> None:
+        """Raises ConfigurationError if a target's probe cannot be set up."""
+        self._targets = {target.key: target for target in targets}
+        self._calls = TargetCalls(client)
+        self._since = time.time()  # the start of simulated schedules
+        self._logs = {key: CauseLog(target) for key, target in self._targets.items()}
+        self._queues = {
+            key: queue
+            for key, target in self._targets.items()
+            if (queue := self._new_queue(target, settings.receptor_concurrency))
+        }
+        self._has_warned = False
+
+    @classmethod
+    def make_or_exit(cls, targets: Iterable[Target], client: redis.Redis, settings: Settings) -> "NamedTargets":
+        """Set up the probes, or exit with a one-line message."""
+        try:
+            return cls(targets, client, settings)
+        except ConfigurationError as exc:
+            raise SystemExit(_("Configuración: {why}", why=exc)) from None
+
+    def __len__(self) -> int:
+        return len(self._targets)
+
+    def split(self, checks: Sequence[Check]) -> tuple[list[Check], list[tuple[Check, ProbeQueue]]]:
+        """Return the answers that need no probe, and the other checks with their queues.
+
+        Blocks while the store, which has the heartbeats, is down.
+        """
+        answers, probes, heartbeats = [], [], []
+        for check in checks:
+            target = self._targets.get(key := key_of(check.id))
+            if target is None:
+                answers.append(with_answer(check, self._unknown(key)))
+            elif queue := self._queues.get(key):
+                probes.append((check, queue))
+            elif isinstance(target.probe, Model):
+                status = behave(target.probe, check.id, time.time(), self._since).status
+                answers.append(self._answer(check, simulated_cause(status)))
+            else:
+                heartbeats.append((check, target))
+        if heartbeats:
+            causes = insist(lambda: self._calls.causes([target for _check, target in heartbeats]))
+            answers += [self._answer(check, cause) for (check, _target), cause in zip(heartbeats, causes, strict=True)]
+        return answers, probes
+
+    def _answer(self, check: Check, cause: Cause | None) -> Check:
+        self._logs[key_of(check.id)].observe(Failure(cause) if cause else None)
+        return with_answer(check, cause)
+
+    def _unknown(self, key: str) -> Cause:
+        if not self._has_warned:
+            self._has_warned = True
+            log.warning(_("Llegan consultas de un destino que este receptor no conoce; revise su variable TARGETS"))
+        return Cause(Code.UNKNOWN_TARGET, key)
+
+    def _new_queue(self, target: Target, concurrency: int) -> ProbeQueue | None:
+        probe: Probe
+        if isinstance(target.probe, Component):
+            probe = probe_of(target, target.probe)
+        elif isinstance(target.probe, Model) and target.probe.takes_time:
+            probe = SimulatedProbe(target.probe, self._since)
+        else:
+            return None
+        # Scheduled checks never wait for one another, even if every one of them hangs.
+        at_once = max(concurrency, math.ceil(target.timeout / target.interval) + 1)
+        observe = self._logs[target.key].observe
+        return ProbeQueue(target, probe, at_once=at_once, share_after=SHARE_AFTER, observe=observe)

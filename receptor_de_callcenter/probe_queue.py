@@ -1,0 +1,123 @@
+"""Run one target's probes on the event loop, with bounded concurrency and a timeout (decision 0034)."""
+
+import asyncio
+import math
+import time
+from collections import deque
+from collections.abc import Callable, Sequence
+from functools import partial
+from queue import SimpleQueue
+from typing import NamedTuple
+
+from comun.causes import Cause, Code
+from comun.config.targets import Target
+from receptor_de_callcenter.conditions import check_latency
+from receptor_de_callcenter.event_loop import ProbeLoop, probe_loop
+from receptor_de_callcenter.failures import Failure
+from receptor_de_callcenter.probes import Probe
+
+STALL = 1.0  # seconds of event loop lag from which a timeout may be this process's fault
+Done = Callable[[Failure | None], object]  # called on the event loop with a check's result
+
+
+class _Waiting(NamedTuple):
+    id: str
+    since: float  # monotonic seconds
+    done: Done
+
+
+class ProbeQueue:
+    """The checks of one target that wait for a probe. Waiting counts toward neither the timeout nor the latency."""
+
+    def __init__(
+        self,
+        target: Target,
+        probe: Probe,
+        *,
+        at_once: int,
+        share_after: float = math.inf,
+        observe: Done = lambda failure: None,
+    ) -> None:
+        """Up to `at_once` probes run concurrently, and `observe` is called with the result of each.
+
+        Once the oldest check has waited `share_after` seconds, the next probe answers all waiting checks.
+        """
+        self._target = target
+        self._probe = probe
+        self._at_once = at_once
+        self._share_after = share_after
+        self._observe = observe
+        self._waiting: deque[_Waiting] = deque()
+        self._workers: set[asyncio.Task[None]] = set()
+        self._running = 0  # workers that have not returned; a finished task leaves `_workers` later
+        self._timed_out = False  # the latest probe took the whole timeout
+
+    def submit(self, check_id: str, done: Done) -> None:
+        """Queue a check, from any thread. `done` must not block."""
+        loop = probe_loop()
+        loop.call(partial(self._add, loop, _Waiting(check_id, time.monotonic(), done)))
+
+    def run_all(self, ids: Sequence[str], answered: Callable[[], object] = bool) -> list[Failure | None]:
+        """Wait for the result of each check, and return them in order. `answered` is called after each."""
+        finished = SimpleQueue[tuple[int, Failure | None]]()
+        for index, check_id in enumerate(ids):
+            self.submit(check_id, partial(lambda index, failure: finished.put((index, failure)), index))
+        results: list[Failure | None] = [None] * len(ids)
+        for _ in ids:
+            index, results[index] = finished.get()
+            answered()
+        return results
+
+    def _add(self, loop: ProbeLoop, check: _Waiting) -> None:
+        self._waiting.append(check)
+        if self._running < self._at_once:
+            worker = asyncio.create_task(self._work(loop, is_extra=self._running > 0))
+            self._running += 1
+            self._workers.add(worker)  # the loop keeps only a weak reference
+            worker.add_done_callback(self._workers.discard)
+
+    async def _work(self, loop: ProbeLoop, is_extra: bool) -> None:
+        try:
+            while self._waiting:
+                async with loop.slot(is_slow=is_extra or self._timed_out):
+                    if checks := self._take():
+                        failure = await self._result(loop, checks[0].id)
+                        for check in checks:
+                            check.done(failure)
+                        self._observe(failure)
+        finally:
+            self._running -= 1
+
+    def _take(self) -> list[_Waiting]:
+        is_overloaded = self._waiting and time.monotonic() - self._waiting[0].since > self._share_after
+        count = len(self._waiting) if is_overloaded else min(1, len(self._waiting))
+        return [self._waiting.popleft() for _ in range(count)]
+
+    async def _result(self, loop: ProbeLoop, check_id: str) -> Failure | None:
+        """Probe the target. If a delay of this process may explain a late answer, probe it once more."""
+        failure, lag = await self._attempt(loop, check_id)
+        if lag:
+            failure, lag = await self._attempt(loop, check_id)
+        if lag >= STALL:
+            return Failure(Cause(Code.CLIENT, f"event loop lag {lag:.1f} s"))
+        if failure is None or not self._target.secrets:
+            return failure
+        return failure._replace(cause=Cause(failure.cause.code, self._target.redact(failure.cause.detail)))
+
+    async def _attempt(self, loop: ProbeLoop, check_id: str) -> tuple[Failure | None, float]:
+        """Return the result of one probe, and the seconds of event loop lag if they may explain its failure."""
+        timeout, conditions = self._target.timeout, self._target.conditions
+        began, earlier_lag = time.monotonic(), loop.lag()
+        try:
+            async with asyncio.timeout(timeout):
+                failure = await self._probe.run(check_id)
+        except TimeoutError:
+            self._timed_out, lag = True, loop.lag() - earlier_lag
+            return Failure(self._probe.timeout_cause(timeout)), lag if lag >= max(STALL, timeout / 2) else 0.0
+        except Exception as exc:  # noqa: BLE001 every check gets an answer
+            return Failure(Cause(Code.CLIENT, type(exc).__name__), exc), 0.0
+        self._timed_out = False
+        elapsed, lag = time.monotonic() - began, loop.lag() - earlier_lag
+        if failure is None and (cause := check_latency(conditions, elapsed)):
+            return Failure(cause), 0.0 if check_latency(conditions, elapsed - lag) else lag
+        return failure, 0.0
