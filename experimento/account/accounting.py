@@ -10,6 +10,7 @@ from comun.i18n.language import _
 from experimento.account.endings import Account, Cause, Ending, Fate, Held, request_of
 from experimento.account.evidence import Doubt, Source, State
 from experimento.account.gaps import Damage, Gap, reads_other_queues
+from experimento.account.lazy import changed
 from experimento.account.rules import Rules
 from experimento.account.tasks import Stage, Task, settle
 from experimento.account.workflow import Workflow, is_poller
@@ -102,7 +103,7 @@ def confirmed(account: Account, before: Collection[str]) -> Account:
     """Keep LOST and INCOMPLETE only for the requests in `before`; the others were moving during the snapshot."""
     doubtful = account.of(Fate.LOST, Fate.INCOMPLETE)
     moving = {name: Ending(Fate.UNDER_WAY, Cause.MOVING, doubtful[name].task) for name in doubtful.keys() - before}
-    return replace(account, endings={**account.endings, **moving})
+    return replace(account, endings=changed(account.endings, lambda endings: {**endings, **moving}))
 
 
 def _unknown_ids(asked: Collection[str], states: Mapping[str, State], held: Held) -> list[Doubt]:
@@ -150,7 +151,7 @@ def _scattered(tasks: Mapping[str, Task], lives: Callable[[Task], bool]) -> dict
 
     A killed worker loses one message during delivery, and a purge or a broker restart loses one contiguous range.
     """
-    suspects = {task.queue for task in tasks.values() if task.stage is Stage.HANDED_OVER}
+    suspects = leaking_queues(tasks)
     queues: dict[str, list[Task]] = defaultdict(list)
     for task in tasks.values():
         if task.queue in suspects:
@@ -161,9 +162,18 @@ def _scattered(tasks: Mapping[str, Task], lives: Callable[[Task], bool]) -> dict
         stretches = sum(is_gone for is_gone, _messages in groupby(gone))
         workers = {task.receiver: task for task in messages if task.receiver}
         ended = sum(not lives(replace(task, process=worker)) for worker, task in workers.items())
-        if stretches > ended + 1 and sum(gone) >= _RIVAL_SHARE * len(gone):
+        if stretches > ended + 1:
             doubted[queue] = Cause.NO_JOURNAL
     return doubted
+
+
+def leaking_queues(tasks: Mapping[str, Task]) -> set[str]:
+    """Return the queues that miss so many messages that the order of all their tasks matters. Stages must be set."""
+    gone = Counter(task.queue for task in tasks.values() if task.stage is Stage.HANDED_OVER)
+    totals = Counter[str]()
+    for task in tasks.values() if gone else ():
+        totals[task.queue] += task.copies
+    return {queue for queue, messages in gone.items() if messages >= _RIVAL_SHARE * totals[queue]}
 
 
 def _counted(tasks: Mapping[str, Task], waiting: Mapping[str, int]) -> dict[str, Cause]:
@@ -213,9 +223,12 @@ def _locate_missing_effects(endings: dict[str, Ending], tasks: Mapping[str, Task
     sent: dict[str, set[str]] = defaultdict(set)  # task id → names of the tasks that it published
     for task in tasks.values():
         sent[task.parent].add(task.name)
-    runs = Counter(task.name for task in tasks.values())
-    followed = Counter((task.name, name) for task_id, task in tasks.items() for name in sent.get(task_id, ()))
-    usual = {pair for pair, times in followed.items() if times >= USUAL * runs[pair[0]]}
+    runs, followed = Counter[str](), Counter[tuple[str, str]]()
+    for task_id, task in tasks.items():
+        runs[task.name] += task.copies
+        for name in sent.get(task_id, ()):
+            followed[task.name, name] += task.copies
+    usual = sorted(pair for pair, times in followed.items() if times >= USUAL * runs[pair[0]])
     theirs = [task_id for task_id in tasks if request_of(task_id, tasks) in silent]
     names: dict[str, set[str]] = defaultdict(set)  # request → task names; any chord member may publish the body
     for task_id in theirs:

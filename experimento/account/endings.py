@@ -7,6 +7,7 @@ from enum import Enum
 from experimento.account.brokers.details import Details
 from experimento.account.evidence import Doubt
 from experimento.account.gaps import Gap
+from experimento.account.lazy import changed, loaded
 from experimento.account.tasks import Stage, Task
 from experimento.findings.worker import Worker
 
@@ -80,7 +81,10 @@ class Held:
 
 @dataclass(frozen=True, slots=True)
 class Account:
-    """The outcome of every request, by id."""
+    """The outcome of every request, by id.
+
+    For large journals `endings` and `tasks` are `Lazy`: they hide most of the requests that are DONE, and no others.
+    """
 
     endings: Mapping[str, Ending]
     tasks: Mapping[str, Task]
@@ -97,13 +101,26 @@ class Account:
         return request_of(self.respelled.get(name, name), self.tasks)
 
     @property
+    def sample(self) -> Mapping[str, Task]:
+        """The tasks in memory. Each stands for `Task.copies` tasks, which is more than one only in DONE requests."""
+        return loaded(self.tasks)
+
+    @property
     def contradictions(self) -> dict[str, Ending]:
         """The requests on which the sources disagree."""
-        return {request: ending for request, ending in self.endings.items() if ending.cause is Cause.CONTRADICTED}
+        return {name: ending for name, ending in loaded(self.endings).items() if ending.cause is Cause.CONTRADICTED}
 
-    def of(self, *fates: Fate) -> dict[str, Ending]:
+    def of(self, *fates: Fate) -> Mapping[str, Ending]:
         """Return the requests with one of these outcomes."""
-        return {request: ending for request, ending in self.endings.items() if ending.fate in fates}
+
+        def select(endings: Mapping[str, Ending]) -> dict[str, Ending]:
+            return {request: ending for request, ending in endings.items() if ending.fate in fates}
+
+        return changed(self.endings, select) if Fate.DONE in fates else select(loaded(self.endings))
+
+    def count(self, *fates: Fate) -> int:
+        """Return the number of requests with one of these outcomes."""
+        return len(self.of(*fates))
 
 
 def request_of(task_id: str, tasks: Mapping[str, Task]) -> str:

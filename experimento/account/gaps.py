@@ -54,6 +54,12 @@ class Gap:
         slack = _MARGIN if all(host == self.host for host in hosts) else SKEW
         return self.since - slack <= last and first <= self.until + slack
 
+    def thresholds(self) -> tuple[float, ...]:
+        """Return every time with which the rules compare a task's times on account of this gap."""
+        if self.damage in (Damage.PUBLISHER, Damage.WORKER):
+            return (self.since,) if self.damage is Damage.WORKER else ()
+        return self.since - SKEW, self.since - _MARGIN, self.until, self.until + _MARGIN, self.until + SKEW
+
     def without(self, number: int) -> Iterator["Gap"]:
         """Yield the remaining parts of the gap after one of its lines is found."""
         if not self.first <= number <= self.last:
@@ -102,7 +108,10 @@ def reads_other_queues(gap: Gap, tasks: Collection[Task]) -> bool:
         return False
     if any(task.is_unseen and task.stage is not Stage.QUEUED for task in tasks):
         return False
-    received = Counter(task.queue for task in tasks if task.received and task.first > gap.since)
+    received = Counter[str]()
+    for task in tasks:
+        if task.received and task.first > gap.since:
+            received[task.queue] += task.copies
     return all(received[task.queue] >= _UNSHARED for task in tasks)
 
 

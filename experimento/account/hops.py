@@ -5,6 +5,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from experimento.account.accounting import Account, Cause, Ending, Fate, request_of
+from experimento.account.lazy import loaded
 from experimento.account.tasks import Stage, Task
 
 BEFORE = (Stage.HANDED_OVER, Cause.NO_JOURNAL, Cause.SOME_WAIT)  # causes of a loss before any worker received the task
@@ -37,17 +38,17 @@ class Path:
 
 def path_of(account: Account) -> Path:
     """Build the task graph of the requests in an account."""
-    tasks = account.tasks
+    tasks, endings = account.sample, loaded(account.endings)
     hops: dict[str, Hop] = {}
     edges = Counter[tuple[str, str]]()
     for task_id, task in tasks.items():
-        if request_of(task_id, tasks) in account.endings:
+        if request_of(task_id, tasks) in endings:
             hop = hops.setdefault(task.name, Hop(task.name))
             hop.queues.add(task.queue)
-            hop.stages[task.stage] += 1
-            hop.published += task.published
-            hop.started += task.started
-            edges[_name(tasks.get(task.parent)), task.name] += 1
+            hop.stages[task.stage] += task.copies
+            hop.published += task.published * task.copies
+            hop.started += task.started * task.copies
+            edges[_name(tasks.get(task.parent)), task.name] += task.copies
     for ending in account.of(Fate.LOST).values():
         if ending.task:
             hops[tasks[ending.task].name].vanished[_is_before(ending)] += 1

@@ -96,6 +96,7 @@ class Task:
     is_broadcast: bool = False  # every worker runs it
     is_shared: bool = False  # its lines name different requests
     is_mixed: bool = False  # its lines name different tasks or parents, as several messages may
+    copies: int = 1  # equivalent tasks that it stands for in `Account.sample`, including itself
 
     def note(self, event: Event, host: str, process: str) -> None:
         """Record one event from a process on a host. Raises ValueError if the event is malformed."""

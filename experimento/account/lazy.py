@@ -1,0 +1,54 @@
+"""A mapping that loads most of its items only on demand."""
+
+from collections.abc import Callable, Iterator, Mapping
+from functools import cache
+from typing import TypeVar
+
+Value = TypeVar("Value")
+
+
+class Lazy(Mapping[str, Value]):
+    """A mapping with `hidden` items besides the `loaded` ones.
+
+    Its length, its loaded items and its missing keys are cheap. Iterating, or reading a hidden item, calls `load` once
+    for the whole mapping.
+    """
+
+    def __init__(
+        self,
+        loaded: Mapping[str, Value],
+        hidden: int,
+        may_hide: Callable[[str], bool],
+        load: Callable[[], Mapping[str, Value]],
+    ) -> None:
+        self.loaded, self._hidden, self._may_hide = loaded, hidden, may_hide
+        self._load = cache(load)
+
+    def __len__(self) -> int:
+        return len(self.loaded) + self._hidden
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._load())
+
+    def __getitem__(self, key: str) -> Value:
+        if key in self.loaded:
+            return self.loaded[key]
+        if self._load.cache_info().currsize or self._may_hide(key):
+            return self._load()[key]
+        raise KeyError(key)
+
+    def changed(self, change: Callable[[Mapping[str, Value]], Mapping[str, Value]]) -> "Lazy[Value]":
+        """Return the result of a change that leaves the hidden items as they are."""
+        return Lazy(change(self.loaded), self._hidden, self._may_hide, lambda: change(self._load()))
+
+
+def loaded(items: Mapping[str, Value]) -> Mapping[str, Value]:
+    """Return the items of a mapping that are in memory: all of them, unless it is `Lazy`."""
+    return items.loaded if isinstance(items, Lazy) else items
+
+
+def changed(
+    items: Mapping[str, Value], change: Callable[[Mapping[str, Value]], Mapping[str, Value]]
+) -> Mapping[str, Value]:
+    """Apply a change that leaves any hidden items as they are, without loading them."""
+    return items.changed(change) if isinstance(items, Lazy) else change(items)
