@@ -3,6 +3,7 @@
 import time
 from collections.abc import Iterator
 from pathlib import Path
+from urllib.parse import urlsplit
 
 import click
 from rich.console import Console
@@ -68,14 +69,20 @@ def command(file: Path, wait: float) -> Exit:
 def _run_checks(system: System, settings: Settings, wait: float) -> Iterator[Said]:
     yield True, _("{path}: válido", path=system.file)
     _wait_until_reachable(system, wait)
+    for number, step in enumerate(system.tables.setup, 1):
+        label = f"[[setup]] {number} ({step.method} {system.session.hide(urlsplit(step.url).path) or '/'})"
+        yield True, _("{step}: captura {names}", step=label, names=", ".join(step.capture)) if step.capture else label
     record, body = ask_once(system)
-    answer = clean(body.decode(errors="replace"), _SHOWN)
+    answer = clean(system.session.hide(body.decode(errors="replace")), _SHOWN)
     if record.outcome is not Outcome.ACCEPTED or record.id is None:
         why = record.reason or _("no lleva el id donde dice [request.id]")
         yield False, _("[put] {asked}: {why}. Respuesta: {answer}", asked=system.asked, why=why, answer=answer or "—")
         return
-    yield True, _("[put] {asked}: aceptada, con el id {id}", asked=system.asked, id=record.id)
-    yield from (_follow_in_ledger if system.is_suite else _follow_in_application)(system, settings, record, wait)
+    if system.tables.request.id is None and not system.tables.put.sends_id:  # a plain request: the response is all
+        yield True, _("[put] {asked}: aceptada", asked=system.asked)
+    else:
+        yield True, _("[put] {asked}: aceptada, con el id {id}", asked=system.asked, id=record.id)
+        yield from (_follow_in_ledger if system.is_suite else _follow_in_application)(system, settings, record, wait)
     for process in system.tables.process:
         try:
             pids = processes.find(process, system.folder)
@@ -130,7 +137,9 @@ def _follow_in_application(system: System, settings: Settings, record: Record, w
         task_id: task for task_id, task in account.tasks.items() if request_of(task_id, account.tasks) == request
     }
     if tables.app is not None and not request_tasks:
-        yield False, _("[app] {journals}: ningún diario conoce «{id}»; {instead}", journals=tables.app.journals,
+        given = tables.app.journals
+        journals = given if isinstance(given, str) else ", ".join(given)
+        yield False, _("[app] {journals}: ningún diario conoce «{id}»; {instead}", journals=journals,
                        id=name, instead=_latest_request_hint(account))  # fmt: skip
     ending = account.endings[request]
     is_done = ending.fate in (Fate.DONE, Fate.STARTED_TWICE)

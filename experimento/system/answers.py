@@ -2,7 +2,7 @@
 
 import json
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Any, NamedTuple
 
@@ -12,6 +12,7 @@ from experimento.runs.records import Outcome
 from experimento.system.schema import Id, Request, Scalar
 
 REASON_KEPT = 200  # characters
+_VALUE_KEPT = 60  # characters
 ACCEPTED = 202  # RFC 9110: accepted even if the response has no id
 _USUAL = (0, 200, 201, ACCEPTED, 204)  # 0 is a command's exit code
 
@@ -26,24 +27,39 @@ class Answer(NamedTuple):
     diverted: str = ""  # a redirect that may have led to another resource, such as a login page
 
 
-def read_answer(answer: Answer, asked: Request, made: str = "") -> tuple[Outcome, str | None, str | None]:
+def read_answer(
+    answer: Answer, asked: Request, made: str = "", hide: Callable[[str], str] = str
+) -> tuple[Outcome, str | None, str | None]:
     """Return a response's outcome, the request id and the reason if it was not accepted.
 
     `made` is the client-generated id. Without one, the id is read from the response, even if the request was refused.
-    The outcome is UNKNOWN when a client-side limit prevents a decision.
+    The outcome is UNKNOWN when a client-side limit prevents a decision. `hide` masks secrets in quoted text.
     """
-    code, document = answer.code, _json(answer.body)
+    code, document = answer.code, parse_json(answer.body)
     request_id = made or _id(asked.id, answer, document) or None
-    is_good = code is None or code in (asked.status or _USUAL)
+    is_good = is_accepting(code, asked)
     if is_good and (doubt := _doubt(answer, asked, request_id)):
         return Outcome.UNKNOWN, request_id, client_limit(doubt)
-    if is_good and stands(asked.where, document):
+    if is_good and (mismatch := _mismatch(answer, asked, document, hide)):
+        return Outcome.REFUSED, request_id, mismatch
+    if is_good:
+        if asked.id and asked.id.task and not request_id:
+            return (
+                Outcome.REFUSED,
+                None,
+                _("{code}, pero ningún diario vio publicar «{task}»", code=code, task=asked.id.task),
+            )
         if request_id or code == ACCEPTED:
             return Outcome.ACCEPTED, request_id, None
         return Outcome.REFUSED, None, _("{code} sin el id de una consulta", code=code)
     detail = next((value for key in ("detail", "title") if (value := at(document, f"/{key}"))), None)
-    why = clean(f"{code}: {detail}", REASON_KEPT) if detail else _("respuesta {code}", code=code)
+    why = clean(f"{code}: {hide(str(detail))}", REASON_KEPT) if detail else _("respuesta {code}", code=code)
     return Outcome.REFUSED, request_id, why
+
+
+def is_accepting(code: int | None, asked: Request) -> bool:
+    """Return whether a status or exit code means accepted. A published task has none."""
+    return code is None or code in (asked.status or _USUAL)
 
 
 def client_limit(why: object) -> str:
@@ -51,19 +67,37 @@ def client_limit(why: object) -> str:
     return clean(_("límite del cliente: {why}", why=why), REASON_KEPT)
 
 
+def _mismatch(answer: Answer, asked: Request, document: Any, hide: Callable[[str], str]) -> str:
+    """Return how a response differs from `where` and `text`, or ""."""
+    for pointer, expected in asked.where.items():
+        if (actual := at(document, pointer)) != expected:
+            shown = (clean(hide(json.dumps(value, ensure_ascii=False)), _VALUE_KEPT) for value in (actual, expected))
+            return _("respuesta incorrecta: {pointer} es {actual} y se esperaba {expected}",
+                     pointer=pointer, actual=next(shown), expected=next(shown))  # fmt: skip
+    if asked.text and not re.search(asked.text, answer.body.decode(errors="replace")):
+        return _("respuesta incorrecta: no contiene «{text}»", text=clean(hide(asked.text), _VALUE_KEPT))
+    return ""
+
+
 def _doubt(answer: Answer, asked: Request, request_id: str | None) -> str:
     """Return why a response with a success status cannot be judged, or "" if it can."""
-    lacks_id = asked.id is not None and not asked.id.header and not request_id and answer.code != ACCEPTED
-    if answer.unread and (asked.where or lacks_id):
+    lacks_id = (
+        asked.id is not None and not (asked.id.header or asked.id.task) and not request_id and answer.code != ACCEPTED
+    )
+    if answer.unread and (asked.where or asked.text or lacks_id):
         return answer.unread
-    if answer.diverted and not asked.where and (asked.id is None or (answer.code == ACCEPTED and not request_id)):
+    if (
+        answer.diverted
+        and not (asked.where or asked.text)
+        and (asked.id is None or (answer.code == ACCEPTED and not request_id))
+    ):
         return _("no juzga la página a la que se redirige ({to}) sin status o where en [request]", to=answer.diverted)
     return ""
 
 
 def stands(where: Mapping[str, Scalar], answer: Any) -> bool:
     """Return whether a JSON response, raw or parsed, has the expected value at each JSON pointer in `where`."""
-    document = _json(answer) if isinstance(answer, bytes) else answer
+    document = parse_json(answer) if isinstance(answer, bytes) else answer
     return all(at(document, pointer) == value for pointer, value in where.items())
 
 
@@ -80,7 +114,7 @@ def at(document: Any, pointer: str) -> Any:
     return document
 
 
-def _json(body: bytes) -> Any:
+def parse_json(body: bytes) -> Any:
     with suppress(ValueError, RecursionError):
         try:
             return json.loads(body)
@@ -89,16 +123,30 @@ def _json(body: bytes) -> Any:
     return None
 
 
-def _id(asked: Id | None, answer: Answer, document: Any) -> str:
-    if asked is None:
-        return ""
-    if asked.pointer:
-        found = at(document, asked.pointer)
-        text = str(found) if isinstance(found, str | int) and not isinstance(found, bool) else ""
-    elif asked.header:
-        text = next((value for name, value in answer.headers.items() if name.lower() == asked.header.lower()), "")
+def value_in(answer: Answer, pointer: str = "", header: str = "", text: str = "", document: Any = None) -> str:
+    """Return the value at a JSON pointer, in a header or in the body, narrowed by the expression `text`; or "".
+
+    `document` is the parsed body, if the caller has it.
+    """
+    if pointer:
+        found = at(parse_json(answer.body) if document is None else document, pointer)
+        value = str(found) if isinstance(found, str | int) and not isinstance(found, bool) else ""
+    elif header:
+        value = next((value for name, value in answer.headers.items() if name.lower() == header.lower()), "")
     else:
-        match = re.search(asked.text, answer.body.decode(errors="replace"))
-        text = "" if match is None else match[1] if match.re.groups else match[0]
-    text = text.encode(errors="backslashreplace").decode()  # lone surrogates cannot be written as UTF-8
+        value = answer.body.decode(errors="replace")
+    value = first_group(text, value) if text else value
+    return value.encode(errors="backslashreplace").decode()  # lone surrogates cannot be written as UTF-8
+
+
+def first_group(expression: str, text: str) -> str:
+    """Return the first group of an expression's first match, or the whole match if it has no groups; or ""."""
+    match = re.search(expression, text)
+    return "" if match is None else (match[1] or "") if match.re.groups else match[0]
+
+
+def _id(asked: Id | None, answer: Answer, document: Any) -> str:
+    if asked is None or asked.task:
+        return ""
+    text = value_in(answer, asked.pointer, asked.header, asked.text, document)
     return text if not asked.like or re.fullmatch(asked.like, text) else ""

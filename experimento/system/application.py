@@ -106,8 +106,8 @@ class Evidence:
             wait = max(0.0, end - time.monotonic())
             found = self.account(names.values(), wait, waiting=waiting, is_stopped=lambda: interrupt.asked)
             waiting(found)
-        if (app := self.system.tables.app) and not self.system.tables.witness:
-            Journals((self._path(app.journals),)).check()
+        if self.system.tables.app and not self.system.tables.witness:
+            Journals(self.system.journals).check()
         tasks = {hop.task: hop.title for hop in self.system.tables.hop} or hop_names(
             [hop.name for hop in path_of(found).hops]
         )
@@ -134,7 +134,7 @@ class Evidence:
         witness, results = self._witnesses()
         if app is None:
             return Journals(()), Asked(witness=witness, accepted=accepted, wait=wait, results=results)
-        return Journals((self._path(app.journals),), app.ignore), Asked(
+        return Journals(self.system.journals, app.ignore), Asked(
             broker.url, app.prefix, witness, accepted, app.longest, wait, self.system.parts,
             app.transport_options, broker.tls, [put.queue] if put.task else [], results,
         )  # fmt: skip
@@ -151,7 +151,7 @@ class Evidence:
         """Count the requests with journal activity between `start` and `end` (microseconds) not in `accepted`."""
         if (app := self.system.tables.app) is None:
             return 0
-        journals = Journals((self._path(app.journals),), app.ignore)
+        journals = Journals(self.system.journals, app.ignore)
         journals.read()
         spelled = Spellings(journals.ids())
         known = {request_of(spelled(name), journals.tasks) for name in self.known_as(list(accepted)).values()}
@@ -192,7 +192,7 @@ class Evidence:
             yield witness.title, trouble
 
     def _no_effect(self, witness: Witness, request: str, tasks: Collection[str]) -> str:
-        answer = sources.effects_of(witness, self.system.folder)([request])
+        answer = sources.effects_of(witness, self.system.folder, self.system.session)([request])
         names = {canonical(name) for name in (request, *tasks)}
         if any(times and canonical(name) in names for name, times in answer.items()):
             return ""
@@ -214,13 +214,12 @@ class Evidence:
             if sources.reads_states(witness):
                 backends.append((witness.title, sources.backend_of(witness, self.system.folder)))
             else:
-                effects.append((witness.title, witness.times, sources.effects_of(witness, self.system.folder)))
+                effects.append(
+                    (witness.title, witness.times, sources.effects_of(witness, self.system.folder, self.system.session))
+                )
         together = Together([*effects, *self.extra], started=self.started)
         self.lacking = lambda: together.lacking
         return together if together.witnesses else None, Results(backends) if backends else None
-
-    def _path(self, text: str) -> Path:
-        return self.system.folder / text
 
     def _reconciled(
         self, found: Account, names: Mapping[str, str], ids: Sequence[str], tasks: Sequence[str]

@@ -2,6 +2,7 @@
 
 import re
 import subprocess
+from contextlib import suppress
 from pathlib import Path
 
 import psutil
@@ -53,12 +54,19 @@ def _main_pid(process: Process, folder: Path) -> int:
         return _query_pid("systemctl", "show", "--property", "MainPID", "--value", process.unit)
     if process.container:
         return _query_pid("docker", "inspect", "--format", "{{.State.Pid}}", process.container)
+    return _matching_pid(re.compile(process.command), folder / process.cwd if process.cwd else None)
+
+
+def _matching_pid(pattern: re.Pattern[str], cwd: Path | None) -> int:
+    """Return the first matching process whose parent does not match: forked children share its command line."""
     own = {os_process.pid for os_process in (psutil.Process(), *psutil.Process().parents())}
-    pattern = re.compile(process.command)
-    for candidate in psutil.process_iter(["cmdline"]):  # in PID order, so a parent normally precedes its children
+    parents = {}
+    for candidate in psutil.process_iter(["cmdline"]):
         if candidate.pid not in own and pattern.search(" ".join(candidate.info["cmdline"] or ())):
-            return int(candidate.pid)
-    raise ValueError(process.command)
+            with suppress(psutil.Error, OSError):  # it has ended, or belongs to another user
+                if cwd is None or cwd.samefile(candidate.cwd()):
+                    parents[candidate.pid] = candidate.ppid()
+    return int(min(pid for pid, parent in parents.items() if parent not in parents))  # ValueError if there is none
 
 
 def _query_pid(*argv: str) -> int:

@@ -2,13 +2,11 @@
 
 import os
 import re
-import tomllib
-from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field, replace
 from difflib import get_close_matches
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
 
 from pydantic import ValidationError
@@ -17,22 +15,19 @@ from pydantic_core import ErrorDetails
 from comun import formats
 from comun.errors import ConfigurationError
 from comun.i18n.language import N_, _
-from comun.inputs import toml_reader
+from comun.inputs import toml_errors, toml_reader
+from comun.inputs.toml_errors import Place, line_of
 from comun.text import clean
 from experimento.account.brokers.address import BrokerAddress, with_prefix
 from experimento.account.structure import Part
-from experimento.system import expansion, shell
+from experimento.system import env_file, expansion, shell
 from experimento.system.schema import DEFAULT_BROKER, Experiment
 
+if TYPE_CHECKING:
+    from experimento.system.session import Session
+
 _ERRORS_SHOWN = 20
-_DATA = {("put", "body"), ("put", "args"), ("put", "kwargs")}  # sent verbatim; only these may contain a NUL
-_HEAD = re.compile(r"\s*\[\[?\s*([\w.-]+)\s*\]\]?")
-_KEY = re.compile(r"\s*([\w.-]+)\s*=")
-_REPEATED = re.compile("overwrite|twice|mutate|Duplicate")  # tomllib's messages for a duplicate key or table
-_LINE = re.compile(r"line (\d+)")
-_PASTED = re.compile("[\u00a0\u200b\u202f\u2018\u2019\u201c\u201d]")
-_UNQUOTED = re.compile(r"^[^\"'=]*=\s*[0-9][0-9.]*\s*[,%/a-z]")  # `duration = 30s`
-_UNQUOTED_TEXT = re.compile(r"^[^\"'=]*=\s*(?!(?i:true|false)\b)[A-Za-z$/]")  # `task = shop.ship`
+_DATA = {*expansion.BODIES, ("put", "args"), ("put", "kwargs")}  # sent verbatim; only these may contain a NUL
 _OTHER = N_("no es del tipo que se espera")
 _WHY = {
     "missing": N_("falta"),
@@ -44,7 +39,6 @@ _WHY = {
     "greater_than": N_("debe ser mayor que cero"),
     "greater_than_equal": N_("debe ser mayor que cero"),
 }
-Place = Sequence[str | int]  # path to a value: table names, keys and list indices
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,6 +47,23 @@ class System:
 
     file: Path
     tables: Experiment
+    secrets: tuple[str, ...] = field(default=(), repr=False, compare=False)  # values of variables to hide in messages
+    _sessions: "list[Session]" = field(default_factory=list, init=False, repr=False, compare=False)
+
+    @property
+    def session(self) -> "Session":
+        """The login that this system's requests and witnesses share. It is opened on first use."""
+        from experimento.system.session import Session  # noqa: PLC0415 aiohttp takes a tenth of a second
+
+        if not self._sessions:
+            self._sessions.append(Session(self.tables.setup, self.folder, self.secrets))
+        return self._sessions[0]
+
+    @property
+    def journals(self) -> tuple[Path, ...]:
+        """The application's journal folders; none without `[app]`."""
+        given = self.tables.app.journals if self.tables.app else ()
+        return tuple(dict.fromkeys(self.folder / path for path in ((given,) if isinstance(given, str) else given)))
 
     @property
     def folder(self) -> Path:
@@ -117,37 +128,24 @@ class System:
 
 def read(path: Path, variable: Callable[[str], str | None]) -> System:
     """Load and validate an experiment file. `variable` looks up `${NAME}`. Raises ConfigurationError."""
-    text = toml_reader.read(path)
-    try:
-        data = toml_reader.parse(text, path)
-    except tomllib.TOMLDecodeError as exc:
-        match = _LINE.search(str(exc))
-        line = match[1] if match else text.count("\n") + 1
-        if _REPEATED.search(str(exc)):
-            raise ConfigurationError(
-                _("{path}, línea {line}: repite lo que ya está dicho", path=path, line=line)
-            ) from exc
-        message = _("{path}, línea {line}: no es TOML", path=path, line=line)
-        raise ConfigurationError(message + _syntax_hint(text.split("\n")[int(line) - 1], str(exc))) from exc
+    return parse(toml_reader.read(path), path, variable)
+
+
+def parse(text: str, path: Path, variable: Callable[[str], str | None]) -> System:
+    """Validate the text of an experiment file that is, or will be, at `path`. Raises ConfigurationError."""
+    data = toml_errors.parse(text, path)
     formats.check_version(path, data.get("version"), 1)
     if isinstance(app := data.get("app"), dict):
         app.setdefault("broker", DEFAULT_BROKER)  # before expansion, because the default contains a variable
+    variables = _Variables(variable, path, text, data)
+    if isinstance(name := data.get("env_file"), str) and name:
+        variables.stored.update(env_file.read(path.resolve().parent / variables.filled(name, ("env_file",))))
     try:
-        return System(path, Experiment.model_validate(_Variables(variable, path, text, data).filled(data, ())))
+        tables = Experiment.model_validate(variables.filled(data, ()))
+        return System(path, tables, tuple(variables.secrets))
     except ValidationError as exc:
         messages = dict.fromkeys(_error_message(error, path, text) for error in exc.errors()[:_ERRORS_SHOWN])
         raise ConfigurationError("\n".join(messages)) from None  # pydantic's message could reveal expanded secrets
-
-
-def _syntax_hint(line: str, error: str) -> str:
-    """Name the likely cause of a syntax error if it is hard to see; never quote the line, which may hold a secret."""
-    if re.search("Unescaped|hex value", error):
-        return _("; una barra invertida va doble, o entre comillas simples")
-    if pasted := _PASTED.search(line):
-        return _("; lleva un espacio o unas comillas de un procesador de textos (U+{code:04X})", code=ord(pasted[0]))
-    if _UNQUOTED_TEXT.search(line) and "Invalid value" in error:
-        return _("; un texto va entre comillas")
-    return _("; un valor con unidad o con coma va entre comillas") if _UNQUOTED.search(line) else ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -158,6 +156,8 @@ class _Variables:
     path: Path
     text: str
     data: dict[str, Any]
+    stored: dict[str, str] = field(default_factory=dict)  # the variables of `env_file`
+    secrets: list[str] = field(default_factory=list)  # the values that were expanded into credentials
 
     def filled(self, value: Any, place: Place) -> Any:
         """Return a value with its variables expanded. Raises ConfigurationError."""
@@ -174,19 +174,26 @@ class _Variables:
                 raise ValueError(_("{key}: no puede llevar un carácter nulo", key=clean(".".join(keys))))
             if "${" not in value:
                 return value
-            return expansion.expand(value, keys, self._lookup, self._content_type() if keys == ("put", "body") else "")
+            content_type = self._content_type(place) if keys in expansion.BODIES else ""
+            return expansion.expand(value, keys, self._lookup, content_type)
         except ValueError as exc:
             where = _("{path}, línea {line}", path=self.path, line=line_of(self.text, place))
             raise ConfigurationError(f"{where}: {exc}") from None
 
     def _lookup(self, found: re.Match[str]) -> str | None:
-        value = self.variable(found[1]) or None
+        name = found[1]
+        value = self.variable(name) or self.stored.get(name) or None
         if value is None and found[2] is None:
-            raise ValueError(_("falta la variable de entorno {name}", name=found[1]))
+            if file := self.data.get("env_file"):
+                raise ValueError(_("falta la variable {name}, en el entorno o en {file}", name=name, file=clean(file)))
+            raise ValueError(_("falta la variable de entorno {name}", name=name))
+        if value and (name in self.stored or expansion.is_secret(name)):
+            self.secrets.append(value)
         return value
 
-    def _content_type(self) -> str:
-        headers = self.data["put"].get("headers")
+    def _content_type(self, place: Place) -> str:
+        table = self.data[str(place[0])]
+        headers = (table[place[1]] if isinstance(table, list) else table).get("headers")
         given = headers.items() if isinstance(headers, dict) else ()
         return next((str(value) for name, value in given if name.lower() == "content-type"), "")
 
@@ -219,29 +226,11 @@ def _valid_keys(place: Place) -> Iterator[str]:
     schema = Experiment.model_json_schema()
     node: dict[str, Any] = schema
     for step in place:
-        node = node["properties"][step] if isinstance(step, str) else node["items"]
+        if isinstance(step, str):  # a key, or a name that the user chose
+            node = node.get("properties", {}).get(step) or node.get("additionalProperties") or {}
+        else:
+            node = node.get("items", node)
         node = next((variant for variant in node.get("anyOf", ()) if "$ref" in variant), node)
         if "$ref" in node:
             node = schema["$defs"][node["$ref"].rpartition("/")[2]]
     yield from node.get("properties", ())
-
-
-def line_of(text: str, place: Place) -> int:
-    """Return the line number of a key, or else of its innermost enclosing table, or else 1."""
-    names = [step for step in place if isinstance(step, str)]
-    item = next((step for step in place if isinstance(step, int)), 0)  # index in an array of tables
-    best, line, table, seen = 0, 1, list[str](), Counter[str]()
-    for number, content in enumerate(text.split("\n"), 1):
-        if head := _HEAD.match(content):
-            table = head[1].split(".")
-            seen[head[1]] += 1
-            key_path = table
-        elif key := _KEY.match(content):
-            key_path = table + key[1].split(".")
-        else:
-            continue
-        depth = next((n for n, pair in enumerate(zip(key_path, names, strict=False)) if pair[0] != pair[1]),
-                     min(len(key_path), len(names)))  # fmt: skip
-        if depth > best and (not table or table[0] != names[0] or seen[table[0]] in (0, item + 1)):
-            best, line = depth, number
-    return line

@@ -3,12 +3,14 @@
 It is published as docs/schemas/experiment-1.json, including the class and field docstrings.
 """
 
+# ruff: noqa: RUF012 - pydantic copies the defaults
+
 import re
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from typing import Annotated, Any, Literal, get_args
 
-from pydantic import BaseModel, ConfigDict, Field, model_validator
+from pydantic import Field, model_validator
 
 from comun.errors import ConfigurationError
 from comun.i18n.language import _
@@ -17,12 +19,17 @@ from experimento.judgement import requirements
 from experimento.runs.latency import END_TO_END, GET
 from experimento.runs.records import NAME, NAME_RULE
 from experimento.stats import outage
+from experimento.system.fault_tables import CommandFault, Monitor
+from experimento.system.http_tables import PLACEHOLDER, HttpRequest, Setup
+from experimento.system.table import Scalar as Scalar  # noqa: PLC0414 - a released name of this module
+from experimento.system.table import Table as Table  # noqa: PLC0414
 from experimento.system.values import (
     Address,
     Boolean,
     Command,
     Count,
     Expression,
+    Folders,
     Outage,
     Pointer,
     PositiveTime,
@@ -39,27 +46,15 @@ MARK = "{id}"  # placeholder for the request id in requests and witness queries
 DEFAULT_BROKER = "${BROKER_URL:-redis://127.0.0.1:6379/0}"
 _KINDS = ("command", "file", "sql", "redis", "url", "ledger", "result_backend")  # of witnesses
 _ONLY_FOR = {  # key of a witness → the kinds that use it
-    **dict.fromkeys(("headers", "token"), ("url",)),
+    **dict.fromkeys(("headers", "token", "cookies", "insecure"), ("url",)),
     **dict.fromkeys(("transport_options", "ssl"), ("redis", "result_backend")),
     "table": ("result_backend",),
 }
 _NO_LETTER = re.compile(r"[^a-z]+")  # characters that a hop name in a requirement cannot contain
 
 
-Scalar = str | int | float | bool
-_Method = Literal["GET", "POST", "PUT", "PATCH", "DELETE"]
 _Arrivals = Literal["constant", "poisson"]
 _Part = Literal["main", "child", "group"]
-
-
-class Table(BaseModel):
-    """Base class of the file's tables. Unknown keys are rejected."""
-
-    model_config = ConfigDict(extra="forbid", frozen=True, use_attribute_docstrings=True)
-
-    def _one_of(self, *names: str) -> None:
-        if sum(bool(getattr(self, name)) for name in names) != 1:
-            raise ValueError(_("hace falta una de estas claves, y solo una: {names}", names=", ".join(names)))
 
 
 class Application(Table):
@@ -73,8 +68,8 @@ class Application(Table):
     """The application's `broker_use_ssl`, with names such as `"CERT_REQUIRED"` for Python's constants."""
     prefix: str = ""
     """The application's Redis key prefix (`global_keyprefix`)."""
-    journals: str = "celery-accounting"
-    """Directory of the application's journals."""
+    journals: Folders = "celery-accounting"
+    """Directory of the application's journals, or a list of directories."""
     ignore: tuple[str, ...] = ()
     """Tasks that belong to no request, such as Celery beat tasks."""
     longest: Time = 600.0
@@ -87,17 +82,9 @@ class Application(Table):
         return self
 
 
-class Put(Table):
+class Put(HttpRequest):
     """How to send a request: exactly one of `url`, `task` and `command`. `{id}` is replaced by the request id."""
 
-    url: Address = ""
-    """URL to request."""
-    method: Annotated[_Method, any_case(*get_args(_Method))] = "GET"
-    headers: dict[str, str] = {}
-    token: str = ""
-    """Sent as `Authorization: Bearer …` unless empty."""
-    body: str | dict[str, Any] | list[Any] = ""
-    """Request body: a string is sent verbatim, a table or list as JSON."""
     task: str = ""
     """Name of a Celery task to publish to the `[app]` broker."""
     args: list[Any] = []
@@ -118,20 +105,24 @@ class Put(Table):
 
 
 class Id(Table):
-    """Where to find the request id in the response: exactly one of `json`, `header` and `text`."""
+    """Where to find the request id in the response: `json`, `header` or `text`. Without one there, use `task`."""
 
     pointer: Pointer = Field("", alias="json")
     """JSON pointer (RFC 6901), such as `/order/id`."""
     header: str = ""
     text: Expression = ""
-    """Regular expression; its first group is the id."""
+    """Regular expression whose first group is the id. It searches the body, or the value of `json` or `header`."""
+    task: str = ""
+    """Name of the request's first task. The id is that of a publication that the journals record during the request."""
     like: Expression = ""
     """Regular expression that the whole id must match."""
 
     @model_validator(mode="after")
     def _is_one(self) -> "Id":
-        if sum(map(bool, (self.pointer, self.header, self.text))) != 1:
-            raise ValueError(_("hace falta una de estas claves, y solo una: {names}", names="json, header, text"))
+        if bool(self.pointer) + bool(self.header) + bool(self.task) > 1 or bool(self.task) == bool(
+            self.pointer or self.header or self.text
+        ):
+            raise ValueError(_("hace falta una de estas claves, y solo una: {names}", names="json, header, text, task"))
         return self
 
 
@@ -151,6 +142,8 @@ class Request(Table):
     """Status or exit codes that mean accepted. Default: 200, 201, 202 and 204, or 0 for a command."""
     where: dict[Pointer, Scalar] = {}
     """Values that the JSON response must contain, by JSON pointer."""
+    text: Expression = ""
+    """Regular expression that the response body must contain."""
     id: Id | None = None
     """If omitted, the load generator creates the id and `[put]` must send it."""
     known_as: Names | None = None
@@ -198,6 +191,10 @@ class Witness(Table):
     """For `url`: request headers."""
     token: str = ""
     """For `url`: sent as `Authorization: Bearer …`."""
+    cookies: dict[str, str] = {}
+    """For `url`: cookies to send, besides those of the set-up steps."""
+    insecure: Boolean = False
+    """For `url`: whether to accept any TLS certificate."""
     result_backend: str = ""
     """Celery's `result_backend` (Redis, `db+…` or `file://`): the state of each task is read."""
     table: str = ""
@@ -255,6 +252,8 @@ class Process(Table):
     pid_file: str = ""
     command: Expression = ""
     """Regular expression that matches the process's command line."""
+    cwd: str = ""
+    """For `command`: the process's working directory, which tells it from those of other checkouts."""
     unit: str = ""
     """Name of a systemd unit."""
     container: str = ""
@@ -267,6 +266,8 @@ class Process(Table):
     @model_validator(mode="after")
     def _is_one(self) -> "Process":
         self._one_of("pid_file", "command", "unit", "container")
+        if self.cwd and not self.command:
+            raise ValueError(_("«{one}» necesita «{other}»", one="cwd", other="command"))
         if not NAME.fullmatch(self.name):
             raise ValueError(_("«{name}»: {rule}", name=self.name, rule=NAME_RULE))
         return self
@@ -288,6 +289,9 @@ class Experiment(Table):
 
     version: Literal[1] = 1
     name: str
+    env_file: str = ""
+    """File of `NAME=value` lines for the `${NAME}` variables that the environment does not set."""
+    setup: tuple[Setup, ...] = ()
     put: Put
     request: Request = Request()
     app: Application | None = None
@@ -295,6 +299,8 @@ class Experiment(Table):
     witness: tuple[Witness, ...] = ()
     load: Load = Load()
     process: tuple[Process, ...] = ()
+    fault: tuple[CommandFault, ...] = ()
+    monitor: Monitor | None = None
     require: Require = Require()
 
     @model_validator(mode="after")
@@ -306,13 +312,19 @@ class Experiment(Table):
     def _errors(self) -> Iterator[str]:
         if not NAME.fullmatch(self.name):
             yield _("«{name}»: {rule}", name=self.name, rule=NAME_RULE)
-        if self.request.id is None and not self.put.sends_id:
+        if self.request.id is None and not self.put.sends_id and (self.app or self.witness):
             yield _(
                 "nada lleva el id de la petición: o se toma de la respuesta ([request.id]), o va «{mark}» en [put]",
                 mark=MARK,
             )
         if self.put.task and self.app is None:
             yield _("una tarea se envía al broker de [app], y falta esa tabla")
+        if self.request.id and self.request.id.task and self.app is None:
+            yield _("«{one}» necesita «{other}»", one="request.id.task", other="[app]")
+        yield from self._uncaptured()
+        faults = Counter(fault.name for fault in self.fault)
+        if twice := next((name for name in faults if faults[name] > 1), None):
+            yield _("hay dos [[fault]] con el nombre «{name}»", name=twice)
         hops = Counter(hop.title for hop in self.hop)
         if twice := next((hop for hop in hops if hops[hop] > 1 or hop in (GET, END_TO_END)), None):
             yield _("el salto «{hop}» necesita otro «name»", hop=twice)
@@ -323,6 +335,17 @@ class Experiment(Table):
                 outage.parse(self.require.outage)
         except ConfigurationError as exc:
             yield str(exc)
+
+    def _uncaptured(self) -> Iterator[str]:
+        """Yield an error for each placeholder that no earlier set-up step captures."""
+        known = {"id"}
+        witnesses = [text for one in self.witness for text in (one.url, one.token, *one.headers.values())]
+        uses = [(list(step.placeholders()), step.capture) for step in self.setup]
+        uses.append(([*self.put.placeholders(), *PLACEHOLDER.findall(" ".join(witnesses))], {}))
+        for names, captures in uses if self.setup else ():
+            for name in (name for name in names if name not in known):
+                yield _("ningún paso [[setup]] anterior captura «{name}»", name="{" + name + "}")
+            known.update(captures)
 
 
 def hop_name(task: str) -> str:

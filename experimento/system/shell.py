@@ -6,13 +6,9 @@ never parses the result of an expansion, so misjudging the quoting context canno
 
 import re
 import shlex
-from collections.abc import Callable
 
 from comun.i18n.language import _
-
-VARIABLE = re.compile(r"\$\{(\w++)(?::-([^}]{0,4096}+))?\}")  # ${NAME} or ${NAME:-default}
-
-Lookup = Callable[[re.Match[str]], str | None]  # the value of a variable; None if its default applies
+from comun.inputs.variables import VARIABLE, Lookup
 
 _PLAIN = re.compile(r"[\w@%+:,./-]+", re.ASCII).fullmatch  # means the same in every context
 _HERE_DOCUMENT = re.compile(r"""<<(-?)[ \t]*((?:[\w.-]|\\\w|'[^'\n]*'|"[^"\n]*")+)""")

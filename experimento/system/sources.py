@@ -1,6 +1,7 @@
 """Build the witnesses that an experiment file describes."""
 
 import os
+from functools import partial
 from pathlib import Path
 from urllib.parse import quote, unquote
 
@@ -8,8 +9,11 @@ from comun.errors import ConfigurationError
 from comun.i18n.language import _
 from experimento.account.brokers.address import BrokerAddress
 from experimento.account.witnesses import Ask, by_command, by_file, by_redis, by_sql, by_url, result_backend
+from experimento.account.witnesses.url import AT_ONCE, TIMEOUT
 from experimento.system.answers import stands
+from experimento.system.http_tables import HttpRequest
 from experimento.system.schema import Witness
+from experimento.system.session import Session
 
 
 def reads_states(witness: Witness) -> bool:
@@ -35,8 +39,8 @@ def backend_of(witness: Witness, folder: Path) -> result_backend.Backend:
     )
 
 
-def effects_of(witness: Witness, folder: Path) -> Ask:
-    """Return the reader of a witness that lists effects."""
+def effects_of(witness: Witness, folder: Path, session: Session | None = None) -> Ask:
+    """Return the reader of a witness that lists effects. A `url` witness uses the `session`."""
     if witness.command:
         return by_command(witness.command, folder)
     if witness.file:
@@ -49,8 +53,9 @@ def effects_of(witness: Witness, folder: Path) -> Ask:
         )
     if witness.ledger:
         raise ConfigurationError(_("el libro de registro de la suite lo concilia: python -m experimento verify"))
-    token = {"Authorization": f"Bearer {witness.token}"} if witness.token else {}
-    return by_url(witness.url, lambda body: stands(witness.where, body), {**token, **witness.headers})
+    table = HttpRequest(**witness.model_dump(include={"url", "headers", "token", "cookies", "insecure"}))
+    get_all = partial((session or Session()).fetch_all, table=table, timeout=TIMEOUT, at_once=AT_ONCE)
+    return by_url(witness.url, lambda body: stands(witness.where, body), get_all=get_all)
 
 
 def database_of(address: str, folder: Path) -> str:

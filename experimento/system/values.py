@@ -116,6 +116,13 @@ def _transport_options(options: dict[str, Any]) -> dict[str, Any]:
     return options
 
 
+def _folders(value: object) -> object:
+    items = value if isinstance(value, list | tuple) else [value]
+    if not items or not all(isinstance(item, str) for item in items):
+        raise ValueError(_("debe ser una carpeta entre comillas, o una lista de carpetas"))
+    return value
+
+
 def _schema(kind: str, example: object) -> WithJsonSchema:
     return WithJsonSchema({"type": ["string", kind], "examples": [example]})
 
@@ -133,4 +140,5 @@ Rate = Annotated[str, _quantity(_rate), _schema("number", "200/s")]
 Outage = Annotated[str, BeforeValidator(_as_text), _schema("integer", "5s")]
 Window = Annotated[str, _quantity(_window)]
 TransportOptions = Annotated[dict[str, Any], AfterValidator(_transport_options)]
+Folders = Annotated[str | tuple[str, ...], BeforeValidator(_folders)]
 Command = Annotated[str, AfterValidator(lambda text: text if text.strip() else "")]

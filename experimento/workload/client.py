@@ -12,10 +12,11 @@ from comun.i18n.language import _
 from comun.text import clean
 from experimento.judgement.wording import duration
 from experimento.runs.records import Outcome, Record
-from experimento.system.answers import REASON_KEPT, Answer, client_limit, read_answer
+from experimento.system.answers import REASON_KEPT, Answer, client_limit, is_accepting, read_answer
 from experimento.system.reading import System
+from experimento.workload.publications import Publications
 from experimento.workload.stalls import Stalls
-from experimento.workload.transports.http import HttpLines
+from experimento.workload.transports.http import HttpLine, HttpLines
 
 LATE = 50_000  # a request is late if it starts more than this many microseconds after schedule
 _ERRORS = (HttpError, OSError, ValueError)  # ValueError: an undecodable response
@@ -49,6 +50,11 @@ class Client:
         self._make_line = line_maker(system)
         self._asked = system.tables.request
         self._makes_id = self._asked.id is None
+        self._needs_id = self._makes_id or system.tables.put.sends_id  # `{id}` may also just make a value unique
+        task = self._asked.id.task if self._asked.id else ""
+        self._publications = Publications(system.journals, task) if task else None
+        self._hide = system.session.hide
+        self._has_setup = bool(system.tables.setup)
         self._timeout = timeout
         self._free = lines
         self._count = count
@@ -71,19 +77,22 @@ class Client:
             await line.close()
 
     async def attempt(self, intended: int, now: Callable[[], int], is_stopped: Callable[[], bool]) -> Record | None:
-        """Send the request scheduled for `intended` (microseconds). Failures are recorded, never raised.
+        """Send the request scheduled for `intended` (microseconds). Failures are recorded, not raised.
 
-        Return None without sending if the load was stopped while waiting for a free connection.
+        Return None without sending if the load was stopped while waiting for a free connection. Raises SetupFailed if
+        the first login is refused.
         """
         line = await self._free.get()
-        generated_id = uuid.uuid4().hex if self._makes_id else ""  # 32 hex digits, like a `traceparent` trace id
+        unique = uuid.uuid4().hex if self._needs_id else ""  # 32 hex digits, like a `traceparent` trace id
+        generated_id = unique if self._makes_id else ""
         try:
             if is_stopped():
                 return None
+            position = self._publications.position() if self._publications else 0
             sent, stalled = now(), self._stalls.total()
             try:
                 async with asyncio.timeout(self._timeout):
-                    answer = self.latest = await line.ask(generated_id)
+                    answer = self.latest = await line.ask(unique)
             except _ERRORS as exc:
                 stalled = self._stalls.total() - stalled
                 error = _as_stall(exc, stalled, self._timeout)
@@ -92,13 +101,24 @@ class Client:
                     generated_id or None, intended, sent if line.reached else None, now(), outcome, None, reason
                 )
                 return record._replace(client_limit=_is_client_limit(error))
+            is_signed_out, delay = (line.is_signed_out, line.delay) if isinstance(line, HttpLine) else (False, 0.0)
         finally:
             self._free.put_nowait(line)
         done = now()
-        lag = sent - intended + round((self._stalls.total() - stalled) * 1e6)
-        outcome, request_id, why = read_answer(answer, self._asked, generated_id)
+        lag = sent - intended + round((self._stalls.total() - stalled + delay) * 1e6)
+        if self._publications and not is_signed_out and is_accepting(answer.code, self._asked):
+            generated_id = await self._publications.claim(position)
+        outcome, request_id, why = read_answer(answer, self._asked, generated_id, self._hide)
+        if is_signed_out and (outcome is not Outcome.ACCEPTED or self._makes_id):
+            outcome, why = Outcome.UNKNOWN, self._signed_out(answer)
         limited, lag = outcome is Outcome.UNKNOWN, lag if lag > LATE else 0
         return Record(request_id, intended, sent, done, outcome, answer.code, why, client_limit=limited, lag=lag)
+
+    def _signed_out(self, answer: Answer) -> str:
+        code = answer.diverted or answer.code
+        if self._has_setup:
+            return client_limit(_("el servicio rechaza la sesión de [[setup]] ({code})", code=code))
+        return client_limit(_("credenciales caducadas o no válidas ({code}); un paso [[setup]] las renueva", code=code))
 
 
 def ask_once(system: System, timeout: float = 10.0) -> tuple[Record, bytes]:
@@ -115,7 +135,8 @@ def ask_once(system: System, timeout: float = 10.0) -> tuple[Record, bytes]:
 def line_maker(system: System) -> Callable[[], Line]:
     """Return a connection factory for the transport in the system's `[put]` table. Raises ConfigurationError."""
     if system.tables.put.url:
-        return HttpLines(system.tables.put, system.tables.request.status)
+        session = None if system.is_suite else system.session  # the suite's token does not expire
+        return HttpLines(system.tables.put, system.tables.request.status, session, system.folder)
     # Celery is slow to import
     from experimento.workload.transports.command_and_task import CommandLines, TaskLines  # noqa: PLC0415
 

@@ -17,13 +17,21 @@ class Unreachable(SuiteError):
 
 
 def check_reachable(system: System, timeout: float) -> None:
-    """Open and close a connection without sending a request. Raises Unreachable or ConfigurationError."""
+    """Open and close a connection, then run the set-up steps. Raises Unreachable or ConfigurationError."""
+    _check_connection(system, timeout)
+    try:
+        system.session.open()
+    except StoreUnavailable as exc:
+        raise Unreachable(str(exc)) from exc
+
+
+def _check_connection(system: System, timeout: float) -> None:
     if system.tables.put.task:
         _check_broker(system, timeout)
     if not system.tables.put.url:
         return  # a command can only be tested by running it
     url = parse_url(system.tables.put.url)
-    route = Route(url)
+    route = Route(url, verify=not system.tables.put.insecure)
     first_hop = route.proxy or url
     host = first_hop.raw_host or ""
     try:

@@ -3,7 +3,8 @@
 import json
 import re
 import uuid
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Mapping, Sequence
+from functools import partial
 from http import HTTPStatus
 from math import ceil
 from typing import TYPE_CHECKING
@@ -17,8 +18,8 @@ from experimento.account.effects import Ask, Effects
 if TYPE_CHECKING:
     from comun.http.client import Response
 
-_TIMEOUT = 60.0  # seconds for one answer
-_AT_ONCE = 32  # concurrent requests
+TIMEOUT = 60.0  # seconds for one answer
+AT_ONCE = 32  # concurrent requests
 _PROBES = 20  # ids sampled to find out whether a UUID spelling is in use
 _DOT_SEGMENTS = ("", ".", "..")  # servers treat these as path segments even when escaped
 _NOT_YET = (HTTPStatus.NOT_FOUND, HTTPStatus.ACCEPTED, HTTPStatus.NO_CONTENT)  # clear answers without an effect
@@ -27,10 +28,16 @@ _DENIED = (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN)
 _HTML = re.compile(rb"\s*<(?:!doctype html|html|head|body|form)", re.IGNORECASE)
 
 
-def by_url(url: str, is_there: Callable[[bytes], bool], headers: Mapping[str, str] | None = None) -> Ask:
+def by_url(
+    url: str,
+    is_there: Callable[[bytes], bool],
+    headers: Mapping[str, str] | None = None,
+    get_all: "Callable[[Sequence[str]], list[Response]] | None" = None,
+) -> Ask:
     """Return a witness that fetches `url` for each id. A 200 response whose body passes `is_there` confirms it.
 
-    An ambiguous response, such as 401, 503 or a login page, leaves that request unknown.
+    An ambiguous response, such as 401, 503 or a login page, leaves that request unknown. `get_all` replaces the plain
+    GET requests with `headers`.
     """
     confirmed = set[str]()  # effects are permanent, so confirmed ids are not fetched again
     in_use = set[Form]()  # spellings of UUIDs in which the witness has confirmed a request
@@ -40,9 +47,9 @@ def by_url(url: str, is_there: Callable[[bytes], bool], headers: Mapping[str, st
 
         urls = [url.replace("{id}", quote(request, safe="")) for request in ids]
         try:
-            responses = fetch_all(urls, headers=headers or {}, timeout=_TIMEOUT, at_once=_AT_ONCE)
+            responses = (get_all or partial(fetch_all, headers=headers or {}, timeout=TIMEOUT, at_once=AT_ONCE))(urls)
         except TimeoutError:
-            raise StoreUnavailable(_("El testigo no contestó en {n} s.", n=round(_TIMEOUT))) from None
+            raise StoreUnavailable(_("El testigo no contestó en {n} s.", n=round(TIMEOUT))) from None
         except HttpError as exc:
             raise StoreUnavailable(_("El testigo no contesta: {why}.", why=exc)) from None
         return dict(zip(ids, responses, strict=True))

@@ -1,48 +1,68 @@
-"""HTTP transport: one connection per `HttpLine`, with DNS lookups shared between them."""
+"""HTTP transport: one connection per `HttpLine`, with DNS lookups and the session shared between them."""
 
-import json
+import re
+import time
+from pathlib import Path
 
 from comun.http.body import BODY_LIMIT as BODY_READ
+from comun.http.client import REDIRECTS, Response, request
 from comun.http.client import parse_url as prepare
-from comun.http.client import request
 from comun.http.connection import Connection, Destination
 from experimento.system.answers import Answer
-from experimento.system.schema import MARK, Put
+from experimento.system.http_request import Template
+from experimento.system.schema import Put
+from experimento.system.session import Credentials, Session
 
 __all__ = ["BODY_READ", "HttpLine", "HttpLines", "prepare"]
 
+_CREDENTIAL = re.compile("authorization|cookie|token|csrf|xsrf|api-?key", re.IGNORECASE)  # header names
+
 
 class HttpLines:
-    """Factory of `HttpLine` transports that share their DNS results."""
+    """Factory of `HttpLine` transports that share their DNS results and their session."""
 
-    def __init__(self, put: Put, accepted: tuple[int, ...] = ()) -> None:
-        """A redirect whose status is among the `accepted` ones is not followed.
+    def __init__(
+        self, put: Put, accepted: tuple[int, ...] = (), session: Session | None = None, folder: Path = Path()
+    ) -> None:
+        """A redirect whose status is among the `accepted` ones is not followed. Files are relative to `folder`.
 
-        Raises ConfigurationError for a bad address, proxy or certificate variable.
+        Raises ConfigurationError for a bad address, file, proxy or certificate variable.
         """
         self._put = put
         self._accepted = accepted
-        self._destination = Destination()
+        self._session = session
+        self._template = Template(put, folder)
+        self._destination = Destination(verify=not put.insecure)
         proxy = self._destination.route(prepare(put.url)).proxy
         self.proxy = "" if proxy is None else str(proxy.origin())  # without credentials
 
     def __call__(self) -> "HttpLine":
-        return HttpLine(self._put, self._destination, self._accepted)
+        return HttpLine(self._put, self._destination, self._accepted, self._session, self._template)
 
 
 class HttpLine:
     """A single HTTP connection, reopened after a failure."""
 
-    def __init__(self, put: Put, names: Destination, accepted: tuple[int, ...] = ()) -> None:
+    is_signed_out = False  # the latest response refused the credentials
+    delay = 0.0  # seconds that the latest request spent on renewing the session
+
+    def __init__(
+        self,
+        put: Put,
+        names: Destination,
+        accepted: tuple[int, ...] = (),
+        session: Session | None = None,
+        template: Template | None = None,
+    ) -> None:
+        """Without a `session`, a denial is an ordinary refusal."""
         self._put = put
         self._accepted = accepted
-        self._body = put.body if isinstance(put.body, str) else json.dumps(put.body, default=str)
-        self._url = None if MARK in put.url else prepare(put.url)
-        defaults = {"Accept": "application/json", "Accept-Encoding": "identity"}
-        defaults |= {"Authorization": f"Bearer {put.token}"} if put.token else {}
-        defaults |= {} if isinstance(put.body, str) else {"Content-Type": "application/json"}
-        given = {name.lower() for name in put.headers}
-        self._defaults = {name: value for name, value in defaults.items() if name.lower() not in given}
+        self._session = session or Session()
+        self._can_expire = session is not None and bool(
+            session.steps or put.token or put.cookies or any(map(_CREDENTIAL.search, put.headers))
+        )
+        self._template = template or Template(put, Path())
+        self._url = None if "{" in put.url else prepare(put.url)
         self._connection = Connection(names)
 
     @property
@@ -50,13 +70,32 @@ class HttpLine:
         return self._connection.reached
 
     async def ask(self, request_id: str) -> Answer:
-        """Return the final response. Raises HttpError."""
+        """Return the final response. If the session has expired, log in and send the request again.
+
+        Raises HttpError, or SetupFailed if the first login is refused.
+        """
         self._connection.reached = False
-        url = self._url or prepare(self._put.url.replace(MARK, request_id))
-        headers = self._defaults | {name: value.replace(MARK, request_id) for name, value in self._put.headers.items()}
-        body = self._body.replace(MARK, request_id) or None
-        response = await request(self._connection, self._put.method, url, headers, body=body, final=self._accepted)
-        return Answer(response.status, response.body, response.headers, response.unread, response.diverted)
+        session, started, self.delay = self._session, time.monotonic(), 0.0
+        credentials = session.credentials or await session.renew(None)
+        response = await self._send(credentials, request_id)
+        self.is_signed_out = self._is_denied(response)
+        if self.is_signed_out and session.steps and (renewed := await session.renew(credentials)) is not credentials:
+            # The service did not process the request, so repeating it cannot duplicate its effect.
+            credentials, self.delay = renewed, time.monotonic() - started
+            response = await self._send(credentials, request_id)
+            self.is_signed_out = self._is_denied(response)
+        credentials.has_worked |= not self.is_signed_out
+        status, headers, body, unread, diverted = response[:5]
+        return Answer(status, body, headers, unread, diverted and session.hide(diverted))
 
     async def close(self) -> None:
         await self._connection.close()
+
+    async def _send(self, credentials: Credentials, request_id: str) -> Response:
+        url, headers, body = credentials.build(self._template, request_id)
+        target = self._url or prepare(url)
+        return await request(self._connection, self._put.method, target, headers, body=body, final=self._accepted)
+
+    def _is_denied(self, response: Response) -> bool:
+        is_expected = response.status in self._accepted and response.status not in REDIRECTS and not response.diverted
+        return self._can_expire and not is_expected and self._session.is_signed_out(response)

@@ -70,7 +70,7 @@ def test_the_published_schema_is_that_of_the_program() -> None:
         (LEAST + "[request.id]\njson = 'id'\n", 6, "request.id.json: un puntero empieza por «/», como /id"),
         (LEAST + "[request.where]\nstate = 'new'\n", 6, "request.where.state: un puntero empieza por «/», como /state"),
         (LEAST + "task = 'shop.place'\n", 3, f"put: {ONE}url, task, command"),
-        (LEAST.replace("{id}", "new"), 0, "nada lleva el id de la petición: o se toma de la respuesta"),
+        (LEAST.replace("{id}", "new") + "[app]\n", 0, "nada lleva el id de la petición: o se toma de la respuesta"),
         (LEAST + "[require]\nthat = ['p99']\n", 0, "requisito «p99»: se espera MÉTRICA OPERADOR VALOR"),
         (LEAST + "[[hop]]\ntask = 'a.pay'\n[[hop]]\ntask = 'b.pay'\n", 0, "el salto «pay» necesita otro «name»"),
         (LEAST + "headers = { A = '${SECRET}' }\n", 5, "falta la variable de entorno SECRET"),

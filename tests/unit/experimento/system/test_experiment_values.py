@@ -118,6 +118,9 @@ def test_no_value_of_any_key_raises_anything_but_a_configuration_error(load):
                 "witness": [{"file": "'a'"}],
                 "process": [{"name": "'a'", "pid_file": "'a'"}],
                 "load": {},
+                "setup": [{"url": "'http://a'"}],
+                "fault": [{"name": "'a'", "inject": "'a'", "undo": "'a'"}],
+                "monitor": {"url": "'http://a'"},
                 "require": {},
             }
             table = document

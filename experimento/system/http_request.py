@@ -1,0 +1,140 @@
+"""Build the URL, headers and body of an HTTP request from its table, with each placeholder escaped for its place."""
+
+import json
+import mimetypes
+import uuid
+from collections.abc import Callable, Iterator, Mapping
+from pathlib import Path
+from typing import NamedTuple
+from urllib.parse import quote, quote_plus, urlencode
+
+from comun import files
+from comun.errors import ConfigurationError
+from comun.i18n.language import _
+from experimento.system.http_tables import PLACEHOLDER, HttpRequest, Upload
+from experimento.system.table import Scalar
+
+FORM = "application/x-www-form-urlencoded"
+UPLOAD_LIMIT = 256 << 20  # bytes of one file; it is kept in memory
+_IN_PART_HEADER = str.maketrans({'"': "%22", "\r": "%0D", "\n": "%0A"})  # as browsers do
+
+
+class Built(NamedTuple):
+    """A request that is ready to send."""
+
+    url: str
+    headers: dict[str, str]
+    body: str | bytes | None
+
+
+class Template:
+    """A request with placeholders. Its files are read once."""
+
+    def __init__(self, table: HttpRequest, folder: Path) -> None:
+        """Resolve the table's paths against `folder`. Raises ConfigurationError for a file that cannot be read."""
+        self.table = table
+        self._boundary = uuid.uuid4().hex
+        self._is_multipart = bool(table.files or table.multipart)
+        self._file = read_upload(folder / table.body_file) if table.body_file else None
+        self._uploads = [
+            (name, upload, read_upload(folder / upload.path) if upload.path else None)
+            for name, uploads in table.files.items()
+            for upload in uploads
+        ]
+        self._text = table.body if isinstance(table.body, str) else json.dumps(table.body, default=str)
+        self._headers = self._all_headers()
+        content_type = header(self._headers, "content-type").lower()
+        is_json = "json" in content_type or (FORM not in content_type and self._text.lstrip().startswith(("{", "[")))
+        self._escape = _in_json if is_json else quote_plus if FORM in content_type else str
+
+    def build(self, values: Mapping[str, str]) -> Built:
+        """Return the request with these values for its placeholders, without cookies."""
+        headers = {name: fill(value, values) for name, value in self._headers.items()}
+        return Built(fill_url(self.table.url, values), headers, self._body(values))
+
+    def _all_headers(self) -> dict[str, str]:
+        table = self.table
+        defaults = {"Accept": "application/json", "Accept-Encoding": "identity"}
+        defaults |= {"Authorization": f"Bearer {table.token}"} if table.token else {}
+        defaults |= {} if isinstance(table.body, str) else {"Content-Type": "application/json"}
+        defaults |= {"Content-Type": FORM} if table.form else {}
+        given = {name.lower() for name in table.headers}
+        headers = {name: value for name, value in defaults.items() if name.lower() not in given} | table.headers
+        if self._is_multipart:  # a given Content-Type would name another boundary
+            headers = {name: value for name, value in headers.items() if name.lower() != "content-type"}
+            headers["Content-Type"] = f"multipart/form-data; boundary={self._boundary}"
+        return headers
+
+    def _body(self, values: Mapping[str, str]) -> str | bytes | None:
+        if self._is_multipart:
+            return b"".join(self._parts(values))
+        if self.table.form:
+            return urlencode(list(self._fields(values)), errors="surrogateescape")
+        return self._file or fill(self._text, values, self._escape) or None
+
+    def _fields(self, values: Mapping[str, str]) -> Iterator[tuple[str, str]]:
+        for name, given in self.table.form.items():
+            for value in given if isinstance(given, list) else [given]:
+                yield name, fill(_as_text(value), values)
+
+    def _parts(self, values: Mapping[str, str]) -> Iterator[bytes]:
+        """Yield the pieces of a multipart/form-data body (RFC 7578)."""
+        opening = f'--{self._boundary}\r\nContent-Disposition: form-data; name="%s"'
+        for name, value in self._fields(values):
+            yield _encode(f"{opening % name.translate(_IN_PART_HEADER)}\r\n\r\n{value}\r\n")
+        for name, upload, content in self._uploads:
+            filename = fill(_filename(upload), values).translate(_IN_PART_HEADER)
+            kind = upload.type or mimetypes.guess_type(filename)[0] or "application/octet-stream"
+            head = f'{opening % name.translate(_IN_PART_HEADER)}; filename="{filename}"'
+            yield _encode(f"{head}\r\nContent-Type: {kind}\r\n\r\n")
+            yield _encode(fill(upload.content, values)) if content is None else content
+            yield b"\r\n"
+        yield f"--{self._boundary}--\r\n".encode()
+
+
+def fill(text: str, values: Mapping[str, str], escape: Callable[[str], str] = str) -> str:
+    """Replace each `{name}` that has a value. Other braces stay."""
+    if "{" not in text:
+        return text
+    return PLACEHOLDER.sub(lambda match: escape(values[match[1]]) if match[1] in values else match[0], text)
+
+
+def fill_url(url: str, values: Mapping[str, str]) -> str:
+    """Fill a URL. A value is percent-encoded; in the path it keeps its slashes."""
+    path, mark, query = url.partition("?")
+    return fill(path, values, quote) + mark + fill(query, values, lambda value: quote(value, safe=""))
+
+
+def header(headers: Mapping[str, str], name: str) -> str:
+    """Return a header by its case-insensitive name, or ""."""
+    return next((value for key, value in headers.items() if key.lower() == name.lower()), "")
+
+
+def read_upload(path: Path) -> bytes:
+    """Read a file to send. Raises ConfigurationError."""
+    try:
+        with files.open_bytes(path.resolve(), "rb") as file:
+            content = file.read(UPLOAD_LIMIT + 1)
+    except OSError as exc:
+        raise ConfigurationError(files.in_words(exc)) from exc
+    if len(content) > UPLOAD_LIMIT:
+        raise ConfigurationError(
+            _("{path}: se envían archivos de {n} MiB como máximo", path=path, n=UPLOAD_LIMIT >> 20)
+        )
+    return content
+
+
+def _filename(upload: Upload) -> str:
+    return upload.filename if upload.filename is not None else Path(upload.path).name or "file"
+
+
+def _as_text(value: Scalar) -> str:
+    return value if isinstance(value, str) else json.dumps(value)
+
+
+def _in_json(value: str) -> str:
+    return json.dumps(value)[1:-1]
+
+
+def _encode(text: str) -> bytes:
+    return text.encode(errors="surrogateescape")

@@ -1,0 +1,239 @@
+"""Run the `[[setup]]` steps, and hold their cookies and captured values for the load and the witnesses."""
+
+import asyncio
+import re
+import time
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from http import HTTPStatus
+from pathlib import Path
+from urllib.parse import quote, quote_plus, urlsplit
+
+from yarl import URL
+
+from comun.errors import ConfigurationError, StoreUnavailable
+from comun.http.client import MOST_REDIRECTS, REDIRECTS, ClientLimit, HttpError, Response, fetch_all, parse_url, request
+from comun.http.connection import Connection, Destination
+from comun.i18n.language import _, joined, text_of
+from comun.text import clean
+from experimento.system import cookies
+from experimento.system.answers import Answer
+from experimento.system.captures import captured
+from experimento.system.http_request import Built, Template, fill, fill_url, header
+from experimento.system.http_tables import HttpRequest, Setup
+
+STEP_TIMEOUT = 30.0  # seconds
+_PAUSE = 1.0  # seconds before a useless login is repeated; a wrong password must not lock the account
+_DENIALS = (401, 403, 419, 440)  # Laravel and IIS answer 419 and 440 when a session has expired
+_MAYBE_DENIALS = (400, 422)  # Flask-WTF, Rails and Flask-JWT-Extended; the body tells
+_ABOUT_SESSION = re.compile(rb"csrf|xsrf|authenticity|signature|(?:token|session)\W+(?:\w+\W+){0,2}expired", re.I)
+_LOGIN_PAGE = re.compile(
+    r"(?<![a-z])(?:log[-_]?[io]n|sign[-_]?in|o?auth2?|sso|iniciar[-_]?sesion|ingresar)(?![a-z])"
+    r"|[?&](?:next|return_?(?:to|url))=",
+    re.IGNORECASE,
+)
+_SHORTEST_SECRET = 6  # characters; hiding a shorter value would garble other text
+
+
+class SetupFailed(ConfigurationError):
+    """Raised when the service refuses a set-up step, or its response lacks a value to capture."""
+
+
+@dataclass(slots=True)
+class Credentials:
+    """The result of one pass through the set-up steps."""
+
+    values: dict[str, str] = field(default_factory=dict, repr=False)
+    jar: cookies.Jar = field(default_factory=cookies.Jar)
+    has_worked: bool = False  # a request with them was let in
+
+    def build(self, template: Template, request_id: str = "") -> Built:
+        """Return a request with the captured values and the cookies."""
+        values = {**self.values, "id": request_id}
+        built = template.build(values)
+        given = {name: fill(value, values) for name, value in template.table.cookies.items()}
+        return built._replace(headers=self.with_cookies(built.headers, built.url, given))
+
+    def with_cookies(self, headers: dict[str, str], url: str, given: Mapping[str, str]) -> dict[str, str]:
+        """Merge the Cookie header, the `given` cookies and the jar's, in rising priority."""
+        received = self.jar.sent_to(URL(url)) if self.jar.by_name() else {}
+        if not given and not received:
+            return headers
+        merged = {**dict(cookies.pairs(header(headers, "cookie"))), **given, **received}
+        others = {name: value for name, value in headers.items() if name.lower() != "cookie"}
+        return {**others, "Cookie": "; ".join(f"{name}={value}" for name, value in merged.items())}
+
+
+class Session:
+    """One login, shared by all requests of a process. One thread uses it at a time."""
+
+    def __init__(self, steps: Sequence[Setup] = (), folder: Path = Path(), secrets: Iterable[str] = ()) -> None:
+        """`secrets` are hidden from messages, like the values that the steps will obtain."""
+        self.steps = steps
+        self.credentials: Credentials | None = None if steps else Credentials()
+        self._folder = folder
+        self._secrets = set[str]()
+        self._login: asyncio.Task[Credentials] | None = None
+        self._finished = 0.0  # monotonic time at which the last login ended
+        self.keep_secret(secrets)
+
+    def open(self) -> Credentials:
+        """Run the steps unless that was done. Raises SetupFailed, or StoreUnavailable if the service is down."""
+        try:
+            return self.credentials or asyncio.run(self.renew(None))
+        except HttpError as exc:
+            raise StoreUnavailable(str(exc)) from exc
+
+    async def renew(self, stale: Credentials | None) -> Credentials:
+        """Return credentials other than `stale`. Concurrent callers share one login.
+
+        Raises HttpError if the service is down. A refused login raises SetupFailed the first time, and ClientLimit
+        during a run. While new credentials have not worked, they are returned again for a second.
+        """
+        is_recent = time.monotonic() - self._finished < _PAUSE
+        if self.credentials and (self.credentials is not stale or (is_recent and not self.credentials.has_worked)):
+            return self.credentials
+        login = self._login
+        if login is None or login.cancelled() or (login.done() and not (is_recent and login.exception())):
+            login = self._login = asyncio.create_task(self._log_in())
+            login.add_done_callback(lambda task: task.cancelled() or task.exception())  # marks the error as seen
+        try:
+            return await asyncio.shield(login)
+        except SetupFailed as exc:
+            if stale is None:
+                raise
+            raise ClientLimit(_("la sesión caducó y no se pudo renovar: {why}", why=exc)) from exc
+
+    def is_signed_out(self, response: Response) -> bool:
+        """Return whether a response refuses the credentials, or sends the client to a login page."""
+        if response.status in _MAYBE_DENIALS:
+            return bool(_ABOUT_SESSION.search(response.body, 0, 4_096))
+        is_redirect = response.status in REDIRECTS
+        target = header(response.headers, "location") if is_redirect else response.diverted.partition(" → ")[2]
+        target = re.sub(r"^\w*:?//[^/]*", "", target)
+        logins = {urlsplit(step.url).path.rstrip("/") for step in self.steps if step.method != "GET"} - {""}
+        is_login = bool(_LOGIN_PAGE.search(target)) or target.partition("?")[0].rstrip("/") in logins
+        return response.status in _DENIALS or is_login
+
+    def fetch_all(self, urls: Sequence[str], table: HttpRequest, *, timeout: float, at_once: int) -> list[Response]:
+        """GET URLs of one service with the headers and cookies of `table`, logging in again if the session expired.
+
+        Raises as `open` and `comun.http.client.fetch_all` do.
+        """
+
+        def fetch(some: Sequence[str], credentials: Credentials) -> list[Response]:
+            values = credentials.values
+            filled = [fill_url(url, values) for url in some]
+            token = {"Authorization": f"Bearer {table.token}"} if table.token else {}
+            headers = {name: fill(value, values) for name, value in {**token, **table.headers}.items()}
+            given = {name: fill(value, values) for name, value in table.cookies.items()}
+            headers = credentials.with_cookies(headers, filled[0], given)
+            return fetch_all(filled, headers=headers, timeout=timeout, at_once=at_once, verify=not table.insecure)
+
+        responses: dict[int, Response] = {}
+        waiting, is_fresh = list(range(len(urls))), False
+        while waiting:
+            credentials = self.open()
+            responses |= zip(waiting, fetch([urls[index] for index in waiting], credentials), strict=True)
+            denied = [index for index in waiting if self.is_signed_out(responses[index])]
+            has_progressed = len(denied) < len(waiting)
+            credentials.has_worked |= has_progressed
+            if not (denied and self.steps) or (is_fresh and not has_progressed):
+                break
+            waiting, is_fresh = denied if asyncio.run(self.renew(credentials)) is not credentials else [], True
+        return [responses[index] for index in range(len(urls))]
+
+    def keep_secret(self, values: Iterable[str]) -> None:
+        """Add values for `hide` to mask."""
+        for value in values:
+            if len(value) >= _SHORTEST_SECRET:
+                self._secrets |= {value, quote(value, safe=""), quote_plus(value)}
+
+    def hide(self, text: str) -> str:
+        """Mask the credentials that a service has echoed in a text."""
+        for secret in sorted((secret for secret in self._secrets if secret in text), key=len, reverse=True):
+            text = text.replace(secret, "***")
+        return text
+
+    async def _log_in(self) -> Credentials:
+        credentials = Credentials()
+        try:
+            for number, step in enumerate(self.steps, 1):
+                await self.run_step(number, step, credentials)
+        finally:
+            self._finished = time.monotonic()
+        self.credentials = credentials
+        return credentials
+
+    async def run_step(self, number: int, step: Setup, credentials: Credentials) -> list[Response]:
+        """Run one step and add its cookies and values to `credentials`. Return its responses, one per redirect.
+
+        Raises SetupFailed, or HttpError if the service is down.
+        """
+        label = f"[[setup]] {number} ({step.method} {self.hide(urlsplit(step.url).path) or '/'})"
+
+        def failure(why: object) -> str:
+            return joined(label, ": ", text_of(why))
+
+        try:
+            async with asyncio.timeout(STEP_TIMEOUT):
+                responses = await exchange(Template(step, self._folder), credentials)
+        except TimeoutError:
+            raise HttpError(failure(_("sin respuesta a tiempo"))) from None
+        except HttpError as exc:
+            raise (SetupFailed if isinstance(exc, ClientLimit) else HttpError)(failure(exc)) from exc
+        self.keep_secret(credentials.jar.by_name().values())
+        first, last = responses[0].status, responses[-1].status
+        if not ({r.status for r in responses} & set(step.status) if step.status else last < HTTPStatus.BAD_REQUEST):
+            if last >= HTTPStatus.INTERNAL_SERVER_ERROR:
+                raise HttpError(failure(_("respuesta {code}", code=last)))
+            expected = ", ".join(map(str, step.status)) or "2xx"
+            why = _("responde {code} y se esperaba {expected}; revise sus credenciales",
+                    code=last if last >= HTTPStatus.BAD_REQUEST else first, expected=expected)  # fmt: skip
+            raise SetupFailed(failure(why))
+        answers = [Answer(response.status, response.body, response.headers) for response in reversed(responses)]
+        for name, source in step.capture.items():
+            value = next(filter(None, (captured(source, answer, credentials.jar.by_name()) for answer in answers)), "")
+            if not value:
+                raise SetupFailed(failure(_("la respuesta no lleva «{name}» donde dice «capture»", name=clean(name))))
+            credentials.values[name] = value
+            self.keep_secret([value])
+        return responses
+
+
+async def exchange(
+    template: Template, credentials: Credentials, request_id: str = "", *, follows: Sequence[int] = REDIRECTS
+) -> list[Response]:
+    """Send a request as a browser would, keeping the cookies of each response. Raises HttpError.
+
+    Returns one response per redirect. A redirect to another origin is not followed.
+    """
+    built, method = credentials.build(template, request_id), str(template.table.method)
+    url, headers, body = parse_url(built.url), built.headers, built.body
+    connection, responses = Connection(Destination(verify=not template.table.insecure)), list[Response]()
+    try:
+        while True:
+            response = await request(connection, method, url, headers, body=body, final=REDIRECTS)
+            responses.append(response)
+            credentials.jar.update(url, response.headers)
+            target = _next_url(url, response) if response.status in follows else None
+            if target is None or len(responses) > MOST_REDIRECTS:
+                return responses
+            if response.status not in (HTTPStatus.TEMPORARY_REDIRECT, HTTPStatus.PERMANENT_REDIRECT):
+                method, body = "GET", None
+                headers = {name: value for name, value in headers.items() if name.lower() != "content-type"}
+            url, headers = target, credentials.with_cookies(headers, str(target), {})
+    finally:
+        await connection.close()
+
+
+def _next_url(url: URL, response: Response) -> URL | None:
+    try:
+        target = url.join(URL(response.headers["Location"]))
+        is_same = (target.scheme, target.port) == (url.scheme, url.port) or (url.scheme, target.scheme) == (
+            "http",
+            "https",
+        )
+    except (KeyError, ValueError):
+        return None
+    return target if is_same and target.raw_host == url.raw_host else None
