@@ -10,7 +10,7 @@ from datetime import datetime
 from io import SEEK_END
 from typing import Any, BinaryIO, NamedTuple, Protocol
 
-from comun.messages import Hop, Status
+from comun.messages import Check, Hop, Status
 
 LOGS, ANSWERS, LEDGER = "logs.txt", "call_center_status.txt", "ledger.sqlite3"
 
@@ -37,6 +37,11 @@ def event_lines(events: Iterable[Event]) -> str:
             clock = seconds[second] = f"{datetime.fromtimestamp(int(second)):%Y-%m-%d %H:%M:%S}"  # noqa: DTZ006 local time is the format
         lines.append(f"[{clock}.{digits[-6:]}] - {TEXTS.get((hop, None)) or TEXTS[hop, status]}\n")
     return "".join(lines)
+
+
+def lines_of(check: Check) -> list[str]:
+    """Return a check's lines of `logs.txt`, in local time and without line endings."""
+    return event_lines((time, hop, check.status) for hop, time in check.events).splitlines()
 
 
 def _any_of(texts: Iterable[str], before: str = "") -> re.Pattern[bytes]:
@@ -133,6 +138,16 @@ class Committed(NamedTuple):
 
 MARK = ", ".join(Committed._fields)  # the matching columns of the `files` table
 
+# Created when a log manager opens the ledger. They only add to version 2: a release without them ignores them.
+TARGETS_SCHEMA = (
+    """CREATE TABLE IF NOT EXISTS causes ( -- of the unavailable checks
+        id BLOB PRIMARY KEY, cause TEXT NOT NULL -- comun.causes.Cause.packed
+    ) WITHOUT ROWID""",
+    """CREATE TABLE IF NOT EXISTS targets ( -- the names of the keys in ids, also of targets that were removed
+        key TEXT PRIMARY KEY, name TEXT NOT NULL
+    ) WITHOUT ROWID""",
+)
+
 # ---- rotation --------------------------------------------------------------------------------------------------------
 
 # Created by the first size-based rotation. They only add to version 2: to a release without them, a rotated file is an
@@ -163,7 +178,12 @@ class Database(Protocol):
 
 def has_rotated(db: Database) -> bool:
     """Tell whether the ledger has the tables of ROTATION_SCHEMA."""
-    return any(db.execute("SELECT 1 FROM sqlite_master WHERE name = 'rotated'"))
+    return has_table(db, "rotated")
+
+
+def has_table(db: Database, name: str) -> bool:
+    """Tell whether the ledger has a table. `name` must be a constant."""
+    return any(db.execute(f"SELECT 1 FROM sqlite_master WHERE name = '{name}'"))  # noqa: S608
 
 
 def rotated_name(name: str, number: int) -> str:

@@ -61,6 +61,7 @@ COMMANDS = {  # name: (module, help); the module has a click command called `com
         _("Informa del resultado de cada petición de una aplicación de Celery."),
     ),
     "verify": ("experimento.cli.verify", _("Concilia outbox, libro de registro y archivos.")),
+    "trail": ("experimento.cli.trail", _("Muestra el recorrido de una consulta y sus líneas de logs.txt.")),
     "dead-letters": (
         "experimento.cli.dead_letters",
         _("Muestra, reenvía o descarta los mensajes inválidos."),

@@ -9,19 +9,26 @@ from comun import dependencies
 
 dependencies.require()
 
+from comun.config import targets_file
 from comun.config.settings import Settings
 from comun.messages import Role
 from comun.messaging.bus import Bus
 from comun.store.outbox import Outbox
 from log_manager.files import QUIET
 from log_manager.ledger import Ledger
-from log_manager.tasks import Retention, register
+from log_manager.tasks import Retention, claim_at_start, register
 
 settings = Settings.load_or_exit()
 bus = Bus(settings, Role.LOGS)
 outbox = Outbox(bus.store)
 ledger = Ledger(
-    settings.logs_dir.resolve(), outbox.in_flight, max_size=settings.logs_max_size, kept=settings.logs_kept, quiet=QUIET
+    settings.logs_dir.resolve(),
+    outbox.in_flight,
+    max_size=settings.logs_max_size,
+    kept=settings.logs_kept,
+    quiet=QUIET,
+    names=targets_file.names(settings),
 )
 register(bus, ledger, outbox, Retention(ledger, settings.ledger_kept, bus.clock.now))
+claim_at_start(bus, settings.logs_dir.resolve(), settings.store)
 celery = bus.celery

@@ -7,12 +7,13 @@ import logging
 import sqlite3
 import threading
 import time
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from os.path import lexists
 from pathlib import Path
 
 from comun import files as own
+from comun.causes import UNRECORDED
 from comun.errors import FilesUnavailable
 from comun.i18n.language import _
 from comun.ids import from_bytes, new_id, to_bytes
@@ -24,6 +25,7 @@ from comun.ledger_format import (
     MARK,
     PRESENT,
     SCHEMA,
+    TARGETS_SCHEMA,
     UPGRADE,
     VERSION,
     Committed,
@@ -32,7 +34,7 @@ from comun.ledger_format import (
 )
 from comun.messages import Check, Hop, Status
 from log_manager.files import AppendedFile
-from log_manager.lines import plan
+from log_manager.lines import Row, plan
 from log_manager.rotation import Rotation, release
 
 log = logging.getLogger(__name__)
@@ -89,10 +91,12 @@ class Ledger:
         max_size: int = 0,
         kept: int = 0,
         quiet: float = 0.0,
+        names: Mapping[str, str] | None = None,
     ) -> None:
         """`in_flight` returns those of the given ids that are in the outbox; it may raise StoreUnavailable.
 
         `max_size` (bytes; 0 disables rotation) and `kept` are passed to Rotation, and `quiet` to AppendedFile.
+        `names` maps the keys of named targets to their names.
         """
         self._directory = directory
         self._path = directory / LEDGER
@@ -102,6 +106,7 @@ class Ledger:
         self._db: sqlite3.Connection | None = None
         self._generations: dict[str, int] = {}  # file name → generation, in the current transaction
         self._in_flight = in_flight
+        self._names = names or {}
         self._cut_from, self._cut_in = b"", dict[str, int]()  # the cursor of `cut`, and the generations it is valid for
         self._opened: tuple[int, int, int | None] = 0, 0, None  # owner and mode of the directory, inode of the database
         self._wal: int | None = None  # inode of the write-ahead log
@@ -124,6 +129,8 @@ class Ledger:
                 for row in additions.rows
             ]
             db.executemany(UPSERT, rows)
+            if hop is Hop.RECEIVED:
+                db.executemany("INSERT OR IGNORE INTO causes VALUES (?, ?)", _causes(checks, additions.rows))
             # 3. Append the lines. The UTC offset may change between the first and the last.
             for second in dict.fromkeys(at // 1_000_000 for at, *_ in additions.events[:1] + additions.events[-1:]):
                 offset, quarter = time.localtime(second).tm_gmtoff, second - second % 900
@@ -160,7 +167,9 @@ class Ledger:
                 del ended[check_id]  # more messages for it may still arrive
             if ended:
                 self._release(db, list(ended))
-                db.executemany("DELETE FROM checks WHERE id = ?", [(to_bytes(check_id),) for check_id in ended])
+                deleted = [(to_bytes(check_id),) for check_id in ended]
+                db.executemany("DELETE FROM checks WHERE id = ?", deleted)
+                db.executemany("DELETE FROM causes WHERE id = ?", deleted)
                 counts = [
                     list(ended.values()).count(s) for s in (Status.UNAVAILABLE, Status.AVAILABLE, Status.UNANSWERED)
                 ]
@@ -281,7 +290,7 @@ class Ledger:
             if inode is None:
                 _connect(new, journal="DELETE").close()  # without a WAL, the single file is complete
                 new.rename(self._path)  # atomic, so readers never see a ledger without tables
-            db = _connect(self._path)
+            db = _connect(self._path, names=self._names)
             self._wal = _inode(wal)
         directory_stat = self._directory.stat()
         self._db, self._opened = (
@@ -291,26 +300,33 @@ class Ledger:
         return db
 
 
+def _causes(checks: Sequence[Check], rows: Sequence[Row]) -> list[tuple[bytes, str]]:
+    """Return the id and cause of each check that `rows` end as unavailable."""
+    ended = {row.id for row in rows if row.status is Status.UNAVAILABLE}
+    failed = ((check.id, check.cause) for check in checks if check.id in ended)
+    return [(to_bytes(check_id), cause.packed) for check_id, cause in failed if cause and cause is not UNRECORDED]
+
+
 def _inode(path: Path) -> int | None:
     """Return a file's inode number, or None if it does not exist."""
     return path.lstat().st_ino if lexists(path) else None
 
 
-def _connect(path: Path, journal: str = "WAL") -> sqlite3.Connection:
+def _connect(path: Path, journal: str = "WAL", names: Mapping[str, str] | None = None) -> sqlite3.Connection:
     own.open_bytes(path, "ab").close()  # SQLite gives its other files the permissions of this one
     db = sqlite3.connect(path, timeout=LOCK_WAIT, isolation_level=None, check_same_thread=False)
     try:
         db.execute(f"PRAGMA journal_mode = {journal}")
         db.execute("PRAGMA synchronous = NORMAL")  # survives process crashes; for power cuts see decision 0006
-        _prepare(db, path)
+        _prepare(db, path, names or {})
     except BaseException:
         db.close()  # otherwise it keeps its locks until garbage collection
         raise
     return db
 
 
-def _prepare(db: sqlite3.Connection, path: Path) -> None:
-    """Create or migrate the schema. Safe for concurrent processes."""
+def _prepare(db: sqlite3.Connection, path: Path, names: Mapping[str, str]) -> None:
+    """Create or migrate the schema, and record the targets' names. Safe for concurrent processes."""
     db.execute("BEGIN IMMEDIATE")
     (version,) = db.execute("PRAGMA user_version").fetchone()
     if version > VERSION:
@@ -329,4 +345,7 @@ def _prepare(db: sqlite3.Connection, path: Path) -> None:
         for statement in SCHEMA if is_new else UPGRADE[version]:
             db.execute(statement)
         db.execute(f"PRAGMA user_version = {VERSION}")
+    for statement in TARGETS_SCHEMA:
+        db.execute(statement)
+    db.executemany("INSERT OR REPLACE INTO targets VALUES (?, ?)", names.items())
     db.execute("COMMIT")

@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 from comun.errors import MalformedMessage
 from comun.i18n.language import _
+from comun.ids import key_of
 from comun.messages import Check, Hop, Status
 
 LONGEST = {"component": 200, "message": 10_000, "date": 64}  # maximum characters in each field of a custom event
@@ -38,7 +39,7 @@ def plan(known: Mapping[str, int], hop: Hop, checks: Sequence[Check]) -> Plan:
     """Return the rows and lines to add for a batch at `hop`. `known` maps check ids to the hop bits already written.
 
     No event is written twice, and a check's first outcome (answered or abandoned) is final. Earlier events whose
-    messages have not arrived are rebuilt from the check's hop times.
+    messages have not arrived are rebuilt from the check's hop times. Only the call center's checks have answers.
     """
     written = dict(known)
     result = Plan([], [], [])
@@ -54,7 +55,7 @@ def plan(known: Mapping[str, int], hop: Hop, checks: Sequence[Check]) -> Plan:
             time = times[column] = check.trail[index]
             result.events.append((time, event, status))
         result.rows.append(Row(check.id, added, status, tuple(times[1:])))
-        if hop is Hop.RECEIVED and status is not None:
+        if hop is Hop.RECEIVED and status is not None and not key_of(check.id):
             result.answers.append((check.id, status))
     return result
 

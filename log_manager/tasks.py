@@ -5,8 +5,12 @@ import math
 import time
 from collections.abc import Callable
 from contextlib import suppress
+from pathlib import Path
 from typing import Any
 
+from celery import signals
+
+from comun import logs_claim
 from comun.errors import MalformedMessage, SuiteError
 from comun.i18n.language import _
 from comun.messages import Hop, Route, decode
@@ -38,6 +42,19 @@ class Retention:
         with suppress(SuiteError):
             if self._ledger.cut(self._clock() - int(self._kept * 1e6)) == LOOKED_AT:
                 self.next = 0.0
+
+
+def claim_at_start(bus: Bus, directory: Path, store_url: str) -> None:
+    """Make the worker exit at startup if another suite writes to `directory`. Importing the app claims nothing."""
+
+    def claim(sender: Any, **_named: Any) -> None:
+        if sender.app is bus.celery:
+            try:
+                logs_claim.claim(directory, [store_url])
+            except logs_claim.LogsInUse as exc:  # Celery would log any Exception and go on
+                raise SystemExit(str(exc)) from None
+
+    signals.worker_init.connect(claim, weak=False)
 
 
 def register(bus: Bus, ledger: Ledger, outbox: Outbox, retention: Retention) -> None:

@@ -20,17 +20,19 @@ from comun.messages import Role
 from comun.messaging import queues
 from comun.store import heartbeat
 from comun.store import requirements as store_requirements
+from comun.store.target_calls import TargetCalls
 from monitor.dashboard import metrics, snapshot
 from monitor.dashboard.api import Sources, make_api
 from monitor.dashboard.panel import Panel
 from monitor.dashboard.run_process import RunProcess
 from monitor.dashboard.runs import Runs
 from monitor.dashboard.runs_api import RunSources, make_runs_api
+from monitor.heartbeats import make_heartbeats, tokens
 from monitor.middleware import guard, protect
 from monitor.serving.asgi import flask_cli_app, front
 from monitor.serving.shortcut import LateBound
 from monitor.web import create_app
-from monitor.worker import bus, celery, figures, intake, journal, outbox, results, settings
+from monitor.worker import bus, celery, figures, intake, journal, outbox, results, settings, targets
 
 __all__ = ["app", "application", "celery", "server"]
 
@@ -43,7 +45,9 @@ app = create_app(
     results=results,
     given_up=partial(heartbeat.given_up, bus.store),
     check_store=partial(store_requirements.check, settings),
+    targets=targets,
 )
+app.register_blueprint(make_heartbeats(targets, TargetCalls(bus.store).record))
 app.register_blueprint(
     make_api(
         Sources(
@@ -66,6 +70,7 @@ refusal = guard(
     token=settings.monitor_token,
     allow_public=settings.monitor_allow_public,
     hosts=(settings.monitor_host, *settings.monitor_hosts.split(",")),
+    heartbeat_tokens=tokens(targets),
 )
 beat = heartbeat.of_server(bus.store, Role.API.id)
 protect(app, refusal=refusal, beat=beat)

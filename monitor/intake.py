@@ -9,13 +9,14 @@ import random
 import threading
 import time
 from collections import deque
+from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 
 from comun.config.settings import Settings
 from comun.errors import AcceptanceUncertain, Overloaded, StoreUnavailable, SuiteError
-from comun.ids import new_id
-from comun.messages import Check, Hop, Route
+from comun.ids import for_target, new_id
+from comun.messages import Check, Hop, Route, requested
 from comun.messaging.bus import Bus
 from comun.store import UNNUMBERED, Write, Writer
 from comun.store.outbox import Outbox
@@ -154,11 +155,36 @@ class Intake:
         AcceptanceUncertain if the broker does not confirm the write in time.
         """
         group, check, deadline = self._join()
+        self._wait(group, deadline)
+        return self._outcome(group, check)
+
+    def accept_for(self, keys: Sequence[str]) -> list[str]:
+        """Like `accept`, but accept one check for each named target's key, all in the same write."""
+        if not keys:
+            return []
+        deadline = time.monotonic() + self._budget
+        ids = [for_target(NOBODY.id, key) for key in keys]
+        try:
+            times = self._clock.take(len(keys))
+            ids = [for_target(new_id(now, random.getrandbits(62)), key) for now, key in zip(times, keys, strict=True)]
+            self._in_flight.refuse()
+        except SuiteError as exc:
+            self._counting.refused(ids, exc)
+            raise
+        checks = requested(ids)
+        with self._joining:
+            group = self._open
+            group.checks += checks
+            group.deadline = deadline
+        self._wait(group, deadline)
+        self._outcome(group, *checks)
+        return ids
+
+    def _wait(self, group: _Group, deadline: float) -> None:
         self._loop.wake()
         with self._written:
             self._written.wait_for(lambda: group.is_done, deadline - time.monotonic())
         self._publisher.wake()  # not earlier: the publisher would compete with this request for the GIL
-        return self._outcome(group, check)
 
     async def accept_async(self) -> str:
         """Like `accept`, but for requests served on the process's event loop."""
@@ -197,11 +223,11 @@ class Intake:
             group.deadline = deadline
         return group, check, deadline
 
-    def _outcome(self, group: _Group, check: Check) -> str:
-        """Return the check's id if it was accepted; otherwise raise the reason for the failure."""
+    def _outcome(self, group: _Group, check: Check, *others: Check) -> str:
+        """Return the first check's id if the checks were accepted; otherwise raise the reason for the failure."""
         if not group.is_done:
             timeout = AcceptanceUncertain("el broker no confirmó la escritura a tiempo", check.id)
-            self._withdraw(group, check, timeout)
+            self._withdraw(group, [check, *others], timeout)
             raise timeout
         if isinstance(group.error, Overloaded):
             raise Overloaded(str(group.error)) from group.error
@@ -209,17 +235,18 @@ class Intake:
             raise AcceptanceUncertain(str(group.error), check.id) from group.error
         return check.id
 
-    def _withdraw(self, group: _Group, check: Check, why: SuiteError) -> None:
-        """Remove a timed-out check from its group and count it as refused, if the write has not begun.
+    def _withdraw(self, group: _Group, checks: Sequence[Check], why: SuiteError) -> None:
+        """Remove timed-out checks from their group and count them as refused, if the write has not begun.
 
-        Otherwise the outcome of the write decides how the check is counted.
+        Otherwise the outcome of the write decides how they are counted.
         """
         with self._joining:
             withdrawn = group is self._open
             if withdrawn:
-                group.checks.remove(check)
+                for check in checks:
+                    group.checks.remove(check)
         if withdrawn:
-            self._counting.refused([check.id], why)
+            self._counting.refused([check.id for check in checks], why)
 
     def _write_alone(self, group: _Group) -> bool:
         """Write a single-check group inline on the event loop, which saves two thread switches.

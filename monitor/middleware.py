@@ -5,7 +5,7 @@ import ipaddress
 import json
 import logging
 import re
-from collections.abc import Callable, Container, Iterable
+from collections.abc import Callable, Container, Iterable, Mapping
 from contextlib import nullcontext
 from functools import lru_cache
 from typing import Any
@@ -27,6 +27,7 @@ Start = Callable[..., Any]
 Wsgi = Callable[[Environ, Start], Iterable[bytes]]
 ACCEPTED = Hop.REQUESTED.message()
 CHECKS = "/status"  # always answered in Spanish
+HEARTBEATS = "/heartbeat/"  # + a target's name
 PAGES = ("/", "/docs")  # these accept a `lang` query parameter
 LONGEST_HOST = 255 + len(":65535")  # characters; a longer Host header is invalid and must not be cached
 OPEN = "/health/"  # health probes need no token
@@ -36,7 +37,7 @@ ALIKE = ("/static/", "/metrics", REPORTS)  # independent of the language, except
 PROBLEM = "application/problem+json"
 # The monitor's own routes and static files. Those that a user adds get none of our headers.
 OWN_PATHS = re.compile(
-    r"/*(|docs|metrics|openapi\.json|status(/[^/]+)?|health/(live|ready)|badge/availability\.(svg|json)"
+    r"/*(|docs|metrics|openapi\.json|status(/[^/]+)?|heartbeat/[^/]+|health/(live|ready)|badge/availability\.(svg|json)"
     r"|api/(state|history|budget|checks|comparison|runs(/[^/]+/stop)?)|runs/[^/]+/report\.html"
     r"|static/((base|docs|panel)\.css|(budget|chart|common|panel|runs|trail)\.js|favicon\.svg|vendor/uPlot\.[^/]+))"
 )
@@ -122,9 +123,10 @@ def with_our_headers(
     return [*headers, *(header for header in added if header[0].lower() not in present)]
 
 
-def accepted(check_id: str) -> tuple[bytes, list[tuple[str, str]]]:
-    """Return the body and headers of a successful `GET /status` response."""
-    body = f'{{"status":"{ACCEPTED}","id":"{check_id}"}}\n'.encode()
+def accepted(check_id: str, target: str = "") -> tuple[bytes, list[tuple[str, str]]]:
+    """Return the body and headers of a successful `GET /status` response. A target's name needs no escaping."""
+    named = target and f',"target":"{target}"'
+    body = f'{{"status":"{ACCEPTED}","id":"{check_id}"{named}}}\n'.encode()
     length, location = str(len(body)), f"/status/{check_id}"
     return body, [("Content-Type", "application/json"), ("Content-Length", length), ("Location", location)]
 
@@ -178,13 +180,21 @@ def language_of(environ: dict[str, Any]) -> str | None:
     return chosen if chosen in LANGUAGES else incoming.accept_languages.best_match(LANGUAGES, LANGUAGES[0])
 
 
-def guard(*, token: str, allow_public: bool, hosts: Iterable[str] = ()) -> Guard:
+def guard(
+    *, token: str, allow_public: bool, hosts: Iterable[str] = (), heartbeat_tokens: Mapping[str, str] | None = None
+) -> Guard:
     """Return the access guard: a function that returns the HTTP error for a refused request, or None.
 
     All routes except the health probes require the token. Without a token, only local clients are served, unless
     `allow_public` is set. The client address is checked on every request because the application cannot know which
     address `flask run --host` listens on. `hosts` are the accepted host names besides localhost.
+
+    `heartbeat_tokens` maps target names to their own tokens. Such a token replaces the monitor's on that target's
+    route, and opens no other.
     """
+    own_tokens = {
+        f"{HEARTBEATS}{name}".encode().decode("latin-1"): own for name, own in (heartbeat_tokens or {}).items()
+    }
     names = {"localhost", *(host.lower() for host in hosts)}
 
     @lru_cache(1024)
@@ -197,8 +207,13 @@ def guard(*, token: str, allow_public: bool, hosts: Iterable[str] = ()) -> Guard
         host = environ.get("HTTP_HOST", "")
         if len(host) > LONGEST_HOST or not is_ours(host):
             return Forbidden(_("El monitor no atiende con ese nombre; los suyos se añaden en MONITOR_HOSTS."))
-        if environ["PATH_INFO"].lstrip("/") == "status" and is_unasked(environ):
+        route = environ["PATH_INFO"].lstrip("/")
+        if (route == "status" or route.startswith("heartbeat/")) and is_unasked(environ):
             return Forbidden(_("Una página de otro sitio o una precarga del navegador no hace consultas."))
+        own = own_tokens.get(f"/{route}")
+        return _without_own_token(own, environ) if own else without_access(environ)
+
+    def without_access(environ: Environ) -> HTTPException | None:
         if token:
             if not knows(token, environ.get("HTTP_AUTHORIZATION")):
                 return Unauthorized(_("Hace falta el token del monitor."), www_authenticate=list(challenges()))
@@ -207,6 +222,15 @@ def guard(*, token: str, allow_public: bool, hosts: Iterable[str] = ()) -> Guard
         return None
 
     return refusal
+
+
+def _without_own_token(token: str, environ: Environ) -> HTTPException | None:
+    """Return the error for a heartbeat call that has the target's token neither in a header nor in the query."""
+    if knows(token, environ.get("HTTP_AUTHORIZATION")) or knows(
+        token, f"Bearer {Request(environ).args.get('token', '')}"
+    ):
+        return None
+    return Unauthorized(_("Hace falta el token de ese destino."), www_authenticate=list(challenges()))
 
 
 def knows(token: str, authorization: str | None) -> bool:

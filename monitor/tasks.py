@@ -1,8 +1,13 @@
 """The monitor worker's Celery task, which stores the receptor's answers and forwards them to the log manager."""
 
 from collections.abc import Callable, Sequence
+from functools import lru_cache
 from itertools import compress
 
+from comun.causes import Cause
+from comun.config.targets import NO_TARGETS, Targets
+from comun.i18n.language import speaking
+from comun.ids import key_of
 from comun.messages import Check, Hop, Route, Status
 from comun.messaging.bus import Bus
 from comun.store.retry import insist
@@ -13,7 +18,9 @@ SAID: dict[Status | None, str] = {
 }
 
 
-def register(bus: Bus, results: Results, trace: Callable[[Sequence[Check]], None]) -> None:
+def register(
+    bus: Bus, results: Results, trace: Callable[[Sequence[Check]], None], targets: Targets = NO_TARGETS
+) -> None:
     """Register the task on the bus. `trace` is called with the checks that have just ended."""
 
     @bus.task(Route.MONITOR_CALLBACK)
@@ -22,4 +29,19 @@ def register(bus: Bus, results: Results, trace: Callable[[Sequence[Check]], None
         ends, new = insist(lambda: results.settle(checks))
         trace(list(compress(ends, new)))
         answered = [check for check in ends if check.status in SAID]
-        return answered, "\n".join(f"{check.id} {SAID[check.status]}" for check in answered)
+        return answered, "\n".join(_line(check, targets) for check in answered)
+
+
+def _line(check: Check, targets: Targets) -> str:
+    """Return an answer's line in the worker's log, with its named target and its cause if it has them."""
+    check_id, status, _trail = check
+    line = f"{check_id} {SAID[status]}"
+    if key := key_of(check_id):
+        line += f" - destino: {targets.name_of(key)}"
+    return line if status else line + _cause(check.cause)
+
+
+@lru_cache(maxsize=256)
+def _cause(cause: Cause | None) -> str:
+    with speaking("es"):
+        return f" - causa: {cause.describe()}" if cause else ""

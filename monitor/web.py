@@ -11,11 +11,14 @@ from typing import Any
 from flask import Flask, Response, jsonify, request
 from werkzeug.exceptions import BadRequest, MethodNotAllowed, NotFound
 
+from comun.config.targets import DEFAULT, NO_TARGETS, Targets
 from comun.errors import ConfigurationError, MalformedMessage, StoreUnavailable
-from comun.i18n.language import _
-from comun.ids import parse_id
+from comun.i18n.language import _, speaking
+from comun.ids import key_of, parse_id
+from comun.ledger_format import lines_of
 from comun.messages import Check, Status
 from comun.store.outbox import Outbox
+from comun.text import clean
 from monitor.intake import Intake
 from monitor.middleware import accepted, handle_error, problem
 from monitor.results import Results
@@ -33,6 +36,7 @@ def create_app(
     results: Results,
     given_up: Callable[[], list[str]] = list,
     check_store: Callable[[], None] = lambda: None,
+    targets: Targets = NO_TARGETS,
 ) -> Flask:
     """Build the Flask application from its collaborators, without opening any connection.
 
@@ -52,16 +56,22 @@ def create_app(
         if request.method == "HEAD":  # Flask routes HEAD to GET views, but HEAD must not create a check
             raise MethodNotAllowed(valid_methods=["GET"])
         wait = _wait_asked_for()
-        check_id = intake.accept()
+        name = request.args.get("target")
+        if name is None or name == DEFAULT:
+            check_id = intake.accept()
+        elif target := targets.named(name):
+            (check_id,) = intake.accept_for([target.key])
+        else:
+            raise NotFound(f"No hay ningún destino llamado «{clean(name, 64)}».")
         if wait is None:
-            body, headers = accepted(check_id)
+            body, headers = accepted(check_id, name or "")
             return Response(body, headers=headers)
         if not seats.acquire(blocking=False):
-            return _answer(check_id, None)
+            return _answer(check_id, None, targets)
         try:
-            return _answer(check_id, wait_for(results, check_id, wait))
+            return _answer(check_id, wait_for(results, check_id, wait), targets)
         except StoreUnavailable:  # the check is already accepted, so the client can poll with its id
-            return _answer(check_id, None)
+            return _answer(check_id, None, targets)
         finally:
             seats.release()
 
@@ -74,7 +84,7 @@ def create_app(
             check = results.get(check_id)  # it may have ended between the two reads
             if check is None:
                 raise NotFound("No se conoce esa consulta, o su resultado ya no se conserva.")
-        return _answer(check_id, check)
+        return _answer(check_id, check, targets)
 
     @app.get("/health/live")
     def live() -> Response:
@@ -119,11 +129,15 @@ def wait_for(results: Results, check_id: str, seconds: float) -> Check | None:
     return check
 
 
-def _answer(check_id: str, check: Check | None) -> Response:
+def _answer(check_id: str, check: Check | None, targets: Targets) -> Response:
     status = Status.IN_FLIGHT if check is None else check.status or Status.UNAVAILABLE
     body: dict[str, Any] = {"id": check_id, "status": status.name.lower(), "text": status.text}
+    body["target"] = targets.name_of(key_of(check_id))
     if check is not None:
+        with speaking("es"):
+            body["cause"] = check.cause.as_json() if check.cause else None
         body["hops"] = {hop.name.lower(): _iso(at) for hop, at in check.events}
+        body["lines"] = lines_of(check)
     response = jsonify(body)
     response.status_code = 202 if check is None else 200
     response.headers["Location"] = f"/status/{check_id}"
@@ -143,7 +157,7 @@ def _valid(check_id: str) -> str:
 
 
 def _wait_asked_for() -> float | None:
-    only("wait")
+    only("wait", "target")
     text = request.args.get("wait")
     if text is None:
         return None

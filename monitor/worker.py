@@ -10,7 +10,7 @@ from monitor.observability import notify
 from monitor.observability.count_buffer import Tally
 from monitor.observability.counter_store import CounterStore
 from monitor.observability.journal import Journal
-from monitor.observability.schedule import Scheduler
+from monitor.observability.schedule import Scheduler, TargetScheduler
 from monitor.observability.telemetry import tracer
 from monitor.observability.watcher import Watcher
 from monitor.resend import Resender
@@ -26,14 +26,15 @@ journal = Journal(bus.store)
 tally = Tally(figures, settings.check_deadline)
 results = Results(bus.store, tally)
 intake = Intake(settings, bus, outbox, tally)
-channels = notify.channels(settings)
+channels = notify.channels_or_exit(settings)
 watcher = Watcher(settings, bus.store, bus.queues, figures, channels)
 
 trace = tracer(settings.traces_url)
-register(bus, results, trace)
+register(bus, results, trace, targets)
 bus.when_ready(Resender(settings, bus, outbox, results, tally, trace=trace).start)
 bus.when_ready(watcher.start)
 bus.when_ready(Scheduler(settings.monitor_interval, intake.accept, watcher.lease).start)
+bus.when_ready(TargetScheduler(targets, intake.accept_for, watcher.lease, bus.store).start)
 for name, deliver in channels.items():
     bus.when_ready(notify.Notifier(name, deliver, journal, watcher.lease).start)
 celery = bus.celery

@@ -56,8 +56,7 @@ def build(table: Mapping[str, Any], variable: Callable[[str], str | None], timeo
         if key not in KEYS:
             raise BadKeyError(key, unknown_key(key, KEYS))
     values = _Values(table, variable)
-    name = values.get("name", _name, "")
-    if not name:
+    if not (name := name_of(table, variable)):
         raise BadKeyError("name", _("falta"))
     if "heartbeat" in table:
         values.allow((*_COMMON, *_OF_HEARTBEATS), "heartbeat")
@@ -74,6 +73,11 @@ def build(table: Mapping[str, Any], variable: Callable[[str], str | None], timeo
         objective=values.get("objective", parsers.share, None),
         secrets=tuple(sorted({*_secrets(target, values.substituted)})),
     )
+
+
+def name_of(table: Mapping[str, Any], variable: Callable[[str], str | None]) -> str:
+    """Return a table's name, or an empty string if it has none. Raises BadKeyError."""
+    return _Values(table, variable).get("name", _name, "")
 
 
 def unknown_key(key: str, known: tuple[str, ...]) -> str:

@@ -1,6 +1,7 @@
 """Load the targets file that TARGETS names (docs/targets.md). Errors give the line, the key and the cause."""
 
 from collections.abc import Callable
+from contextlib import suppress
 from functools import cache
 from pathlib import Path
 from typing import Any
@@ -12,6 +13,7 @@ from comun.config.target_table import BadKeyError
 from comun.config.targets import NO_TARGETS, Target, Targets
 from comun.errors import ConfigurationError
 from comun.i18n.language import _
+from comun.ids import target_key
 from comun.inputs import toml_errors, toml_reader
 from comun.text import clean
 
@@ -35,6 +37,15 @@ def load_or_exit(settings: Settings) -> Targets:
         return load(settings)
     except ConfigurationError as exc:
         raise SystemExit(_("Configuración: {why}", why=exc)) from None
+
+
+def names(settings: Settings) -> dict[str, str]:
+    """Return the targets' names by key, for a process that needs neither the rest nor its secrets. Never raises."""
+    with suppress(ConfigurationError, BadKeyError):
+        path = Path(settings.targets)
+        tables = _tables(toml_errors.parse(toml_reader.read(path), path)) if settings.targets else []
+        return {target_key(name): name for table in tables if (name := target_table.name_of(table, variable))}
+    return {}
 
 
 def read(path: Path, lookup: Callable[[str], str | None], *, timeout: float = 2.0, deadline: float = 30.0) -> Targets:

@@ -46,6 +46,7 @@ WATCHED_SINCE = "suite:watched-since"  # string: the first second that was watch
 GIVEN_UP = "suite:given-up"  # string with expiry: the processes that the supervisor gave up on, by name
 QUEUE_AGES = "suite:queue-ages"  # hash: queue → when its oldest message was sent, microseconds; 0 for none
 PROBING = "suite:probing"  # sorted set: id of a check being probed → end of its lease by CLOCK, see probe_leases.py
+SCHEDULE_PAUSED = "suite:schedule-paused"  # string with expiry: set while the suite shuts down
 TARGET_CALLS = "suite:target-calls"  # hash: key:called|since|seen → epoch seconds, for heartbeat targets
 TARGET_STATES = "suite:target-states"  # hash: a named target's key → JSON, its state as the monitor sees it
 TARGET_REVISION = "suite:target-revision"  # string: changes with each write of RECEPTOR or TARGET_STATES

@@ -42,6 +42,7 @@ KINDS = {
     store.WATCHED_SINCE: "string",
     store.QUEUE_AGES: "hash",
     store.PROBING: "zset",
+    store.SCHEDULE_PAUSED: "string",
     store.TARGET_CALLS: "hash",
     store.TARGET_STATES: "hash",
     store.TARGET_REVISION: "string",

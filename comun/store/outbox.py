@@ -232,7 +232,10 @@ class Outbox:
                     store.OUTBOX, cast(int, max_score), cast(int, "-inf"), desc=True, byscore=True, offset=0, num=limit
                 ),
             )
-        ids = sorted(entries.decoded(store.OUTBOX, members, parse_id), reverse=True)
+        return self.without_result(sorted(entries.decoded(store.OUTBOX, members, parse_id), reverse=True))
+
+    def without_result(self, ids: Sequence[str]) -> list[str]:
+        """Return those of `ids` that have no stored result."""
         pipe = self._client.pipeline(transaction=False)
         for check_id in ids:
             pipe.hexists(f"{store.RESULTS}{requested_at(check_id) // 1_000_000}", check_id)

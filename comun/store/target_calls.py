@@ -9,10 +9,9 @@ from comun import store
 from comun.causes import Cause, Code
 from comun.config.durations import spoken
 from comun.config.targets import Heartbeat, Target
-from comun.store import entries
+from comun.store import TARGET_CALLS, entries
 
-TARGET_CALLS = "suite:target-calls"
-PAUSE = 5.0  # seconds beyond a target's interval without a scheduled check that mean that the suite was not running
+PAUSE = 5.0  # seconds beyond a target's interval after which a gap between visits counts as an outage of the suite
 _FIELDS = ("called", "since", "seen")
 
 
@@ -35,13 +34,12 @@ class Record(NamedTuple):
             return Cause(Code.NO_HEARTBEAT)
         return Cause(Code.HEARTBEAT, f"{_shown(now - self.called)} > {_shown(heartbeat.period + heartbeat.grace)}")
 
-    def visited(self, heartbeat: Heartbeat, interval: float, now: float) -> "Record":
+    def visited(self, heartbeat: Heartbeat, now: float, *, was_stopped: bool) -> "Record":
         """Return the record after a visit of the scheduler.
 
         A new target gets a whole period for its first call. So does one whose call fell due while the suite was
         stopped, because that call could not arrive. A target that was already late stays late.
         """
-        was_stopped = now - self.seen > interval + PAUSE
         fell_due = now - max(self.called, self.since) > heartbeat.period and self.lateness(heartbeat, self.seen) <= 0
         is_new = not self.called and not self.since
         return Record(self.called, now if is_new or (was_stopped and fell_due) else self.since, now)
@@ -52,6 +50,7 @@ class TargetCalls:
 
     def __init__(self, client: redis.Redis) -> None:
         self._client = client
+        self._visited: set[str] = set()  # keys, since this process started
 
     def record(self, target: Target) -> None:
         """Note a call from the target. For the API."""
@@ -73,13 +72,15 @@ class TargetCalls:
         ready, fields = [], {}
         for target, stored in zip(targets, records, strict=True):
             heartbeat = _heartbeat(target)
-            record = stored.visited(heartbeat, target.interval, now)
+            was_stopped = target.key not in self._visited or now - stored.seen > target.interval + PAUSE
+            record = stored.visited(heartbeat, now, was_stopped=was_stopped)
             fields[f"{target.key}:since"], fields[f"{target.key}:seen"] = record.since, record.seen
             if record.called >= record.since or record.lateness(heartbeat, now) > 0:
                 ready.append(target)
         if fields:
             with store.translated():
                 self._client.hset(TARGET_CALLS, mapping=fields)  # type: ignore[arg-type]
+        self._visited.update(target.key for target in targets)
         return ready
 
     def _read(self, targets: Sequence[Target]) -> tuple[float, list[Record]]:

@@ -1,14 +1,17 @@
 """`python -m experimento broker`: run only the embedded broker, for roles that are started by hand."""
 
 from dataclasses import replace
+from pathlib import Path
 
 import click
 
 from comun.config.settings import Settings
 from comun.i18n.language import _
 from experimento.cli.options.quantities import Count
+from experimento.cli.options.targets import targets_option
 from experimento.exits import Exit
 from experimento.supervision import broker as embedded
+from experimento.supervision import target_checks
 from experimento.supervision.foreground import supervise
 from experimento.supervision.plan import broker_spec
 from experimento.supervision.probes import Probes
@@ -25,9 +28,12 @@ from experimento.supervision.startup_checks import claim, require_posix, settled
     metavar=_("PUERTO"),
     help=_("Escuchar también en este puerto TCP (BROKER_PORT); por omisión, solo en un socket Unix."),
 )
-def command(port: int | None) -> Exit:
+@targets_option
+def command(port: int | None, targets_file: Path | None = None) -> Exit:
     require_posix()
-    settings = settled(Settings.load())
+    settings = target_checks.with_targets(Settings.load(), targets_file)
+    target_checks.checked(settings)
+    settings = settled(settings)
     lock = claim(settings)
     broker = embedded.prepare(settings.var_dir, port or settings.broker_port, fsync=settings.broker_fsync)
     probes = Probes(broker.url, url_of(settings))

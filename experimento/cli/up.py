@@ -1,23 +1,28 @@
 """`python -m experimento up`: start and supervise the whole suite, or some of its roles."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 import click
 
+from comun import logs_claim
 from comun.config.settings import Settings, is_configured
+from comun.config.targets import NO_TARGETS
 from comun.errors import ConfigurationError, StoreUnavailable
-from comun.i18n.figures import decimal
-from comun.i18n.language import _
+from comun.i18n.figures import count, decimal
+from comun.i18n.language import _, ngettext
 from comun.installation import WORK_DIR
 from comun.messages import Role
 from comun.store import requirements as store_requirements
 from experimento.cli.options.quantities import Choice, Count
+from experimento.cli.options.targets import targets_option
 from experimento.exits import Exit
+from experimento.screen import shown_path
 from experimento.supervision import broker as embedded
-from experimento.supervision import provenance, rollback, services
+from experimento.supervision import provenance, rollback, services, target_checks
 from experimento.supervision.descriptors import sockets_allowed
 from experimento.supervision.foreground import LOG_DIRECTORY, supervise, welcome
 from experimento.supervision.plan import plan
@@ -39,6 +44,7 @@ __all__ = ["LOG_DIRECTORY", "command", "supervise", "welcome"]
     \b
     Ejemplos:
       python -m experimento up --port 8080
+      python -m experimento up --targets targets.toml
       python -m experimento up --callcenter 4
       python -m experimento up --reload --services services.toml
       BROKER_URL=redis://10.0.0.5:6379/0 python -m experimento up platform callcenter
@@ -55,6 +61,7 @@ __all__ = ["LOG_DIRECTORY", "command", "supervise", "welcome"]
     default=1,
     help=_("Número de procesos receptores en paralelo."),
 )
+@targets_option
 @click.option(
     "--services",
     "services_file",
@@ -73,6 +80,7 @@ def command(
     *,
     services_file: Path | None = None,
     reload: bool = False,
+    targets_file: Path | None = None,
 ) -> Exit:
     require_posix()
     roles = [role for role in Role if not parts or role.id in parts]
@@ -80,7 +88,9 @@ def command(
         raise ConfigurationError(_("una parte de la suite necesita el broker de las demás: defina BROKER_URL"))
     if receptors > 1 and Role.CALLCENTER not in roles:
         raise click.UsageError(_("--callcenter requiere la parte callcenter."))
-    settings = Settings.load()
+    settings = target_checks.with_targets(Settings.load(), targets_file)
+    check_targets = partial(target_checks.checked, settings, functions=Role.CALLCENTER in roles)
+    targets = check_targets() if {Role.API, Role.MONITOR, Role.CALLCENTER}.intersection(roles) else NO_TARGETS
     declared = services.read(services_file, services.base_environment(settings)) if services_file else []
     settings = settled(settings, port, host, logs=Role.LOGS in roles)
     for message in rollback.replay(settings.var_dir):
@@ -98,7 +108,11 @@ def command(
         broker = embedded.prepare(settings.var_dir, settings.broker_port, fsync=settings.broker_fsync)
         url = broker.url
         settings = replace(settings, broker_url=url) if settings.has_store else replace(settings, store_url=url)
-    if broker is None or settings.store != broker.url:
+    has_own_store = broker is not None and settings.store == broker.url
+    if Role.LOGS in roles:
+        by_port = [broker.tcp_url] if broker and broker.port and has_own_store else []
+        logs_claim.claim(settings.logs_dir, [settings.store, *by_port])
+    if not has_own_store:
         with suppress(StoreUnavailable):  # the store may come up later; each worker repeats the check on connecting
             store_requirements.check(settings)
     probes = Probes(settings.store, url_of(settings), settings.broker_url)
@@ -107,6 +121,8 @@ def command(
 
     def welcomed(seconds: float) -> str:
         late = rollback.replay(settings.var_dir, last=True)  # undo steps that need the broker, which is up only now
+        if targets:
+            late = [*late, _targets_line(len(targets), settings)]
         return "\n".join([*late, welcome(settings, seconds) if Role.API in roles else _ready(parts, seconds)])
 
     return supervise(
@@ -117,15 +133,22 @@ def command(
         welcome=welcomed,
         verbose=verbose,
         made_with=made_with,
-        watcher=_watcher(settings, declared) if reload else None,
+        watcher=_watcher(settings, declared, check_targets) if reload else None,
+        draining=probes.pause_schedule if targets and Role.MONITOR in roles else None,
     )
 
 
-def _watcher(settings: Settings, declared: Sequence[services.Service]) -> Watcher:
+def _watcher(settings: Settings, declared: Sequence[services.Service], check_targets: Callable[[], object]) -> Watcher:
     from experimento.supervision.reloader import Reloader  # noqa: PLC0415 import watchfiles only for --reload
 
     roots = [WORK_DIR, *(service.directory for service in declared if service.reload)]
-    return Reloader(roots, ignored=(settings.var_dir, settings.runs_dir)).run
+    files = {Path(settings.targets): check_targets} if settings.targets else {}
+    return Reloader(roots, ignored=(settings.var_dir, settings.runs_dir), files=files).run
+
+
+def _targets_line(number: int, settings: Settings) -> str:
+    values = {"n": count(number), "file": shown_path(Path(settings.targets))}
+    return ngettext("Se vigila {n} destino de {file}.", "Se vigilan {n} destinos de {file}.", number, **values)
 
 
 def _ready(parts: Sequence[str], seconds: float) -> str:

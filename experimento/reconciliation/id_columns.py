@@ -58,6 +58,11 @@ class Ids:
         """The timestamp of hop 1 in each id, in microseconds since the epoch (see `comun.ids.new_id`)."""
         return ((self.high >> np.uint64(16)) * np.uint64(1000) + (self.high & np.uint64(0xFFF))).astype(np.int64)
 
+    @property
+    def named(self) -> NDArray[np.bool_]:
+        """A mask of the ids that belong to named targets (version 8)."""
+        return np.asarray(self.high >> np.uint64(12) & np.uint64(0xF) == 8)
+
     def text(self, index: int) -> str:
         return from_bytes(int(self.high[index]).to_bytes(8, "big") + int(self.low[index]).to_bytes(8, "big"))
 
@@ -89,7 +94,7 @@ def _bytes_at_once(texts: list[str]) -> bytes:
     table = np.frombuffer("".join(texts).encode("ascii"), dtype=np.uint8).reshape(-1, 36)
     raw = bytes.fromhex(table[:, _DIGITS].tobytes().decode())  # skips spaces, which the length check below catches
     words = np.frombuffer(raw, dtype=">u8").reshape(-1, 2)
-    ours = (words[:, 0] >> 12 & 0xF == 7) & (words[:, 0] & 0xFFF < 1000) & (words[:, 1] >> 62 == 2)
+    ours = np.isin(words[:, 0] >> 12 & 0xF, (7, 8)) & (words[:, 0] & 0xFFF < 1000) & (words[:, 1] >> 62 == 2)
     if len(words) != len(texts) or not ours.all() or (table[:, _DASHES] != ord("-")).any():
         raise ValueError("another form")
     return raw

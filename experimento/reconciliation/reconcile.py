@@ -2,7 +2,8 @@
 
 import numpy as np
 
-from comun.i18n.language import _
+from comun.i18n.figures import count
+from comun.i18n.language import _, ngettext
 from comun.messages import Hop, Status
 from experimento.reconciliation.evidence import NO_LINE, Evidence, Rows
 from experimento.reconciliation.findings import Finding, Findings, Kind, Report, Witness
@@ -57,11 +58,22 @@ def reconcile(evidence: Evidence, wanted: Ids | None = None) -> Report:
         cut=evidence.cut.total if wanted is None else cut,
         leaving=int((scope.rows & ended & pending).sum()),
         archived=_archived(evidence),
-        lines={witness.value: count for witness, count in lines.items()},
+        lines={witness.value: number for witness, number in lines.items()},
         counts=findings.counts,
         findings=tuple(findings.kept),
-        notes=evidence.notes,
+        notes=(*evidence.notes, *_named_note(int((scope.rows & rows.ids.named).sum() + scope.outside.named.sum()))),
     )
+
+
+def _named_note(named: int) -> list[str]:
+    """Return a note that explains why the answers file has fewer lines than there are answers."""
+    text = ngettext(
+        "{n} consulta es de un destino con nombre: está en logs.txt, pero no en call_center_status.txt.",
+        "{n} consultas son de destinos con nombre: están en logs.txt, pero no en call_center_status.txt.",
+        named,
+        n=count(named),
+    )
+    return [text] if named else []
 
 
 def _lost_checks(rows: Rows, lost: Integers, vanished: Ids, findings: Findings) -> None:
@@ -91,8 +103,7 @@ def _check_rows(rows: Rows, chosen: Mask, findings: Findings) -> None:
     for hop in list(Hop)[1:]:  # the time of hop 1 is in the id
         has_time = (rows.times[hop - 1] != 0).astype(np.int64)
         wrong |= (rows.hops >> (hop - 1) & 1 ^ has_time) << (hop - 1)
-    answered = np.isin(rows.status, (Status.AVAILABLE, Status.UNAVAILABLE))
-    wrong |= np.where(~answered & (rows.line != NO_LINE), 0b010000, 0)
+    wrong |= np.where(~_has_answer_line(rows) & (rows.line != NO_LINE), 0b010000, 0)
     wrong |= rows.archived & ~rows.hops
     inconsistent = np.flatnonzero(chosen & (wrong != 0))
 
@@ -111,11 +122,16 @@ def _check_rows(rows: Rows, chosen: Mask, findings: Findings) -> None:
     findings.add_each(Kind.ALTERED, Witness.LEDGER, np.ones(len(inconsistent), dtype=np.int64), make)
 
 
+def _has_answer_line(rows: Rows) -> Mask:
+    """Return a mask of the checks that wrote to `call_center_status.txt`: the call center's answered ones."""
+    return np.isin(rows.status, (Status.AVAILABLE, Status.UNAVAILABLE)) & ~rows.ids.named
+
+
 def _archived(evidence: Evidence) -> int:
     """Count the lines that the present files are not expected to hold."""
     rows = evidence.rows
     gone = rows.hops if evidence.logs is None else rows.archived
     plain = evidence.plain_archived + (len(evidence.plain) if evidence.logs is None else 0)
-    answered = np.isin(rows.status, (Status.AVAILABLE, Status.UNAVAILABLE))
+    answered = _has_answer_line(rows)
     answers = answered if evidence.answers is None else answered & (rows.line == NO_LINE)
     return int(np.bitwise_count(gone).sum()) + plain + int(answers.sum())

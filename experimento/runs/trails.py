@@ -11,7 +11,7 @@ from typing import NamedTuple
 from comun import files, formats
 from comun.errors import SuiteError
 from comun.i18n.language import N_, _
-from comun.ids import from_bytes, new_id, requested_at, to_bytes
+from comun.ids import from_bytes, key_of, new_id, requested_at, to_bytes
 from comun.ledger_format import LEDGER, VERSION
 from comun.messages import Status
 from experimento.runs import records
@@ -63,7 +63,7 @@ def open_ledger(logs_dir: Path) -> Iterator[sqlite3.Connection]:
 
 
 @contextmanager
-def _open_known_ledger(logs_dir: Path) -> Iterator[sqlite3.Connection]:
+def open_known_ledger(logs_dir: Path) -> Iterator[sqlite3.Connection]:
     """Open the ledger as `open_ledger` does, unless it has a newer format. Raises LedgerUnreadable."""
     with open_ledger(logs_dir) as ledger:
         try:
@@ -77,7 +77,7 @@ def from_ledger(logs_dir: Path, ids: Collection[str]) -> dict[str, Trail]:
     """Return the trails of these ids, omitting those that the ledger lacks. Raises LedgerUnreadable."""
     if not ids:
         return {}
-    with _open_known_ledger(logs_dir) as ledger:
+    with open_known_ledger(logs_dir) as ledger:
         rows = ledger.execute(
             "SELECT id, status, t2, t3, t4, t5 FROM checks WHERE id BETWEEN ? AND ?",
             (to_bytes(min(ids)), to_bytes(max(ids))),  # ids sort by time, so a run is one range of the table
@@ -92,11 +92,11 @@ def from_ledger(logs_dir: Path, ids: Collection[str]) -> dict[str, Trail]:
 
 
 def requested_between(logs_dir: Path, start: int, end: int) -> set[str]:
-    """Return the ledger's ids of checks requested from `start` to `end` (µs). Raises LedgerUnreadable."""
+    """Return the ids of the call center's checks requested from `start` to `end` (µs). Raises LedgerUnreadable."""
     first, last = to_bytes(new_id(start, 0)), to_bytes(new_id(end + 1, 0))
-    with _open_known_ledger(logs_dir) as ledger:
+    with open_known_ledger(logs_dir) as ledger:
         rows = ledger.execute("SELECT id FROM checks WHERE id BETWEEN ? AND ?", (first, last))
-        return {from_bytes(raw) for (raw,) in rows}
+        return {check_id for (raw,) in rows if not key_of(check_id := from_bytes(raw))}
 
 
 def write(run: Path, trails: Mapping[str, Trail]) -> None:

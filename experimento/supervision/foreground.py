@@ -35,6 +35,7 @@ def supervise(
     verbose: bool,
     made_with: Mapping[str, Any] | None = None,
     watcher: Watcher | None = None,
+    draining: Callable[[], object] | None = None,
 ) -> Exit:
     """Keep the processes running until Ctrl-C, and return the command's exit code."""
     logs = settings.var_dir / LOG_DIRECTORY
@@ -60,18 +61,25 @@ def supervise(
             settings.logs_dir,
             made_with=dict(made_with or {}),
             store_url=settings.store,
-            receptor={name: value for name, value in settings.environment({}).items() if name.startswith("RECEPTOR_")},
+            receptor=_inherited(settings),
         ),
         var_dir=settings.var_dir,
         environment=settings.environment(),
         lock=lock,
         welcome=welcome,
         watcher=watcher,
+        draining=draining,
     )
     try:
         return asyncio.run(supervisor.run())
     finally:
         console.flush()
+
+
+def _inherited(settings: Settings) -> dict[str, str]:
+    """Return the variables that a process started by hand takes over from this suite."""
+    variables = settings.environment({}).items()
+    return {name: value for name, value in variables if name.startswith("RECEPTOR_") or (name == "TARGETS" and value)}
 
 
 def _lacking_replicas(settings: Settings, probes: Probes) -> str:

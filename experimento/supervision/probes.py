@@ -139,6 +139,11 @@ class Probes:
             return True
         return False
 
+    def pause_schedule(self) -> None:
+        """Stop the scheduled checks of named targets for a second."""
+        with suppress(StoreUnavailable), store.translated():
+            self._store.set(store.SCHEDULE_PAUSED, 1, ex=1)
+
     def tell_broker_stops(self) -> None:
         """Record that the broker is being stopped on purpose, so that its next start is not reported as a restart."""
         with suppress(StoreUnavailable), store.translated():

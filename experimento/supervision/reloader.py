@@ -4,13 +4,14 @@ import asyncio
 import os
 import traceback
 import warnings
-from collections.abc import AsyncGenerator, Callable, Collection, Iterable
+from collections.abc import AsyncGenerator, Callable, Collection, Iterable, Mapping
 from contextlib import aclosing, suppress
 from importlib.util import cache_from_source
 from pathlib import Path
 
 from watchfiles import Change, awatch
 
+from comun.errors import ConfigurationError
 from comun.i18n.language import _
 from comun.text import clean
 from experimento.screen import shown_path
@@ -26,7 +27,14 @@ class Reloader:
     system's limit, and the broker's data, which change with every request.
     """
 
-    def __init__(self, roots: Iterable[Path], ignored: Iterable[Path] = ()) -> None:
+    def __init__(
+        self,
+        roots: Iterable[Path],
+        ignored: Iterable[Path] = (),
+        files: Mapping[Path, Callable[[], object]] | None = None,
+    ) -> None:
+        """`files` are further files to watch, each with a function that raises ConfigurationError if it is invalid."""
+        self._files = {path.resolve(): check for path, check in (files or {}).items()}
         self._roots = {root.resolve() for root in roots}
         self._ignored = {path.resolve() for path in ignored}
 
@@ -37,7 +45,8 @@ class Reloader:
             async with aclosing(self._changes()) as changes:
                 async for changed in changes:
                     pending |= changed
-                    if errors := "".join(map(_syntax_error, sorted(pending))):
+                    errors = "".join(map(_syntax_error, sorted(pending))) or await asyncio.to_thread(self._file_errors)
+                    if errors:
                         say(_("No se recarga: sigue en marcha el código anterior.\n{errors}", errors=errors))
                         continue
                     for path in pending:
@@ -48,6 +57,15 @@ class Reloader:
         except (OSError, RuntimeError) as exc:  # the limit of inotify watches, or a file name that is not UTF-8
             say(_("No se pueden vigilar los archivos; se sigue sin --reload: {why}", why=clean(exc)))
 
+    def _file_errors(self) -> str:
+        """Check the further files after any change, because the restarted processes would read them again."""
+        try:
+            for check in self._files.values():
+                check()
+        except ConfigurationError as exc:
+            return str(exc)
+        return ""
+
     async def _changes(self) -> AsyncGenerator[set[Path], None]:
         """Yield each group of changed source files. Raises OSError and RuntimeError as watchfiles does."""
         known: set[Path] | None = None
@@ -57,15 +75,18 @@ class Reloader:
                 yield moved_in
             known = directories
             try:
-                watcher = awatch(*directories, watch_filter=None, recursive=False, ignore_permission_denied=True)
+                watched = directories | {path.parent for path in self._files if path.parent.is_dir()}
+                watcher = awatch(*watched, watch_filter=None, recursive=False, ignore_permission_denied=True)
                 async with aclosing(watcher):
                     async for events in watcher:
-                        if changed := {Path(path) for _change, path in events if _is_source(Path(path))}:
+                        paths = {Path(path) for _change, path in events}
+                        sources = {path for path in paths if path.parent in known and _is_source(path)}
+                        if changed := sources | (paths & self._files.keys()):
                             yield changed
                         if any(change is Change.added and self._is_watched(Path(path)) for change, path in events):
                             break
             except FileNotFoundError:
-                if all(map(os.path.isdir, directories)):  # else one was removed since it was listed
+                if all(map(os.path.isdir, watched)):  # else one was removed since it was listed
                     raise
 
     def _directories(self) -> set[Path]:

@@ -44,7 +44,7 @@ class Running:
     processes: dict[str, Process] = field(default_factory=dict)
     made_with: dict[str, Any] = field(default_factory=dict)  # settings, versions and code revision at start-up
     store_url: str = ""  # empty: the broker is the store, too
-    receptor: dict[str, str] = field(default_factory=dict, repr=False)  # its RECEPTOR_… variables, for extra workers
+    receptor: dict[str, str] = field(default_factory=dict, repr=False)  # RECEPTOR_… and TARGETS, for extra workers
 
     @property
     def store(self) -> str:

@@ -63,7 +63,7 @@ def claim(settings: Settings, *, patience: float = LEFTOVERS) -> int:
                 _(
                     "Ya hay una suite en marcha con VAR_DIR={var_dir}: {url}, proceso {pid}. "
                     "Se detiene con Ctrl-C en su terminal, o con kill {pid}; "
-                    "otra a la vez necesita otro VAR_DIR y otro puerto.",
+                    "otra a la vez necesita otro VAR_DIR, otro LOGS_DIR y otro puerto.",
                     var_dir=settings.var_dir,
                     url=running.url,
                     pid=running.pid,

@@ -65,8 +65,13 @@ class Supervisor:
         lock: int,
         welcome: Callable[[float], str],
         watcher: Watcher | None = None,
+        draining: Callable[[], object] | None = None,
     ) -> None:
-        """`welcome` builds the ready message from the start-up seconds. Children inherit the `lock` descriptor."""
+        """`welcome` builds the ready message from the start-up seconds. Children inherit the `lock` descriptor.
+
+        `draining` is called repeatedly during shutdown, to keep the suite from scheduling new checks.
+        """
+        self._draining = draining
         self._nursery = Nursery(environment)
         self._children = [Child(spec, console, self._nursery, lock) for spec in specs]
         self._console = console
@@ -304,10 +309,18 @@ class Supervisor:
         parts = ", ".join(name for stage, name in names.items() if stage in stages)
         self._console.say(_("Deteniendo en orden: {parts} (un segundo Ctrl-C lo corta de inmediato).", parts=parts))
         by_name = {child.spec.name: child for child in self._children}
+        pausing = self._task(self._pause_schedule())
         for group in policy.ending_order({name: child.spec.stage for name, child in by_name.items()}):
             await asyncio.gather(*(self._end(by_name[name]) for name in group))
             if by_name[group[0]].spec.stage == API and not self._hopeless:
                 await self._drain()
+            if by_name[group[0]].spec.stage <= WORKERS:
+                pausing.cancel()
+
+    async def _pause_schedule(self) -> None:
+        while self._draining:
+            await self._probe(self._draining, None)
+            await asyncio.sleep(WATCH / 4)
 
     async def _end(self, child: Child) -> None:
         child.stop()

@@ -99,13 +99,19 @@ def _paths() -> Json:
     state = {200: _ok("State"), 304: {"description": _("No ha cambiado desde ese ETag.")}}
     budget = _("El presupuesto de errores: fallos permitidos, fallos observados y cuándo se agota")
     svg, html, text = ({200: _answer(media, STRING, media)} for media in ("image/svg+xml", "text/html", "text/plain"))
-    request_check = _get(_("Pide el estado del receptor"), {200: accepted, 202: pending}, [wait], 503)
+    name = {**STRING, "description": _("un texto")}
+    asked = _parameter("target", name, _("El destino que se consulta; por omisión, el call center."))
+    caller = _parameter("name", name, _("El nombre del destino."), "path")
+    token = _parameter("token", name, _("El token del destino, si lo tiene y no va en la cabecera Authorization."))
+    beat = _get(_("Anota un latido de un destino"), {200: _ok("Beat")}, [caller, token], 404, 503)["get"]
+    request_check = _get(_("Pide el estado del receptor"), {200: accepted, 202: pending}, [wait, asked], 404, 503)
     request_check["get"]["description"] = _(WAITING, waiters=WAITERS)
     return {
         "/status": request_check,
         "/status/{id}": _get(
             _("Devuelve el resultado de una consulta"), {200: ended, 202: pending}, [identifier], 404, 503
         ),
+        "/heartbeat/{name}": {"get": beat, "post": beat},
         "/health/live": _public(_("Indica si el proceso está vivo"), {200: _ok("Health")}),
         "/health/ready": _public(
             _("Indica si el monitor puede aceptar consultas"), {200: _ok("Health"), 503: broker_down}

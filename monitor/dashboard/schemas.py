@@ -1,5 +1,6 @@
 """The schemas of the API's JSON bodies, as OpenAPI components (JSON Schema 2020-12)."""
 
+from comun.causes import Code
 from comun.i18n.language import _
 from comun.messages import Hop, Status
 from monitor.dashboard import budget, runs_schemas
@@ -42,13 +43,18 @@ def components() -> dict[str, Schema]:
             detail=STRING,
             id=id_,
         ),
-        "Accepted": closed(_("La consulta está encolada."), status=STRING, id=id_),
+        "Accepted": closed(_("La consulta está encolada."), ("target",), status=STRING, id=id_, target=STRING),
+        "Beat": closed(_("El latido está anotado."), status=one_of("ok"), target=STRING),
+        "Cause": closed(_("La causa de un «no disponible»."), code=one_of(*Code), detail=STRING, text=STRING),
         "Check": closed(
             _("Una consulta; las horas de sus saltos solo cuando ha terminado."),
-            ("hops",),
+            ("cause", "hops", "lines"),
             id=id_,
             status=any_status,
             text=STRING,
+            target=STRING,
+            cause=nullable(ref("Cause")),
+            lines=array(STRING),
             hops=closed("", tuple(hop.name.lower() for hop in Hop), **{hop.name.lower(): INSTANT for hop in Hop}),
         ),
         "Health": closed(

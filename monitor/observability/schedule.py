@@ -1,14 +1,22 @@
-"""Scheduled checks: with `MONITOR_INTERVAL` set, the monitor checks the receptor without any client request."""
+"""Scheduled checks, made without any client request: of the receptor (`MONITOR_INTERVAL`) and of named targets."""
 
 import logging
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
+import redis
+
+from comun import store
+from comun.config.targets import Heartbeat, Target, Targets
 from comun.errors import SuiteError
+from comun.store.outbox import Outbox
 from comun.store.retry import Loop
+from comun.store.target_calls import TargetCalls
 from monitor.lease import Lease
+from monitor.observability.timetable import Timetable, in_flight_limit
 
 log = logging.getLogger(__name__)
+TICK = 0.1  # minimum seconds between two writes of the target scheduler; the checks due meanwhile share one
 
 
 class Scheduler:
@@ -30,3 +38,61 @@ class Scheduler:
                 self._accept()
             except SuiteError as exc:  # counted as refused by the intake
                 log.warning("La consulta periódica no se pudo encolar: %s", exc)
+
+
+class TargetScheduler:
+    """Sends each named target's checks at its interval, as long as this process is the leader."""
+
+    def __init__(
+        self,
+        targets: Targets,
+        accept: Callable[[Sequence[str]], Sequence[str]],
+        lease: Lease,
+        client: redis.Redis,
+        clock: Callable[[], float] = time.monotonic,
+    ) -> None:
+        """`accept` takes target keys and returns the ids of their new checks (`Intake.accept_for`)."""
+        self._targets = targets
+        self._accept = accept
+        self._lease = lease
+        self._client = client
+        self._clock = clock
+        self._outbox = Outbox(client)
+        self._calls = TargetCalls(client)
+        self._timetable: Timetable | None = None  # made when this process first leads
+        self._sent: dict[str, list[str]] = {target.key: [] for target in targets}  # ids not known to be answered
+        self._asked_at = clock()
+
+    def start(self) -> Loop | None:
+        """Start the background thread, unless there are no targets."""
+        return Loop("target-scheduler", self.ask, self._pause).start() if self._targets else None
+
+    def ask(self) -> None:
+        """Accept one check of each target that is due, in one write. Raises SuiteError if that fails."""
+        now = self._asked_at = self._clock()
+        if not self._lease.held or self._is_paused():
+            return
+        self._timetable = self._timetable or Timetable(self._targets, now)
+        due = self._timetable.take(now)
+        heartbeats = [target for target in due if isinstance(target.probe, Heartbeat)]
+        probed = [target for target in due if not isinstance(target.probe, Heartbeat)]
+        keys = [target.key for target in self._with_room(probed + self._calls.visit(heartbeats))]
+        for key, check_id in zip(keys, self._accept(keys), strict=True):
+            self._sent[key].append(check_id)
+
+    def _pause(self) -> float:
+        next_due = self._timetable.next if self._timetable else 0.0
+        return max(0.0, max(next_due, self._asked_at + TICK) - self._clock())
+
+    def _is_paused(self) -> bool:
+        """Tell whether the suite is shutting down. A check left unfinished would count as late at the next start."""
+        with store.translated():
+            return bool(self._client.exists(store.SCHEDULE_PAUSED))
+
+    def _with_room(self, targets: Sequence[Target]) -> list[Target]:
+        """Leave out the targets with too many unanswered checks, which would pile up while a worker is down."""
+        sent = [check_id for target in targets for check_id in self._sent[target.key]]
+        unanswered = set(self._outbox.without_result(self._outbox.in_flight(sent)))
+        for target in targets:
+            self._sent[target.key] = [check_id for check_id in self._sent[target.key] if check_id in unanswered]
+        return [target for target in targets if len(self._sent[target.key]) < in_flight_limit(target)]

@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable, Sequence
 from itertools import pairwise
 from typing import Any
 
+from comun.ids import key_of
 from comun.messages import Check, Hop, Route, Status
 from comun.store.retry import Loop
 
@@ -93,7 +94,7 @@ class Exporter:
 
 def _span(check: Check, number: int, name: str, *, kind: int, start: int, end: int, code: int) -> dict[str, Any]:
     trace = check.id.replace("-", "")
-    span = {
+    span: dict[str, Any] = {
         "traceId": trace,
         "spanId": f"{number:x}{trace[-15:]}",
         "name": name,
@@ -106,6 +107,10 @@ def _span(check: Check, number: int, name: str, *, kind: int, start: int, end: i
         ],
         "status": {"code": code},
     }
+    if not number and check.cause:
+        span["attributes"].append(_text("check.cause", check.cause.packed))
+    if not number and key_of(check.id):
+        span["attributes"].append(_text("check.target_key", key_of(check.id)))
     return {**span, "parentSpanId": f"0{trace[-15:]}"} if number else span
 
 

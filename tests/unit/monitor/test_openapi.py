@@ -8,6 +8,7 @@ from flask import Flask
 from jsonschema import Draft202012Validator, FormatChecker
 from prometheus_client import CollectorRegistry
 
+from comun.config.targets import NO_TARGETS
 from comun.i18n import language
 from comun.ids import new_id
 from comun.messages import Check, Status
@@ -22,6 +23,7 @@ from monitor.dashboard.run_process import RunProcess
 from monitor.dashboard.runs import Runs
 from monitor.dashboard.runs_api import RunSources, make_runs_api
 from monitor.dashboard.snapshot import nothing
+from monitor.heartbeats import make_heartbeats
 from monitor.intake import Intake
 from monitor.observability.alerts import Flip, Receptor, flip_event
 from monitor.observability.counter_store import CounterStore
@@ -56,6 +58,7 @@ def make_app() -> Flask:
         target=0.99,
     )
     app.register_blueprint(make_api(sources))
+    app.register_blueprint(make_heartbeats(NO_TARGETS, print))
     runs = RunSources(create_autospec(Runs, instance=True), create_autospec(RunProcess, instance=True), has_token=False)
     app.register_blueprint(make_runs_api(runs))
     return app
@@ -99,10 +102,10 @@ def test_every_route_is_described_and_nothing_else():
     assert set(DOCUMENT["paths"]) == rules - {"/static/<path:filename>"}
 
 
-def test_no_route_takes_anything_but_a_question_except_to_start_and_to_stop_a_run():
+def test_only_the_routes_of_runs_and_heartbeats_accept_post():
     """Those keep to rules of their own: see "Starting runs from the panel" in docs/security.md."""
     acting = {rule.rule for rule in make_app().url_map.iter_rules() if rule.methods - {"GET", "HEAD", "OPTIONS"}}
-    assert acting == {"/api/runs", "/api/runs/<run_id>/stop"}
+    assert acting == {"/api/runs", "/api/runs/<run_id>/stop", "/heartbeat/<name>"}
 
 
 def test_the_state_is_what_is_described():

@@ -157,7 +157,7 @@ def test_a_replaced_accept_turns_it_off(caplog):
     ("old", "new", "way"),
     [
         ("check_id = intake.accept()", "check_id = intake.accept().upper()", "flask"),
-        ('    only("wait")', '    only("wait", "mine")', "flask"),  # a helper of the view
+        ('    only("wait", "target")', '    only("wait", "target", "mine")', "flask"),  # a helper of the view
         ('@app.get("/status")\n', '@app.get("/status")\n    @(lambda view: lambda: view())\n', "flask"),
         ("    return app\n", "    app.before_request(lambda: None)\n    return app\n", "flask"),
         ("    return app\n", "    app.wsgi_app = app.wsgi_app.__call__\n    return app\n", "flask"),

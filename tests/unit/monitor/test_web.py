@@ -11,7 +11,8 @@ from werkzeug.test import TestResponse
 
 from comun.errors import AcceptanceUncertain, ConfigurationError, Overloaded, StoreUnavailable
 from comun.ids import new_id
-from comun.messages import Check, Status
+from comun.ledger_format import event_lines
+from comun.messages import WAY, Check, Hop, Status
 from monitor.intake import Intake
 from monitor.results import Results
 from monitor.web import WAITERS, create_app
@@ -99,6 +100,9 @@ def test_an_answered_check_shows_its_status_and_its_five_times(
         "id": ID,
         "status": name,
         "text": text,
+        "target": "default",
+        "cause": None if status else {"code": "unrecorded", "detail": "", "text": "causa no registrada"},
+        "lines": event_lines(zip(TRAIL, WAY, [status] * 5, strict=True)).splitlines(),
         "hops": {
             "requested": "2026-09-21T14:13:20.000000Z",
             "relayed": "2026-09-21T14:13:20.000001Z",
@@ -117,6 +121,9 @@ def test_an_abandoned_check_shows_when_it_was_given_up(fakes: Fakes) -> None:
         "id": ID,
         "status": "unanswered",
         "text": "Sin respuesta",
+        "target": "default",
+        "cause": None,
+        "lines": event_lines([(NOW, Hop.REQUESTED, None), (NOW + 60_000_000, Hop.ABANDONED, None)]).splitlines(),
         "hops": {"requested": "2026-09-21T14:13:20.000000Z", "abandoned": "2026-09-21T14:14:20.000000Z"},
     }
 
@@ -125,7 +132,7 @@ def test_a_check_on_its_way_is_in_flight(fakes: Fakes) -> None:
     fakes.in_flight.add(ID)
     response = fakes.client.get(f"/status/{ID}")
     assert response.status_code == 202
-    assert response.json == {"id": ID, "status": "in_flight", "text": "En curso"}
+    assert response.json == {"id": ID, "status": "in_flight", "text": "En curso", "target": "default"}
 
 
 def test_a_check_that_ends_between_the_two_looks_is_found(fakes: Fakes) -> None:
@@ -155,7 +162,7 @@ def test_who_waits_gets_the_result(fakes: Fakes) -> None:
 def test_who_waits_in_vain_gets_202_and_where_to_ask(fakes: Fakes, wait: str) -> None:
     response = fakes.client.get(f"/status?wait={wait}")
     assert response.status_code == 202
-    assert response.json == {"id": ID, "status": "in_flight", "text": "En curso"}
+    assert response.json == {"id": ID, "status": "in_flight", "text": "En curso", "target": "default"}
     assert response.headers["Location"] == f"/status/{ID}"
 
 
@@ -270,7 +277,10 @@ def test_ready_names_whom_the_supervisor_gave_up_on() -> None:
 def test_who_waits_in_vain_because_the_store_went_gets_the_id_all_the_same(fakes: Fakes) -> None:
     fakes.error = StoreUnavailable("el broker no responde: TimeoutError")
     response = fakes.client.get("/status?wait=30")
-    assert (response.status_code, response.json) == (202, {"id": ID, "status": "in_flight", "text": "En curso"})
+    assert (response.status_code, response.json) == (
+        202,
+        {"id": ID, "status": "in_flight", "text": "En curso", "target": "default"},
+    )
 
 
 def test_looking_without_asking_makes_no_check(fakes: Fakes) -> None:

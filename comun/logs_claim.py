@@ -1,0 +1,98 @@
+"""Reserve a log directory for one suite. Two suites would mix their lines, and neither could be verified.
+
+A suite is identified by the address of its store. Its supervisor and each of its log managers hold a shared lock on a
+small SQLite file that names that address. SQLite's locks work on every system and end with their process.
+"""
+
+import logging
+import socket
+import sqlite3
+import time
+from collections.abc import Iterable
+from contextlib import suppress
+from pathlib import Path
+from urllib.parse import unquote, urlsplit
+
+from comun import files
+from comun.config.settings import is_loopback
+from comun.errors import SuiteError
+from comun.i18n.language import _
+from comun.ledger_format import LEDGER, LOGS
+from comun.text import clean
+
+log = logging.getLogger(__name__)
+CLAIM = f"{LEDGER}-suite"
+_ATTEMPTS = 200  # while other processes are writing their claim
+_held: list[sqlite3.Connection] = []  # keeps the locks until the process ends
+
+
+class LogsInUse(SuiteError):
+    """Raised when a running suite with another store writes to the log directory."""
+
+
+def claim(directory: Path, store_urls: Iterable[str]) -> sqlite3.Connection | None:
+    """Reserve the directory until this process ends or closes the result. Raises LogsInUse.
+
+    `store_urls` are the addresses of this suite's store. Returns None if the lock file is unusable: the log manager
+    reports an unusable directory itself, and waits for it.
+    """
+    ours, path = {_address(url) for url in store_urls}, directory / CLAIM
+    try:
+        files.check_directory(directory, shared=True)
+        with suppress(FileExistsError):
+            files.open_bytes(path, "xb").close()
+        files.stat_regular(path)  # without opening it: closing any descriptor would release this process's locks
+        db = sqlite3.connect(path, timeout=0, isolation_level=None, check_same_thread=False)
+        try:
+            theirs = _lock(db, ours)
+        except BaseException:
+            db.close()
+            raise
+    except (OSError, sqlite3.Error) as exc:
+        log.warning("file=%s unusable=%s: a second suite would not be detected", path, exc)
+        return None
+    if ours.isdisjoint(theirs):
+        db.close()
+        raise LogsInUse(
+            _(
+                "Otra suite en marcha ya escribe en {file}; su almacén es {store}. "
+                "Dos suites no pueden compartir los archivos: indique otra carpeta en LOGS_DIR.",
+                file=directory / LOGS,
+                store=clean(theirs[0]),
+            )
+        )
+    _held.append(db)
+    return db
+
+
+def _lock(db: sqlite3.Connection, ours: set[str]) -> list[str]:
+    """Write our addresses unless a process holds the lock. Then take the shared lock and return the holder's."""
+    for _attempt in range(_ATTEMPTS):
+        with suppress(sqlite3.OperationalError):  # locked
+            db.execute("BEGIN EXCLUSIVE")
+            db.execute("CREATE TABLE IF NOT EXISTS store (address TEXT)")
+            db.execute("DELETE FROM store")
+            db.executemany("INSERT INTO store VALUES (?)", [(address,) for address in sorted(ours)])
+            db.execute("COMMIT")
+        db.rollback()
+        with suppress(sqlite3.OperationalError):  # another process is writing its claim
+            db.execute("BEGIN")
+            if addresses := [str(address) for (address,) in db.execute("SELECT address FROM store")]:
+                return addresses
+        db.rollback()
+        time.sleep(0.01)
+    raise sqlite3.OperationalError("the claim can be neither written nor read")
+
+
+def _address(url: str) -> str:
+    """Return a store's address without credentials, in one spelling. A local one includes this machine's name."""
+    parts = urlsplit(url)
+    hosts, database = parts.netloc.rpartition("@")[2].lower(), parts.path.strip("/") or "0"
+    options = dict(option.partition("=")[::2] for option in parts.query.split("&"))
+    if parts.scheme == "unix":
+        number = options.get("db", "0")
+        return f"{socket.gethostname()}:{Path(unquote(parts.path)).resolve()}" + (f"/{number}" if number != "0" else "")
+    if parts.scheme == "sentinel":
+        return f"{','.join(sorted(hosts.split(',')))}/{options.get('primary', '')}/{database}"
+    host = socket.gethostname() if is_loopback(parts.hostname or "localhost") else parts.hostname
+    return f"{host}:{parts.port or 6379}/{options.get('db', database)}"

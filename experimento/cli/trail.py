@@ -1,0 +1,111 @@
+"""`python -m experimento trail ID`: show one check's target, result, cause, hops and lines of `logs.txt`."""
+
+import json
+from contextlib import suppress
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from typing import Any
+
+import click
+from rich.table import Table
+
+from comun import store
+from comun.config.settings import Settings
+from comun.errors import ConfigurationError, MalformedMessage, StoreUnavailable, SuiteError
+from comun.i18n.figures import decimal
+from comun.i18n.language import _
+from comun.ids import parse_id
+from comun.ledger_format import LOGS
+from comun.store.outbox import Outbox
+from comun.text import clean
+from experimento.exits import Exit
+from experimento.reconciliation import one_check
+from experimento.reconciliation.one_check import Recorded
+from experimento.screen import make_screen
+from experimento.supervision.running import Running, find
+
+
+@click.command(
+    help=_("""Muestra el recorrido de una consulta: destino, resultado, causa, saltos y sus líneas de logs.txt.
+
+    Lee los archivos del log manager, así que también funciona con la suite detenida. El ID es el que devuelve
+    GET /status, o el que muestra el panel.
+
+    \b
+    Ejemplos:
+      python -m experimento trail 019b5a3c-7e21-7145-9c0d-52f1a8e4b6d7
+      python -m experimento trail 019b5a3c-7e21-7145-9c0d-52f1a8e4b6d7 --json
+    """)
+)
+@click.argument("text", metavar="ID")
+@click.option(
+    "--logs-dir",
+    type=click.Path(exists=True, file_okay=False, path_type=Path),
+    metavar=_("CARPETA"),
+    help=_("Carpeta del log manager; por omisión, la de la suite que está en marcha, o LOGS_DIR."),
+)
+@click.option("--json", "as_json", is_flag=True, help=_("Escribe el resultado como JSON."))
+def command(text: str, logs_dir: Path | None, as_json: bool) -> Exit:
+    try:
+        check_id = parse_id(text.strip().rpartition("/")[2].lower())  # also a pasted /status/<id> address
+    except MalformedMessage as exc:
+        raise click.UsageError(str(exc)) from exc
+    suite = find(Settings.load())
+    logs_dir = logs_dir or suite.logs_dir
+    check = one_check.read(logs_dir, check_id)
+    if check is None:
+        raise SuiteError(_why_missing(suite, logs_dir, check_id))
+    if as_json:
+        click.echo(json.dumps(_as_json(check_id, check), indent=1))
+    else:
+        _show(check_id, check)
+    return Exit.MET
+
+
+def _why_missing(suite: Running, logs_dir: Path, check_id: str) -> str:
+    with suppress(ConfigurationError, StoreUnavailable):
+        if suite.pid is not None and Outbox(store.connect(suite.store)).holds(check_id):
+            return _("La consulta {id} está en curso, y el log manager aún no ha anotado ningún salto.", id=check_id)
+    return _(
+        "El libro de registro de {folder} no tiene la consulta {id}: es de otra suite (véase --logs-dir), "
+        "aún no se ha anotado, o LEDGER_KEPT ya la retiró.",
+        folder=logs_dir,
+        id=check_id,
+    )
+
+
+def _show(check_id: str, check: Recorded) -> None:
+    facts = {_("Consulta"): check_id, _("Destino"): clean(check.target), _("Resultado"): _(check.status.text)}
+    if check.cause:
+        facts[_("Causa")] = check.cause.describe()
+    for title, value in facts.items():
+        click.echo(f"{title:<{max(map(len, facts))}}  {value}")
+    table = Table(_("Salto"), _("Componente"), _("Desde la solicitud"), _("Línea"))
+    table.columns[2].justify = "right"
+    for step in check.steps:
+        elapsed = f"{decimal((step.at - check.steps[0].at) / 1e3, 3)} ms"
+        place = f"{clean(step.file)}:{step.number}" if step.file else "—"
+        table.add_row(f"{step.hop:d}", _(step.hop.component), elapsed, place)
+    make_screen().print(table)
+    for step in check.steps:
+        click.echo(step.line)  # not through rich, which would wrap it
+    if not all(step.file for step in check.steps):
+        click.echo(_("Las líneas con «—» ya no están en {name}; se reconstruyen del libro de registro.", name=LOGS))
+
+
+def _as_json(check_id: str, check: Recorded) -> dict[str, Any]:
+    """Return the fields of `GET /status/<id>`, and the place of each line."""
+    epoch = datetime.fromtimestamp(0, UTC)
+    return {
+        "id": check_id,
+        "status": check.status.name.lower(),
+        "text": check.status.text,
+        "target": check.target,
+        "cause": check.cause.as_json() if check.cause else None,
+        "hops": {
+            step.hop.name.lower(): f"{epoch + timedelta(microseconds=step.at):%Y-%m-%dT%H:%M:%S.%fZ}"
+            for step in check.steps
+        },
+        "lines": [step.line for step in check.steps],
+        "places": [{"file": step.file, "line": step.number} if step.file else None for step in check.steps],
+    }

@@ -1,0 +1,82 @@
+"""Validate the targets file before any process starts or reloads.
+
+Run as a module, it imports the given `module:function` names and prints the errors as JSON. The supervisor runs it in
+a subprocess, so that no code of the user's is loaded into it.
+"""
+
+import importlib
+import json
+import subprocess
+import sys
+from contextlib import redirect_stdout, suppress
+from dataclasses import replace
+from pathlib import Path
+
+from comun.config import targets_file
+from comun.config.receptor_model import Component
+from comun.config.settings import Settings
+from comun.config.targets import Targets
+from comun.errors import ConfigurationError
+from comun.i18n.language import _
+from comun.installation import WORK_DIR, python_command
+from comun.text import clean
+
+IMPORT_TIMEOUT = 20.0  # seconds; a slower import is left to the receptor
+
+
+def with_targets(settings: Settings, file: Path | None) -> Settings:
+    """Return the settings with the file that `--targets` names, if any."""
+    return replace(settings, targets=str(file.absolute())) if file else settings
+
+
+def checked(settings: Settings, *, functions: bool = True) -> Targets:
+    """Load the targets and, with `functions`, check that their Python functions exist. Raises ConfigurationError."""
+    targets = targets_file.load(settings)
+    names = {
+        target.probe.target: target.name
+        for target in targets
+        if functions and isinstance(target.probe, Component) and target.kind == "python"
+    }
+    errors = [
+        _(
+            "{path}: destino «{name}»: url: no se encuentra esa función ({why})",
+            path=settings.targets,
+            name=names[function],
+            why=clean(why),
+        )
+        for function, why in _import_errors(list(names), settings).items()
+    ]
+    if errors:
+        raise ConfigurationError("\n".join(errors))
+    return targets
+
+
+def _import_errors(functions: list[str], settings: Settings) -> dict[str, str]:
+    if functions:
+        with suppress(OSError, ValueError, IndexError, subprocess.TimeoutExpired):
+            result = subprocess.run(
+                python_command(__name__, *functions),
+                cwd=WORK_DIR,
+                env=settings.environment(),
+                stdin=subprocess.DEVNULL,
+                capture_output=True,
+                timeout=IMPORT_TIMEOUT,
+                check=False,
+            )
+            return dict(json.loads(result.stdout.splitlines()[-1]))
+    return {}
+
+
+def _import_error(function: str) -> str:
+    module, name = function.split(":")
+    try:
+        with redirect_stdout(sys.stderr):
+            value = getattr(importlib.import_module(module), name)
+    except (Exception, SystemExit) as exc:  # noqa: BLE001 importing runs the user's code
+        return f"{type(exc).__name__}: {exc}"
+    return "" if callable(value) else f"{name}: {type(value).__name__}"
+
+
+if __name__ == "__main__":
+    sys.path.append(str(WORK_DIR))  # as in the receptor
+    sys.stdout.write(f"\n{json.dumps({name: why for name in sys.argv[1:] if (why := _import_error(name))})}\n")
