@@ -27,6 +27,7 @@ from monitor.dashboard.panel import Panel
 from monitor.dashboard.run_process import RunProcess
 from monitor.dashboard.runs import Runs
 from monitor.dashboard.runs_api import RunSources, make_runs_api
+from monitor.dashboard.target_board import TargetBoard
 from monitor.heartbeats import make_heartbeats, tokens
 from monitor.middleware import guard, protect
 from monitor.serving.asgi import flask_cli_app, front
@@ -58,6 +59,7 @@ app.register_blueprint(
             metrics=metrics.registry(read, settings.monitor_target, settings.check_deadline),
             target=settings.monitor_target,
             deadline=settings.check_deadline,
+            board=TargetBoard(client, settings, targets),
         )
     )
 )

@@ -2,24 +2,33 @@
 
 import time
 from collections.abc import Callable
-from typing import Any, NamedTuple
+from contextlib import suppress
+from typing import NamedTuple
 
 from flask import Blueprint, Response, jsonify, request
 from prometheus_client import CollectorRegistry, generate_latest
 from prometheus_client.exposition import CONTENT_TYPE_PLAIN_0_0_4
 
-from comun.ids import requested_at
+from comun.config.settings import Settings
+from comun.config.targets import DEFAULT
+from comun.errors import StoreUnavailable
+from comun.i18n.language import _
+from comun.ids import key_of, requested_at
 from comun.messages import DEADLINE, Check, Status
 from comun.store.outbox import Outbox
-from monitor.dashboard import badges, budget, history, pages, query
-from monitor.dashboard.availability import Share, measure, sample, verdict, window
+from monitor.dashboard import badges, history, pages, query, targets_api
+from monitor.dashboard.availability import METRICS, Share, verdict
+from monitor.dashboard.metrics import TargetCollector
 from monitor.dashboard.openapi import document
 from monitor.dashboard.panel import Panel
 from monitor.dashboard.panel_state import describe
+from monitor.dashboard.target_board import TargetBoard
 from monitor.observability.counter_store import RECENT, CounterStore
 from monitor.observability.journal import Journal
-from monitor.observability.time_buckets import chunks_of
+from monitor.observability.roster import Watched
 from monitor.web import only
+
+IN_FLIGHT_SAMPLE = 2_000  # the newest checks in flight, among which those of one target are sought
 
 
 class Sources(NamedTuple):
@@ -33,11 +42,17 @@ class Sources(NamedTuple):
     target: float
     deadline: float = DEADLINE  # seconds
     now: Callable[[], float] = time.time
+    board: TargetBoard | None = None  # by default, one that has only the call center
 
 
 def make_api(sources: Sources) -> Blueprint:
     """Build the blueprint, without opening any connection."""
     api = Blueprint("api", __name__)
+    board = sources.board or TargetBoard(
+        sources.journal.client, Settings(monitor_target=sources.target, check_deadline=sources.deadline)
+    )
+    targets_api.add_routes(api, board, sources.deadline, sources.now)
+    _add_figures(api, sources, board)
 
     @api.get("/")
     def show_panel() -> str:
@@ -48,48 +63,11 @@ def make_api(sources: Sources) -> Blueprint:
     @api.get("/api/state")
     def show_state() -> Response:
         only()
-        body, tag = sources.panel.state()
+        body, tag = sources.panel.state(board)
         response = Response(body, mimetype="application/json")
         response.set_etag(tag)
         response.make_conditional(request)
         return response
-
-    @api.get("/api/history")
-    def show_history() -> Response:
-        only("window", "from", "to")
-        now = int(sources.now())
-        _, length = query.window("24h")
-        end = query.whole("to", now + 1, 0, query.FARTHEST)
-        plan = history.plan(query.whole("from", max(0, end - length), 0, query.FARTHEST), end, now, sources.deadline)
-        figures, events = sources.figures, sources.journal.events()
-        chunks, sketches = figures.chunks(plan.chunks), figures.sketches(plan.sketched)
-        return jsonify(history.compose(plan, chunks, events, figures.watched_since(), sketches=sketches))
-
-    @api.get("/api/budget")
-    def show_budget() -> Response:
-        only()
-        plan, figures = budget.plan(int(sources.now()), sources.deadline), sources.figures
-        return jsonify(budget.compose(plan, figures.chunks(plan.chunks), figures.watched_since(), sources.target))
-
-    @api.get("/api/checks")
-    def show_checks() -> Response:
-        only("status", "limit")
-        limit, status = query.whole("limit", 20, 1, RECENT), query.status()
-        if status is Status.IN_FLIGHT:
-            return jsonify(checks=[_in_flight(check_id) for check_id in sources.outbox.latest(limit)])
-        return jsonify(checks=[describe(check, sources.deadline) for check in sources.figures.recent(limit, status)])
-
-    @api.get("/badge/availability.svg")
-    def show_badge() -> Response:
-        only("window")
-        return Response(
-            badges.svg(*_service(sources)), mimetype="image/svg+xml", headers={"Cache-Control": "max-age=60"}
-        )
-
-    @api.get("/badge/availability.json")
-    def show_shields() -> Response:
-        only("window")
-        return jsonify(badges.shields(*_service(sources)))
 
     @api.get("/openapi.json")
     def show_openapi() -> Response:
@@ -104,20 +82,89 @@ def make_api(sources: Sources) -> Blueprint:
 
     @api.get("/metrics")
     def show_metrics() -> Response:
-        only()
-        return Response(generate_latest(sources.metrics), content_type=CONTENT_TYPE_PLAIN_0_0_4)
+        only("target")
+        target = query.target(board.find)
+        collector = TargetCollector(board, sources.now(), target)
+        if target is not None:
+            return Response(generate_latest(collector), content_type=CONTENT_TYPE_PLAIN_0_0_4)
+        page = generate_latest(sources.metrics)
+        with suppress(StoreUnavailable):  # `suite_broker_up` reports it
+            page += generate_latest(collector)
+        return Response(page, content_type=CONTENT_TYPE_PLAIN_0_0_4)
 
     return api
 
 
-def _service(sources: Sources) -> tuple[str, Share, str]:
-    """Return the name of the requested window, its service availability and its verdict."""
-    name, length = query.window("24h")
-    now = int(sources.now())
-    buckets = window(now + 1 - length, now + 1, now, sources.deadline)
-    chunks = sources.figures.chunks(chunks_of(buckets.spans))
-    return name, measure(buckets, chunks, None).service, verdict(sample(buckets, chunks), sources.target)
+def _add_figures(api: Blueprint, sources: Sources, board: TargetBoard) -> None:
+    """Add the routes that describe the call center, or the target that the parameter `target` names."""
+    default = query.known_target(board.find, DEFAULT)
+
+    @api.get("/api/history")
+    def show_history() -> Response:
+        only("window", "from", "to", "target")
+        target, now = query.target(board.find) or default, int(sources.now())
+        _name, length = query.window("24h")
+        end = query.whole("to", now + 1, 0, query.FARTHEST)
+        start = query.whole("from", max(0, end - length), 0, query.FARTHEST)
+        plan = history.plan(start, end, now, sources.deadline, board.levels(target))
+        report = history.compose(
+            plan,
+            board.chunks(target, plan.chunks),
+            sources.journal.events(),
+            sources.figures.watched_since() if target.is_default else None,
+            sketches=sources.figures.sketches(plan.sketched) if target.is_default else None,
+            target=target.name,
+            incidents=board.incidents(target),
+        )
+        if not target.is_default:
+            report["unknown_seconds"] = board.unknown_seconds(plan.start, plan.end, now)
+        return jsonify(report)
+
+    @api.get("/api/budget")
+    def show_budget() -> Response:
+        only("target", "metric")
+        target = query.target(board.find)
+        metric = query.one_of("metric", METRICS) or ("reported" if target else "service")
+        objective = target.objective if target and metric == "reported" else sources.target
+        return jsonify(board.budget(target or default, int(sources.now()), metric, objective))
+
+    @api.get("/api/checks")
+    def show_checks() -> Response:
+        only("status", "limit", "target")
+        target, limit, status = query.target(board.find) or default, query.whole("limit", 20, 1, RECENT), query.status()
+        if status is Status.IN_FLIGHT:
+            ids = sources.outbox.latest(IN_FLIGHT_SAMPLE if board.named else limit)
+            checks = [Check(id_, status, (requested_at(id_),)) for id_ in ids if key_of(id_) == target.key][:limit]
+        else:
+            checks = board.recent(target, limit, status)
+        return jsonify(checks=[describe(check, sources.deadline, board.named) for check in checks])
+
+    @api.get("/badge/availability.svg")
+    def show_badge() -> Response:
+        return Response(
+            badges.svg(*_badge(sources, board)), mimetype="image/svg+xml", headers={"Cache-Control": "max-age=60"}
+        )
+
+    @api.get("/badge/availability.json")
+    def show_shields() -> Response:
+        return jsonify(badges.shields(*_badge(sources, board)))
 
 
-def _in_flight(check_id: str) -> dict[str, Any]:
-    return describe(Check(check_id, Status.IN_FLIGHT, (requested_at(check_id),)))
+def _badge(sources: Sources, board: TargetBoard) -> tuple[str, Share, str, str]:
+    """Return the name of the requested window, its availability, its verdict and whose availability it is.
+
+    Without parameters, it is the monitor's own, unless the call center is a real component: then it is that one's.
+    """
+    only("window", "target", "metric")
+    (name, length), asked, metric = query.window("24h"), query.target(board.find), query.one_of("metric", METRICS)
+    target, now = asked or board.default(), int(sources.now())
+    measured, sample = board.measured(target, now + 1 - length, now + 1, now)
+    if metric == "reported" or (metric is None and (asked or not target.is_simulated)):
+        is_met = (measured.reported.ratio or 0) >= target.objective
+        return name, measured.reported, "met" if is_met else "not_met", _subject(target)
+    subject = _("monitor") if metric or board.named else ""
+    return name, measured.service, verdict(sample, sources.target), subject
+
+
+def _subject(target: Watched) -> str:
+    return _("receptor") if target.is_default else target.name

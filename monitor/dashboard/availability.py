@@ -1,7 +1,7 @@
 """Compute availability ratios, confidence intervals and the requirement's verdict from time buckets.
 
-Service availability is the fraction of requests answered in time. Reported availability is the fraction of answers in
-which the receptor said that it is available.
+Service availability is the monitor's own: the fraction of requests answered in time. Reported availability is a
+target's: the fraction of its answers that were "available".
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -11,9 +11,10 @@ from typing import Any, NamedTuple
 from comun.messages import DEADLINE
 from comun.stats.intervals import ALPHA, exact
 from comun.stats.sequential import Evidence
-from monitor.observability.time_buckets import Chunk, Count, Span, cover, series, total
+from monitor.observability.time_buckets import LEVELS, Chunk, Count, Level, Span, cover, series, total
 
 WINDOWS = {"1m": 60, "5m": 300, "1h": 3_600, "24h": 86_400}
+METRICS = ("service", "reported")
 DECIDING = ("5m", "1h", "24h")  # windows on which a verdict may be based, shortest first
 _LOOKS = 86_400  # a viewer sees a new window every second; the error rate is split over a day of them
 
@@ -57,6 +58,10 @@ class Measured(NamedTuple):
     unknown_seconds: int
     counters: list[int]
 
+    def share(self, metric: str) -> Share:
+        """Return the availability by one of METRICS."""
+        return self.reported if metric == "reported" else self.service
+
     def as_json(self) -> dict[str, Any]:
         return {
             "service": self.service.as_json(),
@@ -65,13 +70,14 @@ class Measured(NamedTuple):
         }
 
 
-def window(start: int, end: int, now: int, deadline: float = DEADLINE) -> Window:
+def window(start: int, end: int, now: int, deadline: float = DEADLINE, levels: Sequence[Level] = LEVELS) -> Window:
     """Return the buckets of [start, end), in epoch seconds. `deadline` is the seconds allowed for an answer.
 
-    A second is settled once its last request has passed its deadline, so its failures are final.
+    A bucket is settled once its last request has passed its deadline, so its failures are final.
     """
-    cut = min(end, max(start, now - ceil(deadline)))
-    return Window(cover(start, cut, now), cover(cut, end, now))
+    size = levels[0].seconds  # a cut inside a bucket would count that bucket on both sides
+    cut = min(end, max(start, (now - ceil(deadline)) // size * size))
+    return Window(cover(start, cut, now, levels), cover(cut, end, now, levels))
 
 
 def measure(window: Window, chunks: Mapping[Chunk, Sequence[int]], watched_since: int | None) -> Measured:

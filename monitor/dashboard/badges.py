@@ -24,16 +24,17 @@ SVG = """\
 """
 
 
-def words(window: str, share: Share) -> tuple[str, str]:
-    """Return a badge's label and message."""
+def words(window: str, share: Share, subject: str = "") -> tuple[str, str]:
+    """Return a badge's label and message. `subject` says whose availability it is."""
     label = _("disponibilidad {window}", window=window)
+    label = f"{subject} · {label}" if subject else label
     if share.ratio is None:
         return label, _("sin datos")
     return label, percent(share.ratio).replace(THIN, " ")  # Verdana has no narrow space
 
 
-def svg(window: str, share: Share, verdict: str) -> str:
-    label, message = words(window, share)
+def svg(window: str, share: Share, verdict: str, subject: str = "") -> str:
+    label, message = words(window, share, subject)
     label_length, message_length = round(len(label) * CHARACTER), round(len(message) * CHARACTER)
     left = label_length + 12
     return SVG.format(
@@ -48,8 +49,8 @@ def svg(window: str, share: Share, verdict: str) -> str:
     )
 
 
-def shields(window: str, share: Share, verdict: str) -> dict[str, Any]:
+def shields(window: str, share: Share, verdict: str, subject: str = "") -> dict[str, Any]:
     """Return the JSON described at https://shields.io/badges/endpoint-badge."""
-    label, message = words(window, share)
+    label, message = words(window, share, subject)
     colour = SHIELDS[verdict if share.total else "none"]
     return {"schemaVersion": 1, "label": label, "message": message, "color": colour}

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 from comun.messages import DEADLINE
 from comun.stats.intervals import Interval, exact
 from monitor.dashboard.availability import Measured, Share, Window, measure, window
-from monitor.observability.time_buckets import Chunk, chunks_of, finest
+from monitor.observability.time_buckets import LEVELS, Chunk, Level, chunks_of, finest
 
 DAY = 86_400
 WINDOWS = {"7d": 7 * DAY, "30d": 30 * DAY}
@@ -31,29 +31,35 @@ class Plan(NamedTuple):
         return chunks_of(span for pieces in stretches for piece in pieces for span in piece.spans)
 
 
-def plan(now: int, deadline: float = DEADLINE) -> Plan:
+def plan(now: int, deadline: float = DEADLINE, levels: Sequence[Level] = LEVELS) -> Plan:
     """Return the buckets to read at `now` (epoch seconds)."""
     return Plan(
         now,
-        {name: _pieces(length, DAY, now, deadline) for name, length in WINDOWS.items()},
-        {name: _pieces(length, length // BLOCKS, now, deadline) for name, length in RECENT.items()},
+        {name: _pieces(length, DAY, now, deadline, levels) for name, length in WINDOWS.items()},
+        {name: _pieces(length, length // BLOCKS, now, deadline, levels) for name, length in RECENT.items()},
     )
 
 
 def compose(
-    plan: Plan, chunks: Mapping[Chunk, Sequence[int]], watched_since: int | None, target: float
+    plan: Plan, chunks: Mapping[Chunk, Sequence[int]], watched_since: int | None, target: float, metric: str = "service"
 ) -> dict[str, Any]:
-    """Build the response of `/api/budget` from the chunks of a plan."""
-    recent = {name: [measure(block, chunks, None).service for block in blocks] for name, blocks in plan.blocks.items()}
+    """Build the response of `/api/budget` from the chunks of a plan. `metric` is one of `availability.METRICS`."""
+    recent = {
+        name: [measure(block, chunks, None).share(metric) for block in blocks] for name, blocks in plan.blocks.items()
+    }
     last, blocks = list(recent.items())[-1]
     daily_requests = _sum(blocks).total * DAY / RECENT[last]
     # per day: worst case, best case
     gained = [daily_requests * (1 - target - share) for share in reversed(failing(blocks))]
     return {
         "target": target,
+        "metric": metric,
         "burn_rates": [{"window": name, **_burn_rate(blocks, target)} for name, blocks in recent.items()],
         "windows": [
-            {"window": name, **_budget([measure(day, chunks, watched_since) for day in days], gained, target, plan.now)}
+            {
+                "window": name,
+                **_budget([measure(day, chunks, watched_since) for day in days], metric, gained, target, plan.now),
+            }
             for name, days in plan.days.items()
         ],
     }
@@ -87,14 +93,16 @@ def lasts(left: float, gained: float, leaving: Sequence[float]) -> float | None:
     return None
 
 
-def _pieces(length: int, step: int, now: int, deadline: float) -> list[Window]:
+def _pieces(length: int, step: int, now: int, deadline: float, levels: Sequence[Level]) -> list[Window]:
     """Split the last `length` seconds into windows of `step` seconds.
 
     The start is aligned to the finest buckets still retained, so that no two windows share a bucket.
     """
     end = now + 1
-    size = finest(end - length, now).seconds
-    return [window(at, min(at + step, end), now, deadline) for at in range((end - length) // size * size, end, step)]
+    size = finest(end - length, now, levels).seconds
+    return [
+        window(at, min(at + step, end), now, deadline, levels) for at in range((end - length) // size * size, end, step)
+    ]
 
 
 def _sum(shares: Sequence[Share]) -> Share:
@@ -111,11 +119,11 @@ def _burn_rate(blocks: Sequence[Share], target: float) -> dict[str, Any]:
     return {"total": total, **{name: share / (1 - target) for name, share in shares.items()}}
 
 
-def _budget(days: Sequence[Measured], gained: Sequence[float], target: float, now: int) -> dict[str, Any]:
-    services = [day.service for day in days]
-    good, total = _sum(services)
+def _budget(days: Sequence[Measured], metric: str, gained: Sequence[float], target: float, now: int) -> dict[str, Any]:
+    shares = [day.share(metric) for day in days]
+    good, total = _sum(shares)
     allowed, spent = round((1 - target) * total, 6), total - good
-    leaving = [(1 - target) * day.total - (day.total - day.good) for day in services]
+    leaving = [(1 - target) * day.total - (day.total - day.good) for day in shares]
     ends: list[float] = []
     if spent > allowed:
         outlook = "spent"

@@ -4,13 +4,15 @@ import re
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
+from comun.config.targets import DEFAULT
 from comun.inputs import quantities
-from comun.messages import DEADLINE
+from comun.messages import DEADLINE, Status
 from monitor.dashboard.availability import Window, measure, window
 from monitor.observability.events import Event, said
+from monitor.observability.incidents import Incident
 from monitor.observability.latency_sketch import milliseconds
 from monitor.observability.legacy_latency import with_histograms
-from monitor.observability.time_buckets import Chunk, Count, Span, chunks_of, finest, merged, series
+from monitor.observability.time_buckets import LEVELS, Chunk, Count, Level, Span, chunks_of, finest, merged, series
 
 UNITS = {unit: quantities.MICROSECONDS[unit] // 1_000_000 for unit in "smhdwy"}
 LONGEST = UNITS["y"]
@@ -47,15 +49,19 @@ def seconds_of(text: str) -> int | None:
     return min(int(quantities.duration(text)), LONGEST) if re.fullmatch(WINDOW_PATTERN, text) else None
 
 
-def plan(start: int, end: int, now: int, deadline: float = DEADLINE) -> Plan:
+def plan(start: int, end: int, now: int, deadline: float = DEADLINE, levels: Sequence[Level] = LEVELS) -> Plan:
     """Return the buckets to read for [start, end), in epoch seconds, clipped to the present and to one year."""
     end = min(end, now + 1)
     start = max(min(start, end), end - LONGEST)
-    level = finest(start, now)
+    level = finest(start, now, levels)
     step = next((size for size in STEPS if size >= level.seconds and (end - start) / size < MOST_POINTS), STEPS[-1])
     first, last = start // step * step, -(-end // step) * step
     return Plan(
-        start, end, step, window(start, end, now, deadline), Span(level, first // level.seconds, last // level.seconds)
+        start,
+        end,
+        step,
+        window(start, end, now, deadline, levels),
+        Span(level, first // level.seconds, last // level.seconds),
     )
 
 
@@ -65,18 +71,23 @@ def compose(
     events: Sequence[Event],
     watched_since: int | None,
     *,
-    sketches: Mapping[Chunk, Sequence[int]],
+    sketches: Mapping[Chunk, Sequence[int]] | None,
+    target: str = DEFAULT,
+    incidents: Sequence[Incident] = (),
 ) -> dict[str, Any]:
-    """Build the response of `/api/history`. `sketches` holds the chunks in `plan.sketched`."""
-    measured = measure(plan.window, chunks, watched_since)
-    sketch = with_histograms(merged(plan.window.spans, sketches), plan.window.spans, chunks)
+    """Build the response of `/api/history`. `sketches` holds the chunks in `plan.sketched`; a named target has none."""
+    measured, spans = measure(plan.window, chunks, watched_since), plan.window.spans
+    sketch = [] if sketches is None else with_histograms(merged(spans, sketches), spans, chunks)
     buckets_per_point = plan.step // plan.line.level.seconds
     columns = {
         counter.name.lower(): _summed(series(plan.line, chunks, counter), buckets_per_point) for counter in COUNTED
     }
     first = plan.line.first * plan.line.level.seconds
-    in_range = [event for event in events if plan.start <= event["at"] < plan.end]
+    own = [event for event in events if target == DEFAULT or event["kind"] != "flip"]  # flips are the call center's
+    in_range = [event for event in own if plan.start <= event["at"] < plan.end]
+    flips = _event_flips(in_range) if target == DEFAULT else _incident_flips(incidents)
     return {
+        "target": target,
         "from": plan.start,
         "to": plan.end,
         "step": plan.step,
@@ -86,13 +97,26 @@ def compose(
             {"at": first + index * plan.step, **dict(zip(columns, counts, strict=True))}
             for index, counts in enumerate(zip(*columns.values(), strict=True))
         ],
-        "flips": [
-            {"at": event["at"], "before": event["before"], "after": event["after"]}
-            for event in in_range
-            if event["kind"] == "flip"
-        ],
+        "flips": [flip for flip in flips if plan.start <= flip["at"] < plan.end],
+        "incidents": [incident.as_json() for incident in incidents if incident.overlaps(plan.start, plan.end)],
         "events": [{"at": event["at"], "kind": event["kind"], "text": said(event)} for event in in_range],
     }
+
+
+def _event_flips(events: Sequence[Event]) -> list[dict[str, Any]]:
+    flips = (event for event in events if event["kind"] == "flip")
+    return [{"at": event["at"], "before": event["before"], "after": event["after"]} for event in flips]
+
+
+def _incident_flips(incidents: Sequence[Incident]) -> list[dict[str, Any]]:
+    """Return the state changes of incidents, newest first."""
+    flips: list[dict[str, Any]] = []
+    for incident in incidents:
+        up, down = Status.AVAILABLE.name.lower(), incident.status.name.lower()
+        if incident.recovered is not None:
+            flips.append({"at": incident.recovered, "before": down, "after": up})
+        flips.append({"at": incident.first_failure, "before": up, "after": down})
+    return flips
 
 
 def _summed(counts: Sequence[int], each: int) -> list[int]:

@@ -16,11 +16,14 @@ from comun import store
 from comun.errors import StoreUnavailable
 from comun.messages import DEADLINE, LEGS, Status
 from comun.store.heartbeat import running
-from monitor.dashboard import budget
+from monitor.dashboard import budget, target_metrics
 from monitor.dashboard.panel import Read
 from monitor.dashboard.snapshot import Snapshot, queue_age, refused
+from monitor.dashboard.target_board import TargetBoard
 from monitor.observability.events import ROLES
 from monitor.observability.histogram_bins import BINS, BOUNDS
+from monitor.observability.incidents import reliability
+from monitor.observability.roster import Watched
 
 LIMITS = [*(f"{bound:g}" for bound in BOUNDS), "+Inf"]
 
@@ -52,6 +55,25 @@ class StoreCollector(Collector):
         yield from _histograms(totals)
         yield from _gauges(snapshot, now)
         yield from _budgets(budget.compose(plan, snapshot.chunks, snapshot.watched_since, self._target))
+
+
+class TargetCollector(Collector):
+    """Reads the metrics of all targets, or those of one with its error budget, MTTR and MTBF."""
+
+    def __init__(self, board: TargetBoard, now: float, target: Watched | None = None) -> None:
+        self._board = board
+        self._now = now
+        self._target = target
+
+    def collect(self) -> list[Metric]:
+        """Return the metrics. Raises StoreUnavailable."""
+        board, target = self._board, self._target
+        entries = board.entries() if target is None else [board.entry(target)]
+        metrics = [*target_metrics.counters(entries, *board.totals()), *target_metrics.gauges(entries, self._now)]
+        if target is not None:
+            report = board.budget(target, int(self._now), "reported", target.objective)
+            metrics += target_metrics.details(target.name, report, reliability(board.incidents(target)))
+        return metrics
 
 
 def registry(read: Read, target: float, deadline: float = DEADLINE) -> CollectorRegistry:

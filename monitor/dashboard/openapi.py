@@ -6,12 +6,16 @@ from typing import Any
 
 from comun.i18n.language import LANGUAGES, N_, _, current, speaking
 from comun.messages import Status
+from monitor.dashboard import targets_api
+from monitor.dashboard.availability import METRICS
 from monitor.dashboard.history import WINDOW_PATTERN
 from monitor.dashboard.json_schema import COUNT, STRING, id_schema, one_of, ref
 from monitor.dashboard.query import FARTHEST
 from monitor.dashboard.runs import FOLDER
 from monitor.dashboard.schemas import components
+from monitor.dashboard.target_rows import STATES
 from monitor.observability.counter_store import RECENT
+from monitor.observability.target_store import KEPT
 from monitor.web import WAITERS
 
 Json = dict[str, Any]
@@ -57,7 +61,7 @@ def describe_api() -> Json:
         "openapi": "3.1.0",
         "info": {
             "title": _("Monitor del experimento de disponibilidad"),
-            "version": "1.2.0",
+            "version": "1.3.0",
             "description": _(INTRODUCTION),
         },
         "servers": [{"url": "/"}],
@@ -93,42 +97,80 @@ def _paths() -> Json:
     status = _parameter("status", one_of(*(member.name.lower() for member in Status)), _("Solo las de esta clase."))
     identifier = _parameter("id", id_schema(), _("El id de la consulta."), "path")
     language = _parameter("lang", one_of(*LANGUAGES), _("El idioma; por omisión, el que prefiera el navegador."))
+    target = _parameter("target", _target_name(), _("El destino; por omisión, el call center."))
+    metric = _parameter(
+        "metric", one_of(*METRICS), _("service: la disponibilidad del monitor; reported: la del destino.")
+    )
+    only_target = _parameter("target", _target_name(), _("Solo este destino; por omisión, todos."))
+    badge = [window, target, metric]
     accepted = _answer(_("Encolada; con wait, su resultado."), {"oneOf": [ref("Accepted"), ref("Check")]})
     pending = _answer(_("Aceptada, aún sin terminar."), ref("Check"))
     ended, broker_down = _answer(_("Terminada."), ref("Check")), _answer(_("El broker no responde."), ref("Health"))
     state = {200: _ok("State"), 304: {"description": _("No ha cambiado desde ese ETag.")}}
     budget = _("El presupuesto de errores: fallos permitidos, fallos observados y cuándo se agota")
     svg, html, text = ({200: _answer(media, STRING, media)} for media in ("image/svg+xml", "text/html", "text/plain"))
-    name = {**STRING, "description": _("un texto")}
-    asked = _parameter("target", name, _("El destino que se consulta; por omisión, el call center."))
-    caller = _parameter("name", name, _("El nombre del destino."), "path")
-    token = _parameter("token", name, _("El token del destino, si lo tiene y no va en la cabecera Authorization."))
-    beat = _get(_("Anota un latido de un destino"), {200: _ok("Beat")}, [caller, token], 404, 503)["get"]
-    request_check = _get(_("Pide el estado del receptor"), {200: accepted, 202: pending}, [wait, asked], 404, 503)
+    request_check = _get(_("Pide el estado del receptor"), {200: accepted, 202: pending}, [wait, target], 404, 503)
     request_check["get"]["description"] = _(WAITING, waiters=WAITERS)
     return {
         "/status": request_check,
         "/status/{id}": _get(
             _("Devuelve el resultado de una consulta"), {200: ended, 202: pending}, [identifier], 404, 503
         ),
-        "/heartbeat/{name}": {"get": beat, "post": beat},
         "/health/live": _public(_("Indica si el proceso está vivo"), {200: _ok("Health")}),
         "/health/ready": _public(
             _("Indica si el monitor puede aceptar consultas"), {200: _ok("Health"), 503: broker_down}
         ),
         "/api/state": _get(_("Todo lo que muestra el panel"), state),
         "/api/history": _get(
-            _("La disponibilidad de cualquier tramo, hasta un año"), {200: _ok("History")}, [window, since, until], 503
+            _("La disponibilidad de cualquier tramo, hasta un año"),
+            {200: _ok("History")},
+            [window, since, until, target],
+            404,
+            503,
         ),
-        "/api/budget": _get(budget, {200: _ok("Budget")}, [], 503),
-        "/api/checks": _get(_("Las últimas consultas"), {200: _ok("Checks")}, [status, limit], 503),
-        "/badge/availability.svg": _get(_("La disponibilidad como insignia"), svg, [window], 503),
-        "/badge/availability.json": _get(_("La disponibilidad para shields.io"), {200: _ok("Shields")}, [window], 503),
+        "/api/budget": _get(budget, {200: _ok("Budget")}, [target, metric], 404, 503),
+        "/api/checks": _get(_("Las últimas consultas"), {200: _ok("Checks")}, [status, limit, target], 404, 503),
+        "/badge/availability.svg": _get(_("La disponibilidad como insignia"), svg, badge, 404, 503),
+        "/badge/availability.json": _get(
+            _("La disponibilidad para shields.io"), {200: _ok("Shields")}, badge, 404, 503
+        ),
+        **_target_paths(second),
         **_run_paths(html),
-        "/metrics": _get(_("Métricas para Prometheus"), text),
+        "/metrics": _get(_("Métricas para Prometheus"), text, [only_target], 404, 503),
         "/openapi.json": _get(_("Este documento"), {200: _answer("OpenAPI 3.1.", {"type": "object"})}),
         "/docs": _get(_("Este documento, para leer"), html, [language]),
         "/": _get(_("El panel"), html, [language]),
+    }
+
+
+def _target_name() -> Json:
+    return {**STRING, "description": _("el nombre de un destino, o default")}
+
+
+def _target_paths(second: Json) -> Json:
+    most = targets_api.MOST_TARGETS
+    filters = [
+        _parameter("state", one_of(*STATES), _("Solo los que están en este estado.")),
+        _parameter("q", {**STRING, "description": _("un texto")}, _("Solo aquellos cuyo nombre contiene este texto.")),
+        _parameter("limit", {**COUNT, "minimum": 1, "maximum": most}, _("Número máximo de resultados.")),
+        _parameter("offset", {**COUNT, "maximum": most, "default": 0}, _("Número de resultados que se omiten.")),
+    ]
+    limit = {**COUNT, "minimum": 1, "maximum": KEPT, "default": targets_api.INCIDENTS}
+    selection = [
+        _parameter("target", _target_name(), _("Solo este destino; por omisión, todos.")),
+        _parameter("from", second, _("Solo los que terminan desde esta hora; segundos desde 1970.")),
+        _parameter("to", second, _("Solo los que empiezan antes de esta hora.")),
+        _parameter("limit", limit, _("Número máximo de resultados.")),
+    ]
+    name = _parameter("name", _target_name(), _("El destino."), "path")
+    token_text = _("El token del destino, si lo tiene y no va en la cabecera Authorization.")
+    token = _parameter("token", {**STRING, "description": _("un texto")}, token_text)
+    beat = _get(_("Anota un latido de un destino"), {200: _ok("Beat")}, [name, token], 404, 503)["get"]
+    return {
+        "/heartbeat/{name}": {"get": beat, "post": beat},
+        "/api/targets": _get(_("Los destinos y su estado"), {200: _ok("Targets")}, filters, 503),
+        "/api/targets/{name}": _get(_("Un destino, con sus incidentes"), {200: _ok("Target")}, [name], 404, 503),
+        "/api/incidents": _get(_("Los incidentes, con MTTR y MTBF"), {200: _ok("Incidents")}, selection, 404, 503),
     }
 
 

@@ -16,6 +16,8 @@ from comun.i18n.language import current
 from comun.messages import DEADLINE
 from monitor.dashboard.panel_state import Plan, compose, plan
 from monitor.dashboard.snapshot import Snapshot, nothing
+from monitor.dashboard.target_board import TargetBoard
+from monitor.dashboard.target_rows import Overview
 from monitor.observability.time_buckets import Chunk
 
 FRESH = 0.4  # seconds for which a state is cached
@@ -34,16 +36,17 @@ class Panel:
         self._deadline = deadline
         self._lock = threading.Lock()
         self._known: tuple[Snapshot, Plan] | None = None
+        self._overview: Overview | None = None
         self._read_at: float | None = None  # epoch seconds
         self._served: dict[str, tuple[bytes, str]] = {}  # by language
         self._compose: Compose = dict
         self._until = 0.0
 
-    def state(self) -> tuple[bytes, str]:
-        """Return the JSON and its ETag, which does not depend on the time of the poll."""
+    def state(self, board: TargetBoard | None = None) -> tuple[bytes, str]:
+        """Return the JSON and its ETag, which does not depend on the time of the poll. `board` supplies the targets."""
         with self._lock:
             if time.monotonic() >= self._until:
-                self._compose, fresh_for = self._refresh(time.time())
+                self._compose, fresh_for = self._refresh(time.time(), board)
                 self._until = time.monotonic() + fresh_for
                 self._served.clear()
             language = current()
@@ -53,17 +56,25 @@ class Panel:
                 self._served[language] = text.encode(), tag(state)
             return self._served[language]
 
-    def _refresh(self, now: float) -> tuple[Compose, float]:
+    def _refresh(self, now: float, board: TargetBoard | None) -> tuple[Compose, float]:
         new_plan = plan(now, self._deadline)
         try:
             self._known, fresh_for = (self._read(new_plan.chunks, now), new_plan), FRESH
+            self._overview = board.overview(now) if board else None
             self._read_at = now
         except StoreUnavailable:
             fresh_for = AWAY
         snapshot, shown_plan = self._known or (nothing(new_plan.chunks), new_plan)
         broker = {"ok": True} if fresh_for == FRESH else {"ok": False, "seen": self._read_at}
         return partial(
-            compose, snapshot, shown_plan, now=now, target=self._target, broker=broker, deadline=self._deadline
+            compose,
+            snapshot,
+            shown_plan,
+            now=now,
+            target=self._target,
+            broker=broker,
+            deadline=self._deadline,
+            overview=self._overview,
         ), fresh_for
 
 

@@ -4,12 +4,15 @@ from collections.abc import Iterator, Mapping, Sequence
 from math import isnan, nan
 from typing import Any, NamedTuple
 
+from comun.config.targets import NO_TARGETS, Targets
 from comun.i18n.language import N_, _
+from comun.ids import key_of
 from comun.ledger_format import event_lines
 from comun.messages import DEADLINE, LEGS, WAY, Check, Hop, Role, Route, Status
 from comun.store.heartbeat import is_running, running
 from monitor.dashboard.availability import DECIDING, WINDOWS, Window, deciding, least, measure, sample, verdict, window
 from monitor.dashboard.snapshot import SHOWN, Snapshot, queue_age, refused
+from monitor.dashboard.target_rows import Overview, summary
 from monitor.observability.events import Event, said
 from monitor.observability.latency_sketch import BUCKETS, milliseconds
 from monitor.observability.time_buckets import SECOND, Chunk, Count, Span, chunks_of, series, total
@@ -80,9 +83,19 @@ def plan(now: float, deadline: float = DEADLINE) -> Plan:
 
 
 def compose(
-    facts: Snapshot, plan: Plan, *, now: float, target: float, broker: Mapping[str, Any], deadline: float = DEADLINE
+    facts: Snapshot,
+    plan: Plan,
+    *,
+    now: float,
+    target: float,
+    broker: Mapping[str, Any],
+    deadline: float = DEADLINE,
+    overview: Overview | None = None,
 ) -> dict[str, Any]:
-    """Build the `State` object that /openapi.json describes. `broker` is included unchanged."""
+    """Build the `State` object that /openapi.json describes. `broker` is included unchanged.
+
+    Apart from `targets` and `incidents`, which come from `overview`, its checks and figures are the call center's.
+    """
     measured = {name: measure(value, facts.chunks, facts.watched_since) for name, value in plan.windows.items()}
     samples = {name: sample(plan.windows[name], facts.chunks) for name in DECIDING}
     verdict_window = deciding(samples, target)
@@ -95,7 +108,9 @@ def compose(
             **_receptor(facts, plan.windows["24h"].settled, now, deadline),
             "setting": facts.receptor_choice.expected if facts.receptor_choice else None,
             "model": facts.receptor_choice.shown if facts.receptor_choice else None,
+            "simulated": facts.receptor_choice is None or bool(facts.receptor_choice.model),
         },
+        **summary(overview or Overview(), now),
         "requirement": {
             "metric": "service",
             "target": target,
@@ -129,18 +144,21 @@ def timeline(facts: Snapshot, span: Span) -> dict[str, Any]:
     return {"start": span.first, "step": span.level.seconds, **lists}
 
 
-def describe(check: Check, deadline: float = DEADLINE) -> dict[str, Any]:
+def describe(check: Check, deadline: float = DEADLINE, targets: Targets = NO_TARGETS) -> dict[str, Any]:
     """Return a check as JSON. Hops that it has not reached are null, as is the duration of a check in flight."""
     status = check.status or Status.UNAVAILABLE
     hop_times = dict(check.events)
     duration = check.trail[-1] - check.trail[0] if status is not Status.IN_FLIGHT else None
     return {
         "id": check.id,
+        "target": targets.name_of(key_of(check.id)),
         "status": status.name.lower(),
+        "cause": check.cause and check.cause.as_json(),
         "late": duration is not None and duration > deadline * 1e6,
         "requested": check.trail[0] / 1e6,
         "total_ms": None if duration is None else duration / 1e3,
         "hops": [hop_times[hop] / 1e6 if hop in hop_times else None for hop in WAY],
+        "lines": log_lines([check]),
     }
 
 

@@ -1,13 +1,14 @@
 """Parse and validate query parameters. An invalid value gives a 400 response, never a guess."""
 
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 
 from flask import request
-from werkzeug.exceptions import BadRequest
+from werkzeug.exceptions import BadRequest, NotFound
 
 from comun.i18n.language import LANGUAGES, _
 from comun.messages import Status
 from monitor.dashboard import history
+from monitor.observability.roster import Watched
 
 FARTHEST = 4_102_444_800  # the year 2100, epoch seconds
 
@@ -34,16 +35,30 @@ def window(default: str) -> tuple[str, int]:
 def status() -> Status | None:
     """Return the `status` parameter, or None if it is absent. Raises BadRequest."""
     names = {member.name.lower(): member for member in Status}
-    text = _one_of("status", names)
+    text = one_of("status", names)
     return None if text is None else names[text]
 
 
 def language() -> None:
     """Raise BadRequest if `lang` is not a supported language. The middleware has already applied a valid one."""
-    _one_of("lang", LANGUAGES)
+    one_of("lang", LANGUAGES)
 
 
-def _one_of(name: str, known: Collection[str]) -> str | None:
+def target(find: Callable[[str], Watched | None]) -> Watched | None:
+    """Return the target that the parameter `target` names, or None if it is absent. Raises NotFound."""
+    name = request.args.get("target")
+    return None if name is None else known_target(find, name)
+
+
+def known_target(find: Callable[[str], Watched | None], name: str) -> Watched:
+    """Return the target with this name. Raises NotFound."""
+    if (watched := find(name)) is None:
+        raise NotFound(_("No hay ningún destino con ese nombre; /api/targets los enumera."))
+    return watched
+
+
+def one_of(name: str, known: Collection[str]) -> str | None:
+    """Return a parameter that has one of the `known` values, or None if it is absent. Raises BadRequest."""
     text = request.args.get(name)
     if text is not None and text not in known:
         raise BadRequest(_("{name} debe ser uno de: {known}.", name=name, known=", ".join(known)))

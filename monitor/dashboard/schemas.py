@@ -1,10 +1,9 @@
 """The schemas of the API's JSON bodies, as OpenAPI components (JSON Schema 2020-12)."""
 
-from comun.causes import Code
 from comun.i18n.language import _
 from comun.messages import Hop, Status
-from monitor.dashboard import budget, runs_schemas
-from monitor.dashboard.availability import DECIDING, WINDOWS
+from monitor.dashboard import budget, runs_schemas, target_schemas
+from monitor.dashboard.availability import DECIDING, METRICS, WINDOWS
 from monitor.dashboard.history import COUNTED, PERCENTILES
 from monitor.dashboard.json_schema import (
     COUNT,
@@ -45,7 +44,6 @@ def components() -> dict[str, Schema]:
         ),
         "Accepted": closed(_("La consulta está encolada."), ("target",), status=STRING, id=id_, target=STRING),
         "Beat": closed(_("El latido está anotado."), status=one_of("ok"), target=STRING),
-        "Cause": closed(_("La causa de un «no disponible»."), code=one_of(*Code), detail=STRING, text=STRING),
         "Check": closed(
             _("Una consulta; las horas de sus saltos solo cuando ha terminado."),
             ("cause", "hops", "lines"),
@@ -77,6 +75,9 @@ def components() -> dict[str, Schema]:
             _("Una consulta con su recorrido; horas en segundos desde 1970, nulas donde no llegó."),
             id=id_,
             status=any_status,
+            target=STRING,
+            cause=nullable(ref("Cause")),
+            lines=array(STRING),
             late={"type": "boolean"},
             requested=NUMBER,
             total_ms=nullable(NUMBER),
@@ -92,6 +93,7 @@ def components() -> dict[str, Schema]:
         ),
         "History": closed(
             _("La disponibilidad de un tramo de tiempo; horas en segundos desde 1970."),
+            target=STRING,
             from_=COUNT,
             to=COUNT,
             step=COUNT,
@@ -99,9 +101,11 @@ def components() -> dict[str, Schema]:
             latency_ms=closed(_("Percentiles."), **dict.fromkeys(PERCENTILES, age)),
             points=array(closed(_("Un punto de la serie."), at=COUNT, **counted)),
             flips=array(closed(_("Un cambio de estado."), at=NUMBER, before=ended, after=ended)),
+            incidents=array(ref("Incident")),
             events=array(event),
         ),
         "Budget": _budget(ratio, age),
+        **target_schemas.components(ratio, age, measured),
         **runs_schemas.components(age),
         "State": closed(
             _("Todo lo que muestra el panel; horas en segundos desde 1970, duraciones en milisegundos."),
@@ -121,7 +125,12 @@ def components() -> dict[str, Schema]:
                 answered=nullable(NUMBER),
                 setting=nullable(ratio),
                 model=nullable(STRING),
+                simulated={"type": "boolean"},
             ),
+            targets=closed(
+                _("Los primeros destinos de /api/targets."), **target_schemas.counts(), items=array(ref("TargetRow"))
+            ),
+            incidents=closed(_("Los primeros incidentes de /api/incidents."), open=COUNT, items=array(ref("Incident"))),
             requirement=closed(
                 _(
                     "El requisito y su veredicto, sobre la ventana más corta que basta para decidir; `least` son los "
@@ -191,6 +200,7 @@ def _budget(ratio: Schema, age: Schema) -> Schema:
     return closed(
         _("El presupuesto de errores: los fallos que el requisito permite en cada ventana, y los que hubo."),
         target=ratio,
+        metric=one_of(*METRICS),
         burn_rates=array(burn_rate),
         windows=array(window),
     )

@@ -1,69 +1,52 @@
-"""Derive the receptor's up or down state from its answers, and decide when to alert.
+"""Follow the call center's answers, and build the alerts of all targets.
 
-A receptor that is 90 % available fails one answer in ten, so a single answer never changes the state. A state change
-("flip") takes `failures` consecutive failures to go down and `successes` consecutive successes to recover.
-
-If answers fail independently with probability p, a false flip starts at a given answer with probability (1 -
-p)·p^failures. The watcher examines at most RECENT answers per second (the latest ones, under load). With p = 0.1 and
-the default of 10 failures, that gives at most 200 · 86,400 · 0.9 · 1e-10 = 0.0016 false flips per day: one in 1.8 years
-under constant load, or one in 1,700 years at one check every 5 s.
+A receptor that is 90 % available fails one answer in ten. If answers fail independently with probability p, a false
+flip starts at a given answer with probability (1 - p)·p^failures. The watcher examines at most RECENT of the call
+center's answers per second (the latest ones, under load). With p = 0.1 and the default of 10 failures, that gives at
+most 200 · 86,400 · 0.9 · 1e-10 = 0.0016 false flips per day: one in 1.8 years under constant load, or one in 1,700
+years at one check every 5 s.
 """
 
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass, replace
-from typing import Literal, NamedTuple, TypedDict
+from dataclasses import replace
+from datetime import datetime
+from math import inf
+from typing import Literal, NotRequired, TypedDict
 
+from comun.causes import SIMULATED, UNRECORDED, Cause
+from comun.config.targets import DEFAULT
+from comun.i18n.language import _
 from comun.ids import new_id, requested_at
 from comun.messages import Check, Status
 from monitor.observability.events import Event, noted
+from monitor.observability.incidents import Incident
+from monitor.observability.target_state import Flip as Flip  # noqa: PLC0414 released under this module's name
+from monitor.observability.target_state import TargetState, take
+from monitor.observability.target_state import Thresholds as Thresholds  # noqa: PLC0414 likewise
+
+Receptor = TargetState  # the call center's state
 
 
 class Alert(TypedDict):
-    """The JSON payload of a notification. `since` is in epoch seconds."""
+    """The JSON payload of a notification. Times are epoch seconds. Earlier releases queued only the first four keys."""
 
     kind: Literal["flip", "reminder"]
     status: str
     since: float
     text: str
+    target: NotRequired[str]
+    cause: NotRequired[dict[str, str] | None]  # on recovery, that of the incident that ends
+    first_failure: NotRequired[float | None]  # of the incident
+    detected: NotRequired[float | None]  # when the monitor decided on `status`
 
 
-class Thresholds(NamedTuple):
-    """The numbers of consecutive failures and successes that change the receptor's state."""
-
-    failures: int
-    successes: int
-
-
-class Flip(NamedTuple):
-    """A state change. `at` is the time of the first answer in the streak that caused it, in microseconds."""
-
-    at: int
-    before: Status
-    after: Status
-
-
-@dataclass(frozen=True, slots=True)
-class Receptor:
-    """The receptor's current state, and the streak of answers that contradict it."""
-
-    status: Status | None = None  # None: no answer yet
-    since: int = 0  # microseconds
-    against: int = 0  # consecutive answers that contradict `status`
-    against_since: int = 0  # microseconds; the start of that streak
-    last: str = ""  # id of the last answer processed
-    overdue: str = ""  # id of the last check counted as a failure for missing its deadline
-    said: float = 0.0  # epoch seconds; time of the last alert or reminder, 0 if none
-
-    @property
-    def is_down(self) -> bool:
-        return self.status in (Status.UNAVAILABLE, Status.UNANSWERED)
-
-
-def follow(receptor: Receptor, checks: Sequence[Check], thresholds: Thresholds) -> tuple[Receptor, list[Flip]]:
+def follow(
+    receptor: Receptor, checks: Sequence[Check], thresholds: Thresholds, longest_gap: float = inf
+) -> tuple[Receptor, list[Flip]]:
     """Apply answers in arrival order, skipping those already processed. Return the new state and any flips.
 
     New answers are found by their position after `receptor.last`. Comparing ids or times would let one answer dated in
-    the future hide all later ones. The very first answer sets the state without a flip.
+    the future hide all later ones.
     """
     flips: list[Flip] = []
     ids = [check.id for check in checks]
@@ -71,14 +54,13 @@ def follow(receptor: Receptor, checks: Sequence[Check], thresholds: Thresholds) 
         receptor = replace(receptor, last=check.id)
         already_counted = check.status is Status.UNANSWERED and check.id <= receptor.overdue
         if check.status is not None and not already_counted:
-            at = check.trail[0 if check.status is Status.UNANSWERED else -1]
-            receptor, flip = _take(receptor, check.status, at, thresholds)
+            receptor, flip = take(receptor, check, thresholds, longest_gap)
             flips += flip
     return receptor, flips
 
 
 def follow_overdue(
-    receptor: Receptor, ids: Iterable[str], until: float, thresholds: Thresholds
+    receptor: Receptor, ids: Iterable[str], until: float, thresholds: Thresholds, longest_gap: float = inf
 ) -> tuple[Receptor, list[Flip]]:
     """Count each in-flight check requested before `until` (epoch seconds) as a failure, once.
 
@@ -89,7 +71,8 @@ def follow_overdue(
     limit = new_id(int(until * 1e6), 0)
     counted_up_to = receptor.overdue if receptor.overdue < limit else ""
     for check_id in sorted(id_ for id_ in ids if counted_up_to < id_ < limit):
-        receptor, flip = _take(receptor, Status.UNANSWERED, requested_at(check_id), thresholds)
+        unanswered = Check(check_id, Status.UNANSWERED, (requested_at(check_id),))
+        receptor, flip = take(receptor, unanswered, thresholds, longest_gap)
         receptor = replace(receptor, overdue=check_id)
         flips += flip
     return receptor, flips
@@ -100,27 +83,11 @@ def is_silent(arrived: Sequence[Check], until: float) -> bool:
     return all(check.trail[-1] / 1e6 < until for check in arrived if check.status is not Status.UNANSWERED)
 
 
-def _take(receptor: Receptor, status: Status, at: int, thresholds: Thresholds) -> tuple[Receptor, list[Flip]]:
-    before = receptor.status
-    if before is None:
-        return replace(receptor, status=status, since=at), []
-    if (status is Status.AVAILABLE) != receptor.is_down:
-        return replace(receptor, against=0), []
-    since = receptor.against_since if receptor.against else at
-    receptor = replace(receptor, against=receptor.against + 1, against_since=since)
-    if receptor.against < (thresholds.successes if receptor.is_down else thresholds.failures):
-        return receptor, []
-    after = replace(receptor, status=status, since=since, against=0)
-    if receptor.is_down and not receptor.said:
-        return after, []  # only the very first answer made it "down", and no alert was sent
-    return replace(after, said=receptor.said or at / 1e6), [Flip(since, before, status)]
-
-
 def is_sure(receptor: Receptor, arrived: Sequence[Check], failures: int) -> bool:
     """Return whether the down state is certain enough for an alert.
 
     A state set by the very first answer needs `failures` consecutive failures first. `arrived` may include in-flight
-    checks that have missed their deadline.
+    checks that have missed their deadline. Kept for released programs; `take` now reports this as a flip.
     """
     last = arrived[-failures:]
     return receptor.said > 0 or (len(last) == failures and all(check.status is not Status.AVAILABLE for check in last))
@@ -132,15 +99,58 @@ def reminder_due(receptor: Receptor, now: float, interval: float) -> bool:
 
 
 def flip_event(flip: Flip) -> Event:
-    before, after = flip.before.name.lower(), flip.after.name.lower()
+    """Return the timeline event of a change of the call center from one known state to another."""
+    before, after = (flip.before or Status.UNAVAILABLE).name.lower(), flip.after.name.lower()
     return noted(flip.at / 1e6, "flip", before=before, after=after)
 
 
-def flip_alert(flip: Flip) -> Alert:
-    return {"kind": "flip", "status": flip.after.name.lower(), "since": flip.at / 1e6, "text": flip_event(flip)["text"]}
+def flip_alert(flip: Flip, target: str = DEFAULT, incident: Incident | None = None) -> Alert:
+    """Return the alert for a flip. `incident` is the one that the flip opened or closed."""
+    status, is_up = _(flip.after.text), flip.after is Status.AVAILABLE
+    if target != DEFAULT:
+        values = {"target": target, "status": status, "time": _local_time(flip.at)}
+        text = _("El destino «{target}» está en el estado «{status}» desde {time}", **values)
+    elif flip.before is None:
+        text = _("El receptor de call center está en el estado «{status}»", status=status)
+    else:
+        text = flip_event(flip)["text"]
+    cause = incident.cause if incident and is_up else flip.cause
+    return {
+        "kind": "flip",
+        "status": flip.after.name.lower(),
+        "since": flip.at / 1e6,
+        "text": _with_cause(text, flip.cause),
+        "target": target,
+        "cause": cause.as_json() if cause else None,
+        "first_failure": incident.first_failure if incident else None,
+        "detected": (incident.closed if is_up else incident.detected) if incident else None,
+    }
 
 
-def reminder(receptor: Receptor) -> Alert:
-    status = receptor.status or Status.UNAVAILABLE
-    text = f"El receptor de call center sigue en el estado «{status.text}»"
-    return {"kind": "reminder", "status": status.name.lower(), "since": receptor.since / 1e6, "text": text}
+def reminder(receptor: TargetState, target: str = DEFAULT) -> Alert:
+    """Return the "still down" alert of a target, with the cause of its last failure."""
+    status, incident = receptor.status or Status.UNAVAILABLE, receptor.incident
+    if target == DEFAULT:
+        text = f"El receptor de call center sigue en el estado «{status.text}»"
+    else:
+        values = {"target": target, "status": _(status.text), "time": _local_time(receptor.since)}
+        text = _("El destino «{target}» sigue en el estado «{status}» desde {time}", **values)
+    return {
+        "kind": "reminder",
+        "status": status.name.lower(),
+        "since": receptor.since / 1e6,
+        "text": _with_cause(text, receptor.cause),
+        "target": target,
+        "cause": receptor.cause.as_json() if receptor.cause else None,
+        "first_failure": receptor.since / 1e6,
+        "detected": incident.detected if incident else None,
+    }
+
+
+def _with_cause(text: str, cause: Cause | None) -> str:
+    """Append the cause, unless it says nothing. The simulated call center's texts thus stay as they were released."""
+    return text if cause is None or cause in (SIMULATED, UNRECORDED) else f"{text}: {cause.describe()}"
+
+
+def _local_time(microseconds: int) -> str:
+    return datetime.fromtimestamp(microseconds // 1_000_000).astimezone().isoformat(" ")

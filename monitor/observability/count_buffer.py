@@ -5,19 +5,23 @@ from collections import Counter, deque
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 
+from comun.config.targets import Targets
 from comun.errors import Overloaded, StoreUnavailable, SuiteError
-from comun.ids import requested_at
+from comun.ids import DEFAULT_KEY, key_of, requested_at
 from comun.messages import DEADLINE, Check
 from comun.store import UNNUMBERED, Command, Write, Writer
 from comun.store.retry import Loop
+from monitor.observability import target_counters
 from monitor.observability.counter_store import CounterStore, accepted, ended
+from monitor.observability.target_counters import TargetIncrements
 from monitor.observability.time_buckets import Count, Increments
 
 PERIOD = 0.5  # seconds between flushes; a killed process loses its unflushed counts
 LONGEST = 3_600  # seconds of counts kept while the broker is unavailable
+MOST_NAMED = 10_000  # counters of named targets kept meanwhile, each for one minute
 _REASONS: dict[type[SuiteError], Count] = {Overloaded: Count.OVERLOADED, StoreUnavailable: Count.UNCONFIRMED}
 
-Counted = tuple[Write, Increments, Mapping[str, int]]
+Counted = tuple[Write, Increments, Mapping[str, int], TargetIncrements]
 
 
 class CountBuffer:
@@ -31,23 +35,34 @@ class CountBuffer:
         self._writer = Writer()
         self._increments: Increments = {}
         self._totals: Counter[str] = Counter()
+        self._named: TargetIncrements = Counter()
         self._instead: deque[Counted] = deque()  # each applies only if the intake's write with that id did not
         self._tried: Counted | None = None
         self._lock = threading.Lock()
         self._writing = threading.Lock()
 
-    def add(self, increments: Increments, totals: Mapping[str, int], unless: Write = UNNUMBERED) -> None:
+    def add(
+        self,
+        increments: Increments,
+        totals: Mapping[str, int],
+        unless: Write = UNNUMBERED,
+        named: TargetIncrements | None = None,
+    ) -> None:
         """Add counts in memory. Beyond LONGEST seconds the oldest are dropped, but totals are kept.
 
         With `unless`, the counts apply only if that write has not reached the store, and they prevent it from applying
-        later. Beyond LONGEST such entries, the oldest are counted unconditionally.
+        later. Beyond LONGEST such entries, the oldest are counted unconditionally. `named` counts by named target.
         """
+        named = named or Counter()
         with self._lock:
             if unless.number:
-                self._instead.append((unless, increments, totals))
+                self._instead.append((unless, increments, totals, named))
                 if len(self._instead) <= LONGEST:
                     return
-                _, increments, totals = self._instead.popleft()
+                _, increments, totals, named = self._instead.popleft()
+            self._named.update(named)
+            while len(self._named) > MOST_NAMED:
+                del self._named[next(iter(self._named))]
             self._totals.update(totals)
             for second, counters in increments.items():
                 buffered = self._increments.setdefault(second, {})
@@ -60,17 +75,17 @@ class CountBuffer:
         """Write the buffered counts. Raises StoreUnavailable, and keeps them for the next flush."""
         with self._writing:
             while (tried := self._tried or self._try_next()) is not None:
-                write, increments, totals = tried
-                self._figures.count(increments, totals, write)
+                write, increments, totals, named = tried
+                self._figures.count(increments, totals, write, target_counters.counting(named))
                 self._tried = None
 
     def _try_next(self) -> Counted | None:
         with self._lock:
             if self._instead:
                 self._tried = self._instead.popleft()
-            elif self._totals:
-                self._tried = (self._writer.next(), self._increments, self._totals)
-                self._increments, self._totals = {}, Counter()
+            elif self._totals or self._named:
+                self._tried = (self._writer.next(), self._increments, self._totals, self._named)
+                self._increments, self._totals, self._named = {}, Counter(), Counter()
         return self._tried
 
 
@@ -79,21 +94,35 @@ class Tally:
 
     accepted = staticmethod(accepted)
 
-    def __init__(self, figures: CounterStore, deadline: float = DEADLINE) -> None:
-        """`deadline` is the number of seconds after which an answer counts as late."""
+    def __init__(self, figures: CounterStore, deadline: float = DEADLINE, targets: Targets | None = None) -> None:
+        """`deadline` is the number of seconds after which an answer counts as late.
+
+        Only with `targets` can a named target's check be accepted, so only then does `accepted` examine each id.
+        """
         self.counts = CountBuffer(figures)
         self._deadline = deadline
         self._loop = Loop("tally", self.counts.flush, lambda: PERIOD)
+        if targets:
+            self.accepted = _accepted_by_target
 
     def ended(self, checks: Sequence[Check], duplicates: int) -> list[Command]:
-        return ended(checks, duplicates, self._deadline)
+        default, named = _split(checks)
+        commands = ended(default, duplicates, self._deadline)
+        return commands + target_counters.ended(named, self._deadline) if named else commands
 
     def refused(self, ids: Iterable[str], why: BaseException, *, unless: Write = UNNUMBERED) -> None:
         """Count checks refused with a 503, by request second. Works while the broker is unavailable."""
-        seconds = Counter(requested_at(check_id) // 1_000_000 for check_id in ids)
+        refusals = Counter((key_of(check_id), requested_at(check_id) // 1_000_000) for check_id in ids)
         counters = [Count.REFUSED, *(counter for kind, counter in _REASONS.items() if isinstance(why, kind))]
-        increments: Increments = {second: dict.fromkeys(counters, count) for second, count in seconds.items()}
-        self._add(increments, {"refused": seconds.total()}, unless)
+        increments: Increments = {}
+        named: TargetIncrements = Counter()
+        for (key, second), count in refusals.items():
+            if key == DEFAULT_KEY:
+                increments[second] = dict.fromkeys(counters, count)
+            else:
+                named.update({(key, second - second % 60, counter): count for counter in counters})
+        total = sum(counts[Count.REFUSED] for counts in increments.values())
+        self._add(increments, {"refused": total}, unless, named)
 
     def resent(self, count: int) -> None:
         """Count re-sent checks, and flush at once if the store is available."""
@@ -101,6 +130,23 @@ class Tally:
         with suppress(StoreUnavailable):
             self.counts.flush()
 
-    def _add(self, increments: Increments, totals: Mapping[str, int], unless: Write = UNNUMBERED) -> None:
-        self.counts.add(increments, totals, unless)
+    def _add(
+        self,
+        increments: Increments,
+        totals: Mapping[str, int],
+        unless: Write = UNNUMBERED,
+        named: TargetIncrements | None = None,
+    ) -> None:
+        self.counts.add(increments, totals, unless, named)
         self._loop.start()  # started lazily, by the first count
+
+
+def _accepted_by_target(checks: Iterable[Check]) -> list[Command]:
+    default, named = _split(list(checks))
+    return accepted(default) + target_counters.accepted(named) if named else accepted(default)
+
+
+def _split(checks: Sequence[Check]) -> tuple[Sequence[Check], Sequence[Check]]:
+    """Return the call center's checks and the named targets' checks."""
+    named = [check for check in checks if key_of(check.id)]
+    return [check for check in checks if not key_of(check.id)] if named else checks, named

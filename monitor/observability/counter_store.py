@@ -1,4 +1,4 @@
-"""The Redis adapter for counters, latency sketches and the lists of recent checks.
+"""The Redis adapter for the call center's counters, latency sketches and lists of recent checks.
 
 `accepted` and `ended` build the counting commands for `Tally`; the panel, the API and the metrics read the counters.
 Memory use is bounded at any load (see docs/storage.md).
@@ -10,19 +10,26 @@ from itertools import groupby
 
 import orjson
 import redis
-from redis.client import NEVER_DECODE, Pipeline
+from redis.client import Pipeline
 
 from comun import store
-from comun.ids import parse_id
 from comun.messages import LEGS, Check, Status
 from comun.store import IS_NEW, RUN, UNNUMBERED, Command, Write, entries
 from comun.store.script import Script
 from monitor.observability.batch_counters import aggregate
+from monitor.observability.counter_commands import (
+    chunk_commands,
+    chunk_key,
+    decode_check,
+    encode_check,
+    get_bytes,
+    grow,
+    push,
+)
 from monitor.observability.latency_sketch import BUCKETS
 from monitor.observability.time_buckets import (
     Chunk,
     Count,
-    Counters,
     Increments,
     Level,
     placed,
@@ -30,11 +37,9 @@ from monitor.observability.time_buckets import (
     unpack,
     unpack_sketches,
 )
-from monitor.results import read_end, write_end
 
 RECENT = 200  # ended checks kept for the panel and alerts, and per status for /api/checks
 LEGS_KEPT = 180  # seconds that a minute's per-hop latency sketches are kept, from its start
-GROWN_AT_ONCE = 500  # counters per BITFIELD command; Lua's stack holds 8,000 values
 
 # Arguments: the writer's key, the write's sequence number (0: no deduplication), the counting commands.
 _COUNT = f"""{RUN}{IS_NEW}
@@ -60,7 +65,7 @@ class CounterStore:
 
         Idempotent for the same `write`. Raises StoreUnavailable.
         """
-        counting = (*_chunk_commands(store.BUCKETS, placed(increments)), *_total_commands(totals), *besides)
+        counting = (*chunk_commands(store.BUCKETS, placed(increments)), *_total_commands(totals), *besides)
         with store.translated():
             self._count(store.WRITERS + write.writer, write.number, orjson.dumps(counting))
 
@@ -77,7 +82,7 @@ class CounterStore:
     ) -> dict[Chunk, Sequence[int]]:
         pipe = self._client.pipeline(transaction=False)
         for chunk in wanted:
-            _get_bytes(pipe, _key(kind, chunk))
+            get_bytes(pipe, chunk_key(kind, chunk))
         return {chunk: unpack(raw, chunk.level) for chunk, raw in zip(wanted, entries.answers(pipe), strict=True)}
 
     def totals(self) -> dict[str, int]:
@@ -91,7 +96,7 @@ class CounterStore:
     def arrived(self) -> list[Check]:
         """Read the most recently ended checks, in the order in which they ended. Raises StoreUnavailable."""
         packed = entries.answer(self._client, "LRANGE", store.RECENT, 0, RECENT - 1)
-        return entries.decoded(store.RECENT, reversed(packed or []), _recent)
+        return entries.decoded(store.RECENT, reversed(packed or []), decode_check)
 
     def recent(self, limit: int = RECENT, status: Status | None = None) -> list[Check]:
         """Read the most recently ended checks, newest request first. Raises StoreUnavailable."""
@@ -105,8 +110,8 @@ def ended(checks: Sequence[Check], duplicates: int, deadline: float) -> list[Com
     if duplicates:
         totals["duplicates"] += duplicates
     return [
-        *_chunk_commands(store.BUCKETS, placed(buckets)),
-        *_chunk_commands(store.SKETCHES, placed_sketches(sketches)),
+        *chunk_commands(store.BUCKETS, placed(buckets)),
+        *chunk_commands(store.SKETCHES, placed_sketches(sketches)),
         *_leg_commands(legs),
         *_total_commands(totals),
         *_recent_commands(checks),
@@ -122,18 +127,18 @@ def accepted(checks: Iterable[Check]) -> list[Command]:
 @lru_cache(maxsize=256)
 def _accepted(second: int, count: int) -> list[Command]:
     chunks = placed({second: {Count.ACCEPTED: count}}).items()
-    grown = [command for chunk, places in chunks for command in _grow(_key(store.BUCKETS, chunk), places)]
+    grown = [command for chunk, places in chunks for command in grow(chunk_key(store.BUCKETS, chunk), places)]
     return [*grown, *_total_commands({"accepted": count})]
 
 
 def ask_chunk(pipe: Pipeline, chunk: Chunk) -> None:
     """Queue the read of a chunk on a pipeline. Decode the reply with `unpack`."""
-    _get_bytes(pipe, _key(store.BUCKETS, chunk))
+    get_bytes(pipe, chunk_key(store.BUCKETS, chunk))
 
 
 def ask_legs(pipe: Pipeline, minute: int) -> None:
     """Queue the read of a minute's per-hop sketches on a pipeline. Decode the reply with `unpack_legs`."""
-    _get_bytes(pipe, f"{store.LEGS}{minute}")
+    get_bytes(pipe, f"{store.LEGS}{minute}")
 
 
 def unpack_legs(raw: bytes | None) -> list[int]:
@@ -145,7 +150,7 @@ def unpack_legs(raw: bytes | None) -> list[int]:
 
 def decode_recent(found: Iterable[str] | None) -> list[Check]:
     """Decode entries of a list of recent checks, newest request first."""
-    checks = entries.decoded(store.RECENT, found or (), _recent)
+    checks = entries.decoded(store.RECENT, found or (), decode_check)
     return sorted(checks, key=lambda check: check.id, reverse=True)
 
 
@@ -165,28 +170,9 @@ def _count(text: str) -> int:
     return count
 
 
-def _recent(entry: str) -> Check:
-    check_id, packed = entry.split(",", 1)
-    return read_end(parse_id(check_id), packed)
-
-
-def _get_bytes(pipe: Pipeline, key: str) -> None:
-    pipe.execute_command("GET", key, **{NEVER_DECODE: []})  # type: ignore[no-untyped-call]
-
-
-def _key(kind: str, chunk: Chunk) -> str:
-    return f"{kind}{chunk.level.letter}:{chunk.number}"
-
-
-def _chunk_commands(kind: str, counters: Counters) -> Iterable[Command]:
-    for chunk, places in counters.items():
-        yield from _grow(_key(kind, chunk), places)
-        yield "EXPIREAT", _key(kind, chunk), chunk.expires
-
-
 def _leg_commands(legs: Mapping[int, Mapping[int, int]]) -> Iterable[Command]:
     for minute, places in legs.items():
-        yield from _grow(f"{store.LEGS}{minute}", places)
+        yield from grow(f"{store.LEGS}{minute}", places)
         yield "EXPIREAT", f"{store.LEGS}{minute}", minute * 60 + LEGS_KEPT
 
 
@@ -201,15 +187,4 @@ def _recent_commands(checks: Sequence[Check]) -> Iterable[Command]:
     for status in (Status.UNAVAILABLE, Status.AVAILABLE, Status.UNANSWERED):
         lists[f"{store.RECENT}:{status}"] = [check for check in newest if check.status is status][-RECENT:]
     for key, added in lists.items():
-        if added:
-            yield "LPUSH", key, *(f"{check.id},{write_end(check)}" for check in added)
-            yield "LTRIM", key, 0, RECENT - 1
-
-
-def _grow(key: str, places: Mapping[int, int]) -> Iterable[Command]:
-    items = list(places.items())
-    for first in range(0, len(items), GROWN_AT_ONCE):
-        operations: list[str | int] = []
-        for place, count in items[first : first + GROWN_AT_ONCE]:
-            operations += ("INCRBY", "u32", f"#{place}", str(count))
-        yield "BITFIELD", key, "OVERFLOW", "SAT", *operations
+        yield from push(key, [encode_check(check) for check in added], RECENT)

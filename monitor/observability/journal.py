@@ -2,19 +2,20 @@
 
 import json
 from collections.abc import Iterable, Sequence
-from dataclasses import asdict
 from typing import cast
 
 import redis
 
 from comun import store
-from comun.ids import parse_id
 from comun.messages import Status
-from comun.store import entries
+from comun.store import Command, entries
 from monitor.observability.alerts import Alert, Receptor
+from monitor.observability.counter_commands import push
 from monitor.observability.events import ROLES, Event
+from monitor.observability.state_codec import decode_state, encode
 
-KEPT = 1_000  # maximum events, and maximum alerts per channel; older ones are dropped
+KEPT = 1_000  # maximum events; older ones are dropped
+ALERTS_KEPT = 10_000  # maximum undelivered alerts per channel: five outages of 1,000 targets
 
 
 class Journal:
@@ -22,6 +23,10 @@ class Journal:
 
     def __init__(self, client: redis.Redis) -> None:
         self._client = client
+
+    @property
+    def client(self) -> redis.Redis:
+        return self._client
 
     def events(self, limit: int = KEPT) -> list[Event]:
         """Read the last events, newest first. Raises StoreUnavailable."""
@@ -46,11 +51,9 @@ class Journal:
         with store.translated():
             pipe = self._client.pipeline()
             if receptor is not None:
-                pipe.set(store.RECEPTOR, json.dumps(asdict(receptor)))
-            for key, items in ((store.EVENTS, events), *((_key(channel), alerts) for channel in channels)):
-                if items:
-                    pipe.lpush(key, *map(json.dumps, items))
-                    pipe.ltrim(key, 0, KEPT - 1)
+                pipe.set(store.RECEPTOR, encode(receptor))
+            for command in commands(events, alerts, channels):
+                pipe.execute_command(*command)  # type: ignore[no-untyped-call]
             pipe.execute()
 
     def next_alert(self, channel: str) -> Alert | None:
@@ -69,6 +72,15 @@ class Journal:
             self._client.lrem(_key(channel), -1, json.dumps(alert))
 
 
+def commands(events: Sequence[Event], alerts: Sequence[Alert], channels: Iterable[str]) -> list[Command]:
+    """Return the Redis commands that add events, and queue alerts for each channel."""
+    texts = [json.dumps(alert) for alert in alerts]
+    return [
+        *push(store.EVENTS, [json.dumps(event) for event in events], KEPT),
+        *(command for channel in channels for command in push(_key(channel), texts, ALERTS_KEPT)),
+    ]
+
+
 def decode_events(found: Iterable[str] | None) -> list[Event]:
     """Decode stored events, skipping invalid entries."""
     return entries.decoded(store.EVENTS, found or (), _event)
@@ -76,7 +88,7 @@ def decode_events(found: Iterable[str] | None) -> list[Event]:
 
 def decode_receptor(text: str | None) -> Receptor:
     """Decode the receptor's state. A missing or invalid value gives the initial state."""
-    return entries.first(store.RECEPTOR, text, _receptor) or Receptor()
+    return entries.first(store.RECEPTOR, text, decode_state) or Receptor()
 
 
 def _event(text: str) -> Event:
@@ -92,21 +104,6 @@ def _event(text: str) -> Event:
     fields |= {name: entries.text(event[name]) for name in ("role", "how", "begins", "ends") if name in event}
     fields |= {name: entries.moment(event[name]) for name in ("lasted",) if name in event}
     return cast(Event, fields)
-
-
-def _receptor(text: str) -> Receptor:
-    values = json.loads(text)
-    status = values.pop("status")
-    receptor = Receptor(status=None if status is None else Status(status), **values)
-    for microseconds in (receptor.since, receptor.against_since):
-        entries.moment(microseconds / 1_000_000)
-    entries.moment(receptor.said)
-    entries.text(receptor.last)
-    if receptor.overdue:
-        parse_id(receptor.overdue)
-    if type(receptor.against) is not int:
-        raise ValueError("not a number of answers")
-    return receptor
 
 
 def _alert(text: str) -> Alert:

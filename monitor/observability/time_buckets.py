@@ -8,6 +8,7 @@ from array import array
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from enum import IntEnum
+from itertools import pairwise
 from typing import NamedTuple
 
 from monitor.observability.histogram_bins import BINS
@@ -75,7 +76,7 @@ Counters = dict[Chunk, dict[int, int]]  # chunk → offset of the counter in the
 
 def placed(increments: Mapping[int, Mapping[int, int]]) -> Counters:
     """Map per-second increments to chunk offsets, at every level."""
-    return _placed(increments, lambda level, slot, counter: slot * WIDTH + counter)
+    return placed_by(increments, lambda level, slot, counter: slot * WIDTH + counter)
 
 
 def placed_sketches(increments: Mapping[int, Mapping[int, int]]) -> Counters:
@@ -83,13 +84,18 @@ def placed_sketches(increments: Mapping[int, Mapping[int, int]]) -> Counters:
 
     A chunk is ordered by sketch bucket, then by time slot, so its length grows only with its highest latency.
     """
-    return _placed(increments, lambda level, slot, bucket: bucket * level.slots + slot)
+    return placed_by(increments, lambda level, slot, bucket: bucket * level.slots + slot)
 
 
-def _placed(increments: Mapping[int, Mapping[int, int]], place: Callable[[Level, int, int], int]) -> Counters:
+def placed_by(
+    increments: Mapping[int, Mapping[int, int]],
+    place: Callable[[Level, int, int], int],
+    levels: Sequence[Level] = LEVELS,
+) -> Counters:
+    """Map per-second increments to the chunk offsets that `place(level, slot, counter)` returns."""
     counters: Counters = defaultdict(lambda: defaultdict(int))
     for second, by_counter in increments.items():
-        for level in LEVELS:
+        for level in levels:
             number, slot = divmod(second // level.seconds, level.slots)
             offsets = counters[Chunk(level, number)]
             for counter, count in by_counter.items():
@@ -97,28 +103,28 @@ def _placed(increments: Mapping[int, Mapping[int, int]], place: Callable[[Level,
     return counters
 
 
-def cover(start: int, end: int, now: int) -> list[Span]:
+def cover(start: int, end: int, now: int, levels: Sequence[Level] = LEVELS) -> list[Span]:
     """Return the fewest spans that cover [start, end), in epoch seconds.
 
     An edge older than a level's retention is rounded outwards to the next coarser bucket.
     """
     if start >= end:
         return []  # otherwise rounding outwards would turn an empty range into a whole bucket
-    start, end = _round_to_retained(start, now, up=False), _round_to_retained(end, now, up=True)
+    start, end = _round_to_retained(start, now, levels, up=False), _round_to_retained(end, now, levels, up=True)
     spans: list[Span] = []
-    for level, coarser in ((SECOND, MINUTE), (MINUTE, HOUR)):
+    for level, coarser in pairwise(levels):
         first_whole, last_whole = -(-start // coarser.seconds), end // coarser.seconds
         if first_whole >= last_whole:
             return [*spans, *_span(level, start, end)]
         spans += _span(level, start, first_whole * coarser.seconds)
         spans += _span(level, last_whole * coarser.seconds, end)
         start, end = first_whole * coarser.seconds, last_whole * coarser.seconds
-    return [*spans, *_span(HOUR, start, end)]
+    return [*spans, *_span(levels[-1], start, end)]
 
 
-def finest(start: int, now: int) -> Level:
+def finest(start: int, now: int, levels: Sequence[Level] = LEVELS) -> Level:
     """Return the finest level that still holds `start`."""
-    return next((level for level in (SECOND, MINUTE) if start >= now - level.kept), HOUR)
+    return next((level for level in levels if start >= now - level.kept), levels[-1])
 
 
 def chunks_of(spans: Iterable[Span]) -> list[Chunk]:
@@ -187,8 +193,8 @@ def series(span: Span, chunks: Mapping[Chunk, Sequence[int]], counter: int) -> l
     return [count for run in rows(span, chunks) for count in run[counter::WIDTH]]
 
 
-def _round_to_retained(edge: int, now: int, *, up: bool) -> int:
-    size = finest(edge, now).seconds
+def _round_to_retained(edge: int, now: int, levels: Sequence[Level], *, up: bool) -> int:
+    size = finest(edge, now, levels).seconds
     return (-(-edge // size) if up else edge // size) * size
 
 

@@ -3,36 +3,33 @@
 import logging
 import time
 from collections.abc import Iterable
-from dataclasses import replace
 from typing import cast
 
 import redis
 
 from comun import store
 from comun.config.settings import Settings
+from comun.config.targets import NO_TARGETS, Targets
 from comun.errors import StoreUnavailable
-from comun.messages import requested
 from comun.messaging.queues import Queues
 from comun.store import Writer, heartbeat
-from comun.store.outbox import Outbox
 from comun.store.retry import Loop, every
 from monitor.lease import Lease
-from monitor.observability import alerts
 from monitor.observability.count_buffer import CountBuffer
-from monitor.observability.counter_store import RECENT, CounterStore
+from monitor.observability.counter_store import CounterStore
 from monitor.observability.events import noted
 from monitor.observability.journal import Journal
+from monitor.observability.target_watcher import TargetWatcher
 from monitor.observability.time_buckets import Count
 from monitor.observability.worker_restarts import is_told, restarts, sent_at
 
 log = logging.getLogger(__name__)
 TICK = 1.0  # seconds between polls
-LOOKED_AT = 200  # in-flight checks sampled per poll: this many of the newest, and of the overdue
 LONGEST_STALL = 3  # maximum seconds between polls that still count as monitored time
 
 
 class Watcher:
-    """Records the monitor's own uptime, tracks the receptor's state, queues alerts and detects restarts."""
+    """Records the monitor's own uptime, follows the targets and detects restarts."""
 
     def __init__(
         self,
@@ -41,6 +38,8 @@ class Watcher:
         queues: Queues,
         figures: CounterStore,
         channels: Iterable[str],
+        *,
+        targets: Targets = NO_TARGETS,
     ) -> None:
         self.lease = Lease(client, store.WATCHER)
         self._settings = settings
@@ -50,8 +49,7 @@ class Watcher:
         self._counts = CountBuffer(figures)
         self._writer = Writer()
         self._journal = Journal(client)
-        self._outbox = Outbox(client)
-        self._channels = tuple(channels)
+        self._targets = TargetWatcher(settings, client, figures, channels, targets)
         self._watched_from = self._watched_to = 0  # epoch seconds
         self._away_since: float | None = None
         self._back_at = 0.0  # epoch seconds; end of the last broker outage long enough to make checks late
@@ -66,7 +64,7 @@ class Watcher:
         try:
             self._counts.flush()  # even if this worker is no longer the leader
             if self.lease.renew():
-                self.look(now)
+                self.look(time.time())
             else:
                 self._away_since = None  # the leader reports the outage
         except StoreUnavailable:
@@ -75,9 +73,11 @@ class Watcher:
 
     def look(self, now: float) -> None:
         """Poll once; `now` is in epoch seconds. Raises StoreUnavailable."""
+        began = time.monotonic()
         self._mark(int(now))
         self._note_fault(now)
-        self._follow_receptor(now)
+        had_time = not now - self._settings.check_deadline <= self._back_at <= now
+        self._targets.look(lambda: now + time.monotonic() - began, had_time=had_time)
         self._note_restarts(now)
         self._note_broker_restart(now)
         self._looked_at = now
@@ -102,33 +102,6 @@ class Watcher:
             if lasted > self._settings.check_deadline / 2:
                 self._back_at = now
             self._away_since = None
-
-    def _follow_receptor(self, now: float) -> None:
-        settings = self._settings
-        before = self._journal.receptor()
-        arrived = self._figures.arrived()
-        thresholds = alerts.Thresholds(settings.alert_failures, settings.alert_successes)
-        after, flips = alerts.follow(before, arrived, thresholds)
-        until = now - settings.check_deadline
-        # false just after a broker outage, which is not the receptor's fault
-        had_time = not until <= self._back_at <= now
-        if had_time and alerts.is_silent(arrived, until):
-            # Under load, none of the newest checks has missed its deadline, so sample overdue ones too. Some checks
-            # that missed it may have been re-sent, and appear only among the newest.
-            overdue = int((settings.check_deadline - settings.resend_grace) * 1e6)
-            pending = {*self._outbox.latest(LOOKED_AT), *self._outbox.latest(LOOKED_AT, overdue)}
-            after, overdue_flips = alerts.follow_overdue(after, pending, until, thresholds)
-            flips += overdue_flips
-            arrived += [check for check in requested(pending) if check.trail[0] < until * 1e6]
-        new_alerts = [alerts.flip_alert(flip) for flip in flips]
-        is_due = alerts.reminder_due(after, now, settings.alert_reminder)
-        if not new_alerts and is_due and alerts.is_sure(after, arrived, min(thresholds.failures, RECENT)):
-            new_alerts = [alerts.reminder(after)]
-        if new_alerts:
-            after = replace(after, said=now)
-        if after != before:
-            events = [alerts.flip_event(flip) for flip in flips]
-            self._journal.write(receptor=after, events=events, alerts=new_alerts, channels=self._channels)
 
     def _note_restarts(self, now: float) -> None:
         detected = restarts(heartbeat.known(self._client), now)

@@ -8,6 +8,7 @@ from flask import Flask
 from jsonschema import Draft202012Validator
 
 from comun.config.settings import Settings
+from comun.config.targets import NO_TARGETS, Targets
 from comun.ids import new_id
 from comun.messages import Check, Role, Status
 from comun.messaging.bus import Bus
@@ -21,6 +22,7 @@ from monitor.dashboard.panel import Panel
 from monitor.dashboard.run_process import RunProcess
 from monitor.dashboard.runs import Runs
 from monitor.dashboard.runs_api import RunSources, make_runs_api
+from monitor.dashboard.target_board import TargetBoard
 from monitor.intake import Intake
 from monitor.middleware import guard, protect
 from monitor.observability.count_buffer import Tally
@@ -34,13 +36,14 @@ from tests.support.accepted import AcceptedResults
 class Monitor:
     """The API and its collaborators."""
 
-    def __init__(self, url: str, **values: Any) -> None:
+    def __init__(self, url: str, targets: Targets = NO_TARGETS, **values: Any) -> None:
         settings = Settings(broker_url=url, **values)
         bus = Bus(settings, Role.MONITOR)
         self.store, self.figures, self.outbox = bus.store, CounterStore(bus.store), Outbox(bus.store)
-        self.tally = Tally(self.figures)
+        self.tally = Tally(self.figures, targets=targets)
         self.results = AcceptedResults(bus.store, self.tally)
         self.journal = Journal(bus.store)
+        self.settings, self.targets = settings, targets
         self.app = self._make_app(settings, bus)
 
     def _make_app(self, settings: Settings, bus: Bus) -> Flask:
@@ -56,6 +59,7 @@ class Monitor:
                     outbox=self.outbox,
                     metrics=metrics.registry(read, settings.monitor_target),
                     target=settings.monitor_target,
+                    board=TargetBoard(self.store, settings, self.targets),
                 )
             )
         )

@@ -302,7 +302,7 @@ def test_silence_is_told_also_while_more_and_more_checks_are_asked_for(bench: Be
     outbox.add([check.id for check in bench.checks(300)], grace)
     watcher.look(bench.now)
     alert = Journal(bench.store).next_alert("webhook")
-    assert alert and alert["text"] == "El receptor de call center sigue en el estado «Sin respuesta»"
+    assert alert and alert["text"] == "El receptor de call center está en el estado «Sin respuesta»"
 
 
 def test_a_receptor_that_has_never_answered_anybody_is_told_too(bench: Bench, watcher: Watcher) -> None:
@@ -313,7 +313,7 @@ def test_a_receptor_that_has_never_answered_anybody_is_told_too(bench: Bench, wa
     Outbox(bench.store).add([waiting[2].id], 0)
     watcher.look(bench.now + 1)
     alert = journal.next_alert("webhook")
-    assert alert and alert["text"] == "El receptor de call center sigue en el estado «Sin respuesta»"
+    assert alert and alert["text"] == "El receptor de call center está en el estado «Sin respuesta»"
 
 
 def test_answers_that_only_the_log_manager_has_not_written_yet_are_no_silence(bench: Bench, watcher: Watcher) -> None:

@@ -1,0 +1,138 @@
+"""Read the states, figures and incidents of the watched targets, for the panel, the API and the metrics."""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from typing import Any
+
+import redis
+
+from comun.config.settings import Settings
+from comun.config.targets import DEFAULT, NO_TARGETS, Targets
+from comun.messages import Check, Status
+from comun.store import receptor_choice
+from monitor.dashboard import budget
+from monitor.dashboard.availability import Measured, Sample, Share, measure, reported, sample, window
+from monitor.dashboard.target_rows import INCIDENTS_SHOWN, SHOWN, Entry, Overview, by_urgency, open_incidents
+from monitor.observability import target_buckets
+from monitor.observability.counter_store import CounterStore
+from monitor.observability.incidents import Incident, ordered
+from monitor.observability.roster import Watched, roster
+from monitor.observability.target_counters import TargetCounters
+from monitor.observability.target_store import KEPT, TargetStore
+from monitor.observability.time_buckets import LEVELS, Chunk, Count, Level, chunks_of, cover, total
+
+DAY = 86_400
+
+
+class TargetBoard:
+    """The dashboard's view of the targets. Thread-safe; every method that reads raises StoreUnavailable."""
+
+    def __init__(self, client: redis.Redis, settings: Settings, targets: Targets = NO_TARGETS) -> None:
+        self.named = targets
+        self._client = client
+        self._deadline = settings.check_deadline
+        self._roster = roster(settings, targets)
+        self._store = TargetStore(client)
+        self._default_counters = CounterStore(client)
+        self._named_counters = TargetCounters(client)
+        self._shares: dict[str, tuple[tuple[int, int, int], Share]] = {}  # key → (its version, availability)
+
+    def find(self, name: str) -> Watched | None:
+        return self._roster.get(name)
+
+    def default(self) -> Watched:
+        """Return the call center with the receptor that is active, which this process's settings may not name."""
+        configured, choice = self._roster[DEFAULT], receptor_choice.read(self._client)
+        if choice is None or choice.shown == configured.address:
+            return configured
+        kind = choice.shown.partition(":")[0].partition("?")[0]
+        return replace(configured, kind=kind, address=choice.shown, is_simulated=bool(choice.model))
+
+    def entries(self) -> list[Entry]:
+        """Read the state of every target, in file order, with the call center last."""
+        states = self._store.states()
+        targets = {**self._roster, DEFAULT: self.default()}
+        return [Entry(target, states.of(target.key)) for target in targets.values()]
+
+    def entry(self, target: Watched) -> Entry:
+        return Entry(self.default() if target.is_default else target, self._store.states().of(target.key))
+
+    def overview(self, now: float) -> Overview:
+        entries = self.entries()
+        shown = by_urgency(entries)[:SHOWN]
+        incidents = self.incidents(read=INCIDENTS_SHOWN)[:INCIDENTS_SHOWN]
+        return Overview(entries, shown, self.shares(shown, now), incidents)
+
+    def shares(self, entries: Sequence[Entry], now: float) -> list[Share]:
+        """Return each target's availability over the last 24 hours.
+
+        A named target's is read again only after a new answer or in a new hour, so a poll of 1,000 targets reads few.
+        """
+        second = int(now)
+        versions = {
+            target.key: (state.checked, state.failed, second // 3_600) for target, state in entries if target.key
+        }
+        outdated = [key for key, version in versions.items() if self._shares.get(key, (None,))[0] != version]
+        spans = cover(second + 1 - DAY, (second // 3_600 + 1) * 3_600, second, [target_buckets.HOUR])
+        for key, chunks in zip(outdated, self._named_counters.chunks(outdated, chunks_of(spans)), strict=True):
+            self._shares[key] = versions[key], reported(total(spans, chunks, Count.AVAILABLE + 1))
+        return [
+            self.measured(target, second + 1 - DAY, second + 1, second)[0].reported
+            if target.is_default
+            else self._shares[target.key][1]
+            for target, _state in entries
+        ]
+
+    def incidents(self, target: Watched | None = None, read: int = KEPT) -> list[Incident]:
+        """Read the incidents of one target, or of all: the open ones first, then the newest.
+
+        `read` limits how many of the closed incidents of all targets are examined.
+        """
+        states = self._store.states()
+        targets = self._roster.values() if target is None else [target]
+        entries = [Entry(each, states.of(each.key)) for each in targets]
+        stored = self._store.closed(limit=read)
+        if target is not None:
+            stored += self._store.closed(target.key)
+        names = {each.name for each in targets}
+        closed = [incident for incident in (*states.migrated, *stored) if incident.target in names]
+        return ordered([*open_incidents(entries), *closed])  # a closed record replaces one read while it was open
+
+    def levels(self, target: Watched) -> Sequence[Level]:
+        return LEVELS if target.is_default else target_buckets.LEVELS
+
+    def chunks(self, target: Watched, wanted: Sequence[Chunk]) -> Mapping[Chunk, Sequence[int]]:
+        if target.is_default:
+            return self._default_counters.chunks(wanted)
+        (chunks,) = self._named_counters.chunks([target.key], wanted)
+        return chunks
+
+    def measured(self, target: Watched, start: int, end: int, now: int) -> tuple[Measured, Sample]:
+        """Read a target's figures over [start, end), in epoch seconds. `unknown_seconds` is left at 0."""
+        buckets = window(start, end, now, self._deadline, self.levels(target))
+        chunks = self.chunks(target, chunks_of(buckets.spans))
+        return measure(buckets, chunks, None), sample(buckets, chunks)
+
+    def unknown_seconds(self, start: int, end: int, now: int) -> int:
+        """Read the seconds of [start, end) in which no monitor was running. They are the same for all targets."""
+        buckets, counters = window(start, end, now, self._deadline), self._default_counters
+        return measure(buckets, counters.chunks(chunks_of(buckets.spans)), counters.watched_since()).unknown_seconds
+
+    def budget(self, target: Watched, now: int, metric: str, objective: float) -> dict[str, Any]:
+        """Read a target's error budget for a metric, as `/api/budget` reports it."""
+        plan = budget.plan(now, self._deadline, self.levels(target))
+        since = self._default_counters.watched_since() if target.is_default else None
+        report = budget.compose(plan, self.chunks(target, plan.chunks), since, objective, metric)
+        for row in () if target.is_default else report["windows"]:
+            row["unknown_seconds"] = self.unknown_seconds(now + 1 - budget.WINDOWS[row["window"]], now + 1, now)
+        return report
+
+    def recent(self, target: Watched, limit: int, status: Status | None = None) -> list[Check]:
+        """Read a target's most recently ended checks, newest request first."""
+        if target.is_default:
+            return self._default_counters.recent(limit, status)
+        return self._named_counters.recent(target.key, limit, status)
+
+    def totals(self) -> tuple[Mapping[str, int], Mapping[str, int]]:
+        """Read the all-time totals of the named targets, by `total_field`, and those of the call center."""
+        return self._named_counters.totals() if self.named else {}, self._default_counters.totals()

@@ -1,0 +1,86 @@
+"""Convert the targets' states into the JSON of the target list."""
+
+from collections import Counter
+from collections.abc import Iterable, Sequence
+from typing import Any, NamedTuple
+
+from monitor.dashboard.availability import Share
+from monitor.observability.incidents import Incident
+from monitor.observability.roster import Watched
+from monitor.observability.target_state import TargetState
+
+STATES = ("up", "down", "unknown")
+SHOWN = 50  # targets in the panel's state
+INCIDENTS_SHOWN = 20
+
+
+class Entry(NamedTuple):
+    """A target with its current state."""
+
+    target: Watched
+    state: TargetState
+
+
+class Overview(NamedTuple):
+    """The panel's part of the target list and of the incidents. `shares` is the availability of each of `shown`."""
+
+    entries: Sequence[Entry] = ()
+    shown: Sequence[Entry] = ()
+    shares: Sequence[Share] = ()
+    incidents: Sequence[Incident] = ()
+
+
+def by_urgency(entries: Iterable[Entry]) -> list[Entry]:
+    """Return the targets that are down, then those that are failing, then the rest, each in the given order."""
+    return sorted(entries, key=lambda entry: (entry.state.label != "down", not entry.state.failing))
+
+
+def open_incidents(entries: Iterable[Entry]) -> list[Incident]:
+    return [state.incident for _target, state in entries if state.incident and state.incident.is_open]
+
+
+def counts(entries: Sequence[Entry], now: float) -> dict[str, int]:
+    """Count the targets by state. A stale target also counts under its last state."""
+    by_state = Counter(entry.state.label for entry in entries)
+    stale = sum(target.is_stale(state, now) for target, state in entries)
+    return {"total": len(entries), **{name: by_state[name] for name in STATES}, "stale": stale}
+
+
+def row(entry: Entry, share: Share, now: float) -> dict[str, Any]:
+    """Return a target as JSON. `share` is its availability over the last 24 hours."""
+    target, state = entry
+    return {
+        "name": target.name,
+        "default": target.is_default,
+        "kind": target.kind,
+        "address": target.address,
+        "interval": target.interval,
+        "period": target.period,
+        "state": state.label,
+        "since": None if state.label == "unknown" else state.since / 1e6,
+        "checked": state.checked / 1e6 or None,
+        "stale": target.is_stale(state, now),
+        "failing": state.failing,
+        "threshold": target.thresholds.failures,
+        "cause": state.cause and state.cause.as_json(),
+        "failed": state.failed / 1e6 or None,
+        "latency_ms": None if state.latency is None else state.latency / 1e3,
+        "availability": share.ratio,
+        "recent": state.outcomes,
+        "incident": state.incident and state.incident.as_json(),
+    }
+
+
+def rows(entries: Sequence[Entry], shares: Sequence[Share], now: float) -> list[dict[str, Any]]:
+    return [row(entry, share, now) for entry, share in zip(entries, shares, strict=True)]
+
+
+def summary(overview: Overview, now: float) -> dict[str, Any]:
+    """Return the `targets` and `incidents` of the panel's state."""
+    return {
+        "targets": {**counts(overview.entries, now), "items": rows(overview.shown, overview.shares, now)},
+        "incidents": {
+            "open": len(open_incidents(overview.entries)),
+            "items": [incident.as_json() for incident in overview.incidents],
+        },
+    }

@@ -1,0 +1,68 @@
+"""The watched targets: the named ones and the call center, each with the rules that apply to it."""
+
+from dataclasses import dataclass
+
+from comun.config.receptor_model import Model
+from comun.config.settings import Settings
+from comun.config.targets import DEFAULT, NO_TARGETS, Heartbeat, Target, Targets
+from comun.ids import DEFAULT_KEY
+from monitor.observability.target_state import TargetState, Thresholds
+
+MISSED_CHECKS = 3  # a target is unobserved once this many scheduled checks in a row have brought no answer
+
+
+@dataclass(frozen=True, slots=True)
+class Watched:
+    """A target as the watcher and the dashboard see it. It holds no secrets. Durations are in seconds."""
+
+    name: str
+    key: str
+    kind: str
+    address: str
+    interval: float | None  # None: checked only on request
+    thresholds: Thresholds
+    objective: float  # required availability, from 0 to 1
+    longest_gap: float  # between two answers of an observed target
+    is_simulated: bool = False
+    period: float | None = None  # of a heartbeat
+
+    @property
+    def is_default(self) -> bool:
+        return self.key == DEFAULT_KEY
+
+    def is_stale(self, state: TargetState, now: float) -> bool:
+        """Return whether the answers to scheduled checks have stopped. A silent call center is down instead."""
+        return bool(self.interval and state.checked) and now - state.checked / 1e6 > self.longest_gap
+
+
+def roster(settings: Settings, targets: Targets = NO_TARGETS) -> dict[str, Watched]:
+    """Return the watched targets by name, in file order, with the call center last."""
+    receptor = settings.receptor
+    default = Watched(
+        name=DEFAULT,
+        key=DEFAULT_KEY,
+        kind=receptor.kind,
+        address=receptor.shown,
+        interval=settings.monitor_interval or None,
+        thresholds=Thresholds(settings.alert_failures, settings.alert_successes),
+        objective=settings.monitor_target,
+        # An overdue check counts as a failure only after the deadline, so the state lags by that much.
+        longest_gap=MISSED_CHECKS * settings.monitor_interval + settings.check_deadline + settings.receptor_timeout,
+        is_simulated=isinstance(receptor, Model),
+    )
+    return {watched.name: watched for watched in (*(_named(target, settings) for target in targets), default)}
+
+
+def _named(target: Target, settings: Settings) -> Watched:
+    return Watched(
+        name=target.name,
+        key=target.key,
+        kind=target.kind,
+        address=target.shown,
+        interval=target.interval or None,
+        thresholds=Thresholds(target.failures, target.successes),
+        objective=settings.monitor_target if target.objective is None else target.objective,
+        longest_gap=max(MISSED_CHECKS * target.interval, settings.check_deadline) + target.timeout,
+        is_simulated=isinstance(target.probe, Model),
+        period=target.probe.period if isinstance(target.probe, Heartbeat) else None,
+    )

@@ -1,0 +1,112 @@
+"""The counters and recent checks of named targets. They share no key with the call center's."""
+
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Mapping, Sequence
+
+import redis
+
+from comun import store
+from comun.ids import key_of
+from comun.messages import Check, Status
+from comun.store import Command, entries
+from monitor.observability import target_buckets
+from monitor.observability.counter_commands import (
+    chunk_commands,
+    chunk_key,
+    decode_check,
+    encode_check,
+    get_bytes,
+    push,
+)
+from monitor.observability.time_buckets import Chunk, Count
+
+RECENT = 20  # checks kept per target, and as many failed ones
+FORGOTTEN = 30 * 86_400  # seconds after its last answer at which a removed target's data is deleted
+BACKLOG = 50_000  # answers that may wait for the watcher: eight minutes of 1,000 targets at 10 s
+
+TargetIncrements = Counter[tuple[str, int, Count]]  # (target key, epoch second, counter) → increment
+
+
+def prefix(key: str) -> str:
+    """Return the start of a target's own keys in the store. The call center has only its incidents there."""
+    return f"{store.TARGET_DATA}{key or 'default'}:"
+
+
+def accepted(checks: Iterable[Check]) -> list[Command]:
+    """Return the Redis commands that count accepted checks of named targets."""
+    return counting(Counter((key_of(check.id), check.trail[0] // 1_000_000, Count.ACCEPTED) for check in checks))
+
+
+def ended(checks: Sequence[Check], deadline: float) -> list[Command]:
+    """Return the Redis commands that count newly ended checks of named targets and queue them for the watcher."""
+    increments: TargetIncrements = Counter()
+    lists: dict[str, list[str]] = defaultdict(list)
+    answers = []
+    for check in sorted(checks, key=lambda check: check.id):
+        key, second, entry = key_of(check.id), check.trail[0] // 1_000_000, encode_check(check)
+        increments[key, second, Count(check.status or 0)] += 1
+        lists[f"{prefix(key)}recent"].append(entry)
+        if check.status is not Status.AVAILABLE:
+            lists[f"{prefix(key)}failed"].append(entry)
+        if check.status is not Status.UNANSWERED:
+            answers.append(entry)
+            if check.trail[-1] - check.trail[0] > deadline * 1e6:
+                increments[key, second, Count.LATE] += 1
+    commands = counting(increments)
+    for name, added in lists.items():
+        commands += (*push(name, added[-RECENT:], RECENT), ("EXPIRE", name, FORGOTTEN))
+    # A full backlog drops the newest answers, because the watcher removes those it has read by position.
+    return [*commands, *push(store.TARGET_ANSWERS, answers, BACKLOG, "RPUSH")]
+
+
+def counting(increments: TargetIncrements) -> list[Command]:
+    """Return the Redis commands that add increments to the targets' buckets and totals."""
+    by_target: dict[str, dict[int, dict[int, int]]] = defaultdict(lambda: defaultdict(dict))
+    totals: Counter[str] = Counter()
+    for (key, second, counter), count in increments.items():
+        by_target[key][second][counter] = count
+        totals[total_field(key, counter)] += count
+    commands: list[Command] = [("HINCRBY", store.TARGET_TOTALS, field, str(count)) for field, count in totals.items()]
+    for key, seconds in by_target.items():
+        commands += chunk_commands(prefix(key), target_buckets.placed(seconds))
+    return commands
+
+
+def total_field(key: str, counter: Count) -> str:
+    """Return the field of a target's all-time total in TARGET_TOTALS."""
+    return f"{key}:{counter.name.lower()}"
+
+
+class TargetCounters:
+    """Reads the counters of named targets. Every method raises StoreUnavailable."""
+
+    def __init__(self, client: redis.Redis) -> None:
+        self._client = client
+
+    def chunks(self, keys: Sequence[str], wanted: Sequence[Chunk]) -> Iterable[dict[Chunk, Sequence[int]]]:
+        """Read the same chunks of several targets in one round trip, and decode them one target at a time."""
+        pipe = self._client.pipeline(transaction=False)
+        for key in keys:
+            for chunk in wanted:
+                get_bytes(pipe, chunk_key(prefix(key), chunk))
+        replies = iter(entries.answers(pipe))
+        return ({chunk: target_buckets.unpack(next(replies), chunk.level) for chunk in wanted} for _key in keys)
+
+    def recent(self, key: str, limit: int = RECENT, status: Status | None = None) -> list[Check]:
+        """Read a target's most recently ended checks, newest request first."""
+        name = prefix(key) + ("recent" if status in (None, Status.AVAILABLE) else "failed")
+        stored = entries.answer(self._client, "LRANGE", name, 0, RECENT - 1)
+        checks = entries.decoded(store.TARGET_DATA, stored or (), decode_check)
+        selected = (check for check in checks if status in (None, check.status))
+        return sorted(selected, key=lambda check: check.id, reverse=True)[:limit]
+
+    def totals(self) -> Mapping[str, int]:
+        """Read the all-time totals of all named targets, by `total_field`."""
+        stored = entries.answer(self._client, "HGETALL", store.TARGET_TOTALS) or {}
+        return dict(entries.decoded(store.TARGET_TOTALS, stored.items(), _total))
+
+
+def _total(entry: tuple[str, str]) -> tuple[str, int]:
+    if not 0 <= (count := int(entry[1])) < 2**63:
+        raise ValueError("not a count")
+    return entry[0], count

@@ -1,0 +1,171 @@
+"""The up or down state of a target, derived from its answers.
+
+A single answer never changes a known state. A state change ("flip") takes `failures` consecutive failures to go down
+and `successes` consecutive successes to recover.
+"""
+
+from collections.abc import Iterable
+from dataclasses import dataclass, replace
+from math import inf
+from typing import NamedTuple
+
+from comun.causes import Cause, Code
+from comun.ids import requested_at
+from comun.messages import Check, Status
+from monitor.observability.incidents import Incident, elapsed
+
+OUTCOMES_KEPT = 30
+OWN_FAILURES = (Code.CLIENT, Code.UNKNOWN_TARGET)  # the suite could not check the target, so its state is unknown
+
+
+class Thresholds(NamedTuple):
+    """The numbers of consecutive failures and successes that change a target's state."""
+
+    failures: int
+    successes: int
+
+
+class Flip(NamedTuple):
+    """A state change. `at` is the time of the first answer in the streak that caused it, in microseconds."""
+
+    at: int
+    before: Status | None  # None: the target has never been up
+    after: Status
+    cause: Cause | None = None
+    unobserved: int = 0  # microseconds without answers during the state that ends
+
+
+@dataclass(frozen=True, slots=True)
+class TargetState:
+    """A target's current state, and the streak of answers that contradict it. Times are microseconds unless noted."""
+
+    status: Status | None = None  # None: no answer yet
+    since: int = 0
+    against: int = 0  # consecutive answers that contradict `status`
+    against_since: int = 0  # the start of that streak
+    last: str = ""  # id of the last answer processed
+    overdue: str = ""  # id of the last check counted as a failure for missing its deadline
+    said: float = 0.0  # epoch seconds; time of the last alert or reminder, 0 if none
+    checked: int = 0  # time of the last answer
+    latency: int | None = None  # of the last answer, end to end
+    outcomes: str = ""  # the last answers, oldest first: "1" for a success and "0" for a failure
+    failing: int = 0  # consecutive failures
+    failed: int = 0  # time of the last failure
+    cause: Cause | None = None  # of the last failure
+    unobserved: int = 0  # time without answers since `since`, up to the start of the streak
+    against_unobserved: int = 0  # the same within the streak
+    incident: Incident | None = None  # the latest, open or closed
+    incidents: int = 0  # all that were ever opened
+
+    @property
+    def is_down(self) -> bool:
+        return self.status in (Status.UNAVAILABLE, Status.UNANSWERED)
+
+    @property
+    def is_unconfirmed(self) -> bool:
+        """Whether the target has failed from its first answer on, but not yet often enough for an alert."""
+        return self.is_down and not self.said
+
+    @property
+    def label(self) -> str:
+        """The state as the API names it: `up`, `down` or `unknown`."""
+        if self.status is None or self.is_unconfirmed:
+            return "unknown"
+        return "down" if self.is_down else "up"
+
+
+def take(
+    state: TargetState, check: Check, thresholds: Thresholds, longest_gap: float = inf
+) -> tuple[TargetState, list[Flip]]:
+    """Apply one ended or overdue check. Return the new state and the flip, if there is one.
+
+    The very first answer sets the state without a flip. A pause of more than `longest_gap` seconds between two answers
+    counts as unobserved time.
+    """
+    status = check.status or Status.UNAVAILABLE
+    at = check.trail[0 if status is Status.UNANSWERED else -1]
+    is_success = status is Status.AVAILABLE
+    state = _with_answer(_with_gap(state, check, at, longest_gap), check, at)
+    if state.status is None or (state.is_unconfirmed and state.failing == 1):
+        state = replace(state, status=status, since=at, unobserved=0, against_unobserved=0)
+    if is_success != state.is_down:
+        unobserved = state.unobserved + state.against_unobserved
+        state = replace(state, against=0, unobserved=unobserved, against_unobserved=0)
+        if state.is_unconfirmed and state.failing >= thresholds.failures:
+            return replace(state, status=status, said=at / 1e6), [Flip(state.since, None, status, check.cause)]
+        return state, []
+    since = state.against_since if state.against else at
+    state = replace(state, against=state.against + 1, against_since=since)
+    if state.against < (thresholds.successes if state.is_down else thresholds.failures):
+        return state, []
+    after = replace(
+        state, status=status, since=since, against=0, unobserved=state.against_unobserved, against_unobserved=0
+    )
+    if state.is_unconfirmed:
+        return after, []  # no alert was sent, so there is nothing to take back
+    return replace(after, said=state.said or at / 1e6), [
+        Flip(since, state.status, status, check.cause, state.unobserved)
+    ]
+
+
+def follow_named(
+    state: TargetState, answers: Iterable[Check], thresholds: Thresholds, longest_gap: float
+) -> tuple[TargetState, list[Flip]]:
+    """Apply a named target's answers in arrival order. Return the new state and any flips.
+
+    The receptor answers every probe, at its timeout at the latest. An unanswered check is therefore a failure of the
+    suite, and changes nothing. Nor does an answer that a later check has overtaken and contradicted.
+    """
+    flips: list[Flip] = []
+    for check in answers:
+        if check.status is Status.UNANSWERED:
+            continue
+        if check.cause and check.cause.code in OWN_FAILURES:
+            state = replace(state, cause=check.cause, failed=check.trail[-1])
+            continue
+        # Bounded, so that an id from the future, or a clock that was set back, cannot hide later answers.
+        is_overtaken = bool(state.last) and 0 < requested_at(state.last) - check.trail[0] <= longest_gap * 1e6
+        if is_overtaken and (check.status is Status.AVAILABLE) == bool(state.failing):
+            continue
+        state, flip = take(state if is_overtaken else replace(state, last=check.id), check, thresholds, longest_gap)
+        flips += flip
+    return state, flips
+
+
+def with_flip(state: TargetState, target: str, flip: Flip, now: float) -> TargetState:
+    """Open or close the target's incident. `now` is the moment of the decision, in epoch seconds."""
+    at, previous, unobserved = flip.at / 1e6, state.incident, flip.unobserved / 1e6
+    is_measured = previous is not None and previous.detected is not None
+    if flip.after is Status.AVAILABLE:
+        if previous is None or not previous.is_open:
+            return state
+        closed = replace(previous, recovered=at, closed=now, unobserved=unobserved if is_measured else None)
+        return replace(state, incident=closed)
+    uptime = None
+    if previous and previous.recovered is not None and previous.closed is not None:
+        uptime = elapsed(previous.recovered + unobserved, at)
+    opened = Incident(target, flip.after, at, flip.cause, detected=now, uptime_before=uptime)
+    return replace(state, incident=opened, incidents=state.incidents + 1)
+
+
+def _with_gap(state: TargetState, check: Check, at: int, longest_gap: float) -> TargetState:
+    # While the call center is silent, a waiting check is an observation: it shows that there is no answer yet.
+    gap = (check.trail[0] if state.status is Status.UNANSWERED else at) - state.checked
+    if not state.checked or gap <= longest_gap * 1e6:
+        return state
+    if state.against:
+        return replace(state, against_unobserved=state.against_unobserved + gap)
+    return replace(state, unobserved=state.unobserved + gap)
+
+
+def _with_answer(state: TargetState, check: Check, at: int) -> TargetState:
+    is_success, is_answer = check.status is Status.AVAILABLE, check.status is not Status.UNANSWERED
+    return replace(
+        state,
+        checked=at if is_answer else max(at, state.checked),
+        latency=max(0, at - check.trail[0]) if is_answer else None,
+        outcomes=f"{state.outcomes}{is_success:d}"[-OUTCOMES_KEPT:],
+        failing=0 if is_success else state.failing + 1,
+        failed=state.failed if is_success else at,
+        cause=state.cause if is_success else check.cause,
+    )
