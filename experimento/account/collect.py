@@ -20,7 +20,7 @@ from experimento.account.journals import Journals
 from experimento.account.structure import Part, held_against
 from experimento.account.tasks import Task
 from experimento.account.witnesses.result_backend import Results
-from experimento.account.worker_records import is_running, read_workers
+from experimento.account.worker_records import is_running, liveness, read_workers
 
 _PAUSE = 3.0  # seconds between polls: longer than a starved worker needs to record a message that it took
 
@@ -123,7 +123,7 @@ def look(journals: Journals, asked: Asked, reading: Callable[[int], object] = la
             counts_effects=witness is None or witness.counts,
         )  # fmt: skip
         result = held_against(result, asked.parts, result.gaps)
-        return replace(result, respelled=respelled, workers=workers, broker=held.details)
+        return replace(result, respelled=respelled, workers=workers, broker=held.details, alive=liveness(result))
 
     result = joined(held)
     is_doubted = any(doubt.only is None for doubt in held.doubts)

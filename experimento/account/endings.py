@@ -95,6 +95,7 @@ class Account:
     respelled: Mapping[str, str] = field(default_factory=dict)  # accepted UUID → its spelling in the journals
     workers: Sequence[Worker] = ()  # those whose settings are recorded, oldest first
     broker: Details = field(default_factory=Details)
+    alive: Mapping[str, bool | None] = field(default_factory=dict)  # processes of unfinished tasks; None: not visible
 
     def request(self, name: str) -> str:
         """Return the request of an accepted id, as `endings` names it."""

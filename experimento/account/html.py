@@ -20,6 +20,8 @@ def as_page(account: Account, way: Way) -> str:
             state=render.VERDICTS[render.exit_of(account)],
             counted=render.counted(account),
             notes=render.notes(account),
+            findings=render.findings(account),
+            application=render.application(account),
             picture=draw(way),
             wide=WIDE,
             high=HIGH,

@@ -15,20 +15,19 @@ from comun.i18n.language import N_, _, ngettext
 from comun.text import clean, markdown
 from experimento.account.accounting import Account, Fate
 from experimento.account.causes import where as where  # noqa: PLC0414 - re-exported
+from experimento.account.diagnosis import diagnose
 from experimento.account.gaps import Damage, Gap
 from experimento.account.hops import Hop, Path
 from experimento.account.tasks import Stage, Task
 from experimento.exits import Exit
+from experimento.findings import render as finding_texts
+from experimento.findings.similar import pattern
+from experimento.findings.worker import current, versions
 from experimento.reports.junit import written
 
 SHOWN = 10  # ids listed per cause
 FATES = {  # singular and plural labels, worst outcome first
-    Fate.LOST: (N_("{n} perdida"), N_("{n} perdidas")),
-    Fate.EFFECT_TWICE: (N_("{n} con efecto repetido"), N_("{n} con efecto repetido")),
-    Fate.INCOMPLETE: (N_("{n} sin saberse"), N_("{n} sin saberse")),
-    Fate.UNDER_WAY: (N_("{n} en curso"), N_("{n} en curso")),
-    Fate.FAILED: (N_("{n} fallida"), N_("{n} fallidas")),
-    Fate.STARTED_TWICE: (N_("{n} hecha y empezada de nuevo"), N_("{n} hechas y empezadas de nuevo")),
+    **{Fate(outcome): titles for outcome, titles in finding_texts.OUTCOME_TITLES.items()},
     Fate.DONE: (N_("{n} hecha"), N_("{n} hechas")),
 }
 _GAPS = {
@@ -143,16 +142,40 @@ def exit_of(account: Account) -> Exit:
 
 
 def places(account: Account, *fates: Fate) -> list[tuple[str, list[str]]]:
-    """Group the ids of requests with these outcomes by the description of their cause, largest group first."""
+    """Group the ids of requests with these outcomes by the description of their cause, largest group first.
+
+    Errors that differ only in addresses, ids or numbers form one group, which has the text of the first.
+    """
     by_cause: dict[str, list[str]] = defaultdict(list)
+    first_errors: dict[tuple[str, str], str] = {}
     for request, ending in account.of(*fates).items():
-        by_cause[where(ending, account.tasks.get(ending.task))].append(request)
+        task = account.tasks.get(ending.task)
+        if task and task.why and (why := first_errors.setdefault((task.name, pattern(task.why)), task.why)) != task.why:
+            task = replace(task, why=why)
+        by_cause[where(ending, task)].append(request)
     return sorted(by_cause.items(), key=lambda place: -len(place[1]))
 
 
 def troubles(account: Account) -> list[tuple[Fate, list[tuple[str, list[str]]]]]:
     """Return the groups from `places` for each outcome other than DONE, worst first."""
     return [(fate, groups) for fate in FATES if fate is not Fate.DONE and (groups := places(account, fate))]
+
+
+def findings(account: Account) -> list[dict[str, Any]]:
+    """Return the account's findings with their translated texts."""
+    return [finding_texts.describe(finding) for finding in diagnose(account)]
+
+
+def application(account: Account) -> str:
+    """Return a line with the versions of the application's workers."""
+    return _("Aplicación: {versions}", versions=finding_texts.versions_text(versions(current(account.workers))))
+
+
+def diagnosis_lines(account: Account) -> list[str]:
+    """Return the findings and the application's versions for a terminal."""
+    lines = list(finding_texts.lines(findings(account)))
+    heading = ["", _("Causas y remedios") + ":"]
+    return [*([*heading, *lines, ""] if lines else []), application(account)]
 
 
 def titles() -> tuple[str, ...]:
@@ -191,6 +214,9 @@ def as_markdown(account: Account, path: Path) -> str:
             f"- **{count(len(ids))}** {markdown(text)}: {', '.join(markdown(request, 64) for request in ids[:SHOWN])}"
         )
     lines += [f"- {markdown(_('Nota: {note}', note=note), 600)}" for note in notes(account)]
+    lines.append(f"- {markdown(application(account))}")
+    if described := findings(account):
+        lines += ["", f"#### {_('Causas y remedios')}", "", *finding_texts.markdown_lines(described)]
     return "\n".join([*lines, ""])
 
 
@@ -207,6 +233,8 @@ def as_document(account: Account, path: Path) -> dict[str, Any]:
         "requests": len(account.endings),
         "fates": {fate.value: len(account.of(fate)) for fate in Fate},
         "strangers": account.strangers,
+        "versions": versions(current(account.workers)),
+        "findings": findings(account),
         "tasks": [
             {
                 "name": hop.name,
@@ -248,11 +276,12 @@ def as_junit(account: Account, made: datetime) -> str:
     unknown = places(account, Fate.UNDER_WAY, Fate.INCOMPLETE)
     if account.is_partial or not account.endings:
         unknown.append(("; ".join(notes(account)), []))
-    for name, element, groups in (
-        (_("nada se perdió"), "error", places(account, Fate.LOST)),
-        (_("nada tuvo efecto dos veces"), "error", places(account, Fate.EFFECT_TWICE)),
-        (_("se conocen todos los resultados"), "skipped", unknown),
-        (_("las fuentes concuerdan"), "error", places(replace(account, endings=account.contradictions), Fate.FAILED)),
+    described, contradicted = findings(account), replace(account, endings=account.contradictions)
+    for name, element, groups, outcomes in (
+        (_("nada se perdió"), "error", places(account, Fate.LOST), ["lost"]),
+        (_("nada tuvo efecto dos veces"), "error", places(account, Fate.EFFECT_TWICE), ["effect_twice"]),
+        (_("se conocen todos los resultados"), "skipped", unknown, ["under_way", "incomplete"]),
+        (_("las fuentes concuerdan"), "error", places(contradicted, Fate.FAILED), []),
     ):
         case = ET.SubElement(suite, "testcase", classname="experimento.account", name=name)
         if groups:
@@ -263,7 +292,9 @@ def as_junit(account: Account, made: datetime) -> str:
             lines = (
                 f"{text}: {', '.join(clean(request, 64) for request in ids[:SHOWN])}" for text, ids in groups if ids
             )
-            result.text = "\n".join([*lines, *notes(account)])
+            causes = finding_texts.lines(finding for finding in described if finding["outcome"] in outcomes)
+            result.text = "\n".join([*lines, *causes, *notes(account)])
         elif unknown and name == _("nada se perdió"):  # no loss was found, which is no proof that there is none
             ET.SubElement(case, "skipped", message=_("Aún no se sabe todo"))
+    ET.SubElement(suite, "system-out").text = "\n".join([application(account), *finding_texts.lines(described)])
     return written(suite)

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 from celery_accounting.worker_record import SUFFIX, VERSION
 from comun.formats import check_version
 from comun.inputs.text_reader import UnreadableText, read_text
+from experimento.account.endings import Account
 from experimento.findings.worker import Worker
 from experimento.supervision.rollback import born
 
@@ -37,6 +38,14 @@ def read_workers(folders: Iterable[Path]) -> list[Worker]:
     workers = {worker.key: worker for worker in records}.values()  # a folder may be given twice, or be a copy
     latest = {(worker.host, worker.node): worker for worker in workers}
     return [replace(worker, is_alive=_is_alive(worker, latest[worker.host, worker.node])) for worker in workers]
+
+
+def liveness(account: Account) -> dict[str, bool | None]:
+    """Return whether the processes that received a task, or still have a run of it, are alive."""
+    here, tasks = socket.gethostname(), account.sample.values()
+    names = {task.receiver for task in tasks} | {runner for task in tasks for runner in task.runners}
+    processes = ((name, *name.partition("/")[::2]) for name in names if name)
+    return {name: is_running(process) if host == here else None for name, host, process in processes}
 
 
 def is_running(process: str) -> bool | None:

@@ -225,6 +225,8 @@ def _show(found: Account, way: Way, journals: Journals, screen: Console) -> None
             more = f", … (+{count(len(ids) - render.SHOWN)})" if len(ids) > render.SHOWN else ""
             screen.print(Text.assemble((render.said(fate, len(ids)), "bold"), f" · {text}"), soft_wrap=True)
             screen.print(Text(f"  {listed}{more}"), soft_wrap=True)
+    for line in render.diagnosis_lines(found):
+        screen.print(Text(line), soft_wrap=True)
     for note in render.notes(found, unreadable=journals.unreadable):
         screen.print(Text(_("Nota: {note}", note=note)), soft_wrap=True)
     screen.print(Text(render.headline(found), "bold"), soft_wrap=True)

@@ -153,6 +153,8 @@ def remedy_for(diagnosis: Diagnosis, worker: Worker | None, task: str = "") -> R
 
 def _acknowledgement(worker: Worker, task: str) -> Remedy:
     own, defaults = worker.task(task), worker.defaults
+    if own.retry_on_worker_lost and own.acks_late:
+        return Remedy.FIX_CRASH
     if not own.acks_late:
         if defaults.acks_late:
             return Remedy.TASK_LATE_ACK

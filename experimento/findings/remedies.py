@@ -15,6 +15,7 @@ class Remedy(Enum):
     TASK_REJECT_ON_LOST = "task_reject_on_lost"
     SHORTER_VISIBILITY = "shorter_visibility"
     START_WORKER = "start_worker"  # only a worker returns overdue messages to their queue
+    AWAIT_SWEEP = "await_sweep"  # the timeout is already short, or has run out
     VISIBILITY_ABOVE_ETA = "visibility_above_eta"
     VISIBILITY_ABOVE_RUN = "visibility_above_run"
     VISIBILITY_ABOVE_WAIT = "visibility_above_wait"
@@ -39,6 +40,7 @@ class Remedy(Enum):
     ATOMIC_DELIVERY = "atomic_delivery"
     IDEMPOTENCY_KEY = "idempotency_key"
     FIX_OR_RETRY = "fix_or_retry"
+    FIX_ERROR = "fix_error"  # the task already retries
     REVIEW_REVOKE = "review_revoke"
     CONTINUE_WORKFLOW = "continue_workflow"
     PUBLISH_BEFORE_ANSWER = "publish_before_answer"
@@ -83,6 +85,13 @@ _TEXTS = {  # advice and price
     ),
     Remedy.START_WORKER: (
         N_("Arranque un trabajador: solo los trabajadores devuelven a la cola los mensajes cuyo plazo ha vencido."),
+        _TWICE,
+    ),
+    Remedy.AWAIT_SWEEP: (
+        N_(
+            "Espere a la próxima búsqueda, o arranque un trabajador cuando el plazo haya vencido. Detenga los "
+            "trabajadores con SIGTERM, que devuelve sus mensajes enseguida."
+        ),
         _TWICE,
     ),
     Remedy.VISIBILITY_ABOVE_ETA: (
@@ -228,6 +237,10 @@ _TEXTS = {  # advice and price
             "suficiente."
         ),
         _TWICE,
+    ),
+    Remedy.FIX_ERROR: (
+        N_("Corrija el error: la tarea ya reintenta. Si es pasajero, suba `max_retries` o la espera entre intentos."),
+        N_("Un error permanente tarda más en verse."),
     ),
     Remedy.REVIEW_REVOKE: (
         N_("Si la cancelación no era intencionada, busque la llamada a `revoke` o la parada en frío del trabajador."),

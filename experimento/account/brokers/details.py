@@ -15,4 +15,5 @@ class Details:
     evicted: int | None = None  # keys that Redis has evicted since it started
     taken: Mapping[str, float] = field(default_factory=dict)  # unacknowledged task id → time of its delivery
     etas: Mapping[str, float] = field(default_factory=dict)  # unacknowledged task id → its ETA, if it has one
+    waiting: Mapping[str, int] = field(default_factory=dict)  # messages by queue
     consumers: Mapping[str, int] = field(default_factory=dict)  # by queue; only RabbitMQ counts them

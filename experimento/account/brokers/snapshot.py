@@ -15,10 +15,11 @@ from comun.errors import ConfigurationError
 from comun.i18n.language import _
 from comun.text import clean
 from experimento.account.accounting import Held
-from experimento.account.brokers import bindings
+from experimento.account.brokers import bindings, redis_details
 from experimento.account.brokers.address import RABBITMQ, REDIS, BrokerAddress, with_prefix
 from experimento.account.brokers.bindings import Bindings
 from experimento.account.brokers.connection import close, opened, redis_channel, redis_client, translated
+from experimento.account.brokers.details import Details
 from experimento.account.evidence import Doubt, Source
 from experimento.account.tasks import Stage
 
@@ -100,23 +101,26 @@ def _servers(address: BrokerAddress) -> Iterator[Connection]:
 def _read_redis(address: BrokerAddress, queues: Collection[str]) -> Held:
     ids: dict[str, Stage] = {}
     undeclared, is_used, hint = set(queues), False, ""
+    details = Details()
     for connection in _servers(address):
         with translated():
             place = _own_location(connection, queues)
             ids |= _messages(connection, place, queues)
+            if not details.transport:  # of the server that the application tries first
+                details = redis_details.read(place.client, redis_channel(connection), {*queues, *place.bound.queues})
             undeclared = {queue for queue in undeclared if not place.bound.has(queue)}
             is_used |= any(map(place.bound.has, queues or place.bound.queues))
             if not is_used and not hint:
                 hint = _likeliest(place, _neighbours(connection, queues))
     if is_used and not undeclared:
-        return Held(ids=ids)
+        return Held(ids=ids, details=details)
     reason = _(
         "el broker no tiene ninguna clave _kombu.binding.* de {queues}: revise el servidor, el número de la base de "
         "datos y el prefijo (global_keyprefix), o si se vació",
         queues=_named(undeclared or ["celery"]),
     )
     doubt = Doubt(Source.BROKER, reason, frozenset(undeclared)) if is_used else Doubt(Source.BROKER, hint or reason)
-    return Held(ids=ids, doubts=(doubt,))
+    return Held(ids=ids, doubts=(doubt,), details=details)
 
 
 def _own_location(connection: Connection, queues: Collection[str]) -> _Location:
@@ -210,6 +214,8 @@ def _read_rabbitmq(address: BrokerAddress, queues: Collection[str]) -> Held:
     to the count of every queue.
     """
     counts, undeclared, idle = dict.fromkeys(queues, 0), set(queues), set[str]()
+    lengths: dict[str, int] = {}
+    consumed: dict[str, int] = {}
     for connection in _servers(address):
         delayed, vhost = 0, connection.virtual_host
         with translated():
@@ -221,6 +227,7 @@ def _read_rabbitmq(address: BrokerAddress, queues: Collection[str]) -> Held:
                 waiting, consumers = _state(connection, queue)
                 if waiting is not None:
                     undeclared.discard(queue)
+                    lengths[queue], consumed[queue] = waiting, max(consumers, consumed.get(queue, 0))
                 if waiting and not consumers:
                     idle.add(queue)
                 counts[queue] = max(counts[queue], delayed + (waiting or 0))  # cluster nodes report the same count
@@ -232,7 +239,8 @@ def _read_rabbitmq(address: BrokerAddress, queues: Collection[str]) -> Held:
             queues=_named(undeclared),
         )
         doubts.append(Doubt(Source.BROKER, reason, None if undeclared == set(queues) else frozenset(undeclared)))
-    return Held(counts=counts, dropped=time.time(), doubts=tuple(doubts))
+    details = Details("amqp", time.time(), waiting=lengths, consumers=consumed)
+    return Held(counts=counts, dropped=details.time, doubts=tuple(doubts), details=details)
 
 
 def _no_consumer(vhost: str, queues: Iterable[str]) -> str:
