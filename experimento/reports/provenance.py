@@ -5,6 +5,7 @@ from typing import Any
 
 from comun.i18n.figures import THIN, count, decimal
 from comun.i18n.language import _, ngettext
+from experimento.findings.render import versions_text as application_versions
 from experimento.judgement.models import RunInfo
 from experimento.judgement.wording import number
 from experimento.runs.models import ClockInfo, Machine, Provenance
@@ -35,7 +36,10 @@ def rows(run: RunInfo) -> list[tuple[str, str]]:
         return [*load, (_("Máquina, código y ajustes"), UNKNOWN)]
     versions = [f"{name} {number}" for name, number in made_with.get("versions", {}).items() if number]
     versions_text = ", ".join(versions)
-    if made_with.get("of") != "suite":
+    application = made_with.get("application")
+    if application is not None:
+        versions_text = _("{versions} (son las de quien puso la carga)", versions=versions_text)
+    elif made_with.get("of") != "suite":
         versions_text = _(
             "{versions} (son las de quien puso la carga; las del sistema no se saben desde aquí)",
             versions=versions_text,
@@ -45,6 +49,7 @@ def rows(run: RunInfo) -> list[tuple[str, str]]:
         (_("Máquina"), _machine(made_with.get("machine", {}))),
         (_("Reloj"), clock(made_with.get("clock", {}))),
         (_("Código"), commit(made_with)),
+        *([] if application is None else [(_("Aplicación"), application_versions(application))]),
         (_("Versiones"), versions_text),
         *([] if "experiment" in run["plan"] else [(_("Ajustes cambiados"), _settings(made_with))]),
     ]

@@ -20,6 +20,7 @@ from comun.messages import Status
 from experimento.account import render as told
 from experimento.account.accounting import Account, Fate, request_of
 from experimento.account.collect import Asked, settled
+from experimento.account.diagnosis import diagnose
 from experimento.account.effects import Effects
 from experimento.account.evidence import Source, State
 from experimento.account.gaps import Damage
@@ -28,6 +29,8 @@ from experimento.account.journals import Journals
 from experimento.account.structure import ended
 from experimento.account.witnesses import Ask, Together, rows
 from experimento.account.witnesses.result_backend import Results
+from experimento.findings.finding import to_document
+from experimento.findings.worker import current, versions
 from experimento.interrupt import Interrupt
 from experimento.progress import Bar
 from experimento.runs import records, run_folder, trails
@@ -118,7 +121,10 @@ class Evidence:
         }
         trails.write(folder, request_trails)
         records.write_document(folder / run_folder.RECONCILIATION, self._reconciled(found, names, ids, list(tasks)))
-        return {"interrupted": interrupt.asked and bool(found.of(Fate.UNDER_WAY)), "hops": hops}
+        fields = {"interrupted": interrupt.asked and bool(found.of(Fate.UNDER_WAY)), "hops": hops}
+        if self.system.tables.app:
+            fields["made_with"] = {**provenance.of_load(), "application": versions(current(found.workers))}
+        return fields
 
     def account(self, accepted: Collection[str], wait: float, **told_to: Any) -> Account:
         """Account for these requests. Raises like `settled`, but ConfigurationError for an unreadable journal."""
@@ -242,7 +248,15 @@ class Evidence:
             witness = lacking.get(request, "celery-accounting")
             detail = told.where(ending, task)
             findings[kind].append({"id": request_id, "hop": hop, "detail": detail, "witness": witness, "count": 1})
-        return {**_reconciliation(ids, counts, findings, self._notes(found)), "partial": found.is_partial}
+        document = _reconciliation(ids, counts, findings, self._notes(found))
+        return {**document, "partial": found.is_partial, "diagnoses": self._diagnoses(found, names)}
+
+    def _diagnoses(self, found: Account, names: Mapping[str, str]) -> list[dict[str, Any]]:
+        """Return the stored form of the findings, with the ids that the client saw. They need the journals."""
+        diagnoses = diagnose(found) if self.system.tables.app and not self._is_misdirected(found) else []
+        ids = {found.request(name): request_id for request_id, name in names.items()} if diagnoses else {}
+        renamed = (replace(each, requests=tuple(ids.get(name, name) for name in each.requests)) for each in diagnoses)
+        return [to_document(finding) for finding in renamed]
 
     def _is_misdirected(self, found: Account) -> bool:
         """Return whether our tasks may be queued on a broker the application does not use, which is not an outage."""
