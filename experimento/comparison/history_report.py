@@ -1,5 +1,6 @@
-"""Render the change points of a history of runs as terminal text or Markdown."""
+"""Render the change points of a history of runs as terminal text, Markdown or JSON."""
 
+import json
 from collections.abc import Callable, Iterator, Sequence
 from itertools import pairwise
 from math import isfinite
@@ -9,7 +10,7 @@ from comun.i18n.language import N_, _
 from comun.text import clean, markdown
 from experimento.comparison.history import Stretch, latest
 from experimento.comparison.repetition import Key
-from experimento.comparison.report import SIGNS, aligned, points, title, value
+from experimento.comparison.report import SIGNS, aligned, finite, points, title, value
 from experimento.comparison.two_runs import Change
 from experimento.judgement.wording import stage_title
 from experimento.reports.provenance import commit
@@ -42,7 +43,28 @@ def render_markdown(runs: Sequence[Run], found: Sequence[Stretch]) -> str:
     return "\n".join([*lines, *(f"{markdown(sentence)}  " for sentence in earlier), _scope(runs)]) + "\n"
 
 
-FORMATS: dict[str, Callable[..., str]] = {"text": render_text, "markdown": render_markdown}
+def render_json(runs: Sequence[Run], found: Sequence[Stretch]) -> str:
+    """Return the history for programs: each stretch's runs, the mean of each figure and its change."""
+    stretches = [
+        {
+            "runs": [run.name for run in runs[stretch.first : stretch.first + stretch.size]],
+            "figures": [
+                {
+                    "subject": key[0],
+                    "rank": key[1],
+                    "mean": finite(mean),
+                    "change": stretch.changes.get(key, Change.NONE).value,
+                }
+                for key, mean in stretch.means.items()
+            ],
+        }
+        for stretch in found
+    ]
+    document = {"stretches": stretches, "conclusion": _sentences(runs, found)[-1], "scope": _scope(runs)}
+    return json.dumps({**document, "text": render_text(runs, found)}, indent=1) + "\n"
+
+
+FORMATS: dict[str, Callable[..., str]] = {"text": render_text, "markdown": render_markdown, "json": render_json}
 
 
 def _table(runs: Sequence[Run], found: Sequence[Stretch]) -> Iterator[Sequence[str]]:

@@ -1,5 +1,6 @@
-"""Render a comparison of runs as terminal text or Markdown."""
+"""Render a comparison of runs as terminal text, Markdown or JSON."""
 
+import json
 from collections.abc import Callable, Sequence
 from math import inf, isfinite, isnan
 
@@ -53,7 +54,35 @@ def render_markdown(before: str, after: str, figures: Sequence[Figure]) -> str:
     return "\n".join([*lines, "", _scope(figures, markdown)]) + "\n"
 
 
-FORMATS: dict[str, Callable[[str, str, Sequence[Figure]], str]] = {"text": render_text, "markdown": render_markdown}
+def render_json(before: str, after: str, figures: Sequence[Figure]) -> str:
+    """Return the comparison for programs. Shares range from 0 to 1, times are in microseconds, and infinity is null."""
+    rows = [
+        {
+            "subject": figure.subject,
+            "rank": figure.rank,
+            "title": _title(figure),
+            "before": finite(figure.before),
+            "after": finite(figure.after),
+            "low": finite(figure.difference.low),
+            "high": finite(figure.difference.high),
+            "change": figure.change.value,
+        }
+        for figure in figures
+    ]
+    document = {"a": before, "b": after, "figures": rows, "conclusion": _conclusion(figures), "scope": _scope(figures)}
+    return json.dumps({**document, "text": render_text(before, after, figures)}, indent=1) + "\n"
+
+
+FORMATS: dict[str, Callable[[str, str, Sequence[Figure]], str]] = {
+    "text": render_text,
+    "markdown": render_markdown,
+    "json": render_json,
+}
+
+
+def finite(amount: float) -> float | None:
+    """Return None for infinity and NaN, which JSON cannot represent."""
+    return float(amount) if isfinite(amount) else None
 
 
 def _conclusion(figures: Sequence[Figure], escape: Escape = clean) -> str:

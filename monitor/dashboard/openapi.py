@@ -183,6 +183,7 @@ def _run_paths(html: dict[int, Json]) -> Json:
     sides = [{**parameter, "required": True} for parameter in (one, other)]
     string = {**STRING, "description": _("un texto")}
     by_name = _parameter("name", string, _("La carpeta de la ejecución."), "path")
+    inner = [_parameter(name, string, _("Una subcarpeta."), "path") for name in ("fault", "run")]
     by_id = _parameter("id", string, _("El id devuelto al iniciar la ejecución."), "path")
     flag = {"type": "integer", "minimum": 0, "maximum": 1}
     anyway = _parameter("anyway", flag, _("1: también con cargas distintas."))
@@ -198,6 +199,8 @@ def _run_paths(html: dict[int, Json]) -> Json:
         ),
         "/api/comparison": _get(_("Compara dos ejecuciones"), compared, [*sides, anyway], 404, 409),
         "/runs/{name}/report.html": _get(_("El informe de una ejecución"), html, [by_name], 404),
+        "/runs/{name}/faults.html": _get(_("La tabla de una ejecución con fallos"), html, [by_name], 404),
+        "/runs/{name}/{fault}/{run}/report.html": _get(_("El informe de un fallo"), html, [by_name, *inner], 404),
     }
 
 

@@ -29,6 +29,7 @@ THREADS, REQUESTS = 300, 100  # upper limits; a run then takes two minutes, or t
 PLAN = "run.json"  # in the run's folder; records when the last request ended
 COMPARING = 60.0  # seconds a comparison may take
 BUSY = N_("Ya hay una ejecución en marcha; se hace una a la vez.")
+_NOT_COMPARED: dict[str, Any] = {"text": "", "figures": [], "conclusion": "", "scope": ""}
 _NO_LOCKS = N_("En Windows las ejecuciones se inician desde la terminal: python -m experimento load.")
 
 
@@ -103,8 +104,8 @@ class RunProcess:
                 # held, so the pid still belongs to the run.
                 os.kill(record["pid"], signal.SIGTERM)
 
-    def compare(self, one: Path, other: Path, *, anyway: bool) -> tuple[int, str]:
-        """Run `compare` and return its exit code and output.
+    def comparison(self, one: Path, other: Path, *, anyway: bool) -> dict[str, Any]:
+        """Run `compare` and return the `Comparison` object that /openapi.json describes.
 
         Raises RunRefused if another comparison is in progress, or if the command times out or cannot be started.
         """
@@ -113,12 +114,11 @@ class RunProcess:
         flags = ["--anyway"] if anyway else []
         try:
             result = subprocess.run(
-                _experiment("compare", *flags, str(one), str(other)),
+                _experiment("compare", "--format", "json", *flags, str(one), str(other)),
                 cwd=WORK_DIR,
                 env={**bare_environment(), **_language()},
                 stdin=subprocess.DEVNULL,
-                stdout=subprocess.PIPE,
-                stderr=subprocess.STDOUT,
+                capture_output=True,
                 check=False,
                 timeout=COMPARING,
             )
@@ -126,7 +126,19 @@ class RunProcess:
             raise RunRefused(_("La comparación no terminó a tiempo.")) from exc
         finally:
             self._comparing.release()
-        return result.returncode, result.stdout.decode(errors="replace")
+        warnings = result.stderr.decode(errors="replace")
+        report = json.loads(result.stdout) if result.stdout else _NOT_COMPARED
+        return {
+            "exit": result.returncode,
+            "text": warnings + report["text"],
+            "warnings": warnings.splitlines(),
+            **{name: report[name] for name in ("figures", "conclusion", "scope")},
+        }
+
+    def compare(self, one: Path, other: Path, *, anyway: bool) -> tuple[int, str]:
+        """Return only the exit code and the text of `comparison`."""
+        comparison = self.comparison(one, other, anyway=anyway)
+        return comparison["exit"], comparison["text"]
 
     def _launch(self, order: Order, lock: int) -> str:
         self._folder_file.unlink(missing_ok=True)

@@ -5,8 +5,9 @@ elsewhere, so their contents are not trusted.
 """
 
 import json
+import os
 import threading
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from itertools import islice
 from pathlib import Path
@@ -19,16 +20,20 @@ from comun.text import clean
 FOLDER = run_names.FOLDER  # pattern of a run folder's name: no path, no markup, not hidden
 SHOWN = 30  # runs
 LARGEST = 32 * 1024 * 1024  # maximum size in bytes of a file that is read
-VERDICTS = ("met", "not_met", "inconclusive", "broken")
+MOST_ITEMS = 100  # faults of a run, and requirements of a run or fault
+VERDICTS = ("met", "not_met", "inconclusive", "broken", "failed")  # "failed": a fault could not be injected
+KINDS = ("share", "time", "count")  # of requirements
 BROKEN = 3  # the exit code of a run that failed reconciliation
 ASKED = ("threads", "requests", "rate", "duration")
 SUMMARY, REPORT, RECORDS = "summary.json", "report.html", "records*.jsonl"
+FAULTS, FAULT_PAGE = "faults.json", "faults.html"
+_FAULT_VERDICTS: dict[float | None, str] = dict(zip((0, 1, 2, BROKEN, 69), VERDICTS, strict=True))  # by exit code
 
 Json = dict[str, Any]
 
 
 class Runs:
-    """Lists the runs and finds the files of one."""
+    """Lists the load runs and fault runs, and finds the files of one."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -41,38 +46,61 @@ class Runs:
             folders = sorted(self._directory.iterdir(), reverse=True)
         except OSError:  # no run has created the directory yet
             return []
-        shown = list(islice(filter(is_run, folders), SHOWN))
+        shown = list(islice((folder for folder in folders if is_run(folder) or is_fault_run(folder)), SHOWN))
         with self._lock:
             self._known = {path: known for path, known in self._known.items() if path.parent in shown}
             return [self._describe(folder) for folder in shown]
 
     def folder(self, name: str) -> Path | None:
-        folder = self._directory / name
-        return folder if run_names.is_folder_name(name) and is_run(folder) else None
+        """Return the folder of a load run."""
+        return _inside(self._directory, name, is_run)
 
     def report(self, name: str) -> bytes | None:
         folder = self.folder(name)
         return None if folder is None else _read(folder / REPORT)
 
+    def fault_page(self, name: str) -> bytes | None:
+        folder = _inside(self._directory, name, is_fault_run)
+        return None if folder is None else _read(folder / FAULT_PAGE)
+
+    def fault_report(self, name: str, fault: str, run: str) -> bytes | None:
+        """Return the report of the load that ran during one fault of a fault run."""
+        folder = _inside(_inside(_inside(self._directory, name, is_fault_run), fault, _is_folder), run, is_run)
+        return None if folder is None else _read(folder / REPORT)
+
     def _describe(self, folder: Path) -> Json:
-        path = folder / SUMMARY
+        source, page, describe = (SUMMARY, REPORT, _described) if is_run(folder) else (FAULTS, FAULT_PAGE, _fault_run)
+        path, has_page = folder / source, (folder / page).is_file()
         try:
             stat = files.stat_regular(path)
         except OSError:
-            return _described(folder, {})
+            return {**describe(folder, {}), "report": has_page}
         stamp = (stat.st_mtime_ns, stat.st_size)
         if self._known.get(path, (None,))[0] != stamp:
-            self._known[path] = (stamp, _described(folder, _document(_read(path))))
-        return {**self._known[path][1], "report": (folder / REPORT).is_file()}
+            self._known[path] = (stamp, describe(folder, _document(_read(path))))
+        return {**self._known[path][1], "report": has_page}
 
 
 def is_run(folder: Path) -> bool:
-    """Return whether a path is a run folder. Symbolic links are not."""
-    return not folder.is_symlink() and folder.is_dir() and any(folder.glob(RECORDS))
+    """Return whether a path is the folder of a load run. Symbolic links are not."""
+    return _is_folder(folder) and any(folder.glob(RECORDS))
+
+
+def is_fault_run(folder: Path) -> bool:
+    """Return whether a path is a folder that the `faults` command wrote."""
+    return _is_folder(folder) and os.path.isfile(folder / FAULTS)  # noqa: PTH113 - false if access is denied
+
+
+def _is_folder(path: Path) -> bool:
+    return not path.is_symlink() and path.is_dir()
+
+
+def _inside(parent: Path | None, name: str, is_wanted: Callable[[Path], bool]) -> Path | None:
+    return parent / name if parent and run_names.is_folder_name(name) and is_wanted(parent / name) else None
 
 
 def _described(folder: Path, summary: Mapping[str, Any]) -> Json:
-    """Describe a run from its summary, replacing missing or invalid values with null or 0."""
+    """Describe a load run from its summary, replacing missing or invalid values with null or 0."""
     if (_number(summary.get("version")) or 0) > SUMMARY_VERSION:
         summary = {}  # a newer format, whose fields may have other meanings
     run, service = _mapping(summary.get("run")), _mapping(summary.get("service"))
@@ -81,14 +109,50 @@ def _described(folder: Path, summary: Mapping[str, Any]) -> Json:
     counts = {name: int(_number(service.get(name)) or 0) for name in ("good", "total")}
     return {
         "name": clean(folder.name, 128),
+        "kind": "load",
+        "system": _text(plan.get("experiment")),
         "started": None if started is None else started / 1e6,
         "seconds": _number(run.get("seconds")),
-        "verdict": verdict if verdict in VERDICTS else None,
+        "verdict": _verdict(verdict),
         "interrupted": run.get("interrupted") is True,
         "asked": {name: _number(plan.get(name)) for name in ASKED},
         "service": counts | {name: _number(service.get(name), 1) for name in ("ratio", "low", "high")},
-        "report": (folder / REPORT).is_file(),
+        "requirements": _requirements(summary),
+        "faults": [],
     }
+
+
+def _fault_run(folder: Path, document: Mapping[str, Any]) -> Json:
+    """Describe a fault run from its faults.json. It starts with its first injection."""
+    rows = _mappings(document.get("faults"))
+    started = min((time for row in rows if (time := _number(row.get("injected")))), default=None)
+    return {
+        **_described(folder, {}),
+        "kind": "faults",
+        "system": _text(_mapping(document.get("experiment")).get("name")),
+        "started": None if started is None else started / 1e6,
+        "verdict": _FAULT_VERDICTS.get(_number(document.get("exit"))),
+        "requirements": _requirements(document),
+        "faults": [
+            {"name": name, "verdict": _verdict(row.get("verdict")), "requirements": _requirements(row)}
+            for row in rows
+            if (name := _text(row.get("fault")))
+        ],
+    }
+
+
+def _requirements(document: Mapping[str, Any]) -> list[Json]:
+    """Return each judged requirement with its observed figure: a share, microseconds or a count."""
+    return [
+        {
+            "text": text,
+            "kind": item["kind"] if item.get("kind") in KINDS else None,
+            "verdict": _verdict(item.get("verdict")),
+            "observed": _number(item.get("observed")),
+        }
+        for item in _mappings(document.get("requirements"))
+        if (text := _text(item.get("text")))
+    ]
 
 
 def _read(path: Path) -> bytes | None:
@@ -108,6 +172,18 @@ def _document(text: bytes | None) -> Mapping[str, Any]:
 
 def _mapping(value: object) -> Mapping[str, Any]:
     return value if isinstance(value, dict) else {}
+
+
+def _mappings(value: object) -> list[Mapping[str, Any]]:
+    return [_mapping(item) for item in value[:MOST_ITEMS]] if isinstance(value, list) else []
+
+
+def _text(value: object) -> str | None:
+    return clean(value, 128) if isinstance(value, str) else None
+
+
+def _verdict(value: object) -> str | None:
+    return value if isinstance(value, str) and value in VERDICTS else None
 
 
 def _number(value: object, highest: float = 1e18) -> float | None:

@@ -71,18 +71,19 @@ def make_runs_api(sources: RunSources) -> Blueprint:
         anyway = query.whole("anyway", 0, 0, 1) == 1
         if one is None or other is None:
             raise NotFound(_("No se conoce alguna de esas dos ejecuciones."))
-        code, text = _refused_as_conflict(process.compare, one, other, anyway=anyway)
-        return jsonify(exit=code, text=text)
+        return jsonify(_refused_as_conflict(process.comparison, one, other, anyway=anyway))
 
     @api.get("/runs/<name>/report.html")
     def show_report(name: str) -> Response:
-        only()
-        report = runs.report(name)
-        if report is None:
-            raise NotFound(_("No se conoce esa ejecución, o no tiene informe."))
-        return Response(
-            report, mimetype="text/html", headers=dict(HEADERS) | {"Content-Security-Policy": REPORT_POLICY}
-        )
+        return _sandboxed(runs.report(name))
+
+    @api.get("/runs/<name>/faults.html")
+    def show_faults(name: str) -> Response:
+        return _sandboxed(runs.fault_page(name))
+
+    @api.get("/runs/<name>/<fault>/<run>/report.html")
+    def show_fault_report(name: str, fault: str, run: str) -> Response:
+        return _sandboxed(runs.fault_report(name, fault, run))
 
     def _authorised_body() -> dict[str, Any]:
         """Authorise a state-changing request and return its JSON body. Raises HTTPException."""
@@ -107,6 +108,13 @@ def make_runs_api(sources: RunSources) -> Blueprint:
         return body
 
     return api
+
+
+def _sandboxed(page: bytes | None) -> Response:
+    only()
+    if page is None:
+        raise NotFound(_("No se conoce esa ejecución, o no tiene informe."))
+    return Response(page, mimetype="text/html", headers=dict(HEADERS) | {"Content-Security-Policy": REPORT_POLICY})
 
 
 def _order(body: dict[str, Any]) -> Order:

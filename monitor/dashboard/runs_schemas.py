@@ -4,7 +4,7 @@ from comun import run_names
 from comun.i18n.language import _
 from monitor.dashboard.json_schema import COUNT, NUMBER, STRING, Schema, array, closed, nullable, one_of, ref
 from monitor.dashboard.run_process import REQUESTS, THREADS
-from monitor.dashboard.runs import ASKED, VERDICTS
+from monitor.dashboard.runs import ASKED, KINDS, VERDICTS
 
 
 def components(age: Schema) -> dict[str, Schema]:
@@ -27,22 +27,50 @@ def components(age: Schema) -> dict[str, Schema]:
         judged={"type": "boolean"},
         said={**STRING, "description": _("Su última salida, una vez terminada.")},
     )
+    verdict = nullable(one_of(*VERDICTS))
+    requirement = closed(
+        _("Un requisito juzgado; `observed` es una proporción, microsegundos o un recuento, según `kind`."),
+        text=STRING,
+        kind=nullable(one_of(*KINDS)),
+        verdict=verdict,
+        observed=age,
+    )
+    figure = closed(
+        _("Una cifra de las dos ejecuciones, con el intervalo de su diferencia; nulo significa infinito."),
+        subject=STRING,
+        rank=nullable(STRING),
+        title=STRING,
+        **dict.fromkeys(("before", "after", "low", "high"), nullable(NUMBER)),
+        change=one_of("none", "better", "worse", "shifted", "unknown"),
+    )
     run = closed(
         _("Una ejecución, según su resumen; nulo lo que no consta."),
         name=STRING,
+        kind=one_of("load", "faults"),
+        system=nullable(STRING),
         started=age,
         seconds=age,
-        verdict=nullable(one_of(*VERDICTS)),
+        verdict=verdict,
         interrupted={"type": "boolean"},
         asked=closed("", **dict.fromkeys(ASKED, age)),
         service=ref("Share"),
+        requirements=array(requirement),
+        faults=array(closed("", name=STRING, verdict=verdict, requirements=array(requirement))),
         report={"type": "boolean"},
     )
     return {
         "Order": closed(_("Una ejecución que iniciar: hilos, peticiones de cada uno y nombre."), **order),
         "Nothing": closed(_("Un objeto vacío.")),
         "Started": closed(_("El id de la ejecución iniciada o detenida."), id=STRING),
-        "Comparison": closed(_("La salida de `compare` y su código de salida."), exit={"type": "integer"}, text=STRING),
+        "Comparison": closed(
+            _("La salida de `compare` y su código de salida."),
+            exit={"type": "integer"},
+            text=STRING,
+            warnings=array(STRING),
+            figures=array(figure),
+            conclusion=STRING,
+            scope=STRING,
+        ),
         "Runs": closed(
             _("Las ejecuciones, la más reciente primero; `refusal` dice por qué desde aquí no se puede iniciar otra."),
             runs=array(run),

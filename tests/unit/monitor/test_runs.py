@@ -20,6 +20,15 @@ SUMMARY = {
     "run": {"started": 1_790_000_000_000_000, "seconds": 12.5, "interrupted": False, "plan": {"threads": 3}},
     "service": {"good": 30, "total": 30, "ratio": 1.0, "low": 0.9, "high": 1.0},
 }
+REQUIREMENT = {"text": "detection_p95<5s", "kind": "time", "verdict": "not_met", "observed": 7_200_000}
+FAULTS = {
+    "experiment": {"name": "tienda"},
+    "exit": 1,
+    "faults": [
+        {"fault": "broker-kill", "verdict": "not_met", "injected": 1_790_000_000e6, "requirements": [REQUIREMENT]},
+        {"fault": "disk-full", "verdict": "failed"},
+    ],
+}
 ORDER = {"threads": 5, "requests": 2, "name": "prueba"}
 
 
@@ -40,15 +49,58 @@ def test_a_run_is_described_by_its_summary_newest_first(tmp_path: Path) -> None:
     two, one = Runs(tmp_path).latest()
     assert one == {
         "name": "20261126-100000-uno",
+        "kind": "load",
+        "system": None,
         "started": 1_790_000_000.0,
         "seconds": 12.5,
         "verdict": "met",
         "interrupted": False,
         "asked": {"threads": 3, "requests": None, "rate": None, "duration": None},
         "service": SUMMARY["service"],
+        "requirements": [],
+        "faults": [],
         "report": True,
     }
     assert (two["verdict"], two["report"]) == ("broken", False)
+
+
+def make_fault_folder(runs: Path, name: str, document: Any = FAULTS) -> Path:
+    folder = runs / name
+    (folder / "broker-kill").mkdir(parents=True)
+    make_folder(folder / "broker-kill", "20261126-100001-faults", report="<p>carga")
+    (folder / "faults.json").write_text(json.dumps(document))
+    (folder / "faults.html").write_text("<p>fallos")
+    return folder
+
+
+def test_a_stored_run_lists_the_figure_of_each_requirement() -> None:
+    folder = Path(__file__).parents[2] / "fixtures" / "a53dd44" / "runs"
+    for run in Runs(folder).latest():
+        stored = json.loads((folder / run["name"] / "summary.json").read_text("utf-8"))["requirements"]
+        assert stored
+        assert run["requirements"] == [{key: item[key] for key in REQUIREMENT} for item in stored]
+
+
+def test_a_fault_run_is_listed_with_each_fault_but_cannot_be_compared(tmp_path: Path) -> None:
+    make_folder(tmp_path, "20261126-090000-uno")
+    folder = make_fault_folder(tmp_path, "20261126-100000-fallos")
+    run, _ = Runs(tmp_path).latest()
+    assert (run["kind"], run["verdict"], run["system"], run["report"]) == ("faults", "not_met", "tienda", True)
+    assert run["started"] == 1_790_000_000.0
+    assert run["faults"] == [
+        {"name": "broker-kill", "verdict": "not_met", "requirements": [REQUIREMENT]},
+        {"name": "disk-full", "verdict": "failed", "requirements": []},
+    ]
+    assert Runs(tmp_path).folder(folder.name) is None
+
+
+@pytest.mark.parametrize(
+    "document", [None, [], {"exit": [], "faults": 7}, {"exit": True, "faults": [3, {"fault": [], "injected": "x"}]}]
+)
+def test_an_invalid_fault_file_gives_a_run_without_a_verdict(tmp_path: Path, document: Any) -> None:
+    make_fault_folder(tmp_path, "fallos", document)
+    (run,) = Runs(tmp_path).latest()
+    assert (run["verdict"], run["started"], run["faults"]) == (None, None, [])
 
 
 def test_a_run_that_is_judged_anew_is_read_anew(tmp_path: Path) -> None:
@@ -111,9 +163,9 @@ class Process:
     def current(self) -> None:
         return None
 
-    def compare(self, one: Path, other: Path, *, anyway: bool) -> tuple[int, str]:
+    def comparison(self, one: Path, other: Path, *, anyway: bool) -> dict[str, Any]:
         self.done.append((one.name, other.name, anyway))
-        return 0, "iguales"
+        return {"exit": 0, "text": "iguales"}
 
 
 @pytest.fixture
@@ -248,6 +300,16 @@ def test_a_report_is_served_in_a_sandbox_and_nothing_else_of_the_machine_is(
         assert "secreto" not in answer.text
         assert answer.headers["Content-Security-Policy"].startswith("default-src 'self'")
     assert client.get(f"/runs/{run.name}/records.jsonl").status_code == 404
+
+
+def test_the_pages_of_a_fault_run_are_served_in_a_sandbox(client: FlaskClient, tmp_path: Path) -> None:
+    folder = make_fault_folder(tmp_path, "fallos")
+    (folder / "enlace").symlink_to(folder / "broker-kill")
+    for path, text in (("faults.html", "<p>fallos"), ("broker-kill/20261126-100001-faults/report.html", "<p>carga")):
+        page = client.get(f"/runs/fallos/{path}")
+        assert (page.text, page.headers["Content-Security-Policy"]) == (text, REPORT_POLICY)
+    for path in ("faults.json", "report.html", "enlace/20261126-100001-faults/report.html", "%2e%2e/uno/report.html"):
+        assert client.get(f"/runs/fallos/{path}").status_code == 404, path
 
 
 def test_two_known_runs_are_compared_and_for_no_other_site(

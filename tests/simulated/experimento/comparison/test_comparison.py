@@ -1,3 +1,4 @@
+import json
 from dataclasses import replace
 from fractions import Fraction
 from math import ceil, inf, isfinite, sqrt
@@ -6,7 +7,7 @@ import numpy as np
 import pytest
 
 from experimento.comparison.repetition import compare_runs
-from experimento.comparison.report import render_markdown, render_text
+from experimento.comparison.report import render_json, render_markdown, render_text
 from experimento.comparison.two_runs import (
     Change,
     Estimated,
@@ -252,6 +253,14 @@ def test_the_comment_for_a_pull_request_folds_what_did_not_change() -> None:
     assert text.startswith("## Sin cambio real\n")
     assert text.count("\n| =") + text.count("\n| ?") == len(figures)
     assert text.index("<details>") < text.index("| = |")
+
+
+def test_the_json_has_every_figure_and_null_for_infinity() -> None:
+    figures = compare(measure(make_run(300)), measure(make_run(300, seed=2)))
+    document = json.loads(render_json("antes", "después", figures), parse_constant=pytest.fail)
+    assert [(row["before"], row["after"]) for row in document["figures"]] == [(f.before, f.after) for f in figures]
+    assert any(row["high"] is None for row in document["figures"])
+    assert (document["conclusion"], document["text"]) == ("Sin cambio real", render_text("antes", "después", figures))
 
 
 def test_runs_without_a_common_figure_say_so() -> None:

@@ -1,5 +1,6 @@
 """Where a history of runs changed, how often one of a single system seems to, and how that is told."""
 
+import json
 from math import inf
 
 import numpy as np
@@ -7,7 +8,7 @@ import pytest
 
 from benchmarks.simulate_comparison import split
 from experimento.comparison.history import SHORTEST, latest, stretches
-from experimento.comparison.history_report import render_markdown, render_text
+from experimento.comparison.history_report import render_json, render_markdown, render_text
 from experimento.comparison.two_runs import Change
 from experimento.runs.run_folder import Run
 
@@ -67,6 +68,13 @@ def test_the_commit_is_told_in_a_sentence_and_in_a_table() -> None:
     )
     assert "run-6               cccccccccccc            6" in text
     assert render_markdown(runs(12, "aaabbbcccddd"), found).startswith("## Desde el commit cccccccccccc, ")
+
+
+def test_the_json_lists_the_runs_and_changes_of_each_stretch() -> None:
+    found = stretches({SERVICE: [1.0] * 6 + [0.9] * 6, P50: scattered(*[1] * 12)})
+    _, second = json.loads(render_json(runs(12, "aaabbbcccddd"), found))["stretches"]
+    assert second["runs"] == [f"run-{number}" for number in range(6, 12)]
+    assert second["figures"][0] == {"subject": "service", "rank": None, "mean": pytest.approx(0.9), "change": "worse"}
 
 
 def test_a_change_within_one_commit_is_not_blamed_on_it() -> None:
