@@ -4,6 +4,7 @@ from typing import Any
 
 from flask import Response, after_this_request, render_template
 
+from comun.causes import Code
 from comun.i18n.figures import percent
 from comun.i18n.language import LANGUAGES, _, command, current, entries
 from monitor.dashboard.openapi import allowed, document, kind
@@ -14,7 +15,8 @@ NAMES = {"es": "Español", "en": "English"}  # each language's name in that lang
 
 
 def panel() -> str:
-    return _page("panel.html", stations=STATIONS, percent=percent, catalogue=entries(current()), command=command())
+    texts = {"catalogue": entries(current()), "causes": {code.value: _(code.text) for code in Code}}
+    return _page("panel.html", stations=STATIONS, percent=percent, command=command(), **texts)
 
 
 def docs() -> str:

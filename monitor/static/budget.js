@@ -1,10 +1,10 @@
-// Error budget: polls /api/budget once a minute and shows how many more failures the requirement allows.
+// Error budget: polls /api/budget every few seconds and shows how many more failures the requirement allows.
 
 import { $, _, count, day, get, make, mark, share, spanHead, write } from './common.js';
+import { WINDOWS } from './windows.js';
 
-const EVERY_MS = 60_000; // the budget changes slowly and costs more to read than the state
+const EVERY_MS = 15_000; // the budget changes slowly and costs more to read than the state
 const AGAIN_MS = 5_000; // retry delay after a failed request
-const WINDOWS = { '7d': _('7 días'), '30d': _('30 días') };
 const OUTLOOKS = { // forecast: [status that sets the colour and icon, label]
   spent: ['not_met', _('Ya se han agotado')],
   runs_out: ['waiting'],
@@ -12,17 +12,27 @@ const OUTLOOKS = { // forecast: [status that sets the colour and icon, label]
   unsure: ['inconclusive', _('Aún no se puede saber')],
 };
 
-let due = 0;
+/** Fills the elements of templates/panel_budget.html whose ids start with `prefix`, from the route at `path`. */
+export class Budget {
+  due = 0;
 
-export async function refreshBudget() {
-  if (performance.now() < due) return;
-  due = Infinity; // one request at a time
-  const [response, body] = await get('api/budget', { signal: AbortSignal.timeout(5000) });
-  due = performance.now() + (response.ok ? EVERY_MS : AGAIN_MS);
-  if (!response.ok) return;
-  write($('budget-note'), _('El requisito permite que falle el {share} de las consultas. Aquí se ve cuántos de esos fallos quedan.',
-    { share: share(1 - body.target) }));
-  $('budget').replaceChildren(...body.windows.map(row));
+  constructor(prefix, path) {
+    this.path = path;
+    this.rows = make('tbody', { id: `${prefix}budget` }); // a late response for another target fills a detached table
+    $(this.rows.id).replaceWith(this.rows);
+    this.note = $(`${prefix}budget-note`);
+  }
+
+  async refresh() {
+    if (performance.now() < this.due) return;
+    this.due = Infinity; // one request at a time
+    const [response, body] = await get(this.path, { signal: AbortSignal.timeout(5000) });
+    this.due = performance.now() + (response.ok ? EVERY_MS : AGAIN_MS);
+    if (!response.ok) return;
+    write(this.note, _('El requisito permite que falle el {share} de las consultas. Aquí se ve cuántos de esos fallos quedan.',
+      { share: share(1 - body.target) }));
+    this.rows.replaceChildren(...body.windows.map(row));
+  }
 }
 
 function row({ window, total, allowed, spent, unknown_seconds: unknown, outlook, runs_out: ends }) {

@@ -1,8 +1,11 @@
-// Response chart with event markers. The last five minutes come from the state, longer spans from /api/history.
+// A target's answers over time, with its incidents and the suite's events. The call center's last five minutes come from
+// the state; everything else comes from /api/history.
 
 import { $, WORDS, _, at, count, day, get, lasting, make, minute, ngettext, serverNow, write } from './common.js';
+import { keyOf, showReliability } from './incidents.js';
+import { CLASSES, makePlot, stack } from './plot.js';
+import { DEFAULT } from './target_labels.js';
 
-const CLASSES = ['available', 'unavailable', 'unanswered', 'refused']; // from the bottom up
 const REASONS = { // rejection reasons; the remainder (OTHER) is due to causes such as an invalid clock
   overloaded: (n) => _('{n} porque ya había demasiadas consultas en curso', { n }),
   unconfirmed: (n) => _('{n} porque el broker no respondió a tiempo', { n }),
@@ -10,7 +13,7 @@ const REASONS = { // rejection reasons; the remainder (OTHER) is due to causes s
 const OTHER = (n) => _('{n} por otra causa, como un reloj absurdo en esta máquina', { n });
 const LIVE = '5m'; // the span included in /api/state
 export const SPANS = { // length, label, refresh interval and candidate tick intervals; times in seconds
-  '5m': { length: 300, words: _('los últimos 5 minutos'), every: 5, marks: [60] },
+  '5m': { length: 300, words: _('los últimos 5 minutos'), every: 5, marks: [60, 120] },
   '1h': { length: 3600, words: _('la última hora'), every: 10, marks: [300, 600, 900, 1800] },
   '24h': { length: 86400, words: _('las últimas 24 horas'), every: 60, marks: [7200, 10800, 21600] },
   '7d': { length: 604800, words: _('los últimos 7 días'), every: 300, marks: [86400, 172800] },
@@ -18,166 +21,149 @@ export const SPANS = { // length, label, refresh interval and candidate tick int
 };
 const AGAIN = 5; // retry delay after a failed request, in seconds
 const SHOWN = 6; // events that are listed below the chart; all are marked on it
-const HEIGHT = 190;
-const WHOLE_STEPS = [1, 2, 5].flatMap((n) => [1, 10, 100, 1e3, 1e4, 1e5, 1e6].map((ten) => n * ten)).sort((a, b) => a - b);
 
-const chart = { plot: null, span: LIVE, state: null, history: null, due: 0 };
-const colour = (name) => getComputedStyle(document.documentElement).getPropertyValue(`--${name}`).trim();
 const sum = (counts) => counts.reduce((total, n) => total + n, 0);
 
-export function showTimeline(state) {
-  chart.state = state;
-  draw();
-}
+/** Fills the elements of templates/panel_chart.html whose ids start with `prefix`. */
+export class Chart {
+  plot = null;
+  state = null;
+  view = { target: null, span: LIVE, history: null, due: 0 }; // replaced when the target or the span changes
 
-function draw() {
-  const shown = series();
-  const tops = shown.available.map(() => 0);
-  const stacked = CLASSES.map((name) => tops.map((top, index) => {
-    tops[index] = top + (shown[name][index] ?? 0);
-    return tops[index] > top ? tops[index] : null; // a layer of height 0 would shine through at the edge
-  }));
-  const middles = tops.map((_, index) => shown.start + (index + 0.5) * shown.step);
-  chart.plot ??= makePlot();
-  chart.plot.setData([middles, ...stacked.reverse()]); // the tallest is drawn first, the others over it
-  showLegend(chart.plot.cursor.idx);
-  showEvents();
-}
-
-/** Return the chart data: start, step, and the counts for each class and rejection reason. */
-function series() {
-  if (chart.span === LIVE) return chart.state.timeline;
-  const names = [...CLASSES, ...Object.keys(REASONS)];
-  const { points = [], step = 1 } = chart.history ?? {};
-  return { start: points[0]?.at ?? 0, step, ...Object.fromEntries(names.map((name) => [name, points.map((point) => point[name])])) };
-}
-
-function showLegend(index) {
-  const shown = series();
-  const isKnown = chart.span === LIVE || chart.history !== null;
-  const figure = (name) => (index == null ? sum(shown[name]) : shown[name][index] ?? 0);
-  const total = sum(CLASSES.map(figure));
-  const { words } = SPANS[chart.span];
-  write($('timeline-title'), shown.step === 1
-    ? _('Respuestas por segundo en {span}', { span: words })
-    : _('Respuestas cada {time} en {span}', { time: lasting(shown.step * 1000, 0), span: words }));
-  const [n, time] = [count(total), moment(shown.start + (index ?? 0) * shown.step)];
-  const then = isLong() ? `${n}, ${time}` : _('{n}, a las {time}', { n, time });
-  write($('timeline-note'), !isKnown ? '' : index == null ? _('{n} en total', { n }) : then);
-  $('legend').replaceChildren(...CLASSES.map((name) =>
-    make('li', { class: 'mark', 'data-status': name }, `${WORDS[name]} `, make('b', {}, isKnown ? count(figure(name)) : '—'))));
-  showReasons(figure);
-  $('chart').classList.toggle('is-empty', isKnown && !sum(CLASSES.map((name) => sum(shown[name]))));
-}
-
-function showReasons(figure) {
-  const known = Object.entries(REASONS).map(([name, say]) => [figure(name), say]);
-  const rest = figure('refused') - sum(known.map(([n]) => n));
-  const parts = [...known, [rest, OTHER]].filter(([n]) => n > 0).map(([n, say]) => say(count(n)));
-  write($('why-refused'), _('Rechazadas con 503: {reasons}.', { reasons: parts.join(' · ') }));
-  $('why-refused').hidden = !parts.length;
-}
-
-// ---- longer spans -------------------------------------------------------------------------------------------------
-
-/** Fetch the span's history when due. It also supplies the latency percentiles of the live span. */
-export async function refresh() {
-  const { span } = chart;
-  if (performance.now() < chart.due) return;
-  chart.due = Infinity; // one request at a time
-  const [response, body] = await get(`api/history?window=${span}`, { signal: AbortSignal.timeout(5000) });
-  if (span !== chart.span) return; // another span was selected meanwhile
-  chart.due = performance.now() + (response.ok ? SPANS[span].every : AGAIN) * 1000;
-  if (response.ok) chart.history = body;
-  showLatency(response.ok);
-  if (response.ok && chart.state) draw();
-}
-
-function showLatency(ok) {
-  const { p50, p95, p99 } = chart.history?.latency_ms ?? {};
-  const times = p50 == null
-    ? _('Sin respuestas que medir.')
-    : _('Una respuesta tarda: mediana {p50} · p95 {p95} · p99 {p99}',
-      { p50: lasting(p50), p95: lasting(p95), p99: lasting(p99) });
-  write($('latency'), ok ? times : _('No se pudo leer este tramo; se vuelve a intentar.'));
-}
-
-function choose(span) {
-  Object.assign(chart, { span, history: null, due: 0 });
-  for (const button of $('spans').children) button.setAttribute('aria-pressed', button.dataset.span === span);
-  write($('latency'), _('Cargando…'));
-  redraw();
-  refresh();
-}
-
-// ---- events -------------------------------------------------------------------------------------------------------
-
-const isLong = () => SPANS[chart.span].length > 86400;
-const moment = (time) => (isLong() ? `${day.format(time * 1000)}, ${minute.format(time * 1000)}` : at(time));
-
-function events() {
-  const { length } = SPANS[chart.span];
-  const known = chart.history?.events ?? chart.state.events;
-  return (chart.span === LIVE ? chart.state.events : known).filter(({ at: when }) => when >= serverNow() - length);
-}
-
-function showEvents() {
-  const found = [...events()].sort((one, other) => other.at - one.at);
-  const rows = found.slice(0, SHOWN).map(({ at: when, kind, text }) =>
-    make('li', { 'data-kind': kind }, make('time', {}, moment(when)), ` ${text}`));
-  const n = found.length - SHOWN;
-  const more = ngettext('y {n} más, señalado en la gráfica', 'y {n} más, señalados en la gráfica', n, { n: count(n) });
-  if (n > 0) rows.push(make('li', { class: 'more' }, more));
-  $('events').replaceChildren(...rows);
-}
-
-function drawEvents({ ctx, bbox, valToPos }) {
-  const pixel = devicePixelRatio;
-  ctx.save();
-  ctx.lineWidth = pixel;
-  ctx.setLineDash([4 * pixel, 3 * pixel]);
-  for (const { at: when, kind } of chart.state ? events() : []) {
-    const x = Math.round(valToPos(when, 'x', true));
-    if (x < bbox.left || x > bbox.left + bbox.width) continue;
-    ctx.strokeStyle = ctx.fillStyle = colour(kind);
-    ctx.stroke(new Path2D(`M${x} ${bbox.top}v${bbox.height}`));
-    ctx.fill(new Path2D(`M${x} ${bbox.top}l${-5 * pixel} ${-10 * pixel}h${10 * pixel}z`));
+  constructor(prefix) {
+    this.$ = (id) => $(prefix + id);
+    this.$('spans').addEventListener('click', ({ target }) => target.dataset.span && this.choose({ span: target.dataset.span }));
+    new ResizeObserver(([{ contentRect: { width } }]) => width && this.plot?.setSize({ width, height: this.plot.height }))
+      .observe(this.$('chart'));
+    matchMedia('(prefers-color-scheme: dark)').addEventListener('change', () => this.redraw());
   }
-  ctx.restore();
+
+  show(state) {
+    this.state = state;
+    this.draw();
+  }
+
+  choose({ target = this.view.target, span = this.view.span }) {
+    if (target === this.view.target && span === this.view.span) return;
+    if (target !== this.view.target) showReliability(this.$('reliability'), null);
+    this.view = { target, span, history: null, due: 0 };
+    for (const button of this.$('spans').children) button.setAttribute('aria-pressed', button.dataset.span === span);
+    write(this.$('latency'), _('Cargando…'));
+    this.redraw();
+    this.refresh();
+  }
+
+  /** Fetch the span's history when due. It also supplies the latency percentiles of the live span. */
+  async refresh() {
+    const { view } = this;
+    if (view.target === null || performance.now() < view.due) return;
+    view.due = Infinity; // one request at a time
+    const query = new URLSearchParams({ target: view.target });
+    const [[response, body], [, { reliability }]] = await Promise.all(
+      [`api/history?window=${view.span}&${query}`, `api/incidents?limit=1&${query}`]
+        .map((path) => get(path, { signal: AbortSignal.timeout(5000) })));
+    if (view !== this.view) return;
+    view.due = performance.now() + (response.ok ? SPANS[view.span].every : AGAIN) * 1000;
+    if (response.ok) view.history = body;
+    if (reliability) showReliability(this.$('reliability'), reliability);
+    write(this.$('latency'), response.ok ? describeLatency(body) : _('No se pudo leer este tramo; se vuelve a intentar.'));
+    this.draw();
+  }
+
+  redraw() {
+    this.plot?.destroy();
+    this.plot = null;
+    this.draw();
+  }
+
+  draw() {
+    if (!this.state || this.view.target === null) return;
+    this.plot ??= makePlot(this.$('chart'), SPANS[this.view.span], {
+      events: () => this.events(), incidents: () => this.incidents(), onCursor: (index) => this.showLegend(index),
+    });
+    this.plot.setData(stack(this.series()));
+    this.showLegend(this.plot.cursor.idx);
+    this.showEvents();
+  }
+
+  get isLive() {
+    return this.view.span === LIVE && this.view.target === DEFAULT;
+  }
+
+  get isLong() {
+    return SPANS[this.view.span].length > 86400;
+  }
+
+  get start() {
+    return serverNow() - SPANS[this.view.span].length;
+  }
+
+  moment(time) {
+    return this.isLong ? `${day.format(time * 1000)}, ${minute.format(time * 1000)}` : at(time);
+  }
+
+  /** Return the chart data: start, step, and the counts for each class and rejection reason. */
+  series() {
+    if (this.isLive) return this.state.timeline;
+    const names = [...CLASSES, ...Object.keys(REASONS)];
+    const { points = [], step = 1 } = this.view.history ?? {};
+    return { start: points[0]?.at ?? 0, step, ...Object.fromEntries(names.map((name) => [name, points.map((point) => point[name])])) };
+  }
+
+  events() {
+    const known = this.isLive ? this.state.events : this.view.history?.events ?? [];
+    return known.filter(({ at: when, kind }) => when >= this.start && (kind !== 'flip' || this.view.target === DEFAULT));
+  }
+
+  /** Return the span's incidents. The state has the latest version of the recent ones. */
+  incidents() {
+    const recent = this.state.incidents.items.filter(({ target }) => target === this.view.target);
+    const byKey = new Map([...this.view.history?.incidents ?? [], ...recent].map((incident) => [keyOf(incident), incident]));
+    return [...byKey.values()].filter(({ recovered }) => (recovered ?? Infinity) >= this.start);
+  }
+
+  showLegend(index) {
+    const shown = this.series();
+    const isKnown = this.isLive || this.view.history !== null;
+    const figure = (name) => (index == null ? sum(shown[name]) : shown[name][index] ?? 0);
+    const { words } = SPANS[this.view.span];
+    write(this.$('timeline-title'), shown.step === 1
+      ? _('Respuestas por segundo en {span}', { span: words })
+      : _('Respuestas cada {time} en {span}', { time: lasting(shown.step * 1000, 0), span: words }));
+    const [n, time] = [count(sum(CLASSES.map(figure))), this.moment(shown.start + (index ?? 0) * shown.step)];
+    const then = this.isLong ? `${n}, ${time}` : _('{n}, a las {time}', { n, time });
+    write(this.$('timeline-note'), !isKnown ? '' : index == null ? _('{n} en total', { n }) : then);
+    const present = CLASSES.filter((name, place) => place < 2 || sum(shown[name])); // the two answers are always listed
+    this.$('legend').replaceChildren(...present.map((name) =>
+      make('li', { class: 'mark', 'data-status': name }, `${WORDS[name]} `, make('b', {}, isKnown ? count(figure(name)) : '—'))));
+    const hasIncidents = this.incidents().length > 0;
+    this.$('incident-legend').hidden = !hasIncidents;
+    this.showReasons(figure);
+    this.$('chart').classList.toggle('is-empty', isKnown && !hasIncidents && !sum(CLASSES.map((name) => sum(shown[name]))));
+  }
+
+  showReasons(figure) {
+    const known = Object.entries(REASONS).map(([name, say]) => [figure(name), say]);
+    const rest = figure('refused') - sum(known.map(([n]) => n));
+    const parts = [...known, [rest, OTHER]].filter(([n]) => n > 0).map(([n, say]) => say(count(n)));
+    write(this.$('why-refused'), _('Rechazadas con 503: {reasons}.', { reasons: parts.join(' · ') }));
+    this.$('why-refused').hidden = !parts.length;
+  }
+
+  showEvents() {
+    const events = this.events().sort((one, other) => other.at - one.at);
+    const rows = events.slice(0, SHOWN).map(({ at: when, kind, text }) =>
+      make('li', { 'data-kind': kind }, make('time', {}, this.moment(when)), ` ${text}`));
+    const n = events.length - SHOWN;
+    const more = ngettext('y {n} más, señalado en la gráfica', 'y {n} más, señalados en la gráfica', n, { n: count(n) });
+    if (n > 0) rows.push(make('li', { class: 'more' }, more));
+    this.$('events').replaceChildren(...rows);
+  }
 }
 
-// ---- plot ---------------------------------------------------------------------------------------------------------
-
-function makePlot() {
-  const box = $('chart');
-  const { length, marks } = SPANS[chart.span];
-  const font = `12px ${getComputedStyle(box).fontFamily}`;
-  const axis = { stroke: colour('muted'), font, grid: { stroke: colour('line'), width: 1 }, ticks: { show: false } };
-  const look = { paths: uPlot.paths.bars({ size: [0.9], gap: 0 }), width: 0, points: { show: false } };
-  const fill = (name) => colour(name === 'available' ? 'calm' : name);
-  const words = length > 86400 ? day : minute;
-  return new uPlot({
-    width: box.clientWidth, height: HEIGHT, padding: [12, 22, 0, 0], legend: { show: false },
-    cursor: { drag: { x: false, y: false }, y: false, points: { show: false } },
-    series: [{}, ...[...CLASSES].reverse().map((name) => ({ ...look, fill: fill(name) }))],
-    scales: {
-      x: { range: () => [serverNow() - length, serverNow()] },
-      y: { range: (_, low, high) => [0, Math.max(4, high * 1.1)] },
-    },
-    axes: [
-      { ...axis, incrs: marks, space: 46, size: 30, values: (_, splits) => splits.map((time) => words.format(time * 1000)) },
-      { ...axis, incrs: WHOLE_STEPS, space: 36, size: 56, values: (_, splits) => splits.map(count) },
-    ],
-    hooks: { draw: [drawEvents], setCursor: [({ cursor }) => chart.state && showLegend(cursor.idx)] },
-  }, [[], ...CLASSES.map(() => [])], box);
+function describeLatency({ latency_ms: latency }) {
+  const { p50, p95, p99 } = latency ?? {};
+  return p50 == null
+    ? ''
+    : _('Una respuesta tarda: mediana {p50} · p95 {p95} · p99 {p99}', { p50: lasting(p50), p95: lasting(p95), p99: lasting(p99) });
 }
-
-function redraw() {
-  chart.plot?.destroy();
-  chart.plot = null;
-  if (chart.state) draw();
-}
-
-$('spans').addEventListener('click', ({ target }) => target.dataset.span && choose(target.dataset.span));
-new ResizeObserver(([{ contentRect }]) => chart.plot?.setSize({ width: contentRect.width, height: HEIGHT })).observe($('chart'));
-matchMedia('(prefers-color-scheme: dark)').addEventListener('change', redraw);

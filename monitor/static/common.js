@@ -55,10 +55,13 @@ export const minute = times({ hour: '2-digit', minute: '2-digit' });
 export const day = times({ day: 'numeric', month: 'short' });
 
 export const at = (seconds) => clock.format(seconds * 1000);
+const fraction = (seconds) => micros(Math.round((seconds % 1) * 1e6) / 1e6).slice(1); // with its decimal separator
 const date = (seconds) => new Date(seconds * 1000).toDateString();
 /** The time, with the day unless that is today. */
 export const moment = (seconds, now) => (date(seconds) === date(now) ? '' : `${day.format(seconds * 1000)}, `) + at(seconds);
-export const exactly = (seconds) => at(seconds) + micros(Math.round((seconds % 1) * 1e6) / 1e6).slice(1);
+/** As `moment`, to a tenth of a second. */
+export const precisely = (seconds, now) => moment(seconds, now) + fraction(seconds).slice(0, 2);
+export const exactly = (seconds) => at(seconds) + fraction(seconds);
 export const percent = (value) => (value == null ? '—' : measured(value));
 export const between = (low, high) => _('{low} a {high}', { low: percent(low).replace(/\s*%/, ''), high: percent(high) });
 export const count = (value) => (value == null ? '—' : integer(value));
@@ -98,6 +101,27 @@ export function mark(element, status, text = WORDS[status]) {
   write(element, text);
 }
 
+/** Give `parent` one child per item, reusing the child with the same key so that it keeps its focus and selection. */
+export function reconcile(parent, items, keyOf, create, update = () => {}) {
+  const focused = document.activeElement;
+  const old = new Map([...parent.children].map((child) => [child.dataset.id, child]));
+  const children = items.map((item) => {
+    const child = old.get(keyOf(item)) ?? create(item);
+    child.dataset.id = keyOf(item);
+    update(child, item);
+    return child;
+  });
+  if (children.length === parent.children.length && children.every((child, place) => child === parent.children[place])) return;
+  parent.replaceChildren(...children);
+  if (parent.contains(focused)) focused.focus({ preventScroll: true });
+}
+
+/** Return a list item for a line of logs.txt, with its timestamp in an element of its own. */
+export function logLine(line) {
+  const cut = line.indexOf('] - ') + 1;
+  return make('li', {}, make('span', {}, line.slice(0, cut)), line.slice(cut));
+}
+
 /** Return the header cell of a time window's row: its label and its unmonitored time. */
 export function spanHead(words, unknown) {
   const head = make('th', { scope: 'row' }, words);
@@ -105,7 +129,7 @@ export function spanHead(words, unknown) {
   return head;
 }
 
-// ---- API requests ----- -------------------------------------------------------------------------------------------
+// ---- API requests ------------------------------------------------------------------------------------------------
 
 /** Return [response, parsed JSON body]. A network or parse error gives a response with `ok: false`. */
 export async function get(path, options = {}) {

@@ -1,17 +1,19 @@
-// Load runs: list them with their reports, compare two, and start, follow or stop one.
+// Runs: list them with their reports, mark two for comparison, and start, follow or stop a load run.
 
-import { $, _, at, between, count, day, get, lasting, make, mark, minute, percent, perSecond, WORDS, write } from './common.js';
+import { $, _, at, count, day, get, lasting, make, mark, minute, ngettext, perSecond, WORDS, write } from './common.js';
+import { compare } from './comparison.js';
+import { showLastRun } from './headline.js';
+import { VERDICTS, judgedFigures, reportLink, shortName, statusOf } from './run_labels.js';
 
-const VERDICTS = { ...WORDS, broken: _('La contabilidad no cuadra') };
 const STAGES = {
   starting: _('Empieza'), loading: _('Pone carga'), settling: _('Espera las últimas respuestas y concilia'),
 };
 const EVERY = { going: 1000, idle: 5000 }; // poll interval in ms
 const SHOWN = 8; // runs listed until the user expands the list
-const INCOMPARABLE = 4; // exit code of a comparison of runs under different loads
+const MOST_FIGURES = 3; // per run
 const JSON_TYPE = { 'Content-Type': 'application/json' };
 
-const known = { marked: [], drawn: '', asked: -Infinity, current: null, seen: null, all: false, silent: false };
+const known = { runs: [], marked: [], drawn: '', asked: -Infinity, current: null, seen: null, all: false, silent: false };
 
 // ---- requests -----------------------------------------------------------------------------------------------------
 
@@ -46,7 +48,8 @@ function refuse(text) {
 function show({ runs, current, refusal }) {
   const isGoing = current !== null && current.stage !== 'ended';
   if (!isGoing && known.current && known.current.stage !== 'ended') refuse(''); // clear any "run in progress" error
-  known.current = current;
+  Object.assign(known, { runs, current });
+  showLastRun(runs);
   if (isGoing) known.seen = current.id; // show the result only for runs seen in progress
   showCurrent(current, isGoing);
   for (const element of $('start').elements) element.disabled = isGoing || refusal !== null;
@@ -96,29 +99,23 @@ function showCurrent(current, isGoing) {
 
 function runRow(run) {
   const box = make('input', { type: 'checkbox', 'aria-label': _('Marcar {name} para comparar', run), value: run.name });
-  box.checked = known.marked.includes(run.name);
   box.addEventListener('change', () => choose(run.name, box.checked));
-  const when = run.started == null ? '' : `${day.format(run.started * 1000)}, ${minute.format(run.started * 1000)} · `;
-  const verdict = verdictCell(run);
-  const { ratio, low, high, total } = run.service;
-  const service = make('td', { class: 'service-column' }, ratio == null ? '—' : percent(ratio));
-  if (low != null && high != null) {
-    service.append(make('small', {}, `${between(low, high)} · n = ${count(total)}`));
-  }
-  const report = run.report
-    ? make('a', { href: `runs/${run.name}/report.html`, 'aria-label': _('Informe de {name}', run) }, _('Informe'))
-    : '—';
-  return make('tr', {}, make('td', {}, box),
-    make('th', { scope: 'row' }, run.name.replace(/^\d{8}-\d{6}-/, ''), make('small', {}, when + load(run.asked, run.seconds))),
-    verdict, service, make('td', { class: 'number' }, report));
+  const what = run.kind === 'faults' ? faults(run.faults.length) : load(run.asked, run.seconds);
+  return make('tr', {}, make('td', {}, run.kind === 'faults' ? '' : box),
+    make('th', { scope: 'row' }, shortName(run), make('small', {}, [when(run), run.system, what].filter(Boolean).join(' · '))),
+    verdictCell(run),
+    make('td', { class: 'judged-column' }, make('ul', { class: 'judged' }, ...judgedFigures(run, MOST_FIGURES))),
+    make('td', { class: 'number' }, run.report ? reportLink(run) : '—'));
 }
+
+const when = ({ started }) => (started == null ? '' : `${day.format(started * 1000)}, ${minute.format(started * 1000)}`);
+const faults = (n) => ngettext('{n} fallo inyectado', '{n} fallos inyectados', n, { n: count(n) });
 
 function verdictCell({ name, verdict, interrupted }) {
   const { current } = known;
   const isGoing = current !== null && current.stage !== 'ended' && current.folder === name;
   if (verdict === null) return make('td', { class: 'none' }, isGoing ? WORDS.in_flight : _('Sin juzgar'));
-  const status = verdict === 'broken' ? 'not_met' : verdict;
-  const cell = make('td', { class: 'mark verdict', 'data-status': status }, VERDICTS[verdict]);
+  const cell = make('td', { class: 'mark verdict', 'data-status': statusOf(verdict) }, VERDICTS[verdict]);
   if (interrupted) cell.append(' ', make('small', {}, _('interrumpida')));
   return cell;
 }
@@ -129,7 +126,7 @@ function load({ threads, requests, rate }, seconds) {
   return seconds == null ? asked : `${asked} · ${lasting(seconds * 1000, 0)}`;
 }
 
-// ---- comparison - ---------------------------------------------------------------------------------------------------
+// ---- comparison ---------------------------------------------------------------------------------------------------
 
 function choose(name, isMarked) {
   known.marked = known.marked.filter((each) => each !== name);
@@ -142,19 +139,6 @@ function showMarked() {
   $('compare').disabled = known.marked.length !== 2;
 }
 
-async function compare(anyway) {
-  const [a, b] = [...known.marked].sort(); // the older one first
-  const mine = known.comparison = {}; // token for discarding responses to earlier comparisons
-  write($('comparison-text'), _('Comparando…'));
-  $('anyway').hidden = true;
-  if (!$('comparison').open) $('comparison').showModal();
-  const query = new URLSearchParams({ a, b, anyway });
-  const [response, body] = await get(`api/comparison?${query}`);
-  if (mine !== known.comparison) return;
-  write($('comparison-text'), response.ok ? body.text : body.detail ?? body.title);
-  $('anyway').hidden = !response.ok || body.exit !== INCOMPARABLE;
-}
-
 $('start').addEventListener('submit', (event) => {
   event.preventDefault();
   const { threads, requests, name } = event.target.elements;
@@ -165,5 +149,7 @@ $('all-runs').addEventListener('click', () => {
   Object.assign(known, { all: true, asked: -Infinity });
   refreshRuns();
 });
-$('compare').addEventListener('click', () => compare(0));
-$('anyway').addEventListener('click', () => compare(1));
+$('compare').addEventListener('click', () => {
+  const marked = known.runs.filter(({ name }) => known.marked.includes(name)).reverse(); // the older one first
+  compare(...marked.map((run) => ({ name: run.name, label: [shortName(run), when(run)].filter(Boolean).join(' · ') })));
+});

@@ -1,6 +1,7 @@
-// Shows the hops of one check as a sequence diagram and a table.
+// Shows the hops of one check as a sequence diagram, a table and its lines of logs.txt.
 
-import { $, _, exactly, lasting, make, mark, write } from './common.js';
+import { $, _, exactly, lasting, logLine, make, mark, write } from './common.js';
+import { DEFAULT, nameOf } from './target_labels.js';
 
 export const HOPS = [
   // Each hop's labels and its lane in the sequence diagram.
@@ -12,7 +13,13 @@ export const HOPS = [
 ];
 const LANES = [_('Monitor'), _('Plataforma'), _('Receptor')];
 
-export function openTrail({ id, status, hops }) {
+/** Return the milliseconds between consecutive hops. */
+export const legs = (hops) => hops.slice(1).flatMap((time, index) => (time && hops[index] ? [(time - hops[index]) * 1000] : []));
+
+export function openTrail({ id, status, hops, target = DEFAULT, cause, lines = [] }) {
+  write($('trail-target'), nameOf(target));
+  write($('trail-cause'), cause?.text ?? '');
+  $('trail-lines').replaceChildren(...lines.map(logLine));
   write($('trail-id'), id);
   mark($('trail-status'), status);
   $('trail-hops').replaceChildren(...HOPS.flatMap((hop, index) => (hops[index] ? [hopRow(hop, index, hops)] : [])));
@@ -29,7 +36,7 @@ function hopRow({ what, where }, index, hops) {
 }
 
 function sequence(hops, width) {
-  const step = 52;
+  const step = 40;
   const height = 64 + step * 4 + 28;
   const x = (lane) => width * (0.15 + 0.35 * lane);
   const place = (index) => [x(HOPS[index].lane), 64 + step * index];

@@ -15,12 +15,14 @@ from experimento.reports.formats import render
 from experimento.runs.events import Event, Kind
 from tests.support.browser import find_browser
 from tests.support.made_run import make_run
-from tests.support.panel_stub import PanelStub, make_check, make_current
+from tests.support.panel_stub import PanelStub, make_check, make_current, make_fault_run, make_target
 from tests.support.waiting import missing
 from tests.support.words import spanish
 
 pytestmark = pytest.mark.elsewhere  # the panel of the suite itself: test_panel_of_the_suite.py
 AXE = Path(__file__).resolve().parents[1] / "vendor" / "axe.min.js"
+RECEPTOR_ROW = '#targets [data-id="default"]'
+RECEPTOR = f'{RECEPTOR_ROW} [data-fill="status"]'
 WIDTHS = (375, 1440)
 LOOKS = (("light", "es-CO"), ("dark", "en-US"))  # colours do not depend on words: each is seen with one language
 OVERFLOWING = """[...document.querySelectorAll('.card')]
@@ -91,13 +93,24 @@ def serious_faults(page: Page) -> list[str]:
     ]
 
 
+def fits(page: Page, selector: str) -> bool:
+    """Return whether an element needs no horizontal scrolling."""
+    return bool(page.locator(selector).evaluate("element => element.scrollWidth <= element.clientWidth"))
+
+
+def disclose(page: Page) -> None:
+    """Open every closed explanation that is visible."""
+    while (closed := page.locator("details.more:not([open]) > summary:visible")).count():
+        closed.last.click()
+
+
 def test_the_first_screen_says_state_verdict_and_windows(stub: PanelStub, visit: Visit) -> None:
     page = visit.open(stub.url)
 
-    expect(page.locator("#receptor")).to_have_text("Disponible :)")
-    expect(page.locator("#receptor-note")).to_contain_text("simula estar disponible el 90\u00a0% de las veces")
+    expect(page.locator(RECEPTOR)).to_have_text("Disponible :)")
+    expect(page.locator(RECEPTOR_ROW)).to_contain_text("simula estar disponible el 90\u00a0% de las veces")
     expect(page.locator("#verdict")).to_have_text("Cumple")
-    expect(page.locator("#verdict-note")).to_contain_text("servicio ≥ 99\u00a0% en la última hora")
+    expect(page.locator("#verdict-note")).to_contain_text("en la última hora; se exige el 99\u00a0%")
     expect(page.locator("#windows tr")).to_have_count(4)
     expect(page.locator("#windows tr").nth(3)).to_contain_text("90 min sin vigilar")
     expect(page.locator("#station-callcenter")).to_contain_text("1 en marcha")
@@ -114,7 +127,8 @@ def test_the_first_screen_says_state_verdict_and_windows(stub: PanelStub, visit:
 
 def idle(stub: PanelStub) -> None:
     stub.runs = []
-    stub.change(checks=[], logs=[], events=[], receptor={**stub.state["receptor"], "status": None, "since": None})
+    stub.change(checks=[], logs=[], events=[])
+    stub.change_receptor(None, since=None)
 
 
 def dead_worker(stub: PanelStub) -> None:
@@ -171,7 +185,7 @@ def test_whatever_happens_it_fits_the_screen_is_accessible_and_says_what_is_wron
     locale: str,
 ) -> None:
     situation(stub)
-    page = visit.open(stub.url, wait_for="#windows tr", width=width, color_scheme=scheme, locale=locale)
+    page = visit.open(stub.url, wait_for=RECEPTOR_ROW, width=width, color_scheme=scheme, locale=locale)
     expect(page.locator("#flow-note")).to_contain_text(said[locale == "en-US"])
     assert page.evaluate("document.documentElement.scrollWidth") == width
     assert serious_faults(page) == []
@@ -183,6 +197,7 @@ def test_it_fits_the_screen_and_is_accessible(
     stub: PanelStub, visit: Visit, *, width: int, scheme: Any, locale: str
 ) -> None:
     page = visit.open(stub.url, width=width, color_scheme=scheme, locale=locale)
+    disclose(page)
 
     assert page.evaluate("document.documentElement.scrollWidth") == width
     assert page.evaluate(OVERFLOWING) == []
@@ -190,22 +205,30 @@ def test_it_fits_the_screen_and_is_accessible(
 
     page.locator("#checks button").first.click()
     expect(page.locator("#trail")).to_be_visible()
-    assert page.evaluate("document.querySelector('#trail').scrollWidth <= document.querySelector('#trail').clientWidth")
+    assert fits(page, "#trail")
     assert serious_faults(page) == []
 
 
-def test_no_card_of_the_summary_has_a_hole(stub: PanelStub, visit: Visit) -> None:
-    """A hundred pixels of nothing stood in two of the three."""
+def test_the_last_run_the_targets_and_the_path_fit_the_first_screen(stub: PanelStub, visit: Visit) -> None:
+    stub.watch(*(make_target(name, time.time()) for name in ("pagos", "pedidos")))
     page = visit.open(stub.url)
-    expect(page.locator("#target")).to_be_visible()
-    holes = page.evaluate("""() => [...document.querySelectorAll('.summary .card')].flatMap((card) => {
-        const boxes = [...card.querySelectorAll('h2, p, table, ol, .interval')].map((e) => e.getBoundingClientRect());
-        const shown = boxes.filter((box) => box.height).sort((one, other) => one.top - other.top);
-        const ends = shown.map((_, n) => Math.max(...shown.slice(0, n + 1).map((box) => box.bottom)));
-        const { bottom } = card.getBoundingClientRect();
-        return [...shown.slice(1).map((box, n) => box.top - ends[n]), bottom - ends.at(-1)];
-    })""")
-    assert max(holes) < 75
+    for part in ("#last-run", "#targets", "#flow"):
+        expect(page.locator(part)).to_be_in_viewport(ratio=1)
+    for explanation in ("#windows", "#budget", "#verdict-rule", "#pending", "#station-logs .does"):
+        expect(page.locator(explanation)).to_be_hidden()
+    disclose(page)
+    for explanation in ("#windows", "#budget", "#verdict-rule", "#pending", "#station-logs .does"):
+        expect(page.locator(explanation)).to_be_visible()
+
+
+def test_the_headline_is_the_last_verdict_while_evidence_is_collected(stub: PanelStub, visit: Visit) -> None:
+    stub.runs = [stub.runs[-1], *stub.runs[:-1]]  # the newest has no verdict yet
+    stub.change(requirement={**stub.state["requirement"], "verdict": "inconclusive", "window": "24h"})
+    page = visit.open(stub.url)
+    expect(page.locator("#last-run")).to_have_text("Cumple")
+    expect(page.locator("#last-run-figures")).to_contain_text("service>=99% 100,00\u00a0%")
+    expect(page.locator("#verdict")).to_have_text("Reuniendo evidencia")
+    expect(page.locator(".banner:visible")).to_have_count(0)
 
 
 def test_checks_that_have_not_ended_are_counted_apart_with_since_when_they_wait(stub: PanelStub, visit: Visit) -> None:
@@ -256,6 +279,7 @@ def test_the_failures_that_are_still_allowed_are_told_with_until_when_they_last(
     stub.budget["windows"][1] = {**month, "spent": 700_000, "outlook": "spent"}
     page = visit.open(stub.url)
     expect(page.locator("#budget-note")).to_contain_text("permite que falle el 1\u00a0% de las consultas")
+    expect(page.locator("#budget tr")).to_have_count(2)
     week, overspent = page.locator("#budget tr").all()
     expect(week).to_contain_text("7\u202f489")
     expect(week).to_contain_text("de 28\u202f891; hubo 21\u202f402")
@@ -268,7 +292,9 @@ def test_the_failures_that_are_still_allowed_are_told_with_until_when_they_last(
 def test_no_figure_of_the_budget_runs_into_the_next_column(
     stub: PanelStub, visit: Visit, scheme: Any, locale: str
 ) -> None:
-    page = visit.open(stub.url, wait_for="#budget tr", width=375, color_scheme=scheme, locale=locale)
+    page = visit.open(stub.url, width=375, color_scheme=scheme, locale=locale)
+    disclose(page)
+    expect(page.locator("#budget tr").first).to_be_visible()
     wide = "[...document.querySelectorAll('.budget th, .budget td')].filter((e) => e.scrollWidth > e.clientWidth + 1)"
     assert page.evaluate(f"{wide}.map((e) => e.textContent)") == []
 
@@ -284,6 +310,17 @@ def test_the_runs_are_listed_with_their_verdicts_and_a_report_each(stub: PanelSt
     expect(rows.nth(4).get_by_role("link")).to_have_count(0)
 
 
+def test_the_run_list_leads_with_the_figure_that_decided_the_verdict(stub: PanelStub, visit: Visit) -> None:
+    stub.runs = [make_fault_run(time.time()), stub.runs[2]]
+    page = visit.open(stub.url, wait_for="#runs tr")
+    faults, load = page.locator("#runs tr").all()
+    expect(load.locator(".judged li").first).to_have_text("p99<500ms 636\u00a0ms (No cumple)")
+    expect(faults.locator(".judged")).to_contain_text("detection_p95<5s 7,2\u00a0s")
+    expect(faults.get_by_role("link")).to_have_attribute("href", "runs/20261126-120000-fallos/faults.html")
+    expect(faults.get_by_role("checkbox")).to_have_count(0)
+    expect(page.locator("#last-run")).to_have_text("No cumple")
+
+
 def test_of_many_runs_the_newest_are_shown_until_all_are_asked_for(stub: PanelStub, visit: Visit) -> None:
     stub.runs = [{**stub.runs[0], "name": f"20261126-1200{n:02d}-x"} for n in range(30, 0, -1)]
     page = visit.open(stub.url)
@@ -293,7 +330,7 @@ def test_of_many_runs_the_newest_are_shown_until_all_are_asked_for(stub: PanelSt
 
 
 def test_two_marked_runs_are_compared_and_a_third_takes_the_place_of_the_first(stub: PanelStub, visit: Visit) -> None:
-    page = visit.open(stub.url)
+    page = visit.open(stub.url, width=375)
     compare = page.get_by_role("button", name="Comparar las dos marcadas")
     boxes = page.locator("#runs input")
     boxes.nth(0).check()
@@ -302,10 +339,16 @@ def test_two_marked_runs_are_compared_and_a_third_takes_the_place_of_the_first(s
     boxes.nth(2).check()
     expect(boxes.nth(0)).not_to_be_checked()
     compare.click()
-    expect(page.locator("#comparison-text")).to_contain_text("No llevaron la misma carga")
+    expect(page.locator("#comparison-warnings")).to_contain_text(f"{stub.runs[2]['name']}, {stub.runs[1]['name']}")
     page.get_by_role("button", name="Comparar de todos modos").click()
-    expect(page.locator("#comparison-text")).to_contain_text("Nada cambia.")
-    expect(page.locator("#comparison-text")).to_contain_text(f"A: {stub.runs[2]['name']}\nB: {stub.runs[1]['name']}")
+    expect(page.locator("#comparison-result")).to_have_text("1 de 4 cifras difiere más de lo que explica el muestreo")
+    expect(page.locator("#comparison-a")).to_contain_text("pico")
+    expect(page.locator("#comparison-main tr")).to_have_count(3)
+    expect(page.locator("#comparison-main tr").last.locator("td")).to_have_text(["212\u00a0ms", "∞"])
+    widths = page.locator("#comparison-bars i").evaluate_all("bars => bars.map((bar) => bar.offsetWidth)")
+    assert widths[3] / widths[4] == pytest.approx(92 / 212, abs=0.02)  # B's p95 and A's p99
+    page.get_by_text("Todas las cifras").click()
+    assert fits(page, "#comparison")
     expect(page.get_by_role("button", name="Comparar de todos modos")).to_be_hidden()
     assert serious_faults(page) == []
 
@@ -391,6 +434,7 @@ def test_the_trail_of_a_check_opens_and_closes_with_the_keyboard(stub: PanelStub
     expect(page.locator("#trail-id")).to_have_text(stub.state["checks"][2]["id"])
     expect(page.locator("#trail-hops tr")).to_have_count(5)
     expect(page.locator("#trail-picture circle")).to_have_count(5)
+    expect(page.locator("#trail-lines li")).to_have_text(stub.state["checks"][2]["lines"])
     page.keyboard.press("Escape")
     expect(page.locator("#trail")).to_be_hidden()
     expect(row.locator("button")).to_be_focused()
@@ -412,12 +456,12 @@ def test_a_list_keeps_still_while_someone_reads_it(stub: PanelStub, visit: Visit
 def test_what_was_said_long_ago_is_not_now(stub: PanelStub, visit: Visit) -> None:
     page = visit.open(stub.url)
     now = time.time()
-    stub.change(receptor={"status": "unanswered", "since": now - 41, "answered": now - 41, "setting": 0.9})
-    expect(page.locator("#receptor")).to_have_text("Sin respuesta")
-    expect(page.locator("#receptor-note")).to_contain_text("hace 4")
-    stub.change(receptor={"status": "available", "since": now - 900, "answered": now - 600, "setting": 0.9})
-    expect(page.locator("#receptor")).to_have_text("Disponible :)")
-    expect(page.locator("#receptor-note")).to_contain_text("última respuesta hace 10\u00a0min: nadie ha preguntado")
+    stub.change_receptor("unanswered", since=now - 41, answered=now - 41)
+    expect(page.locator(RECEPTOR)).to_have_text("Sin respuesta")
+    expect(page.locator(RECEPTOR_ROW)).to_contain_text("(hace ")
+    stub.change_receptor("available", since=now - 900, answered=now - 600)
+    expect(page.locator(RECEPTOR)).to_have_text("Disponible :)")
+    expect(page.locator(RECEPTOR_ROW)).to_contain_text("última respuesta hace 10\u00a0min: nadie ha preguntado")
 
 
 def test_a_check_that_ended_before_it_began_by_another_clock_stops_no_list(stub: PanelStub, visit: Visit) -> None:
@@ -437,16 +481,21 @@ def test_a_late_answer_is_shown_as_late(stub: PanelStub, visit: Visit) -> None:
     expect(page.locator("#checks tr").first).to_contain_text("Disponible :) con retraso")
 
 
-def test_a_receptor_that_becomes_unavailable_is_seen(stub: PanelStub, visit: Visit) -> None:
+def test_an_old_met_hides_neither_an_unavailable_target_nor_a_proven_miss(stub: PanelStub, visit: Visit) -> None:
     page = visit.open(stub.url)
 
-    stub.change(
-        receptor={"status": "unavailable", "since": time.time(), "answered": time.time(), "setting": 0.0},
-        requirement={**stub.state["requirement"], "verdict": "not_met"},
-    )
+    stub.change_receptor("unavailable", since=time.time(), answered=time.time(), setting=0.0)
+    stub.change(requirement={**stub.state["requirement"], "verdict": "not_met"})
 
-    expect(page.locator("#receptor")).to_have_text("No disponible :(")
+    expect(page.locator(RECEPTOR)).to_have_text("No disponible :(")
     expect(page.locator("#verdict")).to_have_text("No cumple")
+    expect(page.locator("#last-run")).to_have_text("Cumple")
+    expect(page.locator(".banner:visible")).to_have_text(
+        [
+            "Receptor de call center no está disponible ahora",
+            "El Monitor no cumple el requisito del 99\u00a0% en la última hora.",
+        ]
+    )
 
 
 def test_a_broker_that_is_away_is_said_and_so_is_its_return(stub: PanelStub, visit: Visit) -> None:
@@ -492,8 +541,9 @@ def test_stale_figures_are_marked_until_the_monitor_is_back(stub: PanelStub, vis
 
 def test_a_state_with_nothing_in_it_yet_is_drawn(stub: PanelStub, visit: Visit) -> None:
     nothing = {"good": 0, "total": 0, "ratio": None, "low": None, "high": None}
+    stub.runs = []
+    stub.change_receptor(None, since=None, answered=None, setting=None)
     stub.change(
-        receptor={"status": None, "since": None, "answered": None, "setting": None},
         requirement={**stub.state["requirement"], "verdict": "inconclusive", "total": 0},
         windows=[{**each, "service": nothing, "reported": nothing} for each in stub.state["windows"]],
         stations=[{**each, "state": "down", "workers": 0, "median_ms": None} for each in stub.state["stations"]],
@@ -501,10 +551,11 @@ def test_a_state_with_nothing_in_it_yet_is_drawn(stub: PanelStub, visit: Visit) 
         checks=[],
         logs=[],
     )
-    page = visit.open(stub.url, wait_for="#windows tr")
+    page = visit.open(stub.url, wait_for=RECEPTOR_ROW)
 
-    expect(page.locator("#receptor")).to_have_text("Sin datos todavía")
-    expect(page.locator("#verdict")).to_have_text("No concluyente")
+    expect(page.locator(RECEPTOR)).to_have_text("Sin datos todavía")
+    expect(page.locator("#last-run")).to_have_text("Todavía ninguna")
+    expect(page.locator("#no-incidents")).to_be_visible()
     expect(page.locator("#verdict-note")).to_contain_text("aún no hay consultas")
     expect(page.locator("#station-monitor")).to_contain_text("Detenido")
     assert serious_faults(page) == []
@@ -568,7 +619,7 @@ def everything_wrong(stub: PanelStub) -> None:
 def test_not_a_word_of_the_english_page_is_spanish_whatever_happens(stub: PanelStub, visit: Visit) -> None:
     stub.runs = [{**each, "name": "20261126-120000-x"} for each in stub.runs]
     page = visit.open(stub.url, locale="en-GB")
-    expect(page.locator("#receptor")).to_have_text("Available :)")
+    expect(page.locator(RECEPTOR)).to_have_text("Available :)")
     expect(page.locator("#windows tr").nth(3)).to_contain_text("412,733")
     expect(page.locator("#events li").nth(1)).to_contain_text("The broker did not respond for 8\u202fs")
     expect(page.locator("#events li").first).to_contain_text("The message platform restarted (signal SIGKILL)")
@@ -604,12 +655,12 @@ def test_not_a_word_of_the_english_page_is_spanish_whatever_happens(stub: PanelS
 def test_the_other_language_is_a_click_away_and_stays(stub: PanelStub, visit: Visit) -> None:
     page = visit.open(stub.url)
     page.get_by_role("link", name="English").click()
-    expect(page.locator("#receptor")).to_have_text("Available :)")
+    expect(page.locator(RECEPTOR)).to_have_text("Available :)")
     page.reload()
     expect(page.locator("#station-logs .does")).to_have_text("Records every hop and every answer")
     expect(page.locator("html")).to_have_attribute("lang", "en")
     page.get_by_role("link", name="Español").click()
-    expect(page.locator("#receptor")).to_have_text("Disponible :)")
+    expect(page.locator(RECEPTOR)).to_have_text("Disponible :)")
     expect(page.locator("#windows tr").nth(3)).to_contain_text("412\u202f733")
 
 

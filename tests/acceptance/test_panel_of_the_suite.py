@@ -11,7 +11,7 @@ import requests
 from playwright.sync_api import expect
 
 from tests.acceptance.conftest import Suite
-from tests.acceptance.test_panel import Visit, browser, serious_faults, visit
+from tests.acceptance.test_panel import RECEPTOR, Visit, browser, serious_faults, visit
 from tests.support.waiting import wait_until
 
 __all__ = ("browser", "visit")  # fixtures
@@ -22,16 +22,19 @@ def test_the_real_suite_shows_a_check_a_receptor_set_to_nothing_and_its_own_abse
     start_suite: Callable[..., Suite], visit: Visit
 ) -> None:
     suite = start_suite(RECEPTOR_AVAILABILITY="1")
-    page = visit.open(suite.url, wait_for="#windows tr")
+    page = visit.open(suite.url, wait_for=RECEPTOR)
     ask = page.get_by_role("button", name="Consultar estado")
 
     ask.click()
     expect(page.locator("#answer")).to_contain_text("Disponible :) en")
-    expect(page.locator("#receptor")).to_have_text("Disponible :)")
+    expect(page.locator(RECEPTOR)).to_have_text("Disponible :)")
     expect(page.locator("#checks tr")).to_have_count(1)
     expect(page.locator("#logs li")).to_have_count(5)
     page.get_by_role("button", name="Ver recorrido").click()
     expect(page.locator("#trail-hops tr")).to_have_count(5)
+    log = suite.logs_dir / "logs.txt"
+    wait_until(lambda: log.exists() and log.read_text("utf-8").count("\n") == 5)
+    expect(page.locator("#trail-lines li")).to_have_text(log.read_text("utf-8").splitlines())
     assert serious_faults(page) == []
     page.get_by_role("button", name="Cerrar").click()
 
@@ -45,7 +48,7 @@ def test_the_real_suite_shows_a_check_a_receptor_set_to_nothing_and_its_own_abse
         requests.get(f"{suite.url}/status", timeout=60).raise_for_status()
     ask.click()
     expect(page.locator("#answer")).to_contain_text("No disponible :( en")
-    expect(page.locator("#receptor")).to_have_text("No disponible :(")
+    expect(page.locator(RECEPTOR)).to_have_text("No disponible :(")
     assert serious_faults(page) == []
 
 
@@ -54,7 +57,7 @@ def test_a_run_is_started_followed_read_compared_and_stopped(start_suite: Callab
     suite = start_suite(MONITOR_TOKEN=TOKEN)
     assert requests.post(f"{suite.url}/api/runs", json={}, timeout=60).status_code == 401
     credentials = {"username": "x", "password": TOKEN}
-    page = visit.open(suite.url, wait_for="#windows tr", http_credentials=credentials)
+    page = visit.open(suite.url, wait_for=RECEPTOR, http_credentials=credentials)
     expect(page.locator("#no-runs")).to_be_visible()
 
     for name in ("antes", "despues"):
@@ -68,12 +71,15 @@ def test_a_run_is_started_followed_read_compared_and_stopped(start_suite: Callab
     expect(rows).to_have_count(2)
     expect(rows.first).to_contain_text("despues")
     expect(rows.first).to_contain_text(re.compile("Cumple|No concluyente"))
+    expect(page.locator("#last-run")).to_have_text(rows.first.locator(".verdict").inner_text())
     assert serious_faults(page) == []
 
     for box in page.locator("#runs input").all():
         box.check()
     page.get_by_role("button", name="Comparar las dos marcadas").click()
-    expect(page.locator("#comparison-text")).to_contain_text(re.compile(r"^A: .*-antes\nB: .*-despues"))
+    expect(page.locator("#comparison-main tr").first).to_contain_text("Disponibilidad del servicio")
+    expect(page.locator("#comparison-bars")).to_contain_text("p99")
+    expect(page.locator("#comparison .sides li")).to_contain_text(["A antes", "B despues"])
     page.get_by_role("button", name="Cerrar").click()
 
     rows.first.get_by_role("link", name="Informe").click()

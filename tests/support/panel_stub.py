@@ -14,10 +14,12 @@ from typing import Any
 from flask import Flask, Response, jsonify, request
 from werkzeug.serving import BaseWSGIServer, make_server
 
-from comun.i18n.language import _, current
+from comun.causes import SIMULATED, Cause, Code
+from comun.i18n.language import _, current, speaking
 from comun.ids import new_id
 from comun.messages import Hop, Status
-from monitor.dashboard import pages
+from monitor.dashboard import badges, pages
+from monitor.dashboard.availability import Share
 from monitor.dashboard.panel_state import STATIONS
 from monitor.dashboard.run_process import BUSY
 from monitor.middleware import door
@@ -25,6 +27,7 @@ from monitor.observability.events import noted, said
 
 MONITOR = Path(__file__).resolve().parents[2] / "monitor"
 MEDIANS = (0.8, 1.2, 1.4, 1.3, 1.9, 2.3)  # of the stations, in ms
+HTTP_500 = Cause(Code.STATUS, "HTTP 500")
 
 
 def ratio(good: int, total: int, low: float, high: float) -> dict[str, Any]:
@@ -41,13 +44,16 @@ def window(name: str, total: int, reported: float, unknown: int = 0) -> dict[str
     }
 
 
-def make_check(now: float, rng: random.Random, status: str = "available") -> dict[str, Any]:
+def make_check(now: float, rng: random.Random, status: str = "available", target: str = "default") -> dict[str, Any]:
     """One check that ended just now, with a plausible trail."""
     first = int(now * 1_000_000)
     hops = [now]
     for mean in (1.2, 1.4, 1.3, 1.9):
         hops.append(hops[-1] + mean * rng.uniform(0.6, 1.8) / 1000)
-    return {
+    cause = SIMULATED if target == "default" else HTTP_500
+    check = {
+        "target": target,
+        "cause": cause if status == "unavailable" else None,
         "id": new_id(first, rng.getrandbits(62)),
         "status": status,
         "late": False,
@@ -55,6 +61,40 @@ def make_check(now: float, rng: random.Random, status: str = "available") -> dic
         "total_ms": (hops[-1] - hops[0]) * 1000,
         "hops": hops,
     }
+    return {**check, "lines": log_lines(check)}
+
+
+def make_incident(target: str, first: float, lasted: float | None, cause: Cause | None = HTTP_500) -> dict[str, Any]:
+    """Return an incident that was detected after 4 s. It is open if `lasted` is None."""
+    recovered = lasted and first + lasted
+    return {
+        **{"target": target, "status": "unavailable", "cause": cause, "first_failure": first, "detected": first + 4},
+        **{"recovered": recovered, "closed": recovered, "duration": lasted, "unobserved": None},
+    }
+
+
+def make_target(name: str, now: float, **changes: Any) -> dict[str, Any]:
+    """Return a row of /api/targets for an available target."""
+    is_default = name == "default"
+    return {
+        **{"name": name, "default": is_default, "kind": "http", "period": None, "interval": None if is_default else 2},
+        "address": None if is_default else f"http://{name}.internal:8080/health",
+        **{"state": "up", "since": now - 254, "checked": now - 1, "stale": False, "failing": 0, "threshold": 3},
+        **{"cause": None, "failed": None, "latency_ms": 12.3, "incident": None},
+        **{"availability": 0.8999 if is_default else 1.0, "recent": ("1111011111" if is_default else "1" * 10) * 3},
+        **changes,
+    }
+
+
+def make_down(name: str, now: float, cause: Cause = HTTP_500) -> dict[str, Any]:
+    """Return a row of /api/targets for a target with an open incident."""
+    down = {"state": "down", "since": now - 24, "failing": 12, "availability": 0.9712, "recent": "1" * 18 + "0" * 12}
+    return make_target(name, now, cause=cause, incident=make_incident(name, now - 24, None, cause), **down)
+
+
+def as_json(value: Any) -> Response:
+    """Serialise a body, with its causes in the request's language."""
+    return Response(json.dumps(value, default=Cause.as_json), mimetype="application/json")
 
 
 def log_lines(check: dict[str, Any]) -> list[str]:
@@ -174,9 +214,26 @@ def scripted_runs(now: float) -> list[dict[str, Any]]:
             "asked": {"threads": 100, "requests": 10, "rate": None, "duration": None},
             "service": ratio(1000 - 7 * n, 1000, 0.9963 - 0.007 * n, 1.0 - 0.004 * n),
             "report": verdict is not None,
+            **{"kind": "load", "system": None, "faults": []},
+            "requirements": [
+                {"text": "service>=99%", "kind": "share", "verdict": "met", "observed": 1 - 0.001 * n},
+                {"text": "p99<500ms", "kind": "time", "verdict": verdict, "observed": 212_000 * (n + 1)},
+            ]
+            if verdict
+            else [],
         }
         for n, (name, verdict) in enumerate(verdicts)
     ]
+
+
+def make_fault_run(now: float) -> dict[str, Any]:
+    """Return a fault run as /api/runs lists it."""
+    detection = {"text": "detection_p95<5s", "kind": "time", "verdict": "not_met", "observed": 7_200_000}
+    return {
+        **scripted_runs(now)[0],
+        **{"name": "20261126-120000-fallos", "kind": "faults", "verdict": "not_met", "requirements": []},
+        "faults": [{"name": "replica-kill", "verdict": "not_met", "requirements": [detection]}],
+    }
 
 
 def make_current(threads: int = 100, requests: int = 10, name: str = "panel") -> dict[str, Any]:
@@ -195,6 +252,8 @@ class PanelStub:
     def __init__(self, port: int = 0) -> None:
         self.rng = random.Random(1)
         self.state = scripted_state(time.time())
+        self.targets = [make_target("default", time.time())]
+        self.incidents: list[dict[str, Any]] = []  # closed ones; the open ones are in `targets`
         self.version = 0
         self.answer = "available"  # status of the next check, or "refused"
         self.waits = 0  # number of polls for which the next check stays in flight
@@ -229,11 +288,28 @@ class PanelStub:
         self.state = {**self.state, **parts, "now": time.time()}
         self.version += 1
 
+    def watch(self, *targets: dict[str, Any]) -> None:
+        """Replace the named targets."""
+        self.targets = [*targets, self.targets[-1]]
+        self.change()
+
+    def change_receptor(self, status: str | None, **changes: Any) -> None:
+        """Change the call center's state in both places where the state has it."""
+        state = {"available": "up", None: "unknown"}.get(status, "down")
+        receptor = {**self.state["receptor"], "status": status, **changes}
+        self.targets[-1] |= {"state": state, "since": receptor["since"], "checked": receptor["answered"]}
+        self.change(receptor=receptor)
+
     def make_app(self) -> Flask:
         app = Flask("panel_stub", template_folder=str(MONITOR / "templates"), static_folder=str(MONITOR / "static"))
         app.wsgi_app = door(app.wsgi_app, refusal=lambda _: None, beat=lambda _: None)  # type: ignore[method-assign, assignment]
         app.get("/")(pages.panel)
         app.get("/api/state")(self._state)
+        app.get("/api/targets")(self._targets)
+        app.get("/api/targets/<name>")(self._target)
+        app.get("/api/incidents", endpoint="incidents")(lambda: jsonify(reliability=self._reliability()))
+        badge = badges.svg("24h", Share(97, 100), "not_met")
+        app.get("/badge/availability.svg", endpoint="badge")(lambda: Response(badge, mimetype="image/svg+xml"))
         app.get("/api/history")(self._history)
         app.get("/api/budget", endpoint="budget")(lambda: jsonify(self.budget))
         app.get("/api/runs", endpoint="runs")(
@@ -252,12 +328,47 @@ class PanelStub:
         titles = {station.id: station.title for station in STATIONS}
         stations = [{**each, "title": titles[each["id"]]} for each in self.state["stations"]]
         events = [{**each, "text": said(each)} for each in self.state["events"]]
+        incidents = self._incidents()
         state = {**self.state, "stations": stations, "events": events}
-        response = Response(json.dumps(state), mimetype="application/json")
+        state["targets"] = {**self._totals(), "items": self._ordered()[:50]}
+        state["incidents"] = {"open": sum(each["recovered"] is None for each in incidents), "items": incidents[:20]}
+        response = as_json(state)
         response.set_etag(f"{version}{current()}")
         response.make_conditional(request)
         self.not_modified += response.status_code == 304
         return response
+
+    def _ordered(self) -> list[dict[str, Any]]:
+        return sorted(self.targets, key=lambda row: row["state"] != "down")
+
+    def _totals(self) -> dict[str, int]:
+        states = [row["state"] for row in self.targets]
+        stale = sum(row["stale"] for row in self.targets)
+        return {
+            "total": len(states),
+            "stale": stale,
+            **{name: states.count(name) for name in ("up", "down", "unknown")},
+        }
+
+    def _incidents(self, target: str | None = None) -> list[dict[str, Any]]:
+        incidents = [*(row["incident"] for row in self.targets if row["incident"]), *self.incidents]
+        return [incident for incident in incidents if target in (None, incident["target"])]
+
+    def _reliability(self) -> dict[str, Any]:
+        incidents = len(self._incidents(request.args["target"]))
+        return {"incidents": incidents, "mttr": 20.0, "repairs": 1, "mtbf": None, "intervals": 0}
+
+    def _targets(self) -> Response:
+        text, state, offset = request.args.get("q", ""), request.args.get("state"), int(request.args["offset"])
+        rows = [row for row in self._ordered() if text in row["name"] and state in (None, row["state"])]
+        return as_json({**self._totals(), "matched": len(rows), "items": rows[offset:][: int(request.args["limit"])]})
+
+    def _target(self, name: str) -> Response | tuple[Response, int]:
+        row = next((row for row in self.targets if row["name"] == name), None)
+        if row is None:
+            return jsonify(title="Not Found", detail="No existe ese destino."), 404
+        windows = [window(span, 1_800, 0.97) for span in ("1h", "24h", "7d", "30d")]
+        return as_json({**row, "windows": windows, "incidents": self._incidents(name), "checks": self.state["checks"]})
 
     def _history(self) -> Response:
         step, points = {"5m": (1, 300), "1h": (10, 360), "24h": (300, 288), "7d": (3_600, 168), "30d": (10_800, 240)}[
@@ -298,11 +409,18 @@ class PanelStub:
     def _compare(self) -> Response:
         one, other = request.args["a"], request.args["b"]
         if request.args["anyway"] == "0" and one.endswith("pico"):
-            return jsonify(exit=4, text=f"No llevaron la misma carga: {one}, {other}.\nNo se comparan.\n")
-        rows = [
-            f"=  Extremo a extremo, p{rank:<4}  7,1 ms  7,3 ms  0,2 ms  -0,4 a 0,8 ms  igual" for rank in (50, 95, 99)
+            return jsonify(exit=4, warnings=[f"No llevaron la misma carga: {one}, {other}."], figures=[])
+        service = {"subject": "service", "rank": None, "title": "Disponibilidad del servicio", "before": 1, "after": 1}
+        times = [
+            {"subject": "end_to_end", "rank": rank, "title": f"De extremo a extremo, {rank}"}
+            | {"before": before, "after": after, "change": change}
+            for rank, before, after, change in (
+                ("p50", 7_100, 7_300, "none"),
+                ("p95", 16_400, 92_000, "shifted"),
+                ("p99", 212_000, None, "unknown"),
+            )
         ]
-        return jsonify(exit=0, text="\n".join([f"A: {one}", f"B: {other}", "", *rows, "", "Nada cambia.", ""]))
+        return jsonify(exit=2, warnings=[], figures=[{**service, "change": "none"}, *times], scope="…")
 
     def _status(self) -> Response:
         if self.answer == "refused":
@@ -310,7 +428,7 @@ class PanelStub:
             response.status_code = 503
             response.headers["Retry-After"] = "2"
             return response
-        check = make_check(time.time(), self.rng, self.answer)
+        check = make_check(time.time(), self.rng, self.answer, request.args.get("target", "default"))
         self.change(checks=[check, *self.state["checks"][:19]], logs=[*self.state["logs"], *log_lines(check)][-20:])
         return self._one(check["id"])
 
@@ -325,7 +443,8 @@ class PanelStub:
             hop.name.lower(): time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(t)) + f".{int(t % 1 * 1e6):06d}Z"
             for hop, t in zip(Hop, check["hops"], strict=False)
         }
-        return jsonify(id=check_id, status=check["status"], text=Status[check["status"].upper()].text, hops=hops)
+        with speaking("es"):
+            return as_json({**check, "text": Status[check["status"].upper()].text, "hops": hops})
 
 
 def main() -> None:

@@ -1,0 +1,84 @@
+// The path of a check: each station's workers, queue and latency, and the state of the broker.
+
+import { $, WORDS, _, ago, at, count, lasting, make, mark, ngettext, serverNow, write } from './common.js';
+import { DEFAULT, offerTargets } from './target_labels.js';
+
+const STUCK_MS = 2000; // age at which a queued message counts as stuck
+
+export function showPath(state) {
+  state.stations.forEach((station) => showStation(state.broker.ok || station.id === 'api'
+    ? station
+    : { ...station, state: 'silent', depth: null, oldest_ms: null }));
+  offerTargets($('ask-target'), state, $('ask-target').value || DEFAULT);
+  showFlow(state);
+  showPending(state);
+  showFacts(state);
+}
+
+function showStation(station) {
+  const { oldest_ms: age } = station;  // null if the broker does not report it
+  const element = $(`station-${station.id}`);
+  const fill = (name, text) => {
+    const place = element.querySelector(`[data-fill="${name}"]`);
+    if (place) write(place, text);
+  };
+  element.dataset.state = station.state;
+  element.classList.toggle('busy', station.depth > 0);
+  element.classList.toggle('stuck', isStuck(station));
+  fill('queue', station.queue);
+  fill('depth', count(station.depth));
+  fill('age', station.depth > 0 && age !== 0 ? _('espera {time}', { time: age == null ? '—' : lasting(age) }) : '');
+  mark(element.querySelector('.alive'), station.state,
+    station.state === 'up' && station.workers ? _('{n} en marcha', { n: count(station.workers) }) : WORDS[station.state]);
+  fill('median', station.median_ms == null ? '' : _('mediana {time}', { time: lasting(station.median_ms) }));
+  for (const rank of ['p95', 'p99']) fill(rank, station[`${rank}_ms`] == null ? '' : `${rank} ${lasting(station[`${rank}_ms`])}`);
+}
+
+const isStuck = ({ depth, oldest_ms: age }) => depth > 0 && age >= STUCK_MS;
+
+function showFlow({ broker, stations }) {
+  $('flow').dataset.broker = broker.ok ? 'up' : 'down';
+  const down = stations.filter(({ state }) => state === 'down').map(({ title }) => title);
+  const queues = new Map(stations.filter(isStuck).map((station) => [station.queue, station]));
+  const waiting = [...queues.values()].map(({ queue, depth, oldest_ms: age }) =>
+    _('{n} en «{queue}» (el más antiguo, {time})', { n: count(depth), queue, time: lasting(age) }));
+  const parts = [];
+  const names = down.join(', ');
+  if (down.length) parts.push(ngettext('Está detenido: {names}.', 'Están detenidos: {names}.', down.length, { names }));
+  if (waiting.length) parts.push(_('Mensajes que esperan: {list}.', { list: waiting.join(', ') }));
+  const time = lasting(STUCK_MS, 0);
+  const isHidden = stations.some(({ depth, oldest_ms: age }) => depth > 0 && age == null);
+  if (!parts.length && isHidden) parts.push(_('Todo está en marcha; el broker no dice cuánto esperan los mensajes.'));
+  else if (!parts.length) parts.push(_('Todo está en marcha y ningún mensaje espera más de {time}.', { time }));
+  if (!broker.ok) mark($('flow-note'), 'down', _('El broker no responde: no se sabe qué sigue en marcha ni cuánto espera.'));
+  else mark($('flow-note'), down.length ? 'down' : waiting.length ? 'waiting' : 'up', parts.join(' '));
+}
+
+function showPending({ broker, outbox, deadline }) {
+  const { size, oldest_ms: age } = outbox;
+  const limit = lasting(deadline * 1000, 0);
+  const now = serverNow();
+  const since = now - age / 1000;
+  const values = { n: count(size), limit, time: at(since), ago: ago(since, now) };
+  let text = _('Ninguna consulta en curso; las que lo están no cuentan hasta que terminan o pasan {limit}.', values);
+  if (!broker.ok) text = _('Consultas en curso: no se sabe, el broker no responde.');
+  else if (size && age == null) text = ngettext('{n} consulta en curso; no cuenta hasta que termina o pasan {limit}.',
+    '{n} consultas en curso; ninguna cuenta hasta que termina o pasan {limit}.', size, values);
+  else if (size) text = ngettext('{n} consulta en curso, desde las {time} ({ago}); no cuenta hasta que termina o pasan {limit}.',
+    '{n} consultas en curso, la más antigua desde las {time} ({ago}); ninguna cuenta hasta que termina o pasan {limit}.',
+    size, values);
+  write($('pending'), text);
+}
+
+function showFacts({ broker, resent, dead_letters: dead, failing, refused, unreadable }) {
+  const facts = [
+    [_('Broker'), broker.ok ? _('en línea') : _('no responde'), !broker.ok],
+    [_('Reenviadas'), broker.ok ? count(resent) : '—', false],
+    [_('Mensajes inválidos'), broker.ok ? count(dead) : '—', broker.ok && dead > 0],
+    ...failing.map((each) => [_('Falla una y otra vez'), _('{loop} de «{process}»: {error}', each), true]),
+    ...refused.map(({ code, commands }) => [_('Rechazos del broker'), _('{n} con {code}', { n: count(commands), code }), true]),
+    ...unreadable.map(({ key, entries }) => [_('Entradas ilegibles'), _('{n} en «{key}»', { n: count(entries), key }), true]),
+  ];
+  $('facts').replaceChildren(...facts.map(([name, text, bad]) =>
+    make('div', bad ? { class: 'bad' } : {}, make('dt', {}, name), make('dd', {}, text))));
+}

@@ -1,0 +1,59 @@
+// Tables of incidents with their cause and three times, and a target's MTTR and MTBF.
+
+import { $, WORDS, _, count, lasting, make, mark, precisely, reconcile, serverNow, write } from './common.js';
+import { nameOf } from './target_labels.js';
+
+const SHOWN = 5; // incidents listed until the user expands the list
+
+export const keyOf = ({ target, first_failure: first }) => `${first} ${target}`;
+const seconds = (amount) => lasting(amount * 1000);
+
+/** Fill the incident table whose ids start with `prefix`. */
+export function showIncidents(prefix, incidents) {
+  const [body, more] = [$(`${prefix}incidents`), $(`${prefix}all-incidents`)];
+  body.parentElement.hidden = !incidents.length;
+  $(`${prefix}no-incidents`).hidden = incidents.length > 0;
+  const isExpanded = more.getAttribute('aria-expanded') === 'true';
+  more.hidden = incidents.length <= SHOWN;
+  write(more, isExpanded ? _('Mostrar menos') : _('Mostrar {n}', { n: count(incidents.length) }));
+  more.onclick = () => {
+    more.setAttribute('aria-expanded', !isExpanded);
+    showIncidents(prefix, incidents);
+  };
+  reconcile(body, isExpanded ? incidents : incidents.slice(0, SHOWN), keyOf, makeRow, updateRow);
+}
+
+function makeRow({ target }) {
+  const row = $('incident-row').content.firstElementChild.cloneNode(true);
+  const link = row.querySelector('a');
+  link.href = `#${new URLSearchParams({ target })}`;
+  write(link, nameOf(target));
+  return row;
+}
+
+function updateRow(row, { status, cause, first_failure: first, detected, recovered, unobserved }) {
+  const part = (name) => row.querySelector(`[data-fill="${name}"]`);
+  const now = serverNow();
+  mark(part('cause'), status, cause?.text ?? (status === 'unanswered' ? WORDS.unanswered : _('causa no registrada')));
+  write(part('first'), precisely(first, now));
+  write(part('detected'), detected == null ? _('no consta') : precisely(detected, now));
+  write(part('delay'), detected == null ? '' : _('tras {time}', { time: seconds(detected - first) }));
+  write(part('recovered'), recovered == null ? _('Sigue abierto') : precisely(recovered, now));
+  const duration = { time: seconds((recovered ?? now) - first) };
+  const notes = [recovered == null ? _('lleva {time}', duration) : _('duró {time}', duration)];
+  if (unobserved) notes.push(_('{time} sin vigilar', { time: seconds(unobserved) }));
+  write(part('duration'), notes.join(' · '));
+  row.classList.toggle('is-open', recovered == null);
+}
+
+/** Show a target's number of incidents and its mean times; nothing if it has had none. */
+export function showReliability(list, reliability) {
+  list.hidden = !reliability?.incidents;
+  if (list.hidden) return;
+  const mean = (amount) => (amount == null ? _('aún no se sabe') : seconds(amount));
+  list.replaceChildren(...[
+    [_('Incidentes'), count(reliability.incidents)],
+    [_('Tiempo medio de recuperación (MTTR)'), mean(reliability.mttr)],
+    [_('Tiempo medio entre fallos (MTBF)'), mean(reliability.mtbf)],
+  ].map(([name, text]) => make('div', {}, make('dt', {}, name), make('dd', {}, text))));
+}

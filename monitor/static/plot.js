@@ -1,0 +1,80 @@
+// Draws stacked bars of answers with uPlot, incidents as bands and events as dashed lines.
+
+import { count, day, minute, serverNow } from './common.js';
+
+export const CLASSES = ['available', 'unavailable', 'unanswered', 'refused']; // from the bottom up
+const HEIGHT = 190;
+const WHOLE_STEPS = [1, 2, 5].flatMap((n) => [1, 10, 100, 1e3, 1e4, 1e5, 1e6].map((ten) => n * ten)).sort((a, b) => a - b);
+
+const colour = (name) => getComputedStyle(document.documentElement).getPropertyValue(`--${name}`).trim();
+
+/** Convert the counts of each class to uPlot's data. */
+export function stack(series) {
+  const tops = series.available.map(() => 0);
+  const stacked = CLASSES.map((name) => tops.map((top, index) => {
+    tops[index] = top + (series[name][index] ?? 0);
+    return tops[index] > top ? tops[index] : null; // a layer of height 0 would shine through at the edge
+  }));
+  const middles = tops.map((_, index) => series.start + (index + 0.5) * series.step);
+  return [middles, ...stacked.reverse()]; // the tallest is drawn first, the others over it
+}
+
+/** Create a plot of the last `length` seconds. `events` and `incidents` are called at every redraw. */
+export function makePlot(box, { length, marks }, { events, incidents, onCursor }) {
+  const font = `12px ${getComputedStyle(box).fontFamily}`;
+  const axis = { stroke: colour('muted'), font, grid: { stroke: colour('line'), width: 1 }, ticks: { show: false } };
+  const look = { paths: uPlot.paths.bars({ size: [0.9], gap: 0 }), width: 0, points: { show: false } };
+  const fill = (name) => colour(name === 'available' ? 'calm' : name);
+  const words = length > 86400 ? day : minute;
+  return new uPlot({
+    width: box.clientWidth, height: HEIGHT, padding: [12, 22, 0, 0], legend: { show: false },
+    cursor: { drag: { x: false, y: false }, y: false, points: { show: false } },
+    series: [{}, ...[...CLASSES].reverse().map((name) => ({ ...look, fill: fill(name) }))],
+    scales: {
+      x: { range: () => [serverNow() - length, serverNow()] },
+      y: { range: (_, low, high) => [0, Math.max(4, high * 1.1)] },
+    },
+    axes: [
+      { ...axis, incrs: marks, space: 46, size: 30, values: (_, splits) => splits.map((time) => words.format(time * 1000)) },
+      { ...axis, incrs: WHOLE_STEPS, space: 36, size: 56, values: (_, splits) => splits.map(count) },
+    ],
+    hooks: {
+      draw: [(plot) => drawIncidents(plot, incidents()), (plot) => drawEvents(plot, events())],
+      setCursor: [({ cursor }) => onCursor(cursor.idx)],
+    },
+  }, [[], ...CLASSES.map(() => [])], box);
+}
+
+/** Shade each incident from its first failure to its recovery, over the bars, with a line at its detection. */
+function drawIncidents({ ctx, bbox, valToPos }, incidents) {
+  const pixel = devicePixelRatio;
+  const x = (time) => Math.round(valToPos(time, 'x', true));
+  ctx.save();
+  ctx.clip(new Path2D(`M${bbox.left} 0h${bbox.width}V${bbox.top + bbox.height}H${bbox.left}z`));
+  ctx.fillStyle = colour('refused');
+  for (const { first_failure: first, detected, recovered } of incidents) {
+    const width = Math.max(3 * pixel, x(recovered ?? serverNow()) - x(first));
+    const left = Math.min(x(first), bbox.left + bbox.width - width);
+    ctx.globalAlpha = 0.22;
+    ctx.fillRect(left, bbox.top, width, bbox.height);
+    ctx.globalAlpha = 1;
+    ctx.fillRect(left, bbox.top - 5 * pixel, width, 5 * pixel);
+    if (detected != null) ctx.fillRect(x(detected) - pixel, bbox.top, 2 * pixel, bbox.height);
+  }
+  ctx.restore();
+}
+
+function drawEvents({ ctx, bbox, valToPos }, events) {
+  const pixel = devicePixelRatio;
+  ctx.save();
+  ctx.lineWidth = pixel;
+  ctx.setLineDash([4 * pixel, 3 * pixel]);
+  for (const { at: when, kind } of events) {
+    const x = Math.round(valToPos(when, 'x', true));
+    if (x < bbox.left || x > bbox.left + bbox.width) continue;
+    ctx.strokeStyle = ctx.fillStyle = colour(kind);
+    ctx.stroke(new Path2D(`M${x} ${bbox.top}v${bbox.height}`));
+    ctx.fill(new Path2D(`M${x} ${bbox.top}l${-5 * pixel} ${-10 * pixel}h${10 * pixel}z`));
+  }
+  ctx.restore();
+}

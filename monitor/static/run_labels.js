@@ -1,0 +1,33 @@
+// The name, verdict, judged figures and report link of a run, as the headline and the run list show them.
+
+import { WORDS, _, count, lasting, make, percent } from './common.js';
+
+export const VERDICTS = { ...WORDS, broken: _('La contabilidad no cuadra'), failed: _('No se pudo hacer') };
+const FORMATS = { share: percent, time: (microseconds) => lasting(microseconds / 1000), count };
+const SEVERITY = ['failed', 'broken', 'not_met', 'inconclusive', null, 'met'];
+
+/** Return the status that gives a verdict its colour and icon. */
+export const statusOf = (verdict) => ({ broken: 'not_met', failed: 'not_met' })[verdict] ?? verdict ?? 'silent';
+export const shortName = ({ name }) => name.replace(/^\d{8}-\d{6}-/, '');
+
+export function reportLink(run) {
+  const href = `runs/${encodeURIComponent(run.name)}/${run.kind === 'faults' ? 'faults' : 'report'}.html`;
+  return make('a', { href, 'aria-label': _('Informe de {name}', run) }, _('Informe'));
+}
+
+/** Return at most `most` list items for a run's requirements and faults, starting with those that decided its verdict. */
+export function judgedFigures({ requirements, faults }, most) {
+  const ofFaults = faults.length === 1 // a single fault has room for its requirements
+    ? [{ text: faults[0].name, verdict: faults[0].verdict }, ...faults[0].requirements]
+    : faults.map(({ name, verdict }) => ({ text: name, verdict }));
+  const all = [...requirements, ...ofFaults].sort((one, other) => SEVERITY.indexOf(one.verdict) - SEVERITY.indexOf(other.verdict));
+  if (all.length <= most) return all.map(figure);
+  return [...all.slice(0, most - 1).map(figure), make('li', { class: 'note' }, _('y {n} más', { n: count(all.length - most + 1) }))];
+}
+
+function figure({ text, kind, verdict, observed }) {
+  const item = make('li', { class: 'mark', 'data-status': statusOf(verdict) }, make('code', {}, text));
+  if (kind && observed != null) item.append(' ', make('b', {}, FORMATS[kind](observed)));
+  item.append(make('span', { class: 'unseen' }, ` (${VERDICTS[verdict] ?? _('Sin juzgar')})`));
+  return item;
+}

@@ -1,0 +1,102 @@
+// The detail of one target: its state, a check on demand, history, incidents, availability, error budget and badge.
+
+import { describeAnswer, sendCheck } from './ask.js';
+import { Budget } from './budget.js';
+import { Chart } from './chart.js';
+import { showChecks } from './checks.js';
+import { $, _, get, mark, write } from './common.js';
+import { showIncidents } from './incidents.js';
+import { addressOf, explain, nameOf, statusOf } from './target_labels.js';
+import { openTrail } from './trail.js';
+import { windowRow } from './windows.js';
+
+const EVERY_MS = 2000;
+const FRAGMENT = 'target'; // `#target=NAME` opens a target
+
+const chart = new Chart('target-');
+let state = null;
+let detail = null; // the open target
+
+export function openTarget(name) {
+  const query = new URLSearchParams({ target: name });
+  detail = { name, due: 0, isAsking: false, budget: new Budget('target-', `api/budget?${query}`) };
+  write($('target-title'), nameOf(name));
+  mark($('target-status'), 'unknown', _('Cargando…'));
+  for (const id of ['target-address', 'target-cause', 'target-note', 'target-answer']) write($(id), '');
+  delete $('target-answer').dataset.status;
+  $('target-body').hidden = $('target-ask').hidden = $('target-trail').hidden = true;
+  history.replaceState(null, '', `#${new URLSearchParams({ [FRAGMENT]: name })}`);
+  if (!$('target').open) $('target').showModal();
+  refreshTarget();
+}
+
+export function showTarget(newState) {
+  const isFirst = state === null;
+  state = newState;
+  if (isFirst) openLinked();
+  if (detail) chart.show(state);
+}
+
+export async function refreshTarget() {
+  const mine = detail;
+  if (!mine || performance.now() < mine.due) return;
+  mine.due = Infinity; // one request at a time
+  const [response, body] = await get(`api/targets/${encodeURIComponent(mine.name)}`, { signal: AbortSignal.timeout(5000) });
+  mine.due = performance.now() + EVERY_MS;
+  if (mine !== detail) return;
+  if (response.ok) show(body);
+  else mark($('target-status'), 'silent', body.detail ?? body.title);
+}
+
+function show(target) {
+  const [cause, note] = explain(target, state);
+  mark($('target-status'), ...statusOf(target, state));
+  write($('target-address'), addressOf(target, state));
+  write($('target-cause'), cause);
+  write($('target-note'), note);
+  if ($('target-body').hidden) {
+    $('target-body').hidden = $('target-ask').hidden = false;
+    showBadge(target.name);
+  }
+  chart.choose({ target: target.name });
+  chart.show(state);
+  chart.refresh();
+  detail.budget.refresh();
+  showIncidents('target-', target.incidents);
+  $('target-windows').replaceChildren(...target.windows.map(windowRow));
+  showChecks('target-', target.checks);
+}
+
+function showBadge(name) {
+  const address = new URL(`badge/availability.svg?${new URLSearchParams({ target: name })}`, location.origin + location.pathname);
+  $('target-badge').src = address;
+  write($('target-markdown'), `![${name}](${address})`);
+}
+
+async function ask() {
+  const mine = detail;
+  if (mine.isAsking) return;
+  mine.isAsking = true;
+  $('target-trail').hidden = true;
+  mark($('target-answer'), 'in_flight', _('Consulta en curso…'));
+  const check = await sendCheck(mine.name).catch((error) => error);
+  Object.assign(mine, { isAsking: false, due: 0 });
+  if (mine !== detail) return;
+  if (check instanceof Error) return mark($('target-answer'), 'refused', check.message);
+  mark($('target-answer'), check.status, describeAnswer(check));
+  $('target-trail').hidden = false;
+  $('target-trail').onclick = () => openTrail(check);
+}
+
+function openLinked() {
+  const name = new URLSearchParams(location.hash.slice(1)).get(FRAGMENT);
+  if (name && state) openTarget(name);
+}
+
+$('target-ask').addEventListener('click', ask);
+$('target').addEventListener('close', () => {
+  if ($('target').open) return; // reopened before this event was delivered
+  detail = null;
+  history.replaceState(null, '', location.pathname + location.search);
+});
+addEventListener('hashchange', openLinked);

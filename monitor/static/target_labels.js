@@ -1,0 +1,64 @@
+// The name, address, state and recent answers of a target, as the list and the detail show them.
+
+import { WORDS, _, ago, count, lasting, make, moment, reconcile, serverNow, share } from './common.js';
+
+export const DEFAULT = 'default'; // the call center's name in the API
+const PLAIN_SIMULATION = /^bernoulli\?p=[\d.]+(&seed=\d+)?$/;
+
+export const nameOf = (name) => (name === DEFAULT ? _('Receptor de call center') : name);
+export const titleOf = ({ name }) => nameOf(name);
+
+/** Return the status that sets a target's colour and icon, and its label. */
+export function statusOf(target, { receptor }) {
+  if (target.default && receptor.status === 'unanswered') return ['unanswered', WORDS.unanswered];
+  if (target.stale && target.state !== 'down') return ['silent', _('Sin datos recientes')];
+  const status = { up: 'available', down: 'unavailable' }[target.state] ?? 'unknown';
+  return [status, WORDS[status]];
+}
+
+export function addressOf({ default: isDefault, address, interval, period }, { receptor: { setting, model } }) {
+  const parts = [];
+  if (!isDefault) parts.push(address);
+  else if (model && !PLAIN_SIMULATION.test(model)) parts.push(model);
+  if (isDefault && setting != null) parts.push(_('simula estar disponible el {share} de las veces', { share: share(setting) }));
+  if (period) parts.push(_('debe llamar cada {time}', { time: every(period) }));
+  else if (interval) parts.push(_('cada {time}', { time: every(interval) }));
+  return parts.filter(Boolean).join(' · ');
+}
+
+const every = (seconds) => lasting(seconds * 1000, Number.isInteger(seconds) && seconds < 120 ? 0 : undefined);
+
+/** Return the cause of a current failure, or '', and a note on how long the state has lasted. */
+export function explain(target, state) {
+  const { broker, deadline, outbox, receptor } = state;
+  const [status] = statusOf(target, state);
+  const now = serverNow();
+  const since = status === 'unanswered' ? receptor.since : target.since;
+  const isFailing = target.state !== 'down' && target.failing > 0 && status !== 'unanswered';
+  const isIdle = target.default && broker.ok && !outbox.size && status !== 'unanswered' && target.checked && now - target.checked > deadline;
+  const parts = [];
+  if (isFailing) parts.push(_('fallo {n} de {threshold}', { n: count(target.failing), threshold: count(target.threshold) }));
+  else if (since && status !== 'silent') parts.push(_('desde {time} ({ago})', { time: moment(since, now), ago: ago(since, now) }));
+  if (isIdle) parts.push(_('última respuesta {ago}: nadie ha preguntado después', { ago: ago(target.checked, now) }));
+  else if (target.stale && target.checked) parts.push(_('última respuesta {ago}', { ago: ago(target.checked, now) }));
+  if (status === 'unknown' && !isFailing && broker.ok) {
+    parts.push(target.default ? _('pulse «Consultar estado»') : _('esperando la primera respuesta'));
+  }
+  return [(status === 'unavailable' || isFailing ? target.cause?.text : '') ?? '', parts.join(' · ')];
+}
+
+/** Draw one bar per recent answer, the newest on the right. A failure is a shorter bar of another colour. */
+export function showStrip(strip, { recent }) {
+  if (strip.dataset.recent === recent) return;
+  strip.dataset.recent = recent;
+  strip.setAttribute('aria-label', _('{good} de {n} disponibles', { good: count(recent.replaceAll('0', '').length), n: count(recent.length) }));
+  strip.replaceChildren(...[...recent].map((answer) => make('i', { 'data-status': answer === '1' ? 'available' : 'unavailable' })));
+}
+
+/** Fill a `select` with the call center and the targets that the state lists. It is hidden if there is no choice. */
+export function offerTargets(select, { targets }, chosen) {
+  select.hidden = targets.total < 2;
+  const names = new Set([DEFAULT, ...[chosen, ...targets.items.map(({ name }) => name)].sort()]);
+  reconcile(select, [...names], (name) => name, (name) => make('option', { value: name }, nameOf(name)));
+  if (select.value !== chosen) select.value = chosen;
+}

@@ -1,0 +1,149 @@
+"""Targets, causes and incidents on the panel, in a real Chromium, with a stub in place of the suite."""
+
+import re
+import time
+from typing import Any
+
+import pytest
+from playwright.sync_api import Page, expect
+
+from comun.causes import Cause, Code
+from tests.acceptance.test_panel import TEXTS, Visit, browser, fits, serious_faults, stub, visit
+from tests.support.panel_stub import PanelStub, make_down, make_incident, make_target
+from tests.support.words import spanish
+
+__all__ = ("browser", "stub", "visit")  # fixtures
+pytestmark = pytest.mark.elsewhere
+NAMES = '#targets [data-fill="name"]'
+HAS_BAND = """() => {
+    const canvas = document.querySelector('#chart canvas');
+    const { data } = canvas.getContext('2d').getImageData(0, 9, canvas.width, 1);  // the row above the bars
+    return data.filter((red, at) => at % 4 === 0 && red > 150 && data[at + 1] < 60).length > 40;
+}"""
+
+
+def watch_three(stub: PanelStub) -> None:
+    now = time.time()
+    heartbeat = make_target("backup", now, period=60, address="/heartbeat/backup")
+    stub.incidents = [make_incident("payments", now - 200, 20)]
+    stub.watch(make_target("orders", now), make_down("payments", now), heartbeat)
+
+
+def row(page: Page, name: str) -> Any:
+    return page.locator(f'#targets [data-id="{name}"]')
+
+
+def test_an_unavailable_target_comes_first_with_its_cause_and_incidents(stub: PanelStub, visit: Visit) -> None:
+    watch_three(stub)
+    stub.change(events=[])
+    page = visit.open(stub.url, timezone_id="UTC")
+
+    expect(page.locator(NAMES)).to_have_text(["payments", "orders", "backup", "Receptor de call center"])
+    expect(row(page, "payments")).to_contain_text("No disponible :( código de estado inesperado (HTTP 500)")
+    expect(row(page, "payments").locator('.strip [data-status="unavailable"]')).to_have_count(12)
+    expect(row(page, "backup")).to_contain_text("debe llamar cada 60\u00a0s")
+    expect(page).to_have_title("1 no disponible · Experimento de disponibilidad")
+    expect(page.locator("#incidents tr").first).to_contain_text("Sigue abierto")
+    times = [stub.incidents[0][name] for name in ("first_failure", "detected", "recovered")]
+    shown = [time.strftime("%H:%M:%S", time.gmtime(at)) for at in times]
+    expect(page.locator("#incidents tr").last.locator("time")).to_contain_text(shown)
+    expect(page.locator("#chart-target")).to_have_value("payments")
+    expect(page.locator("#reliability")).to_contain_text("(MTTR)20\u00a0s")
+    page.wait_for_function(HAS_BAND)
+    page.locator("#chart-target").select_option("orders")
+    expect(page.locator("#incident-legend")).to_be_hidden()
+    assert not page.evaluate(HAS_BAND)
+
+
+def test_failing_stale_and_new_targets_are_not_shown_as_healthy(stub: PanelStub, visit: Visit) -> None:
+    now = time.time()
+    failing = make_target("failing", now, failing=2, cause=Cause(Code.REFUSED), recent="1100")
+    new = make_target("new", now, state="unknown", since=None, checked=None, recent="", availability=None)
+    stub.watch(failing, make_target("stale", now, stale=True), new)
+    page = visit.open(stub.url)
+    expect(row(page, "failing")).to_contain_text("conexión rechazada fallo 2 de 3")
+    expect(row(page, "stale")).to_contain_text("Sin datos recientes")
+    expect(row(page, "new")).to_contain_text("Sin datos todavía esperando la primera respuesta")
+
+
+def test_a_thousand_targets_are_paged_searched_and_filtered(stub: PanelStub, visit: Visit) -> None:
+    now = time.time()
+    stub.watch(*((make_target if n % 10 else make_down)(f"t{n:03d}", now) for n in range(1_000)))
+    page = visit.open(stub.url, width=375)
+    expect(page.locator("#down")).to_have_text("100 destinos no están disponibles ahora: t000, t010, t020…")
+    expect(page.locator("#target-range")).to_have_text("1 a 8 de 1\u202f001")
+
+    page.get_by_role("button", name="Siguientes").click()
+    expect(page.locator(NAMES).first).to_have_text("t080")
+    page.get_by_role("searchbox").fill("t99")
+    expect(page.locator("#target-range")).to_have_text("1 a 8 de 10")
+    assert fits(page, "html")
+    assert serious_faults(page) == []
+    page.get_by_label("Filtrar por estado").select_option("down")
+    expect(page.locator(NAMES)).to_have_text(["t990"])
+    page.get_by_role("searchbox").fill("nothing")
+    expect(page.locator("#no-targets")).to_be_visible()
+
+
+def test_a_target_keeps_the_keyboard_focus_when_the_list_is_reordered(stub: PanelStub, visit: Visit) -> None:
+    now = time.time()
+    stub.watch(make_target("orders", now), make_target("payments", now))
+    page = visit.open(stub.url)
+    button = row(page, "payments").get_by_role("button")
+    button.focus()
+
+    stub.watch(make_target("orders", now), make_down("payments", now))
+
+    expect(page.locator(NAMES).first).to_have_text("payments")
+    page.keyboard.press("Enter")
+    expect(page.locator("#target-title")).to_have_text("payments")
+    page.keyboard.press("Escape")
+    expect(button).to_be_focused()
+    expect(page).to_have_url(stub.url)
+
+
+@pytest.mark.parametrize(("width", "scheme"), [(375, "light"), (1440, "dark")])
+def test_a_linked_target_shows_its_detail_and_is_checked_in_english(
+    stub: PanelStub, visit: Visit, width: int, scheme: Any
+) -> None:
+    watch_three(stub)
+    stub.answer, stub.runs = "unavailable", []
+    page = visit.open(stub.url, width=width, color_scheme=scheme, locale="en-GB")
+    assert fits(page, "html")
+    assert serious_faults(page) == []
+    assert row(page, "payments").locator(".word").evaluate("word => word.getClientRects().length") == 1
+
+    page.locator("#incidents a").first.click()
+    expect(page.locator("#target-incidents tr")).to_have_count(2)
+    expect(page.locator("#target-windows tr")).to_have_count(4)
+    expect(page.locator("#target-budget tr")).to_have_count(2)
+    expect(page.locator("#target-badge")).to_have_attribute("src", re.compile(r"availability\.svg\?target=payments$"))
+    page.get_by_role("button", name="Check now").click()
+    expect(page.locator("#target-answer")).to_contain_text("unexpected status code (HTTP 500)")
+    assert fits(page, "#target")
+    assert serious_faults(page) == []
+    page.locator("#target-trail").click()
+    expect(page.locator("#trail-target")).to_have_text("payments")
+    expect(page.locator("#trail-lines li")).to_have_count(5)
+    assert spanish(page.evaluate(TEXTS)) == []
+
+    page.reload()
+    expect(page.locator("#target-status")).to_have_text("Unavailable :(")
+
+
+def test_a_link_to_an_unknown_target_says_so(stub: PanelStub, visit: Visit) -> None:
+    page = visit.open(f"{stub.url}#target=gone")
+    expect(page.locator("#target-status")).to_have_text("No existe ese destino.")
+    expect(page.get_by_role("button", name="Consultar ahora")).to_be_hidden()
+
+
+def test_names_and_causes_are_shown_as_text_and_do_not_widen_the_page(stub: PanelStub, visit: Visit) -> None:
+    name, detail = f"<i id=probe>{'x' * 52}", f"<img id=probe src=x>{'y' * 170}"
+    stub.watch(make_down(name, time.time(), Cause(Code.EXCEPTION, detail)))
+    page = visit.open(stub.url, width=375)
+    expect(page.locator("#incidents")).to_contain_text(detail)
+    assert fits(page, "html")
+    page.locator(NAMES).first.click()
+    expect(page.locator("#target-cause")).to_contain_text(detail)
+    assert fits(page, "#target")
+    expect(page.locator("#probe")).to_have_count(0)
