@@ -91,3 +91,8 @@ def _markdown(text: str) -> str:
 
 def _is_name(text: str) -> bool:
     return bool(text.strip()) and all(letter.isalnum() or letter in "_.-=' " for letter in text)
+
+
+def of_summary(summary: Mapping[str, Any]) -> list[Described]:
+    """Return the findings in a run's summary. Only runs on a Celery application with journals have any."""
+    return list((summary.get("accounting") or {}).get("diagnoses", ()))
