@@ -1,0 +1,164 @@
+"""Kill a Celery worker, or one of its pool children, while the journals show that it runs a task.
+
+A kill at a random moment misses short tasks, and then proves nothing about them.
+"""
+
+import time
+from collections.abc import Collection, Iterable, Iterator
+from contextlib import AbstractContextManager, suppress
+from pathlib import Path
+from typing import Protocol
+
+import psutil
+
+from celery_accounting.event import Event, Kind, parse
+from comun import files
+from comun.errors import SuiteError
+from comun.i18n.language import _
+from experimento.account.worker_records import read_workers
+from experimento.faults.catalogue import Fault
+from experimento.supervision import rollback
+from experimento.system import processes
+from experimento.system.reading import System
+
+PATIENCE = 8.0  # seconds to wait for a running task
+_STALL = 1.5  # seconds that the pool stays suspended before the kill, while the main process acknowledges and prefetches
+_POLL = 0.0005  # seconds; a trivial task runs for about a millisecond
+_RELIST = 0.5  # seconds between listings of the segments
+_RECENT = 1_000_000  # bytes read from the end of a segment, to find tasks that are already running
+_ENDS = (Kind.FINISHED, Kind.FAILED, Kind.RETRIED, Kind.REJECTED, Kind.REVOKED)
+
+
+class _Target(Protocol):
+    def undone_by(self, *steps: rollback.Step) -> None: ...
+    def started_again(self, name: str) -> None: ...
+    def signalling(self, name: str) -> AbstractContextManager[None]: ...
+
+
+def busy_faults(system: System | None) -> dict[str, Fault]:
+    """Return the two faults of each process of an application. They work only on a Celery worker with a journal."""
+    faults = []
+    for name in (process.name for process in system.tables.process) if system and system.tables.app else ():
+        title = _("kill -9 a «{name}» y a su pool mientras ejecuta una tarea", name=name)
+        faults.append(Fault(f"{name}-kill-busy", title, "kill", {"process": name, "busy": "worker"}, 0))
+        title = _("kill -9 al proceso hijo de «{name}» que ejecuta una tarea", name=name)
+        faults.append(Fault(f"{name}-kill-child", title, "kill", {"process": name, "busy": "child"}, 0))
+    return {fault.name: fault for fault in faults}
+
+
+def tree(system: System, name: str) -> list[int]:
+    """Return the PIDs of a process of the experiment file and of its descendants. Raises SuiteError."""
+    process = next(process for process in system.tables.process if process.name == name)
+    return processes.find(process.model_copy(update={"part": "group"}), system.folder)
+
+
+def kill_busy(target: _Target, system: System, name: str, victim: str) -> list[int]:
+    """Kill a whole "worker" or its busy "child", and return the killed PIDs. Raises SuiteError."""
+    pids = tree(system, name)
+    workers = [worker for worker in read_workers(system.journals) if pid_of(worker.process, pids)]
+    mains = {pid_of(worker.process, pids) for worker in workers}
+    pool = [child.pid for pid in mains for child in psutil.Process(pid).children()] if mains else pids[1:]
+    target.undone_by(*map(rollback.resume, pids))
+    with target.signalling(name):
+        busy = suspend_busy(name, pool if victim == "child" else pids, system.journals)
+    for pid in pool if victim == "worker" else ():
+        with suppress(psutil.NoSuchProcess):
+            psutil.Process(pid).suspend()
+    time.sleep(_STALL)
+    victims = [busy] if victim == "child" else list(dict.fromkeys((*pids, busy)))
+    if victim == "worker":
+        target.started_again(name)
+    for pid in victims:  # the main process first, so that it cannot react to the death of its pool
+        with suppress(psutil.NoSuchProcess):
+            psutil.Process(pid).kill()
+    return victims
+
+
+class RunningTasks:
+    """Follows the ends of the journals, and tracks the tasks that have started and not ended."""
+
+    def __init__(self, folders: Iterable[Path]) -> None:
+        self._folders = list(folders)
+        self._offsets: dict[Path, int] = {}
+        self._runners: dict[str, str] = {}  # task id → the journal's name of the process that runs it
+        self._listed_at = -_RELIST
+
+    def runners(self) -> set[str]:
+        """Read the new lines, and return the journal's names of the processes that run a task."""
+        if time.monotonic() - self._listed_at >= _RELIST:
+            self._list_segments()
+        for event in sorted(self._new_events(), key=lambda event: int(event.time)):
+            if event.kind == Kind.STARTED and not event.name.startswith("celery."):
+                self._runners[event.task] = event.process
+            elif event.kind in _ENDS:
+                self._runners.pop(event.task, None)
+        return set(self._runners.values())
+
+    def _list_segments(self) -> None:
+        self._listed_at = time.monotonic()
+        for path in (path for folder in self._folders for path in folder.rglob("*.tsv")):
+            with suppress(OSError):  # rotated away
+                self._offsets.setdefault(path, max(0, path.stat().st_size - _RECENT))
+
+    def _new_events(self) -> Iterator[Event]:
+        for path, offset in self._offsets.items():
+            with suppress(OSError):
+                if path.stat().st_size <= offset:
+                    continue
+                with files.open_bytes(path, "rb") as segment:
+                    segment.seek(offset)
+                    lines, newline, _partial = segment.read().rpartition(b"\n")
+                self._offsets[path] += len(lines + newline)
+                for line in lines.decode(errors="replace").split("\n"):
+                    with suppress(ValueError):  # the account reports unreadable lines
+                        if (event := parse(line)).time.isdecimal():
+                            yield event
+
+
+def pid_of(process: str, pids: Iterable[int]) -> int | None:
+    """Return which of these PIDs is the process that a journal calls `PID.START_TIME-…`, also inside a container."""
+    own_pid, _dot, token = process.partition(".")
+    for pid in pids:
+        if rollback.born(pid) in ("", token.partition("-")[0]) and str(_innermost_pid(pid)) == own_pid:
+            return pid
+    return None
+
+
+def _innermost_pid(pid: int) -> int:
+    """Return the PID that a process has in its own PID namespace (proc(5), NSpid)."""
+    with suppress(OSError):
+        for line in Path(f"/proc/{pid}/status").read_text("utf-8", errors="replace").splitlines():
+            if line.startswith("NSpid:"):
+                return int(line.split()[-1])
+    return pid
+
+
+def suspend_busy(name: str, pids: Collection[int], folders: Iterable[Path]) -> int:
+    """Suspend one of these processes in the middle of a task, and return its PID.
+
+    The caller must have written an undo record that resumes them. Raises SuiteError, or psutil's errors.
+    """
+    tasks, end = RunningTasks(folders), time.monotonic() + PATIENCE
+    handles = {pid: psutil.Process(pid) for pid in pids}
+    known: dict[str, int | None] = {}
+    while time.monotonic() < end:
+        for runner in tasks.runners():
+            if runner not in known:
+                known[runner] = pid_of(runner, pids)
+            if (pid := known[runner]) is None:
+                continue
+            handles[pid].suspend()
+            while handles[pid].status() != psutil.STATUS_STOPPED and time.monotonic() < end:
+                time.sleep(_POLL)
+            if runner in tasks.runners():  # the task may have ended before the signal arrived
+                return pid
+            handles[pid].resume()
+        time.sleep(_POLL)
+    raise SuiteError(
+        _(
+            "«{name}» no estuvo ejecutando ninguna tarea en {seconds:g} s: o la petición no llega a ese trabajador, "
+            "o sus tareas son demasiado breves (suba --rate).",
+            name=name,
+            seconds=PATIENCE,
+        )
+    )
