@@ -28,7 +28,9 @@ def add_routes(api: Blueprint, board: TargetBoard, deadline: float, clock: Calla
         state, text = query.one_of("state", target_rows.STATES), request.args.get("q", "").casefold()
         offset, limit = query.whole("offset", 0, 0, MOST_TARGETS), query.whole("limit", MOST_TARGETS, 1, MOST_TARGETS)
         entries, now = board.entries(), clock()
-        matched = [each for each in entries if state in (None, each.state.label) and text in each.target.name.casefold()]
+        matched = [
+            each for each in entries if state in (None, each.state.label) and text in each.target.name.casefold()
+        ]
         page = target_rows.by_urgency(matched)[offset : offset + limit]
         items = target_rows.rows(page, board.shares(page, now), now)
         return jsonify(now=now, **target_rows.counts(entries, now), matched=len(matched), items=items)

@@ -6,6 +6,7 @@ from comun.config.receptor_model import Model
 from comun.config.settings import Settings
 from comun.config.targets import DEFAULT, NO_TARGETS, Heartbeat, Target, Targets
 from comun.ids import DEFAULT_KEY
+from comun.messages import Check, Status
 from monitor.observability.target_state import TargetState, Thresholds
 
 MISSED_CHECKS = 3  # a target is unobserved once this many scheduled checks in a row have brought no answer
@@ -25,6 +26,7 @@ class Watched:
     longest_gap: float  # between two answers of an observed target
     is_simulated: bool = False
     period: float | None = None  # of a heartbeat
+    grace: float = 0.0  # likewise
 
     @property
     def is_default(self) -> bool:
@@ -33,6 +35,16 @@ class Watched:
     def is_stale(self, state: TargetState, now: float) -> bool:
         """Return whether the answers to scheduled checks have stopped. A silent call center is down instead."""
         return bool(self.interval and state.checked) and now - state.checked / 1e6 > self.longest_gap
+
+    def is_excused(self, state: TargetState, check: Check, api_down_at: float) -> bool:
+        """Return whether a missed heartbeat may be the API's fault. `api_down_at` is when it was last seen down.
+
+        A call that fell due during the outage could not arrive, so the target gets another period from its end.
+        """
+        if self.period is None or check.status is Status.AVAILABLE or state.failing or not api_down_at:
+            return False
+        fell_due = state.checked / 1e6 <= api_down_at + self.grace
+        return fell_due and check.trail[-1] / 1e6 <= api_down_at + self.period + self.grace
 
 
 def roster(settings: Settings, targets: Targets = NO_TARGETS) -> dict[str, Watched]:
@@ -54,6 +66,7 @@ def roster(settings: Settings, targets: Targets = NO_TARGETS) -> dict[str, Watch
 
 
 def _named(target: Target, settings: Settings) -> Watched:
+    heartbeat = target.probe if isinstance(target.probe, Heartbeat) else None
     return Watched(
         name=target.name,
         key=target.key,
@@ -64,5 +77,6 @@ def _named(target: Target, settings: Settings) -> Watched:
         objective=settings.monitor_target if target.objective is None else target.objective,
         longest_gap=max(MISSED_CHECKS * target.interval, settings.check_deadline) + target.timeout,
         is_simulated=isinstance(target.probe, Model),
-        period=target.probe.period if isinstance(target.probe, Heartbeat) else None,
+        period=heartbeat.period if heartbeat else None,
+        grace=heartbeat.grace if heartbeat else 0.0,
     )

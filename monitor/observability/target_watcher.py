@@ -1,7 +1,6 @@
 """The part of the watcher's poll that updates each target's state, records incidents and queues alerts."""
 
 import logging
-from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
@@ -52,16 +51,17 @@ class TargetWatcher:
         self._outbox = Outbox(client)
         self._cleaned_at = 0.0  # epoch seconds
 
-    def look(self, clock: Callable[[], float], *, had_time: bool) -> None:
+    def look(self, clock: Callable[[], float], *, had_time: bool, api_down_at: float = 0.0) -> None:
         """Poll once. `clock` returns epoch seconds. Raises StoreUnavailable.
 
         `had_time` is false just after a broker outage, when overdue checks are not the call center's fault.
+        `api_down_at` is the last time at which no API process could receive a heartbeat.
         """
         states = self._store.states()
         answers, waiting = self._store.answers()
         followed = {
             DEFAULT_KEY: self._follow_default(states.of(DEFAULT_KEY), clock(), had_time=had_time),
-            **self._follow_named(states, answers),
+            **self._follow_named(states, answers, api_down_at),
         }
         now = clock()  # read after the answers, so that no incident is detected before its last failure
         changes = _Changes(closed=[(DEFAULT_KEY, incident) for incident in states.migrated])
@@ -94,15 +94,18 @@ class TargetWatcher:
             flips += overdue_flips
         return state, flips
 
-    def _follow_named(self, states: States, answers: Iterable[Check]) -> Mapping[str, tuple[TargetState, list[Flip]]]:
-        by_key = defaultdict(list)
+    def _follow_named(
+        self, states: States, answers: Iterable[Check], api_down_at: float
+    ) -> Mapping[str, tuple[TargetState, list[Flip]]]:
+        followed: dict[str, tuple[TargetState, list[Flip]]] = {}
         for check in answers:
-            by_key[key_of(check.id)].append(check)
-        return {
-            key: follow_named(states.of(key), checks, watched.thresholds, watched.longest_gap)
-            for key, checks in by_key.items()
-            if (watched := self._watched.get(key)) and not watched.is_default
-        }
+            key = key_of(check.id)
+            state, flips = followed.get(key) or (states.of(key), [])
+            watched = self._watched.get(key)
+            if watched and not watched.is_default and not watched.is_excused(state, check, api_down_at):
+                state, flip = follow_named(state, [check], watched.thresholds, watched.longest_gap)
+                followed[key] = state, flips + flip
+        return followed
 
     def _decide(
         self, watched: Watched, state: TargetState, flips: Sequence[Flip], now: float, changes: _Changes

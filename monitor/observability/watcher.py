@@ -9,8 +9,9 @@ import redis
 
 from comun import store
 from comun.config.settings import Settings
-from comun.config.targets import NO_TARGETS, Targets
+from comun.config.targets import NO_TARGETS, Heartbeat, Targets
 from comun.errors import StoreUnavailable
+from comun.messages import Role
 from comun.messaging.queues import Queues
 from comun.store import Writer, heartbeat
 from comun.store.retry import Loop, every
@@ -43,6 +44,7 @@ class Watcher:
     ) -> None:
         self.lease = Lease(client, store.WATCHER)
         self._settings = settings
+        self._has_heartbeats = any(isinstance(target.probe, Heartbeat) for target in targets)
         self._client = client
         self._queues = queues
         self._figures = figures
@@ -53,7 +55,7 @@ class Watcher:
         self._watched_from = self._watched_to = 0  # epoch seconds
         self._away_since: float | None = None
         self._back_at = 0.0  # epoch seconds; end of the last broker outage long enough to make checks late
-        self._looked_at = 0.0  # epoch seconds
+        self._looked_at = self._api_seen_at = self._api_down_at = 0.0  # epoch seconds
 
     def start(self, tick: float = TICK) -> Loop:
         """Start a background thread that polls every `tick` seconds."""
@@ -76,8 +78,9 @@ class Watcher:
         began = time.monotonic()
         self._mark(int(now))
         self._note_fault(now)
+        self._note_api(now)
         had_time = not now - self._settings.check_deadline <= self._back_at <= now
-        self._targets.look(lambda: now + time.monotonic() - began, had_time=had_time)
+        self._targets.look(lambda: now + time.monotonic() - began, had_time=had_time, api_down_at=self._api_down_at)
         self._note_restarts(now)
         self._note_broker_restart(now)
         self._looked_at = now
@@ -102,6 +105,19 @@ class Watcher:
             if lasted > self._settings.check_deadline / 2:
                 self._back_at = now
             self._away_since = None
+
+    def _note_api(self, now: float) -> None:
+        """Note whether the API, which receives the calls of heartbeat targets, has gone away.
+
+        Under `flask run` it shows no sign of life until its first request, so its absence counts only for an hour.
+        """
+        if self._has_heartbeats:
+            running = heartbeat.running(heartbeat.known(self._client).values(), now)
+            if any(beat["role"] == Role.API.id for beat in running):
+                self._api_seen_at = now
+            elif 0 <= now - self._api_seen_at <= heartbeat.FORGOTTEN:
+                self._api_down_at = now
+            self._api_down_at = min(self._api_down_at, now)  # in case the clock was set back
 
     def _note_restarts(self, now: float) -> None:
         detected = restarts(heartbeat.known(self._client), now)
