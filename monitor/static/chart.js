@@ -127,9 +127,7 @@ export class Chart {
     const isKnown = this.isLive || this.view.history !== null;
     const figure = (name) => (index == null ? sum(shown[name]) : shown[name][index] ?? 0);
     const { words } = SPANS[this.view.span];
-    write(this.$('timeline-title'), shown.step === 1
-      ? _('Respuestas por segundo en {span}', { span: words })
-      : _('Respuestas cada {time} en {span}', { time: lasting(shown.step * 1000, 0), span: words }));
+    write(this.$('timeline-title'), describeBars(isKnown && shown.step, words));
     const [n, time] = [count(sum(CLASSES.map(figure))), this.moment(shown.start + (index ?? 0) * shown.step)];
     const then = this.isLong ? `${n}, ${time}` : _('{n}, a las {time}', { n, time });
     write(this.$('timeline-note'), !isKnown ? '' : index == null ? _('{n} en total', { n }) : then);
@@ -159,6 +157,13 @@ export class Chart {
     if (n > 0) rows.push(make('li', { class: 'more' }, more));
     this.$('events').replaceChildren(...rows);
   }
+}
+
+function describeBars(step, span) {
+  if (!step) return _('Respuestas en {span}', { span });
+  if (step === 1) return _('Respuestas por segundo en {span}', { span });
+  if (step === 60) return _('Respuestas por minuto en {span}', { span });
+  return _('Respuestas cada {time} en {span}', { time: lasting(step * 1000, 0), span });
 }
 
 function describeLatency({ latency_ms: latency }) {

@@ -49,6 +49,7 @@ const measured = numbers({
   roundingMode: 'floor', // 99.999 % must not read 100 %
 });
 export const perSecond = numbers({ maximumFractionDigits: 3 }); // for requested rates
+export const twoDecimals = numbers({ minimumFractionDigits: 2, maximumFractionDigits: 2 });
 const micros = numbers({ minimumIntegerDigits: 1, minimumFractionDigits: 6, maximumFractionDigits: 6 });
 const clock = times({ hour: '2-digit', minute: '2-digit', second: '2-digit' });
 export const minute = times({ hour: '2-digit', minute: '2-digit' });

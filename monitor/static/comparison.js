@@ -1,6 +1,6 @@
 // The comparison of two runs: a table of the main figures, a chart of the latency percentiles, and every figure on request.
 
-import { $, _, count, get, lasting, make, mark, ngettext, percent, write } from './common.js';
+import { $, _, count, get, lasting, make, mark, ngettext, percent, twoDecimals, write } from './common.js';
 
 const INCOMPARABLE = 4; // exit code of a comparison of runs under different conditions
 const CHANGES = { // [status that sets the colour and icon, label]
@@ -8,8 +8,9 @@ const CHANGES = { // [status that sets the colour and icon, label]
   better: ['met', _('mejor')],
   worse: ['not_met', _('peor')],
   shifted: ['shifted', _('distinto')],
-  unknown: ['silent', _('no se sabe')],
+  unknown: ['silent', _('no se puede decir')],
 };
+const MOST_CHANGES = 4; // other figures that join the main table because they changed
 
 let request = null; // the latest request; responses to earlier ones are discarded
 
@@ -26,9 +27,11 @@ export async function compare(a, b, anyway = 0) {
   else show({ figures: [], warnings: [] }, 'refused', body.detail ?? body.title);
 }
 
+const hasChanged = ({ change }) => change !== 'none' && change !== 'unknown';
+
 function conclusion({ exit, figures, conclusion: sentence }) {
   if (!figures.length) return ['silent', exit === INCOMPARABLE ? _('No son comparables') : sentence || _('No se pudieron comparar')];
-  const n = figures.filter(({ change }) => change !== 'none' && change !== 'unknown').length;
+  const n = figures.filter(hasChanged).length;
   if (!n) return [exit ? 'silent' : 'same', sentence];
   return ['shifted', ngettext('{n} de {all} cifras difiere más de lo que explica el muestreo',
     '{n} de {all} cifras difieren más de lo que explica el muestreo', n, { n: count(n), all: count(figures.length) })];
@@ -43,8 +46,9 @@ function show({ exit, figures, warnings, scope = '' }, status, text) {
   const stage = (timed.find(({ subject }) => subject === 'end_to_end') ?? timed[0])?.subject;
   const latency = timed.filter(({ subject }) => subject === stage);
   const main = figures.filter((figure) => !figure.rank || (latency.includes(figure) && ['p50', 'p99'].includes(figure.rank)));
-  $('comparison-main').replaceChildren(...main.map(row));
-  $('comparison-all').replaceChildren(...figures.map(row));
+  const changed = figures.filter((figure) => hasChanged(figure) && !main.includes(figure)).slice(0, MOST_CHANGES);
+  $('comparison-main').replaceChildren(...[...main, ...changed].map(row));
+  $('comparison-all').replaceChildren(...figures.map(rowWithInterval));
   write($('comparison-scope'), scope);
   drawChart(latency);
 }
@@ -55,6 +59,14 @@ function row(figure) {
   const [status, words] = CHANGES[figure.change];
   return make('tr', {}, make('th', { scope: 'row' }, figure.title, ' ', make('small', { class: 'mark', 'data-status': status }, words)),
     ...[figure.before, figure.after].map((value) => make('td', { class: 'number' }, amount(figure, value))));
+}
+
+function rowWithInterval(figure) {
+  const element = row(figure);
+  if (figure.low == null || figure.high == null) return element;
+  const [low, high] = [figure.low, figure.high].map((end) => (figure.rank ? lasting(end / 1000) : `${twoDecimals(end * 100)}\u00a0pp`));
+  element.firstChild.append(make('small', {}, `B − A: ${_('{low} a {high}', { low, high })}`));
+  return element;
 }
 
 /** Draw two bars per percentile on one scale from zero. An infinite percentile fills the scale. */

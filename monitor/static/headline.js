@@ -8,7 +8,7 @@ import { drawInterval, windowRow } from './windows.js';
 const RULES = { // explanation of each verdict, which must stay valid under continuous monitoring
   met: _('Cumple, aun con observación continua y cortes de hasta un segundo.'),
   not_met: _('No cumple: si cumpliera, casi nunca fallaría tanto.'),
-  inconclusive: _('Todavía no se puede decidir: la observación continua exige más evidencia que el intervalo mostrado.'),
+  inconclusive: _('Todavía no se puede decidir.'),
 };
 const MOST_FIGURES = 4;
 

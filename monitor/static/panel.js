@@ -3,7 +3,7 @@
 import './ask.js';
 import { Budget } from './budget.js';
 import { showChecks, showLogs } from './checks.js';
-import { $, _, ago, count, get, ngettext, server, serverNow, write } from './common.js';
+import { $, WORDS, _, ago, count, get, ngettext, server, serverNow, write } from './common.js';
 import { showPath } from './flow.js';
 import { showEvidence } from './headline.js';
 import { refreshHistory, showHistory } from './history.js';
@@ -49,9 +49,11 @@ async function poll() {
 
 /** Return the targets' state in a few words, for the browser's tab. */
 function summary(state) {
-  const { total, up, items } = state.targets;
+  const { total, up, stale, items } = state.targets;
+  if (!state.broker.ok) return WORDS.silent;
   if (total === 1) return statusOf(items[0], state)[1];
   const [n] = failingTargets(state);
+  if (!n && stale) return _('{n} sin datos recientes', { n: count(stale) });
   return n
     ? ngettext('{n} no disponible', '{n} no disponibles', n, { n: count(n) })
     : ngettext('{n} disponible', '{n} disponibles', up, { n: count(up) });

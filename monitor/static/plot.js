@@ -32,34 +32,49 @@ export function makePlot(box, { length, marks }, { events, incidents, onCursor }
     series: [{}, ...[...CLASSES].reverse().map((name) => ({ ...look, fill: fill(name) }))],
     scales: {
       x: { range: () => [serverNow() - length, serverNow()] },
-      y: { range: (_, low, high) => [0, Math.max(4, high * 1.1)] },
+      y: { range: (_, low, high) => [0, Math.max(4, high * 1.2)] },
     },
     axes: [
       { ...axis, incrs: marks, space: 46, size: 30, values: (_, splits) => splits.map((time) => words.format(time * 1000)) },
       { ...axis, incrs: WHOLE_STEPS, space: 36, size: 56, values: (_, splits) => splits.map(count) },
     ],
     hooks: {
-      draw: [(plot) => drawIncidents(plot, incidents()), (plot) => drawEvents(plot, events())],
+      drawAxes: [(plot) => shadeIncidents(plot, incidents())],
+      draw: [(plot) => markIncidents(plot, incidents()), (plot) => drawEvents(plot, events())],
       setCursor: [({ cursor }) => onCursor(cursor.idx)],
     },
   }, [[], ...CLASSES.map(() => [])], box);
 }
 
-/** Shade each incident from its first failure to its recovery, over the bars, with a line at its detection. */
-function drawIncidents({ ctx, bbox, valToPos }, incidents) {
-  const pixel = devicePixelRatio;
+/** Return each incident's band and detection line in canvas pixels, cut to the plot. A short incident stays visible. */
+function place({ bbox, valToPos }, incidents) {
   const x = (time) => Math.round(valToPos(time, 'x', true));
+  const [least, edge] = [3 * devicePixelRatio, bbox.left + bbox.width];
+  return incidents.map(({ first_failure: first, detected, recovered }) => {
+    const left = Math.max(bbox.left, Math.min(x(first), edge - least));
+    const width = Math.max(least, Math.min(edge, x(recovered ?? serverNow())) - left);
+    return { left, width, line: detected != null && x(detected) >= bbox.left ? Math.min(edge, x(detected)) : null };
+  });
+}
+
+/** Shade each incident from its first failure to its recovery, behind the bars. */
+function shadeIncidents(plot, incidents) {
+  const { ctx, bbox } = plot;
   ctx.save();
-  ctx.clip(new Path2D(`M${bbox.left} 0h${bbox.width}V${bbox.top + bbox.height}H${bbox.left}z`));
+  Object.assign(ctx, { fillStyle: colour('refused'), globalAlpha: 0.22 });
+  for (const { left, width } of place(plot, incidents)) ctx.fillRect(left, bbox.top, width, bbox.height);
+  ctx.restore();
+}
+
+/** Draw a ribbon above each incident and a line at its detection, which no bar can cover. */
+function markIncidents(plot, incidents) {
+  const { ctx, bbox } = plot;
+  const pixel = devicePixelRatio;
+  ctx.save();
   ctx.fillStyle = colour('refused');
-  for (const { first_failure: first, detected, recovered } of incidents) {
-    const width = Math.max(3 * pixel, x(recovered ?? serverNow()) - x(first));
-    const left = Math.min(x(first), bbox.left + bbox.width - width);
-    ctx.globalAlpha = 0.22;
-    ctx.fillRect(left, bbox.top, width, bbox.height);
-    ctx.globalAlpha = 1;
+  for (const { left, width, line } of place(plot, incidents)) {
     ctx.fillRect(left, bbox.top - 5 * pixel, width, 5 * pixel);
-    if (detected != null) ctx.fillRect(x(detected) - pixel, bbox.top, 2 * pixel, bbox.height);
+    if (line !== null) ctx.fillRect(line - pixel, bbox.top, 2 * pixel, bbox.height);
   }
   ctx.restore();
 }

@@ -27,7 +27,7 @@ export function judgedFigures({ requirements, faults }, most) {
 
 function figure({ text, kind, verdict, observed }) {
   const item = make('li', { class: 'mark', 'data-status': statusOf(verdict) }, make('code', {}, text));
-  if (kind && observed != null) item.append(' ', make('b', {}, FORMATS[kind](observed)));
+  if (kind && observed != null) item.append(' → ', make('b', {}, FORMATS[kind](observed)));
   item.append(make('span', { class: 'unseen' }, ` (${VERDICTS[verdict] ?? _('Sin juzgar')})`));
   return item;
 }

@@ -1,6 +1,6 @@
 // Runs: list them with their reports, mark two for comparison, and start, follow or stop a load run.
 
-import { $, _, at, count, day, get, lasting, make, mark, minute, ngettext, perSecond, WORDS, write } from './common.js';
+import { $, _, at, count, day, get, lasting, make, mark, minute, moment, ngettext, perSecond, serverNow, WORDS, write } from './common.js';
 import { compare } from './comparison.js';
 import { showLastRun } from './headline.js';
 import { VERDICTS, judgedFigures, reportLink, shortName, statusOf } from './run_labels.js';
@@ -151,5 +151,5 @@ $('all-runs').addEventListener('click', () => {
 });
 $('compare').addEventListener('click', () => {
   const marked = known.runs.filter(({ name }) => known.marked.includes(name)).reverse(); // the older one first
-  compare(...marked.map((run) => ({ name: run.name, label: [shortName(run), when(run)].filter(Boolean).join(' · ') })));
+  compare(...marked.map((run) => ({ name: run.name, label: [shortName(run), run.started && moment(run.started, serverNow())].filter(Boolean).join(' · ') })));
 });

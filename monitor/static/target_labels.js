@@ -42,7 +42,8 @@ export function explain(target, state) {
   if (isIdle) parts.push(_('última respuesta {ago}: nadie ha preguntado después', { ago: ago(target.checked, now) }));
   else if (target.stale && target.checked) parts.push(_('última respuesta {ago}', { ago: ago(target.checked, now) }));
   if (status === 'unknown' && !isFailing && broker.ok) {
-    parts.push(target.default ? _('pulse «Consultar estado»') : _('esperando la primera respuesta'));
+    if (target.default) parts.push(_('pulse «Consultar estado»'));
+    else parts.push(target.period ? _('esperando su primera llamada') : _('esperando la primera respuesta'));
   }
   return [(status === 'unavailable' || isFailing ? target.cause?.text : '') ?? '', parts.join(' · ')];
 }

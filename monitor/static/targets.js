@@ -15,7 +15,7 @@ export function showTargets(state) {
   list.state = state;
   const { total, items } = state.targets;
   $('target-tools').hidden = total <= PAGE;
-  $('more-targets').hidden = total > 1;
+  $('more-targets').hidden = total !== 1;
   showTotals(state.targets);
   showBanner(state);
   if (isFirstPage()) showPage(items.slice(0, PAGE), total);
@@ -40,10 +40,11 @@ function turnTo(offset) {
   refreshTargets();
 }
 
+/** Count the targets by state. `up` includes stale targets, so it is left out while there are any. */
 function showTotals({ total, up, down, unknown, stale }) {
   const totals = [
     ['unavailable', down, ngettext('{n} no disponible', '{n} no disponibles', down, { n: count(down) })],
-    ['available', up, ngettext('{n} disponible', '{n} disponibles', up, { n: count(up) })],
+    ['available', stale ? 0 : up, ngettext('{n} disponible', '{n} disponibles', up, { n: count(up) })],
     ['silent', unknown, _('{n} sin datos', { n: count(unknown) })],
     ['waiting', stale, _('{n} sin datos recientes', { n: count(stale) })],
   ].filter(([, n]) => n && total > 1);
@@ -62,12 +63,17 @@ function showBanner(state) {
   const text = ngettext('{names} no está disponible ahora', '{n} destinos no están disponibles ahora: {names}', n, { n: count(n), names });
   $('down').hidden = !n;
   write($('down'), n ? text : '');
+  const stale = state.broker.ok ? state.targets.stale : 0; // an unavailable broker has its own banner
+  $('unwatched').hidden = !stale;
+  write($('unwatched'), stale
+    ? ngettext('No llegan las respuestas de {n} destino', 'No llegan las respuestas de {n} destinos', stale, { n: count(stale) })
+    : '');
 }
 
 function showPage(rows, matched) {
   reconcile($('targets'), rows, ({ name }) => name, makeRow, updateRow);
   $('targets').parentElement.hidden = !rows.length;
-  $('no-targets').hidden = rows.length > 0;
+  $('no-targets').hidden = rows.length > 0 || !filters().length;
   $('target-pages').hidden = matched <= PAGE;
   const last = list.offset + rows.length;
   write($('target-range'), _('{first} a {last} de {n}', { first: count(list.offset + 1), last: count(last), n: count(matched) }));

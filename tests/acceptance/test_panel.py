@@ -226,7 +226,7 @@ def test_the_headline_is_the_last_verdict_while_evidence_is_collected(stub: Pane
     stub.change(requirement={**stub.state["requirement"], "verdict": "inconclusive", "window": "24h"})
     page = visit.open(stub.url)
     expect(page.locator("#last-run")).to_have_text("Cumple")
-    expect(page.locator("#last-run-figures")).to_contain_text("service>=99% 100,00\u00a0%")
+    expect(page.locator("#last-run-figures")).to_contain_text("service>=99% → 100,00\u00a0%")
     expect(page.locator("#verdict")).to_have_text("Reuniendo evidencia")
     expect(page.locator(".banner:visible")).to_have_count(0)
 
@@ -314,8 +314,8 @@ def test_the_run_list_leads_with_the_figure_that_decided_the_verdict(stub: Panel
     stub.runs = [make_fault_run(time.time()), stub.runs[2]]
     page = visit.open(stub.url, wait_for="#runs tr")
     faults, load = page.locator("#runs tr").all()
-    expect(load.locator(".judged li").first).to_have_text("p99<500ms 636\u00a0ms (No cumple)")
-    expect(faults.locator(".judged")).to_contain_text("detection_p95<5s 7,2\u00a0s")
+    expect(load.locator(".judged li").first).to_have_text("p99<500ms → 636\u00a0ms (No cumple)")
+    expect(faults.locator(".judged")).to_contain_text("detection_p95<5s → 7,2\u00a0s")
     expect(faults.get_by_role("link")).to_have_attribute("href", "runs/20261126-120000-fallos/faults.html")
     expect(faults.get_by_role("checkbox")).to_have_count(0)
     expect(page.locator("#last-run")).to_have_text("No cumple")
@@ -343,11 +343,12 @@ def test_two_marked_runs_are_compared_and_a_third_takes_the_place_of_the_first(s
     page.get_by_role("button", name="Comparar de todos modos").click()
     expect(page.locator("#comparison-result")).to_have_text("1 de 4 cifras difiere más de lo que explica el muestreo")
     expect(page.locator("#comparison-a")).to_contain_text("pico")
-    expect(page.locator("#comparison-main tr")).to_have_count(3)
-    expect(page.locator("#comparison-main tr").last.locator("td")).to_have_text(["212\u00a0ms", "∞"])
+    expect(page.locator("#comparison-main tr")).to_have_count(4)  # with the p95, which changed
+    expect(page.locator("#comparison-main tr").nth(2).locator("td")).to_have_text(["212\u00a0ms", "∞"])
     widths = page.locator("#comparison-bars i").evaluate_all("bars => bars.map((bar) => bar.offsetWidth)")
     assert widths[3] / widths[4] == pytest.approx(92 / 212, abs=0.02)  # B's p95 and A's p99
     page.get_by_text("Todas las cifras").click()
+    expect(page.locator("#comparison-all tr").first).to_contain_text("B − A: -0,40\u00a0pp a 0,40\u00a0pp")
     assert fits(page, "#comparison")
     expect(page.get_by_role("button", name="Comparar de todos modos")).to_be_hidden()
     assert serious_faults(page) == []

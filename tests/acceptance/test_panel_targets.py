@@ -63,6 +63,7 @@ def test_failing_stale_and_new_targets_are_not_shown_as_healthy(stub: PanelStub,
     page = visit.open(stub.url)
     expect(row(page, "failing")).to_contain_text("conexión rechazada fallo 2 de 3")
     expect(row(page, "stale")).to_contain_text("Sin datos recientes")
+    expect(page.locator(".banner:visible")).to_have_text(["No llegan las respuestas de 1 destino"])
     expect(row(page, "new")).to_contain_text("Sin datos todavía esperando la primera respuesta")
 
 

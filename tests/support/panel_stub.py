@@ -411,6 +411,7 @@ class PanelStub:
         if request.args["anyway"] == "0" and one.endswith("pico"):
             return jsonify(exit=4, warnings=[f"No llevaron la misma carga: {one}, {other}."], figures=[])
         service = {"subject": "service", "rank": None, "title": "Disponibilidad del servicio", "before": 1, "after": 1}
+        service |= {"low": -0.004, "high": 0.004}
         times = [
             {"subject": "end_to_end", "rank": rank, "title": f"De extremo a extremo, {rank}"}
             | {"before": before, "after": after, "change": change}
