@@ -42,12 +42,7 @@ def claim(directory: Path, store_urls: Iterable[str]) -> sqlite3.Connection | No
         with suppress(FileExistsError):
             files.open_bytes(path, "xb").close()
         files.stat_regular(path)  # without opening it: closing any descriptor would release this process's locks
-        db = sqlite3.connect(path, timeout=0, isolation_level=None, check_same_thread=False)
-        try:
-            theirs = _lock(db, ours)
-        except BaseException:
-            db.close()
-            raise
+        db, theirs = _open(path, ours)
     except (OSError, sqlite3.Error) as exc:
         log.warning("file=%s unusable=%s: a second suite would not be detected", path, exc)
         return None
@@ -63,6 +58,18 @@ def claim(directory: Path, store_urls: Iterable[str]) -> sqlite3.Connection | No
         )
     _held.append(db)
     return db
+
+
+def _open(path: Path, ours: set[str], *, repair: bool = True) -> tuple[sqlite3.Connection, list[str]]:
+    db = sqlite3.connect(path, timeout=0, isolation_level=None, check_same_thread=False)
+    try:
+        return db, _lock(db, ours)
+    except sqlite3.Error as exc:
+        db.close()
+        if not repair or isinstance(exc, sqlite3.OperationalError):
+            raise
+    files.open_bytes(path, "wb").close()  # it is damaged, and an empty file is a valid database
+    return _open(path, ours, repair=False)
 
 
 def _lock(db: sqlite3.Connection, ours: set[str]) -> list[str]:

@@ -7,7 +7,7 @@ from dataclasses import replace
 from difflib import get_close_matches
 from functools import partial
 from typing import Any, TypeVar
-from urllib.parse import parse_qsl, quote, unquote, urlsplit
+from urllib.parse import parse_qsl, quote, quote_plus, unquote, urlsplit
 
 from comun.config import parsers, receptor_model
 from comun.config.receptor_model import WEB, Component, Model
@@ -170,7 +170,12 @@ def _probed(name: str, values: _Values, timeout: float) -> Target:
 
 def _secrets(target: Target, substituted: set[str]) -> Iterator[str]:
     """Yield the texts to mask: variables' values outside the host, header values, and a URL's password."""
-    texts = {*substituted, *(quote(value, safe="", errors="surrogateescape") for value in substituted)}
+    texts = substituted | {variables.in_url(value, "http://host/", "/") for value in substituted}  # as in a path
+    texts |= {
+        encode(value, errors="surrogateescape")
+        for value in substituted
+        for encode in (partial(quote, safe=""), quote_plus)
+    }
     if isinstance(target.probe, Component) and target.kind != "python":
         parts = urlsplit(target.probe.target)
         origin = f"{parts.scheme}://{parts.netloc.rpartition('@')[2]}"

@@ -31,6 +31,8 @@ def command() -> Exit:
     url = external_workers.monitor_url(suite)
     monitor = f"{url}/" if url else _("no se sabe (la API dice dónde está con su primera petición)")
     click.echo(_("Monitor: {told}   Archivos: {logs_dir}", told=monitor, logs_dir=suite.logs_dir))
+    if targets := suite.receptor.get("TARGETS"):
+        click.echo(_("Destinos: {file}", file=targets))
     click.echo(storage.told(settings.var_dir, storage.size_of(settings.var_dir)))
     missing = any(process.state == "given up" for process in processes.values())
     return Exit.UNAVAILABLE if missing else Exit.MET

@@ -59,6 +59,15 @@ def test_compose_publishes_the_api_on_the_chosen_port(port, published):
     assert [(each["published"], each["target"]) for each in composed(PORT=port)["api"]["ports"]] == [(published, 5000)]
 
 
+def test_compose_gives_the_targets_file_to_the_parts_that_read_it():
+    services = composed("-f", "compose.yaml", "-f", "deploy/compose.targets.yaml", TARGETS="./targets.toml")
+    readers = {name: service for name, service in services.items() if "TARGETS" in service.get("environment", {})}
+    assert readers.keys() == {"api", "monitor", "callcenter", "logs"}
+    for service in readers.values():
+        assert [config["target"] for config in service["configs"]] == [service["environment"]["TARGETS"]]
+        assert "BROKER_URL" in service["environment"]
+
+
 def test_compose_has_rabbitmq_carry_the_messages_of_each_part() -> None:
     url = "amqp://suite:suite@rabbitmq:5672//"
     services = composed("--profile", "rabbitmq", MESSAGES_URL=url)

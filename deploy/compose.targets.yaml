@@ -1,0 +1,18 @@
+# Adds named targets to compose.yaml (docs/targets.md). From the project's root:
+#   TARGETS=./targets.toml docker compose -f compose.yaml -f deploy/compose.targets.yaml up
+# The file must be readable by user 10001. Its ${VARIABLES} go in targets.env, next to compose.yaml.
+x-targets: &targets
+  environment: {TARGETS: /targets.toml}
+  configs: [{source: targets, target: /targets.toml}]
+  env_file: [{path: targets.env, required: false}]
+
+services:
+  api: *targets
+  monitor: *targets
+  callcenter: *targets
+  logs: # reads only the names, so it gets no secrets
+    environment: {TARGETS: /targets.toml}
+    configs: [{source: targets, target: /targets.toml}]
+
+configs:
+  targets: {file: "${TARGETS:?set TARGETS to the targets file}"}

@@ -1,0 +1,132 @@
+"""`up --targets`, as a user runs it."""
+
+import json
+import os
+import signal
+import socket
+import subprocess
+import sys
+
+import pytest
+import requests
+
+from comun.ledger_format import ANSWERS, LOGS
+from tests.acceptance.conftest import ROOT
+from tests.support.waiting import free_port, wait_until
+
+FILE = """
+[[target]]
+name = "closed"
+url = "tcp://127.0.0.1:{port}"
+interval = "200ms"
+
+[[target]]
+name = "hanging"
+url = "bernoulli?hang=100%"
+interval = "200ms"
+timeout = "1s"
+
+[[target]]
+name = "job"
+heartbeat = "1h"
+interval = "200ms"
+"""
+ANOTHER = '\n[[target]]\nname = "new"\nurl = "bernoulli?p=1"\n'
+
+
+@pytest.fixture
+def targets(tmp_path):
+    path = tmp_path / "targets.toml"
+    with socket.socket() as closed:  # bound but not listening, so no other test can take the port
+        closed.bind(("127.0.0.1", 0))
+        path.write_text(FILE.format(port=closed.getsockname()[1]))
+        yield path
+
+
+def ask(suite, name):
+    return requests.get(f"{suite.url}/status", params={"target": name, "wait": 30}, timeout=60)
+
+
+def verified(suite):
+    done = suite.run("verify", "--json")
+    assert done.returncode == 0, done.stdout + done.stderr
+    return json.loads(done.stdout)
+
+
+def test_targets_are_checked_logged_and_traced_and_the_files_are_not_shared(launch_suite, targets):
+    suite = launch_suite(options=["--targets", str(targets)]).wait_ready()
+    assert requests.post(f"{suite.url}/heartbeat/job", timeout=30).ok
+    for line in ("destino: closed - causa: conexión rechazada", "Disponible :) - destino: job"):
+        wait_until(lambda line=line: line in suite.log("monitor"), 40)
+    result = ask(suite, "closed").json()
+    assert (result["status"], result["target"], result["cause"]["code"]) == ("unavailable", "closed", "refused")
+    assert ask(suite, "default").json()["target"] == "default"
+
+    second = launch_suite(LOGS_DIR=str(suite.logs_dir))
+    assert second.process.wait(60) != 0
+    assert "Otra suite en marcha ya escribe en" in second.output()
+
+    assert suite.interrupt() == 0
+    assert suite.lines(ANSWERS) == 1
+    assert set(result["lines"]) <= set(suite.read(suite.logs_dir / LOGS).splitlines())
+    shown = json.loads(suite.run("trail", result["id"], "--json").stdout)
+    assert {name: shown[name] for name in result} == result
+
+
+@pytest.mark.elsewhere
+@pytest.mark.parametrize(
+    ("text", "error"),
+    [
+        (ANOTHER + "intervall = 3", "línea 5: destino «new»: intervall: no se conoce"),
+        (ANOTHER.replace("bernoulli?p=1", "python:json:nothing"), "destino «new»: url: no se encuentra esa función"),
+    ],
+)
+def test_a_bad_file_is_refused_before_anything_starts(launch_suite, targets, text, error):
+    targets.write_text(text)
+    suite = launch_suite(TARGETS=str(targets))
+    assert suite.process.wait(60) != 0
+    assert error in suite.output()
+    assert not suite.var_dir.exists()
+
+
+@pytest.mark.elsewhere
+def test_a_load_and_verify_stay_right_while_workers_are_killed(launch_suite, targets):
+    suite = launch_suite(TARGETS=str(targets)).wait_ready()
+    for name in ("callcenter", "logs", "monitor", "platform"):
+        lines, pid = suite.lines(LOGS), suite.pid(name)
+        wait_until(lambda lines=lines: suite.lines(LOGS) > lines + 20, 60)
+        os.kill(pid, signal.SIGKILL)
+        wait_until(lambda name=name, pid=pid: suite.ready_pid(name) not in (None, pid), 60)
+    suite.run("load", "--threads", "10", "--requests", "2")
+    run = json.loads((suite.logs_dir / "runs" / "latest" / "reconciliation.json").read_text())
+    assert (run["checks"], run["clean"], suite.lines(ANSWERS)) == (20, True, 20)
+    assert verified(suite)["checks"] > 20
+
+
+@pytest.mark.elsewhere
+def test_reload_applies_a_saved_file_unless_it_is_invalid(launch_suite, targets):
+    suite = launch_suite(options=["--targets", str(targets), "--reload"]).wait_ready()
+    valid = targets.read_text()
+
+    def is_refused():  # the watcher may not have started yet
+        targets.write_text(valid + "grase = 1\n")
+        return "¿será «grace»?" in suite.output()
+
+    wait_until(is_refused, 60, step=2)
+    targets.write_text(valid + ANOTHER)
+    wait_until(lambda: "Disponible :) - destino: new" in suite.log("monitor"), 90)
+
+
+@pytest.mark.elsewhere
+def test_processes_started_by_hand_inherit_the_targets_and_respect_the_claim(launch_suite, targets):
+    suite = launch_suite(options=["--targets", str(targets)]).wait_ready()
+
+    def run(*words, **variables):
+        argv, env = [sys.executable, *words], suite.env | variables
+        return subprocess.run(argv, cwd=ROOT, env=env, capture_output=True, text=True, timeout=90, check=False)
+
+    assert run("-c", "from monitor.worker import targets; print(len(targets))").stdout == "3\n"
+    worker = ("-m", "celery", "-A", "log_manager.celery", "worker", "-Q", "logs")
+    done = run(*worker, BROKER_URL=f"redis://127.0.0.1:{free_port()}/0")
+    assert done.returncode != 0
+    assert "Otra suite en marcha ya escribe en" in done.stderr

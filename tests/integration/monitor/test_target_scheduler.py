@@ -1,0 +1,99 @@
+"""The target scheduler over a real store and intake, on a clock that the test advances. No worker answers."""
+
+from collections import Counter
+from types import SimpleNamespace
+
+import pytest
+
+from comun import store
+from comun.causes import Code
+from comun.config.receptor_model import parse
+from comun.config.settings import Settings
+from comun.config.targets import Heartbeat, Target, Targets
+from comun.errors import Overloaded
+from comun.ids import key_of, requested_at
+from comun.messages import Check, Role, Status
+from comun.messaging.bus import Bus
+from comun.store.outbox import Outbox
+from comun.store.target_calls import TargetCalls
+from monitor.intake import Intake
+from monitor.observability.count_buffer import Tally
+from monitor.observability.counter_store import CounterStore
+from monitor.observability.schedule import TargetScheduler
+from monitor.results import Results
+from tests.support.waiting import wait_until
+
+WEB, DB = (Target(name, parse("tcp://127.0.0.1:1"), interval=2) for name in ("web", "db"))
+
+
+class Scheduled:
+    def __init__(self, url, *targets, **values):
+        settings = Settings(broker_url=url, **values)
+        bus = Bus(settings, Role.MONITOR)
+        tally = Tally(CounterStore(bus.store))
+        self.store, self.outbox, self.results = bus.store, Outbox(bus.store), Results(bus.store, tally)
+        self.targets, self.lease, self.now = Targets(targets), SimpleNamespace(held=True), 0.0
+        self.intake = Intake(settings, bus, self.outbox, tally)
+        self.scheduler = TargetScheduler(self.targets, self.intake.accept_for, self.lease, bus.store, lambda: self.now)
+
+    def run(self, seconds):
+        """Advance the clock; return the number of checks in the outbox by target."""
+        for _ in range(seconds * 2):
+            self.scheduler.ask()
+            self.now += 0.5
+        return Counter(self.targets.name_of(key_of(check_id)) for check_id in self.outbox.all_ids())
+
+
+def test_unanswered_checks_do_not_pile_up_and_answered_ones_make_room(broker_url):
+    scheduled = Scheduled(broker_url, WEB, DB)
+    assert scheduled.run(2) == {"web": 1, "db": 1}
+    assert scheduled.run(20) == {"web": 2, "db": 2}
+    # Answered, but still in the outbox: a stopped log manager must not stop the monitoring.
+    ids = [check_id for check_id in scheduled.outbox.all_ids() if key_of(check_id) == WEB.key]
+    scheduled.results.settle([Check(each, Status.AVAILABLE, (requested_at(each),) * 5) for each in ids])
+    assert scheduled.run(2) == {"web": 3, "db": 2}
+
+
+def test_only_the_leader_schedules(broker_url):
+    scheduled = Scheduled(broker_url, WEB)
+    scheduled.lease.held = False
+    assert scheduled.run(10) == {}
+    scheduled.lease.held = True
+    assert scheduled.run(1) == {"web": 1}
+
+
+def test_a_suite_that_is_shutting_down_schedules_nothing(broker_url):
+    scheduled = Scheduled(broker_url, WEB)
+    scheduled.store.set(store.SCHEDULE_PAUSED, 1)
+    assert scheduled.run(5) == {}
+
+
+def test_the_limit_of_checks_in_flight_applies_to_named_targets(broker_url):
+    scheduled = Scheduled(broker_url, WEB, max_in_flight=2)
+    assert len(set(scheduled.intake.accept_for([WEB.key, WEB.key]))) == 2
+    with pytest.raises(Overloaded):
+        scheduled.intake.accept_for([WEB.key])
+
+
+def test_a_heartbeat_target_is_not_checked_before_its_first_call(broker_url):
+    job = Target("job", Heartbeat(3_600, 0), interval=2)
+    scheduled = Scheduled(broker_url, job)
+    calls = TargetCalls(scheduled.store)
+    assert scheduled.run(4) == {}
+    calls.record(job)
+    assert scheduled.run(2) == {"job": 1}
+    assert calls.causes([job]) == [None]
+
+
+def test_a_heartbeat_target_that_never_calls_becomes_unavailable(broker_url):
+    job = Target("job", Heartbeat(0.1, 0), interval=2)
+    scheduled = Scheduled(broker_url, job)
+    assert wait_until(lambda: scheduled.run(2), 10)["job"] == 1
+    assert TargetCalls(scheduled.store).causes([job])[0].code is Code.NO_HEARTBEAT
+
+
+@pytest.mark.parametrize("value", ["", "soon", "nan", "-5", "1e99"])
+def test_an_unreadable_call_counts_as_none(broker_url, value):
+    job, client = Target("job", Heartbeat(60, 0)), store.connect(broker_url)
+    client.hset(store.TARGET_CALLS, mapping={f"{job.key}:called": value, f"{job.key}:since": 1_700_000_000})
+    assert TargetCalls(client).causes([job])[0].code is Code.NO_HEARTBEAT

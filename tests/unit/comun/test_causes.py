@@ -1,0 +1,90 @@
+"""Causes and target keys, in a check, on the wire and in a stored result."""
+
+import pickle
+import uuid
+
+import orjson
+import pytest
+
+from comun.causes import MAX_DETAIL, UNRECORDED, Cause, Code, unpack
+from comun.errors import MalformedMessage
+from comun.i18n.language import speaking
+from comun.ids import DEFAULT_KEY, for_target, key_of, new_id, requested_at, target_key
+from comun.messages import Check, Status, decode, encode, failed, stamp
+from monitor.results import read_end, write_end
+
+NOW = 1_790_000_000_000_999
+ID = new_id(NOW, 2**62 - 1)
+TRAIL = (NOW, NOW + 1, NOW + 2)
+CAUSE = Cause(Code.EXCEPTION, 'NameError: name "x"; a, b: ñ')
+
+
+def test_a_named_targets_id_is_a_version_8_uuid_with_the_time_and_the_key():
+    named = for_target(ID, target_key("api"))
+    assert (uuid.UUID(named).version, requested_at(named), key_of(named)) == (8, NOW, target_key("api"))
+    assert key_of(ID) == DEFAULT_KEY
+
+
+def test_the_key_of_a_name_never_changes():
+    assert target_key("web") == "2bef5066"  # stored ids and counters depend on it
+
+
+def test_a_failed_check_still_has_three_fields():
+    check = failed(ID, TRAIL, CAUSE)
+    check_id, status, trail = check
+    assert check == Check(check_id, status, trail) == (ID, Status.UNAVAILABLE, TRAIL)
+    assert pickle.loads(pickle.dumps(check)).cause == CAUSE  # noqa: S301 the test's own
+
+
+@pytest.mark.parametrize(
+    ("status", "cause"), [(Status.UNAVAILABLE, UNRECORDED), (Status.AVAILABLE, None), (None, None)]
+)
+def test_only_an_unavailable_check_has_a_cause(status, cause):
+    assert Check(ID, status, TRAIL).cause == cause
+    assert failed(ID, TRAIL, CAUSE)._replace(status=status).cause == cause
+
+
+def test_the_cause_survives_the_remaining_hops_and_the_store():
+    checks = [failed(ID, TRAIL, CAUSE), Check(ID, Status.AVAILABLE, TRAIL), Check(ID, Status.UNAVAILABLE, TRAIL)]
+    for hop in (3, 4):
+        checks = stamp(decode(orjson.loads(orjson.dumps(encode(checks))), hop), lambda count: [NOW + 9] * count)
+    stored = [read_end(ID, write_end(check)) for check in checks]
+    assert stored == checks
+    assert [check.cause for check in stored] == [CAUSE, None, UNRECORDED]
+
+
+def test_a_result_stored_without_a_cause_is_read_as_unrecorded():
+    assert read_end(ID, f"0,{NOW},{NOW},{NOW},{NOW}").cause == UNRECORDED
+
+
+@pytest.mark.parametrize(
+    ("entry", "hops"),
+    [
+        ([ID, 1, NOW, NOW, "timeout"], 3),  # available
+        ([ID, None, NOW, "timeout"], 2),  # not answered yet
+        ([ID, 0, NOW, "timeout"], 2),
+        ([ID, False, NOW, NOW, "timeout"], 3),
+        ([ID, 0, NOW, NOW, "gremlins"], 3),
+        ([ID, 0, NOW, NOW, ""], 3),
+        ([ID, 0, NOW, NOW, ["timeout"]], 3),
+        ([ID, 0, NOW, NOW, "timeout:" + "x" * 1_000], 3),
+        ([ID, 0, NOW, "timeout"], 3),  # in the place of a time
+    ],
+)
+def test_a_misplaced_or_invalid_cause_is_malformed(entry, hops):
+    with pytest.raises(MalformedMessage):
+        decode([entry], hops)
+
+
+@pytest.mark.parametrize("detail", ["a\nb\x1b[2J", "\n" * 500, "x" * 10_000, "\ud800"])
+def test_a_detail_is_one_bounded_line_that_reads_back_unchanged(detail):
+    cause = Cause(Code.EXCEPTION, detail)
+    assert cause.detail.isprintable()
+    assert len(cause.detail) <= MAX_DETAIL
+    assert unpack(cause.packed) == cause
+
+
+def test_a_cause_is_described_in_the_current_language():
+    with speaking("en"):
+        assert Cause(Code.STATUS, "HTTP 500").describe() == "unexpected status code (HTTP 500)"
+        assert all(Cause(code).describe() != code.text for code in Code)

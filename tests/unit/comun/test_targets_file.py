@@ -1,0 +1,159 @@
+"""The targets file: its values, its defaults and its errors."""
+
+import re
+from pathlib import Path
+
+import pytest
+
+from comun.config import targets_file
+from comun.config.settings import Settings
+from comun.config.targets import Heartbeat
+from comun.errors import ConfigurationError
+from comun.i18n.language import speaking
+from comun.ids import target_key
+
+ROOT = Path(__file__).parents[3]
+SECRET = "s3cr3t/and+more#0123"  # noqa: S105 the test's own
+WEB = '[[target]]\nname = "a"\nurl = "http://127.0.0.1:1/health"\n'
+BEAT = '[[target]]\nname = "a"\nheartbeat = "1min"\n'
+
+
+@pytest.fixture
+def read(tmp_path):
+    def read(text, encoding="utf-8"):
+        path = tmp_path / "targets.toml"
+        path.write_bytes(text.encode(encoding))
+        with speaking("en"):
+            return list(targets_file.read(path, {"SECRET": SECRET, "HOST": "db.internal", "WAIT": "3s"}.get))
+
+    return read
+
+
+def test_the_defaults_suit_a_real_component(read):
+    (target,) = read(WEB)
+    assert (target.interval, target.timeout, target.failures, target.successes) == (10, 2, 3, 2)
+    assert (target.kind, target.conditions.statuses, target.objective) == ("http", {200}, None)
+
+
+def test_a_heartbeat_alerts_at_the_first_late_check(read):
+    (target,) = read(BEAT)
+    assert (target.probe, target.interval, target.failures, target.successes) == (Heartbeat(60, 6), 10, 1, 1)
+
+
+def test_quantities_take_the_usual_spellings_and_variables(read):
+    (target,) = read(WEB + 'interval = "1,5 min"\ntimeout = "${WAIT}"\nmax_latency = 0.25\nobjective = "99,9 %"\n')
+    assert (target.interval, target.timeout, target.conditions.max_latency, target.objective) == (90, 3, 0.25, 0.999)
+
+
+def test_the_options_of_a_receptor_url_still_apply(read):
+    (target,) = read(WEB.replace("/health", "/health?expect=204&timeout=1s"))
+    assert (target.conditions.statuses, target.timeout) == ({204}, 1)
+
+
+@pytest.mark.parametrize(
+    ("value", "statuses"),
+    [("204", {204}), ('"204"', {204}), ('[301, "2XX"]', {301, *range(200, 300)}), ('"200-202"', {200, 201, 202})],
+)
+def test_status_is_a_code_a_class_a_range_or_a_list(read, value, statuses):
+    assert read(f"{WEB}status = {value}")[0].conditions.statuses == statuses
+
+
+@pytest.mark.parametrize("key", ["db.nodes.0", '"db.nodes[0]"', '"$.db.nodes[0]"', '"/db/nodes/0"'])
+def test_a_json_key_is_a_dotted_path_or_a_pointer(read, key):
+    assert read(f'{WEB}json = {{ {key} = "UP" }}')[0].conditions.json == ((("db", "nodes", "0"), "UP"),)
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "cp1252"])
+def test_a_file_saved_on_windows_is_read(read, encoding):
+    assert read(WEB.replace('"a"', '"facturación"').replace("\n", "\r\n"), encoding)[0].name == "facturación"
+
+
+def test_secrets_reach_the_probe_and_no_display(read):
+    url = "https://user:${SECRET}@${HOST}/hook/${SECRET}?key=${SECRET}"
+    (target,) = read(f'[[target]]\nname = "a"\nurl = "{url}"\nheaders = {{ Authorization = "Bearer ${{SECRET}}" }}')
+    assert target.headers == (("Authorization", f"Bearer {SECRET}"),)
+    assert target.probe.target.startswith("https://user:s3cr3t%2Fand%2Bmore%230123@db.internal/")
+    assert target.shown == "https://***@db.internal/hook/***"
+    assert "s3cr3t" not in repr(target) + target.redact(f"{SECRET} {target.probe.target}")
+
+
+@pytest.mark.parametrize(
+    ("text", "error"),
+    [
+        (WEB + "intervall = 5", "line 4: target “a”: intervall: is unknown; did you mean “interval”?"),
+        (WEB + 'period = "5s"', "did you mean “heartbeat”?"),
+        (WEB + WEB, "line 5: target “a”: name: another target already has this name"),
+        (WEB.replace('"a"', '"Default"'), "name: must be another name"),
+        (WEB.replace('"a"', '"a b"'), "name: must be a name of up to 64"),
+        (WEB.replace('name = "a"\n', ""), "line 1: name: is missing"),
+        ('[[target]]\nname = "a"', "url: is missing"),
+        (WEB.replace("http:", "ftp:"), "line 3: target “a”: url: must be"),
+        (WEB.replace("health", "a,http://b/"), "--targets"),
+        (WEB.replace("http:", "tcp:") + "status = 200", "status: a target of kind tcp cannot have this key"),
+        (WEB + 'certificate_valid_for = "9d"', "a target of kind http cannot"),
+        (WEB.replace("http:", "https:") + "certificate_valid_for = 14", "a time with its unit"),
+        (WEB + 'heartbeat = "5s"', "url: a target of kind heartbeat cannot"),
+        (WEB + 'grace = "5s"', "grace: a target of kind http cannot"),
+        (WEB + "interval = 0", "interval: must be a time between 0.1s and 1d"),
+        (WEB + "interval = true", "interval: must be a time"),
+        (WEB + "interval = nan", "interval: must be a time"),
+        (WEB + 'interval = "1.500"', "interval: "),
+        (WEB + "interval = 5s", "line 4: "),
+        (WEB + "failures = 1.5", "failures: must be"),
+        (WEB + "objective = 99", "objective: must be"),
+        (WEB + 'max_latency = "3s"', "max_latency: cannot exceed timeout (2 s)"),
+        (WEB + "status = []", "status: must be"),
+        (WEB + "status = 999", "status: must be"),
+        (WEB.replace("health", "?expect=204") + "status = 200", "status: the url already has expect="),
+        (WEB + 'body_matches = "("', "body_matches: must be a regular expression"),
+        (WEB + 'body_contains = ""', "body_contains: must be"),
+        (WEB + 'json = "UP"', "json: must be a table"),
+        (WEB + "json = { a = [1] }", "json: must be a table"),
+        (WEB + 'headers = { A = "${SECRET}\\nB: c" }', "headers: must be a table"),
+        (WEB + 'headers = { A = "${UNSET}" }', "UNSET"),
+        (BEAT + 'token = "short"', "token: must be"),
+        (WEB.replace("[[target]]", "[target]"), "target: each target starts with [[target]]"),
+        (WEB.replace("[[target]]", "[[targets]]"), "targets: is unknown; did you mean “target”?"),
+        ("interval = 5\n" + WEB, "line 1: interval: must be below a [[target]] line"),
+        ("", "target: the file must have"),
+        ("version = 2\n" + WEB, "version 2"),
+    ],
+)
+def test_a_bad_file_is_refused_with_its_key_and_cause(read, text, error):
+    with pytest.raises(ConfigurationError, match=re.escape(error)) as caught:
+        read(text)
+    assert SECRET not in str(caught.value)
+
+
+def test_every_bad_target_is_reported(read):
+    with pytest.raises(ConfigurationError) as caught:
+        read(WEB + "x = 1\n" + WEB + WEB + "failures = 0")
+    assert re.findall(r"line (\d+)", str(caught.value)) == ["4", "11"]
+
+
+def test_two_names_with_one_key_are_refused(read):
+    one, other = "host-27511", "host-110537"
+    assert target_key(one) == target_key(other)
+    with pytest.raises(ConfigurationError, match=f"the same ids as “{one}”"):
+        read(WEB.replace('"a"', f'"{one}"') + WEB.replace('"a"', f'"{other}"'))
+
+
+def test_a_timeout_must_end_before_the_deadline(tmp_path):
+    (path := tmp_path / "t.toml").write_text(WEB + "timeout = 5")
+    with pytest.raises(ConfigurationError, match="CHECK_DEADLINE"):
+        targets_file.load(Settings(targets=str(path), check_deadline=5))
+
+
+def test_the_log_manager_reads_the_names_without_the_secrets(tmp_path):
+    (path := tmp_path / "t.toml").write_text(BEAT + 'token = "${SOME_UNSET_TOKEN}"')
+    assert targets_file.names(Settings(targets=str(path))) == {target_key("a"): "a"}
+    assert targets_file.names(Settings(targets=str(tmp_path / "missing"))) == targets_file.names(Settings()) == {}
+
+
+@pytest.mark.parametrize("page", ["docs/targets.md", "docs/es/targets.md"])
+def test_the_examples_of_the_manual_are_valid(tmp_path, page):
+    examples = re.findall(r"```toml\n(.*?)```", (ROOT / page).read_text(), re.DOTALL)
+    assert examples
+    for example in examples:
+        (path := tmp_path / "t.toml").write_text(example)
+        assert len(targets_file.read(path, lambda name: SECRET)) == example.count("[[target]]")

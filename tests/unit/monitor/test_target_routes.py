@@ -1,0 +1,109 @@
+"""`GET /status?target=` and `/heartbeat/<name>`, behind the access guard."""
+
+from unittest.mock import Mock
+
+import pytest
+
+from comun.causes import Cause, Code
+from comun.config.receptor_model import parse
+from comun.config.targets import Heartbeat, Target, Targets
+from comun.errors import StoreUnavailable
+from comun.ids import for_target, new_id
+from comun.messages import failed
+from monitor.heartbeats import make_heartbeats, tokens
+from monitor.middleware import PROBLEM, guard, protect
+from monitor.web import create_app
+from tests.support.monitor import check
+
+NOW = 1_790_000_000_000_000
+OWN, MONITORS = "the-targets-own-token", "the-monitors-token"
+WEB, JOB = Target("web", parse("tcp://127.0.0.1:1")), Target("job", Heartbeat(60, 6))
+GUARDED = Target("facturación", Heartbeat(60, 6, OWN))
+TARGETS = Targets([WEB, JOB, GUARDED])
+ID = for_target(new_id(NOW, 1), WEB.key)
+
+
+class Api:
+    def __init__(self, token=""):
+        self.intake, self.results, self.record = Mock(), Mock(), Mock()
+        self.intake.accept.return_value, self.intake.accept_for.return_value = new_id(NOW, 1), [ID]
+        app = create_app(intake=self.intake, outbox=Mock(), results=self.results, targets=TARGETS)
+        app.register_blueprint(make_heartbeats(TARGETS, self.record))
+        protect(app, refusal=guard(token=token, allow_public=False, heartbeat_tokens=tokens(TARGETS)), beat=Mock())
+        self.client = app.test_client()
+
+
+def bearer(token):
+    return {"Authorization": f"Bearer {token}"}
+
+
+def test_a_named_target_is_asked_by_its_key():
+    api = Api()
+    body = api.client.get("/status?target=web").json
+    check("Accepted", body)
+    assert (body["id"], body["target"]) == (ID, "web")
+    api.intake.accept_for.assert_called_once_with([WEB.key])
+    api.intake.accept.assert_not_called()
+
+
+def test_the_default_target_is_the_call_center():
+    assert Api().client.get("/status?target=default").json["id"] == new_id(NOW, 1)
+
+
+@pytest.mark.parametrize("name", ["nope", "", "WEB", "http://127.0.0.1:1/"])
+def test_an_unknown_target_is_not_found_and_makes_no_check(name):
+    api = Api()
+    response = api.client.get("/status", query_string={"target": name})
+    assert (response.status_code, response.mimetype) == (404, PROBLEM)
+    assert api.intake.mock_calls == []
+
+
+@pytest.mark.parametrize("path", [f"/status/{ID}", "/status?target=web&wait=1"])
+def test_a_result_has_its_target_its_cause_and_its_five_lines(path):
+    api = Api()
+    api.results.get.return_value = failed(ID, tuple(range(NOW, NOW + 5)), Cause(Code.REFUSED))
+    body = api.client.get(path, headers={"Accept-Language": "en"}).json
+    check("Check", body)
+    assert (body["target"], body["cause"]) == ("web", {"code": "refused", "detail": "", "text": "conexión rechazada"})
+    assert [line[21:27] for line in body["lines"]] == [f"00000{number}" for number in range(5)]
+    assert body["lines"][4].endswith("Status - No disponible :(")
+
+
+@pytest.mark.parametrize("method", ["GET", "HEAD", "POST"])
+def test_a_heartbeat_is_recorded(method):
+    api = Api()
+    response = api.client.open("/heartbeat/job", method=method, data="any output")
+    assert (response.status_code, response.headers["Cache-Control"]) == (200, "no-store")
+    api.record.assert_called_once_with(JOB)
+
+
+@pytest.mark.parametrize(
+    ("token", "path", "headers", "status"),
+    [
+        ("", "/heartbeat/web", {}, 404),  # not a heartbeat target
+        ("", "/heartbeat/nope", {}, 404),
+        ("", "/heartbeat/job", {"Sec-Fetch-Site": "cross-site"}, 403),
+        ("", "/heartbeat/facturación", {}, 401),
+        ("", "/heartbeat/facturación?token=ñ", {}, 401),
+        ("", f"/heartbeat/facturación?token={OWN}", {}, 200),
+        (MONITORS, "/heartbeat/facturación", bearer(OWN), 200),
+        (MONITORS, "/heartbeat/facturación", bearer(MONITORS), 401),
+        (MONITORS, "/heartbeat/job", {}, 401),
+        (MONITORS, "/heartbeat/job", bearer(MONITORS), 200),
+        (MONITORS, f"/heartbeat/job?token={MONITORS}", {}, 401),  # the monitor's token never goes in a URL
+        (MONITORS, "/heartbeat/job", bearer(OWN), 401),
+        (MONITORS, "/heartbeat/nope", {}, 401),
+        (MONITORS, "/status?target=facturación", bearer(OWN), 401),
+    ],
+)
+def test_a_targets_token_opens_its_own_route_and_no_other(token, path, headers, status):
+    api = Api(token)
+    assert api.client.get(path, headers=headers).status_code == status
+    assert api.record.called == (status == 200)
+
+
+def test_a_heartbeat_that_cannot_be_stored_is_told_to_retry():
+    api = Api()
+    api.record.side_effect = StoreUnavailable("el broker no responde")
+    response = api.client.post("/heartbeat/job")
+    assert (response.status_code, response.headers["Retry-After"]) == (503, "2")
