@@ -9,8 +9,9 @@ from math import ceil
 from typing import Any, NamedTuple
 
 from comun.messages import DEADLINE
-from comun.stats.intervals import ALPHA, exact
+from comun.stats.intervals import ALPHA
 from comun.stats.sequential import Evidence
+from monitor.dashboard.intervals import exact
 from monitor.observability.time_buckets import LEVELS, Chunk, Count, Level, Span, cover, series, total
 
 WINDOWS = {"1m": 60, "5m": 300, "1h": 3_600, "24h": 86_400}

@@ -7,8 +7,9 @@ from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
 from comun.messages import DEADLINE
-from comun.stats.intervals import Interval, exact
+from comun.stats.intervals import Interval
 from monitor.dashboard.availability import Measured, Share, Window, measure, window
+from monitor.dashboard.intervals import exact
 from monitor.observability.time_buckets import LEVELS, Chunk, Level, chunks_of, finest
 
 DAY = 86_400
