@@ -19,23 +19,27 @@ from comun import files
 from comun.config.durations import spoken
 from comun.config.settings import Settings
 from comun.i18n import language
-from comun.i18n.figures import decimal
+from comun.i18n.figures import count, decimal
 from comun.i18n.language import _
 from comun.installation import shell_join
 from experimento.cli.options import common as common_options
+from experimento.cli.options import detection as detection_options
 from experimento.cli.options import system as system_options
 from experimento.cli.options.fault_load import OTHER_PAUSE, plan_load
 from experimento.cli.options.load import load_options
 from experimento.cli.options.quantities import Seconds
+from experimento.cli.options.requirements import METRICS
 from experimento.cli.status import supervised_or_fail
 from experimento.exits import Exit
 from experimento.faults import report as table
 from experimento.faults import sandbox as places
+from experimento.faults.busy_worker import busy_faults
 from experimento.faults.catalogue import FAULTS, Fault, Place
 from experimento.faults.experiment import STOCK_PAUSE, Load, experiment
 from experimento.faults.runner import Played, interruptible, needs, play
 from experimento.faults.sandbox import Sandbox, sandbox
 from experimento.faults.target import STOCK, Scope, faults_for
+from experimento.findings import render as finding_texts
 from experimento.runs import records
 from experimento.screen import make_screen
 from experimento.supervision import fault_history, rollback
@@ -62,6 +66,7 @@ PLACES = {
       python -m experimento faults list
       python -m experimento faults run platform-kill
       python -m experimento faults run broker-kill --here
+      python -m experimento faults run receptor-down --require 'detection_p95<5s'
       python -m experimento faults suite
       python -m experimento faults show broker-kill > broker-kill.json
     """),
@@ -88,6 +93,7 @@ def _load_options(function: Callable[..., Any]) -> Callable[..., Any]:
         click.pass_context,
         common_options.out,
         seconds,
+        detection_options.repeat(),
         load_options(requests=None, duration=None, pause=pause),
     ):
         function = decorator(function)
@@ -137,7 +143,7 @@ def show_command(ctx: click.Context, *, name: str, described: System | None, out
     La carga y los requisitos son los de «load», con sus opciones y su archivo; además, el sistema debe recuperarse.
     Códigos de salida: 0 si todo cumple, 1 si algo no cumple, 2 si no es concluyente, 3 si la contabilidad no cuadra,
     69 si un fallo no se pudo inyectar y 130 si se interrumpe (el fallo se deshace antes de salir).
-    """))  # fmt: skip
+    """), epilog=METRICS)  # fmt: skip
 @click.argument("names", metavar=_("NOMBRE..."), nargs=-1, required=True)
 @click.option("--here", is_flag=True, help=_("Usar la suite en marcha; el fallo aparece en su panel."))
 @_stock_options
@@ -204,7 +210,7 @@ def _program(*, stock: bool, late: bool) -> tuple[str, ...]:
 
 
 def _known(name: str, described: System | None) -> Fault:
-    known = faults_for(described)
+    known = busy_faults(described) | faults_for(described)
     if name not in known:
         raise click.UsageError(_("No hay ningún fallo «{name}»: véase «faults list».", name=name))
     return known[name]
@@ -226,7 +232,9 @@ def _run_faults(
         for message in rollback.replay(history, experiments=False):
             click.echo(message)
     folder = records.make_folder(out.resolve(), _("fallos"), datetime.now().astimezone(), is_run=False)
-    if load.seconds > _LONG:
+    if load.repeat:
+        click.echo(_("Repeticiones de cada fallo, en fases aleatorias: {n}.", n=count(load.repeat.times)))
+    elif load.seconds > _LONG:
         click.echo(_("La carga de cada fallo dura unos {time}.", time=spoken(load.seconds)))
     results: list[Played] = []
     with interruptible():
@@ -238,6 +246,8 @@ def _run_faults(
                     played = play(fault, load, box, folder / (fault.name if times == 1 else f"{fault.name}-{times}"))
                     results.append(played)
                     click.echo(f"  {table.line(played)}")
+                    for line in (*table.details(played), *finding_texts.lines(table.diagnoses(played))):
+                        click.echo(f"    {line}")
                     _write_reports(results, load, folder, system)
     click.echo(_("Tabla: {path}", path=folder / "faults.html"))
     return table.exit_code(results)

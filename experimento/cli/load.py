@@ -11,7 +11,7 @@ from experimento.cli.options import common as common_options
 from experimento.cli.options import system as system_options
 from experimento.cli.options.load import chosen_way, load_options, model_of
 from experimento.cli.options.quantities import Seconds
-from experimento.cli.options.requirements import requirements, service_target
+from experimento.cli.options.requirements import METRICS, requirements, service_target
 from experimento.exits import Exit
 from experimento.reports.judge_folder import usual
 from experimento.runs.latency import HOPS
@@ -35,7 +35,8 @@ from experimento.workload.run import Order, run_and_tell
 
     Termina con 0 si cumple, 1 si no cumple, 2 si no es concluyente, 3 si la contabilidad no cuadra, 64 si la orden
     está mal escrita, 69 si no hay servicio, 77 si no deja entrar y 130 si se interrumpe.
-    """)
+    """),
+    epilog=METRICS,
 )
 @load_options()
 @common_options.url
@@ -52,6 +53,8 @@ from experimento.workload.run import Order, run_and_tell
 @common_options.out
 @click.option("--folder-in", "told", type=click.Path(path_type=Path), hidden=True)  # lets the panel find the run
 @click.option("--clock-step", type=Seconds(60, 86_400), hidden=True)  # passed by `faults` for a clock jump
+@click.option("--with-fault", is_flag=True, hidden=True)  # passed by `faults`: its requirements are allowed
+@click.option("--until-stopped", is_flag=True, hidden=True)  # passed by `faults` for a repeated fault
 @click.pass_context
 def command(
     ctx: click.Context,
@@ -69,11 +72,13 @@ def command(
     out: Path,
     told: Path | None,
     clock_step: float | None = None,
+    with_fault: bool = False,
+    until_stopped: bool = False,
     **model: Any,
 ) -> Exit:
     way = chosen_way(ctx)
     settings = Settings.load()
-    wanted = requirements(texts, described.hops if described else HOPS)
+    wanted = requirements(texts, described.hops if described else HOPS, with_fault=with_fault)
     order = Order(
         model=model_of(way, model),
         system=system_options.system_of(described, url, settings),
@@ -84,5 +89,6 @@ def command(
         until_decided=service_target(wanted or usual()) if until_decided else None,
         maintenance=tuple(map(common_options.parse_window, maintenance)),
         clock_step=clock_step,
+        until_stopped=until_stopped,
     )
     return run_and_tell(order, settings, out=out, name=name, told=told).exit

@@ -6,7 +6,7 @@ import click
 
 from comun.i18n.language import _
 from experimento.cli.options.quantities import Choice
-from experimento.cli.options.requirements import form, outage, require, requirements, written
+from experimento.cli.options.requirements import METRICS, form, outage, require, requirements, written
 from experimento.exits import Exit
 from experimento.reports import formats
 from experimento.reports.judge_folder import judge
@@ -34,7 +34,8 @@ from experimento.stats.outage import Outage
 
     Termina con 0 si cumple, 1 si no cumple, 2 si no es concluyente, 3 si la contabilidad no cuadra y 77 si el
     servicio no dejó entrar a nadie.
-    """)
+    """),
+    epilog=METRICS,
 )
 @click.argument("run", type=click.Path(path_type=Path), required=False)
 @click.option("--runs", type=click.Path(path_type=Path), default=RUNS, envvar="RUNS_DIR", hidden=True)
@@ -47,7 +48,7 @@ def command(
 ) -> Exit:
     folder = records.find_folder(run or runs / "latest")
     plan = records.read_plan(folder)
-    wanted = requirements(texts, (*plan.get("hops", HOPS), *plan.get("declared_hops", ())))
+    wanted = requirements(texts, (*plan.get("hops", HOPS), *plan.get("declared_hops", ())), with_fault=True)
     summary = judge(folder, wanted, outage)
     if out is not None:
         formats.write_report(out, formats.render(summary, form))

@@ -11,7 +11,7 @@ from comun.i18n import language
 language.use(language.choose([], users_environment()))
 
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -24,12 +24,14 @@ from comun import files, store
 from comun.clock import Clock
 from comun.errors import StoreUnavailable, SuiteError
 from comun.i18n.language import _
+from comun.ids import key_of
 from comun.messages import QUEUES
 from comun.store.outbox import Outbox
 from experimento.exits import Exit
-from experimento.faults import events
+from experimento.faults import detection, events
 from experimento.faults import report as table
 from experimento.faults.catalogue import Fault
+from experimento.faults.experiment import Repeat
 from experimento.faults.injections import FULL, INJECTIONS, QUIET, has_records, let_go, start_load
 from experimento.faults.runner import measure_fault
 from experimento.faults.sandbox import is_in_time
@@ -44,12 +46,13 @@ from experimento.system.reading import System
 from experimento.workload.client import ask_once
 
 __all__ = ["FULL", "QUIET", "after_method_control", "before_experiment_control", "end", "inject", "load", "loading",
-           "steady", "verdict"]  # fmt: skip
+           "repeat", "steady", "verdict"]  # fmt: skip
 
 Configuration = Mapping[str, Any] | None  # None: the caller is not Chaos Toolkit
 
 _JUDGED = (Exit.MET, Exit.NOT_MET, Exit.INCONCLUSIVE, Exit.BROKEN)  # exit codes of a load that ran
 _LOAD_START_TIMEOUT = 30.0  # seconds for the load's first record
+_RETURNS = 60.0  # seconds for a killed process to run again between two repetitions
 _active: set[str] = set()  # faults that are injected and not yet undone
 _trials: list[Trial] = []  # the current one, if any
 
@@ -96,7 +99,7 @@ def verdict(configuration: Configuration = None) -> int:
     played = measure_fault(
         scope.fault(trial.fault), run, scope, (trial.injected, trial.undone), back=trial.back, steady=trial.steady
     )
-    click.echo(f"{trial.fault}: {table.line(played)}")
+    click.echo("\n  ".join([f"{trial.fault}: {table.line(played)}", *table.details(played)]))
     return int(played.exit)
 
 
@@ -131,6 +134,7 @@ def load(  # noqa: PLR0917 - the first five are positional in released versions
         closed = {"--threads": threads, "--requests": requests_each, "--pause": pause}
         words = [word for name, value in closed.items() if value is not None for word in (name, str(value))]
         words += [*options, "--out", str(Path(out).resolve()), "--folder-in", str(trial.pointer), "--name", "faults"]
+        words.append("--with-fault")
         if scope.system is None:
             words += ["--url", f"{running_suite(scope.settings).url}/status"]
         trial.pointer.unlink(missing_ok=True)
@@ -150,13 +154,40 @@ def inject(fault: str, configuration: Configuration = None) -> dict[str, int]:
         if trial.failure:
             raise SuiteError(trial.failure)
         trial.fault = fault
-        scope = Scope.of(configuration)
-        definition, target = scope.fault(fault), scope.target(fault)
-        _active.add(fault)
-        events.tell("" if scope.system else target.broker_url, target.history, fault, Kind.INJECTED)
-        trial.injected = Clock().now()
-        INJECTIONS[definition.action](target, **definition.arguments)
+        trial.injected, _done = _inject(Scope.of(configuration), fault, Clock().now)
     return {"at": trial.injected}
+
+
+def repeat(
+    fault: str, plan: Mapping[str, Any], seconds: float = 0.0, configuration: Configuration = None
+) -> dict[str, int]:
+    """Repeat a fault as in `plan`, the fields of `Repeat`, and then stop the load, which lasts at least `seconds`.
+
+    Returns the times of the last injection and undo in microseconds since the epoch. Raises SuiteError.
+    """
+    trial = _trial(configuration)
+    with trial.step():
+        if trial.failure or trial.pointer is None:
+            raise SuiteError(trial.failure or _("La carga no ha empezado."))
+        trial.fault, scope = fault, Scope.of(configuration)
+        definition = scope.fault(fault)
+
+        def undo(now: Callable[[], int]) -> tuple[int, int]:
+            times = _undo(scope, fault, now)
+            if definition.action in ("kill", "restart"):
+                name = definition.arguments["process"]
+                if not is_in_time(partial(scope.target(fault).is_running, name), _RETURNS):
+                    raise SuiteError(
+                        _("«{name}» no vuelve a arrancar, así que el fallo no se puede repetir.", name=name)
+                    )
+            return times
+
+        actions = detection.Actions(partial(_inject, scope, fault), undo, lambda: trial.is_loading)
+        folder = Path(files.read_text(trial.pointer))
+        trial.injected, trial.undone = detection.run(
+            scope, definition, Repeat(**plan), actions, folder, seconds=seconds
+        )
+    return {"injected": trial.injected, "undone": trial.undone}
 
 
 def end(fault: str, configuration: Configuration = None) -> dict[str, int | None]:
@@ -166,14 +197,9 @@ def end(fault: str, configuration: Configuration = None) -> dict[str, int | None
     """
     trial = _trial(configuration if fault in _active else None)
     with trial.step():
-        scope = Scope.of(configuration)
-        rollback.replay(scope.history, fault, experiments=False)
-        let_go()
-        at = Clock().now()
-        if fault in _active:
-            _active.remove(fault)
-            url = "" if scope.system else running_suite(scope.settings).store
-            events.tell(url, scope.history, fault, Kind.UNDONE)
+        scope, was_active = Scope.of(configuration), fault in _active
+        _started, at = _undo(scope, fault, Clock().now)
+        if was_active:
             trial.back, trial.undone = _wait_for_process(scope, scope.fault(fault), trial), at
     return {"at": at, "back": trial.back}
 
@@ -188,6 +214,32 @@ def after_method_control(context: object, state: object, **_others: object) -> N
     for trial in _trials:
         if trial.failure:
             raise InterruptExecution(_("no se pudo hacer: {why}", why=trial.failure))
+
+
+def _inject(scope: Scope, fault: str, now: Callable[[], int]) -> tuple[int, int]:
+    """Inject a fault, and return when the injection started and ended."""
+    definition, target = scope.fault(fault), scope.target(fault)
+    _active.add(fault)
+    events.tell("" if scope.system else target.broker_url, target.history, fault, Kind.INJECTED)
+    start = now()
+    INJECTIONS[definition.action](target, **definition.arguments)
+    return start, now()
+
+
+def _undo(scope: Scope, fault: str, now: Callable[[], int]) -> tuple[int, int]:
+    """Undo a fault if it is active, and return when that started and ended."""
+    was_active = fault in _active
+    _active.discard(fault)
+    target = scope.target(fault) if was_active and scope.fault(fault).action == "command" else None
+    start = now()
+    if target is not None:  # its undo record would neither wait for the command nor check it
+        target.run_command(fault, undo=True)
+    rollback.replay(scope.history, fault, experiments=False)
+    let_go()
+    end = now()
+    if was_active:
+        events.tell("" if scope.system else running_suite(scope.settings).store, scope.history, fault, Kind.UNDONE)
+    return start, end
 
 
 def _trial(configuration: Configuration) -> Trial:
@@ -227,7 +279,10 @@ def _is_steady(suite: Running, settings: Settings) -> bool:
         answered = requests.get(f"{suite.url}/status?wait=2", headers=_bearer(settings), timeout=5).ok
         with store.translated():
             client = store.connect(suite.store)
-            return answered and Outbox(client).size() == 0 and not any(client.llen(queue) for queue in QUEUES)
+            in_flight = [check_id for check_id in Outbox(client).all_ids() if not key_of(check_id)]
+            # Named targets are checked all the time, so with them the queues may never be empty.
+            is_drained = "TARGETS" in suite.receptor or not any(client.llen(queue) for queue in QUEUES)
+            return answered and not in_flight and is_drained
     except (requests.RequestException, StoreUnavailable):
         return False
 

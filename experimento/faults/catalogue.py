@@ -7,6 +7,7 @@ from typing import Any
 
 from comun.i18n.figures import count
 from comun.i18n.language import _
+from experimento.judgement.masking import NOTHING as NOTHING  # noqa: PLC0414 - re-exported
 
 PROCESSES = ("api", "monitor", "platform", "callcenter", "logs")
 LASTS = 5.0  # default duration of a fault, in seconds
@@ -17,7 +18,6 @@ _NO_API = _("no queda ningún proceso de la API que atienda")
 _BUDGET = _("dura tanto como el plazo que la API tiene para aceptar")
 _REFUSES = _("la API rechaza las peticiones que superan su capacidad")
 _OF_ANY = ("nothing", "kill", "pause", "restart", "drop_connections", "freeze_writes", "configure")
-NOTHING = "nothing"  # the baseline, which injects no fault
 
 
 class Place(StrEnum):
@@ -41,6 +41,11 @@ class Fault:
     place: Place = Place.PLAIN
     recovers: float = WORKER  # seconds allowed for recovery after it is undone
     excuse: str = ""  # why the default requirements exclude the fault and its recovery time
+
+    @property
+    def component(self) -> str:
+        """The name of the process or component that it breaks, which replaces `{component}` in `[monitor]`."""
+        return str(self.arguments.get("component") or self.arguments.get("process") or self.name.partition("-")[0])
 
     @property
     def of_any(self) -> bool:
@@ -138,6 +143,12 @@ def _table() -> Iterator[Fault]:
 
 
 FAULTS: Mapping[str, Fault] = {fault.name: fault for fault in _table()}
+
+
+def command_fault(name: str, component: str, lasts: float, recovers: float) -> Fault:
+    """Return the fault of a `[[fault]]` table. Its commands stay in the file, because they may hold secrets."""
+    title = _("las órdenes «inject» y «undo» del archivo")
+    return Fault(name, title, "command", {"name": name, "component": component or name}, lasts, recovers=recovers)
 
 
 def faults_of(processes: Collection[str], *, has_redis: bool) -> dict[str, Fault]:

@@ -6,7 +6,7 @@ again. `chaos run` accepts the same document. Format: https://chaostoolkit.org/r
 
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any
 
@@ -15,11 +15,26 @@ from experimento.faults.catalogue import Fault
 
 ACTIONS = "experimento.faults.actions"
 _CLASS = re.compile(r"^[\w.]+: ")  # the exception class that precedes the message in a traceback
-INJECT, END = "inject", "undo"  # the activities that return a timestamp
+INJECT, END, REPEAT = "inject", "undo", "repeat"  # the activities that return timestamps
+LEAST_REPETITIONS = 20  # of a repeated fault, by default
+_WARM_UP = 1.0  # seconds of load before the repetitions begin
 _UNDER_WAY = 1.0  # requests sent up to this many seconds before a fault may still be in flight
 
 
 STOCK_PAUSE = 2.0  # seconds; stock Celery handles about 80 checks a second, so 100 users must pause longer
+
+
+@dataclass(frozen=True, slots=True)
+class Repeat:
+    """The plan for repeating a fault while a monitor is observed. Times are seconds; None selects the default."""
+
+    times: int = LEAST_REPETITIONS
+    seed: int = 0  # for the random waits
+    period: float | None = None  # the monitor's polling period
+    timeout: float | None = None  # a fault that is not reported within this time is a miss
+    limit: float | None = None  # the longest detection time that a requirement allows
+    healthy: float = 0.0  # the least time in which false alarms are counted
+    stops_early: bool = False  # once the remaining repetitions cannot change the verdict
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,11 +46,12 @@ class Load:
     seconds: float = 24.0  # total duration, if every request is answered immediately
     options: tuple[str, ...] = ()  # of the command `load`; empty: the closed model of the three fields above
     rate: float | None = None  # requests a second of an open model
+    repeat: Repeat | None = None  # with it, the load lasts for the repetitions, and `seconds` is its minimum
 
     @property
     def before(self) -> float:
         """Seconds of load before the fault is injected."""
-        return round(0.3 * self.seconds, 1)
+        return _WARM_UP if self.repeat else round(0.3 * self.seconds, 1)
 
     @property
     def requests(self) -> int:
@@ -66,6 +82,12 @@ def experiment(
         options += ["--maintenance", "{:.1f}s-{:.1f}s".format(*excused_window(fault, load))]
     if hours := fault.arguments.get("hours"):
         options += ["--clock-step", f"{abs(hours)}h"]
+    steps = [{**inject, "pauses": {"after": fault.lasts}}, undo]
+    if load.repeat:
+        options.append("--until-stopped")
+        steps = [
+            _activity("action", REPEAT, "repeat", fault=fault.name, plan=asdict(load.repeat), seconds=load.seconds)
+        ]
     target = {"var_dir": {"type": "env", "key": "VAR_DIR", "default": str(var_dir)}, "experiment": str(file or "")}
     return {
         "title": fault.name,
@@ -80,8 +102,7 @@ def experiment(
         "method": [
             {**_activity("action", _("la carga"), "load", options=options, out=out, told=pointer), "background": True},
             _activity("probe", _("la carga ha empezado"), "loading", seconds=load.before, told=pointer),
-            {**inject, "pauses": {"after": fault.lasts}},
-            undo,
+            *steps,
         ],
         "rollbacks": [undo],
     }
@@ -90,12 +111,14 @@ def experiment(
 def moments(journal: Mapping[str, Any]) -> tuple[int, int]:
     """Return the injection and undo times in microseconds. Raises LookupError or TypeError if either is missing."""
     outputs = _outputs(journal)
+    if REPEAT in outputs:  # those of the last repetition
+        return int(outputs[REPEAT]["injected"]), int(outputs[REPEAT]["undone"])
     return int(outputs[INJECT]["at"]), int(outputs[END]["at"])
 
 
 def process_back(journal: Mapping[str, Any]) -> int | None:
     """Return when the killed or restarted process ran again (microseconds); None: never; 0: no such process."""
-    back: int | None = _outputs(journal)[END].get("back", 0)
+    back: int | None = _outputs(journal).get(END, {}).get("back", 0)
     return back
 
 

@@ -21,6 +21,7 @@ from comun.i18n.language import _
 from comun.installation import WORK_DIR, python_command
 from comun.signals import ending_with
 from comun.store import receptor_choice
+from experimento.faults.busy_worker import kill_busy
 from experimento.faults.proxy import taken
 from experimento.faults.sandbox import CABLE, CLOCK, CONTROL, SLOW, is_in_time
 from experimento.faults.target import Target
@@ -57,7 +58,13 @@ def _nothing(_target: Target) -> None:
     pass
 
 
-def _kill(target: Target, process: str) -> None:
+def _kill(target: Target, process: str, busy: str = "") -> None:
+    pids = kill_busy(target, target.system, process, busy) if busy and target.system else _kill_now(target, process)
+    if not is_in_time(lambda: all(rollback.born(pid) is None for pid in pids), QUIET):
+        raise SuiteError(_("«{name}» no termina.", name=process))
+
+
+def _kill_now(target: Target, process: str) -> list[int]:
     main, *children = pids = target.pids(process)
     target.started_again(process)
     with target.signalling(process):
@@ -65,8 +72,7 @@ def _kill(target: Target, process: str) -> None:
     for pid in children:
         with suppress(psutil.NoSuchProcess):  # it ended with its parent
             psutil.Process(pid).kill()
-    if not is_in_time(lambda: all(rollback.born(pid) is None for pid in pids), QUIET):
-        raise SuiteError(_("«{name}» no termina.", name=process))
+    return pids
 
 
 def _pause(target: Target, process: str) -> None:
@@ -81,6 +87,10 @@ def _pause(target: Target, process: str) -> None:
 
 def _restart(target: Target, process: str) -> None:
     target.restart(process)
+
+
+def _command(target: Target, name: str, **_others: str) -> None:
+    target.run_command(name)
 
 
 def _drop_connections(target: Target) -> None:
@@ -206,6 +216,6 @@ INJECTIONS: dict[str, Callable[..., None]] = {  # keyed by `Fault.action`
     action.__name__.removeprefix("_"): action
     for action in (
         *(_nothing, _kill, _pause, _restart, _drop_connections, _freeze_writes, _configure, _bend_link, _cut_cable),
-        *(_set_receptor, _delete_file, _fill_disk, _slow_disk, _set_clock, _overload, _hold_connections),
+        *(_set_receptor, _delete_file, _fill_disk, _slow_disk, _set_clock, _overload, _hold_connections, _command),
     )
 }

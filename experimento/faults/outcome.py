@@ -2,13 +2,14 @@
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from itertools import groupby
+from itertools import groupby, pairwise
 from typing import Any
 
 import numpy as np
 
 from experimento.exits import Exit
 from experimento.faults.catalogue import NOTHING, Fault
+from experimento.judgement.masking import SHORTEST, during_faults, fault_spans
 from experimento.judgement.measures import Measures, measure, share_of_time, undecided
 from experimento.judgement.summary import summarize
 from experimento.reports.judge_folder import requirements_of
@@ -19,7 +20,7 @@ from experimento.stats.intervals import Flags, Floats
 from experimento.stats.verdict import Estimate, estimate
 
 SERVICE = 0.99  # default availability target, both overall and after the fault
-WINDOW = 5_000_000  # minimum length of the "during" phase, in microseconds
+WINDOW = SHORTEST  # minimum length of the "during" phase, in microseconds
 SPAN = 1_000_000  # sliding window for judging recovery, in microseconds
 STEP = 100_000
 BEGINS = 2_000_000  # microseconds of normal service after which a failure or backlog is unrelated to the fault
@@ -75,7 +76,8 @@ def result(
     """Judge a run, and measure the effect of a fault that lasted from `injected` to `undone` (microseconds).
 
     `back` is when the killed or restarted process worked again: None if it never did, 0 if there is no such process.
-    `ended` has the known end times of unanswered requests, by id.
+    `ended` has the known end times of unanswered requests, by id. For a repeated fault, the times are those of its last
+    repetition, "after" includes the pauses between repetitions, and the recovery is the slowest one.
     """
     requirements = requirements_of(run)
     summary = summarize(run, requirements)
@@ -88,6 +90,15 @@ def result(
     accounting = summary["accounting"]
     required = next((requirement.share for requirement in requirements if requirement.subject == "service"), SERVICE)
     recovered = recovery(measures, injected, undone, required)
+    if run.observations is not None and (spans := fault_spans(run)):
+        before = measures.done < spans[0][0]
+        after = ~before & ~during_faults(run, measures)
+        earlier = [
+            recovery(_between(measures, start - WINDOW, following), start, end, required)
+            for (start, end), (following, _end) in pairwise(spans)
+        ]
+        # A recovery that the next injection cut short says nothing about its duration.
+        recovered = None if recovered is None else max([recovered, *(time for time in earlier if time is not None)])
     return Result(
         name=fault.name,
         injected=injected,
@@ -224,6 +235,15 @@ def _drained(measures: Measures, injected: int, undone: int) -> int | None:
             break
         cleared_at = max(cleared_at, moment + STEP)
     return cleared_at if cleared_at <= int(starts[-1]) or cleared_at == undone else None
+
+
+def _between(measures: Measures, start: int, end: int) -> Measures:
+    """Return the measures of the requests that were intended between two times."""
+    rows = slice(*np.searchsorted(measures.intended, (start, end)))
+    columns = {
+        name: value[rows] for name in measures.__slots__ if isinstance(value := getattr(measures, name), np.ndarray)
+    }
+    return replace(measures, **columns, stages={stage: times[rows] for stage, times in measures.stages.items()})
 
 
 def _phase(measures: Measures, chosen: Flags) -> Phase:

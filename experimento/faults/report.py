@@ -1,10 +1,8 @@
 """Render fault results for the terminal and as Markdown, JSON and HTML."""
 
-from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import replace
-from typing import Any
-
-import numpy as np
+from collections.abc import Iterator, Sequence
+from typing import Any, cast
+from urllib.parse import quote
 
 from comun.i18n.figures import THIN, count, decimal, percent
 from comun.i18n.language import _
@@ -13,13 +11,16 @@ from experimento.exits import Exit
 from experimento.faults.experiment import Load
 from experimento.faults.outcome import Phase, Result, is_unobserved
 from experimento.faults.runner import Played
-from experimento.judgement.measures import measure
+from experimento.faults.timeline import timeline
+from experimento.findings import render as finding_texts
+from experimento.judgement.models import Summary
+from experimento.judgement.requirements import MASKED
 from experimento.judgement.wording import duration, number
+from experimento.reports.detection import detection_rows, with_interval
 from experimento.reports.html import make_environment
+from experimento.reports.plots import detection_plot
 from experimento.stats.verdict import Verdict
 
-_SLOTS = 200  # bars of a timeline
-_WIDTH, _HEIGHT = 1_000, 60  # size of a timeline
 STATES = {  # the name of each exit code in JSON and HTML, the most serious first
     Exit.UNAVAILABLE: "failed",
     Exit.BROKEN: "broken",
@@ -36,21 +37,24 @@ SHORTFALLS = {
 }
 
 
-def titles() -> list[str]:
+def titles(ranks: Sequence[str] = ()) -> list[str]:
+    """Return the table's titles. `ranks` are the percentiles of the time to detect, if a fault was repeated."""
+    detection = [*(_("Detección, {rank}", rank=rank) for rank in ranks), _("Fallos no detectados"), _("Falsas alarmas")]
     return [
         *(_("Fallo"), _("Antes"), _("Durante"), _("Después")),
         *(_("Aceptadas"), _("Perdidas"), _("Duplicadas"), _("Hechas sin saberlo el cliente")),
-        *(_("Espera más larga de un cliente"), _("Recuperación"), _("Veredicto")),
+        *(_("Espera más larga de un cliente"), _("Recuperación"), *(detection if ranks else ()), _("Veredicto")),
     ]
 
 
-def row(played: Played) -> list[str]:
+def row(played: Played, ranks: Sequence[str] = ()) -> list[str]:
     result, name = played.result, f"{played.fault.name}: {played.fault.title}"
     if result is None:
-        return [name, *["—"] * 9, verdict(played)]
+        return [name, *["—"] * 9, *_detection_cells(played, ranks), verdict(played)]
     figures = [known(number) for number in (result.accepted, result.lost, result.duplicated, result.unknown)]
     phases = [phase(part) for part in (result.before, result.during, result.after)]
-    return [name, *phases, *figures, _time(result.outage or None), _time(result.recovery), verdict(played)]
+    times = _time(result.outage or None), _time(result.recovery)
+    return [name, *phases, *figures, *times, *_detection_cells(played, ranks), verdict(played)]
 
 
 def known(number: int | None) -> str:
@@ -78,14 +82,31 @@ def line(played: Played) -> str:
     """Return the verdict and the main figures for a terminal."""
     if (result := played.result) is None:
         return verdict(played)
+    recovery = "—" if result.recovery is None else decimal(result.recovery / 1e6, 1) + THIN + "s"
+    if result.lost is None and details(played):
+        figures = {"verdict": verdict(played), "service": phase(result.whole), "recovery": recovery}
+        return _("{verdict} · servicio {service} · recuperación {recovery}", **figures)
     return _(
         "{verdict} · servicio {service} · perdidas {lost} · duplicadas {duplicated} · recuperación {recovery}",
         verdict=verdict(played),
         service=phase(result.whole),
         lost=known(result.lost),
         duplicated=known(result.duplicated),
-        recovery="—" if result.recovery is None else decimal(result.recovery / 1e6, 1) + THIN + "s",
+        recovery=recovery,
     )
+
+
+def details(played: Played) -> list[str]:
+    """Return the lines on detection that follow `line`, and on masking if a requirement names it."""
+    summary = _summary(played)
+    if "detection" not in summary and all(item["subject"] != MASKED for item in summary.get("requirements", ())):
+        return []
+    return [f"{title}: {text}" for title, text in detection_rows(summary)]
+
+
+def diagnoses(played: Played) -> list[finding_texts.Described]:
+    """Return the causes and remedies of the requests that did not simply finish."""
+    return finding_texts.of_summary(played.result.summary) if played.result else []
 
 
 def verdict(played: Played) -> str:
@@ -97,7 +118,7 @@ def verdict(played: Played) -> str:
         return why
     if code is not Exit.MET:
         return _("no cumple: {why}", why=why) if code is Exit.NOT_MET else _("no concluyente: {why}", why=why)
-    if result.lost is None:
+    if result.lost is None and not details(played):
         return _("cumple según el cliente; nadie dice qué fue de las peticiones aceptadas")
     if played.fault.excuse:
         return _("cumple fuera del fallo y su recuperación, que no cuentan porque {why}", why=played.fault.excuse)
@@ -129,13 +150,20 @@ def exit_code(all_played: Sequence[Played]) -> Exit:
 
 
 def as_markdown(all_played: Sequence[Played]) -> str:
-    rows = [titles(), ["---"] * len(titles()), *map(_markdown_row, all_played)]
-    return "".join(f"| {' | '.join(cells)} |\n" for cells in rows)
+    ranks = _detection_columns(all_played)
+    rows = [titles(ranks), ["---"] * len(titles(ranks)), *(_markdown_row(played, ranks) for played in all_played)]
+    lines = [f"| {' | '.join(cells)} |" for cells in rows]
+    for played in filter(details, all_played):
+        lines += ["", f"### {played.fault.name}", "", *(f"- {markdown(text, len(text))}" for text in details(played))]
+    for played in filter(diagnoses, all_played):
+        heading = f"### {_('Causas y remedios')}: {played.fault.name}"
+        lines += ["", heading, "", *finding_texts.markdown_lines(diagnoses(played))]
+    return "".join(f"{line}\n" for line in lines)
 
 
-def _markdown_row(played: Played) -> list[str]:
+def _markdown_row(played: Played, ranks: Sequence[str]) -> list[str]:
     """Escape the verdict, which quotes error messages. A fault's name has only characters that are safe."""
-    *cells, last = row(played)
+    *cells, last = row(played, ranks)
     return [*cells, markdown(last, len(last))]
 
 
@@ -148,59 +176,62 @@ def as_document(played: Played) -> dict[str, Any]:
         "exit": int(played.exit),
         "failed": list(played.failed),
         "shortfalls": played.shortfalls,
+        **({"diagnoses": diagnoses(played)} if diagnoses(played) else {}),
+        **({"report": played.report} if played.report else {}),
         **({} if result is None else _figures(result)),
     }
 
 
 def as_page(all_played: Sequence[Played], load: Load, made: str, experiment: str = "") -> str:
-    return (
-        make_environment()
-        .get_template("faults.html")
-        .render(
-            titles=titles(),
-            rows=[(played, row(played), timeline(played)) for played in all_played],
-            load=load,
-            rate=load.rate and number(round(load.rate, 2)),
-            made=made,
-            experiment=experiment,
-            states=STATES,
-            width=_WIDTH,
-            height=_HEIGHT,
-        )
+    """Return faults.html. Its links to the run reports hold while it stays beside the folders of the faults."""
+    columns = _detection_columns(all_played)
+    rows = [
+        {
+            "played": played,
+            "cells": row(played, columns),
+            "diagnoses": diagnoses(played),
+            "link": quote(played.report),
+            "picture": timeline(played),
+            "figures": detection_rows(_summary(played)),
+            "detection": detection_plot(_summary(played)),
+        }
+        for played in all_played
+    ]
+    rate = load.rate and number(round(load.rate, 2))
+    template = make_environment().get_template("faults.html")
+    return template.render(
+        titles=titles(columns), rows=rows, load=load, rate=rate, made=made, experiment=experiment, states=STATES
     )
 
 
-def timeline(played: Played) -> Mapping[str, Any] | None:
-    """Return the bars of a fault's timeline: the scheduled and the unserved requests in each time slot."""
-    if played.run is None or played.result is None:
-        return None
-    measures = measure(replace(played.run, plan={**played.run.plan, "maintenance": ()}))
-    start, last = int(measures.intended[0]), int(measures.intended[-1])
-    span = max(1, last - start)
-    slots = np.minimum((measures.intended - start) * _SLOTS // span, _SLOTS - 1)
-    total = np.bincount(slots, minlength=_SLOTS)
-    bad = np.bincount(slots, ~measures.served, minlength=_SLOTS)
-    scale, bar_width = _HEIGHT / max(1, int(total.max())), _WIDTH / _SLOTS
+def _summary(played: Played) -> Summary:
+    return cast("Summary", played.result.summary if played.result else {})
 
-    def x(moment: int) -> float:
-        return round((moment - start) / span * _WIDTH, 1)
 
-    bars = [
-        (round(slot * bar_width, 1), round(float(total[slot]) * scale, 1), round(float(bad[slot]) * scale, 1))
-        for slot in range(_SLOTS)
+def _detection_columns(all_played: Sequence[Played]) -> list[str]:
+    """Return the percentiles of the time to detect that the table shows; none if no fault was repeated."""
+    repeated = [detection for played in all_played if (detection := _summary(played).get("detection"))]
+    ranks = {rank for detection in repeated for rank in detection["failures"]["percentiles"]}
+    return sorted(ranks or (["p95"] if repeated else []), key=lambda rank: float(rank[1:]))
+
+
+def _detection_cells(played: Played, ranks: Sequence[str]) -> list[str]:
+    if not ranks or not (detection := _summary(played).get("detection")):
+        return ["—"] * (len(ranks) + 2 if ranks else 0)
+    percentiles, misses, alarms = detection["failures"]["percentiles"], detection["misses"], detection["false_alarms"]
+    missed = _("{n} de {total}", n=count(misses["count"]), total=count(len(detection["repetitions"])))
+    return [
+        *(with_interval(percentiles[rank]) if rank in percentiles else "—" for rank in ranks),
+        "—" if misses["ratio"] is None else missed,
+        "—" if alarms["per_hour"] is None else count(alarms["count"]),
     ]
-    return {
-        "bars": bars,
-        "wide": round(bar_width * 0.9, 1),
-        "marks": (x(played.result.injected), x(played.result.undone)),
-        "seconds": round(span / 1e6),
-    }
 
 
 def _figures(result: Result) -> dict[str, Any]:
     parts = {name: getattr(result, name) for name in ("before", "during", "after", "whole")}
     names = ("injected", "undone", "accepted", "lost", "duplicated", "held", "unknown", "outage", "recovery", "steady")
     judged = {name: result.summary.get(name, []) for name in ("requirements", "gaps")}
+    judged |= {name: result.summary[name] for name in ("masked", "detection") if name in result.summary}
     return {**{name: getattr(result, name) for name in names}, **judged} | {
         name: {
             "good": part.service.good,

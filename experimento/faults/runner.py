@@ -4,10 +4,11 @@ import json
 import os
 import shutil
 import signal
+import subprocess
 import sys
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
@@ -16,6 +17,7 @@ import click
 from comun import files
 from comun.config.settings import Settings
 from comun.errors import SuiteError
+from comun.i18n.figures import count
 from comun.i18n.language import _
 from comun.installation import python_command
 from experimento.exits import Exit
@@ -27,7 +29,9 @@ from experimento.faults.journal_times import ended_at, events_since, replacement
 from experimento.faults.outcome import Result, exit_of, result, shortfalls
 from experimento.faults.sandbox import Sandbox, start
 from experimento.faults.target import STOCK, Scope
-from experimento.runs import records, run_folder, trails
+from experimento.judgement.detection import number_of
+from experimento.progress import Bar, make_console
+from experimento.runs import detection, records, run_folder, trails
 from experimento.runs.records import Outcome
 from experimento.runs.run_folder import Run
 from experimento.supervision import rollback
@@ -39,6 +43,7 @@ from experimento.system.suite import variables
 _SIGNALS = (signal.SIGTERM, signal.SIGHUP) if sys.platform != "win32" else (signal.SIGTERM,)
 
 HOUR = 3_600_000_000  # microseconds
+_PROGRESS = 1.0  # seconds between two updates of the progress bar
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,6 +54,7 @@ class Played:
     run: Run | None = None
     result: Result | None = None
     failed: tuple[str, ...] = ()  # errors of the experiment; if there are any, there is no result
+    report: str = ""  # the path of its run's report.html, relative to the parent of the fault's folder
 
     @property
     def shortfalls(self) -> list[str]:
@@ -87,6 +93,8 @@ def play(fault: Fault, load: Load, sandbox: Sandbox, folder: Path) -> Played:
         # The engine must not receive Ctrl-C: it would roll back only after its load had finished.
         engine = start(argv, sandbox.environment, output.fileno(), signal.SIGKILL)
     try:
+        if load.repeat:
+            _show_repetitions(engine, folder, load.repeat.times)
         engine.wait()
     except KeyboardInterrupt:
         os.killpg(engine.pid, signal.SIGKILL)  # and the load with it
@@ -106,11 +114,24 @@ def play(fault: Fault, load: Load, sandbox: Sandbox, folder: Path) -> Played:
     try:
         run = run_folder.read(Path(files.read_text(folder / "folder")))
         scope = Scope.of_file(sandbox.settings, path)
-        return measure_fault(
+        played = measure_fault(
             fault, run, scope, moments(entries), back=process_back(entries), steady=is_steady_after(entries)
         )
+        return replace(played, report=f"{folder.name}/{run.name}/report.html")
     finally:
         shutil.rmtree(sandbox.var_dir / rollback.FOLDER / BURST, ignore_errors=True)
+
+
+def _show_repetitions(engine: subprocess.Popen[bytes], folder: Path, planned: int) -> None:
+    """Show the progress of a repeated fault until the engine exits."""
+    with Bar(make_console(), _("Repeticiones"), planned) as bar:
+        while engine.poll() is None:
+            with suppress(subprocess.TimeoutExpired):
+                engine.wait(_PROGRESS)
+            with suppress(OSError, SuiteError):  # the load has not started yet
+                if observations := detection.read(Path(files.read_text(folder / "folder"))):
+                    failures = [repetition["failure"] for repetition in observations["repetitions"]]
+                    bar.update(len(failures), _("detectadas: {n}", n=count(number_of(failures, "seen"))))
 
 
 def measure_fault(

@@ -43,6 +43,7 @@ _NOT_INHERITED = (
     "STORE_URL_FILE",
     "STORE_REPLICAS",
     "RUNS_DIR",
+    "TARGETS",
 )  # variables that a sandbox must not inherit from another suite
 
 
@@ -91,7 +92,7 @@ def sandbox(place: Place, settings: Settings, folder: Path, program: Sequence[st
         directory.mkdir(files.OWN_DIRECTORY, parents=True, exist_ok=True)
     own = replace(settings, var_dir=folder, logs_dir=logs_dir, monitor_host="127.0.0.1", monitor_port=free_port(),
                   monitor_interval=0.0, alert_webhook="", alert_command="", traces_url="", runs_dir=folder / "runs",
-                  broker_port=0, store_url="", store_replicas=0)  # fmt: skip
+                  broker_port=0, store_url="", store_replicas=0, targets="", alert_urls="")  # fmt: skip
     box = Sandbox(folder, own)
     with ExitStack() as stack:
         for part in _PARTS[place]:

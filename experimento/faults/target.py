@@ -14,7 +14,9 @@ from comun.config.settings import Settings, users_environment, variable
 from comun.errors import SuiteError
 from comun.i18n.language import _
 from experimento.account.brokers.connection import direct_url
-from experimento.faults.catalogue import FAULTS, Fault, faults_of
+from experimento.faults import commands
+from experimento.faults.busy_worker import busy_faults
+from experimento.faults.catalogue import FAULTS, Fault, command_fault, faults_of
 from experimento.faults.sandbox import READY, is_in_time
 from experimento.supervision import fault_history, rollback
 from experimento.supervision.probes import Probes
@@ -72,7 +74,7 @@ class Scope:
 
     def fault(self, name: str) -> Fault:
         """Return one of its faults. Raises SuiteError."""
-        if (fault := faults_for(self.system).get(name)) is None:
+        if (fault := (busy_faults(self.system) | faults_for(self.system)).get(name)) is None:
             raise SuiteError(_("No hay ningún fallo «{name}»: véase «faults list».", name=name))
         return fault
 
@@ -86,7 +88,9 @@ def faults_for(system: System | None) -> dict[str, Fault]:
     if system is None:
         return dict(FAULTS)
     named = [process.name for process in system.tables.process]
-    return faults_of(named, has_redis=system.tables.app is not None and system.broker.is_redis)
+    faults = faults_of(named, has_redis=system.tables.app is not None and system.broker.is_redis)
+    given = [command_fault(each.name, each.component, each.lasts, each.recovers) for each in system.tables.fault]
+    return faults | {fault.name: fault for fault in given}
 
 
 def running_suite(settings: Settings) -> Running:
@@ -99,6 +103,8 @@ def running_suite(settings: Settings) -> Running:
 
 class Target:
     """The supervised suite as the target of one fault: find its processes and write the fault's undo record."""
+
+    system: System | None = None  # None: the suite
 
     def __init__(self, fault: str, settings: Settings | None = None) -> None:
         """Raises SuiteError if no suite is running."""
@@ -159,6 +165,10 @@ class Target:
             return min(work.servers) if work and work.servers else pid
         return pid
 
+    def run_command(self, name: str, *, undo: bool = False) -> None:
+        """Run the `inject` or `undo` command of a `[[fault]]` table. Raises SuiteError."""
+        raise SuiteError(_("No hay ningún fallo «{name}»: véase «faults list».", name=name))
+
     def undone_by(self, *steps: rollback.Step) -> None:
         rollback.keep(self.history, self._fault, steps)
 
@@ -184,6 +194,8 @@ class Described(Target):
         """Create the history folder, without contacting the system."""
         self.settings = settings or Settings.load()
         self.history = fault_history.create(self.settings.var_dir, system.file)
+        self.system = system
+        self._commands = {table.name: table for table in system.tables.fault}
         self._broker = system.broker
         self._fault = fault
         self._folder = system.folder
@@ -199,6 +211,19 @@ class Described(Target):
 
     def pids(self, name: str) -> list[int]:
         return processes.find(self._processes[name], self._folder)
+
+    def run_command(self, name: str, *, undo: bool = False) -> None:
+        table = self._commands[name]
+        if not undo:  # the record stays if the command fails, since it may have had part of its effect
+            self.undone_by(rollback.start(table.undo, self._folder))
+            commands.run(table.inject, self._folder, key="inject")
+            return
+        try:
+            commands.run(table.undo, self._folder, key="undo", detached=True)
+        except SuiteError as exc:
+            raise SuiteError(_("el fallo puede seguir activo: {why}", why=exc)) from exc
+        finally:
+            rollback.forget(self.history, self._fault)
 
     def started_again(self, name: str, ending: int | None = None) -> None:
         """Write the undo record that runs the process's `start` command, after the PID `ending`, if given, has exited.

@@ -4,6 +4,8 @@ from collections import Counter
 
 from comun.i18n.language import text_of
 from comun.messages import Hop, Status
+from experimento.findings.finding import from_documents
+from experimento.findings.render import describe
 from experimento.judgement.models import Accounting, FindingSample, FindingSummary, Requests, TrailSample
 from experimento.judgement.refusals import group_reasons
 from experimento.runs.latency import PERCENTILES
@@ -43,7 +45,7 @@ def account_for_checks(run: Run) -> Accounting | None:
     clean = balanced and not any(finding["count"] for finding in findings.values())
     unknown = counts["cut"] + sum(record.outcome is Outcome.ACCEPTED and not record.id for record in run.records)
     partial = bool(reconciliation.get("partial"))
-    return {
+    accounting: Accounting = {
         "accepted": accepted,
         "available": counts["available"],
         "unavailable": counts["unavailable"],
@@ -61,6 +63,9 @@ def account_for_checks(run: Run) -> Accounting | None:
         "partial": partial,
         "complete": not (unknown or partial or counts["in_flight"]),
     }
+    if "diagnoses" in reconciliation:
+        accounting["diagnoses"] = [describe(finding) for finding in from_documents(reconciliation["diagnoses"])]
+    return accounting
 
 
 def _findings(run: Run, finding: Finding) -> FindingSummary:

@@ -1,6 +1,6 @@
 """Judge each requirement against a run's evidence, and explain the verdict."""
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from math import ceil, inf
 from typing import Any, NamedTuple, cast
@@ -12,9 +12,12 @@ from comun.config.durations import spoken
 from comun.i18n.figures import count, percent
 from comun.i18n.language import _, ngettext
 from experimento.judgement.client_limits import excuse_client
-from experimento.judgement.measures import Measures, share_of_time, undecided, untimed, with_served
+from experimento.judgement.detection_verdicts import judge_detection
+from experimento.judgement.items import COMPLIES, make_item
+from experimento.judgement.masking import during_faults
+from experimento.judgement.measures import Measures, held, share_of_time, undecided, untimed, with_served
 from experimento.judgement.models import Accounting, RequirementResult
-from experimento.judgement.requirements import Kind, Requirement
+from experimento.judgement.requirements import MASKED, Kind, Requirement
 from experimento.judgement.wording import between, duration, too_few
 from experimento.runs.latency import GET
 from experimento.runs.models import Plan
@@ -30,13 +33,7 @@ Item = RequirementResult
 
 _UNRECONCILED = _("la ejecución no se pudo conciliar: no se sabe cómo terminó cada consulta")
 _UNTIMED = _("se sabe que las peticiones terminaron, pero no cuándo")
-_FIGURES = ("observed", "low", "high", "effect", "chance", "more", "groups", "decided_after", "by_time")
 _END = 2**63  # microseconds; later than any intended time
-_COMPLIES: Mapping[str, Callable[[float, float], bool]] = {
-    "==": lambda observed, value: observed == value,
-    "<=": lambda observed, value: observed <= value,
-    "<": lambda observed, value: observed < value,
-}
 
 
 class Against(NamedTuple):
@@ -50,6 +47,20 @@ def judge_all(
     run: Run, measures: Measures, accounting: Accounting | None, requirements: Sequence[Requirement]
 ) -> list[Item]:
     """Judge every requirement, and downgrade to INCONCLUSIVE the verdicts that missing evidence could change."""
+    of_requests = [requirement for requirement in requirements if not requirement.of_monitor]
+    judged = iter(_judge_requests(run, measures, accounting, of_requests))
+    items = [
+        judge_detection(requirement, run.observations) if requirement.of_monitor else next(judged)
+        for requirement in requirements
+    ]
+    for item in items:
+        item["groups_time"] = item["groups"] and item.get("groups_time")
+    return cast("list[Item]", tell_refuting([dict(item) for item in items]))
+
+
+def _judge_requests(
+    run: Run, measures: Measures, accounting: Accounting | None, requirements: Sequence[Requirement]
+) -> list[Item]:
     times = measures.clock
     pace = int(times[-1] - times[0]) / (len(times) - 1) if len(times) > 1 else 0.0
     against = Against(requests_of(declared(run.plan), times), pace)
@@ -81,9 +92,7 @@ def judge_all(
         items = [_unproven(item, _("faltan registros de peticiones")) for item in items]
     elif run.expects_reconciliation and not run.reconciled:
         items = [item if item["subject"] == GET else _unproven(item, _UNRECONCILED) for item in items]
-    for item in items:
-        item["groups_time"] = item["groups"] and item.get("groups_time")
-    return cast("list[Item]", tell_refuting([dict(item) for item in items]))
+    return items
 
 
 def _doubted(item: Item, best: Item, unknown: int) -> Item:
@@ -117,10 +126,12 @@ def _unproven(item: Item, why: str) -> Item:
 
 
 def _judge_one(run: Run, measures: Measures, requirement: Requirement, against: Against) -> Item:
+    if requirement.needs_fault:
+        return _judge_masked(run, measures, requirement, against)
     if not run.reconciled and requirement.subject not in ("service", GET):
-        return _item(requirement, Verdict.INCONCLUSIVE, _UNRECONCILED)
+        return make_item(requirement, Verdict.INCONCLUSIVE, _UNRECONCILED)
     if requirement.kind is Kind.TIME and requirement.subject != GET and not run.timed_hops:
-        return _item(requirement, Verdict.INCONCLUSIVE, _UNTIMED)
+        return make_item(requirement, Verdict.INCONCLUSIVE, _UNTIMED)
     if requirement.kind is Kind.TIME:
         item = _per_request(_judge_latency(requirement, measures, against), run.plan)
         return _with_time_claim(item, measures.clock, _within(requirement, measures), run.plan, against.pace)
@@ -134,6 +145,16 @@ def _judge_one(run: Run, measures: Measures, requirement: Requirement, against: 
         item = _judge_sequential(requirement, measures, run.plan, item, is_whole=is_whole)
     item = _per_request({**item, "by_time": share_of_time(measures.clock, measures.served)}, run.plan)
     return _with_time_claim(item, measures.clock, measures.served, run.plan, against.pace)
+
+
+def _judge_masked(run: Run, measures: Measures, requirement: Requirement, against: Against) -> Item:
+    """Judge the share served among the requests that were made while a fault was active."""
+    during = during_faults(run, measures)
+    if not during.any():
+        return make_item(requirement, Verdict.INCONCLUSIVE, _("ninguna petición coincidió con un fallo inyectado"))
+    served, spans = measures.served[during], held(measures.clock)[during]
+    by_time = min(1.0, float(np.average(served, weights=spans))) if spans.any() else None
+    return _per_request({**_judge_share(requirement, served, against), "by_time": by_time}, run.plan)
 
 
 def _with_time_claim(item: Item, times: NDArray[np.int64], good: Flags, plan: Plan, pace: float) -> Item:
@@ -166,14 +187,14 @@ def _per_request(item: Item, plan: Plan) -> Item:
 
 def _judge_count(requirement: Requirement, accounting: Accounting | None) -> Item:
     if accounting is None:
-        return _item(requirement, Verdict.INCONCLUSIVE, _UNRECONCILED)
+        return make_item(requirement, Verdict.INCONCLUSIVE, _UNRECONCILED)
     name = requirement.subject
     counts: Mapping[str, Any] = accounting
     observed = counts[name]["count"] if name in FINDINGS else counts[name]
     # A request with an unknown end may add to any count; one in flight may still be lost or go unanswered.
     undetermined = accounting["unknown"] + (accounting["in_flight"] if name in ("lost", "unanswered") else 0)
     upper_bound = inf if accounting["partial"] else observed + undetermined
-    complies = _COMPLIES[requirement.operator]
+    complies = COMPLIES[requirement.operator]
     may_comply = complies(observed, requirement.value) or observed < requirement.value <= upper_bound
     if may_comply and not (complies(observed, requirement.value) and complies(upper_bound, requirement.value)):
         reason = (
@@ -181,9 +202,9 @@ def _judge_count(requirement: Requirement, accounting: Accounting | None) -> Ite
             if undetermined
             else _("{n} comprobadas, pero las pruebas están incompletas", n=count(observed))
         )
-        return _item(requirement, Verdict.INCONCLUSIVE, reason, observed=observed)
+        return make_item(requirement, Verdict.INCONCLUSIVE, reason, observed=observed)
     reason = _("{n}, comprobado id por id", n=count(observed)) if observed else _("ninguna, comprobado id por id")
-    return _item(requirement, Verdict.MET if may_comply else Verdict.NOT_MET, reason, observed=observed)
+    return make_item(requirement, Verdict.MET if may_comply else Verdict.NOT_MET, reason, observed=observed)
 
 
 def _judge_latency(requirement: Requirement, measures: Measures, against: Against) -> Item:
@@ -193,7 +214,7 @@ def _judge_latency(requirement: Requirement, measures: Measures, against: Agains
     if not unknown.any():
         return item
     if unknown.all():
-        return _item(requirement, Verdict.INCONCLUSIVE, _UNTIMED)
+        return make_item(requirement, Verdict.INCONCLUSIVE, _UNTIMED)
     times = measures.stages[requirement.subject]
     if item["verdict"] != Verdict.MET:
         best = replace(measures, stages={requirement.subject: np.where(unknown, 0.0, times)})
@@ -235,6 +256,8 @@ def _judge_share(requirement: Requirement, succeeded: Flags, against: Against) -
     counted = _counted(judgement)
     if requirement.subject == "reported":
         return _judged(requirement, judgement, _("{good} de {total} respuestas", **counted), against)
+    if requirement.subject == MASKED:
+        return _judged(requirement, judgement, _("{good} de {total} servidas durante el fallo", **counted), against)
     return _judged(requirement, judgement, _("{good} de {total} servidas", **counted), against)
 
 
@@ -303,7 +326,7 @@ def _judged(requirement: Requirement, judgement: Judgement, reason: str, against
         reason += f"; {clustering}"
     if judgement.verdict is Verdict.INCONCLUSIVE:
         reason += f"; {_advice(judgement, against)}"
-    return _item(
+    return make_item(
         requirement,
         judgement.verdict,
         reason,
@@ -339,18 +362,3 @@ def _advice(judgement: Judgement, against: Against) -> str:
         judgement.more,
         n=count(judgement.more),
     )
-
-
-def _item(requirement: Requirement, verdict: Verdict, reason: str, **figures: float | None) -> Item:
-    item = {
-        "text": requirement.text,
-        "kind": requirement.kind.value,
-        "subject": requirement.subject,
-        "target": requirement.share if requirement.kind is not Kind.COUNT else requirement.value,
-        "limit": requirement.value if requirement.kind is Kind.TIME else None,
-        "verdict": verdict.value,
-        "reason": reason,
-        **dict.fromkeys(_FIGURES),
-        **figures,
-    }
-    return cast("Item", item)

@@ -3,7 +3,7 @@
 The values are plain dicts. Shares range from 0 to 1. Times are microseconds unless a field says otherwise.
 """
 
-from typing import Literal, NotRequired
+from typing import Any, Literal, NotRequired
 
 from typing_extensions import TypedDict
 
@@ -167,6 +167,7 @@ class Accounting(TypedDict):
     unknown: int  # `cut` plus the accepted requests without an id
     partial: bool  # a source is incomplete in a way that cannot be tied to single requests
     complete: bool  # nothing is unknown, partial or in flight
+    diagnoses: NotRequired[list[dict[str, Any]]]  # as `experimento.findings.render.describe` returns them
 
 
 # One stage's latency. A percentile is None if it falls on an unanswered request, and absent if nothing was measured.
@@ -196,6 +197,7 @@ class Timeline(TypedDict):
     low: list[float]
     high: list[float]
     latency: dict[str, dict[str, list[int | None]]]  # by stage and percentile
+    unavailable: NotRequired[list[int]]  # served requests whose answer was `No disponible`; absent if there are none
 
 
 class EventEntry(TypedDict):
@@ -232,6 +234,109 @@ class TrailSample(TypedDict):
     trail: list[int | None]
 
 
+class Percentile(TypedDict):
+    """A percentile of a time with its confidence interval. None stands for infinity."""
+
+    value: int | None
+    low: int | None
+    high: int | None
+
+
+class ReportTimes(TypedDict):
+    """The times that the monitor took to report the failures, or the recoveries."""
+
+    seen: int
+    missed: int
+    unobserved: int
+    percentiles: dict[str, Percentile]  # by rank, such as "p95"; empty if no repetition was observed
+    shortest: int | None  # of those that were seen
+    longest: int | None
+    reading: int | None  # the observer's resolution: the longest gap between readings that a report fell into
+    action: int | None  # the longest duration of the injection or undo, which is included in the times
+
+
+class MissShare(TypedDict):
+    """The share of repetitions that the monitor missed, with its confidence interval."""
+
+    count: int
+    ratio: float | None
+    low: float
+    high: float
+
+
+class FalseAlarms(TypedDict):
+    """The false alarms, and their hourly rate with its confidence interval; None without any healthy time."""
+
+    count: int
+    healthy: int
+    blind: int
+    per_hour: float | None
+    low: float | None
+    high: float | None
+    at: list[int]
+
+
+class RepetitionEntry(TypedDict):
+    """One repetition of the fault."""
+
+    wait: int
+    injected: int
+    undone: int
+    outcome: str  # a `detection.Outcome`
+    detection: int | None  # time to detect
+    recovery_detection: int | None
+    cause: str  # why it was not observed
+
+
+class Detection(TypedDict):
+    """The monitor's detection of a repeated fault. `detection.Observations` describes the settings."""
+
+    fault: str
+    source: str
+    monitor: str
+    seed: int
+    spread: int
+    period: int | None
+    timeout: int
+    poll: int
+    planned: int
+    stopped: str  # why there are fewer repetitions than planned
+    causes: list[str]  # why failures or recoveries were not observed
+    failures: ReportTimes
+    recoveries: ReportTimes
+    misses: MissShare
+    false_alarms: FalseAlarms
+    repetitions: list[RepetitionEntry]
+
+
+class IncidentEntry(TypedDict):
+    """A failure of a monitored component."""
+
+    target: str
+    cause: str
+    first_failure: int
+    detected: int | None
+    recovered: int | None
+    source: Literal["monitor", "answers", "fault"]  # the monitor's record, the run's answers or a repeated fault
+
+
+class Reliability(TypedDict):
+    """The mean times of one target's incidents."""
+
+    target: str
+    incidents: int
+    mttr: int | None  # from first failure to recovery
+    mtbf: int | None  # from one recovery to the next first failure
+
+
+class Incidents(TypedDict):
+    """The incidents during a run."""
+
+    monitored: bool  # the monitor's reports are known, so an incident without `detected` was not reported
+    reliability: list[Reliability]
+    list: list[IncidentEntry]
+
+
 class Summary(TypedDict):
     """`summary.json`: the verdict on a run and every figure behind it."""
 
@@ -251,3 +356,6 @@ class Summary(TypedDict):
     timeline: Timeline
     events: Events
     trails: list[TrailSample]
+    masked: NotRequired[Share]  # the requests made while a fault was active; absent without any
+    detection: NotRequired[Detection]  # absent unless a fault was repeated
+    incidents: NotRequired[Incidents]  # absent if there were none

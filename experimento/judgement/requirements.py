@@ -16,6 +16,10 @@ DEFAULT = ("service>=99%", "lost==0")
 
 SHARES = ("service", "reported")
 COUNTS = ("lost", "duplicated", "unexpected", "altered", "unanswered", "in_flight")
+MASKED = "masked"  # the share of requests served while a fault was active
+DETECTION, RECOVERY_DETECTION = "detection", "recovery_detection"  # times until the monitor reports down, and up again
+MISSES, FALSE_ALARMS = "misses", "false_alarms"
+OF_MONITOR = (DETECTION, RECOVERY_DETECTION, MISSES, FALSE_ALARMS)
 _SYNTAX = re.compile(r"(?:([a-z_]+)_)??(?:p\(?([0-9.,]+)\)?|([a-z_]+))\s*(>=|<=|==|>|<)\s*([0-9.,][^<>=]*)").fullmatch
 _MAX_LENGTH = 1_000  # characters
 _USUAL_LATENCY = 100  # seconds; so `p99<1.500s` is a decimal, while `p99<1.500ms` is ambiguous
@@ -27,9 +31,15 @@ class Kind(Enum):
     SHARE = "share"  # of requests or answers: value is a share from 0 to 1
     TIME = "time"  # a latency percentile: value is microseconds
     COUNT = "count"  # of checks: value is a whole number
+    RATIO = "ratio"  # of repetitions that are misses: value is the largest share allowed
+    RATE = "rate"  # of false alarms: value is the most allowed per second
 
 
-_OPERATORS = {Kind.SHARE: (">=", ">"), Kind.TIME: ("<", "<="), Kind.COUNT: ("==", "<=", "<")}
+_OPERATORS = {
+    Kind.SHARE: (">=", ">"),
+    Kind.COUNT: ("==", "<=", "<"),
+    **dict.fromkeys((Kind.TIME, Kind.RATIO, Kind.RATE), ("<", "<=")),
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,10 +48,16 @@ class Requirement:
 
     text: str
     kind: Kind
-    subject: str  # one of SHARES or COUNTS, or a stage of the latency
+    subject: str  # the metric's name, or a stage of the latency
     operator: str
     value: float
     share: float  # of the requests that have to comply: the target, a percentile as a share, or 1 for a count
+    of_monitor: bool = False  # it is judged on the repetitions of a fault instead of on the requests
+
+    @property
+    def needs_fault(self) -> bool:
+        """Whether only a run with an injected fault can decide it."""
+        return self.of_monitor or (self.kind is Kind.SHARE and self.subject == MASKED)
 
     @property
     def strict(self) -> bool:
@@ -59,6 +75,10 @@ def parse(text: str, hops: Collection[str] = HOPS, *, strict: bool = True) -> Re
         raise _invalid(text, _("se espera MÉTRICA OPERADOR VALOR, por ejemplo service>=99%, p99<500ms o lost==0"))
     stage, rank, name, operator, amount = match.groups()
     kind, subject, share = _subject(text, stage, rank, name, (GET, *hops, END_TO_END))
+    if subject == MISSES and kind is Kind.COUNT and "%" in amount:
+        kind = Kind.RATIO
+    elif subject == FALSE_ALARMS and kind is Kind.COUNT and quantities.has_unit(amount):
+        kind = Kind.RATE
     if operator not in _OPERATORS[kind]:
         *others, last = _OPERATORS[kind]
         raise _invalid(text, _("aquí el operador es {some} o {last}", some=", ".join(others), last=last))
@@ -66,22 +86,25 @@ def parse(text: str, hops: Collection[str] = HOPS, *, strict: bool = True) -> Re
         value = _value(text, kind, amount, strict)
     except quantities.AmbiguousQuantity as exc:
         raise _invalid(text, str(exc)) from None
-    return Requirement(" ".join(text.split()), kind, subject, operator, value, value if kind is Kind.SHARE else share)
+    share = {Kind.SHARE: value, Kind.RATIO: round(1 - value, 12)}.get(kind, share)
+    of_monitor = subject in OF_MONITOR and not (kind is Kind.TIME and subject in hops)  # a hop keeps its name
+    return Requirement(" ".join(text.split()), kind, subject, operator, value, share, of_monitor)
 
 
 def _subject(
     text: str, stage: str | None, rank: str | None, name: str | None, stages: Sequence[str]
 ) -> tuple[Kind, str, float]:
-    if stage is None and name in SHARES:
+    if stage is None and name in (*SHARES, MASKED):
         return Kind.SHARE, name, 0.0
-    if stage is None and name in COUNTS:
+    if stage is None and name in (*COUNTS, MISSES, FALSE_ALARMS):
         return Kind.COUNT, name, 1.0
-    if rank is not None and (stage or GET) in stages:
+    if rank is not None and (stage or GET) in (*stages, DETECTION, RECOVERY_DETECTION):
         share = round((quantities.or_none(quantities.number, rank, strict=False) or 0.0) / 100, 9)
         if not 0 < share < 1:
             raise _invalid(text, _("el percentil va entre 0 y 100, sin incluirlos"))
         return Kind.TIME, stage or GET, share
     known = [*SHARES, *COUNTS, "p99", *(f"{stage}_p99" for stage in stages)]
+    known += [MASKED, f"{DETECTION}_p95", f"{RECOVERY_DETECTION}_p95", MISSES, FALSE_ALARMS]
     raise _invalid(text, _("métrica desconocida; las hay {known} (y cualquier otro percentil)", known=", ".join(known)))
 
 
@@ -97,7 +120,13 @@ def _value(text: str, kind: Kind, amount: str, strict: bool) -> float:
         if (number := quantities.or_none(quantities.count, amount, strict=strict)) is None:
             raise _invalid(text, _("el valor debe ser un número entero, sin unidad"))
         return float(number)
+    if kind is Kind.RATE:
+        if not (rate := quantities.or_none(quantities.rate, amount, strict=strict)):
+            raise _invalid(text, _("el valor debe ser un número entero o un ritmo mayor que cero, como 6/h"))
+        return rate
     share = quantities.or_none(quantities.share, amount)
+    if kind is Kind.RATIO and not 1e-9 <= (share or 0) < 1:
+        raise _invalid(text, _("el porcentaje debe ser mayor que 0 y menor que 100"))
     if share is None or (share > 1 and not quantities.has_unit(amount)):
         raise _invalid(text, _("el valor debe ser un porcentaje como 99% o una proporción como 0.99"))
     share = round(share, 12)

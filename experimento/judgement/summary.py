@@ -14,9 +14,12 @@ from comun.text import clean
 from experimento.exits import Exit
 from experimento.judgement.accounting import account_for_checks, account_for_requests, sample_trails
 from experimento.judgement.client_limits import has_unjudged, unjudged_flags
+from experimento.judgement.detection import describe_detection
 from experimento.judgement.downtime import Outages, find_outages, judge_time, list_outages
 from experimento.judgement.gaps import find_gaps
+from experimento.judgement.incidents import find_incidents
 from experimento.judgement.judging import is_closed, judge_all
+from experimento.judgement.masking import during_faults
 from experimento.judgement.measures import Measures, measure, share_of_time, undecided, untimed
 from experimento.judgement.models import Downtime, EventEntry, Latency, ReportedShare, RunInfo, Share, Summary, Timeline
 from experimento.judgement.requirements import Requirement
@@ -59,7 +62,7 @@ def summarize(run: Run, requirements: Sequence[Requirement]) -> Summary:
     broken = accounting is not None and not accounting["clean"]
     # A gap in the evidence may hide an outage or look like one.
     has_gaps = gaps or undecided(run, measures) or has_unjudged(run) or run.plan.get("abandoned")
-    return {
+    summary: Summary = {
         "version": VERSION,
         "name": clean(run.name),
         "verdict": verdict.value,
@@ -89,6 +92,13 @@ def summarize(run: Run, requirements: Sequence[Requirement]) -> Summary:
         },
         "trails": sample_trails(run),
     }
+    if (during := during_faults(run, measures)).any():
+        summary["masked"] = _share(estimate(measures.served[during], requests_of(declared(run.plan), measures.clock)))
+    if run.observations is not None:
+        summary["detection"] = describe_detection(run.observations, requirements)
+    if incidents := find_incidents(run, measures):
+        summary["incidents"] = incidents
+    return summary
 
 
 _EXITS = {Verdict.MET: Exit.MET, Verdict.NOT_MET: Exit.NOT_MET, Verdict.INCONCLUSIVE: Exit.INCONCLUSIVE}
@@ -209,7 +219,7 @@ def _timeline(measures: Measures, effect: float) -> Timeline:
     low = np.where(known, lower_bounds(served / effect, so_far / effect), 0.0)
     high = np.where(known, upper_bounds(served / effect, so_far / effect), 1.0)
     latency = {stage: _over_time(measures.stages[stage], slot, untimed(measures, stage)) for stage in (GET, END_TO_END)}
-    return {
+    timeline: Timeline = {
         "start": start,
         "step": step,
         "total": total.tolist(),
@@ -219,6 +229,9 @@ def _timeline(measures: Measures, effect: float) -> Timeline:
         "high": high.tolist(),
         "latency": latency,
     }
+    if (unavailable := measures.served & measures.answered & ~measures.available).any():
+        timeline["unavailable"] = np.bincount(slot, unavailable).astype(int).tolist()
+    return timeline
 
 
 def _over_time(values: Floats, slot: NDArray[np.int64], left_out: Flags) -> dict[str, list[int | None]]:

@@ -25,14 +25,24 @@ from experimento.judgement import wording
 from experimento.judgement.judging import is_closed
 from experimento.judgement.models import EventEntry, RunInfo, Share, Summary, TimeAvailability, TrailSample
 from experimento.reconciliation.findings import FINDING_TITLES
+from experimento.reports import detection
+from experimento.reports.plots import detection_plot
 from experimento.reports.provenance import MODELS, rows
 from experimento.reports.run_events import clock, tell
-from experimento.reports.text import error_budget, gaps_of, headline, required_service
+from experimento.reports.text import (
+    error_budget,
+    gaps_of,
+    headline,
+    is_answers_only,
+    is_contradictory,
+    required_service,
+)
 from experimento.runs.events import Kind
 from experimento.runs.latency import END_TO_END, GET, PERCENTILES
 from experimento.runs.run_folder import FINDINGS
 
 _TEMPLATES = Path(__file__).resolve().parent / "templates"
+_LANES = 12  # targets whose incidents are drawn; the list has all of them
 _COLOURS = 5  # of hops, in report.css
 _BAD = (Kind.ENDED, Kind.STOPPED, Kind.KILLED, Kind.GIVEN_UP, Kind.LOST, Kind.NOTED)  # event markers on the time axis
 _GOOD = (Kind.READY, Kind.BACK)
@@ -65,7 +75,8 @@ def make_environment() -> Environment:
         keep_trailing_newline=True,
     )
     environment.filters.update(percent=percent, count=count, duration=wording.duration, moment=_moment,
-        latency=wording.latency, source=_source, clock=clock, sentence=wording.sentence)  # fmt: skip
+        latency=wording.latency, source=_source, clock=clock, sentence=wording.sentence,
+        tenths=detection.tenths)  # fmt: skip
     environment.globals.update(
         _=_, ngettext=ngettext, language=current(), decimal=decimal, inlined=_inlined, placed=_Placed()
     )
@@ -81,7 +92,8 @@ def render_html(summary: Summary) -> str:
         more_reasons=wording.more_reasons,
         get=GET, end_to_end=END_TO_END, outcomes=wording.OUTCOME_TITLES,
         findings={name: _(FINDING_TITLES[name]) for name in FINDINGS}, ranks=list(PERCENTILES),
-        verdict_of=wording.verdict_of,
+        verdict_of=wording.verdict_of, target_title=detection.target_title, undetected=detection.undetected,
+        reliability_lines=detection.reliability_lines,
     )  # fmt: skip
     target, reported = required_service(summary), summary["reported"]
     stages = wording.stage_titles(summary)
@@ -106,6 +118,11 @@ def render_html(summary: Summary) -> str:
         time_floor=_floor(summary["downtime"]["proven"], target),
         reported_floor=_floor(reported, reported["setting"] if reported else None),
         faults=tell(summary),
+        answers_only=is_answers_only(summary),
+        contradictory=is_contradictory(summary),
+        fault_figures=detection.detection_rows(summary),
+        detection_plot=detection_plot(summary),
+        lanes=_lanes(summary),
         made_with=rows(summary["run"]),
         marks=_marks(summary),
         splits=[_split(trail, hops) for trail in summary["trails"] if hops],  # no hops after a clock step
@@ -185,6 +202,25 @@ def _marks(summary: Summary) -> dict[str, Any]:
             for name, periods in spans.items()
         },
     }
+
+
+def _lanes(summary: Summary) -> dict[str, Any] | None:
+    """Return each target's incidents as [first failure, detected, recovered], and the false alarms.
+
+    Times are seconds from the start of the time axis.
+    """
+    if not (incidents := summary.get("incidents")):
+        return None
+
+    def seconds(moment: int | None) -> float | None:
+        return None if moment is None else (moment - summary["timeline"]["start"]) / 1e6
+
+    targets: dict[str, list[list[float | None]]] = {}
+    for entry in incidents["list"]:
+        times = [seconds(entry[key]) for key in ("first_failure", "detected", "recovered")]
+        targets.setdefault(detection.target_title(entry["target"]), []).append(times)
+    alarms = summary["detection"]["false_alarms"]["at"] if "detection" in summary else []
+    return {"targets": list(targets.items())[:_LANES], "alarms": [seconds(at) for at in alarms]}
 
 
 def _spans(events: Sequence[EventEntry], begins: Kind, ends: Kind, last: int) -> Iterator[tuple[int, int]]:

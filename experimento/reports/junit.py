@@ -8,6 +8,7 @@ from datetime import UTC, datetime
 from xml.etree import ElementTree as ET
 
 from comun.i18n.language import _
+from experimento.findings import render as finding_texts
 from experimento.judgement.models import Summary
 from experimento.judgement.wording import verdict_of
 from experimento.reconciliation.findings import FINDING_TITLES
@@ -60,6 +61,8 @@ def _add_accounting(suite: ET.Element, summary: Summary) -> None:
         ET.SubElement(case, "skipped", message=_clean("; ".join([*gaps, *summary["run"]["warnings"]])))
     elif accounting is None:
         ET.SubElement(case, "skipped", message=_("la ejecución no se pudo conciliar"))
+    if diagnoses := finding_texts.of_summary(summary):
+        ET.SubElement(case, "system-out").text = _clean("\n".join(finding_texts.lines(diagnoses)))
 
 
 def _clean(text: str) -> str:

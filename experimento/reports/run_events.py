@@ -56,7 +56,7 @@ def tell(summary: Summary) -> list[Fault]:
     """Return one line per process and kind of event, followed by a line for the outages, if any."""
     events, source = summary["events"]["list"], summary["events"]["source"]
     lines = [_fault(list(group)) for _, group in groupby(sorted(events, key=_kind), key=_kind)]
-    if not lines:
+    if not lines and "incidents" not in summary:
         lines = [
             Fault(
                 OTHERS

@@ -9,10 +9,13 @@ from comun.i18n.figures import count, percent
 from comun.i18n.language import _
 from comun.text import csv_cell, markdown
 from experimento.exits import Exit
+from experimento.findings import render as finding_texts
 from experimento.judgement import wording
 from experimento.judgement.judging import is_closed
-from experimento.judgement.models import Downtime, Share, Summary
+from experimento.judgement.models import Downtime, RequirementResult, Share, Summary
+from experimento.judgement.requirements import OF_MONITOR
 from experimento.reconciliation.findings import FINDING_TITLES
+from experimento.reports.detection import csv_sections, detection_rows, incident_lines
 from experimento.reports.provenance import rows
 from experimento.reports.run_events import tell
 from experimento.runs.legacy_messages import LONGEST
@@ -39,9 +42,13 @@ def render_text(summary: Summary, paint: Paint = plain) -> str:
     for stage, row in _latencies(summary):
         cells = "".join(f"{wording.latency(row[rank]):>11}" for rank in _RANKS)
         lines.append(f"  {titles[stage]:<34}{cells}{percent(row['unanswered']):>16}")
-    lines += ["", _("Qué ocurrió entretanto:"), *(f"  {fault.sentence}" for fault in tell(summary))]
+    lines += ["", _("Qué ocurrió entretanto:"), *(f"  {sentence}" for sentence in _happened(summary))]
+    if figures := detection_rows(summary):
+        lines += ["", *(f"{title}: {text}" for title, text in figures)]
     if reasons := _reasons(summary):
         lines += ["", _("Por qué no se aceptaron:"), *(f"  {reason}" for reason in reasons)]
+    if diagnoses := finding_texts.of_summary(summary):
+        lines += ["", _("Causas y remedios") + ":", *(f"  {line}" for line in finding_texts.lines(diagnoses))]
     *others, last = [f"{title}: {text}" for title, text in rows(summary["run"])]
     lines += ["", ". ".join(others), last, ""]
     lines += [_("Aviso: {warning}", warning=warning) for warning in _warnings(summary)]
@@ -62,14 +69,16 @@ def render_markdown(summary: Summary) -> str:
     lines += [f"| | {' | '.join(titles)} |", "| --- | --- | --- | --- |"]
     for item in summary["requirements"]:
         verdict = Verdict(item["verdict"])
-        lines.append(f"| {_SIGNS[verdict]} | `{item['text']}` | **{wording.verdict_of(item)}** | {item['reason']} |")
+        lines.append(f"| {_SIGNS[verdict]} | `{item['text']}` | **{wording.verdict_of(item)}** | {_reason(item)} |")
     lines += [
         f"| {_SIGNS[Verdict.INCONCLUSIVE]} | | **{Verdict.INCONCLUSIVE.text}** | {gap} |" for gap in gaps_of(summary)
     ]
     lines += ["", *(f"- {line}" for line in (*_accounting_lines(summary), *_share_lines(summary)))]
-    lines += [f"- {markdown(fault.sentence, LONGEST)}" for fault in tell(summary)]
+    lines += [f"- {markdown(sentence, LONGEST)}" for sentence in _happened(summary)]
+    lines += [f"- {title}: {markdown(text, LONGEST)}" for title, text in detection_rows(summary)]
     lines += [f"- {markdown(reason, LONGEST)}" for reason in _reasons(summary)]
     lines += [_("- **Aviso:** {warning}", warning=markdown(warning, LONGEST)) for warning in _warnings(summary)]
+    lines += finding_texts.markdown_lines(finding_texts.of_summary(summary))
     columns = (_("Latencia"), *_RANKS, _MISSING)
     lines += ["", f"| {' | '.join(columns)} |", "| --- |" + " ---: |" * (len(_RANKS) + 1)]
     stages = wording.stage_titles(summary)
@@ -97,7 +106,11 @@ def render_csv(summary: Summary) -> str:
         if item["effect"] and item["low"] is None:
             figures["interval"] = _NO_INTERVAL
         writer.writerows(_rows("requirement", item["text"], figures))
-    for name, share in (("service", summary["service"]), ("reported", summary["reported"])):
+    for name, share in (
+        ("service", summary["service"]),
+        ("reported", summary["reported"]),
+        ("masked", summary.get("masked")),
+    ):
         if not share:
             continue
         figures = {key: value for key, value in share.items() if key not in ("basis", "bounded")}
@@ -120,6 +133,8 @@ def render_csv(summary: Summary) -> str:
         writer.writerow(("event", csv_cell(event["name"]), event["kind"], event["at"]))
     for stage, row in summary["latency"].items():
         writer.writerows(_rows("latency", stage, row))
+    for section in csv_sections(summary):
+        writer.writerows(_rows(*section))
     return out.getvalue()
 
 
@@ -131,6 +146,38 @@ def headline(summary: Summary) -> str:
 def gaps_of(summary: Summary) -> list[str]:
     """Return the gaps in a run's evidence; a stored summary may lack the key."""
     return list(summary.get("gaps", ()))
+
+
+def is_answers_only(summary: Summary) -> bool:
+    """Return whether the system has no journals or witnesses, so that its responses are all the evidence there is."""
+    return "experiment" in summary["run"]["plan"] and summary["accounting"] is None and not gaps_of(summary)
+
+
+def is_contradictory(summary: Summary) -> bool:
+    """Return whether broken accounting puts the figures in doubt, as opposed to being a measured loss or duplicate."""
+    if (accounting := summary["accounting"]) is None or accounting["clean"]:
+        return False
+    if (
+        not accounting["balanced"]
+        or accounting["partial"]
+        or accounting["unexpected"]["count"]
+        or accounting["altered"]["count"]
+    ):
+        return True
+    # In the suite itself, any other finding means that the log files differ from the ledger.
+    is_suite = "experiment" not in summary["run"]["plan"]
+    return is_suite and bool(
+        accounting["duplicated"]["count"] or accounting["lost"]["count"] > accounting["lost_checks"]
+    )
+
+
+def _happened(summary: Summary) -> list[str]:
+    return [*(fault.sentence for fault in tell(summary)), *incident_lines(summary)]
+
+
+def _reason(item: RequirementResult) -> str:
+    """Return a verdict's reason for Markdown. One about a monitor may quote the monitor's output."""
+    return markdown(item["reason"], LONGEST) if item["subject"] in OF_MONITOR else item["reason"]
 
 
 def _rows(section: str, subject: str, figures: Mapping[str, Any]) -> Iterable[tuple[str, str, str, Any]]:
@@ -157,6 +204,8 @@ def _accounting_lines(summary: Summary) -> list[str]:
     accounting: Mapping[str, Any] | None = summary["accounting"]
     parts = [f"{title.lower()} {count(requests[name])}" for name, title in wording.OUTCOME_TITLES.items()]
     lines = [_("Peticiones: {total} = {parts}", total=count(requests["intended"]), parts=" + ".join(parts))]
+    if is_answers_only(summary):
+        return lines
     if accounting is None:
         return [*lines, _("Consultas: la ejecución no se pudo conciliar")]
     shown = ((name, title) for name, title in wording.ends(summary).items() if accounting[name] or name != "cut")
@@ -187,6 +236,8 @@ def _share_lines(summary: Summary) -> list[str]:
     share = _share(service)
     if service["basis"] == "answered":
         lines = [_("Disponibilidad del servicio: {share} (atendidas a tiempo)", share=share)]
+    elif is_answers_only(summary):
+        lines = [_("Disponibilidad del servicio: {share} (según las respuestas; sin diarios ni testigos)", share=share)]
     else:
         line = _("Disponibilidad del servicio: {share} (aceptadas; no se pudo conciliar su respuesta)", share=share)
         lines = [line]

@@ -41,6 +41,7 @@ class Provenance(TypedDict, total=False):
     machine: Machine
     clock: ClockInfo
     versions: dict[str, Text | None]
+    application: dict[Text, Text]  # versions in another application's workers; empty if they were not recorded
     settings: dict[str, Text]  # non-default values by environment variable; absent if unknown
 
 
@@ -112,6 +113,27 @@ class Finding(TypedDict, total=False):
     samples: list[Sample]
 
 
+class StoredFact(TypedDict):
+    """One piece of evidence of a diagnosis."""
+
+    code: Text
+    values: dict[Text, Text | Number]
+
+
+class StoredDiagnosis(TypedDict):
+    """Requests that share a cause, as codes and values. `experimento.findings.finding.Finding` describes the fields."""
+
+    diagnosis: Text
+    outcome: Text
+    count: Integer
+    remedy: Text
+    task: NotRequired[Text]
+    queue: NotRequired[Text]
+    evidence: NotRequired[list[StoredFact]]
+    candidates: NotRequired[list[Text]]
+    requests: NotRequired[list[Text]]
+
+
 class Reconciliation(TypedDict, total=False):
     """`reconciliation.json`: accepted checks counted by final state (`End`), and the findings."""
 
@@ -128,6 +150,7 @@ class Reconciliation(TypedDict, total=False):
     altered: Finding
     partial: bool  # a source is incomplete in a way that cannot be tied to single requests
     notes: list[Text]  # reasons to doubt the result
+    diagnoses: list[StoredDiagnosis]  # only for a Celery application with journals
 
 
 class RecordLine(TypedDict):

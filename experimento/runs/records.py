@@ -241,6 +241,8 @@ def check_allowed(made: Iterable[Record]) -> None:
                 "El monitor no deja entrar (401 o 403): no se emite veredicto. "
                 "MONITOR_TOKEN debe ser el suyo, y solo se envía a la dirección de la propia suite."
             )
+            + " "
+            + _("Con un archivo de experimento, revise sus credenciales o añada un paso [[setup]] que inicie sesión.")
         )
 
 

@@ -9,8 +9,10 @@ from typing import Any, get_args
 from comun.i18n.figures import count
 from comun.i18n.language import _
 from comun.messages import DEADLINE
-from experimento.runs import events, records, trails
+from experimento.runs import detection, events, incidents, records, trails
+from experimento.runs.detection import Observations
 from experimento.runs.events import Event
+from experimento.runs.incidents import MonitorIncident
 from experimento.runs.latency import HOPS
 from experimento.runs.models import End, FindingKind, Plan, Reconciliation
 from experimento.runs.records import Record
@@ -33,6 +35,8 @@ class Run:
     reconciliation: Reconciliation | None = None  # None: the run could not be reconciled
     plan: Plan = field(default_factory=Plan)  # run.json
     events: Sequence[Event] = ()  # in time order
+    observations: Observations | None = None  # None: no fault was repeated
+    incidents: Sequence[MonitorIncident] | None = None  # None: the suite's monitor did not report them
 
     @property
     def deadline(self) -> float:
@@ -99,7 +103,8 @@ def read(path: Path) -> Run:
         plan = {**plan, "evidence": not is_merged, "warnings": [*plan.get("warnings", ()), warning]}
     if step := round(plan.get("clock_step", 0) * 1e6):
         run_trails = _without_clock_steps(run_trails, requests, step)
-    return Run(folder.name, requests, run_trails, reconciliation, plan, events.read(folder))
+    observed = events.read(folder), detection.read(folder), incidents.read(folder)
+    return Run(folder.name, requests, run_trails, reconciliation, plan, *observed)
 
 
 def _without_clock_steps(run_trails: Mapping[str, Trail], requests: Sequence[Record], step: int) -> dict[str, Trail]:

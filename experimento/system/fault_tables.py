@@ -1,4 +1,6 @@
-"""The `[[fault]]` and `[monitor]` tables of an experiment file: faults given as commands, and the monitor under test."""
+"""The `[[fault]]` and `[monitor]` tables of an experiment file: faults as commands, and the monitor under test."""
+
+# ruff: noqa: RUF012 - pydantic copies the defaults
 
 import re
 from typing import Annotated, Self

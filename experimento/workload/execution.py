@@ -47,8 +47,9 @@ def attack(
     test: InOrder | None = None,
     maintenance: Sequence[tuple[float, float]] = (),
     show: Show | None = None,
+    stop_file: Path | None = None,
 ) -> Attack:
-    """Run the generator until it finishes, Ctrl-C is pressed, `test` decides, or access is denied.
+    """Run the generator until it finishes, Ctrl-C is pressed, `test` decides, access is denied or `stop_file` exists.
 
     Denials (401 or 403) tend to arrive before other responses, so access counts as denied only after at least as many
     requests as there are concurrent users.
@@ -81,7 +82,7 @@ def attack(
                 decided = test.update(ended, generator.ended_before()) is not None
             codes.update(record.code for record in new if record.code is not None)
             shut = len(completed) >= max(_MIN_DENIALS, users) and are_refusals(codes)
-            if interrupt.asked or decided or shut:
+            if interrupt.asked or decided or shut or (stop_file is not None and stop_file.exists()):
                 generator.stop()
             bar.update(live.made, STOPPING if interrupt.asked else live.text())
 

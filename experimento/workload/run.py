@@ -1,5 +1,6 @@
 """Orchestrate a run: generate the load, gather evidence, judge it and write the report."""
 
+from collections import Counter
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass
 from datetime import datetime
@@ -23,7 +24,7 @@ from experimento.judgement.wording import number
 from experimento.progress import make_console
 from experimento.reports.judge_folder import judge, usual
 from experimento.reports.text import render_text
-from experimento.runs import events, records
+from experimento.runs import detection, events, incidents, records
 from experimento.runs.records import Outcome
 from experimento.runs.run_folder import RECONCILIATION
 from experimento.runs.trails import LedgerUnreadable
@@ -32,8 +33,9 @@ from experimento.stats.outage import Outage, requests_of
 from experimento.stats.sequential import in_order, outage_of
 from experimento.stats.verdict import requests_needed
 from experimento.system.evidence import Evidence, evidence_of
+from experimento.system.monitor_api import MonitorApi
 from experimento.system.reading import System
-from experimento.system.suite import Elsewhere
+from experimento.system.suite import Elsewhere, Ledger
 from experimento.workload.arrivals import Window
 from experimento.workload.execution import Attack, Show, attack, warnings
 from experimento.workload.load import Closed, Generator, Open
@@ -55,6 +57,7 @@ class Order:
     until_decided: float | None = None  # target for the sequential test; None: send every request
     maintenance: tuple[Window, ...] = ()  # requests in these windows are excluded
     clock_step: float | None = None  # seconds by which a fault steps the system's clock during the run
+    until_stopped: bool = False  # the load ends when its folder has a stop file; the model only sets an upper bound
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,10 +94,15 @@ class Run:
         provisional = {**_initial_plan(order), **evidence.told(), "interrupted": True, "abandoned": True}
         records.write_document(folder / records.PLAN, provisional)
         test = None if order.until_decided is None else in_order(order.until_decided, _load(order))
+        stop_file = folder / detection.STOP if order.until_stopped else None
         done = attack(
-            self._generator, order.model, folder, self._console, test=test, maintenance=order.maintenance, show=show
-        )
+            self._generator, order.model, folder, self._console, test=test, maintenance=order.maintenance, show=show,
+            stop_file=stop_file,
+        )  # fmt: skip
         plan, wanted = _plan(order, done), order.requirements
+        if stop_file is not None:
+            stop_file.unlink(missing_ok=True)
+            plan |= _actual_length(order.model, done)
         longest = patience(self._settings) if order.settle is None else order.settle
         summary = conclude(folder, plan, evidence, self._console, longest=longest, requirements=wanted)
         return Done(folder, done, summary)
@@ -149,6 +157,10 @@ def conclude(
     start = min([plan["started"], *(record.intended for record in run_records)])
     plan["events_from"], happened = evidence.happened(start, Clock().now())  # includes the wait for late requests
     events.write(folder, happened)
+    if isinstance(evidence, Ledger):
+        recorded = MonitorApi.at(evidence.url, evidence.settings).incidents(start, Clock().now())
+        if recorded is not None:
+            incidents.write(folder, recorded)
     records.write_document(folder / records.PLAN, plan)
     return judge(folder, requirements)
 
@@ -209,10 +221,8 @@ def requests_to_prove(
     if outage and outage.seconds and isinstance(model, Closed) and not model.pause:
         outage = None  # the number of requests affected depends on the response times
     hit = outage_of(_model_plan(model, outage))
-    return max(
-        (requests_needed(failures, requirement.share, hit) for requirement in wanted if requirement.share < 1),
-        default=1,
-    )
+    shares = [requirement.share for requirement in wanted if requirement.share < 1 and not requirement.of_monitor]
+    return max((requests_needed(failures, share, hit) for share in shares), default=1)
 
 
 def _load(order: Order) -> dict[str, Any]:
@@ -255,6 +265,14 @@ def _plan(order: Order, done: Attack) -> dict[str, Any]:
         "generator": asdict(done.fared),
         "warnings": [*warnings(done.fared, order.model), *([SHUT] if done.shut else []), *_maintenance(order)],
     }
+
+
+def _actual_length(model: Closed | Open, done: Attack) -> dict[str, Any]:
+    """Return the `run.json` fields that replace the upper bound of a load that ran until it was stopped."""
+    if isinstance(model, Open):
+        return {"planned": len(done.records), "duration": round((done.ended - done.started) / 1e6, 1)}
+    per_user = Counter(record.user for record in done.records)
+    return {"planned": len(done.records), "requests": max(per_user.values(), default=0)}
 
 
 def _maintenance(order: Order) -> list[str]:

@@ -15,9 +15,11 @@ from comun.i18n.language import _
 from comun.inputs.quantities import spelled
 from experimento.cli.options import load as load_options
 from experimento.cli.options.common import parse_window
+from experimento.cli.options.detection import plan_repeat
 from experimento.cli.options.requirements import requirements
-from experimento.faults.catalogue import Fault
-from experimento.faults.experiment import STOCK_PAUSE, Load, excused_window
+from experimento.faults.catalogue import NOTHING, Fault
+from experimento.faults.detection import timing
+from experimento.faults.experiment import STOCK_PAUSE, Load, Repeat, excused_window
 from experimento.reports.judge_folder import usual
 from experimento.runs.latency import HOPS
 from experimento.system.reading import System
@@ -28,6 +30,9 @@ LONGEST = 3_600  # maximum computed duration in seconds
 OTHER_PAUSE = 1.0  # seconds, for another system: the default of `load`
 _SPARE = 2  # failures that a computed duration allows for
 _ANSWER = 0.01  # minimum seconds between a user's requests, for estimates
+_AFTER = 10.0  # least seconds of load after a fault is undone
+_ACTIONS = 30.0  # seconds of a repetition that its commands may take, for the upper bound of the load
+_MOST_SECONDS, _MOST_REQUESTS = 86_400, 10**6  # the limits of `load`
 _PASSED_ON = ("seed", "timeout", "settle")
 
 
@@ -40,8 +45,10 @@ def plan_load(
     """
     values = dict(ctx.params)
     way = load_options.chosen_way(ctx)
-    wanted = requirements(values["texts"], system.hops if system else HOPS)
-    if wanted or values["maintenance"]:  # explicit requirements or windows disable the built-in exemptions
+    wanted = requirements(values["texts"], system.hops if system else HOPS, with_fault=True)
+    if repeat := plan_repeat(ctx, wanted, system):
+        faults = _repeatable(faults, way, stock=stock)
+    if wanted or repeat or values["maintenance"]:  # explicit requirements or windows disable the built-in exemptions
         faults = [replace(fault, excuse="") for fault in faults]
     if values["pause"] is None:
         values["pause"] = STOCK_PAUSE if stock else OTHER_PAUSE if system else Load().pause
@@ -66,14 +73,18 @@ def plan_load(
         uncounted = excused + sum(end - start for start, end in windows)
         enough = needed(model_for(LONGEST), _SPARE) / rate + uncounted
         # Poisson arrivals fall short of their mean, and a closed load rounds its requests down.
-        seconds = min(LONGEST, max(Load().seconds, ceil(1.1 * enough + (0 if way else interval))))
+        least = 1 if repeat else max(Load().seconds, *(ceil((fault.lasts + _AFTER) / 0.7) for fault in faults))
+        seconds = min(LONGEST, max(least, ceil(1.1 * enough + (0 if way else interval))))
     model = load_options.model_of(way, values) if seconds is None else model_for(seconds)
     if seconds is None:
         seconds = model.duration if isinstance(model, Open) else model.requests * interval
+    if repeat:
+        model = _open_ended(model, repeat, seconds + max(fault.recovers for fault in faults) * repeat.times)
     options = (*_model_options(model), *_judge_options(ctx, is_suite=system is None))
-    load = Load(values["threads"], values["pause"], seconds, options, model.rate if isinstance(model, Open) else None)
+    pace = model.rate if isinstance(model, Open) else None
+    load = Load(values["threads"], values["pause"], seconds, options, pace, repeat)
     counted = _counted(model.planned, seconds, [*windows, *_excused(faults, load)])
-    if counted < (least := needed(model, 0)):
+    if not repeat and counted < (least := needed(model, 0)):
         warning = _(
             "Aviso: {n} peticiones no demostrarán los requisitos aunque no falle ninguna: hacen falta unas {needed}.",
             n=count(counted),
@@ -81,6 +92,24 @@ def plan_load(
         )
         click.echo(warning, err=True)
     return list(faults), load
+
+
+def _repeatable(faults: Sequence[Fault], way: str, *, stock: bool) -> list[Fault]:
+    """Return the faults to repeat, without the baseline, in which there is nothing to detect. Raises UsageError."""
+    for option in [*({way} - {"", "rate"}), *(["stock"] if stock else [])]:
+        raise click.UsageError(_("--{option} no va con un fallo repetido (--repeat o detección).", option=option))
+    if not (repeatable := [fault for fault in faults if fault.name != NOTHING]):
+        raise click.UsageError(_("«{name}» no rompe nada que un monitor pueda detectar.", name=NOTHING))
+    return repeatable
+
+
+def _open_ended(model: Closed | Open, repeat: Repeat, extra: float) -> Closed | Open:
+    """Return a load that outlasts the repetitions and `extra` seconds. The experiment stops it when they are over."""
+    if isinstance(model, Closed):
+        return replace(model, requests=_MOST_REQUESTS)
+    times = timing(repeat, None)
+    longest = repeat.times * (4 * times.spread + 2 * times.timeout + _ACTIONS) + repeat.healthy + extra
+    return replace(model, duration=min(_MOST_SECONDS, ceil(longest)))
 
 
 def _excused(faults: Sequence[Fault], load: Load) -> list[tuple[float, float]]:

@@ -5,18 +5,37 @@ from functools import partial
 from pathlib import Path
 
 import click
+from click.core import ParameterSource
 
 from comun.i18n.language import _
 from experimento.judgement.requirements import Kind, Requirement, parse
 from experimento.runs.latency import HOPS
 from experimento.stats.outage import parse as parse_outage
 
+METRICS = _("""\b
+    Medidas de --require:
+      service>=99%        peticiones servidas a tiempo
+      reported>=99%       respuestas del receptor que dicen «Disponible :)»
+      p99<500ms           latencia de la petición, en cualquier percentil
+      end_to_end_p99<1s   latencia total; SALTO_p99 es la de un salto
+      lost==0             peticiones perdidas; también duplicated, unexpected,
+                          altered, unanswered e in_flight
+
+    \b
+    Medidas de un fallo inyectado («faults run»):
+      masked>=99%         peticiones servidas mientras dura el fallo
+      detection_p95<5s    tiempo que tarda el monitor en detectar el fallo
+      recovery_detection_p95<5s   y en detectar la recuperación
+      misses==0           fallos no detectados; también misses<5%
+      false_alarms==0     alarmas sin fallo; también false_alarms<6/h
+    """)
+
 require = click.option(
     "--require",
     "texts",
     multiple=True,
     metavar=_("REQUISITO"),
-    help=_("Requisito, como 'service>=99%', 'p99<500ms' o 'lost==0'; se puede repetir."),
+    help=_("Requisito, como 'service>=99%', 'reported>=99%', 'p99<500ms' o 'lost==0'; se puede repetir."),
 )
 
 outage = click.option(
@@ -36,9 +55,22 @@ written = click.option(
 )
 
 
-def requirements(texts: tuple[str, ...], hops: Collection[str] = HOPS) -> tuple[Requirement, ...]:
-    """Parse the requirements for a system with the given hops. Raises ConfigurationError."""
-    return tuple(parse(text, hops) for text in texts)
+def requirements(
+    texts: tuple[str, ...], hops: Collection[str] = HOPS, *, with_fault: bool = False
+) -> tuple[Requirement, ...]:
+    """Parse the requirements for a system with the given hops. Raises ConfigurationError or UsageError.
+
+    Without a fault, those that need one are refused on the command line, and skipped in an experiment file.
+    """
+    parsed = tuple(parse(text, hops) for text in texts)
+    if with_fault or not (skipped := ", ".join(each.text for each in parsed if each.needs_fault)):
+        return parsed
+    message = _("{requirements}: solo se juzga con un fallo, en python -m experimento faults run", requirements=skipped)
+    ctx = click.get_current_context(silent=True)
+    if ctx is None or ctx.get_parameter_source("texts") is not ParameterSource.DEFAULT_MAP:
+        raise click.UsageError(message)
+    click.echo(_("Aviso: {warning}", warning=message), err=True)
+    return tuple(each for each in parsed if not each.needs_fault)
 
 
 def service_target(wanted: Sequence[Requirement]) -> float:

@@ -30,6 +30,7 @@ function showOwnTimes() {
     element.dateTime = date.toISOString();
     element.textContent = "fine" in element.dataset
       ? `${fine.format(date)}${point}${String(us % 1e6).padStart(6, "0")}`
+      : "tenths" in element.dataset ? `${fine.format(date)}${point}${Math.floor((us % 1e6) / 1e5)}`
       : "clock" in element.dataset ? fine.format(date) : day.format(date);
   }
 }

@@ -1,7 +1,7 @@
 // Draws the charts of a run. Everything it needs is in the page.
 
 (() => {
-  const { timeline, target, marks } = JSON.parse(document.getElementById("data").textContent);
+  const { timeline, target, marks, lanes } = JSON.parse(document.getElementById("data").textContent);
   const starts = timeline.total.map((_, index) => index * timeline.step);
   const ends = starts.map((start) => start + timeline.step);
   const span = { time: false, range: [0, ends.at(-1) ?? 1] };
@@ -72,6 +72,7 @@
   function drawRequests(root) {
     const bars = uPlot.paths.bars({ size: [0.86, 40], align: 1 });
     const failed = timeline.total.map((total, index) => total - timeline.good[index]);
+    const unavailable = failed.map((number, index) => number + (timeline.unavailable?.[index] ?? 0));
     return makeChart(root, {
       scales: { x: span, y: { range: [0, Math.max(...timeline.total, 1)] } },
       axes: [elapsed(), axis({
@@ -83,11 +84,43 @@
       series: [
         {},
         { paths: bars, fill: colour("calm"), width: 0, points: { show: false } },
+        { paths: bars, fill: colour("warn-fill"), width: 0, points: { show: false } },
         { paths: bars, fill: colour("bad"), width: 0, points: { show: false } },
       ],
       hooks: marked(),
-    }, [starts, timeline.total, failed]);
+    }, [starts, timeline.total, unavailable, failed]);
   }
+
+  // One lane per target. An incident is amber from its first failure, and red from its detection to its recovery.
+  function drawLanes(plot) {
+    const { ctx, bbox } = plot;
+    const [pixel, last] = [devicePixelRatio, span.range[1]];
+    const fill = (ink, spans, top, height) => {
+      ctx.fillStyle = colour(ink);
+      for (const [from, width] of placed(spans, plot)) ctx.fillRect(from, top, width, height * pixel);
+    };
+    ctx.save();
+    ctx.font = `${12 * pixel}px ${getComputedStyle(document.body).fontFamily}`;
+    [ctx.textAlign, ctx.textBaseline] = ["left", "bottom"];
+    lanes.targets.forEach(([name, incidents], index) => {
+      const top = bbox.top + (36 * index + 18) * pixel;
+      const detected = incidents.filter(([, at]) => at !== null);
+      fill("line", [[0, last]], top, 14);
+      fill("warn-fill", incidents.map(([first, , end]) => [first, end ?? last]), top, 14);
+      fill("bad", detected.map(([, at, end]) => [at, Math.max(at, end ?? last)]), top, 14);
+      fill("text", lanes.alarms.map((at) => [at, at]), top - 2 * pixel, 18);
+      ctx.fillStyle = colour("muted");
+      ctx.fillText(name, bbox.left, top - 2 * pixel, bbox.width);
+    });
+    ctx.restore();
+  }
+
+  const drawIncidents = (root) => makeChart(root, {
+    scales: { x: span, y: { range: [0, 1] } },
+    axes: [elapsed(), axis({ size: 62, grid: { show: false }, values: () => [] })],
+    series: [{}, {}],
+    hooks: { draw: [drawLanes] },
+  }, [span.range, [null, null]]);
 
   const time = (us) => {
     const [value, unit] = us < 1e3 ? [us, "µs"] : us < 1e6 ? [us / 1e3, "ms"] : [us / 1e6, "s"];
@@ -116,7 +149,7 @@
     }, [starts.map((start) => start + timeline.step / 2), ...shown.map(({ values }) => values)]);
   }
 
-  const drawn = { latency: drawLatency, availability: drawAvailability, requests: drawRequests };
+  const drawn = { latency: drawLatency, availability: drawAvailability, requests: drawRequests, incidents: drawIncidents };
   keepDrawn(() => Object.entries(drawn).flatMap(([id, draw]) => {
     const root = document.getElementById(id); // none without requests, or without answers
     return root ? [draw(root)] : [];

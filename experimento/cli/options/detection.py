@@ -1,0 +1,87 @@
+"""The `--repeat` option of `faults`, and the plan of a repeated fault."""
+
+from collections.abc import Sequence
+from functools import partial
+
+import click
+
+from comun.i18n.figures import count
+from comun.i18n.language import _
+from experimento.cli.options import common as common_options
+from experimento.cli.options.quantities import Count
+from experimento.faults.detection import missing_monitor
+from experimento.faults.experiment import LEAST_REPETITIONS, Repeat
+from experimento.judgement.detection_verdicts import healthy_time_needed
+from experimento.judgement.incidents import CALL_CENTER
+from experimento.judgement.requirements import DETECTION, FALSE_ALARMS, Kind, Requirement
+from experimento.judgement.wording import duration
+from experimento.stats.repetitions import flawless
+from experimento.system.fault_tables import MOST_REPETITIONS, Monitor
+from experimento.system.reading import System
+
+_LEAST_WATCH = 30.0  # seconds without a fault in which a run of default length counts false alarms
+_LONGEST_WATCH = 3_600.0  # seconds without a fault that a rate of false alarms may add to a run
+
+repeat = partial(
+    common_options.number,
+    "--repeat",
+    type=Count(1, MOST_REPETITIONS),
+    default=None,
+    help=_(
+        "Repite el fallo en fases aleatorias y mide la detección del monitor. Con un requisito de detección, por "
+        "omisión son las repeticiones que pueden demostrarlo, al menos {least}.",
+        least=LEAST_REPETITIONS,
+    ),
+)
+
+
+def plan_repeat(ctx: click.Context, wanted: Sequence[Requirement], system: System | None) -> Repeat | None:
+    """Return the plan of the repetitions; None if the fault is injected once. Raises UsageError.
+
+    Warns if the repetitions cannot prove a requirement.
+    """
+    described: System | None = ctx.params.get("described")
+    monitor = described.tables.monitor if described else None
+    of_monitor = [requirement for requirement in wanted if requirement.of_monitor]
+    # Requirements on the requests alone ask for a single injection, even if the file describes a monitor.
+    if not (of_monitor or ctx.params.get("repeat") or (monitor and not wanted)):
+        return None
+    if system is not None and monitor is None:
+        raise click.UsageError(missing_monitor(system.file))
+    monitor = monitor or Monitor(target=CALL_CENTER)
+    if system is None and monitor.target != CALL_CENTER:
+        raise click.UsageError(_('En un archivo de la propia suite, [monitor] solo admite target = "default".'))
+    needed = max((flawless(each.share) for each in of_monitor if each.share < 1), default=1)
+    chosen = ctx.params.get("repeat") or monitor.repeat
+    times = chosen or min(max(needed, LEAST_REPETITIONS), MOST_REPETITIONS)
+    if times < needed:
+        warning = _(
+            "Aviso: {n} repeticiones no demostrarán los requisitos aunque todas cumplan: hacen falta {needed}.",
+            n=count(times),
+            needed=count(needed),
+        )
+        click.echo(warning, err=True)
+    limits = [each.value / 1e6 for each in of_monitor if each.kind is Kind.TIME]
+    if monitor.timeout and any(each.subject == DETECTION and each.value > monitor.timeout * 1e6 for each in of_monitor):
+        message = _("El timeout de [monitor] ({timeout}) es menor que el tiempo de detección exigido.",
+                    timeout=duration(monitor.timeout * 1e6))  # fmt: skip
+        raise click.UsageError(message)
+    healthy = max((healthy_time_needed(each) for each in of_monitor if each.kind is Kind.RATE), default=0.0)
+    if healthy > _LONGEST_WATCH:
+        warning = _(
+            "Aviso: demostrar ese ritmo de falsas alarmas pide {time} sin fallo; fije la duración con --duration.",
+            time=duration(healthy * 1e6),
+        )
+        click.echo(warning, err=True)
+        healthy = 0.0
+    if not chosen and any(each.subject == FALSE_ALARMS for each in of_monitor):
+        healthy = max(healthy, _LEAST_WATCH)
+    return Repeat(
+        times=times,
+        seed=ctx.params["seed"],
+        period=monitor.period,
+        timeout=monitor.timeout,
+        limit=max(limits, default=None),
+        healthy=healthy,
+        stops_early=not chosen,
+    )

@@ -1,0 +1,42 @@
+"""Run the `inject` and `undo` commands of a `[[fault]]` table."""
+
+import subprocess
+import tempfile
+from pathlib import Path
+
+from comun.config.settings import users_environment
+from comun.errors import SuiteError
+from comun.i18n.language import _
+from comun.inputs.text_reader import decode_line
+from comun.reasons import reason
+from comun.text import clean
+from experimento.system import shell
+
+TIMEOUT = 120.0  # seconds for one command
+_TAIL = 4_096  # bytes of a failed command's output that are searched for its last line
+
+
+def run(command: str, folder: Path, *, key: str, detached: bool = False, timeout: float = TIMEOUT) -> None:
+    """Run a shell command to completion. Raises SuiteError, which names the table's `key` and not the command.
+
+    With `detached`, the programs that it leaves in the background outlive the experiment.
+    """
+    label = f"{key} ({shell.program(command)})"
+    # The output goes to a file: a pipe would stay open as long as a program that the command started.
+    with tempfile.TemporaryFile() as output:
+        try:
+            code = subprocess.run(  # noqa: S602 - the user's own command
+                command, shell=True, cwd=folder, env=users_environment(), stdin=subprocess.DEVNULL, stdout=output,
+                stderr=output, start_new_session=detached, timeout=timeout, check=False,
+            ).returncode  # fmt: skip
+        except subprocess.TimeoutExpired:
+            message = _("{command} no terminó en {seconds} s; un servidor se arranca en segundo plano",
+                        command=label, seconds=round(timeout))  # fmt: skip
+            raise SuiteError(message) from None
+        except OSError as exc:
+            raise SuiteError(f"{label}: {reason(exc)}") from exc
+        if code:
+            output.seek(max(0, output.seek(0, 2) - _TAIL))
+            lines = output.read().strip().splitlines()
+            message = _("«{program}» terminó con el código {code}", program=label, code=code)
+            raise SuiteError(f"{message}: {clean(decode_line(lines[-1]))}" if lines else message)

@@ -1,0 +1,163 @@
+"""Follow a monitor's log, in a file or in the output of a command, and match its lines."""
+
+import codecs
+import os
+import re
+import stat
+import subprocess
+from contextlib import suppress
+from pathlib import Path
+from typing import BinaryIO
+
+import psutil
+
+from comun import files
+from comun.config.settings import users_environment
+from comun.i18n.language import _
+from comun.inputs.text_reader import MIB, decode_line, detect_encoding
+from experimento.faults.observers import CERTAIN, SHOWN, Reading, State
+from experimento.system import shell
+
+_HISTORY = MIB  # bytes of an existing log that are read for the monitor's initial state
+_CHUNK = 4 * MIB  # bytes read in one poll
+_LONGEST = MIB  # characters of a line that are matched
+_FINGERPRINT = 256  # bytes before the read position that must stay the same
+_NOISE = re.compile(r"\x1b\[[0-9;]*[A-Za-z]|[\0\ufeff]")  # colours, the holes that truncation leaves, byte order marks
+_ENDING = re.compile(r"\r\n?|\n")
+
+
+class Patterns:
+    """The regular expressions for a component's "down" and "up" lines. A line that matches both means down."""
+
+    def __init__(self, down: str, up: str = "") -> None:
+        self._down, self._up = re.compile(down), re.compile(up) if up else None
+        self.shows_up = bool(up)
+
+    def match(self, line: str) -> Reading:
+        if self._down.search(line):
+            return Reading(State.DOWN, line[:SHOWN])
+        if self._up and self._up.search(line):
+            return Reading(State.UP, line[:SHOWN], CERTAIN)
+        return Reading(State.OTHER, line[:SHOWN])
+
+
+class Lines:
+    """Split a growing byte stream into lines, in the encodings of `text_reader`."""
+
+    def __init__(self, head: bytes = b"") -> None:
+        """`head` is the start of the stream, if the first bytes that are fed come from its middle."""
+        self._head, self._unfed, self._rest = head, b"", ""
+        self._decoder: codecs.IncrementalDecoder | None = None
+        self._is_narrow = True
+
+    def feed(self, data: bytes) -> list[str]:
+        """Return the lines that `data` completes, without blank ones."""
+        if self._decoder is None:
+            self._unfed += data
+            if len(self._head + self._unfed) < 4 and not self._unfed.endswith(b"\n"):
+                return []  # too short to show a byte order mark
+            codec = detect_encoding(self._head or self._unfed)[0]
+            self._is_narrow = codec == "utf-8"
+            # Latin-1 keeps the bytes, so that each line can choose between UTF-8 and Windows-1252.
+            self._decoder = codecs.getincrementaldecoder("latin-1" if self._is_narrow else codec)("replace")
+            data = self._unfed
+        *lines, rest = _ENDING.split(self._rest + self._decoder.decode(data))
+        self._rest = rest.lstrip("\0")[:_LONGEST]
+        if self._is_narrow:
+            lines = [decode_line(line.encode("latin-1")) for line in lines]
+        return [text for line in lines if (text := _NOISE.sub("", line)[:_LONGEST]).strip()]
+
+
+class _OpenLog:
+    """An open log file and the position up to which it has been read."""
+
+    def __init__(self, path: Path, history: int | None) -> None:
+        """Start `history` bytes before the end, or at the start for None. Raises OSError."""
+        if not stat.S_ISREG(path.stat().st_mode):  # opening a pipe would block
+            raise OSError(0, _("no es un archivo normal"), str(path))
+        self.file: BinaryIO = path.open("rb", buffering=0)
+        self.status = os.fstat(self.file.fileno())
+        self._position = 0 if history is None else max(0, self.status.st_size - history) // 4 * 4  # whole characters
+        self._lines, self._tail = Lines(self.file.read(_FINGERPRINT) if self._position else b""), b""
+
+    def new_lines(self) -> list[str]:
+        """Raises OSError."""
+        self.file.seek(self._position - len(self._tail))
+        data = self.file.read(len(self._tail) + _CHUNK)
+        if not data.startswith(self._tail):  # truncated, and perhaps already longer than before
+            self._position, self._lines, self._tail = 0, Lines(), b""
+            return self.new_lines()
+        new = data[len(self._tail) :]
+        self._position += len(new)
+        self._tail = data[-_FINGERPRINT:]
+        return self._lines.feed(new)
+
+
+class LogFile:
+    """A log file that may be missing, rotated or truncated."""
+
+    def __init__(self, path: Path, patterns: Patterns, name: str = "") -> None:
+        self.name, self.shows_up = name or str(path), patterns.shows_up
+        self._path, self._patterns = path, patterns
+        self._logs: list[_OpenLog] = []  # the current file last; a writer may still append to the one before it
+
+    def read(self) -> list[Reading]:
+        lines: list[str] = []
+        problem = []
+        try:
+            if not self._logs or not os.path.samestat(self._path.stat(), self._logs[-1].status):
+                self._logs.append(_OpenLog(self._path, None if self._logs else _HISTORY))
+        except OSError as exc:
+            problem = [Reading(State.UNREADABLE, files.in_words(exc))]
+        try:
+            for log in self._logs:
+                lines += log.new_lines()
+        except OSError as exc:
+            problem = [Reading(State.UNREADABLE, files.in_words(exc))]
+        if len(self._logs) > 2:
+            self._logs.pop(0).file.close()
+        return [*map(self._patterns.match, lines), *problem]
+
+    def close(self) -> None:
+        while self._logs:
+            self._logs.pop().file.close()
+
+
+class LogCommand:
+    """The output of a shell command that follows a log."""
+
+    def __init__(self, command: str, folder: Path, patterns: Patterns) -> None:
+        """Start the command. Raises OSError."""
+        self.name, self.shows_up = shell.program(command), patterns.shows_up
+        self._patterns, self._lines, self._last = patterns, Lines(), ""
+        self._output, writer = os.pipe()
+        os.set_blocking(self._output, False)
+        try:
+            self._process = subprocess.Popen(  # noqa: S602 - the user's own command
+                command, shell=True, cwd=folder, env=users_environment(), stdin=subprocess.DEVNULL, stdout=writer,
+                stderr=writer,
+            )  # fmt: skip
+        finally:
+            os.close(writer)
+
+    def read(self) -> list[Reading]:
+        code, data = self._process.poll(), b""
+        with suppress(BlockingIOError):
+            while len(data) < _CHUNK and (chunk := os.read(self._output, _CHUNK)):
+                data += chunk
+        readings = [self._patterns.match(line) for line in self._lines.feed(data)]
+        self._last = readings[-1].text if readings else self._last
+        if code is None:
+            return readings
+        why = _("«{program}» terminó con el código {code}", program=self.name, code=code)
+        return [*readings, Reading(State.UNREADABLE, f"{why}: {self._last}" if self._last else why)]
+
+    def close(self) -> None:
+        if self._process.poll() is None:
+            with suppress(psutil.NoSuchProcess):
+                for child in psutil.Process(self._process.pid).children(recursive=True):
+                    with suppress(psutil.NoSuchProcess):
+                        child.kill()
+            self._process.kill()
+        self._process.wait()
+        os.close(self._output)

@@ -1,0 +1,74 @@
+"""Track the state that a monitor reports, and how much its source proves."""
+
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from experimento.faults.observers import CERTAIN, Reading, Source, State
+
+BLIND = 1_000_000  # microseconds; a shorter failure to read, such as a log rotation, only lowers the resolution
+
+
+@dataclass(frozen=True, slots=True)
+class Change:
+    """A change of the reported state. It happened after `after` and no later than `at` (microseconds)."""
+
+    state: State
+    after: int
+    at: int
+
+
+class Observer:
+    """The reported state of one component. It counts as up until the source says otherwise."""
+
+    def __init__(self, source: Source, now: Callable[[], int]) -> None:
+        self.shows_up = source.shows_up
+        self.is_down = False
+        self.changes: list[Change] = []
+        self.read_at = now()  # the start of the last successful reading
+        self.down_at = 0  # the last reading that said "down"; 0: none
+        self.confirmed_at = 0  # the last reading that proved "up"
+        self.has_said_up = False
+        self.is_live = False  # the source has had new content since the first reading
+        self.problem = ""  # why the last reading failed
+        self.last_text = self.down_text = ""
+        self.blind: list[tuple[int, int, str]] = []  # start, end and cause of each period without readings
+        self._source, self._now = source, now
+        self._evidence = self._baseline = ""
+        self._has_read = False
+
+    def poll(self) -> None:
+        """Read the source once."""
+        started = self._now()
+        readings = self._source.read()
+        at = self._now()
+        for reading in readings:
+            if reading.state is not State.UNREADABLE:
+                self._take(reading, at)
+        problem = next((reading.text or "?" for reading in readings if reading.state is State.UNREADABLE), "")
+        if (cause := problem or self.problem) and at - self.read_at > BLIND:
+            if self.blind and self.blind[-1][0] == self.read_at:
+                self.blind.pop()
+            self.blind.append((self.read_at, at, cause))
+        self.problem = problem
+        if not problem:
+            self.read_at, self._has_read = started, True
+
+    def keep_baseline(self) -> None:
+        """Remember the current reading as the one of a healthy component."""
+        self._baseline = self._evidence
+
+    def blind_time(self, start: int, end: int) -> int:
+        """Return the microseconds between two timestamps in which the source could not be read."""
+        return sum(max(0, min(end, last) - max(start, first)) for first, last, _cause in self.blind)
+
+    def _take(self, reading: Reading, at: int) -> None:
+        self.last_text, self.is_live = reading.text, self.is_live or self._has_read
+        if reading.state is State.DOWN:
+            self.down_at, self.down_text = at, reading.text
+        elif reading.state is State.UP:
+            self.has_said_up, self._evidence = True, reading.evidence
+            if reading.evidence and reading.evidence in (CERTAIN, self._baseline):
+                self.confirmed_at = at
+        if reading.state is not State.OTHER and self.is_down != (reading.state is State.DOWN):
+            self.is_down = not self.is_down
+            self.changes.append(Change(reading.state, self.read_at, at))

@@ -1,0 +1,174 @@
+"""Describe a repeated fault, masking and incidents in the words that every report format uses."""
+
+from collections.abc import Iterator, Mapping
+from datetime import UTC, datetime
+from typing import Any
+
+from comun.i18n.figures import count, decimal, percent
+from comun.i18n.language import N_, _, ngettext
+from experimento.judgement.detection_verdicts import hourly
+from experimento.judgement.incidents import CALL_CENTER
+from experimento.judgement.models import Detection, IncidentEntry, Incidents, Percentile, ReportTimes, Summary
+from experimento.judgement.wording import between, duration, latency, too_few
+
+LISTED = 10  # incidents that a text report lists
+_SOURCES = {
+    "log": N_("el registro {name}"),
+    "command": N_("la salida de «{name}»"),
+    "url": N_("la dirección {name}"),
+    "target": N_("el destino «{name}» del monitor de la suite"),
+}
+
+
+def detection_rows(summary: Summary) -> list[tuple[str, str]]:
+    """Return the title and text of each figure on masking and detection; empty for a run without a fault."""
+    rows = []
+    if masked := summary.get("masked"):
+        interval = (
+            between(masked["low"], masked["high"]) if masked["bounded"] else too_few(masked["total"] / masked["effect"])
+        )
+        served = _(
+            "{good} de {total} servidas durante el fallo", good=count(masked["good"]), total=count(masked["total"])
+        )
+        rows.append((_("Enmascaramiento"), f"{percent(masked['ratio'])} ({served}; {interval})"))
+    if detection := summary.get("detection"):
+        rows += _rows(detection)
+    return rows
+
+
+def _rows(detection: Detection) -> Iterator[tuple[str, str]]:
+    failures, misses, alarms = detection["failures"], detection["misses"], detection["false_alarms"]
+    if detection["stopped"]:
+        yield _("Experimento incompleto"), detection["stopped"]
+    if failures["percentiles"]:
+        yield _("Tiempo de detección"), _times(failures)
+    if detection["recoveries"]["percentiles"]:
+        yield _("Detección de la recuperación"), _times(detection["recoveries"])
+    if misses["ratio"] is not None:
+        of_total = _("{n} de {total}", n=count(misses["count"]), total=count(len(detection["repetitions"])))
+        yield _("Fallos no detectados"), f"{of_total} ({between(misses['low'], misses['high'])})"
+    if alarms["low"] is not None and alarms["high"] is not None:
+        text = _("{n} en {time} sin fallo", n=count(alarms["count"]), time=duration(alarms["healthy"]))
+        yield _("Falsas alarmas"), f"{text} ({hourly(alarms['low'], alarms['high'])})"
+    if detection["causes"]:
+        numbers = {side: count(detection[side]["unobserved"]) for side in ("failures", "recoveries")}
+        text = _("fallos {failures}, recuperaciones {recoveries}", **numbers)
+        yield _("Sin observar"), f"{text}: {'; '.join(detection['causes'])}"
+    yield _("Observador"), _observer(detection)
+    yield _("Fases"), _phases(detection)
+
+
+def _times(times: ReportTimes) -> str:
+    parts = [f"{rank} {with_interval(figures)}" for rank, figures in times["percentiles"].items()]
+    if times["seen"]:
+        longest = latency(None if times["missed"] else times["longest"])
+        parts.append(_("de {shortest} a {longest}", shortest=duration(times["shortest"]), longest=longest))
+    return " · ".join(parts)
+
+
+def with_interval(figures: Percentile) -> str:
+    """Format a percentile and its 95 % confidence interval."""
+    return f"{latency(figures['value'])} [{latency(figures['low'])}; {latency(figures['high'])}]"
+
+
+def _observer(detection: Detection) -> str:
+    source = _(_SOURCES.get(detection["source"], "{name}"), name=detection["monitor"])
+    parts = [_("lee {source} cada {poll}", source=source, poll=duration(detection["poll"]))]
+    if (reading := detection["failures"]["reading"]) is not None:
+        parts.append(_("resolución medida: {time}", time=duration(reading)))
+    if (action := detection["failures"]["action"]) is not None:
+        parts.append(_("los tiempos incluyen la inyección, que tardó hasta {time}", time=duration(action)))
+    parts.append(_("un fallo sin aviso en {time} no se detectó", time=duration(detection["timeout"])))
+    return "; ".join(parts)
+
+
+def _phases(detection: Detection) -> str:
+    text = _("espera aleatoria de 0 a {spread} antes de cada fallo, semilla {seed}",
+             spread=duration(detection["spread"]), seed=detection["seed"])  # fmt: skip
+    if detection["period"] is not None:
+        return text
+    return _("{phases}; con «period» en [monitor], todas las fases son igual de probables", phases=text)
+
+
+def target_title(target: str) -> str:
+    return _("Receptor de call center") if target == CALL_CENTER else target
+
+
+def incident_lines(summary: Summary) -> list[str]:
+    """Return a sentence for each of the first incidents, and the mean times of each target."""
+    if not (incidents := summary.get("incidents")):
+        return []
+    lines = [_incident(entry, incidents) for entry in incidents["list"][:LISTED]]
+    if (more := len(incidents["list"]) - LISTED) > 0:
+        lines.append(_("y {n} más", n=count(more)))
+    return [*lines, *reliability_lines(incidents)]
+
+
+def reliability_lines(incidents: Incidents) -> list[str]:
+    """Return the number of incidents, the MTTR and the MTBF of each target."""
+    return [
+        ngettext(
+            "{target}: un incidente; MTTR {mttr}, MTBF {mtbf}",
+            "{target}: {n} incidentes; MTTR {mttr}, MTBF {mtbf}",
+            each["incidents"],
+            n=count(each["incidents"]),
+            target=target_title(each["target"]),
+            mttr=duration(each["mttr"]),
+            mtbf=duration(each["mtbf"]),
+        )
+        for each in incidents["reliability"]
+    ]
+
+
+def undetected(incidents: Incidents) -> str:
+    """Describe an incident that has no time of detection."""
+    return _("el monitor no lo detectó") if incidents["monitored"] else _("no consta si el monitor lo detectó")
+
+
+def _incident(entry: IncidentEntry, incidents: Incidents) -> str:
+    def later(moment: int) -> str:
+        return f"{tenths(moment)} (+{duration(moment - entry['first_failure'])})"
+
+    detected, recovered = entry["detected"], entry["recovered"]
+    return _(
+        "incidente de {target}, {cause}: primer fallo {first}, {detected}, {recovered}",
+        target=target_title(entry["target"]),
+        cause=entry["cause"],
+        first=tenths(entry["first_failure"]),
+        detected=undetected(incidents) if detected is None else _("detectado {time}", time=later(detected)),
+        recovered=_("sin recuperar al final") if recovered is None else _("recuperado {time}", time=later(recovered)),
+    )
+
+
+def tenths(microseconds: int) -> str:
+    """Format a timestamp as a local time of day with tenths of a second."""
+    moment = datetime.fromtimestamp(microseconds / 1e6, UTC).astimezone()
+    return f"{moment:%H:%M:%S}{decimal(moment.microsecond // 100_000 / 10, 1)[1:]}"
+
+
+def csv_sections(summary: Summary) -> Iterator[tuple[str, str, Mapping[str, Any]]]:
+    """Yield the section, subject and figures of each CSV row group."""
+    if detection := summary.get("detection"):
+        settings: Mapping[str, Any] = detection
+        yield (
+            "detection",
+            "",
+            {key: settings[key] for key in ("seed", "spread", "period", "timeout", "poll", "planned")},
+        )
+        for side in ("failures", "recoveries"):
+            yield "detection", side, {key: value for key, value in settings[side].items() if key != "percentiles"}
+            for rank, figures in settings[side]["percentiles"].items():
+                yield (
+                    "detection",
+                    f"{side}_{rank}",
+                    {key: "inf" if time is None else time for key, time in figures.items()},
+                )
+        yield "detection", "misses", detection["misses"]
+        yield "detection", "false_alarms", {**detection["false_alarms"], "at": None}
+        for number, repetition in enumerate(detection["repetitions"], 1):
+            yield "repetition", str(number), {**repetition, "cause": None}
+    if incidents := summary.get("incidents"):
+        for entry in incidents["list"]:
+            yield "incident", entry["target"], {key: entry[key] for key in ("first_failure", "detected", "recovered")}
+        for each in incidents["reliability"]:
+            yield "reliability", each["target"], {**each, "target": None}

@@ -1,0 +1,92 @@
+"""`detection.json`: the repetitions of a fault, and the monitor's reports as an observer saw them.
+
+Timestamps and durations are microseconds on the observer's clock, so the monitor's own clock does not matter.
+"""
+
+from pathlib import Path
+from typing import Literal
+
+from typing_extensions import TypedDict
+
+from experimento.runs import records, stored_messages
+from experimento.runs.validation import Integer, Text
+
+DETECTION = "detection.json"
+STOP = "stop"  # in the run folder: the repetitions are over, so the load ends
+
+Outcome = Literal["seen", "missed", "unobserved"]
+Code = Literal[
+    "unreadable",  # the log or URL could not be read; the detail says why
+    "unmatched",  # nothing ever matched `down`, and nothing showed the component as up
+    "unmatched_up",  # nothing ever matched `up`
+    "no_up",  # the monitor's description has no `up` pattern
+    "already_down",  # the monitor reported the component as down before the fault
+    "undetected",  # the failure was not reported, so there was no recovery to report
+    "refuted",  # the remaining repetitions could not have changed the verdict
+    "load_ended",
+]
+
+
+class Obstacle(TypedDict):
+    """The reason why a report could not be observed, or why the repetitions stopped early."""
+
+    code: Code
+    detail: Text
+
+
+class Sighting(TypedDict):
+    """An action, either the injection or the undo, and the monitor's report of it.
+
+    The action took effect between `start` and `end`. The monitor reported it after `after` and no later than `at`.
+    """
+
+    start: Integer
+    end: Integer
+    outcome: Outcome
+    after: Integer
+    at: Integer | None  # None unless the outcome is "seen"
+    obstacle: Obstacle | None  # None unless the outcome is "unobserved"
+
+
+class Repetition(TypedDict):
+    """One injection of the fault."""
+
+    wait: Integer  # the random wait before the injection
+    failure: Sighting
+    recovery: Sighting
+
+
+class FalseAlarm(TypedDict):
+    """A report of "down" while no fault was active."""
+
+    at: Integer
+    cleared: Integer | None
+
+
+class Observations(TypedDict):
+    """The content of `detection.json`."""
+
+    fault: Text
+    source: Text  # the key of `[monitor]` that was read: "log", "command", "url" or "target"
+    monitor: Text  # its path, program, URL or target name, without secrets
+    seed: Integer
+    spread: Integer  # each wait is uniform between 0 and this
+    period: Integer | None  # the monitor's polling period, if known
+    timeout: Integer  # a fault that is not reported within this time is a miss
+    poll: Integer  # the planned interval between two readings
+    planned: Integer  # repetitions
+    repetitions: list[Repetition]
+    false_alarms: list[FalseAlarm]
+    healthy: Integer  # time in which a false alarm would have been seen
+    blind: Integer  # time without a fault in which the monitor could not be read
+    stopped: Obstacle | None  # the reason for ending before `planned`
+
+
+def write(run: Path, observations: Observations) -> None:
+    """Write the observations to a run folder. Raises OSError."""
+    records.write_document(run / DETECTION, stored_messages.encode(dict(observations)))
+
+
+def read(run: Path) -> Observations | None:
+    """Return a run's observations; None if it repeated no fault. Raises UnreadableRun."""
+    return records.read_model(run / DETECTION, Observations)
