@@ -240,7 +240,7 @@ def _drained(measures: Measures, injected: int, undone: int) -> int | None:
 def _between(measures: Measures, start: int, end: int) -> Measures:
     """Return the measures of the requests that were intended between two times."""
     rows = slice(*np.searchsorted(measures.intended, (start, end)))
-    columns = {
+    columns: dict[str, Any] = {
         name: value[rows] for name in measures.__slots__ if isinstance(value := getattr(measures, name), np.ndarray)
     }
     return replace(measures, **columns, stages={stage: times[rows] for stage, times in measures.stages.items()})

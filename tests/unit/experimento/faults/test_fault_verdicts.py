@@ -60,7 +60,8 @@ def order_of(document: dict, monkeypatch: pytest.MonkeyPatch) -> Order:
 
 
 def test_faults_has_every_option_of_load_that_describes_the_load_or_its_requirements() -> None:
-    of_load = {param.name for param in cli_load.command.params} - {"url", "until_decided", "name", "told", "clock_step"}
+    shown = {param.name for param in cli_load.command.params if not getattr(param, "hidden", False)}
+    of_load = shown - {"url", "until_decided", "name"}
     for name in ("run", "suite", "show"):
         assert of_load - {"lang"} <= {param.name for param in faults.command.commands[name].params}
 
