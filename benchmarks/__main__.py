@@ -9,6 +9,7 @@ import click
 from rich.console import Console
 
 from benchmarks import contestants, report, scenarios
+from benchmarks import targets as many_targets
 from benchmarks.contestants import ASKED_FOR, CONTESTANTS
 from benchmarks.generators import in_turn
 from benchmarks.measure import Measured
@@ -19,6 +20,7 @@ from experimento.exits import Exit
 
 RESULTS = Path(__file__).with_name("results")
 IDLE_SAMPLES, STARTS = 50, 5
+INTERVAL, QUICK_INTERVAL = 10.0, 2.0  # seconds between the checks of each target
 
 
 @click.command(context_settings={"help_option_names": ["-h", "--help"], "show_default": True})
@@ -56,9 +58,15 @@ IDLE_SAMPLES, STARTS = 50, 5
 )
 @click.option("--receptors", is_flag=True, help="En su lugar, mide uno, dos y cuatro receptores que tardan.")
 @click.option(
+    "--targets",
+    metavar="N",
+    type=click.IntRange(2, 10_000),
+    help="En su lugar, vigila N destinos HTTP cada 10 s, uno de cada diez colgado; una ronda es un intervalo.",
+)
+@click.option(
     "--beside",
     type=click.Path(path_type=Path, exists=True, file_okay=False),
-    help="Con --generators: mide también el generador de otra copia del proyecto.",
+    help="En su lugar, mide la suite junto a la de otra copia del proyecto; con --generators, su generador.",
 )
 @click.option("--output", default=RESULTS, type=click.Path(path_type=Path), help="Carpeta de los resultados.")
 def main(
@@ -73,6 +81,7 @@ def main(
     verify: int | None,
     generators: bool,
     receptors: bool,
+    targets: int | None,
     beside: Path | None,
     output: Path,
 ) -> int:
@@ -100,8 +109,12 @@ def main(
     if receptors:
         facts["receptors"] = shared = list(scenarios.receptors(connections[0], plan.seconds, _say))
         tables.append(report.receptors_rows(shared))
-    if not (startup or growth or verify or generators or receptors):
-        _side_by_side(tables, facts, plan, connections, only or tuple(CONTESTANTS))
+    if targets:
+        watched = many_targets.measure(targets, QUICK_INTERVAL if quick else INTERVAL, plan.rounds, _say)
+        facts["targets"] = watched
+        tables.append(report.targets_rows(watched))
+    if not (startup or growth or verify or generators or receptors or targets):
+        _side_by_side(tables, facts, plan, connections, only or tuple(CONTESTANTS), beside=beside)
     for rows in tables:
         report.show(rows)
     report.save(output, tables, facts)
@@ -110,11 +123,20 @@ def main(
 
 
 def _side_by_side(
-    tables: list[report.Rows], facts: dict[str, Any], plan: Plan, connections: tuple[int, ...], names: tuple[str, ...]
+    tables: list[report.Rows],
+    facts: dict[str, Any],
+    plan: Plan,
+    connections: tuple[int, ...],
+    names: tuple[str, ...],
+    *,
+    beside: Path | None = None,
 ) -> None:
     facts["figures"] = []
     for count in connections:
-        figures = list(scenarios.side_by_side(names, count, plan, _say))
+        if beside:
+            figures = list(scenarios.paired(beside, count, plan, _say))
+        else:
+            figures = list(scenarios.side_by_side(names, count, plan, _say))
         facts["figures"] += figures
         tables.append(report.figures_rows(figures))
         if len(ratios := report.ratios_rows(figures)) > 1:

@@ -79,6 +79,9 @@ RATIOS = (
     Ratio("Consultas/s, hooked / suite", _HOOKED, _SERVED, ((100, 0.35),)),
     Ratio("CPU por consulta, naive / suite", ("naive", "cpu_per_1000"), _COST, ((100, 140),)),
     Ratio("CPU por consulta, huey / suite", ("huey", "cpu_per_1000"), _COST),
+    # Against another checkout of the project.
+    Ratio("Consultas/s, suite / beside", _SERVED, ("beside", "checks_per_second"), ((1, 0.95),)),
+    Ratio("CPU por consulta, beside / suite", ("beside", "cpu_per_1000"), _COST),
 )
 
 

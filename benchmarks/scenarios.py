@@ -7,6 +7,7 @@ import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
+from pathlib import Path
 from urllib.request import urlopen
 
 from benchmarks import contestants, wrk
@@ -15,6 +16,7 @@ from benchmarks.figures import Figures, percentile
 from benchmarks.measure import Loaded, Measured
 from benchmarks.stand import BenchmarkFailed, Stand
 from benchmarks.status_file import StatusFile
+from comun.installation import ROOT
 
 VERIFY_LIMIT = 120  # seconds
 # A slow receptor. Its timeout determines how many checks are batched into one message.
@@ -60,6 +62,20 @@ def side_by_side(names: Sequence[str], connections: int, plan: Plan, say: Say) -
             say(f"Ronda {number} de {plan.rounds}, conexiones: {connections}, {name}…")
             with Stand(name) as stand:
                 measured = Measured(contestants.start(name, stand))
+                measured.warm_up(stand)
+                idle = measured.idle(plan.samples)
+                yield _figures(number, name, connections, measured.load(connections, plan.seconds), idle)
+
+
+def paired(other: Path, connections: int, plan: Plan, say: Say) -> Iterator[Figures]:
+    """Run the same load on this suite and on another checkout's, named `beside`. They take turns to go first."""
+    wrk.require(connections)
+    checkouts = [("suite", ROOT), ("beside", other.resolve())]
+    for number in range(1, plan.rounds + 1):
+        for name, root in checkouts if number % 2 else checkouts[::-1]:
+            say(f"Ronda {number} de {plan.rounds}, conexiones: {connections}, {root}…")
+            with Stand(name) as stand:
+                measured = Measured(suite.start(stand, PYTHONPATH=str(root)))
                 measured.warm_up(stand)
                 idle = measured.idle(plan.samples)
                 yield _figures(number, name, connections, measured.load(connections, plan.seconds), idle)

@@ -45,6 +45,12 @@ def reported(done: subprocess.CompletedProcess[str], folder: Path) -> dict[str, 
     return facts
 
 
+def test_a_short_run_with_targets_gives_their_punctuality_and_memory(tmp_path: Path) -> None:
+    watched = reported(bench("--quick", "--targets", "20", "--output", str(tmp_path)), tmp_path)["targets"]
+    assert (watched["targets"], watched["hanging"], watched["scheduled"]) == (20, 2, 18)
+    assert watched["peak_memory"] > 0
+
+
 @pytest.mark.parametrize(
     "contestants", [(*WITHOUT_QUEUE, "suite", "hooked"), pytest.param(tuple(CONTESTANTS), marks=pytest.mark.slow)]
 )
