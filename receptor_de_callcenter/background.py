@@ -51,20 +51,23 @@ class Background:
         self._answered = answered
         self._held: set[str] = set()
         self._changed = threading.Condition()
+        self._renewing = threading.Lock()  # keeps a renewal from undoing the release at shutdown
         self._answers: deque[Check] = deque()
         self._sender = Loop("answers", self._send, lambda: 0.0 if self._answers else None)
         self._renewer = Loop("leases", self._renew, lambda: RENEWAL)
 
     def start(self, probes: Sequence[tuple[Check, ProbeQueue]]) -> None:
-        """Start probing checks, except those that this process already holds."""
-        with self._changed:
-            new = {check.id: (check, queue) for check, queue in probes if check.id not in self._held}
-            self._held.update(new)
-        if not new:
+        """Start probing checks, except duplicates of those that any receptor holds or has just answered."""
+        if not probes:
             return
+        new = {check.id: (check, queue) for check, queue in probes}
         # Lease first: in a backlog the checks are already due, and the fast ones are about to overtake the slow ones.
         with suppress(StoreUnavailable):  # the next renewal includes them
-            self._leases.renew(list(new), self._lease)
+            unleased = self._leases.renew(list(new), self._lease)
+            new = {check_id: probe for check_id, probe in new.items() if check_id in unleased}
+        with self._changed:
+            new = {check_id: probe for check_id, probe in new.items() if check_id not in self._held}
+            self._held.update(new)
         self._renewer.start()
         for check, queue in new.values():
             queue.submit(check.id, partial(self._done, check))
@@ -78,9 +81,9 @@ class Background:
         """Wait for the answers of the running probes. Release the other checks, so that they are re-sent at once."""
         with self._changed:
             self._changed.wait_for(lambda: not self._held, timeout)
-            unanswered = list(self._held)
+            unanswered, self._held = list(self._held), set()
         self._renewer.stop()
-        with suppress(StoreUnavailable):
+        with self._renewing, suppress(StoreUnavailable):
             self._leases.renew(unanswered, 0)
 
     def _done(self, check: Check, failure: Failure | None) -> None:
@@ -100,6 +103,7 @@ class Background:
         rest(PAUSE)
 
     def _renew(self) -> None:
-        with self._changed:
-            held = list(self._held)
-        self._leases.renew(held, self._lease)
+        with self._renewing:
+            with self._changed:
+                held = list(self._held)
+            self._leases.renew(held, self._lease)

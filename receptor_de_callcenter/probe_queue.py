@@ -82,9 +82,9 @@ class ProbeQueue:
                 async with loop.slot(is_slow=is_extra or self._timed_out):
                     if checks := self._take():
                         failure = await self._result(loop, checks[0].id)
+                        self._observe(failure)
                         for check in checks:
                             check.done(failure)
-                        self._observe(failure)
         finally:
             self._running -= 1
 

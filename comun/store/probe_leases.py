@@ -12,12 +12,16 @@ from comun.store.script import Script
 
 _CHUNK = 1_000  # ids per command
 
-# Arguments: the clock and lease keys, the lease's duration, then the ids.
+# Arguments: the clock and lease keys, the lease's duration, then the ids. Returns the ids that had no lease.
 _RENEW = """
 local now = tonumber(redis.call('GET', ARGV[1])) or 0
 redis.call('ZREMRANGEBYSCORE', ARGV[2], '-inf', string.format('%.0f', now))
 local ends = string.format('%.0f', now + ARGV[3])
-for place = 4, #ARGV do redis.call('ZADD', ARGV[2], ends, ARGV[place]) end
+local new = {}
+for place = 4, #ARGV do
+  if redis.call('ZADD', ARGV[2], ends, ARGV[place]) == 1 then new[#new + 1] = ARGV[place] end
+end
+return new
 """
 
 
@@ -28,11 +32,13 @@ class ProbeLeases:
         self._client = client
         self._renew = Script(client, _RENEW)
 
-    def renew(self, ids: Sequence[str], seconds: float) -> None:
-        """Lease checks for `seconds` from now, and remove the expired leases. With 0 seconds, this releases them."""
+    def renew(self, ids: Sequence[str], seconds: float) -> set[str]:
+        """Lease checks for `seconds` from now; 0 releases them. Return those that had no current lease."""
+        new: set[str] = set()
         with store.translated():
             for start in range(0, len(ids), _CHUNK):
-                self._renew(store.CLOCK, store.PROBING, int(seconds * 1e6), *ids[start : start + _CHUNK])
+                new.update(self._renew(store.CLOCK, store.PROBING, int(seconds * 1e6), *ids[start : start + _CHUNK]))
+        return new
 
     def leased(self, ids: Sequence[str], now: int) -> set[str]:
         """Return those of `ids` whose lease lasts beyond `now`, in microseconds of the outbox clock."""

@@ -97,7 +97,6 @@ def test_an_answer_after_its_time_is_none() -> None:
 
 def test_with_too_many_calls_that_never_end_nothing_more_is_asked(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(asking, "MOST_LOST", 4)
-    monkeypatch.setattr(asking, "SLACK", 0.0)
     released, calls = threading.Event(), Counter[str]()
 
     def ask(check_id: str) -> bool:
@@ -153,8 +152,12 @@ def test_the_private_header_and_the_services_own_query_reach_it() -> None:
 
 
 @pytest.mark.parametrize("kind", ["http", "tcp", "redis"])
-def test_where_nobody_listens_nothing_is_available(kind: str) -> None:
+def test_where_nobody_listens_nothing_is_available(kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    def unknown(*args: object, **options: object) -> None:
+        raise socket.gaierror(socket.EAI_NONAME, "unknown")
+
     assert asked(f"{kind}://127.0.0.1:{free_port()}") == DOWN
+    monkeypatch.setattr(socket, "getaddrinfo", unknown)
     assert asked(f"{kind}://nobody.invalid:80") == DOWN
 
 

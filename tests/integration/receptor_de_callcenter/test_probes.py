@@ -1,0 +1,224 @@
+"""Each kind of target against real local servers: conditions, causes, and the absence of secrets."""
+
+import errno
+import socket
+import sys
+import threading
+from contextlib import contextmanager
+from datetime import UTC, datetime, timedelta
+
+import pytest
+import trustme
+
+from comun.causes import Cause, Code
+from comun.config import target_table
+from receptor_de_callcenter.cause_log import CauseLog
+from receptor_de_callcenter.components import probe_of
+from receptor_de_callcenter.probe_queue import ProbeQueue
+from tests.support.broker_process import BrokerProcess
+from tests.support.raw_server import answering, response
+from tests.support.stub import serving
+from tests.support.tls import ended_here
+from tests.support.waiting import free_port
+
+SECRET = "s3cr3t"  # noqa: S105 made up
+OK = response(b'{"status": "UP"}')
+
+
+def cause_of(url, **keys):
+    """Check a target once, and return its cause or None."""
+    target = target_table.build({"name": "shop", "url": url, **keys}, lambda name: SECRET, 20.0)
+    queue = ProbeQueue(target, probe_of(target, target.probe), at_once=1, observe=CauseLog(target).observe)
+    (failure,) = queue.run_all(["an id"])
+    return failure.cause if failure else None
+
+
+@contextmanager
+def replying(raw):
+    """Answer the first bytes of one connection with `raw`, whatever the protocol. Yield the port."""
+    with socket.create_server(("127.0.0.1", 0)) as server:
+
+        def serve():
+            with server.accept()[0] as connection:
+                connection.recv(65_536)
+                connection.sendall(raw)
+
+        threading.Thread(target=serve, daemon=True).start()
+        yield server.getsockname()[1]
+
+
+@pytest.mark.parametrize(
+    ("raw", "keys", "cause"),
+    [
+        (OK, {}, None),
+        (response(SECRET.encode(), status=500), {}, Cause(Code.STATUS, "HTTP 500")),
+        (response(status=204), {"status": "2xx"}, None),
+        (response(b"", "Location: /login", status=302), {"status": "200-399"}, None),  # not followed
+        (OK, {"json": {"status": "UP"}, "body_contains": "UP", "body_matches": "U."}, None),
+        (response(b"x" * 200_000 + b"ready"), {"body_contains": "ready"}, None),
+        (response(SECRET.encode()), {"body_contains": "ready"}, Cause(Code.BODY, 'body_contains "ready"')),
+        (OK, {"body_contains": "${TOKEN}"}, Cause(Code.BODY, 'body_contains "***"')),
+        (response(b'{"status": "DOWN"}'), {"json": {"status": "UP"}}, Cause(Code.JSON, 'status = "DOWN" ≠ "UP"')),
+        (b"", {}, Cause(Code.CONNECTION, "EOF")),
+        (OK[:-3], {}, Cause(Code.CONNECTION, "EOF")),
+        (f"{SECRET}\r\n\r\n".encode(), {}, Cause(Code.PROTOCOL, "≠ HTTP")),
+        (response(b"plain", "Content-Encoding: gzip"), {}, Cause(Code.PROTOCOL, "Content-Encoding: gzip")),
+        # The client's limits say nothing about the target.
+        (response(b"x", "Content-Encoding: zstd"), {"body_contains": "y"}, Cause(Code.CLIENT, "Content-Encoding")),
+        (response(b"x" * 5_000_000), {"body_contains": "y"}, Cause(Code.CLIENT, "body > 4 MiB")),
+        (
+            response(b"", f"Location: http://127.0.0.2:1/?token={SECRET}", status=302),
+            {},
+            Cause(Code.CLIENT, "HTTP 3xx → http://127.0.0.2:1"),
+        ),
+    ],
+    ids=lambda value: "" if isinstance(value, bytes) else None,
+)
+def test_an_http_response_gives_its_cause_and_no_secret(raw, keys, cause, caplog):
+    with answering(raw, close=True) as server:
+        url = server.url.replace("//", f"//user:{SECRET}@") + f"?key={SECRET}"
+        assert cause_of(url, headers={"X-Key": SECRET}, **keys) == cause
+    (request,) = server.received
+    assert (request.path, request.headers["X-Key"]) == (f"/status?key={SECRET}", SECRET)
+    assert SECRET not in caplog.text
+    assert cause.describe() in caplog.text if cause else not caplog.text
+
+
+def test_a_header_of_the_target_replaces_the_default_one():
+    with answering(OK) as server:
+        assert cause_of(server.url, headers={"user-agent": "mine"}) is None
+    assert server.received[0].headers.get_all("User-Agent") == ["mine"]
+
+
+def test_a_redirect_to_another_page_is_judged_only_by_a_condition_on_the_body():
+    moved = response(b"", f"Location: /login;session={SECRET}", status=302)
+    with answering(lambda request: moved if request.path == "/status" else OK) as server:
+        assert cause_of(server.url) == Cause(Code.CLIENT, "HTTP 302 → /login")
+        assert cause_of(server.url, json={"status": "UP"}) is None
+        assert cause_of(server.url, body_contains="orders").code is Code.BODY
+
+
+def test_a_hanging_server_times_out_and_a_slow_one_fails_its_latency_condition():
+    with serving("hang") as server:
+        assert cause_of(server.url, timeout="100ms") == Cause(Code.TIMEOUT, "0.1 s")
+        server.released.set()
+    with serving("slow:0.1") as server:
+        assert cause_of(server.url, max_latency="1ms").code is Code.LATENCY
+        assert cause_of(server.url, max_latency="20s") is None
+
+
+@pytest.mark.parametrize("scheme", ["http", "https", "tcp", "redis"])
+def test_a_closed_port_is_refused(scheme):
+    assert cause_of(f"{scheme}://127.0.0.1:{free_port()}") == Cause(Code.REFUSED)
+
+
+@pytest.mark.parametrize("scheme", ["http", "tcp"])
+def test_a_refusal_outranks_an_unusable_address_family(scheme, monkeypatch):
+    port, connect = free_port(), socket.socket.connect
+    addresses = [(socket.AF_INET, socket.SOCK_STREAM, 6, "", (host, port)) for host in ("127.0.0.2", "127.0.0.1")]
+
+    def connect_to_the_second(sock, address):
+        if address[0] == "127.0.0.2":
+            raise OSError(errno.EADDRNOTAVAIL, "unusable")
+        connect(sock, address)
+
+    monkeypatch.setattr(socket, "getaddrinfo", lambda *args, **options: addresses)
+    monkeypatch.setattr(socket.socket, "connect", connect_to_the_second)
+    assert cause_of(f"{scheme}://shop.localhost:{port}") == Cause(Code.REFUSED)
+
+
+@pytest.mark.parametrize("scheme", ["http", "tcp", "redis"])
+def test_an_unknown_name_is_a_dns_failure(scheme, monkeypatch):
+    def unknown(*args, **options):
+        raise socket.gaierror(socket.EAI_NONAME, "unknown")
+
+    monkeypatch.setattr(socket, "getaddrinfo", unknown)
+    assert cause_of(f"{scheme}://shop.localhost:80") == Cause(Code.DNS, "shop.localhost")
+
+
+@pytest.mark.parametrize("scheme", ["http", "tcp"])
+def test_a_silent_resolver_is_a_dns_failure(scheme, monkeypatch):
+    released = threading.Event()
+    monkeypatch.setattr(socket, "getaddrinfo", lambda *args, **options: released.wait(60) and [])
+    assert cause_of(f"{scheme}://shop.localhost:80", timeout="100ms") == Cause(Code.DNS, "shop.localhost, > 0.1 s")
+    released.set()
+
+
+@pytest.mark.parametrize("scheme", ["http", "tcp", "redis"])
+def test_running_out_of_descriptors_is_not_blamed_on_the_target(scheme, monkeypatch):
+    def exhausted(sock, address):
+        raise OSError(errno.EMFILE, "too many open files")
+
+    url = f"{scheme}://127.0.0.1:{free_port()}"
+    monkeypatch.setattr(socket.socket, "connect", exhausted)
+    assert cause_of(url) == Cause(Code.CLIENT, "EMFILE")
+
+
+@pytest.mark.parametrize(
+    ("name", "days", "is_trusted", "cause"),
+    [
+        ("127.0.0.1", 30, True, None),
+        ("127.0.0.1", 3.55, True, Cause(Code.CERTIFICATE, "3.5 d < 14 d")),
+        ("127.0.0.1", -1, True, Cause(Code.TLS, "certificate has expired")),
+        ("127.0.0.1", 30, False, Cause(Code.TLS, "unable to get local issuer certificate")),
+        ("shop.localhost", 30, True, Cause(Code.TLS, "IP address mismatch, certificate is not valid for '127.0.0.1'.")),
+    ],
+)
+def test_a_certificate_must_be_valid_and_last(name, days, is_trusted, cause, *, tmp_path, monkeypatch):
+    authority, pem = trustme.CA(), tmp_path / "server.pem"
+    issued = authority.issue_cert(name, not_after=datetime.now(UTC) + timedelta(days=days))
+    issued.private_key_and_cert_chain_pem.write_to_path(pem)
+    (authority if is_trusted else trustme.CA()).cert_pem.write_to_path(tmp_path / "ca.pem")
+    monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "ca.pem"))
+    with answering(OK) as server, ended_here(pem, pem, server.server_address[1]) as port:
+        assert cause_of(f"https://127.0.0.1:{port}/", certificate_valid_for="14d") == cause
+
+
+@pytest.mark.parametrize("scheme", ["https", "rediss"])
+def test_a_server_without_tls_is_a_tls_failure(scheme):
+    with replying(response(status=400)) as port:
+        assert cause_of(f"{scheme}://127.0.0.1:{port}").code is Code.TLS
+
+
+def test_redis_must_answer_ping(broker):
+    server, port = BrokerProcess(broker), free_port()
+    try:
+        server.start("--port", str(port), "--bind", "127.0.0.1")
+        server.client.execute_command("ACL", "SETUSER", "probe", "on", f">{SECRET}", "+ping")
+        assert cause_of(f"redis://probe:{SECRET}@127.0.0.1:{port}") is None
+        assert cause_of(f"redis://probe:wrong@127.0.0.1:{port}") == Cause(Code.STATUS, "Redis AuthenticationError")
+        server.client.execute_command("ACL", "SETUSER", "probe", "-ping")
+        assert cause_of(f"redis://probe:{SECRET}@127.0.0.1:{port}") == Cause(Code.STATUS, "Redis NOPERM")
+    finally:
+        server.kill()
+    with replying(response(SECRET.encode(), status=400)) as port:
+        assert cause_of(f"redis://127.0.0.1:{port}") == Cause(Code.PROTOCOL, "≠ Redis")
+
+
+@pytest.mark.parametrize(
+    ("statement", "cause"),
+    [
+        ("return True", None),
+        ("return False", Cause(Code.REPORTED)),
+        ("return SECRET", Cause(Code.PROTOCOL, "str ≠ bool")),
+        ("return missing", Cause(Code.EXCEPTION, "NameError: name 'missing' is not defined")),
+        ("raise RuntimeError('the queue is full')", Cause(Code.EXCEPTION, "RuntimeError: the queue is full")),
+        (f"raise RuntimeError('http://user:{SECRET}@shop/')", Cause(Code.EXCEPTION, "RuntimeError")),
+        ("raise TypeError(f'the body is {SECRET}')", Cause(Code.EXCEPTION, "TypeError")),
+        ("raise RuntimeError() from ValueError(SECRET)", Cause(Code.EXCEPTION, "RuntimeError")),
+        ("return int(SECRET)", Cause(Code.EXCEPTION, "ValueError")),
+        ("open(SECRET)", Cause(Code.EXCEPTION, "FileNotFoundError: ENOENT")),
+        ("raise SystemExit(1)", Cause(Code.EXCEPTION, "SystemExit")),
+        ("raise StopIteration", Cause(Code.EXCEPTION, "StopIteration")),
+        (f"raise OSError({errno.EMFILE}, SECRET)", Cause(Code.CLIENT, "OSError: EMFILE")),
+    ],
+)
+def test_a_function_gives_its_cause_and_a_traceback_without_secrets(statement, cause, tmp_path, monkeypatch, caplog):
+    (tmp_path / "shop_probe.py").write_text(f"SECRET = {SECRET!r}\ndef check(check_id):\n    {statement}\n")
+    monkeypatch.syspath_prepend(tmp_path)
+    try:
+        assert cause_of("python:shop_probe:check") == cause
+    finally:
+        del sys.modules["shop_probe"]
+    assert SECRET not in caplog.text
+    assert ('shop_probe.py", line 3, in check' in caplog.text) == bool(cause and cause.code is Code.EXCEPTION)
