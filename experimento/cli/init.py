@@ -4,7 +4,11 @@ import json
 import os
 import re
 import socket
-from collections.abc import Iterator
+import sys
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from importlib import import_module
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
@@ -18,13 +22,17 @@ from comun.config.settings import Settings, variable
 from comun.errors import ConfigurationError, StoreUnavailable, SuiteError
 from comun.http.client import HttpError, fetch
 from comun.i18n.language import _
+from comun.inputs import text_reader
 from comun.installation import accounting_install_command
 from experimento.account.brokers import snapshot as brokers
 from experimento.account.brokers.address import BrokerAddress, with_prefix
 from experimento.account.brokers.connection import connected
 from experimento.cli.options import system as system_options
+from experimento.cli.options.quantities import Seconds
+from experimento.discovery.from_curl import Order, Report, discover
 from experimento.exits import Exit
 from experimento.runs.records import NAME
+from experimento.screen import painter
 from experimento.system.scaffold import Operation, Worker, operation_of, written
 from experimento.system.suite import OWN, is_own
 
@@ -33,19 +41,50 @@ _JOURNALS = "celery-accounting"
 
 
 @click.command(
-    help=_("""Genera un archivo de experimento inicial a partir de una aplicación en marcha.
+    help=_("""Genera el archivo de experimento de una aplicación en marcha.
 
-    Solo lee su /openapi.json y consulta a sus trabajadores de Celery; no cambia nada en ella. Los valores supuestos
-    llevan un comentario.
+    Con --curl, envía esa petición una vez y la sigue por los diarios: halla su id, sus tareas, el broker, los
+    trabajadores y cómo reiniciarlos. Los secretos van a un archivo .env aparte. Con una URL no envía ninguna petición:
+    lee su /openapi.json, consulta a sus trabajadores y marca con un comentario los valores supuestos.
 
     \b
     Ejemplos:
-      python -m experimento init http://127.0.0.1:8000
+      python -m experimento init --curl "curl http://127.0.0.1:8000/orders -d item=lamp"
+      python -m experimento init --curl -
+      python -m experimento init --curl @login.txt --curl @upload.txt
       python -m experimento init http://127.0.0.1:8000 --broker redis://localhost:6379/0 --out tienda/experiment.toml
     """)
 )
-@click.argument("url")
-@click.option("--broker", metavar="URL", help=_("URL del broker de la aplicación; por omisión, BROKER_URL."))
+@click.argument("url", required=False)
+@click.option(
+    "--curl",
+    "curls",
+    multiple=True,
+    metavar=_("COMANDO"),
+    help=_(
+        "La petición, como la copia un navegador o Postman; «@ARCHIVO» la lee de un archivo y «-» de la entrada "
+        "estándar. Si hay varias, las primeras son pasos previos, como el inicio de sesión."
+    ),
+)
+@click.option(
+    "--journals",
+    multiple=True,
+    type=click.Path(exists=True, file_okay=False, path_type=Path),
+    metavar=_("CARPETA"),
+    help=_("Con --curl: una carpeta de diarios que no se encuentra sola, como el volumen de un contenedor."),
+)
+@click.option(
+    "--wait",
+    type=Seconds(0, 3_600),
+    default="60s",
+    show_default=True,
+    help=_("Con --curl: espera máxima a que terminen las tareas de la petición."),
+)
+@click.option(
+    "--broker",
+    metavar="URL",
+    help=_("URL del broker de la aplicación; por omisión, la de sus trabajadores con --curl, y si no BROKER_URL."),
+)
 @system_options.prefix
 @system_options.transport_options
 @click.option(
@@ -55,39 +94,101 @@ _JOURNALS = "celery-accounting"
     show_default=True,
     help=_("Archivo de salida; no debe existir."),
 )
+@click.option("--force", is_flag=True, help=_("Reemplaza el archivo de salida y su archivo .env si existen."))
 def command(
-    url: str, broker: str | None, out: Path, prefix: str = "", transport_options: dict[str, Any] | None = None
+    url: str | None,
+    broker: str | None,
+    out: Path,
+    prefix: str = "",
+    transport_options: dict[str, Any] | None = None,
+    *,
+    curls: Sequence[str] = (),
+    journals: Sequence[Path] = (),
+    wait: float = 60.0,
+    force: bool = False,
 ) -> Exit:
     """Inspect the application, write the file and print the next step."""
-    if out.exists():
-        raise ConfigurationError(_("{path}: ya existe; elija otro con --out", path=out))
-    if is_own(url, Settings.load()):
-        text = files.read_text(OWN)
-    else:
-        address = broker or variable("BROKER_URL") or "redis://127.0.0.1:6379/0"
-        shown = address if broker or variable("BROKER_URL") is None else "${BROKER_URL}"  # may hold a password
-        folder = out.resolve().parent
-        name = re.sub(r"[^\w.-]", "-", folder.name, flags=re.ASCII)
-        options = with_prefix(transport_options or {}, prefix)
-        operation, workers = _operation(url), list(_workers(BrokerAddress(address, options), folder))
-        text = written(
-            name if NAME.fullmatch(name) else "experiment", url, shown, operation, workers, transport_options=options
+    if url and curls:
+        raise click.UsageError(
+            _("sobra una palabra tras --curl: ponga el comando entre comillas, o péguelo tras «--curl -»")
         )
-        if workers and not any(worker.journals for worker in workers):
-            _warn(
-                _(
-                    "los trabajadores no llevan diario: instale celery_accounting en su entorno ({command}) y "
-                    "arránquelos con CELERY_LOADER=celery_accounting.loader:Loader",
-                    command=accounting_install_command(),
-                )
+    if not (url or curls):
+        raise click.UsageError(_("falta --curl o una URL"))
+    name = re.sub(r"[^\w.-]", "-", out.resolve().parent.name, flags=re.ASCII)
+    name, options = name if NAME.fullmatch(name) else "experiment", with_prefix(transport_options or {}, prefix)
+    order = Order((), out, name, wait, journals, broker or "", options)
+    for path in (out, order.env_file) if curls else (out,):  # before any request is sent
+        if os.path.lexists(path) and not force:
+            raise ConfigurationError(_("{path}: ya existe; elija otro con --out, o reemplácelo con --force", path=path))
+    if url:
+        _write(out, files.read_text(OWN) if is_own(url, Settings.load()) else _from_url(url, order))
+    else:
+        paint = painter()
+        report = Report(
+            click.echo,
+            lambda text: click.echo(f"{paint('✓', 'green')} {text}"),
+            lambda text: click.echo(f"{paint('!', 'yellow')} {text}"),
+        )
+        text, secrets = discover(replace(order, commands=[_command_text(curl) for curl in curls]), report)
+        if secrets:
+            _write(order.env_file, secrets)
+            click.echo(
+                _("Los secretos están en {path}, que solo usted puede leer: añádalo a .gitignore.", path=order.env_file)
             )
-    try:
-        out.parent.mkdir(parents=True, exist_ok=True)
-        files.replace(out, text)
-    except OSError as exc:
-        raise ConfigurationError(files.in_words(exc)) from exc
+        _write(out, text)
     click.echo(_("Escrito: {path}. Lo comprueba, con una petición: python -m experimento check {path}", path=out))
     return Exit.MET
+
+
+def _command_text(argument: str) -> str:
+    """Return the text of a `--curl` argument: itself, a file's, or that of standard input."""
+    try:
+        if argument == "-":
+            if sys.stdin.isatty():
+                keys = "Ctrl-Z, Enter" if sys.platform == "win32" else "Ctrl-D"
+                click.echo(_("Pegue el comando curl y termine con {keys} en una línea vacía:", keys=keys), err=True)
+                return _pasted()
+            return text_reader.decode(sys.stdin.buffer.read(), "--curl -")
+        if argument.startswith("@") or os.path.isfile(argument):  # noqa: PTH113 - Path raises for a long name
+            return text_reader.read_text(Path(argument.removeprefix("@")).expanduser())
+    except OSError as exc:
+        raise ConfigurationError(files.in_words(exc)) from exc
+    return argument
+
+
+def _pasted() -> str:
+    """Read from a terminal. Without readline it would cut lines at 1,024 or 4,096 characters, as cookies often are."""
+    with suppress(ImportError):
+        import_module("readline")
+    lines = []
+    with suppress(EOFError):
+        while True:
+            lines.append(input())
+    return "\n".join(lines)
+
+
+def _write(path: Path, text: str) -> None:
+    try:
+        path.parent.mkdir(parents=True, exist_ok=True)
+        files.replace(path, text)
+    except OSError as exc:
+        raise ConfigurationError(files.in_words(exc)) from exc
+
+
+def _from_url(url: str, order: Order) -> str:
+    address = order.broker or variable("BROKER_URL") or "redis://127.0.0.1:6379/0"
+    shown = address if order.broker or variable("BROKER_URL") is None else "${BROKER_URL}"  # may hold a password
+    operation, options = _operation(url), order.transport_options
+    workers = list(_workers(BrokerAddress(address, options), order.file.resolve().parent))
+    if workers and not any(worker.journals for worker in workers):
+        _warn(
+            _(
+                "los trabajadores no llevan diario: instale celery_accounting en su entorno ({command}) y "
+                "arránquelos con CELERY_LOADER=celery_accounting.loader:Loader",
+                command=accounting_install_command(),
+            )
+        )
+    return written(order.name, url, shown, operation, workers, transport_options=options)
 
 
 def _operation(url: str) -> Operation | None:

@@ -89,7 +89,7 @@ def written(
 ) -> str:
     """Return the text of the file. `broker` is written verbatim, so it may be a `${VARIABLE}`."""
     app = [f"broker = {_text(broker)}"]
-    app += [f"transport_options = {_value(dict(transport_options))}"] if transport_options else []
+    app += [f"transport_options = {toml_value(dict(transport_options))}"] if transport_options else []
     return "\n".join(_lines(name, url, app, operation, workers)) + "\n"
 
 
@@ -107,7 +107,7 @@ def _lines(
         yield f"url = {_text(url.rstrip('/') + operation.path)}"
         if operation.body is not None:
             yield _("# Supuesto: un cuerpo que su esquema admite.")
-            yield f"body = {_value(operation.body)}"
+            yield f"body = {toml_value(operation.body)}"
     yield from ("", "[request]")
     if operation and operation.pointer:
         yield f"status = [{operation.status}]"
@@ -151,13 +151,13 @@ def _text(text: str) -> str:
     return json.dumps(text, ensure_ascii=False).replace("\x7f", "\\u007f").encode(errors="replace").decode()
 
 
-def _value(value: Any) -> str:
+def toml_value(value: Any) -> str:
     """Format a value as TOML. Nulls are omitted because TOML has none."""
     if isinstance(value, dict):
-        parts = (f"{_text(name)} = {_value(inner)}" for name, inner in value.items() if inner is not None)
+        parts = (f"{_text(name)} = {toml_value(inner)}" for name, inner in value.items() if inner is not None)
         return f"{{ {', '.join(parts)} }}"
     if isinstance(value, list):
-        return f"[{', '.join(_value(inner) for inner in value if inner is not None)}]"
+        return f"[{', '.join(toml_value(inner) for inner in value if inner is not None)}]"
     if isinstance(value, str):
         return _text(value)
     return str(value) if isinstance(value, float) else json.dumps(value)  # TOML has `nan` and `inf`

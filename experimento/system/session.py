@@ -32,6 +32,7 @@ _LOGIN_PAGE = re.compile(
     r"|[?&](?:next|return_?(?:to|url))=",
     re.IGNORECASE,
 )
+_LONG_PART = re.compile(r"[^\s;=]{16,}")  # one cookie of a Cookie header
 _SHORTEST_SECRET = 6  # characters; hiding a shorter value would garble other text
 
 
@@ -145,7 +146,7 @@ class Session:
 
     def keep_secret(self, values: Iterable[str]) -> None:
         """Add values for `hide` to mask."""
-        for value in values:
+        for value in (part for value in values for part in (value, *_LONG_PART.findall(value))):
             if len(value) >= _SHORTEST_SECRET:
                 self._secrets |= {value, quote(value, safe=""), quote_plus(value)}
 

@@ -1,0 +1,108 @@
+"""Send the pasted requests once each, through the same code that will later read them from the experiment file."""
+
+import asyncio
+import re
+from collections.abc import Callable
+from pathlib import Path
+from urllib.parse import urlsplit
+
+from comun.errors import ConfigurationError, StoreUnavailable
+from comun.http.client import HttpError, Response
+from comun.i18n.language import _
+from comun.text import clean
+from experimento.discovery import linking, toml_text
+from experimento.discovery.call import Call
+from experimento.discovery.vault import Vault
+from experimento.discovery.words import UNSET
+from experimento.system import reading
+from experimento.system.http_request import Template
+from experimento.system.http_tables import Setup
+from experimento.system.session import STEP_TIMEOUT, Credentials, Session, SetupFailed, exchange
+
+_KEEPING_THE_METHOD = (307, 308)  # any other redirect is the answer itself
+_PAGE_HEADERS = ("cookie", "authorization", "user-agent", "host")  # sent also with a request for the form's page
+_SHOWN = 200  # characters of a refusal
+
+
+class Browser:
+    """A sequence of requests that share cookies and captured values."""
+
+    def __init__(self, file: Path, vault: Vault, say: Callable[[str], object]) -> None:
+        """`file` is the future experiment file, and `say` announces each request before it is sent."""
+        self.steps: list[Call] = []
+        self._file, self._vault, self._say = file, vault, say
+        self._session = Session((), file.resolve().parent)
+        self._credentials = Credentials()
+        self._sources: list[linking.Source] = []  # the latest first
+
+    def prepare(self, call: Call) -> None:
+        """Link a request to the earlier responses and replace its secrets. Raises ConfigurationError.
+
+        A CSRF token that the last response does not supply is looked for on the form's page, which becomes a step.
+        """
+        latest = [source for source in self._sources if source.step is self.steps[-1]]
+        if call.method != "GET" and linking.lacks_csrf_source(call, latest):
+            self._visit_form(call)
+        linking.link(call, self._sources, self._credentials.values)
+        linking.without_cookies(call, self._credentials.jar.by_name())
+        if unset := next(filter(None, (UNSET.search(value.text) for value in call.values())), None):
+            raise ConfigurationError(_("falta la variable de entorno {name}", name=unset[1]))
+        self._vault.protect(call)
+        self._session.keep_secret([*self._vault.values.values(), *self._credentials.values.values()])
+
+    def set_up(self, call: Call) -> None:
+        """Send a prepared request as a set-up step. Raises ConfigurationError or StoreUnavailable."""
+        step, before = self._table(call), self._credentials.jar.by_name()
+        self._say(_("Se envía una vez, como paso previo: {request}", request=clean(call.label)))
+        try:
+            responses = asyncio.run(self._session.run_step(len(self.steps) + 1, step, self._credentials))
+        except HttpError as exc:
+            raise StoreUnavailable(str(exc)) from exc
+        call.status = [responses[0].status] if call.method != "GET" else []
+        cookies = self._credentials.jar.by_name()
+        received = {name: value for name, value in cookies.items() if before.get(name) != value}
+        self.steps.append(call)
+        self._sources[:0] = linking.sources_of(call, responses, received)
+
+    def send(self, call: Call, request_id: str) -> Response:
+        """Send the prepared request under test. Raises ConfigurationError if it is refused, or StoreUnavailable."""
+        template = Template(self._table(call), self._file.resolve().parent)
+        self._say(_("Se envía una vez: {request}", request=clean(call.label)))
+        sending = exchange(template, self._credentials, request_id, follows=_KEEPING_THE_METHOD)
+        try:
+            response = asyncio.run(asyncio.wait_for(sending, STEP_TIMEOUT))[-1]
+        except (HttpError, TimeoutError) as exc:
+            why = str(exc) or _("sin respuesta a tiempo")
+            url = clean(call.url.partition("?")[0])
+            raise StoreUnavailable(_("No se puede conectar con {url}: {why}.", url=url, why=why)) from exc
+        if Session([self._table(step) for step in self.steps]).is_signed_out(response):
+            hint = _("El inicio de sesión no dio acceso: revise su usuario y su contraseña.") if self.steps else _(
+                "Copie una petición reciente, o ponga antes la del inicio de sesión en otro --curl.")  # fmt: skip
+            raise ConfigurationError(f"{self._refusal(response)} {hint}")
+        if response.status >= 400 or response.status in _KEEPING_THE_METHOD:
+            raise ConfigurationError(self._refusal(response))
+        return response
+
+    def _refusal(self, response: Response) -> str:
+        text = response.headers.get("Location") or re.sub(
+            r"(?:\s|<[^<>]*>)+", " ", response.body.decode(errors="replace")
+        )
+        answer = clean(self._session.hide(text).strip(), _SHOWN) or "—"
+        return _("La aplicación rechaza la petición con {code}: {answer}", code=response.status, answer=answer)
+
+    def _visit_form(self, call: Call) -> None:
+        referer = call.header("referer")
+        url = referer if urlsplit(referer)[:2] == urlsplit(call.url)[:2] else call.url
+        headers = {name: value for name, value in call.headers.items() if name.lower() in _PAGE_HEADERS}
+        page = Call("GET", url, {**headers, "Accept": "text/html"}, insecure=call.insecure)
+        self.prepare(page)
+        try:
+            self.set_up(page)
+        except SetupFailed:
+            return  # no such page: the pasted token is used
+
+    def _table(self, call: Call) -> Setup:
+        """Return a request as the file's reader will see it. Raises ConfigurationError."""
+        tables = [line for step in (*self.steps, call) for line in toml_text.table("[[setup]]", step.table())]
+        text = "\n".join(['name = "init"', 'put.command = "true"', *tables])
+        return reading.parse(text, self._file, self._vault.values.get).tables.setup[-1]

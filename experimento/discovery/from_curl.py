@@ -1,0 +1,152 @@
+"""From curl commands to the texts of an experiment file and its `env_file`."""
+
+import os
+import sys
+import uuid
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from celery_accounting.event import Kind
+from comun.config.settings import users_environment, variable
+from comun.i18n.language import _
+from comun.installation import accounting_install_command, shell_join
+from comun.text import clean
+from experimento.discovery import curl, machine, toml_text
+from experimento.discovery.browsing import Browser
+from experimento.discovery.call import Call, Place
+from experimento.discovery.draft import Draft
+from experimento.discovery.observation import Match, Observer
+from experimento.discovery.vault import Vault
+from experimento.system import env_file
+from experimento.system.schema import MARK
+
+_LOADER = "celery_accounting.loader:Loader"
+_DISTINCTIVE = 8  # characters from which a value of the request can be recognised as its id
+
+
+@dataclass(frozen=True, slots=True)
+class Order:
+    """The arguments of `init --curl`."""
+
+    commands: Sequence[str]
+    file: Path
+    name: str
+    wait: float = 60.0  # seconds
+    journals: Sequence[Path] = ()
+    broker: str = field(default="", repr=False)
+    transport_options: Mapping[str, Any] = field(default_factory=dict, repr=False)
+
+    @property
+    def env_file(self) -> Path:
+        return self.file.with_suffix(".env") if self.file.suffix != ".env" else self.file.with_suffix(".secrets.env")
+
+
+class Report(NamedTuple):
+    """Callbacks for the three kinds of message."""
+
+    doing: Callable[[str], object]
+    found: Callable[[str], object]
+    missing: Callable[[str], object]
+
+
+def discover(order: Order, report: Report) -> tuple[str, str]:
+    """Send each request once; return the texts of the file and of its `env_file`, which may be empty.
+
+    Raises ConfigurationError, or StoreUnavailable if the application does not answer.
+    """
+    folder, ours, vault = order.file.resolve().parent, users_environment(), Vault(variable)
+    (*steps, put), unused = curl.parse(order.commands, ours.get, Path.cwd())
+    if unused:
+        report.doing(_("Opciones de curl que aquí no tienen efecto: {options}", options=", ".join(unused)))
+    for call in (*steps, put):
+        _relocate(call, folder)
+    observer, browser = Observer(put.url, order.journals, ours), Browser(order.file, vault, report.doing)
+    for step in steps:
+        browser.prepare(step)
+        browser.set_up(step)
+    browser.prepare(put)
+    generated = uuid.uuid4().hex
+    sent = [value.text for value in put.values() if len(value.text) >= _DISTINCTIVE and value.place is not Place.BODY]
+    observer.start()
+    response = browser.send(put, generated)
+    match = observer.identify(response, [generated, *sent], order.wait)
+    draft = Draft(folder, vault, ours, report.found, report.missing)
+    if match is None:
+        report.missing(_no_trace(observer, response.status))
+    else:
+        if not match.place:  # a fixed id would make all requests one
+            put.rewrite(lambda value: MARK if value.text == match.name else None)
+        report.found(_identified(match, response.status))
+        if match.others:
+            report.missing(_("Durante la petición también se publicó {tasks}; solo se sigue la primera tarea. Para "
+                             "unirlas, véase CELERY_ACCOUNTING_ID en docs/es/accounting.md.",
+                             tasks=clean(", ".join(dict.fromkeys(match.others)))))  # fmt: skip
+        trace = observer.follow(
+            match.name, order.wait, lambda tasks: report.doing(_("Esperando a {tasks}…", tasks=clean(", ".join(tasks))))
+        )
+        draft.add_application(trace, observer.folders, observer.given, order.broker, order.transport_options)
+        if all(event.parent for event in trace.events(Kind.PUBLISHED)):
+            report.missing(_("El servidor no lleva diario, así que no se verá si un mensaje se pierde antes de llegar "
+                             "a un trabajador. {how}", how=_enabling(observer.server[:1])))  # fmt: skip
+    lines = [_("# Lo escribió «experimento init»; lo comprueba, con una petición, «experimento check».")]
+    lines.append(f"name = {toml_text.value(order.name)}")
+    if vault.values or any("${" in line for line in draft.lines):
+        lines.append(f"env_file = {toml_text.value(order.env_file.name)}")
+    for step in browser.steps:
+        lines += toml_text.table("[[setup]]", step.table())
+    lines += toml_text.table("[put]", put.table())
+    lines += toml_text.table(
+        "[request]", {"status": [response.status], **({"id": match.place} if match and match.place else {})}
+    )
+    return "\n".join([*lines, *draft.lines, ""]), env_file.written(vault.values)
+
+
+def _relocate(call: Call, folder: Path) -> None:
+    """Make a request's paths relative to the experiment file."""
+    call.body_file = call.body_file and machine.relative(Path(call.body_file), folder)
+    for upload in (upload for uploads in call.files.values() for upload in uploads if "path" in upload):
+        upload["path"] = machine.relative(Path(upload["path"]), folder)
+
+
+def _identified(match: Match, status: int) -> str:
+    if "task" in match.place:
+        return _("Respuesta {code}, sin un id que conozcan los diarios: cada petición tomará el de la tarea que "
+                 "publique.", code=status)  # fmt: skip
+    if not match.place:
+        return _("Respuesta {code}. El id va en la petición, y cada una llevará uno nuevo.", code=status)
+    place = match.place.get("json") or match.place.get("header") or _("el texto")
+    return _(
+        "Respuesta {code}, con el id {id} en {place}", code=status, id=clean(match.name, 80), place=clean(place, 80)
+    )
+
+
+def _no_trace(observer: Observer, status: int) -> str:
+    """Explain why no journal shows the request, and how to change that."""
+    opening = _(
+        "Respuesta {code}, pero ningún diario vio la petición: el archivo solo medirá las respuestas.", code=status
+    )
+    if observer.has_received():
+        cause = _("Los trabajadores llevan diario, pero el servidor no, y la respuesta no tiene el id de la tarea.")
+    elif observer.own_folders:
+        cause = _("O esta petición no publica ninguna tarea, o el servidor no lleva diario.")
+    else:
+        cause = _("No se encontró ningún diario; si están en otra carpeta, indíquela con --journals.")
+    return f"{opening} {cause} {_enabling([*observer.server[:1], *observer.nearby])}"
+
+
+def _enabling(processes: Sequence[machine.Local]) -> str:
+    """Return the exact lines that enable the journal in these processes."""
+    pythons = {process.words[0] for process in processes if process.words and "python" in Path(process.words[0]).name}
+    installs = [
+        f"{shell_join(python)} -m {accounting_install_command()}" for python in sorted(pythons) if os.sep in python
+    ]
+    settings = {"CELERY_LOADER": _LOADER, "CELERY_ACCOUNTING_DIR": str(Path.cwd() / machine.JOURNALS)}
+    exports = [
+        f'set "{name}={value}"' if sys.platform == "win32" else f"export {name}={shell_join(value)}"
+        for name, value in settings.items()
+    ]
+    lines = "".join(f"\n    {line}" for line in (*(installs or [accounting_install_command()]), *exports))
+    return _("Active los diarios en el entorno de la aplicación, reinicie su servidor y sus trabajadores, y repita con "
+             "--force:{lines}", lines=lines)  # fmt: skip

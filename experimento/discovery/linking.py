@@ -1,0 +1,148 @@
+"""Find the values of a request that come from the responses to earlier ones, such as a JWT or a CSRF token.
+
+The pasted request carries the browser's old token while a new login returns another, so names and shapes decide too.
+"""
+
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from typing import NamedTuple
+from urllib.parse import unquote
+
+from comun.http.client import Response
+from experimento.discovery.call import Call, Place, Value, leaves
+from experimento.discovery.vault import JWT, SCHEME
+from experimento.discovery.words import UNSET
+from experimento.system import cookies
+from experimento.system.answers import parse_json
+from experimento.system.captures import html_fields
+from experimento.system.expansion import is_secret
+from experimento.system.schema import MARK
+
+_CSRF = re.compile(r"csrf|xsrf|authenticity|verification_?token|^_token$", re.IGNORECASE)
+_TOKEN = re.compile(r"token|auth|jwt|session", re.IGNORECASE)
+_NO_ACCESS_TOKEN = re.compile(r"refresh|csrf|xsrf|type|expir", re.IGNORECASE)
+_BEST_FIRST = ("access", "token", "jwt", "auth", "key", "session")  # words in the name of an access token
+_PLACEHOLDER = re.compile(rf"{UNSET.pattern}|\{{\{{?(\w+)\}}?\}}")  # `$TOKEN` without a value, `{token}`, `{{token}}`
+_DISTINCTIVE = 16  # characters from which two equal values are no coincidence
+
+
+class Source(NamedTuple):
+    """A value in the response to a set-up step, and the `capture` entry that takes it."""
+
+    step: Call
+    name: str
+    text: str
+    capture: dict[str, str]
+
+
+def sources_of(step: Call, responses: Sequence[Response], received: Mapping[str, str]) -> Iterator[Source]:
+    """Yield the values of a step's responses and of the cookies that it `received`, the latest first."""
+    for response in reversed(responses):
+        for pointer, text in leaves(parse_json(response.body)):
+            name = pointer.rpartition("/")[2]
+            is_the_answer = _CSRF.search(step.url) and len(text) >= _DISTINCTIVE  # `/csrf_token` → `{"result": …}`
+            yield Source(step, "csrf_token" if is_the_answer else name, text, {"json": pointer})
+        for name, text in html_fields(response.body).items():
+            yield Source(step, name, text, {"field": name})
+        for name, text in response.headers.items():
+            if is_secret(name) and name.lower() != "set-cookie" and (token := _without_scheme(text)):
+                yield Source(step, name, token, {"header": name} | ({"text": r" (\S+)"} if token != text else {}))
+        if bare := re.fullmatch(rb'\s*"?([\w.~+/=-]{16,})"?\s*', response.body):
+            yield Source(step, "token", bare[1].decode(), {"text": r"[\w.~+/=-]{16,}"})
+    for name, text in received.items():
+        yield Source(step, name, unquote(text.strip('"')), {"cookie": name})
+
+
+def lacks_csrf_source(call: Call, sources: Sequence[Source]) -> bool:
+    """Return whether a request has a CSRF token that neither these sources nor its own cookies supply."""
+    tokens = [value for value in call.values() if _is_csrf(value)]
+    return any(not _csrf_source(value, call, sources) and not _echoed_cookie(value, call) for value in tokens)
+
+
+def link(call: Call, sources: Sequence[Source], values: dict[str, str]) -> None:
+    """Replace the values that come from `sources` with placeholders, and add their captures to the steps and `values`.
+
+    `sources` are ordered from the latest step to the first.
+    """
+
+    def replacement(value: Value) -> str | None:
+        token = _without_scheme(value.text) if value.place is Place.HEADER else value.text
+        is_usable = token not in ("", MARK) and value.name.lower() != "cookie" and value.text[:6].lower() != "basic "
+        source = _source(value._replace(text=token), call, sources) if is_usable else None
+        if source is None:
+            return None
+        name = re.sub(r"\W+", "_", source.name, flags=re.ASCII).strip("_").lower()
+        name = name if re.match("[a-z]", name) and name != "id" else f"value_{name}"
+        while name in values and source.step.capture.get(name) != source.capture:
+            name += "_2"
+        source.step.capture[name], values[name] = source.capture, source.text
+        return f"{value.text.removesuffix(token)}{{{name}}}"
+
+    call.rewrite(replacement)
+
+
+def without_cookies(call: Call, names: Mapping[str, str]) -> None:
+    """Remove the pasted cookies that the set-up steps now supply."""
+    for key in [key for key in call.headers if key.lower() == "cookie"]:
+        call.headers[key] = "; ".join(f"{n}={value}" for n, value in cookies.pairs(call.headers[key]) if n not in names)
+        if not call.headers[key]:
+            del call.headers[key]
+
+
+def _source(value: Value, call: Call, sources: Sequence[Source]) -> Source | None:
+    if _is_csrf(value):
+        return _csrf_source(value, call, sources)
+    placeholder = _PLACEHOLDER.fullmatch(value.text)
+    name = placeholder[1] or placeholder[2] if placeholder else value.name
+    is_token = bool(placeholder or _TOKEN.search(name)) and value.place is not Place.PATH
+    is_long = len(value.text) >= _DISTINCTIVE and " " not in value.text
+    equal = (source for source in sources if source.text == value.text and is_long and "://" not in value.text)
+    named = (
+        source
+        for source in sources
+        if _plain(source.name) == _plain(name) and (placeholder or is_token or (is_long and "field" in source.capture))
+    )
+    is_access = (is_token and value.place is Place.HEADER) or JWT.fullmatch(value.text)
+    is_access = is_access or (placeholder and _TOKEN.search(name))
+    return next(equal, None) or next(named, None) or (_access_token(value, sources) if is_access else None)
+
+
+def _access_token(value: Value, sources: Sequence[Source]) -> Source | None:
+    def rank(source: Source) -> int:
+        words = (place for place, word in enumerate(_BEST_FIRST) if word in source.name.lower())
+        return next(words, len(_BEST_FIRST))
+
+    usable = [
+        source
+        for source in sources
+        if not _NO_ACCESS_TOKEN.search(str(source.capture.values()))
+        and (JWT.fullmatch(source.text) or (rank(source) < len(_BEST_FIRST) and not JWT.fullmatch(value.text)))
+        and (JWT.fullmatch(source.text) or not {"cookie", "field"} & source.capture.keys())
+        and len(source.text) >= _DISTINCTIVE // 2
+    ]
+    return min(usable, key=rank, default=None)
+
+
+def _is_csrf(value: Value) -> bool:
+    return value.place is not Place.PATH and bool(_CSRF.search(value.name) and value.text)
+
+
+def _csrf_source(value: Value, call: Call, sources: Sequence[Source]) -> Source | None:
+    """Prefer the cookie that the pasted request echoed, then a field of the same name, then any CSRF token."""
+    tokens = [source for source in sources if _CSRF.search(source.name) and not re.search("refresh|param", source.name)]
+    if cookie := _echoed_cookie(value, call):
+        return next((source for source in sources if source.capture == {"cookie": cookie}), None)
+    latest = [source for source in tokens if source.step is tokens[0].step]  # a login may invalidate older ones
+    return next((source for source in latest if _plain(source.name) == _plain(value.name)), next(iter(latest), None))
+
+
+def _echoed_cookie(value: Value, call: Call) -> str:
+    return next((name for name, text in cookies.pairs(call.header("cookie")) if unquote(text) == value.text), "")
+
+
+def _without_scheme(text: str) -> str:
+    return SCHEME.sub("", text, count=1)
+
+
+def _plain(name: str) -> str:
+    return re.sub(r"^x-|[\W_]", "", name.lower())

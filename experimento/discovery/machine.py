@@ -1,0 +1,101 @@
+"""Inspect the processes of this machine. Whatever the system does not let us read counts as missing."""
+
+import os
+import re
+from collections.abc import Iterator
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+import psutil
+
+JOURNALS = "celery-accounting"
+DENIED = (psutil.Error, OSError, NotImplementedError)
+_WORKER = re.compile(r"celery\S* (?:.* )?worker\b|^\[celeryd")
+
+
+@dataclass(frozen=True, slots=True)
+class Local:
+    """A process of this machine."""
+
+    pid: int
+    words: tuple[str, ...] = ()
+    cwd: Path | None = None
+    environment: dict[str, str] | None = None
+
+    @classmethod
+    def of(cls, pid: int) -> "Local":
+        try:
+            facts = psutil.Process(pid).as_dict(["cmdline", "cwd", "environ"])
+        except DENIED:
+            return cls(pid)
+        return cls(pid, tuple(facts["cmdline"] or ()), Path(facts["cwd"]) if facts["cwd"] else None, facts["environ"])
+
+    def journals(self) -> Iterator[Path]:
+        """Yield the folders in which it may keep its journal: the configured one, and those of its open segments."""
+        given = (self.environment or {}).get("CELERY_ACCOUNTING_DIR") or JOURNALS
+        if self.cwd or Path(given).is_absolute():
+            yield ((self.cwd or Path()) / given).resolve()
+        with suppress(*DENIED):
+            paths = [Path(file.path) for file in psutil.Process(self.pid).open_files()]
+            yield from (path.parent for path in paths if re.fullmatch(r".+\.\d+\.tsv", path.name))
+
+    def is_in(self, folder: Path) -> bool:
+        return self.cwd is not None and self.cwd.is_relative_to(folder)
+
+
+def workers() -> list[Local]:
+    """Return the main processes of the Celery workers."""
+    own = {psutil.Process().pid, *(parent.pid for parent in psutil.Process().parents())}
+    parents = {}
+    for process in psutil.process_iter(["cmdline", "ppid"]):
+        words = process.info["cmdline"] or [""]
+        if process.pid not in own and "-c" not in words[1:2] and _WORKER.search(" ".join(words)):  # not `sh -c …`
+            parents[process.pid] = process.info["ppid"]
+    # A wrapper such as `uv run celery …` matches too; it has the same folder and does no harm.
+    return [Local.of(pid) for pid, parent in parents.items() if parent not in parents or not _is_fork(pid, parent)]
+
+
+def server(port: int) -> list[Local]:
+    """Return the processes of the server that listens on a port: it may have a master and several children."""
+    family: dict[int, psutil.Process] = {}
+    for pid in _listeners(port):
+        with suppress(*DENIED):
+            process = psutil.Process(pid)
+            while (parent := process.parent()) and _listens(parent, port):
+                process = parent
+            family |= {member.pid: member for member in (process, *process.children(recursive=True))}
+    return [Local.of(pid) for pid in family]
+
+
+def relative(path: Path, folder: Path) -> str:
+    """Return a path as the experiment file in `folder` should spell it: relative, unless it is far away."""
+    with suppress(ValueError):  # another drive
+        text = Path(os.path.relpath(path, folder)).as_posix()
+        if not text.startswith("../../"):
+            return text
+    return str(path)
+
+
+def _is_fork(pid: int, parent: int) -> bool:
+    with suppress(*DENIED):
+        words = psutil.Process(pid).cmdline()
+        return words == psutil.Process(parent).cmdline() or "PoolWorker" in " ".join(words)
+    return True
+
+
+def _listeners(port: int) -> set[int]:
+    try:
+        return {one.pid for one in psutil.net_connections("tcp") if one.pid and _is_listening(one, port)}
+    except DENIED:  # macOS shows the whole table only to root
+        return {process.pid for process in psutil.process_iter() if _listens(process, port)}
+
+
+def _listens(process: psutil.Process, port: int) -> bool:
+    with suppress(*DENIED):
+        return any(_is_listening(connection, port) for connection in process.net_connections("tcp"))
+    return False
+
+
+def _is_listening(connection: object, port: int) -> bool:
+    return getattr(connection, "status", "") == psutil.CONN_LISTEN and getattr(connection, "laddr", ())[1:2] == (port,)

@@ -1,0 +1,175 @@
+"""Describe a running worker as a `[[process]]` table: how to find it, and how to start it again."""
+
+import os
+import re
+import shlex
+import subprocess
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import NamedTuple
+
+import psutil
+
+from comun.i18n.language import _
+from experimento.discovery.machine import DENIED, Local, relative
+from experimento.discovery.vault import Vault, holds_secret
+from experimento.system.expansion import is_secret
+
+_SUPERVISORS = re.compile(r"(?:^|[/\\ ])(supervisord|runsv|s6-supervise|supervise|circusd|PM2|watchmedo)\b")
+_SHELLS = ("sh", "bash", "dash", "zsh", "ash", "ksh")
+_TIMEOUT = 5.0  # seconds to wait for systemctl
+# Variables of the terminal or the login session, which no worker needs.
+_SESSION = re.compile(
+    r"_|PWD|OLDPWD|SHLVL|SHELL|PS[0-4]|PROMPT.*|LINES|COLUMNS|DISPLAY|WINDOWID|STY|MAIL|LESS.*|PAGER|EDITOR|COLORTERM"
+    r"|(?:TERM|TMUX|SSH_|XDG_|DBUS_|GNOME_|VTE_|KONSOLE_|ITERM_|VSCODE_|WT_|XPC_|LS_?COLORS|HIST|PYTEST_|_OLD_).*"
+)
+# Variables that are written even if this process has them too, because a later command may run in another terminal.
+_APPLICATION = re.compile(
+    r"(?:CELERY|FLASK|DJANGO|DATABASE|DB_|POSTGRES|MYSQL|REDIS|RABBIT|AMQP|BROKER|APP_).*|PYTHONPATH|C_FORCE_ROOT"
+    r"|SECRET_KEY|.*_(?:SETTINGS|CONFIG_PATH)"
+)
+_OVERRIDING = re.compile(r"CELERY_\w+|PYTHONPATH|PYTHONHOME")  # ours would change a worker that lacks them
+_HARMLESS_NAME = re.compile(r"CELERY_(?:LOADER|ACCOUNTING_\w+)|\w*PATH|\w*_(?:MODULE|APP|DIR|HOST)|LANG|LC_\w+|TZ")
+_HARMLESS_VALUE = re.compile(r"(?i:true|false|[\d.]{0,5}|(?:rediss?|amqps?|sqlite|db\+sqlite|rpc)://[\w./:-]*)")
+
+
+class Restart(NamedTuple):
+    """A worker's `[[process]]` keys, a remark about them, and whether a fault can be undone."""
+
+    keys: dict[str, str]
+    remark: str
+    is_complete: bool = True
+
+
+def describe(worker: Local, folder: Path, vault: Vault, ours: Mapping[str, str]) -> Restart:
+    """Describe a worker for the experiment file in `folder`. `ours` is this process's environment."""
+    keys = {**_locator(worker, folder), "part": "group"}
+    supervisor, start = _supervisor(worker.pid)
+    if start:
+        return Restart({**keys, "start": start}, "")
+    if supervisor:
+        return Restart(keys, _("Lo reinicia {supervisor}.", supervisor=supervisor))
+    if why := _obstacle(worker):
+        return Restart({**keys, "start": "…"}, why, is_complete=False)
+    remark = _("Si cambia las opciones o las variables del trabajador, cámbielas también aquí.")
+    return Restart({**keys, "start": _start(worker, folder, vault, ours)}, remark)
+
+
+def _locator(worker: Local, folder: Path) -> dict[str, str]:
+    line = " ".join(worker.words)
+    if worker.cwd and (option := re.search(r"--pidfile[= ](\S+)", line)):
+        with suppress(OSError, ValueError):
+            if int((worker.cwd / option[1]).read_text()) == worker.pid:
+                return {"pid_file": relative(worker.cwd / option[1], folder)}
+    words = (
+        r"\S+" if _is_secret_word(worker.words, index) else _escape(word) for index, word in enumerate(worker.words)
+    )
+    title = re.match(r"\[celeryd: [^\]]*\]", line)  # setproctitle; the rest changes with the worker's state
+    pattern = _escape(title[0]) if title else f"^{' '.join(words)}$"
+    return {"command": pattern, **({"cwd": relative(worker.cwd, folder)} if worker.cwd else {})}
+
+
+def _escape(word: str) -> str:
+    return re.sub(r"[][\\.^$*+?{}|()]", r"\\\g<0>", word)
+
+
+def _is_secret_word(words: tuple[str, ...], index: int) -> bool:
+    before = words[index - 1] if index else ""
+    return holds_secret(words[index]) or (before.startswith("--") and "=" not in before and is_secret(before))
+
+
+def _supervisor(pid: int) -> tuple[str, str]:
+    """Return the program that restarts a process by itself, or else its service manager's start command; or neither."""
+    with suppress(*DENIED):
+        for parent in psutil.Process(pid).parents()[:3]:
+            words = parent.cmdline() or [""]
+            if match := _SUPERVISORS.search(" ".join(words[:3] if "-c" not in words[1:2] else words[:1])):
+                return match[1], ""
+            if Path(words[0]).name.lstrip("-") in _SHELLS:
+                if words[1:2] == ["-c"] and _loops_over_celery(" ".join(words[2:])):
+                    return _("un bucle de shell"), ""
+                if len(words) > 1 and _loops_over_celery(_script(Path(parent.cwd(), words[1]))):
+                    return _("un bucle de shell"), ""
+            elif Path(words[0]).name not in ("uv", "poetry", "pipenv", "sudo", "su", "runuser"):
+                break
+    return _systemd(pid)
+
+
+def _loops_over_celery(script: str) -> bool:
+    """Return whether a script runs the worker in the foreground of a loop."""
+    loops = re.findall(r"\b(?:while|until)\b.*?\bdone\b", script, re.DOTALL)
+    return any(re.search(r"\bcelery\b[^\n;&]*\bworker\b(?:[^\n;&]|>&)*(?:[\n;]|&&)", loop) for loop in loops)
+
+
+def _script(path: Path) -> str:
+    with suppress(OSError):
+        if path.is_file():
+            with path.open(encoding="utf-8", errors="replace") as file:
+                return file.read(16_384)
+    return ""
+
+
+def _systemd(pid: int) -> tuple[str, str]:
+    with suppress(OSError, subprocess.SubprocessError):
+        group = Path(f"/proc/{pid}/cgroup").read_text(encoding="utf-8").strip()
+        if unit := re.search(r"/([^/\n]+\.service)$", group):
+            systemctl = ["systemctl", *(["--user"] if "/user@" in group else [])]
+            argv = [*systemctl, "show", "--property", "MainPID,Restart", unit[1]]
+            facts = subprocess.run(argv, capture_output=True, text=True, check=True, timeout=_TIMEOUT).stdout.split()
+            if f"MainPID={pid}" in facts:
+                restarts = {"Restart=always", "Restart=on-failure", "Restart=on-abnormal", "Restart=on-abort"} & {
+                    *facts
+                }
+                return f"systemd ({unit[1]})", "" if restarts else shlex.join([*systemctl, "start", unit[1]])
+    return "", ""
+
+
+def _obstacle(worker: Local) -> str:
+    """Return why no start command can be written, or ""."""
+    if os.name == "nt":
+        return _("en Windows no se deduce su comando de arranque")
+    if worker.words and worker.words[0].startswith("[celeryd"):
+        return _("setproctitle ha borrado su línea de comandos")
+    with suppress(*DENIED):
+        is_ours = psutil.Process(worker.pid).username() == psutil.Process().username()
+        if is_ours and worker.words and worker.cwd and worker.environment is not None:
+            return ""
+    return _("es de otro usuario, o no se puede leer su entorno")
+
+
+def _start(worker: Local, folder: Path, vault: Vault, ours: Mapping[str, str]) -> str:
+    words = [
+        vault.variable("WORKER_ARGUMENT", word) if _is_secret_word(worker.words, index) else shlex.quote(word)
+        for index, word in enumerate(worker.words)
+    ]
+    cwd = relative(worker.cwd or folder, folder)
+    opening = "exec env" if cwd == "." else f"cd {shlex.quote(cwd if cwd[0] in './' else f'./{cwd}')} && exec env"
+    return " \\\n  ".join([opening, *_variables(worker, vault, ours), " ".join(words) + _redirection(worker)])
+
+
+def _variables(worker: Local, vault: Vault, ours: Mapping[str, str]) -> Iterator[str]:
+    """Yield the arguments of `env`. A value stays in the file only if it is plainly no secret."""
+    environment = worker.environment or {}
+    yield from (f"-u {name}" for name in sorted(ours) if _OVERRIDING.fullmatch(name) and name not in environment)
+    for name, value in sorted(environment.items()):
+        is_needed = (
+            ours.get(name) != value or _APPLICATION.fullmatch(name) or (name == "PATH" and "/" not in worker.words[0])
+        )
+        if is_needed and re.fullmatch(r"\w+", name, re.ASCII) and not _SESSION.fullmatch(name):
+            is_plain = _HARMLESS_NAME.fullmatch(name) or _HARMLESS_VALUE.fullmatch(value) or _is_path(value)
+            is_harmless = not value or (is_plain and not is_secret(name) and not holds_secret(value))
+            yield f"{name}={shlex.quote(value) if is_harmless else vault.variable(name, value)}"
+
+
+def _is_path(value: str) -> bool:
+    return value.startswith("/") and os.path.exists(value)  # noqa: PTH110 - Path.exists raises for a long name
+
+
+def _redirection(worker: Local) -> str:
+    """Keep a worker's output going to its log file."""
+    with suppress(*DENIED):
+        for file in psutil.Process(worker.pid).open_files():
+            if file.fd in (1, 2) and os.path.exists(file.path):  # noqa: PTH110
+                return f" >>{shlex.quote(file.path)} 2>&1"
+    return ""
