@@ -64,7 +64,8 @@ def add_fields(call: Call, options: Sequence[tuple[str, str]], folder: Path) -> 
         text = field[3] if field[2] is None else re.sub(r'\\(["\\])', r"\1", field[2])
         extras = {key: given for key in ("filename", "type") if (given := _parameter(field[4], key)) is not None}
         if unsupported := re.search(r";\s*(headers|encoder)=", field[4]):
-            raise ConfigurationError(_("no se admite la opción {option} de curl", option=f"-F …;{unsupported[1]}="))
+            shown = f"-F …;{unsupported[1]}="
+            raise ConfigurationError(_("no se admite la opción {option} de curl", option=shown))
         if field[1] == "@":
             kept = [upload for upload in call.files.get(name, ()) if "path" in upload]
             call.files[name] = [*kept, {"path": str(folder / Path(text).expanduser()), **extras}]

@@ -75,7 +75,7 @@ def _mismatch(answer: Answer, asked: Request, document: Any, hide: Callable[[str
             return _("respuesta incorrecta: {pointer} es {actual} y se esperaba {expected}",
                      pointer=pointer, actual=next(shown), expected=next(shown))  # fmt: skip
     if asked.text and not re.search(asked.text, answer.body.decode(errors="replace")):
-        return _("respuesta incorrecta: no contiene «{text}»", text=clean(hide(asked.text), _VALUE_KEPT))
+        return _("respuesta incorrecta: no contiene «{pattern}»", pattern=clean(hide(asked.text), _VALUE_KEPT))
     return ""
 
 

@@ -193,7 +193,7 @@ class _Variables:
 
     def _content_type(self, place: Place) -> str:
         table = self.data[str(place[0])]
-        headers = (table[place[1]] if isinstance(table, list) else table).get("headers")
+        headers = (table[int(place[1])] if isinstance(table, list) else table).get("headers")
         given = headers.items() if isinstance(headers, dict) else ()
         return next((str(value) for name, value in given if name.lower() == "content-type"), "")
 
