@@ -91,3 +91,39 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "El receptor de call center dice que no está disponible"
+
+  # The named targets. The call center, `default`, has SuiteReceptorDown.
+  - name: suite-targets
+    rules:
+      - record: suite:target_bad:ratio_rate5m
+        expr: >-
+          sum by (target) (rate(suite_target_checks_total{status="unavailable"}[5m]))
+          / (sum by (target) (rate(suite_target_checks_total{status!="unanswered"}[5m])) > 0)
+      - record: suite:target_bad:ratio_rate1h
+        expr: >-
+          sum by (target) (rate(suite_target_checks_total{status="unavailable"}[1h]))
+          / (sum by (target) (rate(suite_target_checks_total{status!="unanswered"}[1h])) > 0)
+      - record: suite:target_allowed:ratio
+        expr: 1 - min by (target) (last_over_time(suite_target_objective_ratio{target!="default"}[1h]))
+
+      # No `for`: the monitor has already applied the target's threshold.
+      - alert: SuiteTargetDown
+        expr: max by (target, cause) (suite_target_incident_start_timestamp_seconds{target!="default"})
+        labels: {severity: page}
+        annotations:
+          summary: "El destino «{{ $labels.target }}» no está disponible ({{ $labels.cause }})"
+      - alert: SuiteTargetBudgetBurnsFast
+        expr: >-
+          suite:target_bad:ratio_rate1h > 14.4 * suite:target_allowed:ratio
+          and suite:target_bad:ratio_rate5m > 14.4 * suite:target_allowed:ratio
+        labels: {severity: ticket}
+        annotations:
+          summary: "El destino «{{ $labels.target }}» falla mucho más de lo que su objetivo permite"
+          description: "{{ $value | humanizePercentage }} de sus respuestas de la última hora fueron «no disponible»."
+      # One alert for all targets, because the cause is in the suite.
+      - alert: SuiteTargetsStale
+        expr: count(max by (target) (suite_target_stale) == 1)
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: "Destinos cuyas consultas ya no reciben respuesta: {{ $value }}"

@@ -158,3 +158,56 @@ tests:
           - exp_labels: {severity: page}
             exp_annotations:
               summary: "Hay consultas aceptadas hace más de un minuto que no terminan"
+
+  - name: one target is down, one meets a lower objective, and the call center is left to its own rule
+    interval: 1m
+    input_series:
+      - series: 'suite_target_incident_start_timestamp_seconds{target="api",cause="status"}'
+        values: "60x70"
+      - series: 'suite_target_incident_start_timestamp_seconds{target="default",cause="simulated"}'
+        values: "60x70"
+      - series: 'suite_target_objective_ratio{target="api"}'
+        values: "0.99x70"
+      - series: 'suite_target_checks_total{target="api",status="available"}'
+        values: "0+3x70"
+      - series: 'suite_target_checks_total{target="api",status="unavailable"}'
+        values: "0+3x70"
+      - series: 'suite_target_checks_total{target="api",status="unanswered"}'
+        values: "0+6x70"
+      - series: 'suite_target_objective_ratio{target="db"}'
+        values: "0.9x70"
+      - series: 'suite_target_checks_total{target="db",status="available"}'
+        values: "0+19x70"
+      - series: 'suite_target_checks_total{target="db",status="unavailable"}'
+        values: "0+1x70"
+    alert_rule_test:
+      - eval_time: 65m
+        alertname: SuiteTargetDown
+        exp_alerts:
+          - exp_labels: {severity: page, target: api, cause: status}
+            exp_annotations:
+              summary: "El destino «api» no está disponible (status)"
+      - eval_time: 65m
+        alertname: SuiteTargetBudgetBurnsFast
+        exp_alerts:
+          - exp_labels: {severity: ticket, target: api}
+            exp_annotations:
+              summary: "El destino «api» falla mucho más de lo que su objetivo permite"
+              description: "50% de sus respuestas de la última hora fueron «no disponible»."
+
+  - name: an outage of the suite gives one alert for all targets
+    interval: 1m
+    input_series:
+      - series: 'suite_target_stale{target="api"}'
+        values: "1x10"
+      - series: 'suite_target_stale{target="db"}'
+        values: "1x10"
+      - series: 'suite_target_stale{target="default"}'
+        values: "0x10"
+    alert_rule_test:
+      - eval_time: 5m
+        alertname: SuiteTargetsStale
+        exp_alerts:
+          - exp_labels: {severity: page}
+            exp_annotations:
+              summary: "Destinos cuyas consultas ya no reciben respuesta: 2"

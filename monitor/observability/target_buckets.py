@@ -1,4 +1,4 @@
-"""The storage layout of a named target's counters: about 12 kB per target, where the call center's take 2.5 MB.
+"""The storage layout of a named target's counters: a few kilobytes, where the call center's take 2.5 MB.
 
 The levels are coarser and shorter, and there are no latency sketches. A chunk is ordered by counter, then by time slot,
 with the rare counters last, so that a target that never uses them does not store them.

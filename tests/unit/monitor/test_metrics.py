@@ -8,12 +8,17 @@ from prometheus_client import generate_latest
 from prometheus_client.parser import text_string_to_metric_families
 from prometheus_client.samples import Sample
 
+from comun.config.settings import Settings
 from comun.errors import StoreUnavailable
 from comun.messages import Status
+from monitor.dashboard import target_metrics
 from monitor.dashboard.metrics import registry
 from monitor.dashboard.snapshot import Snapshot, nothing
+from monitor.dashboard.target_rows import Entry
 from monitor.observability.alerts import Receptor
 from monitor.observability.histogram_bins import BINS, BOUNDS
+from monitor.observability.incidents import Incident
+from monitor.observability.roster import roster
 from monitor.observability.time_buckets import Chunk
 
 ROOT = Path(__file__).parents[3]
@@ -31,8 +36,17 @@ def samples() -> list[Sample]:
     return [sample for family in text_string_to_metric_families(page()) for sample in family.samples]
 
 
+def target_samples() -> list[Sample]:
+    """Return every sample that one target can have."""
+    incident = Incident("default", Status.UNAVAILABLE, 1.0)
+    state = Receptor(Status.UNAVAILABLE, said=1.0, latency=1, incident=incident)
+    entries = [Entry(roster(Settings())["default"], state)]
+    families = (*target_metrics.counters(entries, {}, {}), *target_metrics.gauges(entries, 2.0))
+    return [sample for family in families for sample in family.samples]
+
+
 def names() -> set[str]:
-    return {sample.name for sample in samples()}
+    return {sample.name for sample in (*samples(), *target_samples())}
 
 
 def test_a_histogram_adds_up_and_ends_at_infinity():
@@ -93,7 +107,7 @@ def test_the_panels_of_the_dashboard_do_not_overlap():
 
 def test_the_handbook_says_how_many_series_there_are():
     handbook = (ROOT / "docs" / "monitoring.md").read_text(encoding="utf-8")
-    assert f"; {len(samples())} series at the most" in handbook
+    assert f"; {len(samples())} series at the most, plus {len(target_samples())} per target" in handbook
 
 
 def test_every_alert_is_explained_to_those_who_have_to_act():
