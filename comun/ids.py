@@ -47,7 +47,7 @@ def requested_at(check_id: object) -> int:
         head = int(check_id[:8] + check_id[9:13] + check_id[14:18], 16)
         if head & 0xFFF < 1000:
             return (head >> 16) * 1000 + (head & 0xFFF)
-    raise MalformedMessage(_("no es un id de consulta (UUIDv7): {shown!r}", shown=str(check_id)[:64]))
+    raise MalformedMessage(_("no es un id de consulta (UUIDv7 o v8): {shown!r}", shown=str(check_id)[:64]))
 
 
 def parse_id(text: object) -> str:

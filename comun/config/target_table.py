@@ -56,8 +56,7 @@ def build(table: Mapping[str, Any], variable: Callable[[str], str | None], timeo
         if key not in KEYS:
             raise BadKeyError(key, unknown_key(key, KEYS))
     values = _Values(table, variable)
-    if not (name := name_of(table, variable)):
-        raise BadKeyError("name", _("falta"))
+    name = name_of(table, variable)
     if "heartbeat" in table:
         values.allow((*_COMMON, *_OF_HEARTBEATS), "heartbeat")
         target = _heartbeat(name, values)
@@ -76,8 +75,8 @@ def build(table: Mapping[str, Any], variable: Callable[[str], str | None], timeo
 
 
 def name_of(table: Mapping[str, Any], variable: Callable[[str], str | None]) -> str:
-    """Return a table's name, or an empty string if it has none. Raises BadKeyError."""
-    return _Values(table, variable).get("name", _name, "")
+    """Return a table's name. Raises BadKeyError."""
+    return _Values(table, variable).required("name", _name)
 
 
 def unknown_key(key: str, known: tuple[str, ...]) -> str:
@@ -98,9 +97,12 @@ class _Values:
         self._variable = variable
 
     def get(self, key: str, parse: Callable[[Any], T], default: T) -> T:
+        return self.required(key, parse) if key in self.table else default
+
+    def required(self, key: str, parse: Callable[[Any], T]) -> T:
         """Parse the value of `key`. `parse` raises ValueError with a description of the allowed values."""
         if key not in self.table:
-            return default
+            raise BadKeyError(key, _("falta"))
         value = self._filled(self.table[key], key)
         try:
             return parse(value)
@@ -134,7 +136,7 @@ class _Values:
 
 
 def _heartbeat(name: str, values: _Values) -> Target:
-    period = values.get("heartbeat", _time(0.1, 366 * DAY), 0.0)
+    period = values.required("heartbeat", _time(0.1, 366 * DAY))
     grace = values.get("grace", _time(0, 366 * DAY), max(1.0, period / 10))
     heartbeat = Heartbeat(period, grace, values.get("token", lambda value: parsers.token(_text(value)), ""))
     # The grace period already absorbs a late call, so one failed check opens an incident.
@@ -142,7 +144,7 @@ def _heartbeat(name: str, values: _Values) -> Target:
 
 
 def _probed(name: str, values: _Values, timeout: float) -> Target:
-    probe: Model | Component = values.get("url", _probe, Model("", ""))
+    probe = values.required("url", _probe)
     is_web = probe.kind in WEB
     own = (*(_OF_HTTP if is_web else ()), *(_OF_HTTPS if probe.kind == "https" else ()))
     values.allow((*_COMMON, *_OF_PROBES, *own), probe.kind)
@@ -219,7 +221,9 @@ def _validity(value: object) -> float:
 
 def _name(value: object) -> str:
     if not NAME.fullmatch(name := _text(value)):
-        raise ValueError(_("un nombre de hasta 64 letras, cifras, puntos y guiones, que empiece por letra o cifra"))
+        raise ValueError(
+            _("un nombre de hasta 64 letras, cifras, puntos y guiones, sin espacios, que empiece por letra o cifra")
+        )
     if name.lower() == DEFAULT:
         raise ValueError(_("otro nombre: «{name}» es el del call center", name=DEFAULT))
     return name

@@ -44,7 +44,7 @@ def names(settings: Settings) -> dict[str, str]:
     with suppress(ConfigurationError, BadKeyError):
         path = Path(settings.targets)
         tables = _tables(toml_errors.parse(toml_reader.read(path), path)) if settings.targets else []
-        return {target_key(name): name for table in tables if (name := target_table.name_of(table, variable))}
+        return {target_key(name): name for name in (target_table.name_of(table, variable) for table in tables)}
     return {}
 
 

@@ -8,7 +8,7 @@ import click
 from comun.config.settings import Settings
 from comun.i18n.language import _
 from experimento.cli.options.quantities import Count
-from experimento.cli.options.targets import targets_option
+from experimento.cli.options.suite import targets_option
 from experimento.exits import Exit
 from experimento.supervision import broker as embedded
 from experimento.supervision import target_checks

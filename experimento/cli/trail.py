@@ -18,6 +18,7 @@ from comun.ids import parse_id
 from comun.ledger_format import LOGS
 from comun.store.outbox import Outbox
 from comun.text import clean
+from experimento.cli.options.suite import logs_dir_option
 from experimento.exits import Exit
 from experimento.reconciliation import one_check
 from experimento.reconciliation.one_check import Recorded
@@ -38,12 +39,7 @@ from experimento.supervision.running import Running, find
     """)
 )
 @click.argument("text", metavar="ID")
-@click.option(
-    "--logs-dir",
-    type=click.Path(exists=True, file_okay=False, path_type=Path),
-    metavar=_("CARPETA"),
-    help=_("Carpeta del log manager; por omisión, la de la suite que está en marcha, o LOGS_DIR."),
-)
+@logs_dir_option
 @click.option("--json", "as_json", is_flag=True, help=_("Escribe el resultado como JSON."))
 def command(text: str, logs_dir: Path | None, as_json: bool) -> Exit:
     try:

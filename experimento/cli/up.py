@@ -18,7 +18,7 @@ from comun.installation import WORK_DIR
 from comun.messages import Role
 from comun.store import requirements as store_requirements
 from experimento.cli.options.quantities import Choice, Count
-from experimento.cli.options.targets import targets_option
+from experimento.cli.options.suite import targets_option
 from experimento.exits import Exit
 from experimento.screen import shown_path
 from experimento.supervision import broker as embedded

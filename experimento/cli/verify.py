@@ -15,6 +15,7 @@ from comun.i18n.figures import count
 from comun.i18n.language import _, ngettext
 from comun.text import clean
 from experimento.cli.options.ids import IdsFile
+from experimento.cli.options.suite import logs_dir_option
 from experimento.exits import Exit
 from experimento.reconciliation.findings import END_TITLES, FINDING_TITLES, Kind, Report
 from experimento.reconciliation.verify import reconcile_suite
@@ -44,12 +45,7 @@ COLOURS = {Kind.LOST: "red", Kind.DUPLICATED: "magenta", Kind.UNEXPECTED: "yello
     metavar=_("ARCHIVO"),
     help=_("Solo estas consultas: un id por línea; «-» es stdin."),
 )
-@click.option(
-    "--logs-dir",
-    type=click.Path(exists=True, file_okay=False, path_type=Path),
-    metavar=_("CARPETA"),
-    help=_("Carpeta del log manager; por omisión, la de la suite que está en marcha, o LOGS_DIR."),
-)
+@logs_dir_option
 @click.option("--json", "as_json", is_flag=True, help=_("Escribe el resultado como JSON."))
 def command(ids: list[str] | None, logs_dir: Path | None, as_json: bool) -> Exit:
     settings = Settings.load()

@@ -8,12 +8,13 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
-from urllib.parse import urlsplit, urlunsplit
+from urllib.parse import parse_qs, urlsplit, urlunsplit
 
 from rich.console import Console
 
 from comun import store
 from comun.config.settings import Settings, variable
+from comun.config.targets import DEFAULT
 from comun.errors import ConfigurationError, StoreUnavailable, SuiteError
 from comun.http.client import HttpError, fetch
 from comun.i18n.figures import count
@@ -162,7 +163,9 @@ class Ledger:
             )
 
     def _receptor_setting(self) -> float | None:
-        """Return the receptor's configured availability as the monitor reports it, or None."""
+        """Return the receptor's configured availability as the monitor reports it; None for a named target."""
+        if parse_qs(urlsplit(self.url).query).get("target", [DEFAULT]) != [DEFAULT]:
+            return None
         try:
             return float(self._ask("/api/state")["receptor"]["setting"])
         except (*_NO_ANSWER, ValueError, KeyError, TypeError):

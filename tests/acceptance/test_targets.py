@@ -100,7 +100,10 @@ def test_a_load_and_verify_stay_right_while_workers_are_killed(launch_suite, tar
     suite.run("load", "--threads", "10", "--requests", "2")
     run = json.loads((suite.logs_dir / "runs" / "latest" / "reconciliation.json").read_text())
     assert (run["checks"], run["clean"], suite.lines(ANSWERS)) == (20, True, 20)
-    assert verified(suite)["checks"] > 20
+    suite.run("load", "--threads", "2", "--requests", "2", "--url", f"{suite.url}/status?target=closed")
+    run = json.loads((suite.logs_dir / "runs" / "latest" / "reconciliation.json").read_text())
+    assert (run["checks"], run["unavailable"], run["clean"], suite.lines(ANSWERS)) == (4, 4, True, 20)
+    assert verified(suite)["checks"] > 24
 
 
 @pytest.mark.elsewhere

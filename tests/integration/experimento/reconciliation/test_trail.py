@@ -1,6 +1,7 @@
 """Named targets' checks in the log manager's files: `verify` and `trail`, with no suite running."""
 
 import json
+import shutil
 import sqlite3
 import time
 from contextlib import closing
@@ -10,7 +11,7 @@ from click.testing import CliRunner
 
 from comun.causes import Cause, Code
 from comun.errors import SuiteError
-from comun.ids import for_target, target_key
+from comun.ids import for_target, from_bytes, target_key
 from comun.ledger_format import ANSWERS, LEDGER, LOGS
 from comun.messages import Hop, failed
 from experimento.cli.trail import command
@@ -18,7 +19,7 @@ from experimento.reconciliation.findings import Kind
 from experimento.reconciliation.verify import reconcile_directory
 from experimento.runs.trails import requested_between
 from log_manager.ledger import Ledger
-from tests.support.ledger import START, read_lines, statuses_of, told_by
+from tests.support.ledger import ROOT, START, read_lines, statuses_of, told_by
 
 KEY, CAUSE = target_key("api"), Cause(Code.STATUS, "HTTP 500")
 OWN = [told_by(Hop.RECEIVED, number) for number in (1, 3)]
@@ -90,11 +91,19 @@ def test_trail_uses_the_time_zone_of_the_log_manager(ledger, tmp_path, trail, mo
     assert json.loads(output)["lines"] == read_lines(tmp_path / LOGS)[5:10]
 
 
-def test_trail_reads_a_ledger_without_causes_and_targets(ledger, tmp_path, trail):
+@pytest.mark.parametrize("release", ["789c1e5", "a53dd44"])
+def test_trail_reads_the_files_of_a_release_before_and_after_a_named_check(tmp_path, trail, release):
+    shutil.copytree(ROOT / "tests" / "fixtures" / release / "logs", tmp_path, dirs_exist_ok=True)
+    tmp_path.chmod(0o700)
     with closing(sqlite3.connect(tmp_path / LEDGER)) as db:
-        db.executescript("DROP TABLE causes; DROP TABLE targets")
-    shown = json.loads(trail(OWN[1].id, "--json").output)
-    assert (shown["target"], shown["cause"]["code"], len(shown["lines"])) == ("default", "unrecorded", 5)
+        (raw,) = db.execute("SELECT max(id) FROM checks WHERE status = 0").fetchone()
+    before = json.loads(trail(from_bytes(raw), "--json").output)
+    assert (before["target"], before["cause"]["code"], len(before["lines"])) == ("default", "unrecorded", 5)
+    assert set(before["lines"]) <= set(read_lines(tmp_path / LOGS))
+    with closing(Ledger(tmp_path, names={KEY: "api"})) as ledger:
+        ledger.record(Hop.RECEIVED, [BROKEN])
+    assert json.loads(trail(from_bytes(raw), "--json").output) == before
+    assert json.loads(trail(BROKEN.id, "--json").output)["cause"]["detail"] == "HTTP 500"
 
 
 @pytest.mark.parametrize(("hop", "status"), [(Hop.RELAYED, "in_flight"), (Hop.ABANDONED, "unanswered")])
