@@ -10,6 +10,7 @@ _FLAGS = re.IGNORECASE | re.ASCII
 _UUID = re.compile(rf"(urn:uuid:|0x|\\x|x'|[{{(])?{_DIGITS}(['}})])?", _FLAGS).fullmatch
 _CLOSING = {"{": "}", "(": ")", "x'": "'", "X'": "'"}
 _UUID_BYTES = 16
+_TAIL = 12  # digits after a UUID's last hyphen
 
 find_uuid = re.compile(_DIGITS, _FLAGS).search
 """Find a UUID anywhere in a text."""
@@ -59,6 +60,12 @@ def other_spellings(name: str) -> Iterator[str]:
     """Yield the other text forms of a UUID; nothing for any other id."""
     if plain := as_uuid(name):
         yield from (spelled for form in TEXT_FORMS if (spelled := form(plain)) != name)
+
+
+def similar_ids(names: Iterable[str], known: Iterable[str]) -> Iterator[str]:
+    """Yield the known ids that end like one of the UUIDs among `names`, which includes all its spellings."""
+    tails = {plain[-_TAIL:] for name in names if (plain := as_uuid(name))}
+    return (name for name in (known if tails else ()) if name.rstrip("'})")[-_TAIL:].lower() in tails)
 
 
 class Spellings:

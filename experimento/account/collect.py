@@ -5,7 +5,6 @@ import time
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from itertools import chain
-from math import inf
 from typing import Any
 
 from comun.errors import ConfigurationError, StoreUnavailable
@@ -14,9 +13,12 @@ from comun.inputs.id_spelling import Spellings
 from experimento.account.accounting import Account, Fate, Held, account, confirmed, request_of
 from experimento.account.brokers import snapshot as broker
 from experimento.account.brokers.address import BrokerAddress, with_prefix
+from experimento.account.directory import Directory, spellings_of
 from experimento.account.effects import Ask, Together
 from experimento.account.evidence import Doubt, Source, State
+from experimento.account.folding.sampling import Answers, sampled
 from experimento.account.journals import Journals
+from experimento.account.lazy import loaded
 from experimento.account.structure import Part, held_against
 from experimento.account.tasks import Task
 from experimento.account.witnesses.result_backend import Results
@@ -93,37 +95,34 @@ def settled(
 
 def _has_done_without_end(found: Account, journals: Journals) -> bool:
     """Return whether a witness confirmed a request that ended after the journals were read, so it lacks times."""
-    done = found.of(Fate.DONE, Fate.STARTED_TWICE)
+    done = loaded(found.of(Fate.DONE, Fate.STARTED_TWICE))
     is_unseen = bool(journals.folders) and any(not ending.task for ending in done.values())
-    pending = (task_id for task_id, task in found.tasks.items() if task.stage.is_pending)
-    return is_unseen or any(request_of(task_id, found.tasks) in done for task_id in pending)
+    pending = (task_id for task_id, task in found.sample.items() if task.stage.is_pending)
+    return is_unseen or any(request_of(task_id, found.sample) in done for task_id in pending)
 
 
 def look(journals: Journals, asked: Asked, reading: Callable[[int], object] = lambda _read: None) -> Account:
     """Take one snapshot. Journals are read before and after the broker, since a worker may take a message between."""
     journals.read(reading)
-    tasks = journals.tasks
-    queues = {*asked.queues, *(task.queue for task in tasks.values() if task.queue)}
+    queues = {*asked.queues, *(task.queue for task in journals.sample.values() if task.queue)}
     held = broker.read(asked.broker, queues) if asked.broker_url else Held()
     journals.read(reading)
     lives = _Liveness(asked.longest)
-    spelled = Spellings(chain(journals.ids(), held.ids))
-    respelled = {name: own for name in asked.accepted or () if (own := spelled(name)) != name}
-    if respelled:
-        asked = replace(asked, accepted=[respelled.get(name, name) for name in asked.accepted or ()])
-    # Query the witnesses last: every task that the journals show as finished has already had its effect.
-    witness, effects = _effects(journals, asked, spelled)
-    states, doubts = _states(journals, asked)
-    doubts += witness.doubts if witness else []
+    answers, respelled, witness, doubts = _ask(journals, asked, held)
     gaps, workers = journals.gaps(), read_workers(journals.folders)
 
     def joined(held: Held) -> Account:
-        result = account(
-            tasks, held, gaps, lives=lives, effects=effects, accepted=asked.accepted, states=states, doubts=doubts,
-            counts_effects=witness is None or witness.counts,
-        )  # fmt: skip
-        result = held_against(result, asked.parts, result.gaps)
-        return replace(result, respelled=respelled, workers=workers, broker=held.details, alive=liveness(result))
+        def judge(tasks: Mapping[str, Task], answers: Answers) -> Account:
+            result = account(
+                tasks, held, gaps, lives=lives, effects=answers.effects, accepted=answers.accepted,
+                states=answers.states, doubts=doubts, counts_effects=witness is None or witness.counts,
+            )  # fmt: skip
+            result = held_against(result, asked.parts, result.gaps)
+            return replace(result, respelled=respelled, workers=workers, broker=held.details, alive=liveness(result))
+
+        if journals.index is None:
+            return judge(journals.tasks, answers)
+        return sampled(journals.index, judge, answers, held=held, gaps=gaps, doubts=doubts)
 
     result = joined(held)
     is_doubted = any(doubt.only is None for doubt in held.doubts)
@@ -131,29 +130,44 @@ def look(journals: Journals, asked: Asked, reading: Callable[[int], object] = la
     return joined(replace(held, doubts=(*held.doubts, doubt))) if doubt else result
 
 
-def _effects(journals: Journals, asked: Asked, spelled: Spellings) -> tuple[Together | None, Mapping[str, int] | None]:
+def _ask(journals: Journals, asked: Asked, held: Held) -> tuple[Answers, dict[str, str], Together | None, list[Doubt]]:
+    """Return the answers of clients and witnesses, the respelled accepted ids, the witness and the doubts."""
+    directory = Directory(journals) if asked.witness or asked.results else None
+    if directory and asked.witness:
+        spelled = Spellings(chain(directory.ids(), held.ids))
+    else:
+        spelled = spellings_of(asked.accepted, journals, held.ids) if asked.accepted else Spellings()
+    respelled = {name: own for name in asked.accepted or () if (own := spelled(name)) != name}
+    if respelled:
+        asked = replace(asked, accepted=[respelled.get(name, name) for name in asked.accepted or ()])
+    if directory is None:
+        return Answers(asked.accepted), respelled, None, []
+    # Query the witnesses last: every task that the journals show as finished has already had its effect.
+    witness, effects = _effects(directory, asked, spelled)
+    states, doubts = _states(directory, asked)
+    return Answers(asked.accepted, effects, states), respelled, witness, doubts + (witness.doubts if witness else [])
+
+
+def _effects(
+    directory: Directory, asked: Asked, spelled: Spellings
+) -> tuple[Together | None, Mapping[str, int] | None]:
     if asked.witness is None:
         return None, None
-    tasks = journals.tasks
     witness = asked.witness if isinstance(asked.witness, Together) else Together([("command", 1, asked.witness)])
-    began: dict[str, float] = {}
-    for task_id, task in tasks.items():
-        request = request_of(task_id, tasks)
-        began[request] = min((task.first or task.at) / 1e6, began.get(request, inf))
-    witness.request_of, witness.journaled = lambda name: request_of(spelled(name), tasks), began
-    return witness, witness(began.keys() if asked.accepted is None else asked.accepted)
+    witness.request_of, witness.journaled = lambda name: directory.request_of(spelled(name)), directory.began
+    return witness, witness(directory.began.keys() if asked.accepted is None else asked.accepted)
 
 
-def _states(journals: Journals, asked: Asked) -> tuple[Mapping[str, State] | None, list[Doubt]]:
+def _states(directory: Directory, asked: Asked) -> tuple[Mapping[str, State] | None, list[Doubt]]:
     """Query the result backends for every task of the requests. Their doubts are informational only."""
     if asked.results is None:
         return None, []
-    tasks = journals.tasks
-    ids = set(tasks)
-    if asked.accepted is not None:
-        requests = {request_of(name, tasks) for name in asked.accepted}
-        ids = {*asked.accepted, *(task_id for task_id in tasks if request_of(task_id, tasks) in requests)}
-    states = asked.results(ids, with_children=ids.isdisjoint(tasks))
+    if asked.accepted is None:
+        ids = set(directory.task_ids())
+    else:
+        requests = set(map(directory.request_of, asked.accepted))
+        ids = {*asked.accepted, *(name for name in directory.task_ids() if directory.request_of(name) in requests)}
+    states = asked.results(ids, with_children=ids.isdisjoint(directory.task_ids()))
     return states, [Doubt(Source.WITNESS, reason, only=()) for reason in asked.results.doubts]
 
 
@@ -162,7 +176,7 @@ def _broker_doubt(found: Account, asked: Asked, queues: Collection[str]) -> Doub
     lost = found.of(Fate.LOST)
     if not lost:
         return None
-    tasks = found.tasks
+    tasks = found.sample
     gone = {task_id for task_id, task in tasks.items() if task.stage.is_lost and request_of(task_id, tasks) in lost}
     if not asked.broker_url:
         return Doubt(Source.BROKER, _("no se leyó ningún broker: sus mensajes pueden seguir en él")) if gone else None

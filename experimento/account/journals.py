@@ -2,12 +2,13 @@
 
 import os
 import re
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
+from functools import partial
 from itertools import islice
 from math import inf
 from pathlib import Path
-from typing import BinaryIO
+from typing import BinaryIO, cast
 
 from celery_accounting.event import VERSION, Event, parse
 from comun import files
@@ -16,14 +17,18 @@ from comun.formats import check_version
 from comun.i18n.language import _
 from comun.inputs.text_reader import LIST_LIMIT, UnreadableText, decode_line, detect_encoding, stream_lines
 from comun.installation import accounting_install_command
+from experimento.account.folding.index import Index
+from experimento.account.folding.lines import Lines
 from experimento.account.gaps import SKEW, Damage, Gap, inferred
 from experimento.account.tasks import Task
+from experimento.account.writers import Writer, Writers
 
 __all__ = ["INCOMPLETE", "SKEW", "SUFFIX", "Gap", "Journals"]
 
 SUFFIX = ".tsv"
 INCOMPLETE = ".incomplete"  # HOST.incomplete: its mtime is that host's last failed write, to within a minute
 LENGTH = ".length"  # HOST.NUMBER.length: a lower bound on the segment's size
+FOLDED_FROM = 8 * 1024 * 1024  # bytes of journals, about 10,000 tasks, from which folding is the faster way
 _MINUTE = 60_000_000  # microseconds
 _BLOCK = 1 << 22  # bytes read at once
 _LINES = 20_000  # lines taken at once from a re-saved journal
@@ -31,27 +36,6 @@ _HEAD = 16_384  # bytes that show a file's encoding and line ending
 _START = f"{VERSION}\t"  # prefix of every line
 _VERSIONED = re.compile(r"([0-9]{1,4})\t[0-9]+\.[^\t]+\t[0-9]+\t[0-9]{16}\t").match  # no torn line matches
 _MOST_UNREADABLE = 100_000  # a file with more lines than this and no event is not a journal
-
-
-@dataclass(slots=True)
-class _Writer:
-    """A process that writes a journal: its highest line number so far, and the gaps below it."""
-
-    name: str
-    last: int = 0
-    at: int = 0  # the time of that line
-    gaps: list[Gap] = field(default_factory=list)
-
-    def has(self, number: int) -> bool:
-        return number <= self.last and not any(gap.first <= number <= gap.last for gap in self.gaps)
-
-    def note(self, host: str, number: int, at: int) -> None:
-        if number > self.last:
-            if number > self.last + 1:
-                self.gaps.append(Gap(host, self.last + 1, number - 1, at, since=self.at))
-            self.last, self.at = number, at
-        else:  # threads may write their lines out of order
-            self.gaps = [part for gap in self.gaps for part in gap.without(number)]
 
 
 @dataclass(slots=True)
@@ -65,21 +49,37 @@ class _Segment:
     has_shrunk: bool = False  # since it was first read
     corrupt: list[Gap] = field(default_factory=list)  # runs of unreadable lines
 
+    def advance(self, time: int) -> None:
+        """Record a readable line, which ends any run of unreadable ones."""
+        self.first, self.last = self.first or time, time
+        if self.corrupt and self.corrupt[-1].until == inf:
+            self.corrupt[-1].until = time
+
 
 @dataclass
 class Journals:
-    """An incremental reader of all journals under some folders. Each `read` resumes where the last one stopped."""
+    """An incremental reader of all journals under some folders. Each `read` resumes where the last one stopped.
+
+    Journals that have `folded_from` bytes at the first read go to an `Index`, and `tasks` is then `Lazy`.
+    """
 
     folders: tuple[Path, ...]
     ignore: Collection[str] = ()  # names of tasks that belong to no request
-    tasks: dict[str, Task] = field(default_factory=dict)
+    tasks: Mapping[str, Task] = field(default_factory=dict)
     events: int = 0
     unreadable: int = 0  # unparsable lines; each also leaves a gap in its process's numbering
-    _writers: dict[tuple[str, str], _Writer] = field(default_factory=dict)
+    folded_from: float = field(default_factory=lambda: FOLDED_FROM, kw_only=True)
+    index: Index | None = field(default=None, init=False)
+    _writers: Writers = field(default_factory=Writers)
     _segments: dict[Path, _Segment] = field(default_factory=dict)
     _ignored: set[str] = field(default_factory=set)  # ids of the tasks with those names
     _workers: set[str] = field(default_factory=set)  # node names of the workers whose journals are here
     _peers: dict[str, int] = field(default_factory=dict)  # node name → when one of those workers first saw it
+
+    @property
+    def sample(self) -> Mapping[str, Task]:
+        """The tasks in memory: all of them, or those of the unusual requests and of one request of each shape."""
+        return self.tasks if self.index is None else self.index.tasks
 
     def files(self, suffix: str = SUFFIX) -> list[Path]:
         """Return the files with this suffix, in segment order. Raises OSError for an unreadable folder."""
@@ -108,24 +108,30 @@ class Journals:
 
     def ids(self) -> Iterator[str]:
         """Yield the ids of the tasks and requests that were read, as the application spells them."""
-        yield from self.tasks
-        yield from (name for task in self.tasks.values() for name in (task.request, task.root, task.parent) if name)
+        tasks = self.sample
+        yield from tasks
+        for task_id, request, _time in self.index.hidden_ids() if self.index else ():
+            yield from (task_id,) if task_id is request else (task_id, request)
+        yield from (name for task in tasks.values() for name in (task.request, task.root, task.parent) if name)
 
     def size(self) -> int:
         """Return how many bytes are still to be read."""
-        return sum(max(0, path.stat().st_size - self._segments.get(path, _Segment()).end) for path in self.files())
+        return sum(max(0, _size(path) - self._segments.get(path, _Segment()).end) for path in self.files())
 
     def read(self, progress: Callable[[int], object] = lambda _read: None) -> None:
         """Read all new complete lines, calling `progress` with each block's size in bytes. Raises OSError."""
+        if self.index is None and not (self.events or self.tasks) and self.size() >= self.folded_from:
+            self.index = Index(Lines(self._writers, self.ignore), self._note_task)
         for path in self.files():
             host, seen = _segment(path)[1], 0
-            for lines, length in self._blocks(path):
-                self._take(path, host, lines)
+            for block, length in self._blocks(path):
+                seen += self._take_block(path, host, block)
                 progress(length)
-                seen += len(lines)
                 segment = self._segments[path]
                 if not segment.last and (seen > _MOST_UNREADABLE or segment.end > LIST_LIMIT):
                     raise UnreadableText(path, _("no es un diario: ninguna de sus líneas es un evento"))
+        if self.index is not None and self.index.update():
+            self.tasks = self.index.all_tasks()
 
     def gaps(self) -> list[Gap]:
         """Return every known gap: missing, unreadable and truncated lines, and missing journals."""
@@ -142,7 +148,7 @@ class Journals:
             for name in sorted(self._peers.keys() - self._workers)
         ]
         damaged = [*unwritten, *self._truncated(), *self._rotated_away(), *numbered, *corrupt]
-        return [*damaged, *workers, *inferred(self.tasks, self._ignored)]
+        return [*damaged, *workers, *inferred(self.sample, self._ignored)]
 
     def _truncated(self) -> Iterator[Gap]:
         """Yield a gap for each truncated segment, which line numbers cannot reveal."""
@@ -169,7 +175,7 @@ class Journals:
             if number > 1 and (folder, host, number - 1) not in known:
                 yield Gap(host, 0, 0, segment.first or inf, made_way=True)
 
-    def _blocks(self, path: Path) -> Iterator[tuple[list[str], int]]:
+    def _blocks(self, path: Path) -> Iterator[tuple[bytes | list[str], int]]:
         """Yield a file's new complete lines in blocks. An unterminated last line is left for the next read."""
         try:
             source = files.open_bytes(path, "rb")
@@ -197,21 +203,38 @@ class Journals:
                 whole = whole or _BLOCK  # a power failure can leave megabytes without a newline
                 source.seek(whole - len(block), 1)
                 segment.end = source.tell()
-                yield _lines(block[: whole - 1]), whole
+                yield block[:whole], whole
+
+    def _take_block(self, path: Path, host: str, block: bytes | list[str]) -> int:
+        """Take in a block, at once if it can be folded and all its lines are ordinary. Return the number of lines."""
+        if self.index and isinstance(block, bytes) and (taken := self.index.lines.take(block, host)):
+            self.events += taken.events
+            for event in taken.workers:
+                self._note_worker(event)
+            self._segments[path].advance(taken.first)
+            self._segments[path].advance(taken.last)
+            return taken.events
+        lines = _lines(block[:-1]) if isinstance(block, bytes) else block
+        self._take(path, host, lines)
+        if self.index:
+            self.index.lines.flush()
+        return len(lines)
 
     def _take(self, path: Path, host: str, lines: Iterable[str]) -> None:
         segment = self._segments[path]
         writers, corrupt = self._writers, segment.corrupt
+        note = self.index.lines.add if self.index else partial(self._note_task, cast("dict[str, Task]", self.tasks))
         for line in lines:
             try:
                 event = _checked(line)
-                writer = writers.get((host, event.process))
-                if writer is None:
-                    writer = writers[host, event.process] = _Writer(f"{host}/{event.process}")
+                writer = writers[host, event.process]
                 number, time = int(event.number), int(event.time)
                 if not writer.has(number):  # otherwise it comes from a copy of the journal
-                    self._note(event, host, writer.name)
-                    writer.note(host, number, time)
+                    if event.kind == "worker":
+                        self._note_worker(event)
+                    else:
+                        note(event, writer)
+                    writer.note(number, time)
                     self.events += 1
             except ValueError:
                 if versioned := _VERSIONED(line):
@@ -221,25 +244,24 @@ class Journals:
                     if not corrupt or corrupt[-1].until < inf:
                         corrupt.append(Gap(host, 0, 0, inf, since=segment.last, damage=Damage.CORRUPT))
                 continue
-            segment.first, segment.last = segment.first or time, time
-            if corrupt and corrupt[-1].until == inf:
-                corrupt[-1].until = time
+            segment.advance(time)
 
-    def _note(self, event: Event, host: str, process: str) -> None:
-        if event.kind == "worker":
-            self._workers.add(event.name)
-            peer, time = event.detail or event.name, int(event.time)
-            self._peers[peer] = min(time, self._peers.get(peer, time))
-        elif event.name in self.ignore:
+    def _note_worker(self, event: Event) -> None:
+        self._workers.add(event.name)
+        peer, time = event.detail or event.name, int(event.time)
+        self._peers[peer] = min(time, self._peers.get(peer, time))
+
+    def _note_task(self, tasks: dict[str, Task], event: Event, writer: Writer) -> None:
+        if event.name in self.ignore:
             self._ignored.add(event.task)
-        else:
-            task = self.tasks.get(event.task) or Task()
-            task.note(event, host, process)
-            if task.successors and self.ignore:
-                task.successors = tuple(successor for successor in task.successors if successor.name not in self.ignore)
-            if not task.host:  # `expects` and `expires` follow another line of their task
-                raise ValueError(event.task)
-            self.tasks[event.task] = task
+            return
+        task = tasks.get(event.task) or Task()
+        task.note(event, writer.host, writer.name)
+        if task.successors and self.ignore:
+            task.successors = tuple(successor for successor in task.successors if successor.name not in self.ignore)
+        if not task.host:  # `expects` and `expires` follow another line of their task
+            raise ValueError(event.task)
+        tasks[event.task] = task
 
 
 def _has_only_cr(head: bytes) -> bool:
@@ -281,6 +303,13 @@ def _checked(line: str) -> Event:
     if not line.removesuffix("\r").replace("\t", "").isprintable():
         raise ValueError(line[:100])
     return parse(line.removesuffix("\r"))
+
+
+def _size(path: Path) -> int:
+    try:
+        return path.stat().st_size
+    except FileNotFoundError:  # rotated away
+        return 0
 
 
 def _modified(path: Path) -> float:

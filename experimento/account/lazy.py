@@ -1,6 +1,6 @@
 """A mapping that loads most of its items only on demand."""
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, ItemsView, Iterator, Mapping, ValuesView
 from functools import cache
 from typing import TypeVar
 
@@ -31,11 +31,19 @@ class Lazy(Mapping[str, Value]):
         return iter(self._load())
 
     def __getitem__(self, key: str) -> Value:
+        if self._load.cache_info().currsize:
+            return self._load()[key]
         if key in self.loaded:
             return self.loaded[key]
-        if self._load.cache_info().currsize or self._may_hide(key):
+        if self._may_hide(key):
             return self._load()[key]
         raise KeyError(key)
+
+    def items(self) -> ItemsView[str, Value]:
+        return self._load().items()
+
+    def values(self) -> ValuesView[Value]:
+        return self._load().values()
 
     def changed(self, change: Callable[[Mapping[str, Value]], Mapping[str, Value]]) -> "Lazy[Value]":
         """Return the result of a change that leaves the hidden items as they are."""

@@ -19,6 +19,7 @@ _COUNTERS = {  # (kind, detail) → counter; other events use the counter named 
     ("finished", IGNORED): "ignored",
 }
 _ATTEMPT = re.compile(r"attempt (\d{1,3})")
+ANNOTATIONS = (Kind.EXPIRES, Kind.EXPECTS)  # they add to a known task, and leave its times alone
 _KINDS = frozenset(map(str, Kind)) - {str(Kind.WORKER)}
 _STEPS = 64  # worker events kept per task; a crash loop has no end
 

@@ -1,0 +1,50 @@
+"""Map the ids that clients and witnesses use to the requests in the journals."""
+
+from collections.abc import Collection, Iterator
+from itertools import chain, compress
+from math import inf
+
+from comun.inputs.id_spelling import Spellings, similar_ids
+from experimento.account.endings import request_of
+from experimento.account.journals import Journals
+
+
+class Directory:
+    """Every task and request in the journals as they are now. It holds the ids of hidden tasks, but not the tasks."""
+
+    def __init__(self, journals: Journals) -> None:
+        self._sample = journals.sample
+        self._hidden: dict[str, str] = {}  # task → request, unless they have one id
+        self._task_named: list[str] = []  # those other tasks
+        self.began: dict[str, float] = {}  # request → the time of its first line, in epoch seconds
+        for task_id, task in self._sample.items():
+            request = request_of(task_id, self._sample)
+            self.began[request] = min((task.first or task.at) / 1e6, self.began.get(request, inf))
+        for task_id, request, time in journals.index.hidden_ids() if journals.index else ():
+            self.began[request] = time / 1e6
+            if task_id == request:
+                self._task_named.append(task_id)
+            else:
+                self._hidden[task_id] = request
+
+    def request_of(self, name: str) -> str:
+        """Return the request of a task; any other id is its own request."""
+        return request_of(name, self._sample) if name in self._sample else self._hidden.get(name, name)
+
+    def task_ids(self) -> Iterator[str]:
+        """Yield the id of every task."""
+        return chain(self._sample, self._task_named, self._hidden)
+
+    def ids(self) -> Iterator[str]:
+        """Yield the ids of the tasks and requests, like `Journals.ids`."""
+        yield from self.task_ids()
+        yield from (name for task in self._sample.values() for name in (task.request, task.root, task.parent) if name)
+        yield from self._hidden.values()
+
+
+def spellings_of(names: Collection[str], journals: Journals, others: Collection[str]) -> Spellings:
+    """Return the spellings that the journals, or else `others`, have for these names, without holding all their ids."""
+    if journals.index is None:
+        return Spellings(chain(journals.ids(), others))
+    unknown = compress(names, (journals.index.locate(names)["group"] == 0).tobytes())
+    return Spellings(similar_ids(unknown, chain(journals.ids(), others)))

@@ -1,0 +1,80 @@
+"""Decide which tasks and requests may be folded, by running the ordinary code on one example of each."""
+
+from collections.abc import Callable, Hashable, Mapping
+from dataclasses import fields
+from functools import partial
+
+import numpy as np
+
+from celery_accounting.event import Event, Role
+from experimento.account.endings import request_of
+from experimento.account.folding.digests import Digests, Integers
+from experimento.account.folding.lines import Lines
+from experimento.account.folding.shapes import IGNORED, UNFOLDABLE
+from experimento.account.folding.storage import Table
+from experimento.account.gaps import Damage, inferred
+from experimento.account.tasks import Stage, Task, settle
+from experimento.account.writers import Writer
+
+Note = Callable[[dict[str, Task], Event, Writer], None]
+"""Records a line in some tasks. Raises ValueError."""
+
+# Fields whose values vary among equivalent tasks. Any other field must be equal.
+_VARIABLE = frozenset(
+    ("request", "parent", "root", "process", "receiver", "host", "at", "first", "ended", "expires", "why")
+)
+_FIELDS = [field.name for field in fields(Task) if field.name not in (*_VARIABLE, "successors", "steps")]
+
+
+class Forms:
+    """Numbers the forms of finished tasks. Lines in another order often give the same form."""
+
+    def __init__(self, lines: Lines, note: Note) -> None:
+        self._lines, self._note = lines, note
+        self._by_signature: dict[int, int] = {}
+        self._numbers: dict[Hashable, int] = {}
+
+    def __call__(self, signatures: Digests, lines_of: Callable[[int], Table]) -> Integers:
+        """Return the form of each signature. `lines_of` gives the lines of a task with the signature at an index."""
+        forms = np.empty(len(signatures), np.int64)
+        for index, signature in enumerate(signatures.tolist()):
+            if signature not in self._by_signature:
+                self._by_signature[signature] = self._form(lines_of(index))
+            forms[index] = self._by_signature[signature]
+        return forms
+
+    def _form(self, rows: Table) -> int:
+        if rows["is_ignored"].any():
+            return IGNORED if rows["is_ignored"].all() else UNFOLDABLE
+        if rows["is_annotation"][0]:  # its earlier lines name another request
+            return UNFOLDABLE
+        tasks: dict[str, Task] = {}
+        for _line in self._lines.replay(rows, partial(self._note, tasks)):
+            pass
+        task = next(iter(tasks.values()))
+        if not _is_finished(task):
+            return UNFOLDABLE
+        form = (
+            *(getattr(task, name) for name in _FIELDS),
+            *(bool(getattr(task, name)) for name in sorted(_VARIABLE)),
+            *((successor.role, bool(successor.task), successor.name) for successor in task.successors),
+        )
+        return self._numbers.setdefault(form, IGNORED + 1 + len(self._numbers))
+
+
+def _is_finished(task: Task) -> bool:
+    """Return whether a task has finished, whichever processes are alive and whatever other requests show."""
+    # Without a request header, the members of a chord whose body has no id are searched for among all tasks.
+    has_open_chord = not task.request and any(s.role is Role.CHORD and not s.task for s in task.successors)
+    is_recorded = task.received >= task.started and not task.runners
+    return is_recorded and not has_open_chord and settle("", task, {}, (), lambda _task: True) is Stage.FINISHED
+
+
+def sole_request(tasks: Mapping[str, Task]) -> str | None:
+    """Return the request of a group's tasks; None if there are several, or the rules need their ids or times."""
+    requests = {request_of(task_id, tasks) for task_id in tasks}
+    if len(requests) != 1 or any(gap.damage is not Damage.PUBLISHER for gap in inferred(tasks, ())):
+        return None
+    request = requests.pop()
+    # In a journal without successors, the rules test whether the id of a request that is no task is a UUID.
+    return request if request in tasks or any(task.has_canvas for task in tasks.values()) else None

@@ -1,0 +1,209 @@
+"""The shapes of all requests in large journals, and the tasks of those that have been replayed."""
+
+from collections import defaultdict
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from functools import partial
+
+import numpy as np
+
+from experimento.account.folding.columns import LINE
+from experimento.account.folding.digests import (
+    Digests,
+    Mask,
+    combine,
+    digest_texts,
+    distinct,
+    find,
+    run_starts,
+)
+from experimento.account.folding.forms import Forms, Note, sole_request
+from experimento.account.folding.lines import Lines, each
+from experimento.account.folding.shapes import IGNORED, MENTION, OUTSIDE, TASK, shapes_of, shared_groups
+from experimento.account.folding.storage import Buckets, Table, join, table
+from experimento.account.lazy import Lazy
+from experimento.account.tasks import Task
+
+Classify = Callable[[Table], Digests]
+"""Returns the class of the request of each `TASK` row. Requests of one class must have the same shape."""
+
+_EXAMPLE = np.dtype([("key", "u8"), ("offset", "i8"), ("group", "u8"), ("place", "i8")])
+
+
+class Index:
+    """Every group is either *replayed*, with its tasks in `tasks`, or *hidden* behind a replayed one of its shape.
+
+    A group is hidden only if all its tasks have finished and none of its ids occurs in another group. Once replayed,
+    it stays so.
+    """
+
+    def __init__(self, lines: Lines, note: Note) -> None:
+        self.lines, self._note, self._forms = lines, note, Forms(lines, note)
+        self.tasks: dict[str, Task] = {}  # in the order of their first lines
+        self._origins = np.empty(0, LINE)  # the first line of each of them
+        self._replayed = distinct()
+        self._indexed = 0  # bytes of the spool
+        self._shapes, self._mentions = Buckets(TASK, "group"), Buckets(MENTION, "id")
+        self._shared = distinct()  # groups that have an id in common with another
+
+    def update(self) -> bool:
+        """Replay every group that cannot be hidden, and an example of each shape. Return whether lines were new."""
+        if self._indexed == self.lines.text.size:
+            return False
+        self._shapes, self._mentions = Buckets(TASK, "group"), Buckets(MENTION, "id")
+        names: dict[str, int] = {}
+        hosts = np.array([names.setdefault(writer.host, len(names)) for writer in self.lines.writers.listed])
+        unfoldable, new_lines = [], []
+        for rows in self.lines.rows.batches():
+            shapes = shapes_of(rows, hosts, self._forms)
+            self._shapes.add(shapes.tasks)
+            self._mentions.add(shapes.mentions)
+            unfoldable.append(shapes.unfoldable)
+            if self._indexed:
+                new_rows = rows.compress(rows["offset"] >= self._indexed)
+                new_lines.append(new_rows.compress(self.is_replayed(new_rows["group"])))
+        self._indexed = self.lines.text.size
+        self._shared = distinct(*map(shared_groups, self._mentions.batches()))
+        examples = self.examples(_shape)
+        # Some rules ask which workers read a queue.
+        receipts = _earliest((rows, combine(rows["form"], rows["receiver"])) for rows in self._foldable_rows())
+        self.replay(distinct(*unfoldable, self._shared, examples["group"], receipts["group"]), join(new_lines, LINE))
+        self.replay_classes(_shape, self._unsound(examples))
+        return True
+
+    def everything(self) -> dict[str, Task]:
+        """Replay all groups, and return their tasks."""
+        self.replay(distinct(*(rows["group"] for rows in self._hidden_rows())))
+        return self.tasks
+
+    def all_tasks(self) -> Lazy[Task]:
+        """Return all tasks, without replaying any until a hidden one is needed."""
+        hidden = sum(int((rows["form"] != IGNORED).sum()) for rows in self._hidden_rows())
+        return Lazy(self.tasks, hidden, self.hides(), self.everything)
+
+    def replay(self, groups: Digests, new_lines: Table | None = None) -> None:
+        """Build the tasks of these groups. `new_lines` are those that groups replayed earlier have gained."""
+        groups = distinct(groups[~self.is_replayed(groups)])
+        rows = self.lines.of(groups) if new_lines is None else join([self.lines.of(groups), new_lines], LINE)
+        if not len(rows):
+            return
+        tasks, firsts = dict(self.tasks), []  # earlier accounts keep the dictionary that they have
+        known = len(tasks)
+        for index in self.lines.replay(rows, partial(self._note, tasks)):
+            if len(tasks) > known:
+                known += 1
+                firsts.append(index)
+        origins, ids = join([self._origins, rows.take(firsts)], LINE), list(tasks)
+        order = origins["offset"].argsort()
+        self.tasks = {ids[place]: tasks[ids[place]] for place in each(order)}
+        self._origins, self._replayed = origins.take(order), distinct(self._replayed, groups)
+
+    def replay_classes(self, classify: Classify, classes: Sequence[int]) -> None:
+        """Replay all requests of some classes."""
+        wanted = distinct(np.array(classes, np.uint64))
+        batches = self._hidden_rows() if classes else ()
+        self.replay(distinct(*(rows["group"][find(wanted, classify(rows))[1]] for rows in batches)))
+
+    def is_replayed(self, groups: Digests) -> Mask:
+        """Return which of these groups have their tasks in `tasks`."""
+        return find(self._replayed, groups)[1]
+
+    def examples(self, classify: Classify) -> Table:
+        """Return the group with the earliest task for each class and place, so that a sample keeps their order.
+
+        The example for place 0 is the *stand-in* of its class, and its `key` is that class.
+        """
+
+        def keys(rows: Table) -> Digests:
+            classes = classify(rows)
+            return np.where(rows["place"] == 0, classes, combine(classes, rows["place"]))
+
+        return _earliest((rows, keys(rows)) for rows in self._foldable_rows())
+
+    def stand_ins(self, examples: Table) -> dict[int, list[str]]:
+        """Return the ids of the tasks of each class's stand-in, which must have been replayed."""
+        first = examples.compress(examples["place"] == 0)
+        classes = dict(zip(first["group"].tolist(), first["key"].tolist(), strict=True))
+        members, ids = defaultdict(list), list(self.tasks)
+        for place in each(np.flatnonzero(find(distinct(first["group"]), self._origins["group"])[1])):
+            members[classes[int(self._origins["group"][place])]].append(ids[place])
+        return dict(members)
+
+    def hidden_requests(self, classify: Classify) -> dict[int, int]:
+        """Return the number of hidden requests in each class."""
+        totals: dict[int, int] = defaultdict(int)
+        for rows in self._hidden_rows():
+            classes, counts = np.unique(classify(rows.compress(rows["place"] == 0)), return_counts=True)
+            for key, count in zip(classes.tolist(), counts.tolist(), strict=True):
+                totals[key] += count
+        return dict(totals)
+
+    def hidden_ids(self) -> Iterator[tuple[str, str, int]]:
+        """Yield the id of each hidden task, that of its request, and the time of the request's first line."""
+        offsets, times = [np.zeros(0, np.int64)], [np.zeros(0, np.int64)]
+        for rows in self._hidden_rows():
+            offsets.append(rows["offset"][rows["form"] != IGNORED])
+            times.append(rows["first"][rows["form"] != IGNORED])
+        starts = np.concatenate(offsets)
+        order = starts.argsort()
+        lines = self.lines.text.lines(each(starts[order]))
+        for line, time in zip(lines, each(np.concatenate(times)[order]), strict=True):
+            task, request, _parent, root = line.split("\t")[5:9]
+            yield task, task if request == task else request or root or task, time
+
+    def locate(self, names: Collection[str]) -> Table:
+        """Return a `MENTION` row for each name. Its group is 0 if no line mentions the name."""
+        ids = digest_texts(names)
+        located, order = table(MENTION, id=ids, group=0, place=OUTSIDE), ids.argsort()
+        ids = ids[order]
+        for rows in self._mentions.buckets_of(ids):
+            if len(rows):
+                mentions = rows.take(rows["id"].argsort())
+                start, end = ids.searchsorted(mentions["id"][0]), ids.searchsorted(mentions["id"][-1], "right")
+                places, is_there = find(np.ascontiguousarray(mentions["id"]), ids[start:end])
+                located[order[start:end][is_there]] = mentions.take(places[is_there])
+        return located
+
+    def is_hidden(self, located: Table) -> Mask:
+        """Return which of these names belong to hidden groups."""
+        return (located["group"] != 0) & ~self.is_replayed(located["group"])  # type: ignore[no-any-return]
+
+    def hides(self) -> Callable[[str], bool]:
+        """Return a test of whether a name belongs to a group that is hidden at this moment."""
+        replayed = self._replayed
+
+        def is_hidden(name: str) -> bool:
+            groups = self.locate([name])["group"]
+            return bool(groups[0]) and not find(replayed, groups)[1][0]
+
+        return lambda name: bool(name) and is_hidden(name)
+
+    def _foldable_rows(self) -> Iterator[Table]:
+        return (rows.compress(~find(self._shared, rows["group"])[1]) for rows in self._shapes.batches())
+
+    def _hidden_rows(self) -> Iterator[Table]:
+        return (rows.compress(~self.is_replayed(rows["group"])) for rows in self._shapes.batches())
+
+    def _unsound(self, examples: Table) -> list[int]:
+        """Return the shapes whose tasks are not exactly one request, named like its group."""
+        groups = dict(zip(examples["key"].tolist(), examples["group"].tolist(), strict=True))
+        members = self.stand_ins(examples)
+        requests = {shape: sole_request({name: self.tasks[name] for name in ids}) for shape, ids in members.items()}
+        names = digest_texts([request or "" for request in requests.values()]).tolist()
+        return [shape for shape, name in zip(requests, names, strict=True) if name != groups[shape]]
+
+
+def _shape(rows: Table) -> Digests:
+    return rows["shape"]
+
+
+def _earliest(batches: Iterable[tuple[Table, Digests]]) -> Table:
+    """Return an `_EXAMPLE` for the earliest `TASK` row with each key."""
+    examples = np.empty(0, _EXAMPLE)
+    for rows, keys in batches:
+        new = table(_EXAMPLE, key=keys, offset=rows["offset"], group=rows["group"], place=rows["place"])
+        examples = join([examples, new], _EXAMPLE)
+        examples = examples.take(examples["key"].argsort())
+        starts = run_starts(examples["key"])
+        earliest = np.minimum.reduceat(examples["offset"], starts)
+        examples = examples.compress(examples["offset"] == np.repeat(earliest, np.diff(starts, append=len(examples))))
+    return examples

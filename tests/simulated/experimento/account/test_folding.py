@@ -1,0 +1,268 @@
+"""A folded account equals the one that the rules give when they see every request."""
+
+import os
+import random
+import re
+import shutil
+import uuid
+from dataclasses import replace
+from math import inf
+
+import pytest
+
+from experimento.account import collect, journals, render
+from experimento.account.collect import Asked, look
+from experimento.account.diagram import mermaid
+from experimento.account.endings import Fate, Held
+from experimento.account.evidence import State
+from experimento.account.folding import index, storage
+from experimento.account.gaps import Damage
+from experimento.account.hops import path_of
+from experimento.account.journals import Journals
+from experimento.account.structure import Part, ended
+from experimento.account.tasks import Stage
+from experimento.account.witnesses.result_backend import Result, Results
+from tests.simulated.experimento.account import test_account_evidence as evidence
+from tests.support.planted_canvases import World
+
+SEEDS = range(int(os.environ.get("FOLDING_SEEDS", "2")))  # for each change
+SEGMENT = 150  # lines
+NAMES = ["fetch", "resize", "store"]
+
+
+class RepeatingWorld(World):
+    """Runs a few kinds of request many times each, with new ids and at varying intervals."""
+
+    def __init__(self, chance):
+        super().__init__(chance)
+        self._ids, self._varies = random.Random(chance.random()), chance.random() < 0.5
+        kinds = [chance.random() for _ in range(4)] * 3
+        for _ in range(80):
+            self.chance = random.Random(chance.choice([*kinds, chance.random()]))
+            self._now += chance.choice([0] * 40 + [10_000_000_000])  # more than the allowed clock skew
+            self.request()
+        self.chance = chance
+
+    def _id(self):
+        return str(uuid.UUID(int=self._ids.getrandbits(128)))
+
+    def _canvas(self, depth):
+        return super()._canvas(min(depth, 1))
+
+    def _start(self, node, parent, attempt=1):
+        kind = self.chance
+        self.chance = self._ids if self._varies else kind  # choose the worker afresh
+        child = super()._start(node, parent, attempt)
+        self.chance = kind
+        return child
+
+    def _deliver(self, node, parent):
+        if node.plant != "nothing" and self._ids.random() < 0.8:  # most requests of each kind succeed
+            node.plant = "nothing"
+        super()._deliver(node, parent)
+
+
+def rewrite(folder, change):
+    for path in folder.glob("*.tsv"):
+        path.write_bytes(change(path.read_bytes()))
+        path.with_suffix(".length").unlink(missing_ok=True)
+
+
+def change_columns(chance, folder, share, change):
+    def changed(line):
+        columns = line.split(b"\t")
+        if len(columns) == 11 and columns[4] != b"worker" and chance.random() < share:
+            change(columns)
+        return b"\t".join(columns)
+
+    rewrite(folder, lambda text: b"\n".join(map(changed, text.split(b"\n"))))
+
+
+def nothing(_chance, _folder, _given):
+    pass
+
+
+def copy_journals(_chance, folder, _given):
+    shutil.copytree(folder, folder.with_name("copy"))
+    folder.with_name("copy").rename(folder / "copy")
+
+
+def resave(chance, folder, _given):
+    path = evidence.any_segment(chance, folder)
+    text = path.read_text("latin-1")
+    forms = [text.replace("\n", "\r\n").encode(), text.replace("\n", "\r").encode(), text.encode("utf-16")]
+    path.write_bytes(chance.choice([*forms, text.encode("utf-8-sig")]))
+
+
+def use_accents(chance, folder, _given):
+    spelling = chance.choice(["ñandú".encode(), "ñandú".encode("cp1252"), "a\u200bb".encode()])
+    rewrite(folder, lambda text: text.replace(b"Error", spelling).replace(b"Retry", b"Retry " + spelling * 30))
+
+
+def swap_lines(chance, folder, _given):
+    def swapped(text):
+        lines = text.splitlines(keepends=True)
+        for place in chance.sample(range(len(lines)), len(lines) // 20):
+            lines[place : place + 2] = lines[place : place + 2][::-1]
+        return b"".join(lines)
+
+    rewrite(folder, swapped)
+
+
+def write_as_first_release(_chance, folder, _given):
+    """It has no `expects` and `worker` lines, and no attempt numbers."""
+    numbers = {}
+    for path in Journals((folder,)).files():
+        lines = [line.split(b"\t") for line in re.sub(rb"attempt \d", b"", path.read_bytes()).splitlines()]
+        lines = [columns for columns in lines if len(columns) == 11 and columns[4] not in (b"expects", b"worker")]
+        for columns in lines:
+            writer = path.name.partition(".")[0], columns[1]
+            numbers[writer] = numbers.get(writer, 0) + 1
+            columns[2] = b"%d" % numbers[writer]
+        path.write_bytes(b"".join(b"\t".join(columns) + b"\n" for columns in lines))
+        path.with_suffix(".length").unlink(missing_ok=True)
+
+
+def drop_request_header(chance, folder, _given):
+    change_columns(chance, folder, chance.choice([1, 0.01]), lambda columns: columns.__setitem__(6, b""))
+
+
+def name_requests(_chance, folder, given):
+    change_columns(random.Random(0), folder, 1, lambda columns: columns.__setitem__(6, b"order-" + columns[6]))
+    given["accepted"] = given["accepted"] and [f"order-{name}" for name in given["accepted"]]
+
+
+def cross_ids(chance, folder, given):
+    ids = [name.encode() for name in given["requests"]]
+    change_columns(chance, folder, 0.004, lambda columns: columns.__setitem__(chance.randint(5, 8), chance.choice(ids)))
+
+
+def misspell_columns(chance, folder, _given):
+    values = [b"", b"0", b"+7", b" 12", b"-5", b"9" * 20, b"expires", b"worker", b"x" * 200]
+    change_columns(chance, folder, 0.004, lambda cells: cells.__setitem__(chance.randint(1, 10), chance.choice(values)))
+
+
+def add_etas(chance, folder, _given):
+    def delayed(match):
+        return b"%s eta=2026-01-01T00:00:%02d+00:00" % (match[0], chance.randrange(60))
+
+    rewrite(folder, lambda text: re.sub(rb"attempt \d", delayed, text))
+
+
+def lose_many_messages(chance, folder, _given):
+    change_columns(
+        chance, folder, 0.1, lambda columns: columns.__setitem__(5, columns[5] + b"!" * (columns[4] == b"published"))
+    )
+
+
+def respell(chance, _folder, given):
+    def spelled(name):
+        return chance.choice([name, name.upper(), name.replace("-", ""), f"{{{name}}}"])
+
+    given["accepted"] = given["accepted"] and list(map(spelled, given["accepted"]))
+    given["effects"] = given["effects"] and {spelled(name): times for name, times in given["effects"].items()}
+
+
+def disturb_witnesses(chance, _folder, given):
+    for name in chance.sample(given["requests"], 12):
+        if given["effects"] is not None:
+            given["effects"][name] = chance.choice([0, 0, 2])
+        if given["states"]:
+            given["states"][chance.choice(list(given["states"]))] = chance.choice(list(State))
+    given["held"] = replace(given["held"], ids={**given["held"].ids, name: chance.choice([Stage.QUEUED, Stage.TAKEN])})
+
+
+CHANGES = [
+    *(nothing, copy_journals, resave, use_accents, swap_lines, write_as_first_release, drop_request_header),
+    *(name_requests, cross_ids, misspell_columns, add_etas, lose_many_messages, respell, disturb_witnesses),
+    *evidence.DAMAGES,
+]
+
+
+def write(world, folder):
+    folder.mkdir(parents=True)
+    for host, lines in world.lines.items():
+        for number, start in enumerate(range(0, len(lines), SEGMENT), 1):
+            size = (folder / f"{host}.{number}.tsv").write_bytes(b"".join(lines[start : start + SEGMENT]))
+            (folder / f"{host}.{number}.length").write_text(str(size))
+
+
+def question(chance, given):
+    effects, states = given["effects"], given["states"]
+    accepted = given["accepted"]
+    if accepted and chance.random() < 0.5:  # some requests, one that is in no journal, and the ids of other tasks
+        accepted = [*chance.sample(accepted, 25), str(uuid.UUID(int=1)), *chance.sample(given["tasks"], 5)]
+    backend = ("backend", lambda ids: {name: Result(states[name]) for name in ids if name in states})
+    return Asked(
+        "redis://broker",
+        witness=None if effects is None else lambda _ids: effects,
+        accepted=accepted,
+        results=None if states is None else Results([backend]),
+        parts=chance.choice([(), (), [Part(name, chance.randint(1, 2), chance.random() < 0.8) for name in NAMES]]),
+        longest=chance.choice([600, 1e10]),
+    )
+
+
+def summary(account, reader):
+    """Return everything that the terminal and the reports other than JSON show."""
+    path = path_of(account)
+    # A sample knows that a publisher's journal is missing, but not the exact period, which nothing uses.
+    gaps = [gap.name if gap.damage is Damage.PUBLISHER else gap for gap in account.gaps]
+    return {
+        "fates": {fate: account.count(fate) for fate in Fate},
+        "not done": list(account.of(*set(Fate) - {Fate.DONE}).items()),
+        "troubles": render.troubles(account),
+        "markdown": render.as_markdown(account, path),
+        "graph": (path, mermaid(path)),
+        "gaps": sorted(map(repr, gaps)),
+        "sizes": (len(account.endings), len(account.tasks), len(reader.tasks), reader.events, reader.unreadable),
+        "rest": (account.is_partial, account.strangers, account.doubts, account.respelled),
+    }
+
+
+def details(account, reader):
+    document = render.as_document(account, path_of(account))
+    return [document, list(document["endings"]), *account.tasks.items(), set(reader.ids()), ended(account, NAMES)]
+
+
+@pytest.fixture
+def broker(monkeypatch):
+    """Make small journals span several blocks and batches, and return the contents of a stub broker."""
+    contents = {}
+    monkeypatch.setattr(journals, "_BLOCK", 8_000)
+    monkeypatch.setattr(storage, "BATCH", 400)
+    monkeypatch.setattr(collect.broker, "read", lambda _address, _queues: contents["held"])
+    monkeypatch.setattr(collect.broker, "misplaced", lambda *_arguments: None)
+    return contents
+
+
+def refuse_to_unfold(_index):
+    raise AssertionError("every request was replayed")
+
+
+@pytest.mark.parametrize("change", CHANGES, ids=lambda change: change.__name__)
+def test_a_folded_account_equals_the_plain_one(change, broker, tmp_path, monkeypatch):
+    for seed in SEEDS:
+        chance = random.Random(f"{change.__name__} {seed}")
+        world, folder = RepeatingWorld(chance), tmp_path / str(seed) / "journals"
+        write(world, folder)
+        given = evidence.sources(world) | {"requests": list(world.planted), "tasks": list(world.states)}
+        for each in (change, *chance.sample(CHANGES[2:], chance.choice([0, 0, 1, 2]))):
+            each(chance, folder, given)
+        broker["held"] = chance.choice([given["held"], given["held"], Held(counts={"celery": chance.randrange(6)})])
+        asked, ignore = question(chance, given), chance.choice([(), (), (), ["notify"], ["resize"]])
+        readers = [Journals((folder,), ignore, folded_from=size) for size in (inf, 0)]
+        if chance.random() < 0.5:  # poll while the journals grow
+            contents = {path: path.read_bytes() for path in readers[0].files()}
+            for path, content in contents.items():
+                path.write_bytes(content[: chance.randrange(len(content) + 1) if content.isascii() else None])
+            early = [summary(look(reader, asked), reader) for reader in readers]
+            assert early[1] == early[0], seed
+            for path, content in contents.items():
+                path.write_bytes(content)
+        with monkeypatch.context() as patch:
+            patch.setattr(index.Index, "everything", refuse_to_unfold)
+            plain, folded = (look(reader, asked) for reader in readers)
+            assert summary(folded, readers[1]) == summary(plain, readers[0]), seed
+        assert details(folded, readers[1]) == details(plain, readers[0]), seed
+        assert summary(folded, readers[1]) == summary(plain, readers[0]), seed
