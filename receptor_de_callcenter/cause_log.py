@@ -55,6 +55,10 @@ class CauseLog:
             return f"{line}\n{format_traceback(error)}"
         if cause.code is Code.TLS and "verify" in str(error.__cause__):
             return _("{line}; una autoridad propia va en SSL_CERT_FILE", line=line)
-        if cause.code is Code.CLIENT and isinstance(error, SuiteError) and getattr(error, "detail", None):
+        if (
+            cause.code in (Code.CLIENT, Code.STATUS)
+            and isinstance(error, SuiteError)
+            and getattr(error, "detail", None)
+        ):
             return f"{line}: {clean(error)}"  # the HTTP client's explanation of its own limit
         return line

@@ -61,7 +61,8 @@ def connect(component: Component, timeout: float, headers: Mapping[str, str]) ->
             return True
         if failure.cause.code is Code.TIMEOUT:
             raise TimeoutError
-        if failure.error and (component.kind == "python" or failure.cause.code is Code.CLIENT):
+        is_limit = failure.cause.code is Code.CLIENT or (component.kind in WEB and failure.cause.code is Code.STATUS)
+        if failure.error and (component.kind == "python" or is_limit):
             raise failure.error
         return False
 

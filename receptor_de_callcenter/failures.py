@@ -14,7 +14,7 @@ from types import TracebackType
 from typing import NamedTuple
 
 from comun.causes import Cause, Code
-from comun.reasons import is_exhausted
+from comun.reasons import DURING_LOOKUP, is_exhausted
 
 # Python's own messages for these errors name identifiers and types, never values.
 _PROGRAMMING_ERRORS = (
@@ -61,6 +61,13 @@ def network_cause(exc: BaseException, host: str) -> Cause | None:
     if isinstance(error, ConnectionRefusedError) or f"[Errno {errno.ECONNREFUSED}]" in str(error):
         return Cause(Code.REFUSED)
     return Cause(Code.TIMEOUT if isinstance(error, TimeoutError) else Code.CONNECTION, name or type(error).__name__)
+
+
+def timeout_cause(exc: BaseException, host: str, seconds: float) -> Cause:
+    """Return the cause for a probe that timed out: DNS if it was still waiting for the host's address."""
+    if any(DURING_LOOKUP in getattr(error, "__notes__", ()) for error in chain(exc)):
+        return Cause(Code.DNS, f"{host}, > {seconds:g} s")
+    return Cause(Code.TIMEOUT, f"{seconds:g} s")
 
 
 def summarize(exc: BaseException) -> str:

@@ -11,11 +11,11 @@ from comun.config.targets import Conditions
 from comun.http import client
 from comun.http.body import BODY_LIMIT
 from comun.http.connection import Connection, Destination
-from comun.http.errors import ClientLimit, HttpError
+from comun.http.errors import ClientLimit, HttpError, RedirectLimit
 from comun.i18n.language import _
 from receptor_de_callcenter import conditions
 from receptor_de_callcenter.failures import Failure, chain, network_cause
-from receptor_de_callcenter.probes import Probe, dns_timeout
+from receptor_de_callcenter.probes import Probe
 
 _HEADERS = {
     "User-Agent": "availability-experiment",
@@ -34,7 +34,7 @@ class HttpProbe(Probe):
         Raises ConfigurationError for an invalid URL, or an invalid proxy or certificate variable.
         """
         self._url = client.parse_url(url)
-        self._host = self._url.host or ""
+        self.host = self._url.host or ""
         self._destination = Destination()
         self._destination.route(self._url)
         given = {name.lower() for name in headers}
@@ -53,10 +53,6 @@ class HttpProbe(Probe):
             await connection.close()
         return Failure(cause) if cause else None
 
-    def timeout_cause(self, seconds: float) -> Cause:
-        is_resolving = self._destination.resolver.is_waiting
-        return dns_timeout(self._host, seconds) if is_resolving else super().timeout_cause(seconds)
-
     def _judge(self, response: client.Response, connection: Connection) -> Cause | None:
         """Evaluate the conditions. Raises ClientLimit if the response is no evidence either way."""
         if cause := conditions.check_status(self._wanted, response.status):
@@ -64,7 +60,7 @@ class HttpProbe(Probe):
         if response.diverted and not conditions.needs_body(self._wanted):  # a login page answers 200, too
             redirect = response.diverted.partition(";")[0]  # a session id may follow
             why = _("no juzga la página a la que se redirige ({to})", to=redirect)
-            raise ClientLimit(why, detail=f"HTTP {redirect}")
+            raise RedirectLimit(why, detail=f"HTTP {redirect}")
         if cause := conditions.check_body(self._wanted, response.body):
             if response.unread:
                 detail = f"body > {BODY_LIMIT >> 20} MiB" if response.body else "Content-Encoding"
@@ -76,7 +72,9 @@ class HttpProbe(Probe):
         return None
 
     def _error_cause(self, exc: HttpError) -> Cause:
-        network = network_cause(exc, self._host)
+        if isinstance(exc, RedirectLimit):  # the target's own answer, such as a redirect to a maintenance page
+            return Cause(Code.STATUS, exc.detail)
+        network = network_cause(exc, self.host)
         if isinstance(exc, ClientLimit):
             underlying = (network.detail or network.code) if network else type(exc.__cause__).__name__
             return Cause(Code.CLIENT, exc.detail or underlying)

@@ -13,7 +13,7 @@ from comun.causes import Cause, Code
 from comun.config.targets import Target
 from receptor_de_callcenter.conditions import check_latency
 from receptor_de_callcenter.event_loop import ProbeLoop, probe_loop
-from receptor_de_callcenter.failures import Failure
+from receptor_de_callcenter.failures import Failure, timeout_cause
 from receptor_de_callcenter.probes import Probe
 
 STALL = 1.0  # seconds of event loop lag from which a timeout may be this process's fault
@@ -111,9 +111,10 @@ class ProbeQueue:
         try:
             async with asyncio.timeout(timeout):
                 failure = await self._probe.run(check_id)
-        except TimeoutError:
+        except TimeoutError as exc:
             self._timed_out, lag = True, loop.lag() - earlier_lag
-            return Failure(self._probe.timeout_cause(timeout)), lag if lag >= max(STALL, timeout / 2) else 0.0
+            is_stalled = lag >= max(STALL, timeout / 2)
+            return Failure(timeout_cause(exc, self._probe.host, timeout)), lag if is_stalled else 0.0
         except Exception as exc:  # noqa: BLE001 every check gets an answer
             return Failure(Cause(Code.CLIENT, type(exc).__name__), exc), 0.0
         self._timed_out = False

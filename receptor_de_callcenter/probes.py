@@ -1,6 +1,7 @@
 """The probes of each kind of target: simulated, TCP, Redis and Python function. HTTP is in `http_probe`."""
 
 import asyncio
+import errno
 import importlib
 import socket
 import sys
@@ -18,26 +19,25 @@ from comun.errors import ConfigurationError
 from comun.i18n.language import _
 from comun.installation import WORK_DIR
 from comun.messages import Status
-from comun.reasons import is_exhausted
+from comun.reasons import DURING_LOOKUP
 from comun.store import refusal
 from receptor_de_callcenter.availability import behave
-from receptor_de_callcenter.event_loop import DaemonThreads
-from receptor_de_callcenter.failures import Failure, network_cause, summarize
+from receptor_de_callcenter.event_loop import MOST_PROBES, DaemonThreads
+from receptor_de_callcenter.failures import Failure, chain, network_cause, summarize, timeout_cause
 
 MALFORMED = Cause(Code.PROTOCOL, "malformed")  # the simulated option of that name
+_NO_DESCRIPTORS = (errno.EMFILE, errno.ENFILE)
 _threads = DaemonThreads()
 
 
 class Probe:
     """The probe of one target. The caller limits its duration by cancelling `run`."""
 
+    host = ""  # the target's host name, if it has one
+
     async def run(self, check_id: str) -> Failure | None:
         """Return None if the target is available. An exception counts as a failure of the receptor itself."""
         raise NotImplementedError
-
-    def timeout_cause(self, seconds: float) -> Cause:
-        """Return the cause for a run that was cancelled after `seconds`."""
-        return Cause(Code.TIMEOUT, f"{seconds:g} s")
 
 
 class SimulatedProbe(Probe):
@@ -64,17 +64,17 @@ class TcpProbe(Probe):
 
     def __init__(self, url: str) -> None:
         parts = urlsplit(url)
-        self._host, self._port = parts.hostname or "", parts.port or 0
-        self._is_resolved = False  # whether the latest DNS lookup to start or end has ended
+        self.host, self._port = parts.hostname or "", parts.port or 0
 
     async def run(self, check_id: str) -> Failure | None:
         loop = asyncio.get_running_loop()
-        self._is_resolved = False
         try:
-            addresses = await loop.getaddrinfo(self._host, self._port, type=socket.SOCK_STREAM)
+            addresses = await loop.getaddrinfo(self.host, self._port, type=socket.SOCK_STREAM)
         except (OSError, UnicodeError) as exc:  # UnicodeError: a label of the name is empty or too long
-            return Failure(network_cause(exc, self._host) or Cause(Code.DNS, self._host), exc)
-        self._is_resolved = True
+            return Failure(network_cause(exc, self.host) or Cause(Code.DNS, self.host), exc)
+        except asyncio.CancelledError as exc:
+            exc.add_note(DURING_LOOKUP)
+            raise
         failures = []
         for family, kind, protocol, _name, address in addresses:
             try:
@@ -82,18 +82,11 @@ class TcpProbe(Probe):
                     sock.setblocking(False)
                     await loop.sock_connect(sock, address)
             except OSError as exc:
-                failures.append(Failure(network_cause(exc, self._host) or Cause(Code.CONNECTION), exc))
+                failures.append(Failure(network_cause(exc, self.host) or Cause(Code.CONNECTION), exc))
             else:
                 return None
         # A refusal says more about the service than an address family that this machine cannot reach.
         return min(failures, key=lambda failure: failure.cause.code is not Code.REFUSED)
-
-    def timeout_cause(self, seconds: float) -> Cause:
-        return super().timeout_cause(seconds) if self._is_resolved else dns_timeout(self._host, seconds)
-
-
-def dns_timeout(host: str, seconds: float) -> Cause:
-    return Cause(Code.DNS, f"{host}, > {seconds:g} s")
 
 
 class BlockingProbe(Probe):
@@ -127,22 +120,24 @@ class RedisProbe(BlockingProbe):
 
     def __init__(self, url: str, timeout: float, most_stuck: int) -> None:
         super().__init__(most_stuck)
-        self._host, self._timeout = urlsplit(url).hostname or "", timeout
-        self._client = redis.Redis.from_url(url, socket_timeout=timeout, socket_connect_timeout=timeout)
+        self.host, self._timeout = urlsplit(url).hostname or "", timeout
+        self._client = redis.Redis.from_url(
+            url, socket_timeout=timeout, socket_connect_timeout=timeout, max_connections=MOST_PROBES
+        )
 
     def call(self, check_id: str) -> Failure | None:
         try:
             return None if self._client.ping() else Failure(Cause(Code.PROTOCOL, "PING"))
         except redis.TimeoutError as exc:
-            return Failure(self.timeout_cause(self._timeout), exc)
+            return Failure(timeout_cause(exc, self.host, self._timeout), exc)
         except redis.ResponseError as exc:
             return Failure(Cause(Code.STATUS, f"Redis {refusal(exc) or 'ERR'}"), exc)
         except (redis.AuthenticationError, redis.BusyLoadingError) as exc:  # error replies, despite their base class
             return Failure(Cause(Code.STATUS, f"Redis {type(exc).__name__}"), exc)
         except redis.ConnectionError as exc:
-            return Failure(network_cause(exc, self._host) or Cause(Code.CONNECTION, "EOF"), exc)
+            return Failure(network_cause(exc, self.host) or Cause(Code.CONNECTION, "EOF"), exc)
         except Exception as exc:  # noqa: BLE001 redis-py raises all kinds of errors for another protocol's replies
-            return Failure(network_cause(exc, self._host) or Cause(Code.PROTOCOL, "≠ Redis"), exc)
+            return Failure(network_cause(exc, self.host) or Cause(Code.PROTOCOL, "≠ Redis"), exc)
 
 
 class FunctionProbe(BlockingProbe):
@@ -159,7 +154,7 @@ class FunctionProbe(BlockingProbe):
             return Failure(Cause(Code.TIMEOUT, type(exc).__name__), exc)
         except BaseException as exc:  # noqa: BLE001 every check gets an answer, even after `sys.exit()`
             # A function's EAGAIN or EADDRINUSE may be about the component, but descriptors belong to this process.
-            is_ours = is_exhausted(exc) and summarize(exc).endswith(("EMFILE", "ENFILE"))
+            is_ours = any(isinstance(error, OSError) and error.errno in _NO_DESCRIPTORS for error in chain(exc))
             return Failure(Cause(Code.CLIENT if is_ours else Code.EXCEPTION, summarize(exc)), exc)
         if not isinstance(result, bool):
             detail = f"{type(result).__name__} ≠ bool"

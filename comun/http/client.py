@@ -11,7 +11,7 @@ from yarl import URL
 from comun.errors import ConfigurationError
 from comun.http.body import BODY_LIMIT, CorruptBody, UnsupportedCoding, decompress, to_utf8
 from comun.http.connection import Connection, Destination
-from comun.http.errors import ClientLimit, HttpError
+from comun.http.errors import ClientLimit, HttpError, RedirectLimit
 from comun.i18n.language import _
 from comun.text import clean
 
@@ -113,7 +113,7 @@ async def request(
     cookies: aiohttp.CookieJar | None = None
     diverted, visited = "", {(method, url, "")}
     while response.status in REDIRECTS and response.status not in final and "Location" in response.headers:
-        target = _redirect_target(url, response.headers["Location"])
+        target = _redirect_target(url, response.headers["Location"], response.status)
         to_get = response.status == HTTPStatus.SEE_OTHER or (response.status in (301, 302) and method == "POST")
         moved = response.status not in _PERMANENT and target.path.rstrip("/") != url.path.rstrip("/")
         if moved or (to_get and method != "GET"):
@@ -132,7 +132,7 @@ async def request(
     return _decode(response, raw, connection.limit, diverted)
 
 
-def _redirect_target(url: URL, location: str) -> URL:
+def _redirect_target(url: URL, location: str, status: int) -> URL:
     """Resolve a Location header. Other origins are refused, except an upgrade to HTTPS on the same host.
 
     This keeps load and credentials away from third parties.
@@ -145,7 +145,7 @@ def _redirect_target(url: URL, location: str) -> URL:
     if target.raw_host != url.raw_host or not (same_origin or (url.scheme, target.scheme) == ("http", "https")):
         origin = clean(f"{target.scheme}://{target.host_port_subcomponent or ''}", 80)
         why = _("no sigue la redirección a otro origen, {origin}", origin=origin)
-        raise ClientLimit(why, detail=f"HTTP 3xx → {origin}")
+        raise RedirectLimit(why, detail=f"HTTP {status} → {origin}")
     return target.with_user(url.user).with_password(url.password)
 
 

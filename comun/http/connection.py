@@ -16,6 +16,7 @@ from comun.http.body import BODY_LIMIT
 from comun.http.errors import ClientLimit, translate
 from comun.http.network import proxy_for, tls_context
 from comun.i18n.language import _
+from comun.reasons import DURING_LOOKUP
 
 HEADER_LIMIT = 128 << 10  # bytes of one header
 MOST_HEADERS = 512
@@ -178,11 +179,6 @@ class _SharedResolver(AbstractResolver):
         self._lookups: dict[tuple[str, int], asyncio.Task[list[ResolveResult]]] = {}
         self._until = 0.0
 
-    @property
-    def is_waiting(self) -> bool:
-        """Whether a lookup is still unanswered."""
-        return not all(lookup.done() for lookup in self._lookups.values())
-
     async def resolve(
         self, host: str, port: int = 0, family: socket.AddressFamily = socket.AF_INET
     ) -> list[ResolveResult]:
@@ -193,7 +189,11 @@ class _SharedResolver(AbstractResolver):
             lookup = asyncio.create_task(aiohttp.ThreadedResolver().resolve(host, port, family))
             lookup.add_done_callback(_failed)  # retrieves the error even if every request has timed out
             self._lookups[host, port] = lookup
-        return await asyncio.shield(lookup)
+        try:
+            return await asyncio.shield(lookup)
+        except asyncio.CancelledError as exc:
+            exc.add_note(DURING_LOOKUP)
+            raise
 
     async def close(self) -> None:
         """Release nothing: lookups end by themselves."""

@@ -39,6 +39,10 @@ class ClientLimit(HttpError):
     """Raised when this client, its machine or its proxy ends a request, which says nothing about the service."""
 
 
+class RedirectLimit(ClientLimit):
+    """Raised for a redirect that this client does not follow, or whose destination is no evidence of success."""
+
+
 def translate(exc: Exception, *, proxied: bool = False) -> HttpError:
     """Convert an error of aiohttp or of the operating system."""
     if isinstance(exc, aiohttp.ClientHttpProxyError):

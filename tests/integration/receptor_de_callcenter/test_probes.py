@@ -66,10 +66,11 @@ def replying(raw):
         # The client's limits say nothing about the target.
         (response(b"x", "Content-Encoding: zstd"), {"body_contains": "y"}, Cause(Code.CLIENT, "Content-Encoding")),
         (response(b"x" * 5_000_000), {"body_contains": "y"}, Cause(Code.CLIENT, "body > 4 MiB")),
+        # Another origin gets neither a request nor the credentials.
         (
             response(b"", f"Location: http://127.0.0.2:1/?token={SECRET}", status=302),
             {},
-            Cause(Code.CLIENT, "HTTP 3xx → http://127.0.0.2:1"),
+            Cause(Code.STATUS, "HTTP 302 → http://127.0.0.2:1"),
         ),
     ],
     ids=lambda value: "" if isinstance(value, bytes) else None,
@@ -93,7 +94,7 @@ def test_a_header_of_the_target_replaces_the_default_one():
 def test_a_redirect_to_another_page_is_judged_only_by_a_condition_on_the_body():
     moved = response(b"", f"Location: /login;session={SECRET}", status=302)
     with answering(lambda request: moved if request.path == "/status" else OK) as server:
-        assert cause_of(server.url) == Cause(Code.CLIENT, "HTTP 302 → /login")
+        assert cause_of(server.url) == Cause(Code.STATUS, "HTTP 302 → /login")
         assert cause_of(server.url, json={"status": "UP"}) is None
         assert cause_of(server.url, body_contains="orders").code is Code.BODY
 
