@@ -8,7 +8,7 @@ const CHANGES = { // [status that sets the colour and icon, label]
   better: ['met', _('mejor')],
   worse: ['not_met', _('peor')],
   shifted: ['shifted', _('distinto')],
-  unknown: ['silent', _('no se puede decir')],
+  unknown: ['silent', _('faltan datos')],
 };
 const MOST_CHANGES = 4; // other figures that join the main table because they changed
 

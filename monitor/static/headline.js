@@ -2,7 +2,7 @@
 
 import { SPANS } from './chart.js';
 import { $, _, ago, count, lasting, mark, ngettext, percent, serverNow, share, write } from './common.js';
-import { VERDICTS, judgedFigures, reportLink, shortName, statusOf } from './run_labels.js';
+import { VERDICTS, faultCount, judgedFigures, reportLink, shortName, statusOf } from './run_labels.js';
 import { drawInterval, windowRow } from './windows.js';
 
 const RULES = { // explanation of each verdict, which must stay valid under continuous monitoring
@@ -25,7 +25,8 @@ export function showLastRun(runs) {
   mark($('last-run'), run ? statusOf(run.verdict) : 'unknown', run ? VERDICTS[run.verdict] : _('Todavía ninguna'));
   $('last-run-figures').replaceChildren(...(run ? judgedFigures(run, MOST_FIGURES) : []));
   if (!run) return;
-  write($('last-run-name'), [shortName(run), run.system, run.interrupted && _('interrumpida')].filter(Boolean).join(' · '));
+  const name = run.kind === 'faults' ? faultCount(run) : shortName(run);
+  write($('last-run-name'), [name, run.system, run.interrupted && _('interrumpida')].filter(Boolean).join(' · '));
   $('last-run-report').replaceChildren(...(run.report ? ['· ', reportLink(run)] : []));
 }
 
@@ -38,7 +39,7 @@ export function showEvidence({ broker, requirement: { metric, target, verdict, w
   let note = ngettext(
     'El Monitor respondió a tiempo el {got} de {n} consulta en {window}; se exige el {target}.',
     'El Monitor respondió a tiempo el {got} de {n} consultas en {window}; se exige el {target}.', got?.total, figures);
-  if (got?.ratio == null) note = _('Se exige servicio ≥ {target} en {window}: aún no hay consultas.', asked);
+  if (got?.ratio == null) note = _('Se exige servicio ≥ {target} en {window}: aún no hay consultas al call center.', asked);
   write($('verdict-note'), !broker.ok && !broker.seen ? _('Todavía no hay datos.') : note);
   $('missed').hidden = verdict !== 'not_met';
   write($('missed'), verdict === 'not_met' ? _('El Monitor no cumple el requisito del {target} en {window}.', asked) : '');

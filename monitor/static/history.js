@@ -1,4 +1,4 @@
-// The page's chart and the choice of its target. Until the user chooses, it shows the target with most to show.
+// The page's chart and the choice of its target. Until the user chooses, it follows the incidents.
 
 import { Chart } from './chart.js';
 import { $ } from './common.js';
@@ -16,8 +16,9 @@ export function showHistory(state) {
   chart.show(state);
 }
 
-/** Return the target of an open incident, else the call center if it is being asked, else the last one to fail. */
+/** Stay on a target while it is down. Otherwise prefer an open incident, a busy call center, then the last incident. */
 function suggest({ targets, incidents, timeline }) {
+  if (targets.items.some(({ name, state }) => name === chart.view.target && state === 'down')) return chart.view.target;
   const [latest] = incidents.items.filter(({ target }) => targets.items.some(({ name }) => name === target));
   if (latest && latest.recovered == null) return latest.target;
   const isAsked = ['available', 'unavailable', 'unanswered', 'refused'].some((name) => timeline[name].some(Boolean));

@@ -15,7 +15,7 @@ export function showIncidents(prefix, incidents) {
   $(`${prefix}no-incidents`).hidden = incidents.length > 0;
   const isExpanded = more.getAttribute('aria-expanded') === 'true';
   more.hidden = incidents.length <= SHOWN;
-  write(more, isExpanded ? _('Mostrar menos') : _('Mostrar {n}', { n: count(incidents.length) }));
+  write(more, isExpanded ? _('Mostrar menos') : _('Mostrar más'));
   more.onclick = () => {
     more.setAttribute('aria-expanded', !isExpanded);
     showIncidents(prefix, incidents);

@@ -1,6 +1,6 @@
 // The name, verdict, judged figures and report link of a run, as the headline and the run list show them.
 
-import { WORDS, _, count, lasting, make, percent } from './common.js';
+import { WORDS, _, count, lasting, make, ngettext, percent } from './common.js';
 
 export const VERDICTS = { ...WORDS, broken: _('La contabilidad no cuadra'), failed: _('No se pudo hacer') };
 const FORMATS = { share: percent, time: (microseconds) => lasting(microseconds / 1000), count };
@@ -9,6 +9,7 @@ const SEVERITY = ['failed', 'broken', 'not_met', 'inconclusive', null, 'met'];
 /** Return the status that gives a verdict its colour and icon. */
 export const statusOf = (verdict) => ({ broken: 'not_met', failed: 'not_met' })[verdict] ?? verdict ?? 'silent';
 export const shortName = ({ name }) => name.replace(/^\d{8}-\d{6}-/, '');
+export const faultCount = ({ faults: { length: n } }) => ngettext('{n} fallo inyectado', '{n} fallos inyectados', n, { n: count(n) });
 
 export function reportLink(run) {
   const href = `runs/${encodeURIComponent(run.name)}/${run.kind === 'faults' ? 'faults' : 'report'}.html`;

@@ -1,9 +1,9 @@
 // Runs: list them with their reports, mark two for comparison, and start, follow or stop a load run.
 
-import { $, _, at, count, day, get, lasting, make, mark, minute, moment, ngettext, perSecond, serverNow, WORDS, write } from './common.js';
+import { $, _, at, count, day, get, lasting, make, mark, minute, moment, perSecond, serverNow, WORDS, write } from './common.js';
 import { compare } from './comparison.js';
 import { showLastRun } from './headline.js';
-import { VERDICTS, judgedFigures, reportLink, shortName, statusOf } from './run_labels.js';
+import { VERDICTS, faultCount, judgedFigures, reportLink, shortName, statusOf } from './run_labels.js';
 
 const STAGES = {
   starting: _('Empieza'), loading: _('Pone carga'), settling: _('Espera las últimas respuestas y concilia'),
@@ -100,7 +100,7 @@ function showCurrent(current, isGoing) {
 function runRow(run) {
   const box = make('input', { type: 'checkbox', 'aria-label': _('Marcar {name} para comparar', run), value: run.name });
   box.addEventListener('change', () => choose(run.name, box.checked));
-  const what = run.kind === 'faults' ? faults(run.faults.length) : load(run.asked, run.seconds);
+  const what = run.kind === 'faults' ? faultCount(run) : load(run.asked, run.seconds);
   return make('tr', {}, make('td', {}, run.kind === 'faults' ? '' : box),
     make('th', { scope: 'row' }, shortName(run), make('small', {}, [when(run), run.system, what].filter(Boolean).join(' · '))),
     verdictCell(run),
@@ -109,7 +109,6 @@ function runRow(run) {
 }
 
 const when = ({ started }) => (started == null ? '' : `${day.format(started * 1000)}, ${minute.format(started * 1000)}`);
-const faults = (n) => ngettext('{n} fallo inyectado', '{n} fallos inyectados', n, { n: count(n) });
 
 function verdictCell({ name, verdict, interrupted }) {
   const { current } = known;

@@ -88,9 +88,11 @@ async function ask() {
   $('target-trail').onclick = () => openTrail(check);
 }
 
+/** Follow the address's fragment, also when the browser goes back. */
 function openLinked() {
   const name = new URLSearchParams(location.hash.slice(1)).get(FRAGMENT);
-  if (name && state) openTarget(name);
+  if (!name) $('target').close();
+  else if (state) openTarget(name);
 }
 
 $('target-ask').addEventListener('click', ask);

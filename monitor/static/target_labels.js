@@ -60,6 +60,7 @@ export function showStrip(strip, { recent }) {
 export function offerTargets(select, { targets }, chosen) {
   select.hidden = targets.total < 2;
   const names = new Set([DEFAULT, ...[chosen, ...targets.items.map(({ name }) => name)].sort()]);
-  reconcile(select, [...names], (name) => name, (name) => make('option', { value: name }, nameOf(name)));
+  const isInUse = select.matches(':focus') && select.value === chosen; // new options would close its list
+  if (!isInUse) reconcile(select, [...names], (name) => name, (name) => make('option', { value: name }, nameOf(name)));
   if (select.value !== chosen) select.value = chosen;
 }

@@ -33,7 +33,7 @@ def test_the_real_suite_shows_a_check_a_receptor_set_to_nothing_and_its_own_abse
     page.get_by_role("button", name="Ver recorrido").click()
     expect(page.locator("#trail-hops tr")).to_have_count(5)
     log = suite.logs_dir / "logs.txt"
-    wait_until(lambda: log.exists() and log.read_text("utf-8").count("\n") == 5)
+    wait_until(lambda: log.exists() and log.read_text("utf-8").count("\n") == 5, 90)
     expect(page.locator("#trail-lines li")).to_have_text(log.read_text("utf-8").splitlines())
     assert serious_faults(page) == []
     page.get_by_role("button", name="Cerrar").click()

@@ -130,6 +130,17 @@ def test_a_linked_target_shows_its_detail_and_is_checked_in_english(
 
     page.reload()
     expect(page.locator("#target-status")).to_have_text("Unavailable :(")
+    page.go_back()
+    expect(page.locator("#target")).to_be_hidden()
+
+
+def test_a_broker_that_never_answered_gives_a_page_without_targets(stub: PanelStub, visit: Visit) -> None:
+    stub.targets = []
+    stub.change(broker={"ok": False, "seen": None})
+    page = visit.open(stub.url, wait_for="#broker-away")
+    expect(page).to_have_title("Sin noticias · Experimento de disponibilidad")
+    expect(page.locator("#no-targets")).to_be_hidden()
+    assert serious_faults(page) == []
 
 
 def test_a_link_to_an_unknown_target_says_so(stub: PanelStub, visit: Visit) -> None:
