@@ -4,10 +4,10 @@ import sys
 import tempfile
 from pathlib import Path
 
-from playwright.sync_api import expect
 from rich.console import Console
 from rich.syntax import Syntax
 
+from assets import panel
 from assets.pictures import Camera, camera, picture
 from assets.stage import ROOT, Suite, suite, until
 
@@ -27,7 +27,8 @@ def main() -> None:
             files(pictures, running)
             normal_load(pictures, running)
             report(pictures)
-            panel(pictures, running)
+            panel.after_a_run(pictures, running)
+        panel.with_targets(pictures, Path(folder, "targets"))
         with suite(Path(folder, "overloaded"), MONITOR_MAX_IN_FLIGHT="60") as running:
             overload(pictures, running)
 
@@ -68,24 +69,6 @@ def report(pictures: Camera) -> None:
     """The report of the run that has just ended."""
     with pictures.page((ROOT / "runs" / "latest" / "report.html").resolve().as_uri(), height=1300) as page:
         page.screenshot(path=picture("report"))
-
-
-def panel(pictures: Camera, running: Suite) -> None:
-    """The panel wide and narrow, light and dark, and the trail of one check."""
-    running.type(sys.executable, "-m", "experimento", "restart", "platform")
-    load(running, "20")
-    with pictures.page(running.url, height=1060) as page:
-        page.get_by_role("button", name="Consultar estado").click()
-        page.get_by_role("button", name="Ver recorrido").wait_for()
-        page.screenshot(path=picture("panel"), full_page=True)
-        page.get_by_role("button", name="Ver recorrido").click()
-        expect(page.locator("#trail-picture circle")).to_have_count(5)
-        page.screenshot(path=picture("trail"), clip={"x": 380, "y": 170, "width": 680, "height": 720})
-    for name, width, height, scheme in (("panel_dark", 1440, 1060, "dark"), ("panel_mobile", 375, 1700, "light")):
-        with pictures.page(running.url, width=width, height=height, scheme=scheme) as page:
-            for list_ in ("#checks", "#runs"):
-                expect(page.locator(f"{list_} tr").first).to_be_visible()
-            page.screenshot(path=picture(name), full_page=scheme == "dark")
 
 
 def overload(pictures: Camera, running: Suite) -> None:
