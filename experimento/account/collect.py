@@ -19,6 +19,7 @@ from experimento.account.evidence import Doubt, Source, State
 from experimento.account.folding.sampling import Answers, sampled
 from experimento.account.journals import Journals
 from experimento.account.lazy import loaded
+from experimento.account.pins import pinned
 from experimento.account.structure import Part, held_against
 from experimento.account.tasks import Task
 from experimento.account.witnesses.result_backend import Results
@@ -65,6 +66,17 @@ def settled(
     early. Raises ConfigurationError and OSError. Raises StoreUnavailable if the broker or a witness is unreachable at
     the first poll or when the wait ends.
     """
+    with pinned(journals.folders):
+        return _poll(journals, asked, reading, waiting, is_stopped)
+
+
+def _poll(
+    journals: Journals,
+    asked: Asked,
+    reading: Callable[[int], object],
+    waiting: Callable[[Account], object],
+    is_stopped: Callable[[], bool],
+) -> Account:
     deadline = time.monotonic() + asked.wait
     before: Mapping[str, str] | None = None  # doubtful request → its task
     is_second = False  # whether the extra snapshot for missing times was taken

@@ -1,12 +1,13 @@
 """Map the ids that clients and witnesses use to the requests in the journals."""
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
 from itertools import chain, compress
 from math import inf
 
 from comun.inputs.id_spelling import Spellings, similar_ids
 from experimento.account.endings import request_of
 from experimento.account.journals import Journals
+from experimento.account.tasks import Task
 
 
 class Directory:
@@ -48,3 +49,20 @@ def spellings_of(names: Collection[str], journals: Journals, others: Collection[
         return Spellings(chain(journals.ids(), others))
     unknown = compress(names, (journals.index.locate(names)["group"] == 0).tobytes())
     return Spellings(similar_ids(unknown, chain(journals.ids(), others)))
+
+
+def resolve(
+    journals: Journals, names: Collection[str], since: float = inf
+) -> tuple[dict[str, str], Mapping[str, Task]]:
+    """Return the request of each name, and some tasks.
+
+    They include all tasks of those requests, and of any request with a line at `since` (microseconds) or later.
+    """
+    spelled = spellings_of(names, journals, ())
+    own = {name: spelled(name) for name in names}
+    if index := journals.index:
+        located = index.locate(own.values())
+        index.replay(located["group"][index.is_hidden(located)])
+        index.replay_since(since)
+    tasks = journals.sample
+    return {name: request_of(known, tasks) for name, known in own.items()}, tasks

@@ -7,7 +7,7 @@ from enum import Enum
 from experimento.account.brokers.details import Details
 from experimento.account.evidence import Doubt
 from experimento.account.gaps import Gap
-from experimento.account.lazy import changed, loaded
+from experimento.account.lazy import Lazy, changed, loaded
 from experimento.account.tasks import Stage, Task
 from experimento.findings.worker import Worker
 
@@ -105,6 +105,13 @@ class Account:
     def sample(self) -> Mapping[str, Task]:
         """The tasks in memory. Each stands for `Task.copies` tasks, which is more than one only in DONE requests."""
         return loaded(self.tasks)
+
+    @property
+    def own_tasks(self) -> Mapping[str, Task]:
+        """Every task of the requests in `endings`, and possibly others. Cheaper than `tasks` for a few requests."""
+        if isinstance(self.tasks, Lazy) and isinstance(self.endings, Lazy):
+            return loaded(self.tasks.load())  # one step, which may still hide other requests
+        return self.sample
 
     @property
     def contradictions(self) -> dict[str, Ending]:

@@ -1,7 +1,7 @@
 """Gaps in the journals, and the tasks and requests that they could hide."""
 
 from collections import Counter
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass, replace
 from enum import Enum
 from math import inf
@@ -71,10 +71,13 @@ class Gap:
             yield replace(self, first=number + 1)
 
 
-def inferred(tasks: Mapping[str, Task], ignored: Collection[str]) -> list[Gap]:
+def inferred(
+    tasks: Mapping[str, Task], ignored: Collection[str], is_past: Callable[[Task], bool] | None = None
+) -> list[Gap]:
     """Return the gaps that the tasks themselves reveal.
 
-    `ignored`: ids that were left out on purpose. A request header proves that the publisher keeps a journal.
+    `ignored`: ids that were left out on purpose. `is_past` selects tasks whose gaps do not matter. A request header
+    proves that the publisher keeps a journal.
     """
     gaps: dict[tuple[Damage, str], Gap] = {}
     has_receipts = any(task.received for task in tasks.values())  # a custom task strategy sends no such signal
@@ -93,6 +96,8 @@ def inferred(tasks: Mapping[str, Task], ignored: Collection[str]) -> list[Gap]:
             continue
         if damage is Damage.PARENT and task.published:
             continue  # its publisher's journal is here: the parent is a task of another application
+        if is_past and is_past(task):
+            continue
         gap = gaps.setdefault((damage, name or task.host), Gap(task.host, 0, 0, 0, since=inf, damage=damage, name=name))
         gap.since, gap.until = min(gap.since, task.first), max(gap.until, task.at)
     return list(gaps.values())

@@ -5,7 +5,6 @@ import re
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from functools import partial
-from itertools import islice
 from math import inf
 from pathlib import Path
 from typing import BinaryIO, cast
@@ -15,45 +14,26 @@ from comun import files
 from comun.errors import ConfigurationError
 from comun.formats import check_version
 from comun.i18n.language import _
-from comun.inputs.text_reader import LIST_LIMIT, UnreadableText, decode_line, detect_encoding, stream_lines
+from comun.inputs.text_reader import LIST_LIMIT, UnreadableText
 from comun.installation import accounting_install_command
 from experimento.account.folding.index import Index
 from experimento.account.folding.lines import Lines
 from experimento.account.gaps import SKEW, Damage, Gap, inferred
+from experimento.account.history import History
+from experimento.account.pins import pins_of
+from experimento.account.segments import SUFFIX, Segment, blocks, find, identify, split_lines
 from experimento.account.tasks import Task
 from experimento.account.writers import Writer, Writers
 
 __all__ = ["INCOMPLETE", "SKEW", "SUFFIX", "Gap", "Journals"]
 
-SUFFIX = ".tsv"
 INCOMPLETE = ".incomplete"  # HOST.incomplete: its mtime is that host's last failed write, to within a minute
 LENGTH = ".length"  # HOST.NUMBER.length: a lower bound on the segment's size
 FOLDED_FROM = 8 * 1024 * 1024  # bytes of journals, about 10,000 tasks, from which folding is the faster way
 _MINUTE = 60_000_000  # microseconds
-_BLOCK = 1 << 22  # bytes read at once
-_LINES = 20_000  # lines taken at once from a re-saved journal
-_HEAD = 16_384  # bytes that show a file's encoding and line ending
-_START = f"{VERSION}\t"  # prefix of every line
+_LENGTH_LIMIT = 16_384  # bytes read from a length file
 _VERSIONED = re.compile(r"([0-9]{1,4})\t[0-9]+\.[^\t]+\t[0-9]+\t[0-9]{16}\t").match  # no torn line matches
 _MOST_UNREADABLE = 100_000  # a file with more lines than this and no event is not a journal
-
-
-@dataclass(slots=True)
-class _Segment:
-    """The reader's position in one file."""
-
-    end: int = 0  # bytes read
-    first: int = 0  # the time of the first line; 0 without one
-    last: int = 0  # the time of the latest line
-    is_cut: bool = False  # the file ends within a line
-    has_shrunk: bool = False  # since it was first read
-    corrupt: list[Gap] = field(default_factory=list)  # runs of unreadable lines
-
-    def advance(self, time: int) -> None:
-        """Record a readable line, which ends any run of unreadable ones."""
-        self.first, self.last = self.first or time, time
-        if self.corrupt and self.corrupt[-1].until == inf:
-            self.corrupt[-1].until = time
 
 
 @dataclass
@@ -71,7 +51,7 @@ class Journals:
     folded_from: float = field(default_factory=lambda: FOLDED_FROM, kw_only=True)
     index: Index | None = field(default=None, init=False)
     _writers: Writers = field(default_factory=Writers)
-    _segments: dict[Path, _Segment] = field(default_factory=dict)
+    _segments: dict[Path, Segment] = field(default_factory=dict)
     _ignored: set[str] = field(default_factory=set)  # ids of the tasks with those names
     _workers: set[str] = field(default_factory=set)  # node names of the workers whose journals are here
     _peers: dict[str, int] = field(default_factory=dict)  # node name → when one of those workers first saw it
@@ -83,14 +63,18 @@ class Journals:
 
     def files(self, suffix: str = SUFFIX) -> list[Path]:
         """Return the files with this suffix, in segment order. Raises OSError for an unreadable folder."""
-        paths = (
-            Path(place, name)
-            for folder in self.folders
-            for place, _folders, names in os.walk(folder, onerror=_refuse)
-            for name in names
-            if name.endswith(suffix)
-        )
-        return sorted(paths, key=_segment)  # by number: the lines of one process are read in order
+        pins = pins_of(self.folders) if suffix == SUFFIX else None
+        paths = find(self.folders, suffix).union(pins.paths() if pins else ())
+        return sorted(sorted(paths), key=identify)  # by number: the lines of one process are read in order
+
+    def open(self, path: Path) -> BinaryIO:
+        """Open a segment, also one that was rotated away while `pinned`. Raises OSError."""
+        try:
+            return files.open_bytes(path, "rb")
+        except FileNotFoundError:
+            if (pins := pins_of(self.folders)) and (source := pins.open(path)):
+                return source
+            raise
 
     def check(self) -> None:
         """Raise ConfigurationError if a folder is missing or there is no journal, which is no evidence of loss."""
@@ -116,14 +100,14 @@ class Journals:
 
     def size(self) -> int:
         """Return how many bytes are still to be read."""
-        return sum(max(0, _size(path) - self._segments.get(path, _Segment()).end) for path in self.files())
+        return sum(max(0, self._size(path) - self._segments.get(path, Segment()).end) for path in self.files())
 
     def read(self, progress: Callable[[int], object] = lambda _read: None) -> None:
         """Read all new complete lines, calling `progress` with each block's size in bytes. Raises OSError."""
         if self.index is None and not (self.events or self.tasks) and self.size() >= self.folded_from:
             self.index = Index(Lines(self._writers, self.ignore), self._note_task)
         for path in self.files():
-            host, seen = _segment(path)[1], 0
+            host, seen = identify(path)[1], 0
             for block, length in self._blocks(path):
                 seen += self._take_block(path, host, block)
                 progress(length)
@@ -134,7 +118,10 @@ class Journals:
             self.tasks = self.index.all_tasks()
 
     def gaps(self) -> list[Gap]:
-        """Return every known gap: missing, unreadable and truncated lines, and missing journals."""
+        """Return every known gap: missing, unreadable and truncated lines, and missing journals.
+
+        While the folders are pinned for a run, those from before it are left out if the journals had been rotated.
+        """
         numbered = [gap for writer in self._writers.values() for gap in writer.gaps]
         corrupt = [
             spot
@@ -147,8 +134,18 @@ class Journals:
             Gap("", 0, 0, inf, since=self._peers[name], damage=Damage.WORKER, name=name)
             for name in sorted(self._peers.keys() - self._workers)
         ]
-        damaged = [*unwritten, *self._truncated(), *self._rotated_away(), *numbered, *corrupt]
-        return [*damaged, *workers, *inferred(self.sample, self._ignored)]
+        history = pins.history if (pins := pins_of(self.folders)) else None
+        damaged = [*unwritten, *self._truncated(), *self._rotated_away(history), *numbered, *corrupt]
+        if history is None:
+            return [*damaged, *workers, *inferred(self.sample, self._ignored)]
+        return [*history.later(damaged), *workers, *inferred(self.sample, self._ignored, history.has_ended)]
+
+    def _size(self, path: Path) -> int:
+        try:
+            with self.open(path) as source:
+                return source.seek(0, os.SEEK_END)
+        except FileNotFoundError:  # rotated away
+            return 0
 
     def _truncated(self) -> Iterator[Gap]:
         """Yield a gap for each truncated segment, which line numbers cannot reveal."""
@@ -165,45 +162,27 @@ class Journals:
                 short.add(path)
         for path in sorted(short):
             until = max(_modified(path), _modified(path.with_suffix(LENGTH)))
-            since = self._segments.get(path, _Segment()).last
-            yield Gap(_segment(path)[1], 0, 0, until, since=since, damage=Damage.TRUNCATED)
+            since = self._segments.get(path, Segment()).last
+            yield Gap(identify(path)[1], 0, 0, until, since=since, damage=Damage.TRUNCATED)
 
-    def _rotated_away(self) -> Iterator[Gap]:
+    def _rotated_away(self, history: History | None) -> Iterator[Gap]:
         """Yield a gap for each segment whose predecessor is gone: it may have held all lines of a process."""
-        known = {_segment(path): segment for path, segment in self._segments.items()}
-        for (folder, host, number), segment in known.items():
-            if number > 1 and (folder, host, number - 1) not in known:
+        known = set(map(identify, self._segments))
+        for path, segment in self._segments.items():
+            folder, host, number = identify(path)
+            if number > 1 and (folder, host, number - 1) not in known and not (history and path in history.segments):
                 yield Gap(host, 0, 0, segment.first or inf, made_way=True)
 
     def _blocks(self, path: Path) -> Iterator[tuple[bytes | list[str], int]]:
-        """Yield a file's new complete lines in blocks. An unterminated last line is left for the next read."""
         try:
-            source = files.open_bytes(path, "rb")
+            source = self.open(path)
         except FileNotFoundError:
             if path.is_symlink():
                 raise
             return  # rotated away: the line numbers will show the gap
-        segment = self._segments.setdefault(path, _Segment())
-        segment.is_cut = False
+        segment = self._segments.setdefault(path, Segment())
         with source:
-            if source.seek(0, os.SEEK_END) < segment.end:  # truncated in place: reread, skipping known lines
-                segment.end, segment.has_shrunk = 0, True
-            source.seek(0)
-            head = source.read(_HEAD)
-            codec, mark = detect_encoding(head)
-            if (codec != "utf-8" and head[mark:].decode(codec, "ignore").startswith(_START)) or _has_only_cr(head):
-                yield from _resaved(source, path, segment)
-                return
-            source.seek(segment.end or (mark if codec == "utf-8" else 0))
-            while block := source.read(_BLOCK):
-                whole = block.rfind(b"\n") + 1
-                if not whole and len(block) < _BLOCK:
-                    segment.is_cut = True
-                    break
-                whole = whole or _BLOCK  # a power failure can leave megabytes without a newline
-                source.seek(whole - len(block), 1)
-                segment.end = source.tell()
-                yield block[:whole], whole
+            yield from blocks(source, path, segment)
 
     def _take_block(self, path: Path, host: str, block: bytes | list[str]) -> int:
         """Take in a block, at once if it can be folded and all its lines are ordinary. Return the number of lines."""
@@ -214,7 +193,7 @@ class Journals:
             self._segments[path].advance(taken.first)
             self._segments[path].advance(taken.last)
             return taken.events
-        lines = _lines(block[:-1]) if isinstance(block, bytes) else block
+        lines = split_lines(block[:-1]) if isinstance(block, bytes) else block
         self._take(path, host, lines)
         if self.index:
             self.index.lines.flush()
@@ -264,38 +243,10 @@ class Journals:
         tasks[event.task] = task
 
 
-def _has_only_cr(head: bytes) -> bool:
-    return b"\r" + _START.encode() in head and b"\n" not in head
-
-
-def _resaved(source: BinaryIO, path: Path, segment: _Segment) -> Iterator[tuple[list[str], int]]:
-    """Yield the lines of a journal that was saved as UTF-16 or with CR line endings. No writer appends to it."""
-    if source.seek(0, os.SEEK_END) == segment.end:
-        return
-    source.seek(0)
-    lines = stream_lines(source, path, None, allow_nul=True)
-    while block := list(islice(lines, _LINES)):
-        before, segment.end = segment.end, max(segment.end, source.tell())
-        yield block, segment.end - before
-
-
-def _lines(block: bytes) -> list[str]:
-    try:
-        return block.decode().split("\n")
-    except UnicodeDecodeError:
-        return [_line(line) for line in block.split(b"\n")]
-
-
-def _line(line: bytes) -> str:
-    """Decode a line. Windows-1252 is accepted in the task's name and the detail; in an id it means corruption."""
-    ids = b"".join(line.split(b"\t")[: Event._fields.index("name")])
-    return decode_line(line) if ids.isascii() else line.decode(errors="surrogateescape")
-
-
 def _length(record: Path) -> int:
     """Return the number in a length file. Raises OSError and ValueError."""
     with files.open_bytes(record, "rb") as source:
-        return int(source.read(_HEAD) or 0)
+        return int(source.read(_LENGTH_LIMIT) or 0)
 
 
 def _checked(line: str) -> Event:
@@ -305,27 +256,9 @@ def _checked(line: str) -> Event:
     return parse(line.removesuffix("\r"))
 
 
-def _size(path: Path) -> int:
-    try:
-        return path.stat().st_size
-    except FileNotFoundError:  # rotated away
-        return 0
-
-
 def _modified(path: Path) -> float:
     """Return a time after the last write to a file, in microseconds; 0 if the file is gone."""
     try:
         return path.stat().st_mtime * 1e6 + _MINUTE
     except FileNotFoundError:
         return 0
-
-
-def _refuse(exc: OSError) -> None:
-    if not isinstance(exc, FileNotFoundError):  # the folder is created with the first event
-        raise exc
-
-
-def _segment(path: Path) -> tuple[Path, str, int]:
-    """Return the folder, host and number of a segment or its length file; the number is 0 if the name has none."""
-    host, _dot, number = path.stem.rpartition(".")
-    return (path.parent, host, int(number)) if number.isdecimal() else (path.parent, host or number, 0)

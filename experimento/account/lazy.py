@@ -22,32 +22,32 @@ class Lazy(Mapping[str, Value]):
         load: Callable[[], Mapping[str, Value]],
     ) -> None:
         self.loaded, self._hidden, self._may_hide = loaded, hidden, may_hide
-        self._load = cache(load)
+        self.load = cache(load)
 
     def __len__(self) -> int:
         return len(self.loaded) + self._hidden
 
     def __iter__(self) -> Iterator[str]:
-        return iter(self._load())
+        return iter(self.load())
 
     def __getitem__(self, key: str) -> Value:
-        if self._load.cache_info().currsize:
-            return self._load()[key]
+        if self.load.cache_info().currsize:
+            return self.load()[key]
         if key in self.loaded:
             return self.loaded[key]
         if self._may_hide(key):
-            return self._load()[key]
+            return self.load()[key]
         raise KeyError(key)
 
     def items(self) -> ItemsView[str, Value]:
-        return self._load().items()
+        return self.load().items()
 
     def values(self) -> ValuesView[Value]:
-        return self._load().values()
+        return self.load().values()
 
     def changed(self, change: Callable[[Mapping[str, Value]], Mapping[str, Value]]) -> "Lazy[Value]":
         """Return the result of a change that leaves the hidden items as they are."""
-        return Lazy(change(self.loaded), self._hidden, self._may_hide, lambda: change(self._load()))
+        return Lazy(change(self.loaded), self._hidden, self._may_hide, lambda: change(self.load()))
 
 
 def loaded(items: Mapping[str, Value]) -> Mapping[str, Value]:

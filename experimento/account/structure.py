@@ -98,13 +98,15 @@ def _misfits(tasks: Mapping[str, Task], parts: Sequence[Part]) -> set[tuple[str,
 def ended(account: Account, tasks: Sequence[str]) -> Mapping[str, tuple[int, ...]]:
     """Return, per request, when each of these tasks and all earlier ones had finished, in microseconds.
 
-    Among parallel tasks, only the last to finish adds time. Requests without any known end are omitted.
+    Among parallel tasks, only the last to finish adds time. Requests without any known end are omitted, and those
+    outside the account may be.
     """
     places = {name: place for place, name in enumerate(tasks)}
     times: dict[str, list[int]] = defaultdict(lambda: [0] * len(tasks))
-    for task_id, task in account.tasks.items():
+    own = account.own_tasks
+    for task_id, task in own.items():
         if task.ended and task.name in places:
-            row = times[request_of(task_id, account.tasks)]
+            row = times[request_of(task_id, own)]
             row[places[task.name]] = max(row[places[task.name]], task.ended)
     return {request: _filled(row) for request, row in times.items()}
 

@@ -9,6 +9,7 @@ import numpy as np
 from experimento.account.folding.columns import LINE
 from experimento.account.folding.digests import (
     Digests,
+    Integers,
     Mask,
     combine,
     digest_texts,
@@ -26,7 +27,7 @@ from experimento.account.tasks import Task
 Classify = Callable[[Table], Digests]
 """Returns the class of the request of each `TASK` row. Requests of one class must have the same shape."""
 
-_EXAMPLE = np.dtype([("key", "u8"), ("offset", "i8"), ("group", "u8"), ("place", "i8")])
+_EXAMPLE = np.dtype([("key", "u8"), ("rank", "i8"), ("group", "u8"), ("place", "i8")])
 
 
 class Index:
@@ -64,9 +65,11 @@ class Index:
         self._indexed = self.lines.text.size
         self._shared = distinct(*map(shared_groups, self._mentions.batches()))
         examples = self.examples(_shape)
-        # Some rules ask which workers read a queue.
-        receipts = _earliest((rows, combine(rows["form"], rows["receiver"])) for rows in self._foldable_rows())
-        self.replay(distinct(*unfoldable, self._shared, examples["group"], receipts["group"]), join(new_lines, LINE))
+        # Some rules ask which workers read a queue, and until when a publisher's journal was missing.
+        receipts = _lowest((rows, combine(rows["form"], rows["receiver"]), rows["offset"]) for rows in self._rows())
+        latest = _lowest((rows, rows["shape"], -rows["last"]) for rows in self._rows())
+        chosen = (rows["group"] for rows in (examples, receipts, latest))
+        self.replay(distinct(*unfoldable, self._shared, *chosen), join(new_lines, LINE))
         self.replay_classes(_shape, self._unsound(examples))
         return True
 
@@ -103,6 +106,10 @@ class Index:
         batches = self._hidden_rows() if classes else ()
         self.replay(distinct(*(rows["group"][find(wanted, classify(rows))[1]] for rows in batches)))
 
+    def replay_since(self, time: float) -> None:
+        """Replay the groups that have a line at this time or later."""
+        self.replay(distinct(*(rows["group"][rows["last"] >= time] for rows in self._hidden_rows())))
+
     def is_replayed(self, groups: Digests) -> Mask:
         """Return which of these groups have their tasks in `tasks`."""
         return find(self._replayed, groups)[1]
@@ -117,7 +124,7 @@ class Index:
             classes = classify(rows)
             return np.where(rows["place"] == 0, classes, combine(classes, rows["place"]))
 
-        return _earliest((rows, keys(rows)) for rows in self._foldable_rows())
+        return _lowest((rows, keys(rows), rows["offset"]) for rows in self._rows())
 
     def stand_ins(self, examples: Table) -> dict[int, list[str]]:
         """Return the ids of the tasks of each class's stand-in, which must have been replayed."""
@@ -177,7 +184,8 @@ class Index:
 
         return lambda name: bool(name) and is_hidden(name)
 
-    def _foldable_rows(self) -> Iterator[Table]:
+    def _rows(self) -> Iterator[Table]:
+        """Yield the `TASK` rows of the groups that may be hidden or stand in for others."""
         return (rows.compress(~find(self._shared, rows["group"])[1]) for rows in self._shapes.batches())
 
     def _hidden_rows(self) -> Iterator[Table]:
@@ -196,14 +204,15 @@ def _shape(rows: Table) -> Digests:
     return rows["shape"]
 
 
-def _earliest(batches: Iterable[tuple[Table, Digests]]) -> Table:
-    """Return an `_EXAMPLE` for the earliest `TASK` row with each key."""
+def _lowest(batches: Iterable[tuple[Table, Digests, Integers]]) -> Table:
+    """Return an `_EXAMPLE` for the row of lowest rank with each key. A batch has `TASK` rows, keys and ranks."""
     examples = np.empty(0, _EXAMPLE)
-    for rows, keys in batches:
-        new = table(_EXAMPLE, key=keys, offset=rows["offset"], group=rows["group"], place=rows["place"])
+    for rows, keys, ranks in batches:
+        new = table(_EXAMPLE, key=keys, rank=ranks, group=rows["group"], place=rows["place"])
         examples = join([examples, new], _EXAMPLE)
         examples = examples.take(examples["key"].argsort())
         starts = run_starts(examples["key"])
-        earliest = np.minimum.reduceat(examples["offset"], starts)
-        examples = examples.compress(examples["offset"] == np.repeat(earliest, np.diff(starts, append=len(examples))))
+        lowest = np.repeat(np.minimum.reduceat(examples["rank"], starts), np.diff(starts, append=len(examples)))
+        examples = examples.compress(examples["rank"] == lowest)
+        examples = examples.take(run_starts(examples["key"]))
     return examples

@@ -74,11 +74,19 @@ def sampled(
     tasks, hides = sum(hidden[key] * len(ids) for key, ids in members.items()), index.hides()
     if not tasks:
         return account
-    whole = cache(lambda: judge(index.everything(), answers))
+
+    @cache
+    def unfolded() -> Account:
+        """Replay the requests of the account, or else all of them."""
+        if answers.accepted is None or not done:
+            return judge(index.everything(), answers)
+        index.replay(accepted["group"][accepted["group"] != 0])
+        return sampled(index, judge, answers, held=held, gaps=gaps, doubts=doubts)
+
     return replace(
         account,
-        endings=Lazy(account.endings, done, hides, lambda: whole().endings) if done else account.endings,
-        tasks=Lazy(sample, tasks, hides, lambda: whole().tasks),
+        endings=Lazy(account.endings, done, hides, lambda: unfolded().endings) if done else account.endings,
+        tasks=Lazy(sample, tasks, hides, lambda: unfolded().tasks),
     )
 
 

@@ -10,9 +10,10 @@ from math import inf
 
 import pytest
 
-from experimento.account import collect, journals, render
+from experimento.account import collect, render, segments
 from experimento.account.collect import Asked, look
 from experimento.account.diagram import mermaid
+from experimento.account.directory import resolve
 from experimento.account.endings import Fate, Held
 from experimento.account.evidence import State
 from experimento.account.folding import index, storage
@@ -220,16 +221,27 @@ def summary(account, reader):
     }
 
 
+def run_details(account, reader, accepted):
+    """Return what a load and a fault read about their own requests."""
+    requests, tasks = resolve(reader, accepted, since := 1_700_000_300_000_000)
+    times = ended(account, NAMES)
+    return [
+        [(request, account.endings[request], times.get(request)) for request in map(account.request, accepted)],
+        requests,
+        [(name, task.at) for name, task in tasks.items() if task.at >= since or task.request in requests.values()],
+    ]
+
+
 def details(account, reader):
     document = render.as_document(account, path_of(account))
-    return [document, list(document["endings"]), *account.tasks.items(), set(reader.ids()), ended(account, NAMES)]
+    return [document, list(document["endings"]), *account.tasks.items(), set(reader.ids())]
 
 
 @pytest.fixture
 def broker(monkeypatch):
     """Make small journals span several blocks and batches, and return the contents of a stub broker."""
     contents = {}
-    monkeypatch.setattr(journals, "_BLOCK", 8_000)
+    monkeypatch.setattr(segments, "_BLOCK", 8_000)
     monkeypatch.setattr(storage, "BATCH", 400)
     monkeypatch.setattr(collect.broker, "read", lambda _address, _queues: contents["held"])
     monkeypatch.setattr(collect.broker, "misplaced", lambda *_arguments: None)
@@ -264,5 +276,8 @@ def test_a_folded_account_equals_the_plain_one(change, broker, tmp_path, monkeyp
             patch.setattr(index.Index, "everything", refuse_to_unfold)
             plain, folded = (look(reader, asked) for reader in readers)
             assert summary(folded, readers[1]) == summary(plain, readers[0]), seed
+            if asked.accepted:
+                expected = run_details(plain, readers[0], asked.accepted)
+                assert run_details(folded, readers[1], asked.accepted) == expected, seed
         assert details(folded, readers[1]) == details(plain, readers[0]), seed
         assert summary(folded, readers[1]) == summary(plain, readers[0]), seed

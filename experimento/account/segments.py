@@ -1,0 +1,111 @@
+"""Find the segment files of journals, and read their new lines in blocks."""
+
+import os
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, field
+from itertools import islice
+from math import inf
+from pathlib import Path
+from typing import BinaryIO
+
+from celery_accounting.event import VERSION, Event
+from comun.inputs.text_reader import decode_line, detect_encoding, stream_lines
+from experimento.account.gaps import Gap
+
+SUFFIX = ".tsv"
+_BLOCK = 1 << 22  # bytes read at once
+_LINES = 20_000  # lines taken at once from a re-saved journal
+_HEAD = 16_384  # bytes that show a file's encoding and line ending
+_START = f"{VERSION}\t"  # prefix of every line
+
+
+@dataclass(slots=True)
+class Segment:
+    """The reader's position in one file."""
+
+    end: int = 0  # bytes read
+    first: int = 0  # the time of the first line; 0 without one
+    last: int = 0  # the time of the latest line
+    is_cut: bool = False  # the file ends within a line
+    has_shrunk: bool = False  # since it was first read
+    corrupt: list[Gap] = field(default_factory=list)  # runs of unreadable lines
+
+    def advance(self, time: int) -> None:
+        """Record a readable line, which ends any run of unreadable ones."""
+        self.first, self.last = self.first or time, time
+        if self.corrupt and self.corrupt[-1].until == inf:
+            self.corrupt[-1].until = time
+
+
+def find(folders: Iterable[Path], suffix: str = SUFFIX) -> set[Path]:
+    """Return the files with this suffix under some folders. Raises OSError for an unreadable folder."""
+    return {
+        Path(place, name)
+        for folder in folders
+        for place, _folders, names in os.walk(folder, onerror=_refuse)
+        for name in names
+        if name.endswith(suffix)
+    }
+
+
+def identify(path: Path) -> tuple[Path, str, int]:
+    """Return the folder, host and number of a segment or its length file; the number is 0 if the name has none."""
+    host, _dot, number = path.stem.rpartition(".")
+    return (path.parent, host, int(number)) if number.isdecimal() else (path.parent, host or number, 0)
+
+
+def blocks(source: BinaryIO, path: Path, segment: Segment) -> Iterator[tuple[bytes | list[str], int]]:
+    """Yield a file's new complete lines in blocks, with their sizes. An unterminated line is left for the next read."""
+    segment.is_cut = False
+    if source.seek(0, os.SEEK_END) < segment.end:  # truncated in place: reread, skipping known lines
+        segment.end, segment.has_shrunk = 0, True
+    source.seek(0)
+    head = source.read(_HEAD)
+    codec, mark = detect_encoding(head)
+    if (codec != "utf-8" and head[mark:].decode(codec, "ignore").startswith(_START)) or _has_only_cr(head):
+        yield from _resaved(source, path, segment)
+        return
+    source.seek(segment.end or (mark if codec == "utf-8" else 0))
+    while block := source.read(_BLOCK):
+        whole = block.rfind(b"\n") + 1
+        if not whole and len(block) < _BLOCK:
+            segment.is_cut = True
+            break
+        whole = whole or _BLOCK  # a power failure can leave megabytes without a newline
+        source.seek(whole - len(block), 1)
+        segment.end = source.tell()
+        yield block[:whole], whole
+
+
+def _has_only_cr(head: bytes) -> bool:
+    return b"\r" + _START.encode() in head and b"\n" not in head
+
+
+def _resaved(source: BinaryIO, path: Path, segment: Segment) -> Iterator[tuple[list[str], int]]:
+    """Yield the lines of a journal that was saved as UTF-16 or with CR line endings. No writer appends to it."""
+    if source.seek(0, os.SEEK_END) == segment.end:
+        return
+    source.seek(0)
+    lines = stream_lines(source, path, None, allow_nul=True)
+    while block := list(islice(lines, _LINES)):
+        before, segment.end = segment.end, max(segment.end, source.tell())
+        yield block, segment.end - before
+
+
+def split_lines(block: bytes) -> list[str]:
+    """Decode a block that lacks its last newline."""
+    try:
+        return block.decode().split("\n")
+    except UnicodeDecodeError:
+        return [_line(line) for line in block.split(b"\n")]
+
+
+def _line(line: bytes) -> str:
+    """Decode a line. Windows-1252 is accepted in the task's name and the detail; in an id it means corruption."""
+    ids = b"".join(line.split(b"\t")[: Event._fields.index("name")])
+    return decode_line(line) if ids.isascii() else line.decode(errors="surrogateescape")
+
+
+def _refuse(exc: OSError) -> None:
+    if not isinstance(exc, FileNotFoundError):  # the folder is created with the first event
+        raise exc
