@@ -48,6 +48,10 @@ COMMANDS = {  # name: (module, help); the module has a click command called `com
         _("Genera el archivo de experimento de una aplicación en marcha."),
     ),
     "check": ("experimento.cli.check", _("Valida un archivo de experimento con una sola petición.")),
+    "diagnose": (
+        "experimento.cli.diagnose",
+        _("Lista los riesgos de los ajustes de Celery, y los demuestra con fallos."),
+    ),
     "load": ("experimento.cli.load", _("Ejecuta una prueba de carga y emite un veredicto.")),
     "report": ("experimento.cli.report", _("Vuelve a juzgar una ejecución ya hecha.")),
     "compare": ("experimento.cli.compare", _("Compara dos ejecuciones.")),

@@ -22,7 +22,9 @@ from experimento.system import processes
 from experimento.system.reading import System
 
 PATIENCE = 8.0  # seconds to wait for a running task
-_STALL = 1.5  # seconds that the pool stays suspended before the kill, while the main process acknowledges and prefetches
+_STALL = (
+    1.5  # seconds that the pool stays suspended before the kill, while the main process acknowledges and prefetches
+)
 _POLL = 0.0005  # seconds; a trivial task runs for about a millisecond
 _RELIST = 0.5  # seconds between listings of the segments
 _RECENT = 1_000_000  # bytes read from the end of a segment, to find tasks that are already running

@@ -1,0 +1,143 @@
+"""`python -m experimento diagnose`: list the risks of a Celery application's settings, and demonstrate them."""
+
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from datetime import datetime
+from pathlib import Path
+
+import click
+
+from comun import files
+from comun.config.durations import spoken
+from comun.config.settings import Settings
+from comun.i18n.figures import figure
+from comun.i18n.language import _
+from experimento.cli.options import common as common_options
+from experimento.cli.options import system as system_options
+from experimento.cli.options.load import typed
+from experimento.cli.options.quantities import Rate, Seconds
+from experimento.diagnosis import history, proving, render
+from experimento.diagnosis.inspection import inspect, workers_of
+from experimento.diagnosis.model import Proof, Report, Trial
+from experimento.diagnosis.verdicts import exit_of
+from experimento.exits import Exit
+from experimento.faults.experiment import Load
+from experimento.faults.runner import interruptible, play
+from experimento.faults.sandbox import Sandbox, alone
+from experimento.faults.target import Scope
+from experimento.findings.finding import Fact
+from experimento.runs import records
+from experimento.screen import make_screen, shown_path
+from experimento.supervision import fault_history, rollback
+from experimento.system.reading import System
+
+
+@click.command(
+    help=_("""Lista los riesgos de los ajustes de una aplicación de Celery, con su remedio y su precio.
+
+    Sin --prove solo lee los diarios y el broker. Con --prove envía peticiones y mata con kill -9 los procesos que
+    nombra el archivo: no lo use en producción. Tras cambiar un ajuste, muestra el antes y el después.
+
+    Códigos de salida: 0 sin riesgos, 1 con algún riesgo, 2 si falta evidencia.
+
+    \b
+    Ejemplos:
+      python -m experimento diagnose --experiment experiment.toml
+      python -m experimento diagnose --experiment experiment.toml --prove
+    """)
+)
+@system_options.experiment
+@click.option("--prove", is_flag=True, help=_("Inyecta los fallos que mostrarían cada riesgo."))
+@click.option(
+    "--rate",
+    type=Rate(),
+    default=f"{proving.RATE:g}/s",
+    show_default=True,
+    help=_("Con --prove: peticiones por segundo."),
+)
+@click.option(
+    "--seconds",
+    type=Seconds(1, 3_600),
+    default=f"{proving.SECONDS:g}s",
+    show_default=True,
+    help=_("Con --prove: duración de la carga de cada fallo."),
+)
+@click.option(
+    "--before",
+    type=click.Path(path_type=Path, exists=True, file_okay=False),
+    metavar=_("CARPETA"),
+    help=_("Diagnóstico con el que comparar; por omisión, el último anterior al cambio de ajustes."),
+)
+@common_options.out
+@click.pass_context
+def command(
+    ctx: click.Context,
+    *,
+    described: System | None,
+    prove: bool,
+    rate: float,
+    seconds: float,
+    before: Path | None,
+    out: Path,
+) -> Exit:
+    if described is None or described.is_suite:
+        raise click.UsageError(_("Hace falta --experiment con el archivo de su aplicación; «init --curl» lo escribe."))
+    for name in () if prove else typed(ctx, ("rate", "seconds")):
+        raise click.UsageError(_("--{option} requiere --prove.", option=name))
+    workers = workers_of(described)
+    report = replace(inspect(described, workers), is_proved=prove)
+    earlier = history.read(before) if before else history.earlier(out, report)
+    folder = records.make_folder(out.resolve(), _("diagnostico"), datetime.now().astimezone(), is_run=False)
+    is_interrupted = False
+    if prove:
+        causes = {risk.diagnosis for each in (report, earlier or report) for risk in each.risks}
+        steps = proving.plan(described, workers, causes)
+        if not any(step.trial in (Trial.WORKER_KILL, Trial.CHILD_KILL) for step in steps):
+            report = replace(report, notes=(*report.notes, Fact("no_worker_process")))
+        settle = proving.settle_for(described, workers)
+        _announce(steps, rate, seconds, settle)
+        try:
+            for proof in _run(described, steps, proving.load_of(rate, seconds, settle), folder):
+                report = replace(report, proofs=(*report.proofs, proof))
+        except KeyboardInterrupt:  # the fault is already undone; the finished ones are worth keeping
+            report, is_interrupted = replace(report, notes=(*report.notes, Fact("interrupted"))), True
+        click.echo()
+    _show(report, earlier, folder)
+    return Exit.INTERRUPTED if is_interrupted else exit_of(report)
+
+
+def _announce(steps: Sequence[proving.Step], rate: float, seconds: float, settle: float) -> None:
+    click.echo(
+        _(
+            "Se inyectarán: {faults}. Cada uno lleva {seconds} de carga a {rate} peticiones/s, y hasta {settle} de "
+            "espera.",
+            faults=", ".join(step.fault.name for step in steps),
+            seconds=spoken(seconds),
+            rate=figure(rate),
+            settle=spoken(settle),
+        )
+    )
+
+
+def _run(system: System, steps: Sequence[proving.Step], load: Load, folder: Path) -> Iterator[Proof]:
+    settings = Settings.load()
+    settings = replace(settings, var_dir=settings.var_dir.resolve())  # child processes start in another folder
+    own = fault_history.create(settings.var_dir, system.file)
+    for message in rollback.replay(own, experiments=False):
+        click.echo(message)
+    with interruptible(), alone(own):
+        sandbox = Sandbox(own, settings, variables=Scope(settings, system.file.resolve()).environment)
+        for trial, fault in steps:
+            click.echo(_("{name}: {title}…", name=fault.name, title=fault.title))
+            proof = proving.proof_of(trial, play(fault, load, sandbox, folder / fault.name), folder)
+            click.echo(f"  {render.proof_line(proof)}")
+            yield proof
+
+
+def _show(report: Report, earlier: Report | None, folder: Path) -> None:
+    history.write(folder, report)
+    files.replace(folder / history.PAGE, render.as_page(report, earlier))
+    render.print_text(make_screen(), report, earlier)
+    if not report.is_proved and exit_of(report) is Exit.NOT_MET:
+        click.echo(_("\nAñada --prove para demostrarlos con fallos reales."))
+    click.echo(_("Informe: {path}", path=shown_path(folder / history.PAGE)))

@@ -1,0 +1,114 @@
+"""`diagnose` on a real application: the risks, their proof, and the comparison after the advised change."""
+
+import json
+import os
+import shlex
+import signal
+import subprocess
+import sys
+from contextlib import suppress
+
+import pytest
+
+from experimento.account.worker_records import read_workers
+from experimento.diagnosis import history
+from experimento.diagnosis.verdicts import State, verdicts_of
+from experimento.exits import Exit
+from experimento.findings.catalogue import Diagnosis
+from tests.support.flawed import APP, flawed
+from tests.support.waiting import wait_until
+
+DEFAULTS = {"task_acks_late": False, "task_reject_on_worker_lost": False}
+FILE = """
+name = "app"
+[app]
+broker = "{url}"
+journals = "journal"
+[put]
+task = "work"
+kwargs = {{ seconds = 0.3 }}
+[load]
+settle = "{settle}s"
+[[process]]
+name = "worker"
+pid_file = "worker.pid"
+start = {start}
+"""
+
+
+@pytest.fixture
+def app(tmp_path, monkeypatch):
+    with flawed(tmp_path, redis_options=("--appendonly", "yes"), **DEFAULTS) as deployment:
+        monkeypatch.setenv("BROKER_URL", deployment.url)  # the `celery` command prefers it to the configuration
+        try:
+            yield deployment
+        finally:
+            stop_workers(deployment)
+
+
+def stop_workers(app):
+    """Kill the workers, also those that a fault restarted."""
+    with suppress(OSError, ValueError):
+        os.killpg(int((app.folder / "worker.pid").read_text()), signal.SIGKILL)
+    wait_until(lambda: not any(worker.is_alive for worker in read_workers([app.journal])), 30)
+
+
+def deploy(app, settle):
+    (app.folder / "worker.pid").write_text(str(app.start_worker().pid))
+    worker = shlex.join([sys.executable, "-m", "celery", "-A", APP, "worker", "-c", "2", "--without-mingle"])
+    start = json.dumps(f"echo $$ > worker.pid; exec {worker}")
+    (app.folder / "experiment.toml").write_text(FILE.format(url=app.url, settle=settle, start=start))
+
+
+def diagnose(app, *options):
+    """Return the finished command and the diagnosis that it stored."""
+    argv = [sys.executable, "-m", "experimento", "diagnose", "--experiment", "experiment.toml", *options]
+    environment = app.environment(VAR_DIR=str(app.folder / "var"), RUNS_DIR=str(app.folder / "runs"))
+    done = subprocess.run(argv, cwd=app.folder, env=environment, capture_output=True, text=True, check=False)
+    stored = [history.read(path.parent) for path in app.folder.glob(f"runs/*/{history.DOCUMENT}")]
+    return done, max(stored, key=lambda report: report.time, default=None)
+
+
+def states(report):
+    return {verdict.diagnosis: verdict.state for verdict in verdicts_of(report) if verdict.counts}
+
+
+def test_without_prove_the_risks_are_listed_and_the_application_is_left_alone(app):
+    deploy(app, settle=5)
+    done, report = diagnose(app)
+    assert done.returncode == Exit.NOT_MET, done.stderr
+    assert states(report) == dict.fromkeys(
+        (Diagnosis.EARLY_ACK, Diagnosis.KILLED_CHILD, Diagnosis.HELD), State.PREDICTED
+    )
+    assert "Active `task_acks_late` y `task_reject_on_worker_lost`" in done.stdout
+    assert [worker.is_alive for worker in read_workers([app.journal])] == [True]
+    assert not app.events("received")
+    assert not app.client.exists("celery")
+
+
+def test_journals_without_settings_are_a_configuration_error(app):
+    (app.folder / "experiment.toml").write_text(FILE.format(url=app.url, settle=5, start='"true"'))
+    done, report = diagnose(app, "--prove")
+    assert (done.returncode, report) == (Exit.USAGE, None)
+    assert "ningún trabajador ha registrado sus ajustes" in done.stderr
+
+
+@pytest.mark.elsewhere
+def test_the_losses_are_demonstrated_and_the_advised_change_removes_them(app):
+    deploy(app, settle=20)
+    done, before = diagnose(app, "--prove", "--seconds", "10")
+    assert done.returncode == Exit.NOT_MET, done.stdout + done.stderr
+    assert states(before)[Diagnosis.EARLY_ACK] is State.DEMONSTRATED, done.stdout
+    assert states(before)[Diagnosis.KILLED_CHILD] is State.DEMONSTRATED, done.stdout
+
+    wait_until(lambda: any(worker.is_alive for worker in read_workers([app.journal])), 60)
+    stop_workers(app)
+    app.client.flushall()  # the messages that the first kill left unacknowledged
+    app.config = {"broker_transport_options": {"visibility_timeout": 15}}
+    deploy(app, settle=120)
+    done, after = diagnose(app, "--prove", "--seconds", "10")
+    assert (done.returncode, states(after)) == (Exit.MET, {}), done.stdout + done.stderr
+    assert [proof.counts["done"] for proof in after.proofs] == [20, 20, 20]
+    page = max(app.folder.glob(f"runs/*/{history.PAGE}")).read_text("utf-8")
+    assert '<th scope="row">task_acks_late</th><td>False</td><td>True</td>' in page
+    assert "<td>Demostrado</td><td>Sin riesgo</td>" in page

@@ -1,0 +1,164 @@
+"""Verdicts on risks, their rendering, and the choice of the earlier diagnosis."""
+
+import io
+import json
+from dataclasses import replace
+
+import pytest
+
+from comun.errors import ConfigurationError
+from experimento.diagnosis import history, render, wording
+from experimento.diagnosis.model import Proof, Report, Risk, Trial
+from experimento.diagnosis.verdicts import State, exit_of, verdicts_of
+from experimento.exits import Exit
+from experimento.findings.catalogue import Diagnosis
+from experimento.findings.finding import Fact, Finding, to_document
+from experimento.screen import literal_console
+
+EARLY = Risk(Diagnosis.EARLY_ACK, Diagnosis.EARLY_ACK.remedy, Fact("early_ack"), ("work",))
+GAP = Risk(Diagnosis.POP_GAP, Diagnosis.POP_GAP.remedy, Fact("pop_gap"), is_tradeoff=True)
+
+
+def finding(diagnosis, task="work", **more):
+    return to_document(Finding(diagnosis, "lost", 5, diagnosis.remedy, task, **more))
+
+
+def kill(*diagnoses, **counts):
+    counts = {"accepted": 30, "lost": 5 * len(diagnoses), **counts}
+    return Proof(Trial.WORKER_KILL, "w-kill-busy", counts=counts, diagnoses=diagnoses)
+
+
+def report(risks=(EARLY,), *proofs, late="False", time=1.0):
+    settings = {"task_acks_late": late, "worker_pool": "prefork"}
+    return Report("app", "/app.toml", time, {"celery": "5.3.4"}, settings, risks, (), proofs, bool(proofs))
+
+
+def text_of(after, before=None):
+    screen = literal_console(file=io.StringIO(), width=200)
+    render.print_text(screen, after, before)
+    return screen.file.getvalue()
+
+
+@pytest.mark.parametrize(
+    ("proofs", "state"),
+    [
+        ((), State.PREDICTED),
+        ((kill(finding(Diagnosis.EARLY_ACK)),), State.DEMONSTRATED),
+        ((kill(),), State.NOT_SEEN),
+        # "Not seen" needs every request to be accounted for.
+        ((kill(unknown=1),), State.UNDECIDED),
+        ((kill(pending=3),), State.UNDECIDED),
+        ((kill(accepted=0),), State.UNDECIDED),
+        ((replace(kill(), is_partial=True),), State.UNDECIDED),
+        ((kill(finding(Diagnosis.UNDECIDED, candidates=(Diagnosis.EARLY_ACK,))),), State.UNDECIDED),
+        # It also needs the right fault.
+        ((Proof(Trial.BASELINE, "nothing", counts={"accepted": 30}),), State.UNTRIED),
+        ((Proof(Trial.WORKER_KILL, "w-kill-busy", error="not running"),), State.UNTRIED),
+    ],
+)
+def test_the_state_of_a_risk(proofs, state):
+    (verdict,) = (verdict for verdict in verdicts_of(report((EARLY,), *proofs)) if verdict.risk)
+    assert verdict.state is state
+
+
+@pytest.mark.parametrize(
+    ("diagnosis", "code"),
+    [
+        (report(), Exit.NOT_MET),
+        (report((EARLY,), kill()), Exit.NOT_MET),
+        (report((GAP,)), Exit.MET),
+        (report((GAP,), kill()), Exit.MET),
+        (report((GAP,), kill(finding(Diagnosis.POP_GAP))), Exit.NOT_MET),
+        (report((), kill(finding(Diagnosis.TASK_ERROR))), Exit.NOT_MET),
+        (report((), kill(finding(Diagnosis.UNDECIDED))), Exit.NOT_MET),
+        (report((), kill(unknown=2)), Exit.INCONCLUSIVE),
+        (report((), Proof(Trial.BASELINE, "nothing", error="refused")), Exit.INCONCLUSIVE),
+        (replace(report(()), notes=(Fact("no_worker"),)), Exit.INCONCLUSIVE),
+    ],
+)
+def test_the_exit_code(diagnosis, code):
+    assert exit_of(diagnosis) is code
+
+
+def test_a_finding_about_another_task_does_not_demonstrate_a_risk():
+    verdicts = verdicts_of(report((EARLY,), kill(finding(Diagnosis.EARLY_ACK, "mail"))))
+    assert [(verdict.risk, verdict.state) for verdict in verdicts] == [
+        (None, State.DEMONSTRATED),
+        (EARLY, State.NOT_SEEN),
+    ]
+
+
+def test_a_demonstrated_risk_has_its_cause_evidence_remedy_and_price():
+    text = text_of(report((EARLY, GAP), kill(finding(Diagnosis.EARLY_ACK))))
+    assert "app: 1 riesgo, 1 demostrado" in text
+    for part in (
+        "Celery 5.3.4",
+        "`acks_late` está desactivado",
+        "5 perdidas",
+        "Active `task_acks_late`",
+        "idempotente",
+    ):
+        assert part in text
+
+
+def test_before_and_after_show_the_changed_setting_the_risk_and_the_losses():
+    before, after = report((EARLY,), kill(finding(Diagnosis.EARLY_ACK))), report((), kill(), late="True")
+    rows = [[cell.strip() for cell in line.split("│")[1:-1]] for line in text_of(after, before).splitlines()]
+    assert [row for row in rows if row] == [
+        ["task_acks_late", "False", "True"],
+        [Diagnosis.EARLY_ACK.title, "Demostrado", "Sin riesgo"],
+        ["w-kill-busy · antes", "30", "5"],
+        ["w-kill-busy · después", "30", "0"],
+    ]
+
+
+def test_settings_alone_do_not_clear_a_cause_that_only_a_fault_showed():
+    before, after = report((), kill(finding(Diagnosis.TASK_ERROR))), report((), late="True")
+    assert "Sin probar" in text_of(after, before)
+
+
+def test_a_task_name_is_text_on_the_page():
+    page = render.as_page(report((replace(EARLY, tasks=("<img src=x>",)),)), None)
+    assert "<img" not in page
+    assert "&lt;img src=x&gt;" in page
+
+
+def test_a_fact_of_a_later_release_is_shown_as_its_code():
+    assert wording.sentence(Fact("new", {"seconds": 1}), wording.SETTINGS) == "new"
+
+
+def store(out, *reports):
+    for number, each in enumerate(reports):
+        (out / str(number)).mkdir()
+        history.write(out / str(number), each)
+
+
+def test_a_stored_diagnosis_reads_back_whole(tmp_path):
+    stored = report((EARLY, GAP), kill(finding(Diagnosis.EARLY_ACK)))
+    store(tmp_path, stored)
+    assert history.read(tmp_path / "0") == stored
+
+
+def test_the_earlier_diagnosis_is_the_proved_one_before_the_change(tmp_path):
+    proved = report((EARLY,), kill(), time=1)
+    other_file = replace(report((EARLY,), kill(), time=4), file="/other.toml")
+    store(tmp_path, proved, report(time=2), report((), late="True", time=3), other_file)
+    assert history.earlier(tmp_path, report((), kill(), late="True", time=5)) == proved
+
+
+def test_unchanged_settings_are_compared_only_between_proofs(tmp_path):
+    proved = report((EARLY,), kill())
+    store(tmp_path, proved)
+    assert history.earlier(tmp_path, report(time=2)) is None
+    assert history.earlier(tmp_path, report((EARLY,), kill(), time=2)) == proved
+
+
+@pytest.mark.parametrize(
+    ("text", "why"), [("{", "legible"), ("[]", "legible"), (json.dumps({"version": 2}), "versión")]
+)
+def test_an_unreadable_diagnosis_is_skipped_unless_it_is_asked_for(tmp_path, text, why):
+    (tmp_path / "0").mkdir()
+    (tmp_path / "0" / history.DOCUMENT).write_text(text)
+    assert history.earlier(tmp_path, report()) is None
+    with pytest.raises(ConfigurationError, match=why):
+        history.read(tmp_path / "0")
