@@ -33,8 +33,10 @@ class Watched:
         return self.key == DEFAULT_KEY
 
     def is_stale(self, state: TargetState, now: float) -> bool:
-        """Return whether the answers to scheduled checks have stopped. A silent call center is down instead."""
-        return bool(self.interval and state.checked) and now - state.checked / 1e6 > self.longest_gap
+        """Return whether scheduled checks have stopped getting answers that say anything about the target."""
+        if not self.interval:
+            return False
+        return now - state.checked / 1e6 > self.longest_gap if state.checked else bool(state.failed)
 
     def is_excused(self, state: TargetState, check: Check, api_down_at: float) -> bool:
         """Return whether a missed heartbeat may be the API's fault. `api_down_at` is when it was last seen down.

@@ -12,7 +12,7 @@ import orjson
 import redis
 
 from comun import store
-from comun.ids import DEFAULT_KEY
+from comun.ids import DEFAULT_KEY, requested_at
 from comun.messages import Check
 from comun.store import RUN, Command, entries
 from comun.store.script import Script
@@ -94,7 +94,8 @@ class TargetStore:
         down = (receptor.status, receptor.since / 1e6) if receptor.label == "down" else None
         rebuilt = incidents.from_flips(Journal(self._client).events(), down)
         latest = rebuilt[-1] if rebuilt else None
-        receptor = replace(receptor, checked=receptor.since, incident=latest, incidents=len(rebuilt))
+        checked = max(receptor.since, requested_at(receptor.last) if receptor.last else 0)
+        receptor = replace(receptor, checked=checked, incident=latest, incidents=len(rebuilt))
         return receptor, [incident for incident in rebuilt if not incident.is_open]
 
     def answers(self) -> tuple[list[Check], int]:

@@ -277,6 +277,14 @@ def test_a_target_without_recent_answers_is_stale(suite):
     assert [row["stale"] for row in suite.get("/api/targets", "Targets")["items"]] == [False, True, False]
 
 
+def test_a_target_that_the_receptor_does_not_know_is_stale_and_not_down(suite):
+    checks = [failed(each.id, each.trail, Cause(Code.UNKNOWN_TARGET)) for each in map(suite._check, ["api"] * 3, "uuu")]
+    suite.results.settle(checks)
+    suite.look()
+    row = suite.get("/api/targets/api", "Target")
+    assert (row["state"], row["stale"], row["cause"]["code"], suite.alerts()) == ("unknown", True, "unknown_target", [])
+
+
 def test_a_targets_storage_is_bounded_after_a_year(broker_url):
     suite, now = Suite(broker_url, ["api"]), time.time()
     for age in (*range(399 * DAY, 9 * DAY, -50 * DAY), *range(9 * DAY, DAY // 3, -DAY), *range(DAY // 3, 0, -1_800)):
