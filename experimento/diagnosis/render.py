@@ -1,6 +1,6 @@
 """Render a diagnosis, and its comparison with an earlier one, for the terminal and as an HTML page."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from datetime import datetime
 from typing import Any, NamedTuple
 
@@ -114,7 +114,8 @@ def _entry(report: Report, verdict: Verdict) -> Entry:
         rows.append((_("Tareas"), wording.task_names(risk.tasks)))
     for proof, finding in verdict.findings:
         text = describe(finding)["text"]
-        rows.append((_("Prueba"), f"`{proof.fault}`: {text['headline']}. {text['evidence']}".strip()))
+        outcome = text["headline"].removesuffix(finding.diagnosis.title).rstrip(" :·")  # the entry has that title
+        rows.append((_("Prueba"), f"`{proof.fault}`: {outcome}. {text['evidence']}".strip()))
     if risk and (outcome := wording.outcome_of_test(report, risk, verdict.state)):
         rows.append((_("Prueba"), outcome))
     remedies = [finding.remedy for _proof, finding in verdict.findings] or ([risk.remedy] if risk else [])
@@ -124,14 +125,10 @@ def _entry(report: Report, verdict: Verdict) -> Entry:
 
 
 def _faults(report: Report) -> Grid:
-    return _counts([(proof.fault, proof) for proof in report.proofs])
-
-
-def _counts(proofs: Sequence[tuple[str, Proof]]) -> Grid:
     """Return one row per fault that ran. Columns without any request are left out, except the losses."""
-    ran = [(label, proof) for label, proof in proofs if not proof.error]
-    names = [name for name in COUNTS if name == "lost" or any(proof.counts.get(name) for _label, proof in ran)]
-    rows = [(label, *(count(proof.counts.get(name, 0)) for name in names)) for label, proof in ran]
+    ran = [proof for proof in report.proofs if not proof.error]
+    names = [name for name in COUNTS if name == "lost" or any(proof.counts.get(name) for proof in ran)]
+    rows = [(proof.fault, *(count(proof.counts.get(name, 0)) for name in names)) for proof in ran]
     return Grid((_("Fallo"), *(_(wording.COLUMNS[name]) for name in names)), rows)
 
 
@@ -149,14 +146,10 @@ def _comparison(before: Report, after: Report) -> list[Grid]:
         (cause.title, *(_state_in(report, cause, was_predicted=cause in predicted) for report in (before, after)))
         for cause in dict.fromkeys(verdict.diagnosis for verdict in counted)
     ]
-    grids = (Grid((_("Ajuste"), *sides), settings), Grid((_("Riesgo"), *sides), risks))
-    return [grid for grid in (*grids, _counts(list(_paired(before, after)))) if grid.rows]
-
-
-def _paired(before: Report, after: Report) -> Iterator[tuple[str, Proof]]:
-    for fault in dict.fromkeys(proof.fault for proof in (*after.proofs, *before.proofs)):
-        for side, report in ((_("Antes"), before), (_("Después"), after)):
-            yield from ((f"{fault} · {side.lower()}", proof) for proof in report.proofs if proof.fault == fault)
+    lines = [{proof.fault: proof_line(proof) for proof in report.proofs} for report in (before, after)]
+    faults = [(fault, *(side.get(fault, _ABSENT) for side in lines)) for fault in lines[1] | lines[0]]
+    tables = ((_("Ajuste"), settings), (_("Riesgo"), risks), (_("Fallo"), faults))
+    return [Grid((title, *sides), rows) for title, rows in tables if rows]
 
 
 def _state_in(report: Report, cause: Diagnosis, *, was_predicted: bool) -> str:

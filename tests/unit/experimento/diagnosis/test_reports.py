@@ -107,8 +107,7 @@ def test_before_and_after_show_the_changed_setting_the_risk_and_the_losses():
     assert [row for row in rows if row] == [
         ["task_acks_late", "False", "True"],
         [Diagnosis.EARLY_ACK.title, "Demostrado", "Sin riesgo"],
-        ["w-kill-busy · antes", "30", "5"],
-        ["w-kill-busy · después", "30", "0"],
+        ["w-kill-busy", "aceptadas: 30, perdidas: 5", "aceptadas: 30"],
     ]
 
 
