@@ -22,7 +22,7 @@ SHOWN = 30  # runs
 LARGEST = 32 * 1024 * 1024  # maximum size in bytes of a file that is read
 MOST_ITEMS = 100  # faults of a run, and requirements of a run or fault
 VERDICTS = ("met", "not_met", "inconclusive", "broken", "failed")  # "failed": a fault could not be injected
-KINDS = ("share", "time", "count")  # of requirements
+KINDS = ("share", "time", "count", "ratio", "rate")  # of requirements
 BROKEN = 3  # the exit code of a run that failed reconciliation
 ASKED = ("threads", "requests", "rate", "duration")
 SUMMARY, REPORT, RECORDS = "summary.json", "report.html", "records*.jsonl"
@@ -142,7 +142,7 @@ def _fault_run(folder: Path, document: Mapping[str, Any]) -> Json:
 
 
 def _requirements(document: Mapping[str, Any]) -> list[Json]:
-    """Return each judged requirement with its observed figure: a share, microseconds or a count."""
+    """Return each judged requirement with its observed figure: a share, microseconds, a count or a rate per second."""
     return [
         {
             "text": text,

@@ -29,7 +29,7 @@ def components(age: Schema) -> dict[str, Schema]:
     )
     verdict = nullable(one_of(*VERDICTS))
     requirement = closed(
-        _("Un requisito juzgado; `observed` es una proporción, microsegundos o un recuento, según `kind`."),
+        _("Un requisito juzgado; según `kind`, `observed` es una proporción, µs, un recuento o veces por segundo."),
         text=STRING,
         kind=nullable(one_of(*KINDS)),
         verdict=verdict,

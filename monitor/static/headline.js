@@ -2,7 +2,7 @@
 
 import { SPANS } from './chart.js';
 import { $, _, ago, count, lasting, mark, ngettext, percent, serverNow, share, write } from './common.js';
-import { VERDICTS, faultCount, judgedFigures, reportLink, shortName, statusOf } from './run_labels.js';
+import { VERDICTS, describeFaults, judgedFigures, reportLink, shortName, statusOf } from './run_labels.js';
 import { drawInterval, windowRow } from './windows.js';
 
 const RULES = { // explanation of each verdict, which must stay valid under continuous monitoring
@@ -25,7 +25,7 @@ export function showLastRun(runs) {
   mark($('last-run'), run ? statusOf(run.verdict) : 'unknown', run ? VERDICTS[run.verdict] : _('Todavía ninguna'));
   $('last-run-figures').replaceChildren(...(run ? judgedFigures(run, MOST_FIGURES) : []));
   if (!run) return;
-  const name = run.kind === 'faults' ? faultCount(run) : shortName(run);
+  const name = run.kind === 'faults' ? describeFaults(run) : shortName(run);
   write($('last-run-name'), [name, run.system, run.interrupted && _('interrumpida')].filter(Boolean).join(' · '));
   $('last-run-report').replaceChildren(...(run.report ? ['· ', reportLink(run)] : []));
 }

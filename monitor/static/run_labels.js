@@ -1,15 +1,24 @@
 // The name, verdict, judged figures and report link of a run, as the headline and the run list show them.
 
-import { WORDS, _, count, lasting, make, ngettext, percent } from './common.js';
+import { WORDS, _, count, lasting, make, ngettext, percent, twoDecimals } from './common.js';
 
 export const VERDICTS = { ...WORDS, broken: _('La contabilidad no cuadra'), failed: _('No se pudo hacer') };
-const FORMATS = { share: percent, time: (microseconds) => lasting(microseconds / 1000), count };
+const FORMATS = { // by kind of requirement
+  share: percent,
+  ratio: percent,
+  count,
+  time: (microseconds) => lasting(microseconds / 1000),
+  rate: (perSecond) => `${twoDecimals(perSecond * 3600)}/h`,
+};
 const SEVERITY = ['failed', 'broken', 'not_met', 'inconclusive', null, 'met'];
 
 /** Return the status that gives a verdict its colour and icon. */
 export const statusOf = (verdict) => ({ broken: 'not_met', failed: 'not_met' })[verdict] ?? verdict ?? 'silent';
 export const shortName = ({ name }) => name.replace(/^\d{8}-\d{6}-/, '');
-export const faultCount = ({ faults: { length: n } }) => ngettext('{n} fallo inyectado', '{n} fallos inyectados', n, { n: count(n) });
+
+export function describeFaults({ faults }) {
+  return ngettext('fallo inyectado: {name}', '{n} fallos inyectados', faults.length, { n: count(faults.length), name: faults[0]?.name });
+}
 
 export function reportLink(run) {
   const href = `runs/${encodeURIComponent(run.name)}/${run.kind === 'faults' ? 'faults' : 'report'}.html`;
@@ -18,9 +27,9 @@ export function reportLink(run) {
 
 /** Return at most `most` list items for a run's requirements and faults, starting with those that decided its verdict. */
 export function judgedFigures({ requirements, faults }, most) {
-  const ofFaults = faults.length === 1 // a single fault has room for its requirements
-    ? [{ text: faults[0].name, verdict: faults[0].verdict }, ...faults[0].requirements]
-    : faults.map(({ name, verdict }) => ({ text: name, verdict }));
+  const own = faults.length === 1 ? faults[0].requirements : []; // a single fault has room for its requirements
+  const unexplained = faults.filter((fault) => !own.some(({ verdict }) => verdict === fault.verdict));
+  const ofFaults = [...unexplained.map(({ name, verdict }) => ({ text: name, verdict })), ...own];
   const all = [...requirements, ...ofFaults].sort((one, other) => SEVERITY.indexOf(one.verdict) - SEVERITY.indexOf(other.verdict));
   if (all.length <= most) return all.map(figure);
   return [...all.slice(0, most - 1).map(figure), make('li', { class: 'note' }, _('y {n} más', { n: count(all.length - most + 1) }))];

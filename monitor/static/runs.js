@@ -3,14 +3,14 @@
 import { $, _, at, count, day, get, lasting, make, mark, minute, moment, perSecond, serverNow, WORDS, write } from './common.js';
 import { compare } from './comparison.js';
 import { showLastRun } from './headline.js';
-import { VERDICTS, faultCount, judgedFigures, reportLink, shortName, statusOf } from './run_labels.js';
+import { VERDICTS, describeFaults, judgedFigures, reportLink, shortName, statusOf } from './run_labels.js';
 
 const STAGES = {
   starting: _('Empieza'), loading: _('Pone carga'), settling: _('Espera las últimas respuestas y concilia'),
 };
 const EVERY = { going: 1000, idle: 5000 }; // poll interval in ms
 const SHOWN = 8; // runs listed until the user expands the list
-const MOST_FIGURES = 3; // per run
+const MOST_FIGURES = 4; // per run
 const JSON_TYPE = { 'Content-Type': 'application/json' };
 
 const known = { runs: [], marked: [], drawn: '', asked: -Infinity, current: null, seen: null, all: false, silent: false };
@@ -100,7 +100,7 @@ function showCurrent(current, isGoing) {
 function runRow(run) {
   const box = make('input', { type: 'checkbox', 'aria-label': _('Marcar {name} para comparar', run), value: run.name });
   box.addEventListener('change', () => choose(run.name, box.checked));
-  const what = run.kind === 'faults' ? faultCount(run) : load(run.asked, run.seconds);
+  const what = run.kind === 'faults' ? describeFaults(run) : load(run.asked, run.seconds);
   return make('tr', {}, make('td', {}, run.kind === 'faults' ? '' : box),
     make('th', { scope: 'row' }, shortName(run), make('small', {}, [when(run), run.system, what].filter(Boolean).join(' · '))),
     verdictCell(run),

@@ -35,12 +35,12 @@ export function explain(target, state) {
   const now = serverNow();
   const since = status === 'unanswered' ? receptor.since : target.since;
   const isFailing = target.state !== 'down' && target.failing > 0 && status !== 'unanswered';
-  const isIdle = target.default && broker.ok && !outbox.size && status !== 'unanswered' && target.checked && now - target.checked > deadline;
+  const isOld = target.default && broker.ok && status !== 'unanswered' && target.checked && now - target.checked > deadline;
   const parts = [];
   if (isFailing) parts.push(_('fallo {n} de {threshold}', { n: count(target.failing), threshold: count(target.threshold) }));
   else if (since && status !== 'silent') parts.push(_('desde {time} ({ago})', { time: moment(since, now), ago: ago(since, now) }));
-  if (isIdle) parts.push(_('última respuesta {ago}: nadie ha preguntado después', { ago: ago(target.checked, now) }));
-  else if (target.stale && target.checked) parts.push(_('última respuesta {ago}', { ago: ago(target.checked, now) }));
+  if (isOld && !outbox.size) parts.push(_('última respuesta {ago}: nadie ha preguntado después', { ago: ago(target.checked, now) }));
+  else if (isOld || (target.stale && target.checked)) parts.push(_('última respuesta {ago}', { ago: ago(target.checked, now) }));
   if (status === 'unknown' && !isFailing && broker.ok) {
     if (target.default) parts.push(_('pulse «Consultar estado»'));
     else parts.push(target.period ? _('esperando su primera llamada') : _('esperando la primera respuesta'));

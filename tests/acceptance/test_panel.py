@@ -316,6 +316,7 @@ def test_the_run_list_leads_with_the_figure_that_decided_the_verdict(stub: Panel
     faults, load = page.locator("#runs tr").all()
     expect(load.locator(".judged li").first).to_have_text("p99<500ms → 636\u00a0ms (No cumple)")
     expect(faults.locator(".judged")).to_contain_text("detection_p95<5s → 7,2\u00a0s")
+    expect(faults).to_contain_text("fallo inyectado: replica-kill")
     expect(faults.get_by_role("link")).to_have_attribute("href", "runs/20261126-120000-fallos/faults.html")
     expect(faults.get_by_role("checkbox")).to_have_count(0)
     expect(page.locator("#last-run")).to_have_text("No cumple")

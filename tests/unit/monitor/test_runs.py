@@ -8,8 +8,9 @@ import pytest
 from flask import Flask
 from flask.testing import FlaskClient
 
+from experimento.judgement.requirements import Kind
 from monitor.dashboard.run_process import Order, RunProcess, RunRefused
-from monitor.dashboard.runs import SHOWN, Runs
+from monitor.dashboard.runs import KINDS, SHOWN, Runs
 from monitor.dashboard.runs_api import REPORT_POLICY, RunSources, make_runs_api
 from monitor.middleware import door, guard
 from monitor.web import create_app
@@ -79,6 +80,10 @@ def test_a_stored_run_lists_the_figure_of_each_requirement() -> None:
         stored = json.loads((folder / run["name"] / "summary.json").read_text("utf-8"))["requirements"]
         assert stored
         assert run["requirements"] == [{key: item[key] for key in REQUIREMENT} for item in stored]
+
+
+def test_the_panel_knows_every_kind_of_requirement() -> None:
+    assert set(KINDS) == {kind.value for kind in Kind}
 
 
 def test_a_fault_run_is_listed_with_each_fault_but_cannot_be_compared(tmp_path: Path) -> None:
