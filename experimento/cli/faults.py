@@ -225,6 +225,8 @@ def _run_faults(
     program: Sequence[str] = places.UP,
     system: System | None = None,
 ) -> Exit:
+    if why := places.missing(Place.PLAIN):  # also for another system: the engine needs POSIX sessions and signals
+        raise needs(chosen[0], why)
     settings = Settings.load()
     settings = replace(settings, var_dir=settings.var_dir.resolve())  # child processes start in another folder
     own = fault_history.folder(settings.var_dir, system.file if system else None)

@@ -21,6 +21,7 @@ from experimento.reports.html import make_environment
 from experimento.reports.plots import detection_plot
 from experimento.stats.verdict import Verdict
 
+_OF_CLIENTS = (4, 7, 8)  # the columns of accepted requests, checks unknown to the client, and the longest wait
 STATES = {  # the name of each exit code in JSON and HTML, the most serious first
     Exit.UNAVAILABLE: "failed",
     Exit.BROKEN: "broken",
@@ -197,10 +198,13 @@ def as_page(all_played: Sequence[Played], load: Load, made: str, experiment: str
         }
         for played in all_played
     ]
+    shown = titles(columns)
+    # The columns on detection take the place of those on single clients, so that the verdict stays in view.
+    hidden = _OF_CLIENTS if columns else ()
     rate = load.rate and number(round(load.rate, 2))
     template = make_environment().get_template("faults.html")
     return template.render(
-        titles=titles(columns), rows=rows, load=load, rate=rate, made=made, experiment=experiment, states=STATES
+        titles=shown, hidden=hidden, rows=rows, load=load, rate=rate, made=made, experiment=experiment, states=STATES
     )
 
 

@@ -24,6 +24,7 @@ from experimento.runs.run_folder import Run
 CALL_CENTER = "default"  # the name of the default target
 _FALSE_STREAK = 0.001  # probability that independent failures give a run a streak that counts as an incident
 _SHORTEST = 3  # answers
+_ENOUGH = 20  # streaks for an estimate of the failure rate
 _USUAL_FAILURES = 0.1  # the share of `No disponible` that the default receptor gives
 
 
@@ -70,10 +71,10 @@ def _streaks(run: Run, measures: Measures) -> Iterator[IncidentEntry]:
     streaks = np.flatnonzero(np.diff(np.concatenate(([False], failed, [False])))).reshape(-1, 2)
     if not len(streaks):
         return
-    # Streak lengths are geometric, and their median is not moved by a few outages.
-    typical = float(np.median(np.diff(streaks))) if len(streaks) >= 10 else 1.0
+    # With independent failures, the share of streaks that go on is the failure rate. A few outages barely move it.
+    observed = float((np.diff(streaks) > 1).mean()) if len(streaks) >= _ENOUGH else 0.0
     setting = run.plan.get("receptor_availability")
-    rate = max(1 - setting if setting else _USUAL_FAILURES, 0.5 ** (1 / typical) if typical > 1 else 0.0)
+    rate = max(1 - setting if setting else _USUAL_FAILURES, observed)
     for first, after in streaks.tolist():
         if after - first >= _SHORTEST and len(failed) * rate ** (after - first) < _FALSE_STREAK:
             yield {

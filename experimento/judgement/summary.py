@@ -17,12 +17,12 @@ from experimento.judgement.client_limits import has_unjudged, unjudged_flags
 from experimento.judgement.detection import describe_detection
 from experimento.judgement.downtime import Outages, find_outages, judge_time, list_outages
 from experimento.judgement.gaps import find_gaps
-from experimento.judgement.incidents import find_incidents
+from experimento.judgement.incidents import CALL_CENTER, find_incidents
 from experimento.judgement.judging import is_closed, judge_all
 from experimento.judgement.masking import during_faults
 from experimento.judgement.measures import Measures, measure, share_of_time, undecided, untimed
 from experimento.judgement.models import Downtime, EventEntry, Latency, ReportedShare, RunInfo, Share, Summary, Timeline
-from experimento.judgement.requirements import Requirement
+from experimento.judgement.requirements import MASKED, Requirement
 from experimento.runs.events import Event
 from experimento.runs.latency import END_TO_END, GET, PERCENTILES, percentile, percentiles
 from experimento.runs.legacy_messages import LONGEST, retold
@@ -92,12 +92,17 @@ def summarize(run: Run, requirements: Sequence[Requirement]) -> Summary:
         },
         "trails": sample_trails(run),
     }
-    if (during := during_faults(run, measures)).any():
+    # The suite serves a check that says `No disponible` too, so its share is no sign of masking unless it is asked for.
+    shows_masking = "experiment" in run.plan or any(requirement.subject == MASKED for requirement in requirements)
+    if shows_masking and (during := during_faults(run, measures)).any():
         summary["masked"] = _share(estimate(measures.served[during], requests_of(declared(run.plan), measures.clock)))
     if run.observations is not None:
         summary["detection"] = describe_detection(run.observations, requirements)
     if incidents := find_incidents(run, measures):
         summary["incidents"] = incidents
+        was_down = any(entry["target"] == CALL_CENTER for entry in incidents["list"])
+        if was_down and (reported := summary["reported"]) and reported["fits"] is False:
+            reported["fits"] = None  # the outage explains the difference from the setting
     return summary
 
 

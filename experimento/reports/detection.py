@@ -68,7 +68,8 @@ def _times(times: ReportTimes) -> str:
 
 def with_interval(figures: Percentile) -> str:
     """Format a percentile and its 95 % confidence interval."""
-    return f"{latency(figures['value'])} [{latency(figures['low'])}; {latency(figures['high'])}]"
+    low = "0" if figures["low"] == 0 else latency(figures["low"])
+    return f"{latency(figures['value'])} [{low}; {latency(figures['high'])}]"
 
 
 def _observer(detection: Detection) -> str:

@@ -11,7 +11,7 @@ import numpy as np
 from click.core import ParameterSource
 
 from comun.i18n.figures import count
-from comun.i18n.language import _
+from comun.i18n.language import N_, _
 from comun.inputs.quantities import spelled
 from experimento.cli.options import load as load_options
 from experimento.cli.options.common import parse_window
@@ -100,7 +100,8 @@ def _repeatable(faults: Sequence[Fault], way: str, *, stock: bool) -> list[Fault
         raise click.UsageError(_("--{option} no va con un fallo repetido (--repeat o detección).", option=option))
     if not (repeatable := [fault for fault in faults if fault.name != NOTHING]):
         raise click.UsageError(_("«{name}» no rompe nada que un monitor pueda detectar.", name=NOTHING))
-    return repeatable
+    title = N_("{title}; al repetirlo, dura hasta que el monitor avisa")
+    return [replace(fault, title=_(title, title=fault.title)) for fault in repeatable]
 
 
 def _open_ended(model: Closed | Open, repeat: Repeat, extra: float) -> Closed | Open:

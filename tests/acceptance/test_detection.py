@@ -1,0 +1,201 @@
+"""Detection experiments as a user runs them: on a monitor with a known period, on the example, and on the suite."""
+
+import json
+import os
+import shutil
+import signal
+import subprocess
+import sys
+import threading
+import time
+from pathlib import Path
+
+import pytest
+
+from experimento.exits import Exit
+from tests.support.faulty_system import CHAOS, ROOT, Service, Terminal
+from tests.support.waiting import free_port, wait_until
+
+pytestmark = pytest.mark.elsewhere
+PERIOD, THRESHOLD = 200_000, 3  # microseconds, and consecutive failed polls
+DRIFT = 50_000  # microseconds by which the observer's monotonic clock may differ from the wall clock
+FAULT = "[[fault]]\nname = 'crash'\ninject = 'touch broken'\nundo = 'rm -f broken'\n"
+LOG = "[monitor]\nlog = 'monitor.log'\ndown = '{component} DOWN'\nup = '{component} UP'\nperiod = '200ms'\ntimeout = '60s'\n"
+
+
+class PollingMonitor(threading.Thread):
+    """Looks for the file `broken`, pausing PERIOD between polls, and keeps the times of its polls and reports."""
+
+    def __init__(self, folder: Path) -> None:
+        super().__init__(daemon=True)
+        self.folder, self.stop = folder, threading.Event()
+        self.polls: list[int] = []
+        self.reports: list[tuple[int, int]] = []  # before and after writing each DOWN line
+        self.write("UP")
+        self.start()
+
+    def write(self, state: str) -> None:
+        log = self.folder / "monitor.log"
+        if state == "UP" and log.exists():
+            log.rename(log.with_suffix(f".{len(self.reports)}"))
+        with log.open("a") as file:
+            file.write(f"crash {state}\n")
+
+    def run(self) -> None:
+        failures = 0
+        while not self.stop.wait(PERIOD / 1e6):
+            self.polls.append(time.time_ns() // 1000)
+            before, failures = failures, failures + 1 if (self.folder / "broken").exists() else 0
+            if failures == THRESHOLD:
+                self.write("DOWN")
+                self.reports.append((self.polls[-1], time.time_ns() // 1000))
+            elif before >= THRESHOLD and not failures:
+                self.write("UP")
+
+
+@pytest.fixture
+def terminal(tmp_path):
+    (tmp_path / "home").mkdir()
+    return Terminal(tmp_path / "home", PATH=f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}")
+
+
+@pytest.fixture
+def service(tmp_path):
+    running = Service(tmp_path / "shop")
+    running.monitor = PollingMonitor(running.folder)
+    yield running
+    running.monitor.stop.set()
+    running.stop()
+
+
+def describe(service, tables):
+    """Write an experiment file with a plain GET: no ids, witnesses or processes."""
+    path = service.folder / "experiment.toml"
+    path.write_text(
+        f"name = 'shop'\n[put]\nurl = 'http://127.0.0.1:{service.server_port}/'\n[load]\nrate = 2\n{tables}"
+    )
+    return path
+
+
+def read(path):
+    return json.loads(path.read_text())
+
+
+def test_measured_detection_times_agree_with_the_period_and_threshold(terminal, service):
+    options = ("--repeat", 8, "--seed", 5, "--require", "detection_p50<60s", "--require", "misses==0")
+    done = terminal.experimento("faults", "run", "crash", "--experiment", describe(service, FAULT + LOG), *options)
+    assert done.returncode == Exit.MET, done.stdout
+    (folder,) = terminal.runs.iterdir()
+    (row,) = read(folder / "faults.json")["faults"]
+    run = (folder / row["report"]).parent
+    repetitions, monitor = read(run / "detection.json")["repetitions"], service.monitor
+    assert len(repetitions) == len(monitor.reports) == 8
+    for repetition, (polled, written) in zip(repetitions, monitor.reports, strict=True):
+        failure = repetition["failure"]
+        assert failure["at"] - failure["start"] >= (THRESHOLD - 1) * PERIOD - DRIFT
+        # The report comes from the poll that the threshold predicts, and lies between the observer's two readings.
+        assert polled <= [at for at in monitor.polls if at > failure["end"] + DRIFT][THRESHOLD - 1]
+        assert failure["after"] - DRIFT <= written
+        assert polled <= failure["at"] + DRIFT
+    summary = read(run / "summary.json")
+    assert (row["detection"], row["requirements"]) == (summary["detection"], summary["requirements"])
+    assert (summary["detection"]["seed"], summary["detection"]["false_alarms"]["count"]) == (5, 0)
+    assert summary["run"]["plan"]["planned"] == summary["requests"]["intended"]
+    assert f'<a href="{row["report"]}">' in (folder / "faults.html").read_text()
+    assert not (service.folder / "broken").exists()
+    again = terminal.experimento("report", run, "--require", "detection_p95<60s")
+    assert (again.returncode, "hacen falta 72 repeticiones" in again.stdout) == (Exit.INCONCLUSIVE, True)
+
+
+def test_a_missing_log_is_named_and_nothing_is_injected(terminal, service):
+    file = describe(service, FAULT + LOG.replace("monitor.log", "other.log"))
+    done = terminal.experimento("faults", "run", "crash", "--experiment", file, "--require", "detection_p95<5s")
+    assert done.returncode == Exit.INCONCLUSIVE, done.stdout
+    assert "other.log" in done.stdout
+    assert not service.monitor.reports
+
+
+def test_a_failed_injection_is_reported_and_undone(terminal, service):
+    file = describe(service, FAULT.replace("touch broken", "touch broken; echo no such service; exit 1") + LOG)
+    done = terminal.experimento("faults", "run", "crash", "--experiment", file, "--repeat", 2)
+    assert (done.returncode, "no such service" in done.stdout) == (Exit.UNAVAILABLE, True), done.stdout
+    assert not (service.folder / "broken").exists()
+
+
+def test_an_interrupted_experiment_runs_the_undo_command(terminal, service):
+    file = describe(service, FAULT + LOG.replace("DOWN", "NEVER"))
+    words = [sys.executable, "-m", "experimento", "faults", "run", "crash", "--experiment", file]
+    with subprocess.Popen(words, cwd=terminal.folder, env=terminal.env, stdout=subprocess.DEVNULL) as process:
+        wait_until((service.folder / "broken").exists, 60)
+        process.send_signal(signal.SIGTERM)
+    assert process.returncode == Exit.INTERRUPTED
+    wait_until(lambda: not (service.folder / "broken").exists(), 10)
+
+
+def test_chaos_run_repeats_the_fault(terminal, service):
+    file = describe(service, FAULT + LOG)
+    shown = terminal.experimento(
+        "faults", "show", "crash", "--experiment", file, "--repeat", 2, "--require", "misses==0"
+    )
+    (terminal.folder / "crash.json").write_text(shown.stdout)
+    done = terminal.run(CHAOS, "--no-version-check", "run", "crash.json", HOME=str(terminal.folder))
+    assert (done.returncode, "Tiempo de detección" in done.stdout) == (0, True), done.stdout
+
+
+def consecutive_ports(number):
+    while (ports := [free_port() for _ in range(number)]) != list(range(ports[0], ports[0] + number)):
+        pass
+    return ports
+
+
+@pytest.fixture
+def replicas(terminal):
+    """The example's folder, with its services running."""
+    folder = shutil.copytree(ROOT / "examples" / "replicas", terminal.folder / "replicas")
+    terminal.env["PORT"] = str(consecutive_ports(5)[0])
+    try:
+        assert terminal.run("python", folder / "replicas.py", "start").returncode == 0
+        yield folder
+    finally:
+        terminal.run("python", folder / "replicas.py", "stop")
+
+
+@pytest.mark.parametrize("tactic", ["vote", "failover"])
+def test_in_the_example_only_voting_masks_a_wrong_answer(terminal, replicas, tactic):
+    terminal.env["TACTIC"] = tactic
+    options = (
+        "--experiment",
+        replicas / "experiment.toml",
+        "--rate",
+        10,
+        "--duration",
+        "14s",
+        "--require",
+        "masked>=50%",
+    )
+    done = terminal.experimento("faults", "run", "wrong-answer", *options)
+    (folder,) = terminal.runs.iterdir()
+    summary = read(folder / "wrong-answer" / "latest" / "summary.json")
+    reasons = " ".join(each["reason"] for each in summary["requests"]["reasons"])
+    assert ("respuesta incorrecta" in reasons) == (tactic == "failover"), done.stdout
+    assert (summary["masked"]["ratio"] > 0.5) == (tactic == "vote")
+
+
+def test_the_monitor_of_the_example_detects_a_paused_replica(terminal, replicas):
+    options = ("--experiment", replicas / "experiment.toml", "--rate", 10, "--repeat", 2, "--require", "misses==0")
+    done = terminal.experimento("faults", "run", "replica-1-pause", *options)
+    (folder,) = terminal.runs.iterdir()
+    (row,) = read(folder / "faults.json")["faults"]
+    assert row["detection"]["failures"]["seen"] == row["detection"]["recoveries"]["seen"] == 2, done.stdout
+
+
+def test_the_suites_monitor_detects_the_receptors_outages_and_the_report_has_its_incidents(terminal):
+    options = ("--rate", 30, "--repeat", 2, "--require", "misses==0")
+    done = terminal.experimento("faults", "run", "receptor-down", *options)
+    (folder,) = terminal.runs.iterdir()
+    summary = read(folder / "receptor-down" / "latest" / "summary.json")
+    assert summary["requirements"][0]["verdict"] == "met", done.stdout
+    incidents = [entry for entry in summary["incidents"]["list"] if entry["source"] == "monitor"]
+    for incident, repetition in zip(incidents, summary["detection"]["repetitions"], strict=True):
+        assert incident["detected"] <= repetition["injected"] + repetition["detection"] + DRIFT
+        assert incident["cause"] == "fallo simulado"

@@ -1,0 +1,208 @@
+"""Detection experiments against a simulated monitor, whose detection times can be computed."""
+
+import json
+from dataclasses import replace
+
+import numpy as np
+import pytest
+from scipy.stats import kstest
+
+from experimento.judgement.detection_verdicts import is_refuted
+from experimento.judgement.requirements import parse
+from experimento.reports import formats
+from experimento.runs import detection, run_folder
+from experimento.stats import repetitions
+from tests.simulated.experimento.judgement.test_summary import judged, verdicts
+from tests.support.made_run import make_run, write_run
+from tests.support.simulated_monitor import SECOND, SimulatedMonitor
+
+
+def summary_of(observations, *texts):
+    return judged(replace(make_run(50), observations=observations), *texts)
+
+
+def outcomes(observations):
+    return [repetition["failure"]["outcome"] for repetition in observations["repetitions"]]
+
+
+@pytest.mark.parametrize(("period", "threshold"), [(SECOND, 3), (700_000, 1)])
+def test_detection_times_are_uniform_between_the_computed_bounds(period, threshold):
+    observations = SimulatedMonitor(period, threshold).observe(72)
+    figures = summary_of(observations, "detection_p95<5s")["detection"]
+    times = np.array([each["detection"] for each in figures["repetitions"]])
+    assert figures["failures"]["reading"] <= 10_000
+    assert (threshold - 1) * period <= times.min() <= times.max() <= threshold * period + 10_000
+    assert kstest(times, "uniform", ((threshold - 1) * period, period)).pvalue > 0.05
+    for rank, share in (("p50", 0.5), ("p95", 0.95)):
+        interval = figures["failures"]["percentiles"][rank]
+        assert interval["low"] <= (threshold - 1 + share) * period <= interval["high"]
+    assert figures["recoveries"]["longest"] <= period + 10_000
+    assert (figures["misses"]["count"], figures["false_alarms"]["count"]) == (0, 0)
+
+
+def test_the_seed_determines_the_waits():
+    first, again, other = (
+        [each["wait"] for each in SimulatedMonitor().observe(3, seed=seed)["repetitions"]] for seed in (1, 1, 2)
+    )
+    assert first == again != other
+
+
+@pytest.mark.parametrize(
+    ("times", "text", "verdict", "reason"),
+    [
+        (72, "detection_p95<3.1s", "met", "72 de 72"),
+        (71, "detection_p95<3.1s", "inconclusive", "hacen falta 72 repeticiones"),
+        (20, "detection_p95<2.5s", "not_met", "de 20 dentro de"),
+        (20, "detection_p50<3.1s", "met", "20 de 20"),
+        (6, "recovery_detection_p50<1.1s", "met", "6 de 6"),
+        (20, "misses==0", "met", "0 de 20"),
+        (20, "misses<5%", "inconclusive", "hacen falta 72 repeticiones"),
+        (20, "misses<20%", "met", "0 de 20"),
+        (20, "false_alarms==0", "met", "0 en "),
+        (20, "false_alarms<1/h", "inconclusive", "hacen falta 3"),
+        (20, "false_alarms<1/s", "met", "por hora"),
+    ],
+)
+def test_verdicts_on_a_flawless_monitor(times, text, verdict, reason):
+    (item,) = summary_of(SimulatedMonitor().observe(times, poll=50_000), text)["requirements"]
+    assert item["verdict"] == verdict
+    assert reason in item["reason"]
+
+
+def test_a_miss_counts_as_an_infinite_time():
+    observations = SimulatedMonitor(ignores=(1, 4, 5, 9)).observe(10, poll=50_000)
+    assert outcomes(observations).count("missed") == 4  # also the first, before the pattern had matched
+    summary = summary_of(observations, "detection_p95<5s", "misses==0", "misses<=4", "misses<5%", "false_alarms==0")
+    assert list(verdicts(summary).values()) == ["not_met", "not_met", "met", "not_met", "met"]
+    assert summary["detection"]["failures"]["percentiles"]["p95"] == {"value": None, "low": None, "high": None}
+    assert summary["detection"]["misses"]["ratio"] == 0.4
+    assert [entry["detected"] is None for entry in summary["incidents"]["list"]].count(True) == 4
+
+
+def test_a_report_after_the_timeout_is_a_miss_and_not_a_false_alarm():
+    observations = SimulatedMonitor().observe(20, timeout=2_500_000, poll=50_000)
+    assert {"seen", "missed"} == set(outcomes(observations))
+    assert observations["false_alarms"] == []
+    # Its time is known only to exceed the timeout, so it cannot refute a longer limit.
+    assert verdicts(summary_of(observations, "detection_p95<4s")) == {"detection_p95<4s": "inconclusive"}
+
+
+def test_a_false_alarm_is_counted_and_is_never_taken_for_a_detection():
+    monitor = SimulatedMonitor(glitches=(5,))
+    observations = monitor.observe(5)
+    summary = summary_of(observations, "false_alarms==0", "false_alarms<=1")
+    assert list(verdicts(summary).values()) == ["not_met", "met"]
+    assert summary["detection"]["failures"]["shortest"] >= 2 * SECOND
+    (alarm,) = observations["false_alarms"]
+    assert alarm["cleared"] - alarm["at"] == pytest.approx(SECOND, abs=20_000)
+
+
+@pytest.mark.parametrize("repeats_down", [False, True])
+def test_without_an_up_pattern_repeated_lines_are_one_report_and_the_recovery_is_unknown(repeats_down):
+    observations = SimulatedMonitor(up="", repeats_down=repeats_down).observe(6, poll=50_000)
+    summary = summary_of(observations, "detection_p50<3.1s", "false_alarms==0", "recovery_detection_p50<5s")
+    assert list(verdicts(summary).values()) == ["met", "met", "inconclusive"]
+    assert summary["detection"]["failures"]["shortest"] >= 2 * SECOND
+    assert "no tiene «up»" in summary["requirements"][2]["reason"]
+
+
+@pytest.mark.parametrize(
+    ("monitor", "cause", "faults"),
+    [
+        ({"down": "CAÍDO"}, "nada coincidió nunca con la condición de caída", 3),
+        ({"unreadable": (0,)}, "no se pudo leer el monitor: monitor.log: gone", 0),
+        ({"unreadable": (1, 2, 3), "ignores": (1, 2, 3)}, "no se pudo leer el monitor", 3),
+        ({"log": ["UP", "DOWN"]}, "ya daba el componente por caído", 0),
+        ({"up": "", "repeats_down": True, "is_broken": True, "threshold": 1}, "ya daba el componente por caído", 0),
+        ({"up": "ARRIBA"}, "nada coincidió nunca con «up»", 1),
+        # An old log that no monitor writes to any more.
+        ({"log": ["DOWN", "UP"], "ignores": (1, 2, 3)}, "nada coincidió nunca", 3),
+    ],
+)
+def test_missing_evidence_is_inconclusive_and_names_its_cause(monitor, cause, faults):
+    simulated = SimulatedMonitor(**monitor)
+    observations = simulated.observe(72, poll=100_000)
+    summary = summary_of(observations, "detection_p95<5s", "misses==0", "false_alarms==0")
+    assert simulated.faults == faults
+    assert "missed" not in outcomes(observations)
+    for item in summary["requirements"]:
+        assert item["verdict"] == "inconclusive"
+        assert cause in item["reason"]
+
+
+def test_an_unobserved_repetition_is_not_dropped():
+    observations = SimulatedMonitor(unreadable=(2,)).observe(6, poll=100_000)
+    assert outcomes(observations) == ["seen", "unobserved", "seen", "seen", "seen", "seen"]
+    summary = summary_of(observations, "detection_p50<5s", "misses==0", "misses<=1", "false_alarms==0")
+    assert list(verdicts(summary).values()) == ["inconclusive", "inconclusive", "met", "met"]
+
+
+@pytest.mark.parametrize(("limit", "verdict"), [("14s", "met"), ("5s", "inconclusive"), ("1s", "not_met")])
+def test_a_slow_injection_decides_only_what_holds_for_any_moment_within_it(limit, verdict):
+    observations = SimulatedMonitor(command=10 * SECOND).observe(6, poll=100_000)
+    (item,) = summary_of(observations, f"detection_p50<{limit}")["requirements"]
+    assert item["verdict"] == verdict
+    assert ("la acción tardó hasta 10" in item["reason"]) == (verdict == "inconclusive")
+
+
+def test_the_experiment_may_stop_once_the_planned_sample_is_certain_to_fail():
+    requirement = parse("detection_p95<1s")
+
+    def after_each(observations):
+        return "refuted" if is_refuted(requirement, observations, 1) else None
+
+    observations = SimulatedMonitor().observe(72, poll=100_000, after_each=after_each)
+    assert len(observations["repetitions"]) == 9  # P(X ≥ 8) = 2.7 % and P(X ≥ 9) = 1 % for X ~ B(72, 0.05)
+    assert list(verdicts(summary_of(observations, requirement.text, "misses==0")).values()) == [
+        "not_met",
+        "inconclusive",
+    ]
+
+
+def test_a_run_without_repetitions_cannot_decide_a_requirement_on_the_monitor():
+    assert set(verdicts(judged(make_run(50), "misses==0", "detection_p95<5s", "masked>=99%")).values()) == {
+        "inconclusive"
+    }
+
+
+def test_masking_counts_only_the_requests_during_the_faults():
+    observations = SimulatedMonitor().observe(5, poll=50_000)
+    run = replace(make_run(3_000, gap=10_000), observations=observations)
+    spans = [(each["failure"]["start"], each["recovery"]["end"]) for each in observations["repetitions"]]
+    during = [any(r.done >= start and r.intended < end for start, end in spans) for r in run.records]
+    assert judged(run, "masked>=99%")["masked"]["total"] == sum(during) < len(during)
+    for fails, masked in ((lambda n: not during[n] and n % 2, "met"), (lambda n: during[n] and n % 2, "not_met")):
+        failing = replace(make_run(3_000, gap=10_000, fails=fails), observations=observations)
+        assert verdicts(judged(failing, "masked>=99%")) == {"masked>=99%": masked}
+
+
+def test_every_format_shows_the_stored_observations_and_escapes_the_monitors_output(tmp_path):
+    folder = write_run(make_run(50), tmp_path / "run")
+    observations = SimulatedMonitor(name="<b>x</b>|.log").observe(6)
+    detection.write(folder, observations)
+    summary = judged(run_folder.read(folder), "detection_p50<5s")
+    median = summary["detection"]["failures"]["percentiles"]["p50"]["value"]
+    assert summary["requirements"][0]["observed"] == median
+    pages = {form: formats.render(summary, form) for form in formats.FORMATS}
+    for form in ("text", "html", "markdown"):
+        assert f"p50 {median / 1e6:.2f}".replace(".", ",") in pages[form]
+    assert f"detection,failures_p50,value,{median}\n" in pages["csv"]
+    assert json.loads(pages["json"])["detection"] == summary["detection"]
+    assert "6 de 6 dentro de" in pages["junit"]
+    assert "<b>x" not in pages["html"] + pages["markdown"]
+
+
+@pytest.mark.parametrize(("share", "size"), [(0.5, 20), (0.95, 72), (0.9, 150)])
+def test_each_bound_of_a_percentile_is_wrong_in_at_most_one_sample_in_forty(share, size):
+    samples = np.random.default_rng(1).random((600, size))
+    intervals = np.array([repetitions.percentile_interval(sample, sample, share) for sample in samples])
+    assert np.isfinite(intervals).all()
+    for wrong in (intervals[:, 0] > share, intervals[:, 1] < share):
+        assert 0 < wrong.mean() < 0.025 + 3 * (0.025 / 600) ** 0.5
+
+
+def test_the_repetitions_that_decide_a_share():
+    assert [repetitions.flawless(share) for share in (0.5, 0.9, 0.95, 0.99)] == [6, 36, 72, 368]
+    assert repetitions.to_decide(10, 10, 0.95) == 72
+    assert 72 < repetitions.to_decide(71, 72, 0.95) < 200
+    assert repetitions.to_decide(19, 20, 0.95) is None

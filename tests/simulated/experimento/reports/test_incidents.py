@@ -1,0 +1,90 @@
+"""Incidents in run reports, and the warning above broken accounting."""
+
+from dataclasses import replace
+from html import unescape
+
+import pytest
+
+from comun.messages import Status
+from experimento.reports import formats
+from experimento.reports.run_events import NONE
+from experimento.runs import incidents, run_folder
+from tests.simulated.experimento.judgement.test_summary import judged
+from tests.support.made_run import START, make_run, reconcile, write_run
+
+SECOND = 1_000_000
+
+
+def with_outages(*spans, size=3_000):
+    """Return a run of 100 requests a second whose receptor says "unavailable" in these spans of seconds."""
+    run = make_run(size, gap=10_000, events_from="supervisor")
+    trails = dict(run.trails)
+    for record in run.records:
+        if any(first <= (record.intended - START) / SECOND < last for first, last in spans):
+            trails[record.id] = trails[record.id]._replace(status=Status.UNAVAILABLE)
+    return replace(run, trails=trails, reconciliation=reconcile(trails))
+
+
+def recorded(first, detected, recovered, target="default", cause="status:HTTP 500"):
+    times = [None if at is None else START + round(at * SECOND) for at in (first, detected, recovered)]
+    names = ("first_failure", "detected", "recovered")
+    return {"target": target, "status": "unavailable", "cause": cause, **dict(zip(names, times, strict=True))}
+
+
+def test_an_outage_of_the_receptor_is_reported_with_its_cause_and_three_times(tmp_path):
+    folder = write_run(with_outages((10, 18)), tmp_path / "run")
+    incidents.write(folder, [recorded(10, 10.7, 18)])
+    summary = judged(run_folder.read(folder))
+    (incident,) = summary["incidents"]["list"]
+    assert (incident["source"], incident["detected"]) == ("monitor", START + 10_700_000)
+    assert sum(summary["timeline"]["unavailable"]) == summary["accounting"]["unavailable"]
+    assert summary["reported"]["fits"] is None
+    for form in ("text", "markdown", "html"):
+        page = unescape(formats.render(summary, form))
+        assert NONE.lower() not in page.lower()
+        assert all(part in page for part in ("HTTP 500", "+700\u202fms", "+8\u202fs", "MTTR 8\u202fs"))
+    assert f"incident,default,detected,{START + 10_700_000}\n" in formats.render(summary, "csv")
+
+
+@pytest.mark.parametrize(("asked", "words"), [([], "el monitor no lo detectó"), (None, "no consta si el monitor")])
+def test_an_outage_without_a_record_of_the_monitor_is_found_in_the_answers(asked, words):
+    summary = judged(replace(with_outages((10, 18)), incidents=asked))
+    (incident,) = summary["incidents"]["list"]
+    assert incident["recovered"] - incident["first_failure"] == pytest.approx(8 * SECOND, abs=100_000)
+    assert words in formats.render(summary, "text")
+
+
+@pytest.mark.parametrize(("available", "setting"), [(0.9, 0.9), (0.5, 0.5), (0.5, None), (1.0, 1.0)])
+def test_independent_failures_are_no_incident(available, setting):
+    run = make_run(3_000, available=available)
+    assert "incidents" not in judged(replace(run, plan={"receptor_availability": setting}))
+
+
+def test_mttr_and_mtbf_are_per_target_and_leave_out_an_open_incident():
+    listed = [recorded(1, 2, 3), recorded(7, 8, 11), recorded(17, 18, None), recorded(2, 3, 9, "shop", "future:x")]
+    summary = judged(replace(make_run(3_000, gap=10_000), incidents=listed))
+    assert summary["incidents"]["reliability"] == [
+        {"target": "default", "incidents": 3, "mttr": 3 * SECOND, "mtbf": 5 * SECOND},
+        {"target": "shop", "incidents": 1, "mttr": 7 * SECOND, "mtbf": None},
+    ]
+
+
+@pytest.mark.parametrize(
+    ("plan", "findings", "changes", "is_doubted"),
+    [
+        ({"experiment": "shop"}, {"lost": 1}, {}, False),  # a measured loss
+        ({"experiment": "shop"}, {"duplicated": 1}, {}, False),
+        ({"experiment": "shop"}, {"lost": 1}, {"partial": True}, True),  # missing evidence
+        ({"experiment": "shop"}, {"altered": 1}, {}, True),  # contradictory evidence
+        ({}, {"duplicated": 1}, {}, True),  # the suite's files differ from its ledger
+    ],
+)
+def test_only_contradictory_or_missing_evidence_puts_the_figures_in_doubt(plan, findings, changes, is_doubted):
+    run = make_run(100, **plan)
+    summary = judged(replace(run, reconciliation=reconcile(run.trails, **findings) | changes))
+    page = formats.render(summary, "html")
+    assert summary["exit"] == 3
+    assert ("ninguna cifra de abajo es de fiar" in page, "Comprobado id por id: perdidas" in page) == (
+        is_doubted,
+        not is_doubted,
+    )

@@ -1,0 +1,92 @@
+"""A polling monitor and a fault on a simulated clock, for the repetitions of a detection experiment."""
+
+from concurrent.futures import Future
+from dataclasses import dataclass, field
+
+from experimento.faults.observers import Reading, State
+from experimento.faults.observers.log import Patterns
+from experimento.faults.observers.observer import Observer
+from experimento.faults.repetition import Controls, Repeater
+from tests.support.made_run import START
+
+SECOND = 1_000_000
+
+
+@dataclass
+class SimulatedMonitor:
+    """Polls once a `period`, logs DOWN after `threshold` failed polls, and UP at the next good one."""
+
+    period: int = SECOND
+    threshold: int = 3
+    down: str = "DOWN"  # the observer's patterns
+    up: str = "UP"
+    repeats_down: bool = False  # it logs DOWN at every failed poll from the threshold on
+    ignores: tuple[int, ...] = ()  # the faults that it does not notice, from 1
+    glitches: tuple[int, ...] = ()  # the recoveries after which it raises a false alarm, from 1
+    unreadable: tuple[int, ...] = ()  # the faults during which its log cannot be read; 0: always
+    is_broken: bool = False
+    command: int = 0  # the duration of an injection, which takes effect at its end
+    log: list[str] = field(default_factory=lambda: ["UP"])
+    name: str = "monitor.log"
+
+    def __post_init__(self):
+        self.now, self.next_poll = START, START + self.period // 3
+        self.faults = self.failures = self.broken_from = 0
+        self.says_down = False
+        self.shows_up = bool(self.up)
+        self.patterns = Patterns(self.down, self.up)
+
+    def sleep(self, seconds):
+        self.now += max(1, round(seconds * SECOND))
+        while self.next_poll <= self.now:
+            self._poll(self.next_poll)
+            self.next_poll += self.period
+
+    def _poll(self, at):
+        if self.is_broken and at >= self.broken_from and self.faults not in self.ignores:
+            self.failures += 1
+            if self.failures == self.threshold or (self.repeats_down and self.failures > self.threshold):
+                self.log.append("DOWN")
+                self.says_down = True
+        elif self.says_down:
+            self.failures, self.says_down = 0, False
+            self.log.append("UP")
+        elif self.faults in self.glitches and not self.is_broken:
+            self.glitches = tuple(set(self.glitches) - {self.faults})
+            self.log.append("DOWN")
+            self.says_down = True
+
+    def read(self):
+        if 0 in self.unreadable or (self.is_broken and self.faults in self.unreadable):
+            return [Reading(State.UNREADABLE, "monitor.log: gone")]
+        lines, self.log = self.log, []
+        return [self.patterns.match(line) for line in lines]
+
+    def inject(self):
+        self.faults += 1
+        self.is_broken, self.broken_from = True, self.now + self.command
+        return self._action(self.command)
+
+    def undo(self):
+        self.is_broken = False
+        return self._action(0)
+
+    def _action(self, lasts):
+        future, end = Future(), self.now + lasts
+        future.set_result((self.now, end))
+        future.done = lambda: self.now >= end
+        return future
+
+    def observe(self, times, *, seed=0, timeout=10 * SECOND, poll=10_000, after_each=lambda observations: None):
+        """Run the repetitions and a few periods more, and return the observations."""
+        observations = {
+            "fault": "crash", "source": "log", "monitor": self.name, "seed": seed, "spread": self.period,
+            "period": self.period, "timeout": timeout, "poll": poll, "planned": times, "repetitions": [],
+            "false_alarms": [], "healthy": 0, "blind": 0, "stopped": None,
+        }  # fmt: skip
+        controls = Controls(lambda: self.now, self.sleep, self.inject, self.undo)
+        repeater = Repeater(observations, Observer(self, controls.now), controls)
+        repeater.run(lambda: after_each(observations))
+        end = self.now + 3 * self.period
+        repeater.watch(lambda: self.now >= end)
+        return observations

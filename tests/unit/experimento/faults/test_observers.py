@@ -1,0 +1,162 @@
+"""The sources through which a monitor is read: log files, commands and URLs."""
+
+import sys
+from contextlib import closing
+
+import pytest
+from pydantic import ValidationError
+
+from comun.errors import SuiteError
+from comun.http.client import Response
+from experimento.faults import commands
+from experimento.faults.observers import State
+from experimento.faults.observers.log import LogCommand, LogFile, Patterns
+from experimento.faults.observers.url import StateUrl, classify
+from experimento.system.fault_tables import Monitor
+from tests.support.waiting import free_port, wait_until
+
+PATTERNS = Patterns("^réplica caída$", "réplica activa")
+DOWN, UP = "réplica caída\n", "réplica activa\n"
+
+
+@pytest.fixture
+def path(tmp_path):
+    return tmp_path / "monitor.log"
+
+
+@pytest.fixture
+def log(path):
+    with closing(LogFile(path, PATTERNS)) as source:
+        yield source
+
+
+def states(source):
+    return [reading.state for reading in source.read()]
+
+
+def append(path, text, encoding="utf-8"):
+    with path.open("ab") as file:
+        file.write(text.encode(encoding) if isinstance(text, str) else text)
+
+
+@pytest.mark.parametrize("ending", ["\n", "\r\n", "\r"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "cp1252", "utf-16", "utf-16-le", "utf-16-be", "utf-32"])
+def test_lines_that_arrive_byte_by_byte_are_read_in_any_encoding(path, log, encoding, ending):
+    seen = []
+    for byte in (DOWN + "otra\n" + UP).replace("\n", ending).encode(encoding):
+        append(path, bytes([byte]))
+        seen += states(log)
+    assert seen == [State.DOWN, State.OTHER, State.UP]
+
+
+def test_colours_null_bytes_and_binary_lines_do_not_hide_a_report(path, log):
+    append(path, b"start\n\xff\x00\xfe\n" + bytes(5_000) + "\x1b[31mréplica caída\x1b[0m\n".encode())
+    assert states(log)[-1] is State.DOWN
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16"])
+def test_only_the_end_of_a_long_log_is_read(path, log, encoding):
+    append(path, UP + ("x" * 999 + "\n") * 1_500 + DOWN, encoding)
+    assert [state for state in states(log) if state is not State.OTHER] == [State.DOWN]
+
+
+def test_a_rotated_log_loses_no_line_of_either_file(path, log):
+    append(path, UP)
+    assert states(log) == [State.UP]
+    old = path.rename(path.with_suffix(".1"))
+    append(old, DOWN)
+    assert states(log) == [State.DOWN, State.UNREADABLE]
+    append(path, "otra\n")
+    assert states(log) == [State.OTHER]
+    append(old, UP)  # the monitor has not reopened its log yet
+    append(path, DOWN, "utf-8")
+    assert states(log) == [State.UP, State.DOWN]
+    assert states(log) == []
+
+
+@pytest.mark.parametrize("padding", ["", "una línea más larga que todo lo anterior\n"])
+def test_a_truncated_log_is_read_from_its_start_even_if_it_has_grown(path, log, padding):
+    append(path, UP + UP)
+    log.read()
+    path.write_text(DOWN + padding, encoding="utf-8")
+    assert states(log)[0] is State.DOWN
+
+
+def test_a_missing_log_or_a_folder_is_unreadable_with_its_path(path, log):
+    for _attempt in ("missing", "folder"):
+        (reading,) = log.read()
+        assert (reading.state, str(path) in reading.text) == (State.UNREADABLE, True)
+        path.mkdir(exist_ok=True)
+
+
+def test_the_output_of_a_command_is_followed_until_it_exits(tmp_path):
+    seen = []
+    command = "echo réplica caída; until [ -e end ]; do sleep 0.05; done; echo no such service >&2; exit 3"
+    with closing(LogCommand(command, tmp_path, PATTERNS)) as source:
+        assert wait_until(source.read, 10)[0].state is State.DOWN
+        (tmp_path / "end").touch()
+        wait_until(lambda: seen.extend(source.read()) or (seen and seen[-1].state is State.UNREADABLE), 10)
+    assert seen[-1].text == "«echo» terminó con el código 3: no such service"
+
+
+WHERE = {"where": {"/db/up": False}}
+
+
+@pytest.mark.parametrize(
+    ("table", "status", "body", "state"),
+    [
+        ({}, 200, "", State.UP),
+        ({}, 503, "", State.DOWN),
+        ({}, 404, "", State.UNREADABLE),
+        ({"status": [404]}, 404, "", State.DOWN),
+        ({"status": [503]}, 500, "", State.UNREADABLE),  # the monitor itself failed
+        (WHERE, 200, '{"db": {"up": false}}', State.DOWN),
+        (WHERE, 503, '{"db": {"up": false}}', State.DOWN),
+        (WHERE, 503, '{"db": {"up": true}}', State.UP),  # another component is down
+        (WHERE, 502, '{"detail": "bad gateway"}', State.UNREADABLE),
+        (WHERE, 200, "<html>", State.UNREADABLE),
+        (WHERE, 401, '{"db": {"up": false}}', State.UNREADABLE),
+        ({"down": "db: KO"}, 200, "db: KO", State.DOWN),
+        ({"down": "db: KO"}, 200, "db: OK", State.UP),
+        ({"down": "db: KO", "status": [503]}, 200, "db: KO", State.UP),
+        ({"down": "db: KO", "up": "db: OK"}, 200, "db: suspect", State.OTHER),
+        ({"up": "db"}, 200, '["cache"]', State.DOWN),  # a list of the live components
+    ],
+)
+def test_the_state_that_a_response_shows(table, status, body, state):
+    assert classify(Response(status, {}, body.encode()), Monitor(url="http://127.0.0.1/", **table)).state is state
+
+
+def test_a_url_that_refuses_is_unreadable_and_its_name_has_no_secret():
+    port = free_port()
+    source = StateUrl(Monitor(url=f"http://ana:secret@127.0.0.1:{port}/state?key=secret"))
+    (reading,) = source.read()
+    assert (reading.state, source.name) == (State.UNREADABLE, f"http://127.0.0.1:{port}/state")
+    assert "secret" not in reading.text
+
+
+@pytest.mark.parametrize(
+    ("table", "message"),
+    [
+        ({}, "una de estas claves"),
+        ({"log": "a", "url": "http://127.0.0.1/", "down": "x"}, "una de estas claves"),
+        ({"log": "a"}, "«log» necesita «down»"),
+        ({"log": "a", "down": "x|"}, "coincide hasta con una línea vacía"),
+        ({"log": "a", "down": "x", "status": [503]}, "«status» necesita «url»"),
+        ({"target": "a", "down": "x"}, "«down» necesita"),
+    ],
+)
+def test_an_incomplete_monitor_table_is_refused(table, message):
+    with pytest.raises(ValidationError, match=message):
+        Monitor(**table)
+
+
+def test_a_failed_command_is_named_with_its_last_line_and_without_its_arguments(tmp_path):
+    with pytest.raises(SuiteError) as raised:
+        commands.run("echo first; echo no such service; exit 7 # secret", tmp_path, key="inject")
+    assert str(raised.value) == "«inject (echo)» terminó con el código 7: no such service"
+
+
+def test_a_command_that_does_not_exit_is_an_error(tmp_path):
+    with pytest.raises(SuiteError, match="en segundo plano"):
+        commands.run(f"exec {sys.executable} -c 'import time; time.sleep(600)'", tmp_path, key="undo", timeout=0.1)

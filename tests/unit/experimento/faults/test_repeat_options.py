@@ -1,0 +1,94 @@
+"""Requirements on a monitor, and the plan of repetitions that `faults` derives from them."""
+
+import click
+import pytest
+
+from comun.errors import ConfigurationError
+from experimento.judgement.requirements import Kind, parse
+from tests.unit.experimento.faults.test_fault_verdicts import describe, order_of, show
+from tests.unit.experimento.workload.test_load_options import planned
+
+MONITOR = "[monitor]\nlog = 'monitor.log'\ndown = 'DOWN'\n"
+
+
+def plan_of(*words):
+    steps = {step["name"]: step["provider"]["arguments"] for step in show(*words)["method"]}
+    return steps["repeat"]["plan"] if "repeat" in steps else None
+
+
+@pytest.mark.parametrize(
+    ("text", "kind", "value", "share"),
+    [
+        ("detection_p95<5s", Kind.TIME, 5e6, 0.95),
+        ("recovery_detection_p99.9 <= 500ms", Kind.TIME, 5e5, 0.999),
+        ("misses==0", Kind.COUNT, 0, 1),
+        ("misses<5%", Kind.RATIO, 0.05, 0.95),
+        ("false_alarms<=2", Kind.COUNT, 2, 1),
+        ("false_alarms<6/min", Kind.RATE, 0.1, 1),
+    ],
+)
+def test_requirements_on_a_monitor(text, kind, value, share):
+    requirement = parse(text)
+    assert (requirement.kind, requirement.value, requirement.share) == (kind, pytest.approx(value), share)
+    assert requirement.of_monitor
+
+
+@pytest.mark.parametrize(
+    "text", ["detection_p95<5", "detection_p95>5s", "misses<0%", "misses<100%", "misses<0.5", "false_alarms<0/h"]
+)
+def test_an_invalid_requirement_on_a_monitor_is_refused(text):
+    with pytest.raises(ConfigurationError):
+        parse(text)
+
+
+def test_a_hop_named_detection_keeps_its_requirement():
+    assert not parse("detection_p95<5s", ["detection"]).needs_fault
+
+
+@pytest.mark.parametrize(
+    ("options", "times"),
+    [
+        (("--require", "detection_p95<5s"), 72),
+        (("--require", "detection_p50<5s", "--require", "misses<1%"), 368),
+        (("--require", "misses==0"), 20),
+        (("--repeat", 3), 3),
+    ],
+)
+def test_the_default_number_of_repetitions_can_prove_the_requirements(options, times):
+    assert plan_of("receptor-down", *options)["times"] == times
+
+
+def test_a_file_with_a_monitor_repeats_unless_only_requests_are_judged(tmp_path):
+    file = describe(tmp_path, MONITOR + "repeat = 7\nperiod = '2s'\n")
+    plan = plan_of("worker-kill", "--experiment", file)
+    assert (plan["times"], plan["period"], plan["stops_early"]) == (7, 2, False)
+    assert plan_of("worker-kill", "--experiment", file, "--require", "masked>=99%") is None
+
+
+@pytest.mark.parametrize(
+    ("tables", "words", "message"),
+    [
+        ("", ("worker-kill", "--repeat", 5), r"necesita una tabla \[monitor\]"),
+        (MONITOR, ("nothing",), "no rompe nada"),
+        (MONITOR, ("worker-kill", "--shape", "5/s 20s"), "--shape no va con un fallo repetido"),
+        (MONITOR + "timeout = '3s'\n", ("worker-kill", "--require", "detection_p95<5s"), "es menor que"),
+    ],
+)
+def test_a_repetition_that_cannot_work_is_refused(tmp_path, tables, words, message):
+    with pytest.raises(click.UsageError, match=message):
+        show(*words, "--experiment", describe(tmp_path, tables))
+
+
+def test_the_load_of_a_repeated_fault_runs_until_it_is_stopped(monkeypatch):
+    document = show("receptor-down", "--rate", 10, "--require", "detection_p95<5s")
+    document["method"][0]["provider"]["arguments"]["options"].append("--with-fault")  # as the `load` action does
+    order = order_of(document, monkeypatch)
+    assert order.until_stopped
+    assert order.model.duration > 72 * 10
+
+
+def test_load_skips_a_files_fault_requirements_and_refuses_typed_ones(tmp_path, monkeypatch):
+    file = describe(tmp_path, "[require]\nthat = ['misses==0', 'p99<1s', 'masked>=99%']\n")
+    assert [each.text for each in planned(monkeypatch, "--experiment", str(file)).requirements] == ["p99<1s"]
+    with pytest.raises(click.UsageError, match="solo se juzga con un fallo"):
+        planned(monkeypatch, "--experiment", str(file), "--require", "misses==0")
