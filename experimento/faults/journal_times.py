@@ -4,9 +4,8 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 
 from celery_accounting.event import Event, Kind, parse
-from comun import files
-from comun.inputs.id_spelling import Spellings
 from experimento.account.accounting import request_of
+from experimento.account.directory import resolve
 from experimento.account.journals import Journals
 from experimento.system.application import Evidence
 
@@ -18,17 +17,16 @@ def ended_at(evidence: Evidence, journals: Journals, ids: Sequence[str]) -> dict
 
     Raises ConfigurationError or StoreUnavailable.
     """
+    names = evidence.known_as(ids)
+    known, tasks = resolve(journals, names.values())
     last: dict[str, int] = {}
     unfinished = set[str]()
-    for task_id, task in journals.tasks.items():
-        request = request_of(task_id, journals.tasks)
+    for task_id, task in tasks.items():
+        request = request_of(task_id, tasks)
         last[request] = max(last.get(request, 0), task.at)
         if not (task.finished or task.failed or task.rejected or task.revoked):
             unfinished.add(request)
-    spelled = Spellings(journals.ids())
-    requests = {
-        record_id: request_of(spelled(name), journals.tasks) for record_id, name in evidence.known_as(ids).items()
-    }
+    requests = {record_id: known[name] for record_id, name in names.items()}
     return {
         record_id: last[request]
         for record_id, request in requests.items()
@@ -39,7 +37,7 @@ def ended_at(evidence: Evidence, journals: Journals, ids: Sequence[str]) -> dict
 def events_since(journals: Journals, start: int) -> Iterator[Event]:
     """Yield the publications and receipts from `start` on (microseconds). Raises OSError."""
     for path in journals.files():
-        with suppress(FileNotFoundError), files.open_bytes(path, "rb") as lines:  # it may have been rotated
+        with suppress(FileNotFoundError), journals.open(path) as lines:  # it may have been rotated
             for line in lines:
                 with suppress(ValueError):  # the account reports unreadable lines
                     event = parse(line.decode(errors="replace").rstrip("\n"))

@@ -20,6 +20,7 @@ from comun.errors import SuiteError
 from comun.i18n.figures import count
 from comun.i18n.language import _
 from comun.installation import python_command
+from experimento.account.pins import pinned
 from experimento.exits import Exit
 from experimento.faults import events
 from experimento.faults.catalogue import Fault
@@ -84,6 +85,12 @@ def interruptible() -> Iterator[None]:
 
 def play(fault: Fault, load: Load, sandbox: Sandbox, folder: Path) -> Played:
     """Run one fault's experiment and write its files to `folder`. On interruption, the fault is undone first."""
+    system = Scope.of_file(sandbox.settings, sandbox.variables.get("EXPERIMENT")).system
+    with pinned(system.journals if system else (), for_run=True):  # they are read again after the load has exited
+        return _play(fault, load, sandbox, folder)
+
+
+def _play(fault: Fault, load: Load, sandbox: Sandbox, folder: Path) -> Played:
     folder.mkdir(files.OWN_DIRECTORY, parents=True, exist_ok=True)
     document, journal = folder / "experiment.json", folder / "journal.json"
     file = Path(path) if (path := sandbox.variables.get("EXPERIMENT")) else None

@@ -17,6 +17,7 @@ from comun.config.settings import Settings
 from comun.errors import ConfigurationError, StoreUnavailable
 from comun.i18n.figures import count, percent
 from comun.i18n.language import _, joined
+from experimento.account.pins import pinned
 from experimento.exits import Exit
 from experimento.judgement.models import Summary
 from experimento.judgement.requirements import Kind, Requirement
@@ -87,6 +88,10 @@ class Run:
 
     def carry_out(self, folder: Path, show: Show | None = None) -> Done:
         """Generate the load, reconcile and judge. Results go to `folder` as they appear, so they survive a crash."""
+        with pinned(self._order.system.journals, for_run=True):
+            return self._carry_out(folder, show)
+
+    def _carry_out(self, folder: Path, show: Show | None) -> Done:
         order = self._order
         evidence = evidence_of(order.system, self._settings)
         # This provisional plan remains if the process is killed or Ctrl-C is pressed twice. It describes the run and
