@@ -2,7 +2,6 @@
 
 from collections.abc import Iterator, Sequence
 from typing import Any, cast
-from urllib.parse import quote
 
 from comun.i18n.figures import THIN, count, decimal, percent
 from comun.i18n.language import _
@@ -191,7 +190,6 @@ def as_page(all_played: Sequence[Played], load: Load, made: str, experiment: str
             "played": played,
             "cells": row(played, columns),
             "diagnoses": diagnoses(played),
-            "link": quote(played.report),
             "picture": timeline(played),
             "figures": detection_rows(_summary(played)),
             "detection": detection_plot(_summary(played)),

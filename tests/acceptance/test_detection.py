@@ -20,7 +20,14 @@ pytestmark = pytest.mark.elsewhere
 PERIOD, THRESHOLD = 200_000, 3  # microseconds, and consecutive failed polls
 DRIFT = 50_000  # microseconds by which the observer's monotonic clock may differ from the wall clock
 FAULT = "[[fault]]\nname = 'crash'\ninject = 'touch broken'\nundo = 'rm -f broken'\n"
-LOG = "[monitor]\nlog = 'monitor.log'\ndown = '{component} DOWN'\nup = '{component} UP'\nperiod = '200ms'\ntimeout = '60s'\n"
+LOG = """
+[monitor]
+log = 'monitor.log'
+down = '{component} DOWN'
+up = '{component} UP'
+period = '200ms'
+timeout = '60s'
+"""
 
 
 class PollingMonitor(threading.Thread):

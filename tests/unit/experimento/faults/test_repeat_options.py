@@ -4,6 +4,7 @@ import click
 import pytest
 
 from comun.errors import ConfigurationError
+from experimento.cli import load
 from experimento.judgement.requirements import Kind, parse
 from tests.unit.experimento.faults.test_fault_verdicts import describe, order_of, show
 from tests.unit.experimento.workload.test_load_options import planned
@@ -91,4 +92,4 @@ def test_load_skips_a_files_fault_requirements_and_refuses_typed_ones(tmp_path, 
     file = describe(tmp_path, "[require]\nthat = ['misses==0', 'p99<1s', 'masked>=99%']\n")
     assert [each.text for each in planned(monkeypatch, "--experiment", str(file)).requirements] == ["p99<1s"]
     with pytest.raises(click.UsageError, match="solo se juzga con un fallo"):
-        planned(monkeypatch, "--experiment", str(file), "--require", "misses==0")
+        load.command.main(["--experiment", str(file), "--require", "misses==0"], standalone_mode=False)
