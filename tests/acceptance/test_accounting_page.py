@@ -22,7 +22,8 @@ def test_the_commands_of_the_page_say_what_was_lost_and_where(clone: Path, tmp_p
     site = tmp_path / "site"  # not into the environment that the tests run in, which has Celery
     process = BrokerProcess(embedded.prepare(tmp_path, free_port()))
     process.start()
-    (block,) = re.findall(r"^```bash\n(.+?)\n```$", PAGE.read_text(), re.MULTILINE | re.DOTALL)
+    blocks = re.findall(r"^```bash\n(.+?)\n```$", PAGE.read_text(), re.MULTILINE | re.DOTALL)
+    (block,) = (block for block in blocks if "shop.py" in block)
     block = block.replace("pip install ", f"pip install --no-deps --target {site} ").replace("1min", "10s")
     variables = {
         "BROKER_URL": process.broker.tcp_url,
