@@ -72,7 +72,7 @@ def _is_alive(worker: Worker, latest: Worker) -> bool | None:
 
 def _read(path: Path) -> Worker | None:
     try:
-        record = json.loads(read_text(path))
+        record = json.loads(read_text(path) if path.is_file() else "")  # a FIFO would block
         check_version(path, record["version"], VERSION)
         tasks = {name: {**record["defaults"], **own} for name, own in record["tasks"].items()}
         worker = _adapter().validate_python({**record, "tasks": tasks})

@@ -26,6 +26,7 @@ class Flawed:
     def __init__(self, folder, config, broker=""):
         self.folder, self.config, self.journal = folder, config, folder / "journal"
         self._port, self._redis, self._workers = free_port(), None, []
+        self._killed = set()
         self.url = broker or f"redis://127.0.0.1:{self._port}/0"
         self.backend = "" if broker else self.url
         self.client = redis.Redis("127.0.0.1", self._port)
@@ -43,6 +44,7 @@ class Flawed:
 
     def environment(self, **variables):
         own = {"BROKER": self.url, "BACKEND": self.backend, "FOLDER": str(self.folder)}
+        own["BROKER_URL"] = self.url  # the `celery` command prefers it to the application's setting
         return accounted.environment(self.folder, CONFIG=json.dumps(self.config), **own, **variables)
 
     def start_worker(self, *options, **variables):
@@ -67,6 +69,20 @@ class Flawed:
         with suppress(ProcessLookupError):
             os.killpg(worker.pid, signal.SIGKILL)
         worker.wait()
+        self._killed.add(worker)
+
+    def stop(self, worker):
+        """Shut a worker down gracefully."""
+        worker.terminate()
+        worker.wait(150)
+
+    def wait_until_acknowledged(self):
+        wait_until(lambda: not self.client.hlen("unacked"), 10)
+
+    def age_deliveries(self, seconds):
+        """Backdate the unacknowledged messages, instead of waiting for a visibility timeout."""
+        for tag in self.client.zrange("unacked_index", 0, -1):
+            self.client.zincrby("unacked_index", -seconds, tag)
 
     def kill_child(self):
         """Kill the pool child that started a task last."""
@@ -100,7 +116,7 @@ class Flawed:
 
     def close(self):
         for worker in self._workers:
-            if worker.returncode is None:
+            if worker.returncode != 0 and worker not in self._killed:  # a dead worker's children may remain
                 self.kill(worker)
         self.client.close()
         self.kill_redis()

@@ -3,7 +3,7 @@
 - `BROKER`, `BACKEND`: the addresses. `FOLDER`: where tasks leave their effects and look for gates.
 - `CONFIG`: a JSON object of Celery settings, applied over the sound ones.
 - `WITHOUT`: the name of a task that this process does not register.
-- `DIE_AFTER_POP`: the worker kills itself between popping a message from Redis and recording it as unacknowledged.
+- `DIE_AFTER_POP`: the worker kills itself between taking a message from the broker and recording it.
 """
 
 import json
@@ -12,6 +12,7 @@ import signal
 import time
 from pathlib import Path
 
+from amqp import Channel
 from celery import Celery
 from kombu.transport.redis import QoS
 
@@ -27,12 +28,18 @@ SOUND = {
 }
 PROMPT_RESTORE = {"unacked_restore_interval": 0.2, "unacked_restore_throttle": 1}  # by default, every 100 s
 
+
+def die(*_arguments):
+    os.kill(os.getpid(), signal.SIGKILL)
+
+
 app = Celery("flawed", broker=os.environ["BROKER"], backend=os.environ.get("BACKEND") or None)
 app.conf.update(SOUND | json.loads(os.environ.get("CONFIG", "{}")))
 if os.environ["BROKER"].startswith("redis"):
     app.conf.broker_transport_options = PROMPT_RESTORE | app.conf.broker_transport_options
 if os.environ.get("DIE_AFTER_POP"):
-    QoS.append = lambda *_arguments: os.killpg(0, signal.SIGKILL) if os.getpgid(0) == os.getpid() else os._exit(1)
+    QoS.append = die  # Redis: the step that records the message
+    Channel._on_basic_deliver = die  # RabbitMQ
 
 
 def task(function):
@@ -59,7 +66,9 @@ def part(gate=""):
 
 @task
 def crash():
-    os.kill(os.getpid(), signal.SIGKILL)
+    """Kill the pool child, unless the file `fixed` exists."""
+    if not (FOLDER / "fixed").exists():
+        die()
 
 
 @task

@@ -18,6 +18,7 @@ from experimento.findings.worker import Worker
 _CRASHES = 3  # deaths of one task's process that make a loop; fewer may be unrelated kills
 _CONSUMER_TIMEOUT = 900  # seconds: the shortest default of RabbitMQ's `consumer_timeout`
 _LAG = 0.5  # share of the timeout that must be visible in the journals; a receipt is recorded after the delivery
+_NOTICED = 3 * SECOND  # a worker records a reconnection at its next heartbeat
 _BEYOND = (Diagnosis.ETA_BEYOND_TIMEOUT, Diagnosis.RUN_BEYOND_TIMEOUT)
 
 
@@ -130,7 +131,7 @@ def _was_held(context: Context, task: Task, first: Step, second: Step, start: St
     worker = context.worker(first.process)
     if worker and worker.transport == "amqp":
         return True  # its timeout closes the channel, which may end the worker
-    if worker is None or any(first.time < time * SECOND < second.time for time in worker.reconnected):
+    if worker is None or any(first.time < time * SECOND < second.time + _NOTICED for time in worker.reconnected):
         return False
     if start and start.process in task.runners and context.is_alive(start.process) is False:
         return False

@@ -1,0 +1,307 @@
+"""The rules that give a request its cause, on made-up journals."""
+
+import json
+from dataclasses import replace
+from datetime import UTC, datetime
+from xml.etree import ElementTree as ET
+
+import pytest
+
+from celery_accounting.event import Event, Role, Successor
+from comun.installation import ROOT
+from experimento.account import render
+from experimento.account.accounting import Held, account
+from experimento.account.brokers.details import Details
+from experimento.account.diagnosis import diagnose
+from experimento.account.hops import path_of
+from experimento.account.html import as_page
+from experimento.account.tasks import Stage, Task
+from experimento.findings.catalogue import Diagnosis, remedy_for
+from experimento.findings.facts import sentence
+from experimento.findings.finding import Fact, from_documents, to_document
+from experimento.findings.remedies import Remedy
+from experimento.findings.render import describe, markdown_lines
+from experimento.findings.similar import pattern
+from experimento.findings.worker import TaskSettings, Worker
+
+T0 = 1_700_000_000
+EARLY = TaskSettings()
+LATE = TaskSettings(acks_late=True)
+SAFE = TaskSettings(acks_late=True, reject_on_worker_lost=True)
+REDIS = Details("redis", T0 + 100, started=T0 - 1_000, append_only=False, evicted=0)
+RESTARTED = replace(REDIS, started=T0 + 50)
+RABBITMQ = Details("amqp", T0 + 100)
+MAIN, CHILD, OTHER = "1.1", "2.2", "3.3"
+
+
+def worker(settings=SAFE, *, process=MAIN, alive=True, **more):
+    fields = {"transport": "redis", "visibility_timeout": 3600, "queues": ("q",), "concurrency": 2, "started": T0 - 10}
+    fields |= {"defaults": settings, "tasks": {"work": settings}, "node": f"w{process}@vm", "is_alive": alive}
+    return Worker("vm", process, **fields | more)
+
+
+def rabbit(settings=SAFE, **more):
+    return worker(settings, transport="amqp", visibility_timeout=None, **more)
+
+
+def task(task_id, *steps, request=""):
+    """Build a published task from (kind, second, process, detail) steps."""
+    built = Task()
+    for kind, second, process, detail in (("published", 0, "9.9", "q"), *steps):
+        columns = (task_id, request or task_id, "", task_id, "work", detail)
+        built.note(Event("1", process, "1", str(int((T0 + second) * 1e6)), kind, *columns), "vm", f"vm/{process}")
+    return built
+
+
+def received(second=1, process=MAIN):
+    return "received", second, process, "q"
+
+
+def started(second=2, process=CHILD, detail="attempt 1"):
+    return "started", second, process, detail
+
+
+def finished(second=3, process=CHILD):
+    return "finished", second, process, ""
+
+
+def failed(why, process=CHILD):
+    return "failed", 3, process, why
+
+
+def accounted(tasks, workers, broker=REDIS, *, held=None, alive=(), **more):
+    """Account for the tasks, beside one that finished. Processes are dead unless they are workers or in `alive`."""
+    tasks = {"done": task("done", received(), started(), finished()), **tasks}
+    living = {f"vm/{process}" for process in alive} | {each.key for each in workers if each.is_alive}
+    result = account(tasks, Held(ids=held or {}), [], lives=lambda each: each.process in living, **more)
+    processes = {step.process for each in tasks.values() for step in each.steps}
+    return replace(result, workers=workers, broker=broker, alive={name: name in living for name in processes})
+
+
+def only(steps, workers, broker=REDIS, **more):
+    (finding,) = diagnose(accounted({"a": task("a", *steps)}, workers, broker, **more))
+    assert all(map(sentence, finding.evidence))
+    return finding
+
+
+def codes(finding):
+    return [fact.code for fact in finding.evidence]
+
+
+@pytest.mark.parametrize(
+    ("own", "defaults", "remedy"),
+    [
+        (EARLY, EARLY, Remedy.LATE_ACK_AND_REJECT),
+        (replace(SAFE, acks_late=False), replace(SAFE, acks_late=False), Remedy.LATE_ACK),
+        (replace(SAFE, acks_late=False), SAFE, Remedy.TASK_LATE_ACK),  # the application's setting is already on
+        (LATE, LATE, Remedy.REJECT_ON_LOST),
+        (LATE, SAFE, Remedy.TASK_REJECT_ON_LOST),
+        (SAFE, SAFE, Remedy.FIX_CRASH),
+    ],
+)
+def test_a_remedy_never_advises_a_setting_that_is_on(own, defaults, remedy):
+    assert remedy_for(Diagnosis.KILLED_CHILD, worker(own, defaults=defaults), "work") is remedy
+
+
+def test_an_interrupted_run_is_blamed_on_the_process_that_died():
+    run = [received(), started()]
+    assert only(run, [worker(EARLY, alive=False)]).diagnosis is Diagnosis.EARLY_ACK
+    assert only(run, [worker(EARLY)]).diagnosis is Diagnosis.KILLED_CHILD
+
+
+def test_without_recorded_settings_a_loss_is_undecided_and_says_so():
+    finding = only([received(), started()], [])
+    assert (finding.diagnosis, finding.candidates[0]) == (Diagnosis.UNDECIDED, Diagnosis.EARLY_ACK)
+    assert "No se registraron los ajustes" in describe(finding)["text"]["evidence"]
+
+
+def test_a_late_acknowledged_run_that_vanished_is_the_brokers_loss():
+    assert only([received(), started()], [worker(alive=False)], RESTARTED).diagnosis is Diagnosis.BROKER_RESTART
+
+
+@pytest.mark.parametrize(
+    ("workers", "broker", "diagnosis", "candidates"),
+    [
+        ([worker(alive=False)], REDIS, Diagnosis.POP_GAP, ()),
+        ([worker(reconnected=(T0 + 5,))], REDIS, Diagnosis.POP_GAP, ()),  # the reply was cut off
+        ([worker(reconnected=(T0 + 55,))], RESTARTED, Diagnosis.BROKER_RESTART, ()),
+        ([worker()], replace(REDIS, evicted=3), Diagnosis.EVICTED, ()),
+        ([worker(alive=False)], RESTARTED, Diagnosis.UNDECIDED, (Diagnosis.BROKER_RESTART, Diagnosis.POP_GAP)),
+        ([worker()], REDIS, Diagnosis.UNDECIDED, (Diagnosis.REMOVED,)),
+        ([worker(alive=False, stopped=T0 + 9)], REDIS, Diagnosis.UNDECIDED, (Diagnosis.REMOVED,)),  # graceful
+        ([worker(alive=False, queues=("other",))], REDIS, Diagnosis.UNDECIDED, (Diagnosis.REMOVED,)),
+        # Killed and replaced before the publication.
+        (
+            [worker(alive=False, node="w"), worker(process=OTHER, node="w", started=T0 - 5)],
+            REDIS,
+            Diagnosis.UNDECIDED,
+            (Diagnosis.REMOVED,),
+        ),
+        # INFO is not allowed.
+        (
+            [worker(alive=False)],
+            Details("redis"),
+            Diagnosis.UNDECIDED,
+            (Diagnosis.POP_GAP, Diagnosis.BROKER_RESTART, Diagnosis.REMOVED),
+        ),
+        ([rabbit(alive=False)], RABBITMQ, Diagnosis.UNDECIDED, (Diagnosis.BROKER_RESTART, Diagnosis.REMOVED)),
+        ([rabbit(persistent_messages=False, reconnected=(T0 + 5,))], RABBITMQ, Diagnosis.BROKER_RESTART, ()),
+    ],
+)
+def test_a_message_that_reached_no_worker(workers, broker, diagnosis, candidates):
+    finding = only([], workers, broker)
+    assert (finding.diagnosis, finding.candidates) == (diagnosis, candidates)
+
+
+def test_one_killed_worker_does_not_explain_three_undelivered_messages():
+    tasks = {name: task(name) for name in "abc"}
+    (finding,) = diagnose(accounted(tasks, [worker(alive=False)], effects={"done": 1}))
+    assert (finding.count, finding.diagnosis) == (3, Diagnosis.UNDECIDED)
+
+
+def test_persistence_is_not_advised_to_a_redis_that_has_it():
+    assert only([], [worker()], replace(RESTARTED, append_only=True)).remedy is Remedy.KEEP_BROKER_DATA
+
+
+@pytest.mark.parametrize(
+    ("timeouts", "code", "limit", "remedy"),
+    [
+        ([], "returns", 3600, Remedy.SHORTER_VISIBILITY),
+        ([7200, 600], "returns", 600, Remedy.SHORTER_VISIBILITY),  # the shortest of the running workers
+        ([10], "overdue", 10, Remedy.AWAIT_SWEEP),
+    ],
+)
+def test_held_messages_say_when_the_last_one_returns(timeouts, code, limit, remedy):
+    others = [worker(process=f"{n}.7", visibility_timeout=timeout) for n, timeout in enumerate(timeouts)]
+    tasks = {"a": task("a", received()), "b": task("b", received(5))}
+    broker = replace(REDIS, taken={"a": T0 + 1, "b": T0 + 5})
+    held = dict.fromkeys(tasks, Stage.TAKEN)
+    (finding,) = diagnose(accounted(tasks, [worker(alive=False), *others], broker, held=held))
+    when = finding.evidence[1]
+    assert (finding.count, finding.remedy, when.code, when.values["until"]) == (2, remedy, code, T0 + 5 + limit)
+
+
+def test_messages_that_a_live_worker_holds_or_will_consume_are_no_finding():
+    tasks = {"a": task("a", received()), "b": task("b")}
+    broker = replace(REDIS, taken={"a": T0 + 1}, waiting={"q": 1})
+    assert diagnose(accounted(tasks, [worker()], broker, held={"a": Stage.TAKEN, "b": Stage.QUEUED})) == []
+
+
+ETA = f"attempt 1 eta={datetime.fromtimestamp(T0 + 90, UTC).isoformat()}"
+
+
+@pytest.mark.parametrize(
+    ("first_start", "detail", "diagnosis", "remedy"),
+    [
+        (90, ETA, Diagnosis.ETA_BEYOND_TIMEOUT, Remedy.VISIBILITY_ABOVE_ETA),
+        (2, "attempt 1", Diagnosis.RUN_BEYOND_TIMEOUT, Remedy.VISIBILITY_ABOVE_RUN),
+        (90, "attempt 1", Diagnosis.RUN_BEYOND_TIMEOUT, Remedy.VISIBILITY_ABOVE_WAIT),  # prefetched behind others
+    ],
+)
+def test_a_redelivery_by_timeout_names_the_wait_that_was_too_long(first_start, detail, diagnosis, remedy):
+    steps = [received(), received(65), started(first_start, detail=detail), started(91, OTHER, f"{detail} redelivered")]
+    finding = only([*steps, finished(95), finished(96, OTHER)], [worker(visibility_timeout=60)])
+    assert (finding.outcome, finding.diagnosis, finding.remedy) == ("effect_twice", diagnosis, remedy)
+
+
+def test_a_run_repeated_after_a_kill_is_a_finding_only_if_its_effect_is_repeated():
+    steps = [
+        received(),
+        started(),
+        received(70, OTHER),
+        started(71, "4.4", "attempt 1 redelivered"),
+        finished(72, "4.4"),
+    ]
+    workers = [worker(alive=False, visibility_timeout=60), worker(process=OTHER, visibility_timeout=60)]
+    assert diagnose(accounted({"a": task("a", *steps)}, workers, effects={"a": 1, "done": 1})) == []
+    assert only(steps, workers, effects={"a": 2, "done": 1}).diagnosis is Diagnosis.NOT_IDEMPOTENT
+
+
+@pytest.mark.parametrize(
+    ("holder", "remedy"),
+    [
+        (worker(), Remedy.COUNT_DELIVERIES),  # this Celery has no `retry_on_worker_lost`
+        (worker(replace(SAFE, retry_on_worker_lost=False)), Remedy.RETRY_ON_LOST),
+        (rabbit(), Remedy.DELIVERY_LIMIT),
+        (worker(replace(SAFE, acks_on_timeout=False, time_limit=2)), Remedy.LONGER_TIME_LIMIT),
+    ],
+)
+def test_a_loop_gets_the_limit_that_its_celery_and_broker_have(holder, remedy):
+    steps = [step for n in range(3) for step in (received(2 * n), started(2 * n + 0.1, f"{n + 5}.5"))]
+    assert only(steps, [holder], held={"a": Stage.QUEUED}).remedy is remedy
+
+
+def test_a_chord_that_lost_count_within_its_expiry_is_not_blamed_on_the_expiry():
+    expects = ("expects", 2, CHILD, str(Successor(Role.CHORD, "body", "ship")))
+    finding = only([received(), started(), expects, finished()], [worker(chord_expires=60, result_expires=60)])
+    assert (finding.diagnosis, finding.remedy) == (Diagnosis.CHORD_BODY_UNSENT, Remedy.CHECK_BACKEND)
+
+
+def test_an_unregistered_task_names_the_registered_one_that_was_meant():
+    finding = only([("rejected", 1, MAIN, "not registered")], [worker(tasks={"shop.tasks.work": SAFE})])
+    assert finding.evidence[1] == Fact("similar_name", {"name": "shop.tasks.work"})
+
+
+@pytest.mark.parametrize(
+    ("one", "other", "is_equal"),
+    [
+        ("OSError: no route to 10.0.0.1:5432", "OSError: no route to db-b.internal:6432", True),
+        ("OSError: no route to [fe80::1]", "OSError: no route to [2001:db8::ff]", True),
+        ("TypeError: <Conn object at 0x7f3a9c>", "TypeError: <Conn object at 0xffee00>", True),
+        ("KeyError: 'b2631708-8168-485a-92ef-6d2360dc4b9c'", "KeyError: 'a094f364-ea5c-4e69-8387-42b7d08107ae'", True),
+        ("Refused: ana@example.com", "Refused: luis@example.org", True),
+        ("Error: Pool(host='a.example', port=80): url /a/b", "Error: Pool(host='b.example', port=81): url /c", True),
+        (("Error: order 7 " + "word " * 60)[:200], ("Error: order 12345 " + "word " * 60)[:200], True),
+        ("KeyError: 'name'", "KeyError: 'price'", False),
+        ("S3Error: denied", "S4Error: denied", False),
+    ],
+)
+def test_errors_are_equal_if_they_differ_only_in_addresses_ids_or_numbers(one, other, is_equal):
+    tasks = {why: task(why, received(), started(), failed(why)) for why in (one, other)}
+    result = accounted(tasks, [worker()])
+    assert (pattern(one) == pattern(other)) is is_equal
+    assert [finding.count for finding in diagnose(result)] == ([2] if is_equal else [1, 1])
+    assert len(render.troubles(result)[0][1]) == (1 if is_equal else 2)
+
+
+def test_a_finding_is_stored_as_codes_and_later_codes_are_tolerated():
+    finding = only([received(), started()], [worker(EARLY, alive=False)])
+    document = json.loads(json.dumps(to_document(finding)))
+    assert from_documents([document]) == [finding]
+    (later,) = from_documents([document | {"diagnosis": "new", "evidence": [{"code": "new", "values": {}}]}])
+    assert (later.diagnosis, describe(later)["text"]["evidence"]) == (Diagnosis.UNDECIDED, "")
+
+
+def test_every_diagnosis_and_remedy_has_its_texts():
+    assert all(diagnosis.title and diagnosis.remedy for diagnosis in Diagnosis)
+    assert all(remedy.text and remedy.price for remedy in Remedy)
+
+
+@pytest.mark.parametrize("page", ["docs/accounting.md", "docs/es/accounting.md"])
+def test_the_manual_lists_every_diagnosis(page):
+    text = (ROOT / page).read_text(encoding="utf-8")
+    assert [diagnosis for diagnosis in Diagnosis if f"`{diagnosis.value}`" not in text] == []
+
+
+def test_every_format_shows_the_cause_the_remedy_the_price_and_the_versions():
+    holder = worker(EARLY, alive=False, versions={"celery": "5.3.6"})
+    result = accounted({"a": task("a", received(), started())}, [holder])
+    path = path_of(result)
+    reports = [
+        "\n".join(render.diagnosis_lines(result)),
+        render.as_markdown(result, path).replace("&#46;", "."),
+        json.dumps(render.as_document(result, path), ensure_ascii=False),
+        "".join(ET.fromstring(render.as_junit(result, datetime.fromtimestamp(T0, UTC))).itertext()),
+        as_page(result, path),
+    ]
+    for report in reports:
+        for text in ("se confirmó antes de ejecutarse", "task_reject_on_worker_lost", "idempotente", "5.3.6"):
+            assert text in report
+
+
+def test_an_error_text_forms_no_markup():
+    result = accounted({"a": task("a", received(), started(), failed("E: `<b>` `[x](y)` ` <i>"))}, [worker()])
+    for report in ("\n".join(markdown_lines(render.findings(result))), as_page(result, path_of(result))):
+        assert "<i>" not in report
+        assert "`<b>" not in report
+    assert "[x](y)" not in "".join(markdown_lines(render.findings(result)))
