@@ -15,12 +15,13 @@ from comun.errors import ConfigurationError, StoreUnavailable
 from comun.files import in_words
 from comun.i18n.figures import count
 from comun.i18n.language import _, joined, text_of
-from comun.inputs.id_spelling import Spellings, canonical, id_text
+from comun.inputs.id_spelling import canonical, id_text
 from comun.messages import Status
 from experimento.account import render as told
 from experimento.account.accounting import Account, Fate, request_of
 from experimento.account.collect import Asked, settled
 from experimento.account.diagnosis import diagnose
+from experimento.account.directory import resolve
 from experimento.account.effects import Effects
 from experimento.account.evidence import Source, State
 from experimento.account.gaps import Damage
@@ -159,12 +160,9 @@ class Evidence:
             return 0
         journals = Journals(self.system.journals, app.ignore)
         journals.read()
-        spelled = Spellings(journals.ids())
-        known = {request_of(spelled(name), journals.tasks) for name in self.known_as(list(accepted)).values()}
-        active = {
-            request_of(task_id, journals.tasks) for task_id, task in journals.tasks.items() if start <= task.at <= end
-        }
-        return len(active - known)
+        known, tasks = resolve(journals, self.known_as(list(accepted)).values(), start)
+        active = {request_of(task_id, tasks) for task_id, task in tasks.items() if start <= task.at <= end}
+        return len(active.difference(known.values()))
 
     def known_as(
         self, ids: Sequence[str], wait: float = 0.0, is_stopped: Callable[[], bool] = lambda: False
@@ -262,14 +260,15 @@ class Evidence:
         """Return whether our tasks may be queued on a broker the application does not use, which is not an outage."""
         if not self.system.tables.put.task or not any(doubt.source is Source.BROKER for doubt in found.doubts):
             return False
-        return found.tasks.keys().isdisjoint(found.endings)
+        return found.own_tasks.keys().isdisjoint(found.endings)
 
     def _notes(self, found: Account) -> list[str]:
         """Return the account's notes, except those that the file explains, and why requests are unknown."""
         tables = self.system.tables
         # The load generator publishes `[put] task` without a journal, as did earlier loads with other tasks, so those
         # publisher gaps are expected.
-        own = {task.name for task_id, task in found.tasks.items() if request_of(task_id, found.tasks) in found.endings}
+        tasks = found.own_tasks
+        own = {task.name for task_id, task in tasks.items() if request_of(task_id, tasks) in found.endings}
         gaps = [gap for gap in found.gaps if gap.damage is not Damage.PUBLISHER or gap.name in own - {tables.put.task}]
         notes = told.notes(replace(found, gaps=gaps, strangers=found.strangers if tables.app else 0))
         unknown = told.places(found, Fate.INCOMPLETE)[:_CAUSES]
