@@ -18,6 +18,7 @@ from comun.inputs.text_reader import LIST_LIMIT, UnreadableText
 from comun.installation import accounting_install_command
 from experimento.account.folding.index import Index
 from experimento.account.folding.lines import Lines
+from experimento.account.folding.text import Origin
 from experimento.account.gaps import SKEW, Damage, Gap, inferred
 from experimento.account.history import History
 from experimento.account.pins import pins_of
@@ -107,13 +108,14 @@ class Journals:
         if self.index is None and not (self.events or self.tasks) and self.size() >= self.folded_from:
             self.index = Index(Lines(self._writers, self.ignore), self._note_task)
         for path in self.files():
-            host, seen = identify(path)[1], 0
-            for block, length in self._blocks(path):
-                seen += self._take_block(path, host, block)
-                progress(length)
-                segment = self._segments[path]
-                if not segment.last and (seen > _MOST_UNREADABLE or segment.end > LIST_LIMIT):
-                    raise UnreadableText(path, _("no es un diario: ninguna de sus líneas es un evento"))
+            try:
+                source = self.open(path)
+            except FileNotFoundError:
+                if path.is_symlink():
+                    raise
+                continue  # rotated away: the line numbers will show the gap
+            with source:
+                self._read_segment(path, source, progress)
         if self.index is not None and self.index.update():
             self.tasks = self.index.all_tasks()
 
@@ -173,20 +175,17 @@ class Journals:
             if number > 1 and (folder, host, number - 1) not in known and not (history and path in history.segments):
                 yield Gap(host, 0, 0, segment.first or inf, made_way=True)
 
-    def _blocks(self, path: Path) -> Iterator[tuple[bytes | list[str], int]]:
-        try:
-            source = self.open(path)
-        except FileNotFoundError:
-            if path.is_symlink():
-                raise
-            return  # rotated away: the line numbers will show the gap
-        segment = self._segments.setdefault(path, Segment())
-        with source:
-            yield from blocks(source, path, segment)
+    def _read_segment(self, path: Path, source: BinaryIO, progress: Callable[[int], object]) -> None:
+        host, segment, seen = identify(path)[1], self._segments.setdefault(path, Segment()), 0
+        for block, length in blocks(source, path, segment):
+            seen += self._take_block(path, host, block, Origin(source, segment.end - length))
+            progress(length)
+            if not segment.last and (seen > _MOST_UNREADABLE or segment.end > LIST_LIMIT):
+                raise UnreadableText(path, _("no es un diario: ninguna de sus líneas es un evento"))
 
-    def _take_block(self, path: Path, host: str, block: bytes | list[str]) -> int:
+    def _take_block(self, path: Path, host: str, block: bytes | list[str], origin: Origin) -> int:
         """Take in a block, at once if it can be folded and all its lines are ordinary. Return the number of lines."""
-        if self.index and isinstance(block, bytes) and (taken := self.index.lines.take(block, host)):
+        if self.index and isinstance(block, bytes) and (taken := self.index.lines.take(block, host, origin)):
             self.events += taken.events
             for event in taken.workers:
                 self._note_worker(event)

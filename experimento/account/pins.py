@@ -7,7 +7,6 @@ nothing to the journal folder and needs no help from the application, and the sp
 import io
 import os
 import shutil
-import sys
 import tempfile
 import threading
 import time
@@ -20,13 +19,12 @@ from typing import IO, Any, BinaryIO
 
 from comun import files
 from experimento.account.history import History
-from experimento.account.segments import find, identify
+from experimento.account.segments import descriptor_limit, find, identify
 
 _POLL = 0.02  # seconds between checks of the folders' modification times
 _RESCAN = 1.0  # seconds between listings if those times do not change
 _LATE_WRITES = 2.0  # seconds for which a process may still append to a deleted segment
 _RESERVE = 256 * 1024 * 1024  # bytes left free in the temporary folder; a segment that needs them is given up
-_DESCRIPTORS = 100  # the most segments held open, and likewise the most deleted ones
 _CHUNK = 1 << 20
 
 _active: list["Pins"] = []
@@ -47,6 +45,7 @@ class Pins:
         self.folders = tuple(folders)
         self.history: History | None = None  # set if all requests of interest are sent while it is active
         self._pins: dict[Path, _Pin] = {}
+        self._most = descriptor_limit() // 10  # segments held open, and likewise deleted ones
         self._lock = threading.Lock()
         self._archive: IO[bytes] | None = None
 
@@ -74,12 +73,12 @@ class Pins:
         """Pin the new segments and archive the deleted ones. A failure leaves a gap, which the account reports."""
         with suppress(OSError):
             present = find(self.folders)
-            for path in _oldest(present):
+            for path in _oldest(present)[: self._most]:
                 with suppress(OSError):
                     self._pin(path)
             deleted = [path for path, pin in self._pins.items() if pin.length is None and path not in present]
             for place, path in enumerate(reversed(deleted)):
-                self._retire(path, _LATE_WRITES if place < _DESCRIPTORS else 0)
+                self._retire(path, _LATE_WRITES if place < self._most else 0)
 
     def close(self) -> None:
         """Release all segments."""
@@ -159,7 +158,7 @@ def pinned(folders: Sequence[Path], *, for_run: bool = False) -> Iterator[None]:
     `for_run`: all requests of interest are sent inside the block, so lines rotated away before it are no gap. On
     Windows nothing is pinned, because the application could not delete an open segment.
     """
-    if not folders or pins_of(folders) or sys.platform == "win32":
+    if not folders or pins_of(folders) or not descriptor_limit():
         yield
         return
     pins, stop = Pins(folders), threading.Event()
@@ -185,10 +184,10 @@ def pins_of(folders: Sequence[Path]) -> Pins | None:
 
 
 def _oldest(paths: Iterable[Path]) -> list[Path]:
-    """Return the segments that are next in line for deletion, taking turns among the hosts."""
+    """Sort segments by how soon they will be deleted, taking turns among the hosts."""
     by_host = groupby(sorted(paths, key=identify), key=lambda path: identify(path)[:2])
     ranked = sorted((rank, path) for _host, own in by_host for rank, path in enumerate(own))
-    return [path for _rank, path in ranked[:_DESCRIPTORS]]
+    return [path for _rank, path in ranked]
 
 
 def _stamp(folder: Path) -> int:

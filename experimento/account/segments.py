@@ -1,6 +1,7 @@
 """Find the segment files of journals, and read their new lines in blocks."""
 
 import os
+import sys
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from itertools import islice
@@ -13,7 +14,7 @@ from comun.inputs.text_reader import decode_line, detect_encoding, stream_lines
 from experimento.account.gaps import Gap
 
 SUFFIX = ".tsv"
-_BLOCK = 1 << 22  # bytes read at once
+_BLOCK = 1 << 20  # bytes read at once; the arrays of a larger block miss the processor's cache
 _LINES = 20_000  # lines taken at once from a re-saved journal
 _HEAD = 16_384  # bytes that show a file's encoding and line ending
 _START = f"{VERSION}\t"  # prefix of every line
@@ -52,6 +53,11 @@ def identify(path: Path) -> tuple[Path, str, int]:
     """Return the folder, host and number of a segment or its length file; the number is 0 if the name has none."""
     host, _dot, number = path.stem.rpartition(".")
     return (path.parent, host, int(number)) if number.isdecimal() else (path.parent, host or number, 0)
+
+
+def descriptor_limit() -> int:
+    """Return the number of files that this process may have open; 0 on Windows, where an open one cannot be deleted."""
+    return 0 if sys.platform == "win32" else os.sysconf("SC_OPEN_MAX")
 
 
 def blocks(source: BinaryIO, path: Path, segment: Segment) -> Iterator[tuple[bytes | list[str], int]]:

@@ -27,6 +27,7 @@ from experimento.account.tasks import Task
 Classify = Callable[[Table], Digests]
 """Returns the class of the request of each `TASK` row. Requests of one class must have the same shape."""
 
+_FIRST_LINE = np.dtype([("id", "u8"), ("offset", "i8"), ("time", "i8")])
 _EXAMPLE = np.dtype([("key", "u8"), ("rank", "i8"), ("group", "u8"), ("place", "i8")])
 
 
@@ -42,12 +43,13 @@ class Index:
         self.tasks: dict[str, Task] = {}  # in the order of their first lines
         self._origins = np.empty(0, LINE)  # the first line of each of them
         self._replayed = distinct()
-        self._indexed = 0  # bytes of the spool
+        self._indexed = 0  # bytes of text
         self._shapes, self._mentions = Buckets(TASK, "group"), Buckets(MENTION, "id")
         self._shared = distinct()  # groups that have an id in common with another
 
     def update(self) -> bool:
         """Replay every group that cannot be hidden, and an example of each shape. Return whether lines were new."""
+        self.lines.text.release_deleted()
         if self._indexed == self.lines.text.size:
             return False
         self._shapes, self._mentions = Buckets(TASK, "group"), Buckets(MENTION, "id")
@@ -146,16 +148,11 @@ class Index:
 
     def hidden_ids(self) -> Iterator[tuple[str, str, int]]:
         """Yield the id of each hidden task, that of its request, and the time of the request's first line."""
-        offsets, times = [np.zeros(0, np.int64)], [np.zeros(0, np.int64)]
-        for rows in self._hidden_rows():
-            offsets.append(rows["offset"][rows["form"] != IGNORED])
-            times.append(rows["first"][rows["form"] != IGNORED])
-        starts = np.concatenate(offsets)
-        order = starts.argsort()
-        lines = self.lines.text.lines(each(starts[order]))
-        for line, time in zip(lines, each(np.concatenate(times)[order]), strict=True):
-            task, request, _parent, root = line.split("\t")[5:9]
-            yield task, task if request == task else request or root or task, time
+        tasks = join(map(_first_lines, self._hidden_rows()), _FIRST_LINE)
+        tasks = tasks.take(tasks["offset"].argsort())
+        for event, time in zip(self.lines.events(tasks["offset"], tasks["id"]), each(tasks["time"]), strict=True):
+            request = event.request or event.root or event.task
+            yield event.task, event.task if request == event.task else request, time
 
     def locate(self, names: Collection[str]) -> Table:
         """Return a `MENTION` row for each name. Its group is 0 if no line mentions the name."""
@@ -198,6 +195,11 @@ class Index:
         requests = {shape: sole_request({name: self.tasks[name] for name in ids}) for shape, ids in members.items()}
         names = digest_texts([request or "" for request in requests.values()]).tolist()
         return [shape for shape, name in zip(requests, names, strict=True) if name != groups[shape]]
+
+
+def _first_lines(rows: Table) -> Table:
+    rows = rows.compress(rows["form"] != IGNORED)
+    return table(_FIRST_LINE, id=rows["id"], offset=rows["offset"], time=rows["first"])
 
 
 def _shape(rows: Table) -> Digests:

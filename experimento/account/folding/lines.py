@@ -1,4 +1,4 @@
-"""Keep the lines of large journals in temporary files, and replay those of chosen requests."""
+"""Index the lines of large journals in temporary files, and replay those of chosen requests."""
 
 from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass
@@ -7,11 +7,16 @@ from itertools import chain, pairwise
 import numpy as np
 
 from celery_accounting.event import Event, Kind
+from comun.errors import SuiteError
+from comun.i18n.language import _
 from experimento.account.folding.columns import LINE, Block
 from experimento.account.folding.digests import Digests, Integers, Mask, digest_texts, find
-from experimento.account.folding.storage import Buckets, Spool, Table, join
+from experimento.account.folding.storage import Buckets, Table, join
+from experimento.account.folding.text import Origin, Text
 from experimento.account.tasks import Task
 from experimento.account.writers import Writer, Writers
+
+_EVENTS = 5_000  # lines decoded at once
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,13 +34,13 @@ class Lines:
 
     def __init__(self, writers: Writers, ignore: Collection[str]) -> None:
         self.writers, self._ignore = writers, ignore
-        self.text, self.rows = Spool(), Buckets(LINE, "group")
+        self.text, self.rows = Text(), Buckets(LINE, "group")
         self._valid_codes: set[int] = set()
         self._recent = np.empty(0, LINE)  # the rows of the last block
         self._pending: list[tuple[str, int]] = []  # lines from `add`, with their writers
         self._pending_tasks: set[str] = set()
 
-    def take(self, text: bytes, host: str) -> Taken | None:
+    def take(self, text: bytes, host: str, origin: Origin) -> Taken | None:
         """Store a block of lines. If any line is unusual, store nothing and return None: `add` takes them singly."""
         try:
             block = Block(text.replace(b"\r\n", b"\n") if b"\r" in text else text)
@@ -46,7 +51,7 @@ class Lines:
         except ValueError:
             return None
         is_new = self._number(block, host, rows, numbers)
-        self._store(block, rows.compress(is_new & is_task))
+        self._store(block, rows.compress(is_new & is_task), origin if block.text is text else None)
         workers = [block.event(row) for row in np.flatnonzero(is_new & ~is_task).tolist()]
         return Taken(int(is_new.sum()), int(rows["time"][0]), int(rows["time"][-1]), workers)
 
@@ -72,21 +77,29 @@ class Lines:
         """Return the rows of some groups, whose digests are sorted."""
         return join((rows.compress(find(groups, rows["group"])[1]) for rows in self.rows.buckets_of(groups)), LINE)
 
-    def events(self, offsets: Integers) -> Iterator[Event]:
-        """Yield the lines at these offsets."""
-        return (Event._make(line.split("\t")) for line in self.text.lines(each(offsets)))
+    def events(self, offsets: Integers, tasks: Digests) -> Iterator[Event]:
+        """Yield the lines at these ascending offsets. Raises SuiteError unless they still have these task ids."""
+        for start in range(0, len(offsets), _EVENTS):
+            lines = self.text.lines(offsets[start : start + _EVENTS])
+            try:
+                events = [Event._make(line[:-1].decode().split("\t")) for line in lines]
+            except (TypeError, ValueError):
+                events = []
+            if not np.array_equal(digest_texts([event.task for event in events]), tasks[start : start + _EVENTS]):
+                raise SuiteError(_("un diario se sobrescribió o se truncó mientras se leía; repita la orden"))
+            yield from events
 
     def replay(self, rows: Table, note: Callable[[Event, Writer], object]) -> Iterator[int]:
         """Pass these lines to `note` in reading order, and yield the index of each in `rows` afterwards."""
         order, writers = rows["offset"].argsort(), self.writers.listed
-        lines = zip(self.events(rows["offset"][order]), each(rows["writer"][order]), each(order), strict=True)
-        for event, writer, index in lines:
+        events = self.events(rows["offset"][order], rows["task"][order])
+        for event, writer, index in zip(events, each(rows["writer"][order]), each(order), strict=True):
             note(event, writers[writer])
             yield index
 
-    def _store(self, block: Block, rows: Table) -> None:
+    def _store(self, block: Block, rows: Table, origin: Origin | None = None) -> None:
         if len(rows):  # a copy of a journal adds nothing
-            rows["offset"] += self.text.append(block.text)
+            rows["offset"] += self.text.append(block.text, origin)
             self.rows.add(rows)
             self._recent = rows
 

@@ -20,6 +20,7 @@ REQUEST, OUTSIDE = -1, -2  # places of ids that are no task of their group: its 
 TASK = np.dtype(
     [
         ("group", "u8"),
+        ("id", "u8"),
         ("shape", "u8"),  # of the group
         ("hosts", "u8"),  # a digest of the host of each line in the group
         ("first", "i8"),  # the group's earliest time
@@ -102,6 +103,7 @@ def shapes_of(lines: Table, hosts: Integers, forms_of: Forms) -> Shapes:
     tasks = table(
         TASK,
         group=groups,
+        id=ids,
         shape=shapes,
         hosts=over_group(np.add, combine(places, task_hosts)),
         first=over_group(np.minimum, by_task.reduce(np.minimum, times)),

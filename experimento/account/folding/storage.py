@@ -1,6 +1,5 @@
 """Temporary files for text and arrays. They have no name, so they vanish with the process however it ends."""
 
-import os
 import tempfile
 import weakref
 from collections.abc import Iterable, Iterator
@@ -24,17 +23,17 @@ class Spool:
     """An append-only temporary file."""
 
     def __init__(self) -> None:
-        self._file = tempfile.TemporaryFile(buffering=1 << 14)  # noqa: SIM115 closed with this object
+        self.file = tempfile.TemporaryFile(buffering=1 << 14)  # noqa: SIM115 closed with this object
         self.size = 0
-        weakref.finalize(self, _discard, self._file)
+        weakref.finalize(self, _discard, self.file)
 
     def append(self, data: bytes | memoryview) -> int:
         """Return the offset of the new data. Raises SuiteError if there is no room."""
         offset = self.size
         try:
-            self._file.seek(offset)
-            self.size += self._file.write(data)
-            self._file.flush()
+            self.file.seek(offset)
+            self.size += self.file.write(data)
+            self.file.flush()
         except OSError as exc:
             cause = _(
                 "no se pudo escribir un archivo temporal en {folder} ({why}); elija otra carpeta con TMPDIR",
@@ -46,15 +45,8 @@ class Spool:
 
     def read_into(self, offset: int, rows: Table) -> None:
         """Fill an array with the data at an offset."""
-        self._file.seek(offset)
-        self._file.readinto(rows.view(np.uint8).data)
-
-    def lines(self, offsets: Iterable[int]) -> Iterator[str]:
-        """Yield the line at each offset, without its newline. Ascending offsets are the fastest."""
-        seek, readline = self._file.seek, self._file.readline
-        for offset in offsets:
-            seek(offset, os.SEEK_SET)
-            yield readline()[:-1].decode()
+        self.file.seek(offset)
+        self.file.readinto(rows.view(np.uint8).data)
 
 
 def _discard(file: IO[bytes]) -> None:
