@@ -1,5 +1,5 @@
 # Adds named targets to compose.yaml (docs/targets.md). From the project's root:
-#   TARGETS=./targets.toml docker compose -f compose.yaml -f deploy/compose.targets.yaml up
+#   TARGETS=targets.toml docker compose -f compose.yaml -f deploy/compose.targets.yaml up
 # The file must be readable by user 10001. Its ${VARIABLES} go in targets.env, next to compose.yaml.
 x-targets: &targets
   environment: {TARGETS: /targets.toml}

@@ -38,8 +38,11 @@ PROBLEM = "application/problem+json"
 # The monitor's own routes and static files. Those that a user adds get none of our headers.
 OWN_PATHS = re.compile(
     r"/*(|docs|metrics|openapi\.json|status(/[^/]+)?|heartbeat/[^/]+|health/(live|ready)|badge/availability\.(svg|json)"
-    r"|api/(state|history|budget|checks|comparison|runs(/[^/]+/stop)?)|runs/[^/]+/report\.html"
-    r"|static/((base|docs|panel)\.css|(budget|chart|common|panel|runs|trail)\.js|favicon\.svg|vendor/uPlot\.[^/]+))"
+    r"|api/(state|history|budget|checks|incidents|targets(/[^/]+)?|comparison|runs(/[^/]+/stop)?)"
+    r"|runs/[^/]+/(faults|([^/]+/[^/]+/)?report)\.html"
+    r"|static/((base|docs|flow|panel|runs|targets)\.css|favicon\.svg|vendor/uPlot\.[^/]+"
+    r"|(ask|budget|chart|checks|common|comparison|flow|headline|history|incidents|panel|plot|run_labels|runs"
+    r"|target|target_labels|targets|trail|windows)\.js))"
 )
 HEADERS = [
     (

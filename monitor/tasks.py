@@ -5,7 +5,7 @@ from functools import lru_cache
 from itertools import compress
 
 from comun.causes import Cause
-from comun.config.targets import NO_TARGETS, Targets
+from comun.config.targets import DEFAULT, NO_TARGETS, Targets
 from comun.i18n.language import speaking
 from comun.ids import key_of
 from comun.messages import Check, Hop, Route, Status
@@ -33,12 +33,15 @@ def register(
 
 
 def _line(check: Check, targets: Targets) -> str:
-    """Return an answer's line in the worker's log, with its named target and its cause if it has them."""
+    """Return an answer's text in the worker's log, with its named target and its cause if it has them.
+
+    The call center's line ends with the status, which scripts match, so its cause gets a line of its own.
+    """
     check_id, status, _trail = check
     line = f"{check_id} {SAID[status]}"
     if key := key_of(check_id):
-        line += f" - destino: {targets.name_of(key)}"
-    return line if status else line + _cause(check.cause)
+        return f"{line} - destino: {targets.name_of(key)}{_cause(check.cause)}"
+    return line if status else f"{line}\n{check_id} destino: {DEFAULT}{_cause(check.cause)}"
 
 
 @lru_cache(maxsize=256)

@@ -60,7 +60,7 @@ def test_compose_publishes_the_api_on_the_chosen_port(port, published):
 
 
 def test_compose_gives_the_targets_file_to_the_parts_that_read_it():
-    services = composed("-f", "compose.yaml", "-f", "deploy/compose.targets.yaml", TARGETS="./targets.toml")
+    services = composed("-f", "compose.yaml", "-f", "deploy/compose.targets.yaml", TARGETS="targets.toml")
     readers = {name: service for name, service in services.items() if "TARGETS" in service.get("environment", {})}
     assert readers.keys() == {"api", "monitor", "callcenter", "logs"}
     for service in readers.values():

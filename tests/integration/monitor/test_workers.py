@@ -156,6 +156,10 @@ def test_many_at_once_with_two_log_managers_leave_each_line_once_and_whole(suite
         r"([0-9a-f-]{36}) Respuesta recibida .+ Status - (.+)\n", (suite.directory / "monitor-0.txt").read_text()
     )
     assert dict(console) == dict(zip(ids, shown, strict=True))
+    causes = re.findall(
+        r"(\S+) destino: default - causa: fallo simulado\n", (suite.directory / "monitor-0.txt").read_text()
+    )
+    assert set(causes) == {check_id for check_id, text in console if text == "No disponible :("}
     lines = suite.lines(LOGS)
     assert all(re.fullmatch(f"{STAMP} - [^-]+ - .+", line) for line in lines)
     assert len(lines) == 5 * len(ids)
