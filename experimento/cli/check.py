@@ -133,9 +133,8 @@ def _follow_in_application(system: System, settings: Settings, record: Record, w
         yield False, str(exc)
         return
     request = account.request(name)
-    request_tasks = {
-        task_id: task for task_id, task in account.tasks.items() if request_of(task_id, account.tasks) == request
-    }
+    tasks = account.own_tasks
+    request_tasks = {task_id: task for task_id, task in tasks.items() if request_of(task_id, tasks) == request}
     if tables.app is not None and not request_tasks:
         given = tables.app.journals
         journals = given if isinstance(given, str) else ", ".join(given)
@@ -172,12 +171,12 @@ def _follow_in_application(system: System, settings: Settings, record: Record, w
 
 def _latest_request_hint(found: Account) -> str:
     """Return a hint that names the journals' latest request, which shows the kind of id they use."""
-    latest = max(found.tasks.items(), key=lambda item: item[1].at, default=None)
+    latest = max(found.sample.items(), key=lambda item: item[1].at, default=None)
     if latest is None:
         return _(
             "están vacíos: instale celery_accounting en el entorno de la aplicación ({command}) y arranque sus "
             "procesos con CELERY_LOADER=celery_accounting.loader:Loader",
             command=accounting_install_command(),
         )
-    request = request_of(latest[0], found.tasks)
+    request = request_of(latest[0], found.sample)
     return _("la última petición que conocen es «{id}» (véase CELERY_ACCOUNTING_ID, o [request.known_as])", id=request)

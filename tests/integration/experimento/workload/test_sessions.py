@@ -1,0 +1,176 @@
+"""Forms, uploads, logins and expiring sessions against a Flask application."""
+
+import itertools
+import os
+import time
+import uuid
+
+import pytest
+from rich.console import Console
+
+from celery_accounting.event import compose
+from comun.config.settings import Settings
+from comun.errors import ConfigurationError
+from experimento.runs.records import Outcome
+from experimento.system.reading import parse
+from experimento.workload import publications
+from experimento.workload.client import ask_once
+from experimento.workload.load import Closed, Generator
+from experimento.workload.reachability import Unreachable, check_reachable
+from experimento.workload.run import Order, Run
+from tests.support.portal import PASSWORD, Portal, serving
+from tests.support.tls import certificate
+from tests.support.waiting import free_port
+
+API_LOGIN = """
+[[setup]]
+url = "${URL}/api/login"
+body = { password = "${PASSWORD}" }
+capture.token.json = "/access_token"
+[put]
+method = "POST"
+url = "${URL}/api/jobs"
+token = "{token}"
+[request]
+id.json = "/job/id"
+"""
+FORM_LOGIN = """
+[[setup]]
+url = "${URL}/login"
+capture.csrf.field = "csrf_token"
+[[setup]]
+url = "${URL}/login"
+status = [302]
+form = { password = "${PASSWORD}", csrf_token = "{csrf}" }
+capture.csrf.field = "csrf_token"
+[put]
+url = "${URL}/?answer=redirect"
+form = { csrf_token = "{csrf}" }
+[request]
+status = [302]
+id = { header = "Location", text = '/jobs/([^/]+)' }
+"""
+
+
+@pytest.fixture
+def portal():
+    with serving(Portal()) as served:
+        yield served
+
+
+@pytest.fixture
+def system(portal, tmp_path):
+    variables = {"URL": portal.url, "PASSWORD": PASSWORD}
+    return lambda text, **more: parse(f"name = 'a'\n{text}", tmp_path / "a.toml", (variables | more).get)
+
+
+def load(system, users, requests):
+    records = []
+    Generator(system, Closed(users, requests, 0), timeout=60).run(records.extend)
+    return records
+
+
+def test_forms_files_and_cookies_arrive_as_written(portal, system, tmp_path):
+    (tmp_path / "a.png").write_bytes(content := b"\x89\0{id}\r\n--")
+    put = "[put]\nurl = '${URL}/open'\ncookies = { a = '1' }\nheaders.Cookie = 'b=2'\n"
+    form = "form = { text = '${PASSWORD}', n = [1, true], mine = '{id}' }\n"
+    files = "files = { f = ['a.png', { content = 'id {id}', filename = 'ñ.txt' }] }\n"
+    ids = [ask_once(system(put + body))[0].id for body in (form, form + files, "body_file = 'a.png'\ntoken = '{id}'")]
+    encoded, multipart, raw = portal.jobs.values()
+    assert encoded["form"] == {"text": [PASSWORD], "n": ["1", "true"], "mine": [ids[0]]}
+    assert multipart["form"] == encoded["form"] | {"mine": [ids[1]]}
+    assert multipart["files"] == [
+        ("f", "a.png", "image/png", content),
+        ("f", "ñ.txt", "text/plain", f"id {ids[1]}".encode()),
+    ]
+    assert (raw["body"], raw["cookies"]) == (content, {"a": "1", "b": "2"})
+    with pytest.raises(ConfigurationError, match=r"none\.png: no existe"):
+        ask_once(system(put + "files.f = 'none.png'"))
+
+
+@pytest.mark.parametrize("text", [API_LOGIN, FORM_LOGIN])
+def test_an_expired_session_is_renewed_once_for_all_users(portal, system, text):
+    portal.uses = 12
+    records = load(system(text), 4, 5)
+    assert [record.outcome for record in records] == [Outcome.ACCEPTED] * 20
+    assert sorted(record.id for record in records) == sorted(portal.jobs)
+    assert portal.logins == 2
+
+
+def test_a_session_that_cannot_be_renewed_says_nothing_about_the_service(portal, system):
+    portal.uses, described = 2, system(API_LOGIN)
+    check_reachable(described, 60)
+    portal.password += "!"
+    records = load(described, 1, 4)
+    assert [record.client_limit for record in records] == [False, False, True, True]
+    assert "la sesión caducó y no se pudo renovar: [[setup]] 1 (POST /api/login): responde 401" in records[-1].reason
+
+
+def test_a_pasted_token_that_expires_says_nothing_about_the_service(portal, system):
+    portal.sessions["pasted"] = 1
+    first, second = load(system(API_LOGIN[API_LOGIN.index("[put]") :].replace("{token}", "pasted")), 1, 2)
+    assert (first.outcome, second.outcome, second.client_limit) == (Outcome.ACCEPTED, Outcome.UNKNOWN, True)
+    assert "credenciales caducadas o no válidas (401)" in second.reason
+
+
+@pytest.mark.parametrize(
+    ("text", "password", "said"),
+    [
+        (API_LOGIN, "wrong", r"\[\[setup]] 1 \(POST /api/login\): responde 401 y se esperaba 2xx"),
+        (FORM_LOGIN, "wrong", r"\[\[setup]] 2 \(POST /login\): responde 200 y se esperaba 302"),
+        (API_LOGIN.replace("/access_token", "/jwt"), PASSWORD, "la respuesta no lleva «token»"),
+    ],
+)
+def test_a_failed_step_is_a_configuration_error_before_any_load(portal, system, text, password, said):
+    with pytest.raises(ConfigurationError, match=said):
+        Run(Order(system(text, PASSWORD=password), Closed(1, 1, 0), 60), Settings.load(), Console(quiet=True))
+    assert not portal.jobs
+
+
+def test_a_login_service_that_is_down_is_unreachable(system):
+    with pytest.raises(Unreachable, match=r"\[\[setup]] 1"):
+        check_reachable(system(API_LOGIN.replace("${URL}", f"http://127.0.0.1:{free_port()}", 1)), 60)
+
+
+def test_a_witness_shares_and_renews_the_session(portal, system, tmp_path):
+    portal.uses = 4
+    described = system(API_LOGIN + "[[witness]]\nurl = '${URL}/api/jobs/{id}'\ntoken = '{token}'")
+    done = Run(Order(described, Closed(1, 10, 0), 60), Settings.load(), Console(quiet=True)).carry_out(tmp_path)
+    assert (done.summary["accounting"]["available"], done.summary["accounting"]["unknown"]) == (10, 0)
+    assert portal.logins == 5
+
+
+def test_an_echoed_token_reaches_no_file_of_the_run(portal, system, tmp_path):
+    described = system(API_LOGIN.replace("/api/jobs", "/echo"))
+    done = Run(Order(described, Closed(1, 2, 0), 60), Settings.load(), Console(quiet=True)).carry_out(tmp_path)
+    assert done.attack.records[0].reason == "500: cannot serve Bearer ***"
+    stored = "".join(path.read_text() for path in tmp_path.iterdir() if path.is_file())
+    assert not [secret for secret in (*portal.sessions, PASSWORD) if secret in stored]
+
+
+def test_insecure_accepts_an_unknown_certificate(system, tmp_path):
+    with serving(Portal(), certificate(tmp_path)) as secure:
+        with pytest.raises(Unreachable, match="certificado"):
+            check_reachable(system(API_LOGIN, URL=secure.url), 60)
+        described = system(API_LOGIN.replace("url = ", "insecure = true\nurl = "), URL=secure.url)
+        check_reachable(described, 60)
+        assert ask_once(described, 60)[0].outcome is Outcome.ACCEPTED
+
+
+def test_requests_without_an_id_take_those_of_their_publications(portal, system, tmp_path, monkeypatch):
+    numbers = itertools.count(1)
+
+    def publish(name="work", parent=""):
+        task = str(uuid.uuid4())
+        line = compose("1.1-a", next(numbers), time.time_ns() // 1000, "published", task, task, parent, task, name, "q")
+        with (tmp_path / "host.1.tsv").open("ab", buffering=0) as journal:
+            journal.write(line)
+        return task
+
+    publish()  # before the load
+    portal.publish = lambda: (publish("other"), publish(parent="a task"), publish())[-1]
+    text = "[put]\nmethod = 'POST'\nurl = '${URL}/open?answer=none'\n[request]\nid.task = 'work'\n[app]\njournals = '.'"
+    assert sorted(record.id for record in load(system(text), 5, 6)) == sorted(portal.jobs)
+    monkeypatch.setattr(publications, "GRACE", 0)
+    portal.publish = lambda: os.urandom(4).hex()
+    assert ask_once(system(text), 60)[0].reason == "201, pero ningún diario vio publicar «work»"
