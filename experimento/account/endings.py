@@ -4,7 +4,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum
 
-from experimento.account.brokers.details import Details
+from experimento.account.broker_details import Details
 from experimento.account.evidence import Doubt
 from experimento.account.gaps import Gap
 from experimento.account.lazy import Lazy, changed, loaded

@@ -36,8 +36,8 @@ def read_workers(folders: Iterable[Path]) -> list[Worker]:
     )
     records = sorted(filter(None, map(_read, paths)), key=lambda worker: (worker.started, worker.stopped or 0))
     workers = {worker.key: worker for worker in records}.values()  # a folder may be given twice, or be a copy
-    latest = {(worker.host, worker.node): worker for worker in workers}
-    return [replace(worker, is_alive=_is_alive(worker, latest[worker.host, worker.node])) for worker in workers]
+    latest = {(worker.role, worker.pid): worker for worker in workers}
+    return [replace(worker, is_alive=_is_alive(worker, latest[worker.role, worker.pid])) for worker in workers]
 
 
 def liveness(account: Account) -> dict[str, bool | None]:
@@ -63,7 +63,7 @@ def is_running(process: str) -> bool | None:
 
 
 def _is_alive(worker: Worker, latest: Worker) -> bool | None:
-    """Check the process if it is visible. Otherwise a later worker with the same node name has replaced it."""
+    """Check a visible process. For any other, a later worker with its role and PID means a restarted container."""
     if worker.stopped is not None:
         return False
     is_alive = is_running(worker.process) if worker.host == socket.gethostname() else None

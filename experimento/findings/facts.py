@@ -20,9 +20,13 @@ FACTS = {
     ),
     "worker_killed": N_("Su trabajador, {node} (PID {pid}), murió sin una parada ordenada."),
     "worker_ended": N_("Su trabajador, {node} (PID {pid}), se detuvo o dejó de dar señales antes de terminarla."),
+    "worker_replaced": N_(
+        "Su trabajador, {node} (PID {pid}), murió y se reinició. Sus procesos no se ven desde aquí, así que la "
+        "petición cuenta como en curso durante `longest`."
+    ),
     "child_died": N_("El proceso del pool que la ejecutaba murió, y su trabajador siguió vivo."),
     "not_requeued": N_("Se interrumpió o pidió volver a la cola, y su mensaje ya no estaba en el broker."),
-    "error": N_("El trabajador registró: {error}"),
+    "error": N_("El trabajador registró «{error}»."),
     "similar_errors": N_("Hay {n} textos de error que solo difieren en direcciones, ids o números."),
     "holder_ended": N_("{node} (PID {pid}) tomó el mensaje y terminó sin confirmarlo."),
     "holder_reconnected": N_("{node} (PID {pid}) tomó el mensaje y después perdió su conexión con el broker."),
@@ -78,7 +82,7 @@ FACTS = {
     ),
     "vanished": N_("El mensaje ya no está en el broker, y ningún trabajador registró su final."),
     "restarted": N_("Redis arrancó en {at}, después de la publicación."),
-    "restarted_meanwhile": N_("Redis arrancó en {at}, con los trabajadores ya en marcha."),
+    "restarted_meanwhile": N_("Redis arrancó en {at}, después de la primera de estas peticiones."),
     "no_append_only": N_("Tiene `appendonly no`: un reinicio pierde todo lo posterior a su última instantánea."),
     "append_only": N_(
         "Ahora tiene `appendonly yes`; no consta que lo tuviera antes, ni que conservara su carpeta de datos."

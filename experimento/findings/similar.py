@@ -1,6 +1,7 @@
 """Recognise error messages that differ only in addresses, ids or numbers."""
 
 import re
+from functools import lru_cache
 
 _VARIABLE = re.compile(
     r"""
@@ -17,6 +18,7 @@ _TRUNCATED = 200  # the length at which journals cut a message
 _COMPARED = 80  # characters of a truncated message's pattern: longer ids move the cut to the left
 
 
+@lru_cache(maxsize=1024)
 def pattern(error: str) -> str:
     """Return `Type: message` with each variable part of the message replaced by `#`."""
     kind, separator, text = error.partition(": ")

@@ -64,6 +64,11 @@ class Worker:
         return int(self.process.partition(".")[0])
 
     @property
+    def role(self) -> tuple[str, str, tuple[str, ...]]:
+        """The identity that a restart keeps. The node name is not enough: by default all workers of a host share it."""
+        return self.host, self.node, self.queues
+
+    @property
     def was_killed(self) -> bool:
         """Whether it is known to have ended without shutting down."""
         return self.is_alive is False and self.stopped is None
@@ -79,10 +84,10 @@ class Worker:
 
 
 def current(workers: Iterable[Worker]) -> list[Worker]:
-    """Return the workers that may be running, or if there are none, the latest life of each node."""
+    """Return the workers that may be running, or if there are none, the latest life of each role."""
     ordered = sorted(workers, key=lambda worker: worker.started)
     running = [worker for worker in ordered if worker.is_alive is not False]
-    return running or list({(worker.host, worker.node): worker for worker in ordered}.values())
+    return running or list({worker.role: worker for worker in ordered}.values())
 
 
 def versions(workers: Iterable[Worker]) -> dict[str, str]:

@@ -10,7 +10,7 @@ from typing import Any
 
 import redis
 
-from experimento.account.brokers.details import Details
+from experimento.account.broker_details import Details
 
 
 def read(client: Any, channel: Any, queues: Collection[str]) -> Details:

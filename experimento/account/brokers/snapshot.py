@@ -15,11 +15,11 @@ from comun.errors import ConfigurationError
 from comun.i18n.language import _
 from comun.text import clean
 from experimento.account.accounting import Held
+from experimento.account.broker_details import Details
 from experimento.account.brokers import bindings, redis_details
 from experimento.account.brokers.address import RABBITMQ, REDIS, BrokerAddress, with_prefix
 from experimento.account.brokers.bindings import Bindings
 from experimento.account.brokers.connection import close, opened, redis_channel, redis_client, translated
-from experimento.account.brokers.details import Details
 from experimento.account.evidence import Doubt, Source
 from experimento.account.tasks import Stage
 

@@ -4,9 +4,10 @@ from collections import Counter, defaultdict
 from collections.abc import Mapping
 from dataclasses import dataclass
 from functools import cached_property
+from math import inf
 
 from celery_accounting.event import Role, Successor
-from experimento.account.endings import Account, Ending, Fate
+from experimento.account.endings import Account, Ending, Fate, request_of
 from experimento.account.gaps import Damage
 from experimento.account.tasks import Stage, Task
 from experimento.findings.catalogue import Diagnosis, remedy_for
@@ -15,6 +16,7 @@ from experimento.findings.remedies import Remedy
 from experimento.findings.worker import Worker
 
 SECOND = 1_000_000  # a journal's times are in microseconds
+_REPLAYED = 50_000  # requests above which the account's sample stands for their tasks
 NO_SETTINGS = Fact("no_settings")
 
 
@@ -77,13 +79,13 @@ class Context:
 
     @cached_property
     def _replaced(self) -> dict[str, float]:
-        """The start of the next worker with the same node name, by worker."""
-        following: dict[tuple[str, str], float] = {}
+        """The start of the next worker with the same role, by worker."""
+        following: dict[object, float] = {}
         starts = {}
         for worker in reversed(self.workers):
-            if start := following.get((worker.host, worker.node)):
+            if start := following.get(worker.role):
                 starts[worker.key] = start
-            following[worker.host, worker.node] = worker.started
+            following[worker.role] = worker.started
         return starts
 
     @cached_property
@@ -105,8 +107,21 @@ class Context:
     @cached_property
     def has_publishers(self) -> bool:
         """Whether the requests' publishers keep a journal."""
-        first_tasks = [task for task in self.account.sample.values() if not task.parent]
+        first_tasks = [task for task in self._own_tasks if not task.parent]
         return bool(first_tasks) and all(task.published or task.unsent for task in first_tasks)
+
+    @cached_property
+    def began(self) -> float:
+        """The time of the requests' first event, in epoch seconds; infinity without any."""
+        return min((task.first / SECOND for task in self._own_tasks), default=inf)
+
+    @cached_property
+    def _own_tasks(self) -> list[Task]:
+        """The tasks of the account's requests. The journals may also hold earlier runs."""
+        if len(self.account.endings) > _REPLAYED:
+            return list(self.account.sample.values())
+        tasks = self.account.own_tasks
+        return [task for task_id, task in tasks.items() if request_of(task_id, tasks) in self.account.endings]
 
     @cached_property
     def members(self) -> dict[Successor, list[Task]]:

@@ -42,9 +42,10 @@ def explain_unrecorded(context: Context, ending: Ending) -> Case | None:
     if context.has_publishers:
         return Case(Diagnosis.NOT_PUBLISHED, Diagnosis.NOT_PUBLISHED.remedy, (fact("unpublished"),))
     case = vanished.explain(context, None)
-    if case.diagnosis is not Diagnosis.UNDECIDED:
+    if case.diagnosis is Diagnosis.BROKER_RESTART:
         return case
-    return undecided((Diagnosis.NOT_PUBLISHED, *case.candidates), fact("publisher_unrecorded"), *case.evidence)
+    candidates = (*(case.candidates or (case.diagnosis,)), Diagnosis.NOT_PUBLISHED)
+    return undecided(candidates, *case.evidence, fact("publisher_unrecorded"))
 
 
 def _in_worker(context: Context, task: Task) -> Case | None:

@@ -80,6 +80,8 @@ def _repeated_effect(context: Context, ending: Ending, task: Task) -> Case:
 def _times_out(task: Task, limit: float | None) -> bool:
     """Return whether every run lasted until the hard time limit. Older versions of Celery record no error for it."""
     starts = [step.time for step in task.steps if step.kind == "started"]
+    if len({step.process for step in task.steps if step.kind == "received"}) > 1 and not task.failed:
+        return False  # its worker died
     return limit is not None and all(later - earlier >= _LAG * limit * SECOND for earlier, later in pairwise(starts))
 
 

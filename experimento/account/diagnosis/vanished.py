@@ -49,19 +49,14 @@ def has_restarted(context: Context, task: Task | None) -> bool:
 
 
 def _last_seen(context: Context, task: Task | None) -> float:
-    """Return the time of a task's last event, or for a task without events, the start of the oldest running worker."""
-    if task is None:
-        return min((worker.started + _RESOLUTION for worker in context.running), default=float("inf"))
-    return task.at / SECOND
+    """Return the time of a task's last event. For a task without events, return that of the account's first."""
+    return task.at / SECOND if task else context.began
 
 
-def _consumers(context: Context, task: Task | None) -> list[Worker]:
-    """Return the workers that may have consumed a message's queue after its publication."""
-    return [
-        worker
-        for worker in context.workers
-        if (task is None or task.queue in worker.queues) and not context.ended_before(worker, _last_seen(context, task))
-    ]
+def _consumers(context: Context, task: Task | None, since: float) -> list[Worker]:
+    """Return the workers that may have consumed a message's queue since a time."""
+    workers = (worker for worker in context.workers if task is None or task.queue in worker.queues)
+    return [worker for worker in workers if not context.ended_before(worker, since)]
 
 
 def _pop_gap(context: Context, task: Task | None) -> Fact | None:
@@ -71,25 +66,28 @@ def _pop_gap(context: Context, task: Task | None) -> Fact | None:
     """
     if task and task.stage is not Stage.HANDED_OVER:
         return None
-    workers, is_restart = _consumers(context, task), has_restarted(context, task)
-    chances = sum(worker.was_killed for worker in workers)
+    is_restart, since = has_restarted(context, task), _last_seen(context, task)
+
+    def interruptions(since: float) -> int:
+        workers = _consumers(context, task, since)
+        reconnections = sum(time > since for worker in workers for time in worker.reconnected)
+        return sum(worker.was_killed for worker in workers) + (0 if is_restart else reconnections)
+
     times = context.undelivered.get(task.queue if task else "", [])
-    if not is_restart:  # a restart explains the reconnections, and the messages from before it
-        since = _last_seen(context, task) if task else 0.0
-        chances += sum(time > since for worker in workers for time in worker.reconnected)
-    earlier = bisect_left(times, (context.broker.started or 0) + _RESOLUTION) if task else 0
-    lost = earlier if is_restart and task else len(times) - earlier
-    # Each message has its own workers, but they all compete for the kills since the first of them.
-    first = times[0 if is_restart else earlier] if task and lost else 0.0
-    total = max(
-        chances, sum(worker.was_killed for worker in context.workers if not context.ended_before(worker, first))
-    )
-    return fact("pop_gap", n=total, lost=lost) if chances and 0 < lost <= total else None
+    first, last = 0, len(times)
+    if task:  # count only the messages on its side of the broker's start
+        earlier = bisect_left(times, (context.broker.started or 0) + _RESOLUTION)
+        first, last = (0, earlier) if is_restart else (earlier, last)
+    if first == last or not interruptions(since):
+        return None
+    total = interruptions(times[first] if task else since)
+    return fact("pop_gap", n=total, lost=last - first) if last - first <= total else None
 
 
 def _on_rabbitmq(context: Context, task: Task | None) -> Case:
     """RabbitMQ requeues unacknowledged messages, so it loses one only in a restart or when it is told to."""
-    workers, since = _consumers(context, task), _last_seen(context, task)
+    since = _last_seen(context, task)
+    workers = _consumers(context, task, since)
     queue = task.queue if task else ""
     transient = [worker for worker in workers if not worker.persistent_messages or queue in worker.transient_queues]
     reconnections = [

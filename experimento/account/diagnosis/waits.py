@@ -2,7 +2,7 @@
 
 from dataclasses import replace
 
-from experimento.account.diagnosis.context import NO_SETTINGS, SECOND, Case, Context, about, fact, undecided
+from experimento.account.diagnosis.context import NO_SETTINGS, SECOND, Case, Context, about, decided, fact, undecided
 from experimento.account.endings import Ending, Fate
 from experimento.account.tasks import Stage, Task
 from experimento.findings.catalogue import Diagnosis
@@ -22,7 +22,7 @@ def explain(context: Context, ending: Ending, task: Task) -> Case | None:
         return _unconsumed(context, task.queue)
     if ending.cause is Stage.TAKEN:
         return _held(context, ending.task, task) or _distant_eta(context, ending.task, task)
-    return None
+    return _interrupted(context, task) if ending.cause is Stage.RUNNING else None
 
 
 def explain_unrecorded(context: Context, ending: Ending) -> Case | None:
@@ -33,6 +33,17 @@ def explain_unrecorded(context: Context, ending: Ending) -> Case | None:
         return _held(context, ending.task, Task())
     cases = [_unconsumed(context, queue) for queue, messages in context.broker.waiting.items() if messages]
     return cases[0] if ending.cause is Stage.QUEUED and cases and all(cases) else None  # its queue is unknown
+
+
+def _interrupted(context: Context, task: Task) -> Case | None:
+    """Diagnose a run in a container that has restarted. The account cannot see its process, so it still waits."""
+    worker = context.worker(task.receiver)
+    if worker is None or not worker.was_killed or worker.task(task.name).acks_late:
+        return None
+    if not task.runners or any(map(context.is_alive, task.runners)):  # a pool child may outlive its worker
+        return None
+    evidence = fact("acked_early", task=task.name), about("worker_replaced", worker)
+    return decided(Diagnosis.EARLY_ACK, worker, task, *evidence)
 
 
 def _unconsumed(context: Context, queue: str) -> Case | None:

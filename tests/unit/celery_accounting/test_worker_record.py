@@ -92,13 +92,14 @@ def test_it_outlives_rotation_and_deletion(tmp_path):
     assert (len(worker.reconnected), worker.is_alive, worker.was_killed) == (1, False, False)
 
 
-def test_a_worker_that_cannot_be_checked_has_ended_once_its_node_restarts(tmp_path, monkeypatch):
+def test_a_worker_that_cannot_be_checked_has_ended_once_its_container_restarts(tmp_path, monkeypatch):
     with monkeypatch.context() as patch:
         patch.setattr(socket, "gethostname", lambda: "elsewhere")
         recorded(tmp_path, "1.1-1-a", started=1)
         recorded(tmp_path, "1.2-1-b", started=2)
-    first, second = read_workers([tmp_path])
-    assert (first.was_killed, second.is_alive, current([first, second])) == (True, None, [second])
+        recorded(tmp_path, "7.2-1-c", started=3)  # a second worker with the default node name
+    first, *others = read_workers([tmp_path])
+    assert (first.was_killed, current([first, *others])) == (True, others)
 
 
 def test_only_the_newest_records_are_kept(tmp_path, monkeypatch):

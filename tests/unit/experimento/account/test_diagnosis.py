@@ -11,7 +11,7 @@ from celery_accounting.event import Event, Role, Successor
 from comun.installation import ROOT
 from experimento.account import render
 from experimento.account.accounting import Held, account
-from experimento.account.brokers.details import Details
+from experimento.account.broker_details import Details
 from experimento.account.diagnosis import diagnose
 from experimento.account.hops import path_of
 from experimento.account.html import as_page
@@ -159,6 +159,27 @@ def test_one_killed_worker_does_not_explain_three_undelivered_messages():
     assert (finding.count, finding.diagnosis) == (3, Diagnosis.UNDECIDED)
 
 
+def test_a_run_in_a_restarted_container_is_diagnosed_before_it_counts_as_lost():
+    result = accounted({"a": task("a", received(), started())}, [worker(EARLY, alive=False)], alive=[CHILD])
+    assert diagnose(result) == []  # the pool child is still running it
+    (finding,) = diagnose(replace(result, alive={}))
+    assert (finding.outcome, finding.diagnosis) == ("under_way", Diagnosis.EARLY_ACK)
+
+
+@pytest.mark.parametrize(
+    ("published", "broker", "diagnosis", "candidates"),
+    [
+        (1, REDIS, Diagnosis.NOT_PUBLISHED, ()),
+        (0, REDIS, Diagnosis.UNDECIDED, (Diagnosis.POP_GAP, Diagnosis.NOT_PUBLISHED)),
+    ],
+)
+def test_an_accepted_request_that_no_journal_has(published, broker, diagnosis, candidates):
+    result = accounted({}, [worker(alive=False)], broker, accepted=["done", "unknown"])
+    result.tasks["done"].published = published
+    (finding,) = diagnose(result)
+    assert (finding.requests, finding.diagnosis, finding.candidates) == (("unknown",), diagnosis, candidates)
+
+
 def test_persistence_is_not_advised_to_a_redis_that_has_it():
     assert only([], [worker()], replace(RESTARTED, append_only=True)).remedy is Remedy.KEEP_BROKER_DATA
 
@@ -291,7 +312,7 @@ def test_every_format_shows_the_cause_the_remedy_the_price_and_the_versions():
         "\n".join(render.diagnosis_lines(result)),
         render.as_markdown(result, path).replace("&#46;", "."),
         json.dumps(render.as_document(result, path), ensure_ascii=False),
-        "".join(ET.fromstring(render.as_junit(result, datetime.fromtimestamp(T0, UTC))).itertext()),
+        "".join(ET.fromstring(render.as_junit(result, datetime.fromtimestamp(T0, UTC))).itertext()),  # noqa: S314
         as_page(result, path),
     ]
     for report in reports:
