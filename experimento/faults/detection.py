@@ -126,6 +126,7 @@ def monitor_of(scope: Scope, fault: Fault) -> Monitor:
 
 
 def missing_monitor(file: object) -> str:
+    """Return the error message for an experiment file without `[monitor]`."""
     return _(
         "Para medir la detección, {file} necesita una tabla [monitor] con log, command, url o target "
         "(docs/es/detection.md).",

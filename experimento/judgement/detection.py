@@ -75,6 +75,7 @@ def early_end(observations: Observations) -> str:
 
 
 def number_of(sightings: Iterable[Sighting], outcome: str) -> int:
+    """Count the sightings with this outcome."""
     return sum(each["outcome"] == outcome for each in sightings)
 
 

@@ -14,10 +14,10 @@ from comun.i18n.language import _, ngettext
 from experimento.judgement.client_limits import excuse_client
 from experimento.judgement.detection_verdicts import judge_detection
 from experimento.judgement.items import COMPLIES, make_item
-from experimento.judgement.masking import during_faults
+from experimento.judgement.masking import during_faults, masked_share
 from experimento.judgement.measures import Measures, held, share_of_time, undecided, untimed, with_served
 from experimento.judgement.models import Accounting, RequirementResult
-from experimento.judgement.requirements import MASKED, Kind, Requirement
+from experimento.judgement.requirements import Kind, Requirement
 from experimento.judgement.wording import between, duration, too_few
 from experimento.runs.latency import GET
 from experimento.runs.models import Plan
@@ -25,9 +25,10 @@ from experimento.runs.run_folder import FINDINGS, Run
 from experimento.stats.intervals import Flags, Floats, longest_failure_run
 from experimento.stats.multiple_testing import tell_refuting
 from experimento.stats.outage import declared, requests_of
+from experimento.stats.repetitions import chance_of
 from experimento.stats.sequential import in_order, outage_of
 from experimento.stats.time_claim import with_time_claim
-from experimento.stats.verdict import Judgement, Verdict, judge, unproven_outage
+from experimento.stats.verdict import Judgement, Verdict, compare_with_target, judge, unproven_outage
 
 Item = RequirementResult
 
@@ -154,7 +155,14 @@ def _judge_masked(run: Run, measures: Measures, requirement: Requirement, agains
         return make_item(requirement, Verdict.INCONCLUSIVE, _("ninguna petición coincidió con un fallo inyectado"))
     served, spans = measures.served[during], held(measures.clock)[during]
     by_time = min(1.0, float(np.average(served, weights=spans))) if spans.any() else None
-    return _per_request({**_judge_share(requirement, served, against), "by_time": by_time}, run.plan)
+    share = masked_share(served, against.outage)
+    reason = _("{good} de {total} servidas durante el fallo", good=count(share.good), total=count(share.total))
+    if compare_with_target(share.interval, requirement.value, strict=requirement.strict) is Verdict.NOT_MET:
+        (low, high), chance = share.interval, chance_of(share.good, share.total, requirement.value)
+        figures = {"observed": share.ratio, "low": low, "high": high, "effect": share.effect, "chance": chance}
+        return make_item(requirement, Verdict.NOT_MET, f"{reason}; {between(low, high)}", **figures, by_time=by_time)
+    judgement = judge(served, requirement.value, strict=requirement.strict, outage=against.outage)
+    return _per_request({**_judged(requirement, judgement, reason, against), "by_time": by_time}, run.plan)
 
 
 def _with_time_claim(item: Item, times: NDArray[np.int64], good: Flags, plan: Plan, pace: float) -> Item:
@@ -256,8 +264,6 @@ def _judge_share(requirement: Requirement, succeeded: Flags, against: Against) -
     counted = _counted(judgement)
     if requirement.subject == "reported":
         return _judged(requirement, judgement, _("{good} de {total} respuestas", **counted), against)
-    if requirement.subject == MASKED:
-        return _judged(requirement, judgement, _("{good} de {total} servidas durante el fallo", **counted), against)
     return _judged(requirement, judgement, _("{good} de {total} servidas", **counted), against)
 
 

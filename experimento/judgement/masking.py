@@ -1,11 +1,14 @@
 """Select the requests that an injected fault could have affected. Their served share shows whether it was masked."""
 
+from dataclasses import replace
+
 import numpy as np
 
 from experimento.judgement.measures import Measures
 from experimento.runs.events import Kind
 from experimento.runs.run_folder import Run
-from experimento.stats.intervals import Flags
+from experimento.stats.intervals import Flags, Interval, exact
+from experimento.stats.verdict import Estimate, estimate
 
 SHORTEST = 5_000_000  # microseconds that a single fault counts as active, even if it is instantaneous
 NOTHING = "nothing"  # the name of the baseline, which injects no fault
@@ -30,3 +33,13 @@ def during_faults(run: Run, measures: Measures) -> Flags:
     for start, end in fault_spans(run):
         during |= (measures.done >= start) & (measures.intended < end)
     return during
+
+
+def masked_share(served: Flags, outage: int = 1) -> Estimate:
+    """Estimate the share served during the faults.
+
+    The lower bound allows for clustered failures, as for any share. The upper bound does not: an outage that coincides
+    with an injected fault is its effect, and no chance event.
+    """
+    share = estimate(served, outage)
+    return replace(share, interval=Interval(share.interval.low, exact(share.good, share.total).high))

@@ -19,7 +19,7 @@ from experimento.judgement.downtime import Outages, find_outages, judge_time, li
 from experimento.judgement.gaps import find_gaps
 from experimento.judgement.incidents import CALL_CENTER, find_incidents
 from experimento.judgement.judging import is_closed, judge_all
-from experimento.judgement.masking import during_faults
+from experimento.judgement.masking import during_faults, masked_share
 from experimento.judgement.measures import Measures, measure, share_of_time, undecided, untimed
 from experimento.judgement.models import Downtime, EventEntry, Latency, ReportedShare, RunInfo, Share, Summary, Timeline
 from experimento.judgement.requirements import MASKED, Requirement
@@ -95,7 +95,8 @@ def summarize(run: Run, requirements: Sequence[Requirement]) -> Summary:
     # The suite serves a check that says `No disponible` too, so its share is no sign of masking unless it is asked for.
     shows_masking = "experiment" in run.plan or any(requirement.subject == MASKED for requirement in requirements)
     if shows_masking and (during := during_faults(run, measures)).any():
-        summary["masked"] = _share(estimate(measures.served[during], requests_of(declared(run.plan), measures.clock)))
+        masked = masked_share(measures.served[during], requests_of(declared(run.plan), measures.clock))
+        summary["masked"] = {**_share(masked), "bounded": True}
     if run.observations is not None:
         summary["detection"] = describe_detection(run.observations, requirements)
     if incidents := find_incidents(run, measures):

@@ -9,7 +9,7 @@ from comun.i18n.language import N_, _, ngettext
 from experimento.judgement.detection_verdicts import hourly
 from experimento.judgement.incidents import CALL_CENTER
 from experimento.judgement.models import Detection, IncidentEntry, Incidents, Percentile, ReportTimes, Summary
-from experimento.judgement.wording import between, duration, latency, too_few
+from experimento.judgement.wording import between, duration, latency
 
 LISTED = 10  # incidents that a text report lists
 _SOURCES = {
@@ -24,9 +24,7 @@ def detection_rows(summary: Summary) -> list[tuple[str, str]]:
     """Return the title and text of each figure on masking and detection; empty for a run without a fault."""
     rows = []
     if masked := summary.get("masked"):
-        interval = (
-            between(masked["low"], masked["high"]) if masked["bounded"] else too_few(masked["total"] / masked["effect"])
-        )
+        interval = between(masked["low"], masked["high"])
         served = _(
             "{good} de {total} servidas durante el fallo", good=count(masked["good"]), total=count(masked["total"])
         )

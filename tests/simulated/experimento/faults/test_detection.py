@@ -11,9 +11,10 @@ from experimento.judgement.detection_verdicts import is_refuted
 from experimento.judgement.requirements import parse
 from experimento.reports import formats
 from experimento.runs import detection, run_folder
+from experimento.runs.events import Event, Kind
 from experimento.stats import repetitions
 from tests.simulated.experimento.judgement.test_summary import judged, verdicts
-from tests.support.made_run import make_run, write_run
+from tests.support.made_run import START, make_run, write_run
 from tests.support.simulated_monitor import SECOND, SimulatedMonitor
 
 
@@ -174,6 +175,14 @@ def test_masking_counts_only_the_requests_during_the_faults():
     for fails, masked in ((lambda n: not during[n] and n % 2, "met"), (lambda n: during[n] and n % 2, "not_met")):
         failing = replace(make_run(3_000, gap=10_000, fails=fails), observations=observations)
         assert verdicts(judged(failing, "masked>=99%")) == {"masked>=99%": masked}
+
+
+def test_one_outage_that_lasts_as_long_as_a_single_fault_refutes_masking():
+    fault = [Event(Kind.INJECTED, "crash", START + 2 * SECOND), Event(Kind.UNDONE, "crash", START + 7 * SECOND)]
+    run = replace(make_run(1_000, gap=10_000, fails=lambda number: 210 <= number < 690), events=fault)
+    summary = judged(run, "masked>=99%", "service>=99%")
+    assert list(verdicts(summary).values()) == ["not_met", "inconclusive"]
+    assert summary["masked"]["high"] == summary["requirements"][0]["high"] < 0.1
 
 
 def test_every_format_shows_the_stored_observations_and_escapes_the_monitors_output(tmp_path):
