@@ -15,6 +15,8 @@ from pathlib import Path
 
 import requests
 
+from comun.i18n.language import COMMAND_VARIABLE
+
 ROOT = Path(__file__).resolve().parent.parent
 DEADLINE = 60.0  # timeout of each wait, in seconds
 
@@ -85,6 +87,7 @@ def suite(folder: Path, **variables: str) -> Iterator[Suite]:
     """Start the suite with these environment variables, wait until it is ready, and shut it down on exit."""
     port, logs = free_port(), folder / "logs"
     env = {**os.environ, "VAR_DIR": str(folder / "var"), "LOGS_DIR": str(logs), "COLUMNS": "112", **variables}
+    env[COMMAND_VARIABLE] = "python -m experimento"  # keeps the interpreter's path out of the pictures
     terminal = Terminal([sys.executable, "-m", "experimento", "up", "--verbose", "--port", str(port)], env, ROOT)
     try:
         until("the suite to be ready", lambda: "Todo listo" in terminal.output)

@@ -37,8 +37,9 @@ export function showEvidence({ broker, requirement: { metric, target, verdict, w
   if (verdict === 'inconclusive') mark($('verdict'), 'in_flight', _('Reuniendo evidencia'));
   else mark($('verdict'), verdict);
   let note = ngettext(
-    'El Monitor respondió a tiempo el {got} de {n} consulta en {window}; se exige el {target}.',
-    'El Monitor respondió a tiempo el {got} de {n} consultas en {window}; se exige el {target}.', got?.total, figures);
+    'El Monitor respondió a tiempo el {got} de {n} consulta al call center en {window}; se exige el {target}.',
+    'El Monitor respondió a tiempo el {got} de {n} consultas al call center en {window}; se exige el {target}.',
+    got?.total, figures);
   if (got?.ratio == null) note = _('Se exige servicio ≥ {target} en {window}: aún no hay consultas al call center.', asked);
   write($('verdict-note'), !broker.ok && !broker.seen ? _('Todavía no hay datos.') : note);
   $('missed').hidden = verdict !== 'not_met';

@@ -460,7 +460,7 @@ def test_what_was_said_long_ago_is_not_now(stub: PanelStub, visit: Visit) -> Non
     now = time.time()
     stub.change_receptor("unanswered", since=now - 41, answered=now - 41)
     expect(page.locator(RECEPTOR)).to_have_text("Sin respuesta")
-    expect(page.locator(RECEPTOR_ROW)).to_contain_text("(hace ")
+    expect(page.locator(RECEPTOR_ROW)).to_contain_text(time.strftime("%H:%M:%S (hace ", time.localtime(now - 41)))
     stub.change_receptor("available", since=now - 900, answered=now - 600)
     expect(page.locator(RECEPTOR)).to_have_text("Disponible :)")
     expect(page.locator(RECEPTOR_ROW)).to_contain_text("última respuesta hace 10\u00a0min: nadie ha preguntado")
