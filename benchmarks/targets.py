@@ -13,8 +13,6 @@ from pathlib import Path
 from typing import Any
 from urllib.request import urlopen
 
-from monitor.observability.timetable import Timetable
-
 from benchmarks.contestants import suite
 from benchmarks.figures import percentile
 from benchmarks.meter import Meter
@@ -23,6 +21,7 @@ from benchmarks.stand import BenchmarkFailed, Stand, free_port
 from comun.config import targets_file
 from comun.config.targets import Targets
 from comun.descriptors import sockets_allowed
+from monitor.observability.timetable import Timetable
 
 HANGING = 10  # one target in this many hangs
 PUNCTUAL = 1.0  # seconds after its scheduled time within which a check must reach the server
