@@ -25,7 +25,7 @@ class Incident:
     detected: float | None = None  # the monitor decided that the target was down, and queued the alert
     recovered: float | None = None  # the first success of the streak that closed it
     closed: float | None = None  # the monitor decided that the target was up, and queued the alert
-    unobserved: float | None = None  # seconds of the incident without answers; known once it is closed
+    unobserved: float | None = None  # seconds of the incident without answers
     uptime_before: float | None = None  # observed seconds from the previous recovery to `first_failure`
 
     @property

@@ -148,6 +148,14 @@ def with_flip(state: TargetState, target: str, flip: Flip, now: float) -> Target
     return replace(state, incident=opened, incidents=state.incidents + 1)
 
 
+def with_pauses(state: TargetState) -> TargetState:
+    """Bring the unobserved time of the open incident up to date."""
+    incident, seconds = state.incident, state.unobserved / 1e6
+    if incident and incident.is_open and incident.detected is not None and incident.unobserved != seconds:
+        return replace(state, incident=replace(incident, unobserved=seconds))
+    return state
+
+
 def _with_gap(state: TargetState, check: Check, at: int, longest_gap: float) -> TargetState:
     # While the call center is silent, a waiting check is an observation: it shows that there is no answer yet.
     gap = (check.trail[0] if state.status is Status.UNANSWERED else at) - state.checked

@@ -18,7 +18,7 @@ from monitor.observability.events import Event
 from monitor.observability.incidents import Incident
 from monitor.observability.roster import Watched, roster
 from monitor.observability.target_counters import FORGOTTEN, TargetCounters
-from monitor.observability.target_state import Flip, TargetState, follow_named, with_flip
+from monitor.observability.target_state import Flip, TargetState, follow_named, with_flip, with_pauses
 from monitor.observability.target_store import States, TargetStore
 
 log = logging.getLogger(__name__)
@@ -67,7 +67,7 @@ class TargetWatcher:
         changes = _Changes(closed=[(DEFAULT_KEY, incident) for incident in states.migrated])
         for key, watched in self._watched.items():
             state, flips = followed.get(key) or (states.of(key), [])
-            state = self._decide(watched, state, flips, now, changes)
+            state = with_pauses(self._decide(watched, state, flips, now, changes))
             if state != states.of(key) or (key == DEFAULT_KEY and states.migrated):
                 changes.states[key] = state
         if changes.states or waiting:

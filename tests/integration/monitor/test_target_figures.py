@@ -277,6 +277,15 @@ def test_a_target_without_recent_answers_is_stale(suite):
     assert [row["stale"] for row in suite.get("/api/targets", "Targets")["items"]] == [False, True, False]
 
 
+def test_an_open_incident_shows_the_time_in_which_nobody_checked(suite):
+    suite.clock -= 600
+    suite.answer("api", "uuu")
+    suite.clock += 600
+    suite.answer("api", "u")
+    suite.look()
+    assert suite.get("/api/targets/api", "Target")["incident"]["unobserved"] == pytest.approx(600.1, abs=0.01)
+
+
 def test_a_target_that_the_receptor_does_not_know_is_stale_and_not_down(suite):
     checks = [failed(each.id, each.trail, Cause(Code.UNKNOWN_TARGET)) for each in map(suite._check, ["api"] * 3, "uuu")]
     suite.results.settle(checks)
