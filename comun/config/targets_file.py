@@ -2,12 +2,13 @@
 
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import replace
 from functools import cache
 from pathlib import Path
 from typing import Any
 
 from comun import formats
-from comun.config import target_table
+from comun.config import discovery, target_table
 from comun.config.settings import Settings, variable
 from comun.config.target_table import BadKeyError
 from comun.config.targets import NO_TARGETS, Target, Targets
@@ -34,7 +35,7 @@ def load(settings: Settings) -> Targets:
 def load_or_exit(settings: Settings) -> Targets:
     """Read the targets once per process, for a launcher. Exit with a message if the file is invalid."""
     try:
-        return load(settings)
+        return load(_joined(settings))
     except ConfigurationError as exc:
         raise SystemExit(_("Configuración: {why}", why=exc)) from None
 
@@ -42,8 +43,8 @@ def load_or_exit(settings: Settings) -> Targets:
 def names(settings: Settings) -> dict[str, str]:
     """Return the targets' names by key, for a process that needs neither the rest nor its secrets. Never raises."""
     with suppress(ConfigurationError, BadKeyError):
-        path = Path(settings.targets)
-        tables = _tables(toml_errors.parse(toml_reader.read(path), path)) if settings.targets else []
+        file = _joined(settings).targets
+        tables = _tables(toml_errors.parse(toml_reader.read(Path(file)), Path(file))) if file else []
         return {target_key(name): name for name in (target_table.name_of(table, variable) for table in tables)}
     return {}
 
@@ -80,6 +81,17 @@ def read(path: Path, lookup: Callable[[str], str | None], *, timeout: float = 2.
     if errors:
         raise ConfigurationError("\n".join(errors))
     return Targets(by_key.values())
+
+
+def _joined(settings: Settings) -> Settings:
+    """Take over the running suite's file if BROKER_URL names its broker, in which case the settings inherit nothing.
+
+    A receptor without the file would answer "unavailable" for every named target.
+    """
+    running = None if settings.targets else discovery.running_addresses(settings.var_dir)
+    if running is None or running.broker_url != settings.broker_url:
+        return settings
+    return replace(settings, targets=running.receptor.get("TARGETS", ""))
 
 
 def _tables(document: dict[str, Any]) -> list[dict[str, Any]]:

@@ -38,6 +38,8 @@ def command(port: int | None, targets_file: Path | None = None) -> Exit:
     broker = embedded.prepare(settings.var_dir, port or settings.broker_port, fsync=settings.broker_fsync)
     probes = Probes(broker.url, url_of(settings))
     text = how_to_reach(broker)
+    if settings.targets and broker.port:  # only a process that uses the socket inherits it
+        text += "\n" + _("Defina también TARGETS={file} en cada terminal.", file=settings.targets)
     settings = replace(settings, broker_url=broker.url)
     return supervise([broker_spec(broker, probes)], settings, probes, lock=lock, welcome=lambda _: text, verbose=True)
 

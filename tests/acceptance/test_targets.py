@@ -128,7 +128,8 @@ def test_processes_started_by_hand_inherit_the_targets_and_respect_the_claim(lau
         argv, env = [sys.executable, *words], suite.env | variables
         return subprocess.run(argv, cwd=ROOT, env=env, capture_output=True, text=True, timeout=90, check=False)
 
-    assert run("-c", "from monitor.worker import targets; print(len(targets))").stdout == "3\n"
+    count = ("-c", "from monitor.worker import targets; print(len(targets))")
+    assert run(*count).stdout == run(*count, BROKER_URL=suite.board().broker_url).stdout == "3\n"
     worker = ("-m", "celery", "-A", "log_manager.celery", "worker", "-Q", "logs")
     done = run(*worker, BROKER_URL=f"redis://127.0.0.1:{free_port()}/0")
     assert done.returncode != 0
