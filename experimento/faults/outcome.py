@@ -11,6 +11,7 @@ from experimento.exits import Exit
 from experimento.faults.catalogue import NOTHING, Fault
 from experimento.judgement.masking import SHORTEST, during_faults, fault_spans
 from experimento.judgement.measures import Measures, measure, share_of_time, undecided
+from experimento.judgement.requirements import MASKED, OF_MONITOR
 from experimento.judgement.summary import summarize
 from experimento.reports.judge_folder import requirements_of
 from experimento.runs.latency import END_TO_END
@@ -128,10 +129,12 @@ def shortfalls(fault: Fault, found: Result) -> list[str]:
     `service` and `held` are descriptive: neither one by itself makes `exit_of` return NOT_MET.
     """
     served = found.whole.service.ratio or 0.0
+    subjects = {item["subject"] for item in found.summary.get("requirements", ())}
+    is_about_service = "service" in subjects or subjects.isdisjoint((MASKED, *OF_MONITOR))
     wrong = {
         "accounting": found.broken,
         "held": bool(found.held),
-        "service": served < found.required and not fault.excuse,
+        "service": served < found.required and not fault.excuse and is_about_service,
         "recovery": _is_recovered(fault, found) is False,
         "steady": not found.steady,
     }
