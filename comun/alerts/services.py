@@ -4,13 +4,18 @@ import hashlib
 import logging
 import re
 from collections.abc import Mapping
+from datetime import datetime
 from typing import Any
 from urllib.parse import unquote
 
 import apprise
 
+from comun.causes import Cause, Code
+from comun.config.settings import users_environment
+from comun.config.targets import DEFAULT
 from comun.errors import ConfigurationError
-from comun.i18n.language import _
+from comun.i18n.language import _, choose, speaking
+from comun.messages import Status
 from comun.text import clean
 
 # Apprise's messages can quote parts of a URL, such as an ntfy topic. `send` returns them with those parts masked.
@@ -42,9 +47,10 @@ class Service:
 
     def send(self, alert: Mapping[str, Any], timeout: float) -> str | None:
         """Send an alert once. Return None on success, otherwise the reason. `timeout` is in seconds."""
-        title, kind = _heading(alert)
+        with speaking(choose([], users_environment())):  # a worker selects no language of its own
+            (title, kind), body = _heading(alert), _body(alert)
         with self._apprise.notify(
-            body=alert["text"],
+            body=body,
             title=title,
             notify_type=kind,
             body_format=apprise.NotifyFormat.TEXT,
@@ -64,10 +70,27 @@ class Service:
 def _heading(alert: Mapping[str, Any]) -> tuple[str, apprise.NotifyType]:
     if alert["kind"] == "test":
         return _("Alerta de prueba"), apprise.NotifyType.INFO
-    name = alert.get("target", "default")
-    name = _("Receptor call center") if name == "default" else name
+    name = alert.get("target", DEFAULT)
+    name = _("Receptor call center") if name == DEFAULT else name
     if alert["status"] == "available":
         return _("Recuperado: {name}", name=name), apprise.NotifyType.SUCCESS
     if alert["kind"] == "reminder":
         return _("Sigue caído: {name}", name=name), apprise.NotifyType.WARNING
     return _("Caído: {name}", name=name), apprise.NotifyType.FAILURE
+
+
+def _body(alert: Mapping[str, Any]) -> str:
+    """Describe an alert from its values, because its `text` is always Spanish."""
+    if alert["kind"] == "test":
+        return str(alert["text"])
+    is_up, rows = alert["status"] == "available", []
+    if (cause := alert.get("cause")) and cause["code"] in list(Code):
+        rows.append((_("Causa"), Cause(Code(cause["code"]), cause["detail"]).describe()))
+    elif alert["status"] == "unanswered":
+        rows.append((_("Causa"), _(Status.UNANSWERED.text)))
+    times = {_("Primer fallo"): alert.get("first_failure") if is_up else alert["since"]}
+    times |= {_("Recuperado"): alert["since"]} if is_up else {_("Detectado"): alert.get("detected")}
+    for label, seconds in times.items():
+        if seconds is not None:
+            rows.append((label, datetime.fromtimestamp(int(seconds)).astimezone().isoformat(" ")))
+    return "\n".join(f"{label}: {text}" for label, text in rows)

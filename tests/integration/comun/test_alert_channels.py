@@ -25,7 +25,16 @@ from comun.errors import ConfigurationError
 from experimento.cli import send_alert
 from experimento.exits import Exit
 
-DOWN = {"kind": "flip", "status": "unavailable", "since": 1.0, "text": "pagos: HTTP 500", "target": "pagos"}
+DOWN = {
+    "kind": "flip",
+    "status": "unavailable",
+    "since": 1_795_431_073.5,
+    "text": "El destino «pagos» está caído",
+    "target": "pagos",
+    "cause": {"code": "status", "detail": "HTTP 500", "text": "código de estado inesperado (HTTP 500)"},
+    "first_failure": 1_795_431_073.5,
+    "detected": 1_795_431_094.1,
+}
 SERVICES = {
     "slack": "slack://T0SECRET1/B0SECRET2/SECRETsecretSECRETsecret",
     "discord": f"discord://{'1' * 18}/{'SECRET' * 11}",
@@ -110,14 +119,32 @@ def free_port():
         return listener.getsockname()[1]
 
 
-def test_each_service_receives_the_title_and_the_text(service):
+def test_each_service_receives_the_title_and_the_cause(service):
     url, receiver = service
     _name, deliver = only_channel(alert_urls=url)
     deliver(DOWN)
     (body,) = receiver.bodies
     received = json.dumps(json.loads(body), ensure_ascii=False)
-    assert "pagos: HTTP 500" in received
+    assert "Causa: código de estado inesperado (HTTP 500)" in received
     assert "Caído: pagos" in received
+
+
+@pytest.mark.parametrize(
+    ("alert", "title", "labels"),
+    [
+        (DOWN, "Down: pagos", ["Cause", "First failure", "Detected"]),
+        ({**DOWN, "kind": "reminder"}, "Still down: pagos", ["Cause", "First failure", "Detected"]),
+        ({**DOWN, "status": "available"}, "Recovered: pagos", ["Cause", "First failure", "Recovered"]),
+        # as queued by an earlier release
+        (dict(list(DOWN.items())[:4]), "Down: Call center receptor", ["First failure"]),
+    ],
+)
+def test_a_message_is_in_the_language_of_the_environment(server, monkeypatch, alert, title, labels):
+    monkeypatch.setenv("LANGUAGE", "en")
+    only_channel(alert_urls=SERVICES["ntfy"].format(port=server.server_port))[1](alert)
+    message = json.loads(server.bodies[0])
+    assert message["title"] == title
+    assert [line.partition(":")[0] for line in message["message"].splitlines()] == labels
 
 
 def test_a_refusal_reports_the_http_status_and_no_secret(service, log):
@@ -143,7 +170,7 @@ def test_mail_has_the_title_as_its_subject():
         controller.stop()
     (mail,) = mails
     assert (mail["Subject"], mail["To"]) == ("Recuperado: pagos", "ana@example.com")
-    assert "pagos: HTTP 500" in mail.get_body(("plain",)).get_content()
+    assert "Causa: código de estado inesperado (HTTP 500)" in mail.get_body(("plain",)).get_content()
 
 
 def test_an_unreachable_service_is_reported_without_its_url():
