@@ -13,7 +13,7 @@ from rich.table import Table
 from comun.i18n.figures import count
 from comun.i18n.language import N_, _, ngettext
 from comun.text import clean, markdown
-from experimento.account.accounting import Account, Fate
+from experimento.account.accounting import Account, Ending, Fate
 from experimento.account.causes import where as where  # noqa: PLC0414 - re-exported
 from experimento.account.diagnosis import diagnose
 from experimento.account.gaps import Damage, Gap
@@ -148,11 +148,14 @@ def places(account: Account, *fates: Fate) -> list[tuple[str, list[str]]]:
     """
     by_cause: dict[str, list[str]] = defaultdict(list)
     first_errors: dict[tuple[str, str], str] = {}
+    texts: dict[tuple[object, ...], str] = {}  # a large account has the same few sentences many times
     for request, ending in account.of(*fates).items():
         task = account.tasks.get(ending.task)
-        if task and task.why and (why := first_errors.setdefault((task.name, pattern(task.why)), task.why)) != task.why:
-            task = replace(task, why=why)
-        by_cause[where(ending, task)].append(request)
+        why = task and task.why and first_errors.setdefault((task.name, pattern(task.why)), task.why)
+        about = task and (task.name, task.queue, task.process.partition("/")[0], task.publications, task.finished)
+        if (key := (ending.fate, ending.cause, ending.missing, why, about)) not in texts:
+            texts[key] = where(ending, task and replace(task, why=why or ""))
+        by_cause[texts[key]].append(request)
     return sorted(by_cause.items(), key=lambda place: -len(place[1]))
 
 
@@ -222,6 +225,12 @@ def as_markdown(account: Account, path: Path) -> str:
 
 def as_document(account: Account, path: Path) -> dict[str, Any]:
     """Return the machine-readable account, with the outcome of every request by id."""
+    endings = {name: as_entry(ending, account.tasks.get(ending.task)) for name, ending in account.endings.items()}
+    return {**as_overview(account, path), "endings": endings}
+
+
+def as_overview(account: Account, path: Path) -> dict[str, Any]:
+    """Return the machine-readable account without its list of requests."""
     return {
         "version": 1,
         "verdict": VERDICTS[exit_of(account)],
@@ -245,16 +254,13 @@ def as_document(account: Account, path: Path) -> dict[str, Any]:
             }
             for hop in path.hops
         ],
-        "endings": {
-            request: {
-                "fate": ending.fate.value,
-                "cause": ending.cause.value,
-                **({"missing": ending.missing} if ending.missing else {}),
-                **_task_fields(account.tasks.get(ending.task)),
-            }
-            for request, ending in account.endings.items()
-        },
     }
+
+
+def as_entry(ending: Ending, task: Task | None) -> dict[str, Any]:
+    """Return the machine-readable outcome of one request."""
+    missing = {"missing": ending.missing} if ending.missing else {}
+    return {"fate": ending.fate.value, "cause": ending.cause.value, **missing, **_task_fields(task)}
 
 
 def _task_fields(task: Task | None) -> dict[str, Any]:
