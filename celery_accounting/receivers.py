@@ -12,6 +12,7 @@ import os
 import re
 import sys
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from contextvars import ContextVar
 from pathlib import Path
 from typing import Any
@@ -119,8 +120,8 @@ class Receivers:
     def _received(self, kwargs: _SignalArgs) -> None:
         request = kwargs["request"]
         queue = _queue(request.delivery_info["routing_key"])
+        self._update_record()  # first, so that a reconnection precedes the receipts that follow it
         self._write_message(Kind.RECEIVED, request.message.headers, request.id, request.type, queue)
-        self._update_record()  # a worker may run without heartbeats
 
     @_never_raises
     def _started(self, kwargs: _SignalArgs) -> None:
@@ -210,8 +211,10 @@ class Receivers:
             self._record.close()
 
     def _update_record(self) -> None:
-        if self._record and self._record.is_due:
-            self._record.update(consumed(self._consumer), getattr(self._consumer, "restart_count", 0))
+        connections = getattr(self._consumer, "restart_count", 0)
+        if self._record and self._record.is_due(connections):
+            with suppress(RuntimeError):  # another thread is changing the queues; the next update will see them
+                self._record.update(consumed(self._consumer), connections)
 
     @_never_raises
     def _checkpoint(self, _kwargs: _SignalArgs) -> None:

@@ -34,10 +34,9 @@ class WorkerRecord:
         self._checked_at = float("-inf")
         self._is_saved = self._has_warned = False
 
-    @property
-    def is_due(self) -> bool:
-        """Whether it is time for another `update`."""
-        return monotonic() - self._checked_at >= _INTERVAL
+    def is_due(self, connections: int) -> bool:
+        """Return whether it is time for another `update`."""
+        return connections != self._connections or monotonic() - self._checked_at >= _INTERVAL
 
     def update(self, changes: Mapping[str, Any], connections: int) -> None:
         """Rewrite the file if it is outdated or gone. `connections` grows whenever the worker reconnects."""

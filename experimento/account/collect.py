@@ -24,6 +24,7 @@ from experimento.account.structure import Part, held_against
 from experimento.account.tasks import Task
 from experimento.account.witnesses.result_backend import Results
 from experimento.account.worker_records import is_running, liveness, read_workers
+from experimento.findings.worker import Worker
 
 _PAUSE = 3.0  # seconds between polls: longer than a starved worker needs to record a message that it took
 
@@ -119,9 +120,10 @@ def look(journals: Journals, asked: Asked, reading: Callable[[int], object] = la
     queues = {*asked.queues, *(task.queue for task in journals.sample.values() if task.queue)}
     held = broker.read(asked.broker, queues) if asked.broker_url else Held()
     journals.read(reading)
-    lives = _Liveness(asked.longest)
+    workers = read_workers(journals.folders)
+    lives = _Liveness(asked.longest, workers)
     answers, respelled, witness, doubts = _ask(journals, asked, held)
-    gaps, workers = journals.gaps(), read_workers(journals.folders)
+    gaps = journals.gaps()
 
     def joined(held: Held) -> Account:
         def judge(tasks: Mapping[str, Task], answers: Answers) -> Account:
@@ -208,7 +210,8 @@ def _consumed_now(tasks: Mapping[str, Task]) -> set[str]:
 class _Liveness:
     """Cached check of whether a task's last process is alive. Falls back to the age of the task's last event."""
 
-    def __init__(self, longest: float) -> None:
+    def __init__(self, longest: float, workers: Sequence[Worker] = ()) -> None:
+        self._on_rabbitmq = {worker.key: worker for worker in workers if worker.is_alive and worker.transport == "amqp"}
         self._here = socket.gethostname()
         self._since = (time.time() - longest) * 1e6
         self._known: dict[str, bool | None] = {}
@@ -218,4 +221,9 @@ class _Liveness:
         if task.process not in self._known:
             self._known[task.process] = is_running(process) if host == self._here else None
         known = self._known[task.process]
-        return task.at > self._since if known is None else known
+        return task.at > self._since if known is None or (not known and self._is_still_held(task)) else known
+
+    def _is_still_held(self, task: Task) -> bool:
+        """Return whether a live worker has the unacknowledged message of its dead child. RabbitMQ does not list it."""
+        worker = self._on_rabbitmq.get(task.receiver)
+        return worker is not None and task.is_open and not task.finished and worker.task(task.name).acks_late

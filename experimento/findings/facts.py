@@ -82,6 +82,10 @@ FACTS = {
     ),
     "vanished": N_("El mensaje ya no está en el broker, y ningún trabajador registró su final."),
     "restarted": N_("Redis arrancó en {at}, después de la publicación."),
+    "prefetch_discarded": N_(
+        "{node} (PID {pid}) lo tenía reservado, y un trabajador descarta sus reservas al perder la conexión. "
+        "Cuenta como en curso mientras ese proceso viva."
+    ),
     "restarted_meanwhile": N_("Redis arrancó en {at}, después de la primera de estas peticiones."),
     "no_append_only": N_("Tiene `appendonly no`: un reinicio pierde todo lo posterior a su última instantánea."),
     "append_only": N_(

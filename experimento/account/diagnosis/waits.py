@@ -2,6 +2,7 @@
 
 from dataclasses import replace
 
+from experimento.account.diagnosis import vanished
 from experimento.account.diagnosis.context import NO_SETTINGS, SECOND, Case, Context, about, decided, fact, undecided
 from experimento.account.endings import Ending, Fate
 from experimento.account.tasks import Stage, Task
@@ -22,7 +23,7 @@ def explain(context: Context, ending: Ending, task: Task) -> Case | None:
         return _unconsumed(context, task.queue)
     if ending.cause is Stage.TAKEN:
         return _held(context, ending.task, task) or _distant_eta(context, ending.task, task)
-    return _interrupted(context, task) if ending.cause is Stage.RUNNING else None
+    return (_interrupted(context, task) or _discarded(context, task)) if ending.cause is Stage.RUNNING else None
 
 
 def explain_unrecorded(context: Context, ending: Ending) -> Case | None:
@@ -44,6 +45,17 @@ def _interrupted(context: Context, task: Task) -> Case | None:
         return None
     evidence = fact("acked_early", task=task.name), about("worker_replaced", worker)
     return decided(Diagnosis.EARLY_ACK, worker, task, *evidence)
+
+
+def _discarded(context: Context, task: Task) -> Case | None:
+    """Diagnose a prefetched message that a restart of Redis erased. Its worker lives, so the account still waits."""
+    worker = context.worker(task.receiver)
+    if worker is None or worker.pool != "prefork" or task.runners or not vanished.has_restarted(context, task):
+        return None
+    if not any(time > task.at / SECOND for time in worker.reconnected):
+        return None
+    case = vanished.explain(context, task)
+    return replace(case, evidence=(*case.evidence, about("prefetch_discarded", worker)))
 
 
 def _unconsumed(context: Context, queue: str) -> Case | None:
@@ -79,7 +91,7 @@ def _held(context: Context, task_id: str, task: Task) -> Case | None:
         host, _slash, process = task.receiver.partition("/")
         holder = fact("holder_ended", node=worker.node if worker else host, pid=process.partition(".")[0])
         return _returning(context, taken, holder)
-    if worker and not task.runners and any(time > received + _UNRECORDED for time in worker.reconnected):
+    if worker and not task.runners and any(time > received for time in worker.reconnected):
         return _returning(context, taken, about("holder_reconnected", worker))
     if is_alive is None and age > _SILENT and task_id not in broker.etas:
         case = _returning(context, taken, fact("holder_unseen", seconds=age))

@@ -1,6 +1,7 @@
 """Each defect of a real application gets its diagnosis and no other, and the advised change removes the finding."""
 
 import shutil
+import signal
 import time
 
 import pytest
@@ -312,6 +313,15 @@ def test_on_rabbitmq(tmp_path):
             assert codes(only_finding(app, Diagnosis.NO_CONSUMER, Remedy.CONSUME_QUEUE)) == ["no_consumers"]
             app.start_worker()
             assert_sound(app, ids)
+
+        # A live worker requeues the message of its dead child, although RabbitMQ does not list it meanwhile.
+        with flawed(tmp_path / "child", server.url, task_default_queue="child") as app:
+            worker = app.start_worker()
+            app.publish(BLOCKED)
+            app.wait_for("started")
+            worker.send_signal(signal.SIGSTOP)
+            app.kill_child()
+            assert app.account().count(Fate.UNDER_WAY) == 1
 
         with flawed(tmp_path / "transient", server.url, task_default_delivery_mode="transient") as app:
             app.start_worker("-c", "1", "--prefetch-multiplier", "1")

@@ -180,6 +180,11 @@ def test_an_accepted_request_that_no_journal_has(published, broker, diagnosis, c
     assert (finding.requests, finding.diagnosis, finding.candidates) == (("unknown",), diagnosis, candidates)
 
 
+def test_a_prefetched_message_is_gone_if_its_worker_reconnected_to_an_empty_redis():
+    finding = only([received()], [worker(pool="prefork", reconnected=(T0 + 55,))], RESTARTED)
+    assert (finding.outcome, finding.diagnosis) == ("under_way", Diagnosis.BROKER_RESTART)
+
+
 def test_persistence_is_not_advised_to_a_redis_that_has_it():
     assert only([], [worker()], replace(RESTARTED, append_only=True)).remedy is Remedy.KEEP_BROKER_DATA
 
