@@ -1,7 +1,7 @@
 """The registry of report formats, and writing a report to a file."""
 
 import json
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from pathlib import Path
 
 from comun.errors import SuiteError
@@ -39,10 +39,11 @@ def render(summary: Summary, form: str) -> str:
     return FORMATS[form](summary)
 
 
-def write_report(path: Path, text: str) -> None:
-    """Write a report to a file. Raises ReportUnwritable."""
+def write_report(path: Path, text: str | Iterable[str]) -> None:
+    """Write a report, or its pieces, to a file. Raises ReportUnwritable."""
     try:
-        path.write_text(text, encoding="utf-8")
+        with path.open("w", encoding="utf-8") as file:
+            file.writelines([text] if isinstance(text, str) else text)
     except OSError as exc:
         raise ReportUnwritable(
             _("{path}: no se puede escribir el informe ({why})", path=path, why=reason(exc))
