@@ -124,7 +124,7 @@ def test_each_service_receives_the_title_and_the_cause(service):
     _name, deliver = only_channel(alert_urls=url)
     deliver(DOWN)
     (body,) = receiver.bodies
-    received = json.dumps(json.loads(body), ensure_ascii=False)
+    received = json.dumps(json.loads(body), ensure_ascii=False).replace("\\", "")  # Teams gets escaped Markdown
     assert "Causa: código de estado inesperado (HTTP 500)" in received
     assert "Caído: pagos" in received
 
@@ -136,7 +136,7 @@ def test_each_service_receives_the_title_and_the_cause(service):
         ({**DOWN, "kind": "reminder"}, "Still down: pagos", ["Cause", "First failure", "Detected"]),
         ({**DOWN, "status": "available"}, "Recovered: pagos", ["Cause", "First failure", "Recovered"]),
         # as queued by an earlier release
-        (dict(list(DOWN.items())[:4]), "Down: Call center receptor", ["First failure"]),
+        (dict(list(DOWN.items())[:4]), "Down: Call-center receptor", ["First failure"]),
     ],
 )
 def test_a_message_is_in_the_language_of_the_environment(server, monkeypatch, alert, title, labels):
