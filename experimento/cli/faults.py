@@ -236,7 +236,7 @@ def _run_faults(
     folder = records.make_folder(out.resolve(), _("fallos"), datetime.now().astimezone(), is_run=False)
     if load.repeat:
         click.echo(_("Repeticiones de cada fallo, en fases aleatorias: {n}.", n=count(load.repeat.times)))
-    elif load.seconds > _LONG:
+    if load.seconds > _LONG:
         click.echo(_("La carga de cada fallo dura unos {time}.", time=spoken(load.seconds)))
     results: list[Played] = []
     with interruptible():

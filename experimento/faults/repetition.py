@@ -18,6 +18,7 @@ Action = Callable[[], "Future[tuple[int, int]]"]  # starts the injection or the 
 _UNREADABLE = 5_000_000  # the experiment stops if the monitor is unreadable for this long before an injection
 _MOST_UNOBSERVED = 3  # consecutive repetitions that prove nothing, after which the experiment stops
 _MOST_RESTARTS = 20  # of one random wait, each after a false alarm
+_EXTRA_TIMEOUTS = 3  # for which the first fault is kept, if nothing has matched `down` by its timeout
 _QUIET_PERIODS = 3  # without an `up` pattern, "down" ends after this many periods without a matching line
 
 
@@ -139,7 +140,11 @@ class Repeater:
     def _repeat(self, wait: int) -> Repetition:
         observer = self._observer
         failure = self._sight(self._controls.inject, State.DOWN, self._record["timeout"])
-        if failure["outcome"] == "seen":
+        if not self._record["repetitions"] and failure["obstacle"] and failure["obstacle"]["code"] == "unmatched":
+            # A slow monitor and a wrong pattern look alike until the pattern matches.
+            if self._poll_until(lambda: observer.is_down, self._now() + _EXTRA_TIMEOUTS * self._record["timeout"]):
+                self._mark_missed(failure)
+        elif failure["outcome"] == "seen":
             self._quiet = max(self._quiet, (observer.changes[-1].at - failure["end"]) * 3 // 2)
             self._prove_earlier_misses()
         is_visible = failure["outcome"] == "seen" and observer.shows_up
@@ -197,7 +202,10 @@ class Repeater:
         for repetition in self._record["repetitions"]:
             failure = repetition["failure"]
             if failure["obstacle"] and failure["obstacle"]["code"] == "unmatched":
-                failure |= {"outcome": "missed", "after": failure["end"] + self._record["timeout"], "obstacle": None}
+                self._mark_missed(failure)
+
+    def _mark_missed(self, failure: Sighting) -> None:
+        failure |= {"outcome": "missed", "after": failure["end"] + self._record["timeout"], "obstacle": None}
 
     def _hopeless(self) -> Obstacle | None:
         latest = [each["failure"]["obstacle"] for each in self._record["repetitions"][-_MOST_UNOBSERVED:]]

@@ -136,11 +136,16 @@ def _reasons(played: Played, result: Result) -> Iterator[str]:
         if item["verdict"] != Verdict.MET and played.exit is not Exit.BROKEN:
             yield f"{item['text']} {Verdict(item['verdict']).text} ({item['reason']})"
     if gaps := result.summary.get("gaps"):
-        if result.lost is None:
+        if result.lost is None and "detection" not in result.summary:
             yield _("sin contabilizar: nadie dice qué fue de las peticiones aceptadas")
         yield from (*gaps, *result.summary["run"]["warnings"])
-    elif is_unobserved(played.fault, result) and not result.held:
+    elif is_unobserved(played.fault, result) and not result.held and _was_injected(played):
         yield _("la carga terminó antes de que se viera la recuperación")
+
+
+def _was_injected(played: Played) -> bool:
+    detection = _summary(played).get("detection")
+    return detection is None or bool(detection["repetitions"])
 
 
 def exit_code(all_played: Sequence[Played]) -> Exit:

@@ -14,7 +14,7 @@ from comun.text import clean
 from experimento.exits import Exit
 from experimento.judgement.accounting import account_for_checks, account_for_requests, sample_trails
 from experimento.judgement.client_limits import has_unjudged, unjudged_flags
-from experimento.judgement.detection import describe_detection
+from experimento.judgement.detection import describe_detection, early_end
 from experimento.judgement.downtime import Outages, find_outages, judge_time, list_outages
 from experimento.judgement.gaps import find_gaps
 from experimento.judgement.incidents import CALL_CENTER, find_incidents
@@ -54,6 +54,9 @@ def summarize(run: Run, requirements: Sequence[Requirement]) -> Summary:
     judged = judge_all(run, measures, accounting, requirements)
     verdict = judge_together([dict(item) for item in judged])
     gaps = find_gaps(run, accounting)
+    is_monitor_judged = any(requirement.of_monitor for requirement in requirements)  # their reasons would name it
+    if run.observations is not None and not is_monitor_judged and (stopped := early_end(run.observations)):
+        gaps.append(stopped)
     if gaps and verdict is Verdict.MET:
         verdict = Verdict.INCONCLUSIVE
     service = estimate(measures.served, requests_of(declared(run.plan), measures.clock))

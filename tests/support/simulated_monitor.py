@@ -48,8 +48,10 @@ class SimulatedMonitor:
             if self.failures == self.threshold or (self.repeats_down and self.failures > self.threshold):
                 self.log.append("DOWN")
                 self.says_down = True
-        elif self.says_down:
-            self.failures, self.says_down = 0, False
+            return
+        self.failures = 0
+        if self.says_down:
+            self.says_down = False
             self.log.append("UP")
         elif self.faults in self.glitches and not self.is_broken:
             self.glitches = tuple(set(self.glitches) - {self.faults})

@@ -74,7 +74,7 @@ def plan_repeat(ctx: click.Context, wanted: Sequence[Requirement], system: Syste
         )
         click.echo(warning, err=True)
         healthy = 0.0
-    if not chosen and any(each.subject == FALSE_ALARMS for each in of_monitor):
+    if not chosen and (not wanted or any(each.subject == FALSE_ALARMS for each in of_monitor)):
         healthy = max(healthy, _LEAST_WATCH)
     return Repeat(
         times=times,

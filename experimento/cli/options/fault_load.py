@@ -33,6 +33,7 @@ _ANSWER = 0.01  # minimum seconds between a user's requests, for estimates
 _AFTER = 10.0  # least seconds of load after a fault is undone
 _ACTIONS = 30.0  # seconds of a repetition that its commands may take, for the upper bound of the load
 _MOST_SECONDS, _MOST_REQUESTS = 86_400, 10**6  # the limits of `load`
+_OF_REPEATED = ("misses==0", "false_alarms==0")  # the default requirements of a repeated fault
 _PASSED_ON = ("seed", "timeout", "settle")
 
 
@@ -48,6 +49,9 @@ def plan_load(
     wanted = requirements(values["texts"], system.hops if system else HOPS, with_fault=True)
     if repeat := plan_repeat(ctx, wanted, system):
         faults = _repeatable(faults, way, stock=stock)
+        if not wanted:
+            values["texts"] = _OF_REPEATED
+            wanted = requirements(_OF_REPEATED, with_fault=True)
     if wanted or repeat or values["maintenance"]:  # explicit requirements or windows disable the built-in exemptions
         faults = [replace(fault, excuse="") for fault in faults]
     if values["pause"] is None:
@@ -80,7 +84,7 @@ def plan_load(
         seconds = model.duration if isinstance(model, Open) else model.requests * interval
     if repeat:
         model = _open_ended(model, repeat, seconds + max(fault.recovers for fault in faults) * repeat.times)
-    options = (*_model_options(model), *_judge_options(ctx, is_suite=system is None))
+    options = (*_model_options(model), *_judge_options(ctx, values, is_suite=system is None))
     pace = model.rate if isinstance(model, Open) else None
     load = Load(values["threads"], values["pause"], seconds, options, pace, repeat)
     counted = _counted(model.planned, seconds, [*windows, *_excused(faults, load)])
@@ -140,9 +144,8 @@ def _model_options(model: Closed | Open) -> Iterator[str]:
         yield from ("--arrivals", model.arrivals.value)
 
 
-def _judge_options(ctx: click.Context, *, is_suite: bool) -> Iterator[str]:
+def _judge_options(ctx: click.Context, values: Mapping[str, Any], *, is_suite: bool) -> Iterator[str]:
     """Yield the remaining `load` options. Defaults from another system's file are omitted: `load` reads them."""
-    values: Mapping[str, Any] = ctx.params
     sources = (ParameterSource.COMMANDLINE, *([ParameterSource.DEFAULT_MAP] if is_suite else []))
     for name in _PASSED_ON:
         if ctx.get_parameter_source(name) in sources:

@@ -88,6 +88,17 @@ def test_a_report_after_the_timeout_is_a_miss_and_not_a_false_alarm():
     assert verdicts(summary_of(observations, "detection_p95<4s")) == {"detection_p95<4s": "inconclusive"}
 
 
+def test_a_monitor_that_is_always_slower_than_the_timeout_fails_instead_of_looking_like_a_wrong_pattern():
+    observations = SimulatedMonitor(threshold=25).observe(4, poll=100_000)
+    assert outcomes(observations) == ["missed"] * 4
+    assert verdicts(summary_of(observations, "detection_p95<5s")) == {"detection_p95<5s": "not_met"}
+
+
+def test_repetitions_that_stopped_early_are_a_gap_for_any_requirement():
+    summary = summary_of(SimulatedMonitor(unreadable=(0,)).observe(5, poll=100_000), "service>=50%")
+    assert (verdicts(summary), summary["verdict"]) == ({"service>=50%": "met"}, "inconclusive")
+
+
 def test_a_false_alarm_is_counted_and_is_never_taken_for_a_detection():
     monitor = SimulatedMonitor(glitches=(5,))
     observations = monitor.observe(5)

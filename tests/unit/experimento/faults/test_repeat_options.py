@@ -1,5 +1,7 @@
 """Requirements on a monitor, and the plan of repetitions that `faults` derives from them."""
 
+from itertools import pairwise
+
 import click
 import pytest
 
@@ -86,6 +88,11 @@ def test_the_load_of_a_repeated_fault_runs_until_it_is_stopped(monkeypatch):
     order = order_of(document, monkeypatch)
     assert order.until_stopped
     assert order.model.duration > 72 * 10
+
+
+def test_a_repeated_fault_without_requirements_is_judged_on_the_monitor():
+    options = show("receptor-down", "--repeat", 3)["method"][0]["provider"]["arguments"]["options"]
+    assert [text for name, text in pairwise(options) if name == "--require"] == ["misses==0", "false_alarms==0"]
 
 
 def test_load_skips_a_files_fault_requirements_and_refuses_typed_ones(tmp_path, monkeypatch):
