@@ -49,7 +49,7 @@ class Application:
         clock = count(_START, 250)
         with (folder / "accepted.txt").open("w") as accepted, (folder / "effects.txt").open("w") as effects:
             while self.tasks < tasks:
-                requests = []
+                requests: list[list[_Line]] = []
                 while len(requests) < _CONCURRENT and self.tasks < tasks:
                     request, lines, is_done = self._request()
                     requests.append(lines)

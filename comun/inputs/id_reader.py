@@ -12,7 +12,7 @@ from itertools import islice
 
 from comun.i18n.language import _
 from comun.inputs import tables
-from comun.inputs.id_spelling import as_uuid, canonical, find_uuid
+from comun.inputs.id_spelling import as_uuid, canonical, find_uuid, is_canonical
 from comun.inputs.tables import Line, Split
 from comun.inputs.text_reader import UnreadableText
 from comun.text import clean
@@ -54,6 +54,8 @@ def read_ids(
     lines such as totals: they match no request, so they are harmless in a witness's output. With `first_word`, the id
     of a line outside a table is its first word.
     """
+    if all(map(is_canonical, filter(None, lines))):  # the usual list, which may have millions of lines
+        return filter(None, lines)
     return _Reader(lines, name, known, first_word).ids(witness)
 
 

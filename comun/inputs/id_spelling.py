@@ -15,6 +15,9 @@ _TAIL = 12  # digits after a UUID's last hyphen
 find_uuid = re.compile(_DIGITS, _FLAGS).search
 """Find a UUID anywhere in a text."""
 
+is_canonical = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}").fullmatch
+"""Match a UUID in its canonical spelling."""
+
 Form = Callable[[str], str]
 TEXT_FORMS: tuple[Form, ...] = (
     str,
@@ -30,6 +33,8 @@ TEXT_FORMS: tuple[Form, ...] = (
 
 def as_uuid(name: str) -> str | None:
     """Return a UUID in its canonical spelling, lower case with hyphens; None for any other id."""
+    if is_canonical(name):
+        return name
     match = _UUID(name)
     if match is None or _CLOSING.get(match[1]) != match[7]:
         return None

@@ -1,8 +1,10 @@
 """Poll an application's journals, broker and witnesses, in that order, until the account is stable."""
 
+import gc
 import socket
 import time
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from itertools import chain
 from typing import Any
@@ -114,6 +116,19 @@ def _has_done_without_end(found: Account, journals: Journals) -> bool:
     return is_unseen or any(request_of(task_id, found.sample) in done for task_id in pending)
 
 
+@contextmanager
+def _without_collection() -> Iterator[None]:
+    """Pause the garbage collector, which would scan all tasks again and again while they are being built."""
+    was_enabled = gc.isenabled()
+    gc.disable()
+    try:
+        yield
+    finally:
+        if was_enabled:
+            gc.enable()
+
+
+@_without_collection()
 def look(journals: Journals, asked: Asked, reading: Callable[[int], object] = lambda _read: None) -> Account:
     """Take one snapshot. Journals are read before and after the broker, since a worker may take a message between."""
     journals.read(reading)

@@ -1,8 +1,9 @@
 """Request outcomes, their causes, and the `Account` that collects them."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum
+from typing import NamedTuple
 
 from experimento.account.broker_details import Details
 from experimento.account.evidence import Doubt
@@ -79,6 +80,15 @@ class Held:
     details: Details = field(default_factory=Details)
 
 
+class Likeness(NamedTuple):
+    """A request, and a request in memory with the same outcome at an equivalent task."""
+
+    request: str
+    model: str  # the request itself, unless it is hidden
+    process: str | None = None  # of a hidden request's own task
+    why: str = ""  # likewise
+
+
 @dataclass(frozen=True, slots=True)
 class Account:
     """The outcome of every request, by id.
@@ -96,6 +106,13 @@ class Account:
     workers: Sequence[Worker] = ()  # those whose settings are recorded, oldest first
     broker: Details = field(default_factory=Details)
     alive: Mapping[str, bool | None] = field(default_factory=dict)  # processes of unfinished tasks; None: not visible
+    listing: Callable[[], Iterator[Likeness]] | None = field(default=None, compare=False)  # see `likenesses`
+
+    def likenesses(self) -> Iterator[Likeness]:
+        """Yield every request in order, without loading the hidden ones."""
+        if self.listing and isinstance(self.endings, Lazy):
+            return self.listing()
+        return (Likeness(request, request) for request in self.endings)
 
     def request(self, name: str) -> str:
         """Return the request of an accepted id, as `endings` names it."""

@@ -43,7 +43,7 @@ def path_of(account: Account) -> Path:
     edges = Counter[tuple[str, str]]()
     for task_id, task in tasks.items():
         if request_of(task_id, tasks) in endings:
-            hop = hops.setdefault(task.name, Hop(task.name))
+            hop = hops.get(task.name) or hops.setdefault(task.name, Hop(task.name))
             hop.queues.add(task.queue)
             hop.stages[task.stage] += task.copies
             hop.published += task.published * task.copies

@@ -57,8 +57,9 @@ class Pins:
     def open(self, path: Path) -> BinaryIO | None:
         """Open a segment, or return None if it is not pinned."""
         with self._lock:
-            pin = self._pins.get(path)
-            return pin and io.BufferedReader(_Window(os.dup(pin.file.fileno()), pin.start, pin.length))
+            if (pin := self._pins.get(path)) is None:
+                return None
+            return io.BufferedReader(_Window(os.dup(pin.file.fileno()), pin.start, pin.length))
 
     def follow(self, stop: threading.Event) -> None:
         """Scan whenever a folder changes, until `stop` is set."""

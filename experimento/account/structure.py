@@ -28,6 +28,10 @@ def held_against(account: Account, parts: Sequence[Part], gaps: Sequence[Gap] = 
     running that part. A missing part gives INCOMPLETE instead if the journals lack lines or the start of the request,
     or if the part may be misnamed or belong to another workflow (see `_misfits`).
     """
+    return _reclassified(account, parts, gaps) if parts else account
+
+
+def _reclassified(account: Account, parts: Sequence[Part], gaps: Sequence[Gap]) -> Account:
     completed: dict[str, Counter[str]] = defaultdict(Counter)
     interrupted: dict[str, Counter[str]] = defaultdict(
         Counter
@@ -48,7 +52,7 @@ def held_against(account: Account, parts: Sequence[Part], gaps: Sequence[Gap] = 
             pending[request] = Ending(Fate.UNDER_WAY, task.stage, task_id)
         elif task.stage is Stage.FAILED:
             failed[request, task.name] = Ending(Fate.FAILED, task.stage, task_id)
-    misfits = _misfits(account.tasks, parts) if parts else set()
+    misfits = _misfits(account.tasks, parts)
     reclassified = {}
     for request, ending in account.of(*_SUCCESSFUL).items():
         before = ending.task

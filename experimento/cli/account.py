@@ -1,6 +1,5 @@
 """`python -m experimento account`: report the outcome of each request to a Celery application."""
 
-import json
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 from datetime import UTC, datetime
@@ -18,7 +17,7 @@ from comun.files import in_words
 from comun.i18n.figures import count
 from comun.i18n.language import _
 from comun.text import clean
-from experimento.account import render
+from experimento.account import json_report, render
 from experimento.account.accounting import Account
 from experimento.account.collect import Asked, settled
 from experimento.account.diagram import mermaid
@@ -43,7 +42,7 @@ from experimento.system.schema import Witness
 JOURNALS = Path("celery-accounting")  # default journal directory of celery_accounting
 FORMS: dict[str, Callable[[Account, Way], str]] = {  # renderers by file extension
     ".html": as_page,
-    ".json": lambda account, way: json.dumps(render.as_document(account, way), indent=1),
+    ".json": lambda account, way: "".join(json_report.pieces(account, way)),
     ".md": render.as_markdown,
     ".mmd": lambda _account, way: mermaid(way),
     ".xml": lambda account, _way: render.as_junit(account, datetime.now(UTC)),
@@ -172,7 +171,8 @@ def command(
     request_path = path_of(account)
     _show(account, request_path, journals, make_screen())
     for path in outs:
-        write_report(path, FORMS[path.suffix](account, request_path))
+        form = json_report.pieces if path.suffix == ".json" else FORMS[path.suffix]  # it may list millions of requests
+        write_report(path, form(account, request_path))
     return render.exit_of(account)
 
 

@@ -31,6 +31,7 @@ LINE = np.dtype(
         ("time", "i8"),  # 0 if it is not a plain number
         ("writer", "i4"),
         ("is_annotation", "?"),
+        ("is_publication", "?"),  # or a failed one
         ("is_receipt", "?"),
         ("is_ignored", "?"),
     ],
@@ -42,6 +43,8 @@ _DIGITS = 18  # the most that fit in 63 bits
 _POWERS = 10 ** np.arange(_DIGITS, dtype=np.int64)
 _KINDS = dict(zip(map(str, Kind), digest_texts(list(map(str, Kind))), strict=True))
 _LONGEST_ATTEMPT = len("attempt 999 redelivered")
+_UUID = np.frombuffer(b"00000000-0000-0000-0000-000000000000", np.uint8)
+_MASKED_DIGITS = np.frombuffer(bytes.maketrans(b"123456789abcdef", b"0" * 15), np.uint8)
 _ETA = re.compile(r" eta=\S+")
 
 
@@ -101,6 +104,9 @@ class Block:
         is_resent, names = parent == task, self.digests("name")
         detail, successor = self._detail_digests()
         flags = has_request + 2 * has_root + 4 * (parent != 0) + 8 * is_resent + 16 * (successor != 0)
+        # In a journal without successors, the rules test whether the id of a request that is no task is a UUID.
+        for column, is_source in (("request", has_request), ("root", ~has_request)):
+            flags += 32 * self._are_uuids(column, is_source & (group != task) & self.is_of(Kind.STARTED))
         return table(
             LINE,
             group=group,
@@ -111,6 +117,7 @@ class Block:
             offset=self.starts,
             time=self.numbers("time"),
             is_annotation=self.is_of(*ANNOTATIONS),
+            is_publication=self.is_of(Kind.PUBLISHED, Kind.UNSENT),
             is_receipt=self.is_of(Kind.RECEIVED),
             is_ignored=np.isin(names, digest_texts(ignore)),
         )
@@ -130,6 +137,13 @@ class Block:
         if (is_long := self.is_of(Kind.STARTED) & (ends - starts > _LONGEST_ATTEMPT)).any():
             details[is_long] = digest_texts([_ETA.sub(" eta", text.decode()) for text in self._details(is_long)])
         return details, successors
+
+    def _are_uuids(self, column: str, rows: Mask) -> Mask:
+        """Return which of these rows have a UUID in its canonical spelling."""
+        starts, ends = self._range(column)
+        rows = rows & (ends - starts == len(_UUID))
+        rows[rows] = (_MASKED_DIGITS.take(windows(self._data, starts[rows], len(_UUID))) == _UUID).all(axis=1)
+        return rows
 
     def _details(self, rows: Mask) -> Iterator[bytes]:
         starts, ends = self._range("detail")

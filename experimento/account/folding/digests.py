@@ -20,9 +20,9 @@ _GOLDEN = np.uint64(0x9E3779B97F4A7C15)
 
 def mix(values: Digests) -> Digests:
     """Scramble each value with the finaliser of SplitMix64, a bijection that keeps 0."""
-    values = (values ^ values >> 30) * np.uint64(0xBF58476D1CE4E5B9)
-    values = (values ^ values >> 27) * np.uint64(0x94D049BB133111EB)
-    return values ^ values >> 31
+    values = (values ^ values >> np.uint64(30)) * np.uint64(0xBF58476D1CE4E5B9)
+    values = (values ^ values >> np.uint64(27)) * np.uint64(0x94D049BB133111EB)
+    return values ^ values >> np.uint64(31)
 
 
 _FACTORS = mix(np.arange(1, _SLICE // 8 + 1, dtype=np.uint64) * _GOLDEN) | np.uint64(1)

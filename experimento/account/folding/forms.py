@@ -7,6 +7,7 @@ from functools import partial
 import numpy as np
 
 from celery_accounting.event import Event, Role
+from comun.inputs.id_spelling import is_canonical
 from experimento.account.endings import request_of
 from experimento.account.folding.digests import Digests, Integers
 from experimento.account.folding.lines import Lines
@@ -57,6 +58,7 @@ class Forms:
         form = (
             *(getattr(task, name) for name in _FIELDS),
             *(bool(getattr(task, name)) for name in sorted(_VARIABLE)),
+            bool(is_canonical(task.request or task.root)),
             *((successor.role, bool(successor.task), successor.name) for successor in task.successors),
         )
         return self._numbers.setdefault(form, IGNORED + 1 + len(self._numbers))
@@ -66,15 +68,15 @@ def _is_finished(task: Task) -> bool:
     """Return whether a task has finished, whichever processes are alive and whatever other requests show."""
     # Without a request header, the members of a chord whose body has no id are searched for among all tasks.
     has_open_chord = not task.request and any(s.role is Role.CHORD and not s.task for s in task.successors)
-    is_recorded = task.received >= task.started and not task.runners
+    is_recorded = task.started > 0 and not task.runners
     return is_recorded and not has_open_chord and settle("", task, {}, (), lambda _task: True) is Stage.FINISHED
 
 
-def sole_request(tasks: Mapping[str, Task]) -> str | None:
-    """Return the request of a group's tasks; None if there are several, or the rules need their ids or times."""
+def sole_request(tasks: Mapping[str, Task], *, has_receipts: bool) -> str | None:
+    """Return the request of a group's tasks; None if there are several, or they reveal a gap at their times.
+
+    `has_receipts`: whether any task in the journals was received.
+    """
     requests = {request_of(task_id, tasks) for task_id in tasks}
-    if len(requests) != 1 or any(gap.damage is not Damage.PUBLISHER for gap in inferred(tasks, ())):
-        return None
-    request = requests.pop()
-    # In a journal without successors, the rules test whether the id of a request that is no task is a UUID.
-    return request if request in tasks or any(task.has_canvas for task in tasks.values()) else None
+    gaps = inferred({**tasks, "": Task(received=int(has_receipts))}, ())
+    return requests.pop() if len(requests) == 1 and all(gap.damage is Damage.PUBLISHER for gap in gaps) else None

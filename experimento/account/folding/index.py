@@ -42,7 +42,7 @@ class Index:
         self.lines, self._note, self._forms = lines, note, Forms(lines, note)
         self.tasks: dict[str, Task] = {}  # in the order of their first lines
         self._origins = np.empty(0, LINE)  # the first line of each of them
-        self._replayed = distinct()
+        self.replayed = distinct()  # groups
         self._indexed = 0  # bytes of text
         self._shapes, self._mentions = Buckets(TASK, "group"), Buckets(MENTION, "id")
         self._shared = distinct()  # groups that have an id in common with another
@@ -77,12 +77,12 @@ class Index:
 
     def everything(self) -> dict[str, Task]:
         """Replay all groups, and return their tasks."""
-        self.replay(distinct(*(rows["group"] for rows in self._hidden_rows())))
+        self.replay(distinct(*(rows["group"] for rows in self.hidden_rows())))
         return self.tasks
 
     def all_tasks(self) -> Lazy[Task]:
         """Return all tasks, without replaying any until a hidden one is needed."""
-        hidden = sum(int((rows["form"] != IGNORED).sum()) for rows in self._hidden_rows())
+        hidden = sum(int((rows["form"] != IGNORED).sum()) for rows in self.hidden_rows())
         return Lazy(self.tasks, hidden, self.hides(), self.everything)
 
     def replay(self, groups: Digests, new_lines: Table | None = None) -> None:
@@ -100,21 +100,21 @@ class Index:
         origins, ids = join([self._origins, rows.take(firsts)], LINE), list(tasks)
         order = origins["offset"].argsort()
         self.tasks = {ids[place]: tasks[ids[place]] for place in each(order)}
-        self._origins, self._replayed = origins.take(order), distinct(self._replayed, groups)
+        self._origins, self.replayed = origins.take(order), distinct(self.replayed, groups)
 
     def replay_classes(self, classify: Classify, classes: Sequence[int]) -> None:
         """Replay all requests of some classes."""
         wanted = distinct(np.array(classes, np.uint64))
-        batches = self._hidden_rows() if classes else ()
+        batches = self.hidden_rows() if classes else ()
         self.replay(distinct(*(rows["group"][find(wanted, classify(rows))[1]] for rows in batches)))
 
     def replay_since(self, time: float) -> None:
         """Replay the groups that have a line at this time or later."""
-        self.replay(distinct(*(rows["group"][rows["last"] >= time] for rows in self._hidden_rows())))
+        self.replay(distinct(*(rows["group"][rows["last"] >= time] for rows in self.hidden_rows())))
 
     def is_replayed(self, groups: Digests) -> Mask:
         """Return which of these groups have their tasks in `tasks`."""
-        return find(self._replayed, groups)[1]
+        return find(self.replayed, groups)[1]
 
     def examples(self, classify: Classify) -> Table:
         """Return the group with the earliest task for each class and place, so that a sample keeps their order.
@@ -137,10 +137,19 @@ class Index:
             members[classes[int(self._origins["group"][place])]].append(ids[place])
         return dict(members)
 
+    def first_offsets(self) -> Iterator[tuple[str, int]]:
+        """Yield the id of each replayed task, and the offset of its first line."""
+        return zip(self.tasks, each(self._origins["offset"]), strict=True)
+
+    def hidden_rows(self, replayed: Digests | None = None) -> Iterator[Table]:
+        """Yield the `TASK` rows of the groups that are hidden now, or were when these were the replayed ones."""
+        replayed = self.replayed if replayed is None else replayed
+        return (rows.compress(~find(replayed, rows["group"])[1]) for rows in self._shapes.batches())
+
     def hidden_requests(self, classify: Classify) -> dict[int, int]:
         """Return the number of hidden requests in each class."""
         totals: dict[int, int] = defaultdict(int)
-        for rows in self._hidden_rows():
+        for rows in self.hidden_rows():
             classes, counts = np.unique(classify(rows.compress(rows["place"] == 0)), return_counts=True)
             for key, count in zip(classes.tolist(), counts.tolist(), strict=True):
                 totals[key] += count
@@ -148,7 +157,7 @@ class Index:
 
     def hidden_ids(self) -> Iterator[tuple[str, str, int]]:
         """Yield the id of each hidden task, that of its request, and the time of the request's first line."""
-        tasks = join(map(_first_lines, self._hidden_rows()), _FIRST_LINE)
+        tasks = join(map(_first_lines, self.hidden_rows()), _FIRST_LINE)
         tasks = tasks.take(tasks["offset"].argsort())
         for event, time in zip(self.lines.events(tasks["offset"], tasks["id"]), each(tasks["time"]), strict=True):
             request = event.request or event.root or event.task
@@ -173,7 +182,7 @@ class Index:
 
     def hides(self) -> Callable[[str], bool]:
         """Return a test of whether a name belongs to a group that is hidden at this moment."""
-        replayed = self._replayed
+        replayed = self.replayed
 
         def is_hidden(name: str) -> bool:
             groups = self.locate([name])["group"]
@@ -185,14 +194,15 @@ class Index:
         """Yield the `TASK` rows of the groups that may be hidden or stand in for others."""
         return (rows.compress(~find(self._shared, rows["group"])[1]) for rows in self._shapes.batches())
 
-    def _hidden_rows(self) -> Iterator[Table]:
-        return (rows.compress(~self.is_replayed(rows["group"])) for rows in self._shapes.batches())
-
     def _unsound(self, examples: Table) -> list[int]:
         """Return the shapes whose tasks are not exactly one request, named like its group."""
         groups = dict(zip(examples["key"].tolist(), examples["group"].tolist(), strict=True))
         members = self.stand_ins(examples)
-        requests = {shape: sole_request({name: self.tasks[name] for name in ids}) for shape, ids in members.items()}
+        has_receipts = any(task.received for task in self.tasks.values())
+        requests = {
+            shape: sole_request({name: self.tasks[name] for name in ids}, has_receipts=has_receipts)
+            for shape, ids in members.items()
+        }
         names = digest_texts([request or "" for request in requests.values()]).tolist()
         return [shape for shape, name in zip(requests, names, strict=True) if name != groups[shape]]
 

@@ -12,10 +12,11 @@ from itertools import compress
 import numpy as np
 
 from experimento.account.accounting import leaking_queues
-from experimento.account.endings import Account, Fate, Held, request_of
+from experimento.account.endings import Account, Ending, Fate, Held, request_of
 from experimento.account.evidence import Doubt, Source, State
-from experimento.account.folding.digests import Digests, Mask, combine, find, run_starts
+from experimento.account.folding.digests import Digests, Integers, Mask, combine, find, run_starts
 from experimento.account.folding.index import Classify, Index
+from experimento.account.folding.listing import Listing
 from experimento.account.folding.shapes import OUTSIDE
 from experimento.account.folding.storage import Table
 from experimento.account.gaps import Damage, Gap
@@ -43,7 +44,7 @@ def sampled(
     """Return an account equal to `judge(all tasks, answers)`. The judge uses this broker snapshot, gaps and doubts."""
     effects, states = answers.effects or {}, answers.states or {}
     accepted, counted, stated, waiting = map(index.locate, (answers.accepted or (), effects, states, held.ids))
-    statements = [
+    statements: list[tuple[Table, int | Integers]] = [
         (accepted, 0),
         (counted, np.fromiter(effects.values(), np.int64, len(effects))),
         (stated, np.fromiter(map(_STATES.__getitem__, states.values()), np.int64, len(states))),
@@ -70,7 +71,8 @@ def sampled(
         if not (needed := list(_needed(account, members, has_witness=answers.effects is not None))):
             break
         index.replay_classes(classify, needed)
-    done = sum(hidden[key] for key, ids in members.items() if request_of(ids[0], sample) in account.endings)
+    models = {key: ids[0] for key, ids in members.items() if request_of(ids[0], sample) in account.endings}
+    done = sum(hidden[key] for key in models)
     tasks, hides = sum(hidden[key] * len(ids) for key, ids in members.items()), index.hides()
     if not tasks:
         return account
@@ -87,6 +89,7 @@ def sampled(
         account,
         endings=Lazy(account.endings, done, hides, lambda: unfolded().endings) if done else account.endings,
         tasks=Lazy(sample, tasks, hides, lambda: unfolded().tasks),
+        listing=Listing(index, classify, index.replayed, sample, models, answers.accepted),
     )
 
 
@@ -101,11 +104,12 @@ def _needed(account: Account, members: Mapping[int, list[str]], *, has_witness: 
     leaking = set() if has_witness else leaking_queues(tasks)
     for key, ids in members.items():
         ending = account.endings.get(request_of(ids[0], tasks))
-        if (ending and ending.fate is not Fate.DONE) or any(tasks[task_id].queue in leaking for task_id in ids):
+        is_plain = ending in (None, Ending(Fate.DONE, task=ids[0]))
+        if not is_plain or any(tasks[task_id].queue in leaking for task_id in ids):
             yield key
 
 
-def _classifier(statements: Sequence[tuple[Table, int | np.ndarray]], gaps: Sequence[Gap]) -> Classify:
+def _classifier(statements: Sequence[tuple[Table, int | Integers]], gaps: Sequence[Gap]) -> Classify:
     """Return the function that assigns classes. Each statement has the located names and a value for each."""
     groups = np.concatenate([names["group"] for names, _values in statements])
     marks = np.concatenate(

@@ -11,7 +11,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from experimento.account.folding.digests import Digests, Integers, combine, distinct, find, mix, run_starts
+from experimento.account.folding.digests import Digests, Integers, Mask, combine, distinct, find, mix, run_starts
 from experimento.account.folding.storage import Table, join, table
 
 UNFOLDABLE, IGNORED = -1, 0  # forms that are not those of a finished task
@@ -27,8 +27,10 @@ TASK = np.dtype(
         ("last", "i8"),
         ("offset", "i8"),  # of the task's first line
         ("receiver", "i4"),  # the writer of its last receipt
+        ("process", "i4"),  # the writer of its last line from a worker
         ("form", "i4"),
         ("place", "i4"),  # in the group, by first line
+        ("is_head", "?"),  # the first task in the group that is not ignored
     ],
     align=True,
 )
@@ -99,7 +101,6 @@ def shapes_of(lines: Table, hosts: Integers, forms_of: Forms) -> Shapes:
     # 4. Collect what gaps and other sources of evidence can tell apart.
     times = np.where(lines["is_annotation"], heads["time"][by_task.index], lines["time"])
     task_hosts = by_task.reduce(np.add, combine(by_task.places, hosts[lines["writer"]]))
-    receipts = by_task.reduce(np.maximum, np.where(lines["is_receipt"], np.arange(len(lines)), -1))
     tasks = table(
         TASK,
         group=groups,
@@ -109,9 +110,11 @@ def shapes_of(lines: Table, hosts: Integers, forms_of: Forms) -> Shapes:
         first=over_group(np.minimum, by_task.reduce(np.minimum, times)),
         last=over_group(np.maximum, by_task.reduce(np.maximum, times)),
         offset=heads["offset"],
-        receiver=np.where(receipts < 0, -1, lines["writer"][receipts]),
+        receiver=_last_writer(lines, by_task, lines["is_receipt"]),
+        process=_last_writer(lines, by_task, ~(lines["is_publication"] | lines["is_annotation"])),
         form=forms,
         place=places,
+        is_head=places == over_group(np.minimum, np.where(forms == IGNORED, len(places), places)),
     )
     named = (places == 0) & ~over_group(np.logical_or, ids == groups)
     is_empty = ~over_group(np.logical_or, forms != IGNORED)
@@ -131,6 +134,12 @@ def shapes_of(lines: Table, hosts: Integers, forms_of: Forms) -> Shapes:
 
 def _key(groups: Digests, ids: Digests) -> Digests:
     return mix(groups) + ids
+
+
+def _last_writer(lines: Table, by_task: _Runs, is_wanted: Mask) -> Integers:
+    """Return the writer of each task's last wanted line; -1 if it has none."""
+    last = by_task.reduce(np.maximum, np.where(is_wanted, np.arange(len(lines)), -1))
+    return np.where(last < 0, -1, lines["writer"][last])
 
 
 def _forms(lines: Table, by_task: _Runs, forms_of: Forms) -> Integers:

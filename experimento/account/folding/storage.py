@@ -4,7 +4,8 @@ import tempfile
 import weakref
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
-from typing import IO, Any
+from io import BufferedRandom
+from typing import IO, Any, cast
 
 import numpy as np
 from numpy.typing import NDArray
@@ -23,7 +24,7 @@ class Spool:
     """An append-only temporary file."""
 
     def __init__(self) -> None:
-        self.file = tempfile.TemporaryFile(buffering=1 << 14)  # noqa: SIM115 closed with this object
+        self.file = cast("BufferedRandom", tempfile.TemporaryFile(buffering=1 << 14))  # noqa: SIM115 see below
         self.size = 0
         weakref.finalize(self, _discard, self.file)
 
@@ -83,7 +84,7 @@ class Buckets:
     def buckets_of(self, keys: Digests) -> Iterator[Table]:
         """Yield the buckets that may have these digests."""
         self._flush()
-        for bucket in distinct(keys >> 56).tolist():
+        for bucket in distinct(keys >> np.uint64(56)).tolist():
             yield self._read(bucket, bucket + 1)
 
     def _flush(self) -> None:

@@ -1,16 +1,20 @@
 """A folded account equals the one that the rules give when they see every request."""
 
+import json
 import os
 import random
 import re
 import shutil
+import tempfile
 import uuid
 from dataclasses import replace
 from math import inf
 
 import pytest
 
-from experimento.account import collect, render, segments
+from benchmarks.account_journals import Application
+from comun.errors import SuiteError
+from experimento.account import collect, json_report, render, segments
 from experimento.account.collect import Asked, look
 from experimento.account.diagram import mermaid
 from experimento.account.directory import resolve
@@ -97,7 +101,7 @@ def resave(chance, folder, _given):
 
 def use_accents(chance, folder, _given):
     spelling = chance.choice(["ñandú".encode(), "ñandú".encode("cp1252"), "a\u200bb".encode()])
-    rewrite(folder, lambda text: text.replace(b"Error", spelling).replace(b"Retry", b"Retry " + spelling * 30))
+    rewrite(folder, lambda text: re.sub(b"Error|Retry", lambda _match: spelling * chance.randint(1, 30), text))
 
 
 def swap_lines(chance, folder, _given):
@@ -128,9 +132,26 @@ def drop_request_header(chance, folder, _given):
     change_columns(chance, folder, chance.choice([1, 0.01]), lambda columns: columns.__setitem__(6, b""))
 
 
-def name_requests(_chance, folder, given):
-    change_columns(random.Random(0), folder, 1, lambda columns: columns.__setitem__(6, b"order-" + columns[6]))
-    given["accepted"] = given["accepted"] and [f"order-{name}" for name in given["accepted"]]
+def name_requests(chance, folder, given):
+    """Give most requests an id of the application's, which may be a UUID or look like one."""
+    names = {
+        name: chance.choice([name, f"order-{name}", f"0000{name[4:]}", f"zzzz{name[4:]}"]) for name in given["requests"]
+    }
+    encoded = {name.encode(): own.encode() for name, own in names.items()}
+    change_columns(chance, folder, 1, lambda columns: columns.__setitem__(6, encoded.get(columns[6], columns[6])))
+    given["accepted"] = given["accepted"] and [names.get(name, name) for name in given["accepted"]]
+
+
+def name_requests_in_first_release(chance, folder, given):
+    write_as_first_release(chance, folder, given)
+    name_requests(chance, folder, given)
+
+
+def omit_receipts(chance, folder, given):
+    """A custom task strategy sends no `task_received` signal."""
+    share = chance.choice([1, 1, 0.5])
+    rewrite(folder, lambda text: re.sub(rb".*\treceived\t.*\n", lambda line: line[0] * (chance.random() > share), text))
+    write_as_first_release(chance, folder, given)
 
 
 def cross_ids(chance, folder, given):
@@ -176,6 +197,7 @@ def disturb_witnesses(chance, _folder, given):
 CHANGES = [
     *(nothing, copy_journals, resave, use_accents, swap_lines, write_as_first_release, drop_request_header),
     *(name_requests, cross_ids, misspell_columns, add_etas, lose_many_messages, respell, disturb_witnesses),
+    *(name_requests_in_first_release, omit_receipts),
     *evidence.DAMAGES,
 ]
 
@@ -205,7 +227,7 @@ def question(chance, given):
 
 
 def summary(account, reader):
-    """Return everything that the terminal and the reports other than JSON show."""
+    """Return everything that the terminal and the reports show."""
     path = path_of(account)
     # A sample knows that a publisher's journal is missing, but not the exact period, which nothing uses.
     gaps = [gap.name if gap.damage is Damage.PUBLISHER else gap for gap in account.gaps]
@@ -213,6 +235,7 @@ def summary(account, reader):
         "fates": {fate: account.count(fate) for fate in Fate},
         "not done": list(account.of(*set(Fate) - {Fate.DONE}).items()),
         "troubles": render.troubles(account),
+        "json": "".join(json_report.pieces(account, path)),
         "markdown": render.as_markdown(account, path),
         "graph": (path, mermaid(path)),
         "gaps": sorted(map(repr, gaps)),
@@ -234,6 +257,7 @@ def run_details(account, reader, accepted):
 
 def details(account, reader):
     document = render.as_document(account, path_of(account))
+    assert "".join(json_report.pieces(account, path_of(account))) == json.dumps(document, indent=1)
     return [document, list(document["endings"]), *account.tasks.items(), set(reader.ids())]
 
 
@@ -281,3 +305,42 @@ def test_a_folded_account_equals_the_plain_one(change, broker, tmp_path, monkeyp
                 assert run_details(folded, readers[1], asked.accepted) == expected, seed
         assert details(folded, readers[1]) == details(plain, readers[0]), seed
         assert summary(folded, readers[1]) == summary(plain, readers[0]), seed
+
+
+def synthetic(folder, **shares):
+    application = Application("mixed", hosts=3, **shares)
+    application.write(folder, 2_000)
+    return application, Journals((folder / "journals",), folded_from=0)
+
+
+def test_only_failed_requests_and_a_few_others_are_in_memory(tmp_path):
+    application, reader = synthetic(tmp_path, failing=0.05, retrying=0.05)
+    effects = dict.fromkeys((tmp_path / "effects.txt").read_text().split(), 1)
+    account = look(reader, Asked(witness=lambda _ids: effects))
+    assert (len(account.tasks), len(account.endings)) == (application.tasks, application.requests)
+    assert (account.count(Fate.DONE), account.count(Fate.FAILED)) == (len(effects), application.failed)
+    assert len(account.sample) < application.tasks / 3
+
+
+def test_deleted_segments_can_still_be_replayed(tmp_path):
+    application, reader = synthetic(tmp_path)
+    reader.read()
+    shutil.rmtree(tmp_path / "journals")
+    reader.read()
+    assert sum(task.finished for task in reader.tasks.values()) == application.tasks
+
+
+def test_a_segment_that_is_overwritten_before_its_replay_is_reported(tmp_path):
+    _application, reader = synthetic(tmp_path)
+    reader.read()
+    path = reader.files()[0]
+    path.write_bytes(b"".join(reversed(path.read_bytes().splitlines(keepends=True))))
+    with pytest.raises(SuiteError, match="se sobrescribió"):
+        list(reader.tasks)
+
+
+def test_a_full_temporary_folder_is_reported(tmp_path, monkeypatch):
+    _application, reader = synthetic(tmp_path)
+    monkeypatch.setattr(tempfile, "TemporaryFile", lambda buffering: open("/dev/full", "r+b", buffering))  # noqa: PTH123, SIM115
+    with pytest.raises(SuiteError, match="TMPDIR"):
+        reader.read()
