@@ -162,7 +162,7 @@ def conclude(
     start = min([plan["started"], *(record.intended for record in run_records)])
     plan["events_from"], happened = evidence.happened(start, Clock().now())  # includes the wait for late requests
     events.write(folder, happened)
-    if isinstance(evidence, Ledger):
+    if isinstance(evidence, Ledger) and (plan["events_from"] or plan["evidence"]):  # it is this machine's suite
         recorded = MonitorApi.at(evidence.url, evidence.settings).incidents(start, Clock().now())
         if recorded is not None:
             incidents.write(folder, recorded)
