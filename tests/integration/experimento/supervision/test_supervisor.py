@@ -65,6 +65,7 @@ class Stage:
         self.var_dir = tmp_path
         self.seen: set[int] = set()
         self.verbose = True
+        self.draining: Callable[[], object] | None = None
 
     def run(
         self,
@@ -90,6 +91,7 @@ class Stage:
                 environment=dict(os.environ),
                 lock=lock,
                 welcome=lambda seconds: "Todo listo.",
+                draining=self.draining,
             )
             running = asyncio.create_task(supervisor.run())
             await meanwhile()
@@ -441,6 +443,23 @@ def test_a_process_that_does_not_end_in_time_is_killed(stage: Stage, monkeypatch
 
     assert stage.run([shell("platform", STUBBORN)], meanwhile) is Exit.MET
     assert "«platform» no termina" in stage.output()
+
+
+def test_the_schedule_is_paused_again_and_again_during_the_drain(stage: Stage) -> None:
+    pauses: list[None] = []
+    stage.draining = lambda: pauses.append(None)
+
+    class Scheduling(Quiet):
+        def in_flight(self) -> int | None:
+            return int(len(pauses) < 2)
+
+    async def meanwhile() -> None:
+        await until(lambda: stage.pid("api") and stage.pid("monitor"))
+        assert not pauses
+        interrupt()
+
+    assert stage.run([shell("monitor", STAYS), shell("api", STAYS, API)], meanwhile, Scheduling()) is Exit.MET
+    assert len(pauses) >= 2
 
 
 def test_workers_go_on_until_no_check_is_in_flight(stage: Stage) -> None:
