@@ -35,13 +35,19 @@ def settings_of(processes: Sequence[Local], ours: Mapping[str, str]) -> Iterator
 
 def spellings(recorded: str, settings: Sequence[tuple[str, str]]) -> list[str]:
     """Return the addresses that a recorded one may stand for, the most complete first."""
-    scheme, _slashes, rest = recorded.partition("://")
     same = [value for _name, value in settings if _server(value) == _server(recorded) is not None]
     exact = [value for value in same if _path(value) == _path(recorded)]
     # The login of another database on that server
-    logins = [match[1] for value in same if (match := re.match(r"[^/]*//([^/]*@)", value))] if _MASK in rest else []
-    others = [f"{scheme}://{rest.replace(_MASK, login)}" for login in (*logins, "")]
+    logins = [match[1] for value in same if (match := re.match(r"[^/]*//([^/]*@)", value))] if _MASK in recorded else []
+    others = [recorded.replace(_MASK, login) for login in (*logins, "")]
     return list(dict.fromkeys([*exact, *others]))
+
+
+def django_databases(settings: Sequence[tuple[str, str]], cwd: Path | None) -> list[str]:
+    """Return where django-celery-results may store: `DATABASE_URL`, or a project's default SQLite file."""
+    urls = [re.sub("^postgres:", "postgresql:", value) for name, value in settings if name == "DATABASE_URL"][:1]
+    files = [f"sqlite:///{path.name}" for path in sorted(cwd.glob("*.sqlite3"))] if cwd else []
+    return [f"db+{url}" for url in (*urls, *files)]
 
 
 def unrecorded_brokers(settings: Sequence[tuple[str, str]]) -> list[str]:
@@ -65,7 +71,7 @@ def storing(
     candidates: Sequence[str], options: Mapping[str, Any], tasks: Collection[str], folder: Path
 ) -> tuple[str, str]:
     """Return the first result backend that has a task's success and no other state; otherwise "" and the reason."""
-    why = ""
+    why = "" if candidates else _("no se encontró su base de datos")
     for url in candidates:
         try:
             witness = Witness(result_backend=url, transport_options=dict(options))

@@ -3,6 +3,7 @@
 import asyncio
 import re
 from collections.abc import Callable
+from http import HTTPStatus
 from pathlib import Path
 from urllib.parse import urlsplit
 
@@ -21,6 +22,8 @@ from experimento.system.session import STEP_TIMEOUT, Credentials, Session, Setup
 
 _KEEPING_THE_METHOD = (307, 308)  # any other redirect is the answer itself
 _PAGE_HEADERS = ("cookie", "authorization", "user-agent", "host")  # sent also with a request for the form's page
+_UNSEEN = re.compile(r"<(style|script)\b.*?</\1>", re.DOTALL)
+_READ = 16_384  # bytes of a refusal
 _SHOWN = 200  # characters of a refusal
 
 
@@ -75,20 +78,24 @@ class Browser:
             why = str(exc) or _("sin respuesta a tiempo")
             url = clean(call.url.partition("?")[0])
             raise StoreUnavailable(_("No se puede conectar con {url}: {why}.", url=url, why=why)) from exc
-        if Session([self._table(step) for step in self.steps]).is_signed_out(response):
-            hint = _("El inicio de sesión no dio acceso: revise su usuario y su contraseña.") if self.steps else _(
-                "Copie una petición reciente, o ponga antes la del inicio de sesión en otro --curl.")  # fmt: skip
-            raise ConfigurationError(f"{self._refusal(response)} {hint}")
-        if response.status >= 400 or response.status in _KEEPING_THE_METHOD:
-            raise ConfigurationError(self._refusal(response))
+        if response.status >= HTTPStatus.BAD_REQUEST or response.status in _KEEPING_THE_METHOD:
+            raise self.refusal(response)
         return response
 
-    def _refusal(self, response: Response) -> str:
-        text = response.headers.get("Location") or re.sub(
-            r"(?:\s|<[^<>]*>)+", " ", response.body.decode(errors="replace")
-        )
-        answer = clean(self._session.hide(text).strip(), _SHOWN) or "—"
-        return _("La aplicación rechaza la petición con {code}: {answer}", code=response.status, answer=answer)
+    def is_signed_out(self, response: Response) -> bool:
+        """Return whether a load would take this response for an expired session."""
+        return Session([self._table(step) for step in self.steps]).is_signed_out(response)
+
+    def refusal(self, response: Response) -> ConfigurationError:
+        """Return the error for a refused request."""
+        page = re.sub(r"(?:\s|<[^<>]*>)+", " ", _UNSEEN.sub("", response.body[:_READ].decode(errors="replace")))
+        answer = clean(self._session.hide(response.headers.get("Location") or page).strip(), _SHOWN) or "—"
+        lines = [_("La aplicación rechaza la petición con {code}: {answer}", code=response.status, answer=answer)]
+        if self.is_signed_out(response) and any(step.method != "GET" for step in self.steps):
+            lines.append(_("El inicio de sesión no dio acceso: revise su usuario y su contraseña."))
+        elif self.is_signed_out(response):
+            lines.append(_("Copie una petición reciente, o ponga antes la del inicio de sesión en otro --curl."))
+        return ConfigurationError("\n".join(lines))
 
     def _visit_form(self, call: Call) -> None:
         referer = call.header("referer")

@@ -128,10 +128,11 @@ class Draft:
         else:
             cwd = local[worker.key].cwd if worker.key in local else None
             settings = list(addresses.settings_of(list(local.values()), self.ours))
-            candidates = [
-                addresses.rebased(url, cwd, self.folder)
-                for url in addresses.spellings(worker.result_backend_url, settings)
-            ]
+            if worker.result_backend_url == "django-db":
+                urls = addresses.django_databases(settings, cwd)
+            else:
+                urls = addresses.spellings(worker.result_backend_url, settings)
+            candidates = [addresses.rebased(url, cwd, self.folder) for url in urls]
             options = worker.result_backend_options
             url, why = addresses.storing(candidates, options, trace.tasks, self.folder)
             if url:

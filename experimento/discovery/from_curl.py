@@ -1,12 +1,14 @@
 """From curl commands to the texts of an experiment file and its `env_file`."""
 
 import os
+import re
 import sys
 import uuid
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, NamedTuple
+from urllib.parse import urlsplit
 
 from celery_accounting.event import Kind
 from comun.config.settings import users_environment, variable
@@ -73,6 +75,11 @@ def discover(order: Order, report: Report) -> tuple[str, str]:
     response = browser.send(put, generated)
     match = observer.identify(response, [generated, *sent], order.wait)
     draft = Draft(folder, vault, ours, report.found, report.missing)
+    request: dict[str, Any] = {"status": [response.status]}
+    if browser.is_signed_out(response):  # a redirect to the login page, which also follows a sign-up that worked
+        if match is None:
+            raise browser.refusal(response)
+        request["redirect"] = re.escape(urlsplit(response.headers["Location"]).path.partition(match.name)[0] or "/")
     if match is None:
         report.missing(_no_trace(observer, response.status))
     else:
@@ -97,9 +104,7 @@ def discover(order: Order, report: Report) -> tuple[str, str]:
     for step in browser.steps:
         lines += toml_text.table("[[setup]]", step.table())
     lines += toml_text.table("[put]", put.table())
-    lines += toml_text.table(
-        "[request]", {"status": [response.status], **({"id": match.place} if match and match.place else {})}
-    )
+    lines += toml_text.table("[request]", request | ({"id": match.place} if match and match.place else {}))
     return "\n".join([*lines, *draft.lines, ""]), env_file.written(vault.values)
 
 

@@ -68,12 +68,14 @@ def client_limit(why: object) -> str:
 
 
 def _mismatch(answer: Answer, asked: Request, document: Any, hide: Callable[[str], str]) -> str:
-    """Return how a response differs from `where` and `text`, or ""."""
+    """Return how a response differs from `where`, `redirect` and `text`, or ""."""
     for pointer, expected in asked.where.items():
         if (actual := at(document, pointer)) != expected:
             shown = (clean(hide(json.dumps(value, ensure_ascii=False)), _VALUE_KEPT) for value in (actual, expected))
             return _("respuesta incorrecta: {pointer} es {actual} y se esperaba {expected}",
                      pointer=pointer, actual=next(shown), expected=next(shown))  # fmt: skip
+    if asked.redirect and not re.search(asked.redirect, value_in(answer, header="Location")):
+        return _("respuesta incorrecta: no redirige a «{pattern}»", pattern=clean(asked.redirect, _VALUE_KEPT))
     if asked.text and not re.search(asked.text, answer.body.decode(errors="replace")):
         return _("respuesta incorrecta: no contiene «{pattern}»", pattern=clean(hide(asked.text), _VALUE_KEPT))
     return ""
@@ -115,6 +117,7 @@ def at(document: Any, pointer: str) -> Any:
 
 
 def parse_json(body: bytes) -> Any:
+    """Return the value of a JSON body, or None if it is not JSON."""
     with suppress(ValueError, RecursionError):
         try:
             return json.loads(body)

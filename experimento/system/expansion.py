@@ -24,6 +24,11 @@ def is_secret(name: str) -> bool:
     return bool(_SECRET_NAME.search(re.sub(r"(?<=[a-z])(?=[A-Z])", "_", name).lower()))
 
 
+def is_json_text(body: str) -> bool:
+    """Return whether a body starts like a JSON object or array, and not with a placeholder."""
+    return bool(re.match(r'\s*(?:\{\s*"|\[)', body))
+
+
 def expand(text: str, keys: tuple[str, ...], lookup: Lookup, content_type: str = "") -> str:
     """Expand the text at a key such as `("put", "url")`. Raises ValueError for a value that cannot be passed.
 
@@ -52,7 +57,7 @@ def _in_expression(value: str, _before: str, _after: str) -> str:
 
 
 def _body_escape(text: str, content_type: str) -> Escape | None:
-    if "x-www-form-urlencoded" in content_type:
+    if "x-www-form-urlencoded" in content_type and not is_json_text(text):  # `curl -d` calls everything a form
         return in_query
     return _in_json if "json" in content_type or text.lstrip().startswith(("{", "[")) else None
 

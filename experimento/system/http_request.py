@@ -11,6 +11,7 @@ from urllib.parse import quote, quote_plus, urlencode
 from comun import files
 from comun.errors import ConfigurationError
 from comun.i18n.language import _
+from experimento.system.expansion import is_json_text
 from experimento.system.http_tables import PLACEHOLDER, HttpRequest, Upload
 from experimento.system.table import Scalar
 
@@ -44,7 +45,7 @@ class Template:
         self._text = table.body if isinstance(table.body, str) else json.dumps(table.body, default=str)
         self._headers = self._all_headers()
         content_type = header(self._headers, "content-type").lower()
-        is_json = "json" in content_type or (FORM not in content_type and self._text.lstrip().startswith(("{", "[")))
+        is_json = "json" in content_type or is_json_text(self._text)
         self._escape = _in_json if is_json else quote_plus if FORM in content_type else str
 
     def build(self, values: Mapping[str, str]) -> Built:

@@ -144,6 +144,8 @@ class Request(Table):
     """Values that the JSON response must contain, by JSON pointer."""
     text: Expression = ""
     """Regular expression that the response body must contain."""
+    redirect: Expression = ""
+    """Regular expression that the Location header must contain. A redirect to a login page then means accepted."""
     id: Id | None = None
     """If omitted, the load generator creates the id and `[put]` must send it."""
     known_as: Names | None = None

@@ -1,6 +1,7 @@
 """Run the `[[setup]]` steps, and hold their cookies and captured values for the load and the witnesses."""
 
 import asyncio
+import json
 import re
 import time
 from collections.abc import Iterable, Mapping, Sequence
@@ -146,9 +147,10 @@ class Session:
 
     def keep_secret(self, values: Iterable[str]) -> None:
         """Add values for `hide` to mask."""
-        for value in (part for value in values for part in (value, *_LONG_PART.findall(value))):
-            if len(value) >= _SHORTEST_SECRET:
-                self._secrets |= {value, quote(value, safe=""), quote_plus(value)}
+        for secret in (part for value in values for part in (value, *_LONG_PART.findall(value))):
+            if len(secret) >= _SHORTEST_SECRET:
+                raw = secret.encode(errors="replace")
+                self._secrets |= {secret, quote(raw, safe=""), quote_plus(raw), json.dumps(secret)[1:-1]}
 
     def hide(self, text: str) -> str:
         """Mask the credentials that a service has echoed in a text."""

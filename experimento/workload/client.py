@@ -136,7 +136,8 @@ def line_maker(system: System) -> Callable[[], Line]:
     """Return a connection factory for the transport in the system's `[put]` table. Raises ConfigurationError."""
     if system.tables.put.url:
         session = None if system.is_suite else system.session  # the suite's token does not expire
-        return HttpLines(system.tables.put, system.tables.request.status, session, system.folder)
+        request = system.tables.request
+        return HttpLines(system.tables.put, request.status, session, system.folder, request.redirect)
     # Celery is slow to import
     from experimento.workload.transports.command_and_task import CommandLines, TaskLines  # noqa: PLC0415
 

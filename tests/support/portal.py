@@ -80,6 +80,7 @@ class Portal:
             "json": ({"job": {"id": job}}, 202),
             "redirect": redirect(f"/jobs/{job}/status"),
             "home": redirect("/"),
+            "login": redirect("/login"),
             "none": ({"id": len(self.jobs)}, 201),
         }[request.args.get("answer", "json")]
 

@@ -2,6 +2,7 @@
 
 import re
 import time
+from http import HTTPStatus
 from pathlib import Path
 
 from comun.http.body import BODY_LIMIT as BODY_READ
@@ -22,22 +23,30 @@ class HttpLines:
     """Factory of `HttpLine` transports that share their DNS results and their session."""
 
     def __init__(
-        self, put: Put, accepted: tuple[int, ...] = (), session: Session | None = None, folder: Path = Path()
+        self,
+        put: Put,
+        accepted: tuple[int, ...] = (),
+        session: Session | None = None,
+        folder: Path = Path(),
+        redirect: str = "",
     ) -> None:
         """A redirect whose status is among the `accepted` ones is not followed. Files are relative to `folder`.
 
+        A Location that matches `redirect` never means an expired session.
         Raises ConfigurationError for a bad address, file, proxy or certificate variable.
         """
         self._put = put
         self._accepted = accepted
-        self._session = session
+        self._session, self._redirect = session, redirect
         self._template = Template(put, folder)
         self._destination = Destination(verify=not put.insecure)
         proxy = self._destination.route(prepare(put.url)).proxy
         self.proxy = "" if proxy is None else str(proxy.origin())  # without credentials
 
     def __call__(self) -> "HttpLine":
-        return HttpLine(self._put, self._destination, self._accepted, self._session, self._template)
+        return HttpLine(
+            self._put, self._destination, self._accepted, self._session, self._template, redirect=self._redirect
+        )
 
 
 class HttpLine:
@@ -53,11 +62,13 @@ class HttpLine:
         accepted: tuple[int, ...] = (),
         session: Session | None = None,
         template: Template | None = None,
+        *,
+        redirect: str = "",
     ) -> None:
         """Without a `session`, a denial is an ordinary refusal."""
         self._put = put
         self._accepted = accepted
-        self._session = session or Session()
+        self._session, self._redirect = session or Session(), redirect
         self._can_expire = session is not None and bool(
             session.steps or put.token or put.cookies or any(map(_CREDENTIAL.search, put.headers))
         )
@@ -79,8 +90,9 @@ class HttpLine:
         credentials = session.credentials or await session.renew(None)
         response = await self._send(credentials, request_id)
         self.is_signed_out = self._is_denied(response)
-        if self.is_signed_out and session.steps and (renewed := await session.renew(credentials)) is not credentials:
-            # The service did not process the request, so repeating it cannot duplicate its effect.
+        may_repeat = self.is_signed_out and not (response.diverted and response.status >= HTTPStatus.BAD_REQUEST)
+        if may_repeat and session.steps and (renewed := await session.renew(credentials)) is not credentials:
+            # The service did not process the request, as it may have if only the redirect's target was denied.
             credentials, self.delay = renewed, time.monotonic() - started
             response = await self._send(credentials, request_id)
             self.is_signed_out = self._is_denied(response)
@@ -97,5 +109,7 @@ class HttpLine:
         return await request(self._connection, self._put.method, target, headers, body=body, final=self._accepted)
 
     def _is_denied(self, response: Response) -> bool:
+        if self._redirect and re.search(self._redirect, response.headers.get("Location", "")):
+            return False
         is_expected = response.status in self._accepted and response.status not in REDIRECTS and not response.diverted
         return self._can_expire and not is_expected and self._session.is_signed_out(response)

@@ -86,7 +86,7 @@ def test_a_login_and_an_upload_pass_check_with_or_without_an_id(tmp_path):
     (tmp_path / "clip.bin").write_bytes(b"\0\xff")
     with flawed(tmp_path) as app, web(app, CELERY_ACCOUNTING_DIR=str(tmp_path / "web")) as url:
         app.start_worker()
-        for answer, place in (("redirect", "header"), ("home", "task")):
+        for answer, place in (("redirect", "header"), ("login", "task")):
             pasted = f"{LOGIN} ;\n{UPLOAD}".replace("URL", url).replace("ANSWER", answer)
             before = app.effects().total()
             code, output = experimento(tmp_path, "init", "--curl", "-", "--force", stdin=pasted)

@@ -97,6 +97,15 @@ def test_an_expired_session_is_renewed_once_for_all_users(portal, system, text):
     assert portal.logins == 2
 
 
+def test_an_expected_redirect_to_the_login_page_is_not_repeated(portal, system):
+    text = FORM_LOGIN.replace("answer=redirect", "answer=login").partition("id = ")[0] + "redirect = '/login$'"
+    portal.uses = 2
+    assert [record.outcome for record in load(system(text), 1, 3)] == [Outcome.ACCEPTED] * 3
+    assert (len(portal.jobs), portal.logins) == (3, 2)
+    record, _body = ask_once(system(text.replace("answer=login", "answer=home")), 60)
+    assert record.reason == "respuesta incorrecta: no redirige a «/login$»"
+
+
 def test_a_session_that_cannot_be_renewed_says_nothing_about_the_service(portal, system):
     portal.uses, described = 2, system(API_LOGIN)
     check_reachable(described, 60)

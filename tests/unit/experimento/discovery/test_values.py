@@ -41,6 +41,7 @@ def protected(options, **environment):
         "a -H 'Referer: http://a/?token=hidden'",
         "a -d user=ana -d 'password=hidden%26%2541'",
         "a -F clave=hidden",
+        """a -d '{"next": "/?a=1", "password": "hidden \\""}'""",
         "a -H 'Content-Type: text/xml' -d '<password>hidden</password>'",
         "a -d 'template=${hidden}'",
         "a/?apiKey=hidden&page=2",
