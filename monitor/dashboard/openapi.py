@@ -188,10 +188,11 @@ def _run_paths(html: dict[int, Json]) -> Json:
     flag = {"type": "integer", "minimum": 0, "maximum": 1}
     anyway = _parameter("anyway", flag, _("1: también con cargas distintas."))
     started = {202: _answer(_("Aceptada para su procesamiento."), ref("Started"))}
+    of_kind = _parameter("kind", {"type": "string", "enum": ["load", "all"]}, _("all: también las de fallos."))
     compared = {200: _ok("Comparison")}
     return {
         "/api/runs": {
-            **_get(_("Las ejecuciones, y cómo va la iniciada desde el panel"), {200: _ok("Runs")}),
+            **_get(_("Las ejecuciones, y cómo va la iniciada desde el panel"), {200: _ok("Runs")}, [of_kind]),
             **_post(_("Inicia una ejecución contra esta suite"), started, "Order"),
         },
         "/api/runs/{id}/stop": _post(

@@ -40,13 +40,14 @@ class Runs:
         self._lock = threading.Lock()
         self._known: dict[Path, tuple[tuple[int, int], Json]] = {}  # summary path → (mtime, size), parsed description
 
-    def latest(self) -> list[Json]:
+    def latest(self, *, with_faults: bool = False) -> list[Json]:
         """Describe the newest runs, newest first. Folder names start with a timestamp, so they sort by age."""
         try:
             folders = sorted(self._directory.iterdir(), reverse=True)
         except OSError:  # no run has created the directory yet
             return []
-        shown = list(islice((folder for folder in folders if is_run(folder) or is_fault_run(folder)), SHOWN))
+        wanted = (folder for folder in folders if is_run(folder) or (with_faults and is_fault_run(folder)))
+        shown = list(islice(wanted, SHOWN))
         with self._lock:
             self._known = {path: known for path, known in self._known.items() if path.parent in shown}
             return [self._describe(folder) for folder in shown]

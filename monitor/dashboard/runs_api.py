@@ -45,9 +45,10 @@ def make_runs_api(sources: RunSources) -> Blueprint:
 
     @api.get("/api/runs")
     def show_runs() -> Response:
-        only()
+        only("kind")
+        latest = runs.latest(with_faults=query.one_of("kind", ("load", "all")) == "all")
         refused = why_not_act(request.environ, has_token=has_token)
-        return jsonify(runs=runs.latest(), current=process.current(), refusal=refused and refused.description)
+        return jsonify(runs=latest, current=process.current(), refusal=refused and refused.description)
 
     @api.post("/api/runs")
     def start_run() -> tuple[Response, int]:

@@ -22,7 +22,7 @@ export async function refreshRuns() {
   const isGoing = known.current && known.current.stage !== 'ended';
   if (performance.now() - known.asked < EVERY[isGoing ? 'going' : 'idle']) return;
   known.asked = performance.now();
-  const [response, body] = await get('api/runs', { signal: AbortSignal.timeout(5000) });
+  const [response, body] = await get('api/runs?kind=all', { signal: AbortSignal.timeout(5000) });
   if (!response.ok) return;
   show(body);
   if (known.silent) refuse(''); // the monitor answers again

@@ -76,7 +76,7 @@ def make_fault_folder(runs: Path, name: str, document: Any = FAULTS) -> Path:
 
 def test_a_stored_run_lists_the_figure_of_each_requirement() -> None:
     folder = Path(__file__).parents[2] / "fixtures" / "a53dd44" / "runs"
-    for run in Runs(folder).latest():
+    for run in Runs(folder).latest(with_faults=True):
         stored = json.loads((folder / run["name"] / "summary.json").read_text("utf-8"))["requirements"]
         assert stored
         assert run["requirements"] == [{key: item[key] for key in REQUIREMENT} for item in stored]
@@ -89,7 +89,8 @@ def test_the_panel_knows_every_kind_of_requirement() -> None:
 def test_a_fault_run_is_listed_with_each_fault_but_cannot_be_compared(tmp_path: Path) -> None:
     make_folder(tmp_path, "20261126-090000-uno")
     folder = make_fault_folder(tmp_path, "20261126-100000-fallos")
-    run, _ = Runs(tmp_path).latest()
+    run, _ = Runs(tmp_path).latest(with_faults=True)
+    assert [listed["kind"] for listed in Runs(tmp_path).latest()] == ["load"]  # as released
     assert (run["kind"], run["verdict"], run["system"], run["report"]) == ("faults", "not_met", "tienda", True)
     assert run["started"] == 1_790_000_000.0
     assert run["faults"] == [
@@ -104,7 +105,7 @@ def test_a_fault_run_is_listed_with_each_fault_but_cannot_be_compared(tmp_path: 
 )
 def test_an_invalid_fault_file_gives_a_run_without_a_verdict(tmp_path: Path, document: Any) -> None:
     make_fault_folder(tmp_path, "fallos", document)
-    (run,) = Runs(tmp_path).latest()
+    (run,) = Runs(tmp_path).latest(with_faults=True)
     assert (run["verdict"], run["started"], run["faults"]) == (None, None, [])
 
 
