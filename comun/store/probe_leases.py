@@ -15,7 +15,10 @@ _CHUNK = 1_000  # ids per command
 # Arguments: the clock and lease keys, the lease's duration, then the ids. Returns the ids that had no lease.
 _RENEW = """
 local now = tonumber(redis.call('GET', ARGV[1])) or 0
-redis.call('ZREMRANGEBYSCORE', ARGV[2], '-inf', string.format('%.0f', now))
+-- Not ZREMRANGEBYSCORE, which the documented ACL does not allow.
+for _, id in ipairs(redis.call('ZRANGEBYSCORE', ARGV[2], '-inf', string.format('%.0f', now))) do
+  redis.call('ZREM', ARGV[2], id)
+end
 local ends = string.format('%.0f', now + ARGV[3])
 local new = {}
 for place = 4, #ARGV do
