@@ -2,7 +2,8 @@
 
 import re
 import uuid
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
+from itertools import chain, filterfalse
 
 _DIGITS = r"([0-9a-f]{8})-?([0-9a-f]{4})-?([0-9a-f]{4})-?([0-9a-f]{4})-?([0-9a-f]{12})"
 _FLAGS = re.IGNORECASE | re.ASCII
@@ -76,14 +77,29 @@ def similar_ids(names: Iterable[str], known: Iterable[str]) -> Iterator[str]:
 class Spellings:
     """Map every spelling of an id to one: the known spelling, or else the first that was looked up."""
 
-    def __init__(self, known: Iterable[str] = ()) -> None:
-        self._known = dict.fromkeys(known)
+    def __init__(self, known: Iterable[str] = (), *more: Collection[str]) -> None:
+        """`more` are further known ids in sets or mappings, which are not copied."""
+        self._known = (dict.fromkeys(known), *more)
         self._by_uuid: dict[str, str] | None = None  # built on the first miss: most sources agree on the spelling
 
     def __call__(self, name: str) -> str:
         """Return the spelling to use for this id."""
-        if name in self._known or (plain := as_uuid(name)) is None:
+        for known in self._known:
+            if name in known:
+                return name
+        if (plain := as_uuid(name)) is None:
             return name
         if self._by_uuid is None:
-            self._by_uuid = {key: known for known in reversed(self._known) if (key := as_uuid(known))}
+            self._by_uuid = self._index()
+        if plain not in self._by_uuid and any(plain in known for known in self._known):
+            return plain
         return self._by_uuid.setdefault(plain, name)
+
+    def _index(self) -> dict[str, str]:
+        """Return the first spelling of each UUID that is known in some other spelling than the canonical one."""
+        others = {key for name in filterfalse(is_canonical, chain(*self._known)) if (key := as_uuid(name))}
+        index: dict[str, str] = {}
+        for name in chain(*self._known) if others else ():
+            if (key := as_uuid(name)) and key in others:
+                index.setdefault(key, name)
+        return index

@@ -6,7 +6,6 @@ import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
-from itertools import chain
 from typing import Any
 
 from comun.errors import ConfigurationError, StoreUnavailable
@@ -163,7 +162,7 @@ def _ask(journals: Journals, asked: Asked, held: Held) -> tuple[Answers, dict[st
     """Return the answers of clients and witnesses, the respelled accepted ids, the witness and the doubts."""
     directory = Directory(journals) if asked.witness or asked.results else None
     if directory and asked.witness:
-        spelled = Spellings(chain(directory.ids(), held.ids))
+        spelled = directory.spellings(held.ids)
     else:
         spelled = spellings_of(asked.accepted, journals, held.ids) if asked.accepted else Spellings()
     respelled = {name: own for name in asked.accepted or () if (own := spelled(name)) != name}

@@ -36,11 +36,10 @@ class Directory:
         """Yield the id of every task."""
         return chain(self._sample, self._task_named, self._hidden)
 
-    def ids(self) -> Iterator[str]:
-        """Yield the ids of the tasks and requests, like `Journals.ids`."""
-        yield from self.task_ids()
-        yield from (name for task in self._sample.values() for name in (task.request, task.root, task.parent) if name)
-        yield from self._hidden.values()
+    def spellings(self, others: Collection[str]) -> Spellings:
+        """Return the spellings of the journals' ids, and else those of `others`."""
+        links = (name for task in self._sample.values() for name in (task.request, task.root, task.parent) if name)
+        return Spellings((), self._sample, self._hidden, dict.fromkeys(links), self.began, others)
 
 
 def spellings_of(names: Collection[str], journals: Journals, others: Collection[str]) -> Spellings:

@@ -4,7 +4,9 @@ from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from heapq import nlargest
+from itertools import chain, starmap
 from math import ceil
+from operator import ge, truediv
 
 from comun.i18n.language import _
 from comun.inputs.id_spelling import Spellings
@@ -53,22 +55,24 @@ class Together:
 
     def __call__(self, ids: Collection[str]) -> Mapping[str, int]:
         """Query every witness and return the combined effect count of each request."""
-        self._spelled = Spellings((*self.journaled, *ids))
+        self._spelled = Spellings((), self.journaled, dict.fromkeys(name for name in ids if name not in self.journaled))
         asked = {self._request(name) for name in ids}
         answers = [(name, times, self._answer(ask, ids, asked)) for name, times, ask in self.witnesses]
         self.counts = any(answer.counts for _name, _times, answer in answers)
         self.lacking = {}
         effects = Counter[str]()
         doubted: dict[tuple[str, str], set[str]] = defaultdict(set)
-        for request in asked.union(*(answer for _name, _times, answer in answers)):
+        strangers = {request for _name, _times, answer in answers for request in answer if request not in asked}
+        for request in chain(asked, strangers):
+            found = [(answer.get(request, 0), times) for _name, times, answer in answers]
+            if all(starmap(ge, found)):
+                effects[request] = ceil(max(starmap(truediv, found)))
+                continue
             silent = [
                 (name, self._doubt(answer, request))
                 for name, times, answer in answers
                 if answer.get(request, 0) < times
             ]
-            if not silent:
-                effects[request] = max(ceil(answer[request] / times) for _name, times, answer in answers)
-                continue
             name, doubt = min(silent, key=lambda pair: bool(pair[1]))  # one reliable witness proves the loss
             self.lacking[request] = name
             if doubt and request in asked:
@@ -84,7 +88,7 @@ class Together:
 
     def _answer(self, ask: Ask, ids: Collection[str], asked: set[str]) -> Effects:
         answer = self._by_request(ask(ids))
-        if answer.doubt or any(answer.get(request) for request in (*asked, *self.journaled)):
+        if answer.doubt or any(answer.get(request) for request in chain(asked, self.journaled)):
             return answer
         controls = nlargest(_CONTROLS, self.journaled.keys() - asked, key=self.journaled.__getitem__)
         if controls and any(map(self._by_request(ask(controls)).get, controls)):
