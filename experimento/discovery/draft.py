@@ -10,6 +10,7 @@ from string import ascii_lowercase
 from typing import Any
 
 from comun.i18n.language import _
+from comun.installation import accounting_install_command
 from comun.messages import DEADLINE
 from comun.text import clean
 from experimento.account.worker_records import is_running, read_workers
@@ -35,6 +36,7 @@ class Draft:
     ours: Mapping[str, str]  # this process's environment
     found: Callable[[str], object]  # reports a finding
     missing: Callable[[str], object]  # reports something that the user has to supply
+    server: Sequence[Local] = ()  # the web server's processes, whose settings may name the broker too
     lines: list[str] = field(default_factory=list)
 
     def add_application(
@@ -50,12 +52,16 @@ class Draft:
         local = {worker.key: Local.of(worker.pid) for worker in workers if worker.is_alive}
         journals = [relative(path, self.folder) for path in dict.fromkeys([*trace.folders, *peers, *given])]
         self.found(_("Diarios: {folders}", folders=clean(", ".join(journals))))
-        app = self._broker(workers, list(local.values()), broker, options)
+        app = self._broker(workers, [*local.values(), *self.server], broker, options)
         self.lines += toml_text.table("[app]", {**app, "journals": journals[0] if len(journals) == 1 else journals})
         self._add_hops(trace)
         self._add_witness(trace, workers, local)
         self._add_processes(workers, local, trace)
         self._add_load(trace, workers)
+        if any(not worker.node for worker in workers):
+            self.missing(_("Un trabajador no registra su configuración, que «diagnose» necesita. Actualice "
+                           "celery_accounting en su entorno y reinícielo: {command}",
+                           command=accounting_install_command()))  # fmt: skip
 
     def _broker(
         self, workers: Sequence[Worker], local: Sequence[Local], given: str, options: Mapping[str, Any]
@@ -122,12 +128,12 @@ class Draft:
     def _add_witness(self, trace: Trace, workers: Sequence[Worker], local: Mapping[str, Local]) -> None:
         worker = next((worker for worker in workers if worker.result_backend), None)
         if worker is None:
-            why = _("la aplicación no tiene backend de resultados")
+            why = _("ningún trabajador registra un backend de resultados")
         elif trace.unfinished or trace.failures:
             why = _("la petición no terminó bien")
         else:
             cwd = local[worker.key].cwd if worker.key in local else None
-            settings = list(addresses.settings_of(list(local.values()), self.ours))
+            settings = list(addresses.settings_of([*local.values(), *self.server], self.ours))
             if worker.result_backend_url == "django-db":
                 urls = addresses.django_databases(settings, cwd)
             else:

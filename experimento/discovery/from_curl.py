@@ -74,7 +74,7 @@ def discover(order: Order, report: Report) -> tuple[str, str]:
     observer.start()
     response = browser.send(put, generated)
     match = observer.identify(response, [generated, *sent], order.wait)
-    draft = Draft(folder, vault, ours, report.found, report.missing)
+    draft = Draft(folder, vault, ours, report.found, report.missing, observer.server)
     request: dict[str, Any] = {"status": [response.status]}
     if browser.is_signed_out(response):  # a redirect to the login page, which also follows a sign-up that worked
         if match is None:

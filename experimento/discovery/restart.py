@@ -17,6 +17,7 @@ from experimento.discovery.vault import Vault, holds_secret
 from experimento.system.expansion import is_secret
 
 _SUPERVISORS = re.compile(r"(?:^|[/\\ ])(supervisord|runsv|s6-supervise|supervise|circusd|PM2|watchmedo)\b")
+_WORKER = r"\bcelery\b[^\n;&]*\bworker\b"
 _SHELLS = ("sh", "bash", "dash", "zsh", "ash", "ksh")
 _TIMEOUT = 5.0  # seconds to wait for systemctl
 # Variables of the terminal or the login session, which no worker needs.
@@ -87,19 +88,20 @@ def _supervisor(pid: int) -> tuple[str, str]:
             if match := _SUPERVISORS.search(" ".join(words[:3] if "-c" not in words[1:2] else words[:1])):
                 return match[1], ""
             if Path(words[0]).name.lstrip("-") in _SHELLS:
-                if words[1:2] == ["-c"] and _loops_over_celery(" ".join(words[2:])):
+                if words[1:2] == ["-c"] and loops_over_celery(" ".join(words[2:])):
                     return _("un bucle de shell"), ""
-                if len(words) > 1 and _loops_over_celery(_script(Path(parent.cwd(), words[1]))):
+                if len(words) > 1 and loops_over_celery(_script(Path(parent.cwd(), words[1]))):
                     return _("un bucle de shell"), ""
             elif Path(words[0]).name not in ("uv", "poetry", "pipenv", "sudo", "su", "runuser"):
                 break
     return _systemd(pid)
 
 
-def _loops_over_celery(script: str) -> bool:
-    """Return whether a script runs the worker in the foreground of a loop."""
+def loops_over_celery(script: str) -> bool:
+    """Return whether a script runs its only worker in the foreground of a loop."""
     loops = re.findall(r"\b(?:while|until)\b.*?\bdone\b", script, re.DOTALL)
-    return any(re.search(r"\bcelery\b[^\n;&]*\bworker\b(?:[^\n;&]|>&)*(?:[\n;]|&&)", loop) for loop in loops)
+    in_foreground = rf"{_WORKER}(?:[^\n;&]|>&)*(?:[\n;]|&&)"
+    return len(re.findall(_WORKER, script)) == 1 and any(re.search(in_foreground, loop) for loop in loops)
 
 
 def _script(path: Path) -> str:

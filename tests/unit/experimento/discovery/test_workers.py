@@ -1,0 +1,66 @@
+"""The `[[process]]` tables and notes for workers that cannot simply be started again."""
+
+import json
+import os
+import socket
+import tomllib
+
+import psutil
+import pytest
+
+from celery_accounting.event import Event
+from experimento.discovery import machine, restart
+from experimento.discovery.draft import Draft
+from experimento.discovery.trace import Trace
+from experimento.discovery.vault import Vault
+from experimento.system.journal_tail import Entry
+
+
+def drafted(folder, host, pid, names=("a.work",)):
+    """Return the tables and the notes for one request, served by a worker whose broker is not recorded."""
+    process, notes = f"{pid}.token", []
+    record = {"version": 1, "host": host, "process": process, "node": "w@h", "defaults": {}, "tasks": {}}
+    (folder / f"{host}.{process}.worker.json").write_text(json.dumps(record))
+    entries = [
+        Entry(folder, host, Event("1", process, "1", str(step), kind, name, "request", "", "", name, "celery"))
+        for name in names
+        for step, kind in enumerate(("received", "started", "finished"))
+    ]
+    draft = Draft(folder, Vault({}.get), {}, lambda _text: None, notes.append)
+    draft.add_application(Trace.of("request", entries), [folder], [], "", {})
+    return tomllib.loads("\n".join(draft.lines)), "\n".join(notes)
+
+
+def test_a_worker_in_a_container_and_a_missing_broker_are_named(tmp_path):
+    tables, notes = drafted(tmp_path, "container", 1, ("a.work", "b.work", "c.get"))
+    assert "process" not in tables
+    assert "trabajador w@h: está en un contenedor" in notes
+    assert (tables["app"]["broker"], "--broker" in notes) == ("${APP_BROKER_URL}", True)
+    assert len({hop.get("name", "work") for hop in tables["hop"]} - {"get"}) == 3
+
+
+def test_a_system_that_hides_its_processes_gives_a_note_and_no_fault_target(tmp_path, monkeypatch):
+    def denied(*_arguments, **_options):
+        raise psutil.AccessDenied
+
+    for name in ("environ", "cwd", "cmdline", "open_files", "net_connections"):
+        monkeypatch.setattr(psutil.Process, name, denied)
+    monkeypatch.setattr(psutil, "net_connections", denied)
+    assert (machine.server(80), machine.workers()) == ([], [])
+    tables, notes = drafted(tmp_path, socket.gethostname(), os.getpid())
+    assert "process" not in tables
+    assert "No se sabe reiniciar el trabajador w@h" in notes
+
+
+@pytest.mark.parametrize(
+    ("script", "restarts"),
+    [
+        ("while true; do celery -A a worker >log 2>&1; sleep 1; done", True),
+        ("until celery -A a worker\ndo sleep 1\ndone", True),
+        ("until redis-cli ping; do sleep 1; done\ncelery -A a worker", False),
+        ("while read q; do celery -A a worker -Q $q & done", False),
+        ("celery -A a worker &\nwhile true; do celery -A b worker; done", False),  # it may be either
+    ],
+)
+def test_only_a_foreground_loop_counts_as_a_supervisor(script, restarts):
+    assert restart.loops_over_celery(script) == restarts
