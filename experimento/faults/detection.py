@@ -22,7 +22,8 @@ from experimento.faults.observers.suite import SuiteTarget
 from experimento.faults.observers.url import StateUrl
 from experimento.faults.outcome import BEGINS, SPAN
 from experimento.faults.repetition import Controls, Repeater
-from experimento.faults.target import Scope, running_suite
+from experimento.faults.target import Scope, faults_for, running_suite
+from experimento.judgement.detection import describe
 from experimento.judgement.detection_verdicts import is_refuted
 from experimento.judgement.incidents import CALL_CENTER
 from experimento.reports.judge_folder import requirements_of
@@ -36,6 +37,7 @@ from experimento.workload.load import Watch
 SPREAD = 5.0  # seconds of the longest random wait, if neither the monitor's period nor a time limit is known
 _TIMEOUT, _LEAST_TIMEOUT = 30.0, 10.0  # seconds: the default without a time limit, and the least with one
 _PERIODS = 5  # the default timeout allows for at least this many polls of the monitor
+_CHECK = 1.0  # seconds in which a command that follows a log may fail
 _LOG_POLL, _HTTP_POLL = 0.01, 0.05  # seconds
 
 
@@ -147,6 +149,26 @@ def open_source(monitor: Monitor, scope: Scope) -> Source:
         return LogCommand(monitor.command, scope.system.folder, patterns)
     except OSError as exc:
         raise SuiteError(files.in_words(exc)) from exc
+
+
+def check(scope: Scope, seconds: float = _CHECK) -> tuple[bool, str]:
+    """Read the monitor of another system for a moment. Return whether an experiment could start, and a message."""
+    faults = (fault for fault in faults_for(scope.system).values() if {"process", "component"} & set(fault.arguments))
+    if (fault := next(faults, None)) is None:
+        return False, _("no hay ningún [[fault]] ni [[process]] cuya caída pueda detectar")
+    try:
+        with closing(open_source(monitor_of(scope, fault), scope)) as source:
+            observer = Observer(source, Watch().now)
+            observer.poll()
+            time.sleep(seconds)
+            observer.poll()
+    except SuiteError as exc:
+        return False, str(exc)
+    if observer.problem:
+        return False, describe({"code": "unreadable", "detail": observer.problem})
+    if observer.is_down and observer.shows_up:
+        return False, describe({"code": "already_down", "detail": observer.down_text})
+    return True, _("{source}: se puede leer", source=source.name)
 
 
 def plan(fault: Fault, repeat: Repeat, monitor: Monitor, source: Source) -> Observations:

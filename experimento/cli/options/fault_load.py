@@ -32,6 +32,7 @@ _SPARE = 2  # failures that a computed duration allows for
 _ANSWER = 0.01  # minimum seconds between a user's requests, for estimates
 _AFTER = 10.0  # least seconds of load after a fault is undone
 _ACTIONS = 30.0  # seconds of a repetition that its commands may take, for the upper bound of the load
+_LONG_INTERVAL = 60.0  # seconds, assumed for that bound: only the running suite knows a target's interval
 _MOST_SECONDS, _MOST_REQUESTS = 86_400, 10**6  # the limits of `load`
 _OF_REPEATED = ("misses==0", "false_alarms==0")  # the default requirements of a repeated fault
 _PASSED_ON = ("seed", "timeout", "settle")
@@ -83,7 +84,9 @@ def plan_load(
     if seconds is None:
         seconds = model.duration if isinstance(model, Open) else model.requests * interval
     if repeat:
-        model = _open_ended(model, repeat, seconds + max(fault.recovers for fault in faults) * repeat.times)
+        has_target = bool(system and system.tables.monitor and system.tables.monitor.target)
+        extra = seconds + max(fault.recovers for fault in faults) * repeat.times
+        model = _open_ended(model, repeat, extra, has_target=has_target)
     options = (*_model_options(model), *_judge_options(ctx, values, is_suite=system is None))
     pace = model.rate if isinstance(model, Open) else None
     load = Load(values["threads"], values["pause"], seconds, options, pace, repeat)
@@ -108,11 +111,11 @@ def _repeatable(faults: Sequence[Fault], way: str, *, stock: bool) -> list[Fault
     return [replace(fault, title=_(title, title=fault.title)) for fault in repeatable]
 
 
-def _open_ended(model: Closed | Open, repeat: Repeat, extra: float) -> Closed | Open:
+def _open_ended(model: Closed | Open, repeat: Repeat, extra: float, *, has_target: bool) -> Closed | Open:
     """Return a load that outlasts the repetitions and `extra` seconds. The experiment stops it when they are over."""
     if isinstance(model, Closed):
         return replace(model, requests=_MOST_REQUESTS)
-    times = timing(repeat, None)
+    times = timing(repeat, _LONG_INTERVAL if has_target else None)
     longest = repeat.times * (4 * times.spread + 2 * times.timeout + _ACTIONS) + repeat.healthy + extra
     return replace(model, duration=min(_MOST_SECONDS, ceil(longest)))
 

@@ -49,12 +49,17 @@ class Lines:
         self._head, self._unfed, self._rest = head, b"", ""
         self._decoder: codecs.IncrementalDecoder | None = None
         self._is_narrow = True
+        self._returned = ""  # the unfinished line, if it has been returned
 
     def feed(self, data: bytes) -> list[str]:
-        """Return the lines that `data` completes, without blank ones."""
+        """Return the lines that `data` completes, without blank ones.
+
+        A line without an ending is returned once it stops growing, which empty `data` shows.
+        """
+        is_idle = not data
         if self._decoder is None:
             self._unfed += data
-            if len(self._head + self._unfed) < 4 and not self._unfed.endswith(b"\n"):
+            if not self._unfed or (len(self._head + self._unfed) < 4 and not is_idle and not data.endswith(b"\n")):
                 return []  # too short to show a byte order mark
             codec = detect_encoding(self._head or self._unfed)[0]
             self._is_narrow = codec == "utf-8"
@@ -63,6 +68,11 @@ class Lines:
             data = self._unfed
         *lines, rest = _ENDING.split(self._rest + self._decoder.decode(data))
         self._rest = rest.lstrip("\0")[:_LONGEST]
+        if lines:
+            lines, self._returned = lines[lines[0] == self._returned :], ""
+        if is_idle and self._rest != self._returned:
+            lines.append(self._rest)
+            self._returned = self._rest
         if self._is_narrow:
             lines = [decode_line(line.encode("latin-1")) for line in lines]
         return [text for line in lines if (text := _NOISE.sub("", line)[:_LONGEST]).strip()]

@@ -6,12 +6,14 @@ from contextlib import closing
 import pytest
 from pydantic import ValidationError
 
+from comun.config.settings import Settings
 from comun.errors import SuiteError
 from comun.http.client import Response
-from experimento.faults import commands
+from experimento.faults import commands, detection
 from experimento.faults.observers import State
 from experimento.faults.observers.log import LogCommand, LogFile, Patterns
 from experimento.faults.observers.url import StateUrl, classify
+from experimento.faults.target import Scope
 from experimento.system.fault_tables import Monitor
 from tests.support.waiting import free_port, wait_until
 
@@ -47,6 +49,13 @@ def test_lines_that_arrive_byte_by_byte_are_read_in_any_encoding(path, log, enco
         append(path, bytes([byte]))
         seen += states(log)
     assert seen == [State.DOWN, State.OTHER, State.UP]
+
+
+def test_a_line_without_an_ending_is_read_once_when_it_stops_growing(path, log):
+    append(path, DOWN.strip())
+    assert [states(log) for _poll in range(3)] == [[], [State.DOWN], []]
+    append(path, "\n" + UP)
+    assert states(log) == [State.UP]
 
 
 def test_colours_null_bytes_and_binary_lines_do_not_hide_a_report(path, log):
@@ -149,6 +158,26 @@ def test_a_url_that_refuses_is_unreadable_and_its_name_has_no_secret():
 def test_an_incomplete_monitor_table_is_refused(table, message):
     with pytest.raises(ValidationError, match=message):
         Monitor(**table)
+
+
+@pytest.mark.parametrize(
+    ("content", "passed", "message"),
+    [
+        (None, False, "no se pudo leer"),
+        ("db UP\ndb DOWN\n", False, "por caído"),
+        ("db DOWN\ndb UP\n", True, "se puede leer"),
+    ],
+)
+def test_the_check_of_a_monitor_names_what_would_stop_an_experiment(path, content, passed, message):
+    file = path.with_name("experiment.toml")
+    file.write_text(
+        "name = 'a'\n[put]\nurl = 'http://127.0.0.1/'\n[[fault]]\nname = 'db'\ninject = 'true'\nundo = 'true'\n"
+        "[monitor]\nlog = 'monitor.log'\ndown = '{component} DOWN'\nup = '{component} UP'\n"
+    )
+    if content:
+        path.write_text(content)
+    result = detection.check(Scope.of_file(Settings(), str(file)), seconds=0)
+    assert (result[0], message in result[1]) == (passed, True)
 
 
 def test_a_failed_command_is_named_with_its_last_line_and_without_its_arguments(tmp_path):
