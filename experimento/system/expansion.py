@@ -9,6 +9,7 @@ from comun.inputs.variables import Escape, Lookup, in_query, in_url, substitute
 from experimento.system import shell
 
 MAX_VARIABLES = 1_000  # in one value
+SHORTEST_SECRET = 6  # characters; masking a shorter value would garble other text
 _SHELL = {("put", "command"), ("witness", "command"), ("process", "start")}
 _SHELL |= {("fault", "inject"), ("fault", "undo"), ("monitor", "command")}
 BODIES = (("put", "body"), ("setup", "body"))

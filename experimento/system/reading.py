@@ -7,7 +7,7 @@ from dataclasses import dataclass, field, replace
 from difflib import get_close_matches
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
-from urllib.parse import urlsplit
+from urllib.parse import unquote, urlsplit
 
 from pydantic import ValidationError
 from pydantic_core import ErrorDetails
@@ -21,6 +21,7 @@ from comun.text import clean
 from experimento.account.brokers.address import BrokerAddress, with_prefix
 from experimento.account.structure import Part
 from experimento.system import env_file, expansion, shell
+from experimento.system.expansion import SHORTEST_SECRET
 from experimento.system.schema import DEFAULT_BROKER, Experiment
 
 if TYPE_CHECKING:
@@ -98,7 +99,16 @@ class System:
         if not url:
             return None
         parts = urlsplit(url)
-        return parts._replace(netloc=parts.netloc.rpartition("@")[2], query="", fragment="").geturl()
+        return parts._replace(
+            netloc=parts.netloc.rpartition("@")[2], path=self._shown_path, query="", fragment=""
+        ).geturl()
+
+    @property
+    def _shown_path(self) -> str:
+        """The request's path, with any segment that is a secret variable masked."""
+        secrets = {unquote(secret) for secret in self.secrets if len(secret) >= SHORTEST_SECRET}
+        segments = urlsplit(self.tables.put.url).path.split("/")
+        return "/".join("***" if unquote(segment) in secrets else segment for segment in segments)
 
     def at(self, url: str) -> "System":
         """Return a copy of the system with another request URL."""
@@ -109,7 +119,7 @@ class System:
     def asked(self) -> str:
         """A short label for the request, without secrets: method and path, task name or program."""
         put = self.tables.put
-        return f"{put.method} {urlsplit(put.url).path or '/'}" if put.url else put.task or shell.program(put.command)
+        return f"{put.method} {self._shown_path or '/'}" if put.url else put.task or shell.program(put.command)
 
     def defaults(self) -> dict[str, Any]:
         """Return the file's values as defaults for command-line options, by parameter name."""

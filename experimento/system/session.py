@@ -20,6 +20,7 @@ from comun.text import clean
 from experimento.system import cookies
 from experimento.system.answers import Answer
 from experimento.system.captures import captured
+from experimento.system.expansion import SHORTEST_SECRET
 from experimento.system.http_request import Built, Template, fill, fill_url, header
 from experimento.system.http_tables import HttpRequest, Setup
 
@@ -34,7 +35,6 @@ _LOGIN_PAGE = re.compile(
     re.IGNORECASE,
 )
 _LONG_PART = re.compile(r"[^\s;=]{16,}")  # one cookie of a Cookie header
-_SHORTEST_SECRET = 6  # characters; hiding a shorter value would garble other text
 
 
 class SetupFailed(ConfigurationError):
@@ -148,7 +148,7 @@ class Session:
     def keep_secret(self, values: Iterable[str]) -> None:
         """Add values for `hide` to mask."""
         for secret in (part for value in values for part in (value, *_LONG_PART.findall(value))):
-            if len(secret) >= _SHORTEST_SECRET:
+            if len(secret) >= SHORTEST_SECRET:
                 raw = secret.encode(errors="replace")
                 self._secrets |= {secret, quote(raw, safe=""), quote_plus(raw), json.dumps(secret)[1:-1]}
 

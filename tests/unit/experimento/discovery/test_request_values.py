@@ -54,7 +54,7 @@ def protected(options, **environment):
 )
 def test_a_secret_leaves_the_file_and_comes_back_unchanged(options):
     text, system = protected(options)
-    assert "hidden" not in text
+    assert "hidden" not in text + system.shown_url + system.asked
     assert "1234" not in text
     assert system.tables.put == type(system.tables.put)(**call_of(options).table())
 
