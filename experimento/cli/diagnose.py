@@ -10,7 +10,7 @@ import click
 from comun import files
 from comun.config.durations import spoken
 from comun.config.settings import Settings
-from comun.i18n.figures import figure
+from comun.i18n.figures import count
 from comun.i18n.language import _
 from experimento.cli.options import common as common_options
 from experimento.cli.options import system as system_options
@@ -58,9 +58,7 @@ from experimento.system.reading import System
 @click.option(
     "--seconds",
     type=Seconds(1, 3_600),
-    default=f"{proving.SECONDS:g}s",
-    show_default=True,
-    help=_("Con --prove: duración de la carga de cada fallo."),
+    help=_("Con --prove: duración de la carga de cada fallo; por omisión, de 15 a 120\u202fs según el ritmo."),
 )
 @click.option(
     "--before",
@@ -76,7 +74,7 @@ def command(
     described: System | None,
     prove: bool,
     rate: float,
-    seconds: float,
+    seconds: float | None,
     before: Path | None,
     out: Path,
 ) -> Exit:
@@ -88,32 +86,42 @@ def command(
     report = replace(inspect(described, workers), is_proved=prove)
     earlier = history.read(before) if before else history.earlier(out, report)
     folder = records.make_folder(out.resolve(), _("diagnostico"), datetime.now().astimezone(), is_run=False)
-    is_interrupted = False
-    if prove:
-        causes = {risk.diagnosis for each in (report, earlier or report) for risk in each.risks}
-        steps = proving.plan(described, workers, causes)
-        if not any(step.trial in (Trial.WORKER_KILL, Trial.CHILD_KILL) for step in steps):
-            report = replace(report, notes=(*report.notes, Fact("no_worker_process")))
-        settle = proving.settle_for(described, workers)
-        _announce(steps, rate, seconds, settle)
-        try:
-            for proof in _run(described, steps, proving.load_of(rate, seconds, settle), folder):
-                report = replace(report, proofs=(*report.proofs, proof))
-        except KeyboardInterrupt:  # the fault is already undone; the finished ones are worth keeping
-            report, is_interrupted = replace(report, notes=(*report.notes, Fact("interrupted"))), True
-        click.echo()
+    if not prove:
+        _show(report, earlier, folder)
+        return exit_of(report)
+    causes = {risk.diagnosis for each in (report, earlier or report) for risk in each.risks}
+    steps = proving.plan(described, workers, causes)
+    if not any(step.trial in (Trial.WORKER_KILL, Trial.CHILD_KILL) for step in steps):
+        report = replace(report, notes=(*report.notes, Fact("no_worker_process")))
+    seconds, settle = seconds or proving.seconds_for(rate), proving.settle_for(described, workers)
+    _announce(steps, rate, seconds, settle)
+    before_faults, is_interrupted = set(proving.restarted(described, steps)), False
+    try:
+        for proof in _run(described, steps, proving.load_of(rate, seconds, settle), folder):
+            report = replace(report, proofs=(*report.proofs, proof))
+    except KeyboardInterrupt:  # the fault is already undone; the finished ones are worth keeping
+        report, is_interrupted = replace(report, notes=(*report.notes, Fact("interrupted"))), True
+    click.echo()
     _show(report, earlier, folder)
+    for name, pid in sorted(set(proving.restarted(described, steps)) - before_faults):
+        click.echo(
+            _(
+                "«{name}» se ejecuta ahora en segundo plano, con el PID {pid}. Deténgalo con «kill {pid}» antes de "
+                "arrancar el suyo.",
+                name=name,
+                pid=pid,
+            )
+        )
     return Exit.INTERRUPTED if is_interrupted else exit_of(report)
 
 
 def _announce(steps: Sequence[proving.Step], rate: float, seconds: float, settle: float) -> None:
     click.echo(
         _(
-            "Se inyectarán: {faults}. Cada uno lleva {seconds} de carga a {rate} peticiones/s, y hasta {settle} de "
-            "espera.",
+            "Se ejecutarán: {faults}. Cada uno lleva unas {n} peticiones en {seconds}, y hasta {settle} de espera.",
             faults=", ".join(step.fault.name for step in steps),
+            n=count(max(1, round(rate * seconds))),
             seconds=spoken(seconds),
-            rate=figure(rate),
             settle=spoken(settle),
         )
     )
@@ -128,7 +136,8 @@ def _run(system: System, steps: Sequence[proving.Step], load: Load, folder: Path
     with interruptible(), alone(own):
         sandbox = Sandbox(own, settings, variables=Scope(settings, system.file.resolve()).environment)
         for trial, fault in steps:
-            click.echo(_("{name}: {title}…", name=fault.name, title=fault.title))
+            title = _("carga sin ningún fallo") if trial is Trial.BASELINE else fault.title
+            click.echo(_("{name}: {title}…", name=fault.name, title=title))
             proof = proving.proof_of(trial, play(fault, load, sandbox, folder / fault.name), folder)
             click.echo(f"  {render.proof_line(proof)}")
             yield proof

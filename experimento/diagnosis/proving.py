@@ -20,7 +20,8 @@ from experimento.findings.worker import Worker
 from experimento.system.reading import System
 
 RATE = 2.0  # requests per second, unless the file has a rate
-SECONDS = 15.0  # of load per fault
+_SECONDS = (15.0, 120.0)  # limits of the default load per fault
+_REQUESTS = 8  # per fault, within those limits
 _AWAITED = 120.0  # the longest visibility timeout that is waited out, in seconds
 _RESTORE = 110.0  # kombu looks for overdue messages every 100 s
 
@@ -56,6 +57,20 @@ def _worker_processes(system: System, workers: Sequence[Worker]) -> Iterator[tup
             if own := [worker for worker in workers if worker.key not in covered and pid_of(worker.process, pids)]:
                 covered.update(worker.key for worker in own)
                 yield process.name, {worker.pool for worker in own}
+
+
+def seconds_for(rate: float) -> float:
+    """Return the default duration of each fault's load."""
+    return float(min(max(_SECONDS[0], round(_REQUESTS / rate)), _SECONDS[1]))
+
+
+def restarted(system: System, steps: Sequence[Step]) -> Iterator[tuple[str, int]]:
+    """Yield the name and PID of each killed process that now runs from its `start` command."""
+    killed = {step.fault.arguments["process"] for step in steps if step.trial in (Trial.WORKER_KILL, Trial.BROKER_KILL)}
+    for process in system.tables.process:
+        if process.name in killed and process.start:
+            with suppress(SuiteError):
+                yield process.name, tree(system, process.name)[0]
 
 
 def settle_for(system: System, workers: Sequence[Worker]) -> float:

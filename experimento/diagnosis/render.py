@@ -45,10 +45,14 @@ def print_text(screen: Console, report: Report, before: Report | None) -> None:
     screen.print(versions_text(report.versions))
     for note in _notes(report):
         screen.print(_("Nota: {note}", note=note))
+    advised: list[tuple[str, str]] = []
     for entry in _entries(report):
+        rows, advice = entry.rows[:-2], entry.rows[-2:]  # the last remedy and its price
+        rows += [(_("Remedio"), _("El mismo que el anterior."))] if advice == advised else advice
+        advised = advice
         colour = "red" if entry.state is State.DEMONSTRATED else "yellow"
         screen.print(Text.assemble("\n", (entry.label, f"bold {colour}"), " · ", (entry.title, "bold")))
-        for label, text in entry.rows:
+        for label, text in rows:
             screen.print(f"  {label}: {text}", soft_wrap=True)
     if tradeoffs := _tradeoffs(report):
         screen.print(Text(f"\n{_('Límites de estos ajustes')}", style="bold"))
@@ -111,10 +115,12 @@ def _entry(report: Report, verdict: Verdict) -> Entry:
     risk = verdict.risk
     rows = [(_("Causa"), wording.explanation(risk))] if risk else []
     if risk and risk.tasks:
-        rows.append((_("Tareas"), wording.task_names(risk.tasks)))
+        rows.append((_("Tareas expuestas"), wording.task_names(risk.tasks)))
     for proof, finding in verdict.findings:
         text = describe(finding)["text"]
         outcome = text["headline"].removesuffix(finding.diagnosis.title).rstrip(" :·")  # the entry has that title
+        if f"`{finding.task}`" in text["evidence"]:
+            outcome = outcome.partition(" · ")[0]
         rows.append((_("Prueba"), f"`{proof.fault}`: {outcome}. {text['evidence']}".strip()))
     if risk and (outcome := wording.outcome_of_test(report, risk, verdict.state)):
         rows.append((_("Prueba"), outcome))

@@ -70,7 +70,7 @@ COLUMNS = {
     "failed": N_("Fallidas"),
     "lost": N_("Perdidas"),
     "duplicated": N_("Duplicadas"),
-    "pending": N_("Pendientes"),
+    "pending": N_("En curso"),
     "unknown": N_("Sin saberse"),
 }
 _NAMED = 5  # tasks named per risk

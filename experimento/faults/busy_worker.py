@@ -21,7 +21,7 @@ from experimento.supervision import rollback
 from experimento.system import processes
 from experimento.system.reading import System
 
-PATIENCE = 8.0  # seconds to wait for a running task
+PATIENCE = 20.0  # seconds to wait for a running task, and then for a reserved message
 _STALL = (
     1.5  # seconds that the pool stays suspended before the kill, while the main process acknowledges and prefetches
 )
@@ -67,6 +67,8 @@ def kill_busy(target: _Target, system: System, name: str, victim: str) -> list[i
         with suppress(psutil.NoSuchProcess):
             psutil.Process(pid).suspend()
     time.sleep(_STALL)
+    if victim == "worker" and busy in pool:  # a main process that is still awake can reserve messages
+        _wait_for_reservation(pids, system.journals)
     victims = [busy] if victim == "child" else list(dict.fromkeys((*pids, busy)))
     if victim == "worker":
         target.started_again(name)
@@ -76,25 +78,39 @@ def kill_busy(target: _Target, system: System, name: str, victim: str) -> list[i
     return victims
 
 
+def _wait_for_reservation(pids: Collection[int], folders: Iterable[Path]) -> None:
+    """Wait until one of these processes holds a message that has not started. At a low rate this takes a while."""
+    tasks, end = RunningTasks(folders), time.monotonic() + PATIENCE
+    while time.monotonic() < end and not any(pid_of(holder, pids) for holder in tasks.holders()):
+        time.sleep(0.1)
+
+
 class RunningTasks:
-    """Follows the ends of the journals, and tracks the tasks that have started and not ended."""
+    """Follows the ends of the journals, and tracks the tasks that a worker has and that have not ended."""
 
     def __init__(self, folders: Iterable[Path]) -> None:
         self._folders = list(folders)
         self._offsets: dict[Path, int] = {}
-        self._runners: dict[str, str] = {}  # task id → the journal's name of the process that runs it
+        self._last: dict[str, Event] = {}  # task id → its last receipt or start
         self._listed_at = -_RELIST
 
     def runners(self) -> set[str]:
         """Read the new lines, and return the journal's names of the processes that run a task."""
+        return self._processes(Kind.STARTED)
+
+    def holders(self) -> set[str]:
+        """Read the new lines, and return the names of the processes with a message that has not started."""
+        return self._processes(Kind.RECEIVED)
+
+    def _processes(self, kind: Kind) -> set[str]:
         if time.monotonic() - self._listed_at >= _RELIST:
             self._list_segments()
         for event in sorted(self._new_events(), key=lambda event: int(event.time)):
-            if event.kind == Kind.STARTED and not event.name.startswith("celery."):
-                self._runners[event.task] = event.process
+            if event.kind in (Kind.RECEIVED, Kind.STARTED) and not event.name.startswith("celery."):
+                self._last[event.task] = event
             elif event.kind in _ENDS:
-                self._runners.pop(event.task, None)
-        return set(self._runners.values())
+                self._last.pop(event.task, None)
+        return {event.process for event in self._last.values() if event.kind == kind}
 
     def _list_segments(self) -> None:
         self._listed_at = time.monotonic()

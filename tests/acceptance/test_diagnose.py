@@ -101,6 +101,7 @@ def test_the_losses_are_demonstrated_and_the_advised_change_removes_them(app):
     assert states(before)[Diagnosis.EARLY_ACK] is State.DEMONSTRATED, done.stdout
     assert states(before)[Diagnosis.KILLED_CHILD] is State.DEMONSTRATED, done.stdout
 
+    assert f"«kill {(app.folder / 'worker.pid').read_text().strip()}»" in done.stdout
     wait_until(lambda: any(worker.is_alive for worker in read_workers([app.journal])), 60)
     stop_workers(app)
     app.client.flushall()  # the messages that the first kill left unacknowledged
