@@ -89,6 +89,11 @@ def _run_checks(system: System, settings: Settings, wait: float) -> Iterator[Sai
             yield True, _("[[process]] {name}: PID {pid}", name=process.name, pid=pids[0])
         except SuiteError as exc:
             yield False, f"[[process]] {exc}"
+    if system.tables.monitor is not None and not system.is_suite:
+        from experimento.faults import detection, target  # noqa: PLC0415 only a file with [monitor] needs them
+
+        passed, message = detection.check(target.Scope(settings, system.file, system))
+        yield passed, f"[monitor] {message}"
 
 
 def _wait_until_reachable(system: System, wait: float) -> None:
