@@ -4,6 +4,9 @@ from enum import Enum
 
 from comun.i18n.language import N_, _
 
+SHORT_VISIBILITY = 120  # seconds: the timeout that SHORTER_VISIBILITY suggests
+_EXAMPLE = f'broker_transport_options = {{"visibility_timeout": {SHORT_VISIBILITY}}}'
+
 
 class Remedy(Enum):
     """A change to an application or its broker. The values are stored in run folders."""
@@ -50,7 +53,7 @@ class Remedy(Enum):
     @property
     def text(self) -> str:
         """The translated advice."""
-        return _(_TEXTS[self][0])
+        return _(_TEXTS[self][0], example=_EXAMPLE)
 
     @property
     def price(self) -> str:
@@ -78,8 +81,8 @@ _TEXTS = {  # advice and price
     ),
     Remedy.SHORTER_VISIBILITY: (
         N_(
-            "Reduzca `visibility_timeout` en `broker_transport_options`, y detenga los trabajadores con SIGTERM, que "
-            "devuelve sus mensajes enseguida."
+            "Reduzca `visibility_timeout` a algo más que la mayor espera más la ejecución, por ejemplo `{example}`. "
+            "Detenga los trabajadores con SIGTERM, que devuelve sus mensajes enseguida."
         ),
         N_("Una tarea que espera o dura más que ese plazo puede ejecutarse dos veces."),
     ),

@@ -90,7 +90,7 @@ def _markdown(text: str) -> str:
 
 
 def _is_name(text: str) -> bool:
-    return bool(text.strip()) and all(letter.isalnum() or letter in "_.-=' " for letter in text)
+    return bool(text.strip()) and all(letter.isalnum() or letter in "_.-=' {}:\"" for letter in text)
 
 
 def of_summary(summary: Mapping[str, Any]) -> list[Described]:

@@ -8,9 +8,8 @@ from experimento.account.endings import Ending, Fate
 from experimento.account.tasks import Stage, Task
 from experimento.findings.catalogue import Diagnosis
 from experimento.findings.finding import Fact
-from experimento.findings.remedies import Remedy
+from experimento.findings.remedies import SHORT_VISIBILITY, Remedy
 
-_SWEEP = 100  # seconds between a worker's searches for overdue messages (kombu: every 10 s, throttled by 10)
 _UNRECORDED = 3  # seconds after which a live worker would have recorded a message that it took
 _SILENT = 600  # seconds after which a holder that cannot be checked is suspect
 
@@ -110,7 +109,7 @@ def _returning(context: Context, taken: float | None, holder: Fact) -> Case:
         when = fact("returns", limit=timeout, until=until, seconds=left)
     else:
         when = fact("overdue", limit=timeout, until=until)
-    if timeout > _SWEEP and left > 0:
+    if timeout > SHORT_VISIBILITY and left > 0:
         remedy = Remedy.SHORTER_VISIBILITY
     else:
         remedy = Remedy.AWAIT_SWEEP if context.running else Remedy.START_WORKER

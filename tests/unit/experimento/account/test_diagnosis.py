@@ -298,6 +298,10 @@ def test_a_finding_is_stored_as_codes_and_later_codes_are_tolerated():
     assert (later.diagnosis, describe(later)["text"]["evidence"]) == (Diagnosis.UNDECIDED, "")
 
 
+def test_the_shorter_visibility_timeout_can_be_pasted():
+    assert '`broker_transport_options = {"visibility_timeout": 120}`' in Remedy.SHORTER_VISIBILITY.text
+
+
 def test_every_diagnosis_and_remedy_has_its_texts():
     assert all(diagnosis.title and diagnosis.remedy for diagnosis in Diagnosis)
     assert all(remedy.text and remedy.price for remedy in Remedy)
