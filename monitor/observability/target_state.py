@@ -96,7 +96,8 @@ def take(
         return state, []
     since = state.against_since if state.against else at
     state = replace(state, against=state.against + 1, against_since=since)
-    if state.against < (thresholds.successes if state.is_down else thresholds.failures):
+    needed = 1 if state.is_unconfirmed else thresholds.successes if state.is_down else thresholds.failures
+    if state.against < needed:
         return state, []
     after = replace(
         state, status=status, since=since, against=0, unobserved=state.against_unobserved, against_unobserved=0

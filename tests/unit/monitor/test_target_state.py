@@ -59,6 +59,7 @@ def times(incident):
         ("uuu", "down", [(0, 2.5, None, None)]),  # down from the start
         ("uAuuu", "down", [(2, 4.5, None, None)]),  # the streak starts after the success
         ("uuAA", "up", []),
+        ("uAuAu", "up", []),  # flapping from the start: the first success ends the unknown state
         ("AuuAuuA", "up", []),
         ("AuuuuAA", "up", [(1, 3.5, 5, 6.5)]),
         ("AuuuAuAA", "up", [(1, 3.5, 6, 7.5)]),  # one success is no recovery
