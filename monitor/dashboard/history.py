@@ -115,7 +115,8 @@ def _incident_flips(incidents: Sequence[Incident]) -> list[dict[str, Any]]:
         up, down = Status.AVAILABLE.name.lower(), incident.status.name.lower()
         if incident.recovered is not None:
             flips.append({"at": incident.recovered, "before": down, "after": up})
-        flips.append({"at": incident.first_failure, "before": up, "after": down})
+        if incident.was_up:  # as for the call center, the first state is no change
+            flips.append({"at": incident.first_failure, "before": up, "after": down})
     return flips
 
 

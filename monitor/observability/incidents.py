@@ -27,6 +27,7 @@ class Incident:
     closed: float | None = None  # the monitor decided that the target was up, and queued the alert
     unobserved: float | None = None  # seconds of the incident without answers
     uptime_before: float | None = None  # observed seconds from the previous recovery to `first_failure`
+    was_up: bool = True  # False if the target was down from its first answer
 
     @property
     def is_open(self) -> bool:

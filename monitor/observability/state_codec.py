@@ -54,6 +54,12 @@ def _microseconds(value: object) -> int:
     return count
 
 
+def _flag(value: object) -> bool:
+    if not isinstance(value, bool):
+        raise TypeError("not a boolean")
+    return value
+
+
 def _id(value: object) -> str:
     return "" if value == "" else parse_id(value)
 
@@ -85,5 +91,6 @@ _INCIDENT: dict[str, Callable[[Any], object]] = {
     ),
     "target": entries.text,
     "status": _failure,
+    "was_up": _flag,
     "cause": causes.unpack,
 }

@@ -145,7 +145,8 @@ def with_flip(state: TargetState, target: str, flip: Flip, now: float) -> Target
     uptime = None
     if previous and previous.recovered is not None and previous.closed is not None:
         uptime = elapsed(previous.recovered + unobserved, at)
-    opened = Incident(target, flip.after, at, flip.cause, detected=now, uptime_before=uptime)
+    was_up = flip.before is not None
+    opened = Incident(target, flip.after, at, flip.cause, detected=now, uptime_before=uptime, was_up=was_up)
     return replace(state, incident=opened, incidents=state.incidents + 1)
 
 

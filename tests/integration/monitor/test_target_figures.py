@@ -206,6 +206,16 @@ def test_a_target_that_is_down_from_the_start_sends_down_and_then_reminders(brok
     ]
 
 
+@pytest.mark.parametrize("name", ["api", "default"])
+def test_a_target_that_is_down_from_the_start_has_no_flip_from_available(broker_url, name):
+    suite = Suite(broker_url, alert_failures=3, alert_successes=2)
+    suite.answer(name, "uuuAA")
+    suite.look()
+    history = suite.get(f"/api/history?target={name}", "History")
+    assert [(flip["before"], flip["after"]) for flip in history["flips"]] == [("unavailable", "available")]
+    assert len(history["incidents"]) == 1
+
+
 @pytest.mark.parametrize("written", [False, True], ids=["not written", "written, but not confirmed"])
 def test_an_alert_is_queued_once_when_the_store_fails_during_the_write(suite, written):
     suite.answer("api", "Auuu")
