@@ -40,6 +40,7 @@ __all__ = ["app", "application", "celery", "server"]
 speak(settings.log_format, Role.API.id)  # in a worker, Celery's logging setup replaces this one
 client = store.connect(settings.store, timeout=0.5)  # the panel's requests time out after 2.5 s
 read = partial(snapshot.read, client, queues.connect(settings.broker_url, client, patience=1.0))
+calls = TargetCalls(bus.store)
 app = create_app(
     intake=intake,
     outbox=outbox,
@@ -47,8 +48,9 @@ app = create_app(
     given_up=partial(heartbeat.given_up, bus.store),
     check_store=partial(store_requirements.check, settings),
     targets=targets,
+    is_pending=calls.is_pending,
 )
-app.register_blueprint(make_heartbeats(targets, TargetCalls(bus.store).record))
+app.register_blueprint(make_heartbeats(targets, calls.record))
 app.register_blueprint(
     make_api(
         Sources(

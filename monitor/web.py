@@ -4,14 +4,15 @@ import math
 import threading
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from datetime import UTC, datetime
 from functools import cache
 from typing import Any
 
 from flask import Flask, Response, jsonify, request
-from werkzeug.exceptions import BadRequest, MethodNotAllowed, NotFound
+from werkzeug.exceptions import BadRequest, Conflict, MethodNotAllowed, NotFound
 
-from comun.config.targets import DEFAULT, NO_TARGETS, Targets
+from comun.config.targets import DEFAULT, NO_TARGETS, Target, Targets
 from comun.errors import ConfigurationError, MalformedMessage, StoreUnavailable
 from comun.i18n.language import _, speaking
 from comun.ids import key_of, parse_id
@@ -37,11 +38,13 @@ def create_app(
     given_up: Callable[[], list[str]] = list,
     check_store: Callable[[], None] = lambda: None,
     targets: Targets = NO_TARGETS,
+    is_pending: Callable[[Target], bool] = lambda target: False,
 ) -> Flask:
     """Build the Flask application from its collaborators, without opening any connection.
 
     `given_up` returns the names of the processes that the supervisor has stopped restarting. `check_store` raises
     ConfigurationError if the store does not meet the suite's requirements; once it passes, it is not called again.
+    `is_pending` tells whether a target is a heartbeat that has not called yet, but still has time.
     """
     app = Flask(__name__)
     app.json.ensure_ascii = False  # type: ignore[attr-defined]
@@ -60,6 +63,9 @@ def create_app(
         if name is None or name == DEFAULT:
             check_id = intake.accept()
         elif target := targets.named(name):
+            with suppress(StoreUnavailable):  # the intake counts and reports the refusal
+                if is_pending(target):
+                    raise Conflict(f"El destino «{name}» aún no ha enviado su latido, y todavía está a tiempo.")
             (check_id,) = intake.accept_for([target.key])
         else:
             raise NotFound(f"No hay ningún destino llamado «{clean(name, 64)}».")

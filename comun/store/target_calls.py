@@ -26,6 +26,10 @@ class Record(NamedTuple):
         """Return the seconds by which the next call is overdue; negative while there is still time."""
         return now - (max(self.called, self.since) or now) - heartbeat.period - heartbeat.grace
 
+    def is_pending(self, heartbeat: Heartbeat, now: float) -> bool:
+        """Return whether the target is within its allowance without having called: neither up nor down."""
+        return (not self.called or self.called < self.since) and self.lateness(heartbeat, now) <= 0
+
     def cause(self, heartbeat: Heartbeat, now: float) -> Cause | None:
         """Return the cause if the target is unavailable at `now`."""
         if self.lateness(heartbeat, now) <= 0:
@@ -63,11 +67,15 @@ class TargetCalls:
         now, records = self._read(targets)
         return [record.cause(_heartbeat(target), now) for target, record in zip(targets, records, strict=True)]
 
-    def visit(self, targets: Sequence[Target]) -> list[Target]:
-        """Note the scheduler's visit and return the targets to check.
+    def is_pending(self, target: Target) -> bool:
+        """Return whether this is a heartbeat target that a check could call neither available nor unavailable."""
+        if not isinstance(target.probe, Heartbeat):
+            return False
+        now, (record,) = self._read([target])
+        return record.is_pending(target.probe, now)
 
-        A target that is still within its allowance, without having called, is neither available nor unavailable.
-        """
+    def visit(self, targets: Sequence[Target]) -> list[Target]:
+        """Note the scheduler's visit and return the targets to check: those that are not pending."""
         now, records = self._read(targets)
         ready, fields = [], {}
         for target, stored in zip(targets, records, strict=True):
@@ -75,7 +83,7 @@ class TargetCalls:
             was_stopped = target.key not in self._visited or now - stored.seen > target.interval + PAUSE
             record = stored.visited(heartbeat, now, was_stopped=was_stopped)
             fields[f"{target.key}:since"], fields[f"{target.key}:seen"] = record.since, record.seen
-            if record.called >= record.since or record.lateness(heartbeat, now) > 0:
+            if not record.is_pending(heartbeat, now):
                 ready.append(target)
         if fields:
             with store.translated():

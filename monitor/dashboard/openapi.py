@@ -37,7 +37,7 @@ PROBLEMS = {
         "Sin token solo se atiende a esta máquina; ni nombres ajenos en Host, ni consultas de otro sitio o precargas."
     ),
     404: N_("No se conoce, o ya no se conserva."),
-    409: N_("Ahora no: ya hay una en marcha, o esa ya terminó."),
+    409: N_("Ahora no: ya hay una ejecución en marcha, esa ya terminó, o el destino de latido aún no tiene datos."),
     413: N_("El cuerpo es demasiado largo, o no dice cuánto mide."),
     415: N_("El cuerpo no es de tipo application/json."),
     503: N_("El broker no responde o hay demasiadas consultas en curso; Retry-After dice cuándo volver."),
@@ -109,7 +109,7 @@ def _paths() -> Json:
     state = {200: _ok("State"), 304: {"description": _("No ha cambiado desde ese ETag.")}}
     budget = _("El presupuesto de errores: fallos permitidos, fallos observados y cuándo se agota")
     svg, html, text = ({200: _answer(media, STRING, media)} for media in ("image/svg+xml", "text/html", "text/plain"))
-    request_check = _get(_("Pide el estado del receptor"), {200: accepted, 202: pending}, [wait, target], 404, 503)
+    request_check = _get(_("Pide el estado del receptor"), {200: accepted, 202: pending}, [wait, target], 404, 409, 503)
     request_check["get"]["description"] = _(WAITING, waiters=WAITERS)
     return {
         "/status": request_check,

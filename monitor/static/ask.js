@@ -53,6 +53,7 @@ function translated(cause) {
 }
 
 function whyRefused(response, { detail, title }) {
+  if (response.status === 409) return _('el destino aún no ha enviado su latido, y todavía está a tiempo');
   const said = LANGUAGE === 'es' ? detail : REFUSALS[response.headers.get('Retry-After')];
   return said ?? title ?? response.status;
 }

@@ -79,8 +79,11 @@ def test_a_heartbeat_target_is_not_checked_before_its_first_call(broker_url):
     job = Target("job", Heartbeat(3_600, 0), interval=2)
     scheduled = Scheduled(broker_url, job)
     calls = TargetCalls(scheduled.store)
+    assert (calls.is_pending(job), calls.is_pending(WEB)) == (True, False)
     assert scheduled.run(4) == {}
+    assert calls.is_pending(job)
     calls.record(job)
+    assert not calls.is_pending(job)
     assert scheduled.run(2) == {"job": 1}
     assert calls.causes([job]) == [None]
 

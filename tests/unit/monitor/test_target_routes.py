@@ -24,10 +24,10 @@ ID = for_target(new_id(NOW, 1), WEB.key)
 
 
 class Api:
-    def __init__(self, token=""):
+    def __init__(self, token="", **options):
         self.intake, self.results, self.record = Mock(), Mock(), Mock()
         self.intake.accept.return_value, self.intake.accept_for.return_value = new_id(NOW, 1), [ID]
-        app = create_app(intake=self.intake, outbox=Mock(), results=self.results, targets=TARGETS)
+        app = create_app(intake=self.intake, outbox=Mock(), results=self.results, targets=TARGETS, **options)
         app.register_blueprint(make_heartbeats(TARGETS, self.record))
         protect(app, refusal=guard(token=token, allow_public=False, heartbeat_tokens=tokens(TARGETS)), beat=Mock())
         self.client = app.test_client()
@@ -56,6 +56,13 @@ def test_an_unknown_target_is_not_found_and_makes_no_check(name):
     response = api.client.get("/status", query_string={"target": name})
     assert (response.status_code, response.mimetype) == (404, PROBLEM)
     assert api.intake.mock_calls == []
+
+
+def test_a_heartbeat_target_without_data_is_not_checked():
+    api = Api(is_pending=lambda target: target is JOB)
+    response = api.client.get("/status?target=job")
+    assert (response.status_code, response.mimetype, api.intake.mock_calls) == (409, PROBLEM, [])
+    assert api.client.get("/status?target=web").status_code == 200
 
 
 @pytest.mark.parametrize("path", [f"/status/{ID}", "/status?target=web&wait=1"])
