@@ -36,7 +36,8 @@ class Record(NamedTuple):
             return None
         if not self.called:
             return Cause(Code.NO_HEARTBEAT)
-        return Cause(Code.HEARTBEAT, f"{_shown(now - self.called)} > {_shown(heartbeat.period + heartbeat.grace)}")
+        waited, allowed = _shown(now - self.called), _shown(heartbeat.period + heartbeat.grace)
+        return Cause(Code.HEARTBEAT, f"> {allowed}" if waited == allowed else f"{waited} > {allowed}")
 
     def visited(self, heartbeat: Heartbeat, now: float, *, was_stopped: bool) -> "Record":
         """Return the record after a visit of the scheduler.

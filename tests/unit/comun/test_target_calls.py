@@ -14,6 +14,7 @@ T = 1_790_000_000.0
     ("record", "after", "cause"),
     [
         (Record(called=T), 70, None),
+        (Record(called=T), 70.01, Cause(Code.HEARTBEAT, "> 70 s")),  # not "70 s > 70 s"
         (Record(called=T), 70.5, Cause(Code.HEARTBEAT, "70.5 s > 70 s")),
         (Record(called=T), 7_500, Cause(Code.HEARTBEAT, "2 h 5 min > 70 s")),
         (Record(since=T), 70, None),
