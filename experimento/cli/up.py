@@ -9,6 +9,7 @@ from pathlib import Path
 import click
 
 from comun import logs_claim
+from comun.alerts.channels import channels
 from comun.config.settings import Settings, is_configured
 from comun.config.targets import NO_TARGETS
 from comun.errors import ConfigurationError, StoreUnavailable
@@ -91,6 +92,8 @@ def command(
     settings = target_checks.with_targets(Settings.load(), targets_file)
     check_targets = partial(target_checks.checked, settings, functions=Role.CALLCENTER in roles)
     targets = check_targets() if {Role.API, Role.MONITOR, Role.CALLCENTER}.intersection(roles) else NO_TARGETS
+    if Role.MONITOR in roles:
+        channels(settings)  # refuses an invalid ALERT_URLS before anything starts
     declared = services.read(services_file, services.base_environment(settings)) if services_file else []
     settings = settled(settings, port, host, logs=Role.LOGS in roles)
     for message in rollback.replay(settings.var_dir):

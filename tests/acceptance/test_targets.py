@@ -90,6 +90,14 @@ def test_a_bad_file_is_refused_before_anything_starts(launch_suite, targets, tex
 
 
 @pytest.mark.elsewhere
+def test_a_bad_alert_url_is_refused_before_anything_starts(launch_suite):
+    suite = launch_suite(ALERT_URLS="nothing://secret@127.0.0.1:1")
+    assert suite.process.wait(60) != 0
+    assert "ALERT_URLS: Apprise no acepta la dirección 1 (nothing://…)" in suite.output()
+    assert not suite.var_dir.exists()
+
+
+@pytest.mark.elsewhere
 def test_a_load_and_verify_stay_right_while_workers_are_killed(launch_suite, targets):
     suite = launch_suite(TARGETS=str(targets)).wait_ready()
     for name in ("callcenter", "logs", "monitor", "platform"):
