@@ -63,9 +63,7 @@ def create_app(
         if name is None or name == DEFAULT:
             check_id = intake.accept()
         elif target := targets.named(name):
-            with suppress(StoreUnavailable):  # the intake counts and reports the refusal
-                if is_pending(target):
-                    raise Conflict(f"El destino «{name}» aún no ha enviado su latido, y todavía está a tiempo.")
+            _refuse_pending(target, is_pending)
             (check_id,) = intake.accept_for([target.key])
         else:
             raise NotFound(f"No hay ningún destino llamado «{clean(name, 64)}».")
@@ -133,6 +131,12 @@ def wait_for(results: Results, check_id: str, seconds: float) -> Check | None:
         time.sleep(min(pause, max(0.0, deadline - time.monotonic())))
         pause = min(pause * 1.5, 0.1)
     return check
+
+
+def _refuse_pending(target: Target, is_pending: Callable[[Target], bool]) -> None:
+    with suppress(StoreUnavailable):  # the intake counts and reports that refusal
+        if is_pending(target):
+            raise Conflict(f"El destino «{target.name}» aún no ha enviado su latido, y todavía está a tiempo.")
 
 
 def _answer(check_id: str, check: Check | None, targets: Targets) -> Response:
