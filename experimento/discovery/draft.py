@@ -166,7 +166,9 @@ class Draft:
                                'NOMBRE".', node=node))  # fmt: skip
             if worker.key not in local:
                 continue
-            keys, remark, is_complete = restart.describe(local[worker.key], self.folder, self.vault, self.ours)
+            keys, remark, is_complete, is_guess = restart.describe(
+                local[worker.key], self.folder, self.vault, self.ours, self.server
+            )
             if any(
                 keys.get("command", 0) == other.get("command") and keys.get("cwd") == other.get("cwd")
                 for other in written
@@ -175,7 +177,12 @@ class Draft:
             written.append(keys)
             name = f"worker{len(written) if len(written) > 1 else ''}"
             table = toml_text.table("[[process]]", {"name": name, **keys}, {"": remark})
-            if is_complete:
+            if is_guess:
+                self.missing(_("Trabajador {node}: PID {pid}. setproctitle ha borrado su entorno, así que «start» usa "
+                               "las variables del servidor o de esta terminal: revíselas.",
+                               node=node, pid=worker.pid))  # fmt: skip
+                self.lines += table
+            elif is_complete:
                 self.found(_("Trabajador {node}: PID {pid}. {how}", node=node, pid=worker.pid,
                              how=_("Se reinicia con su mismo comando.") if "start" in keys else remark))  # fmt: skip
                 self.lines += table

@@ -4,14 +4,16 @@ import os
 import re
 import shlex
 import subprocess
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import NamedTuple
 
 import psutil
 
 from comun.i18n.language import _
+from experimento.discovery import titles
 from experimento.discovery.machine import DENIED, Local, relative
 from experimento.discovery.vault import Vault, holds_secret
 from experimento.system.expansion import is_secret
@@ -41,9 +43,10 @@ class Restart(NamedTuple):
     keys: dict[str, str]
     remark: str
     is_complete: bool = True
+    is_guess: bool = False  # `start` has the variables of another process
 
 
-def describe(worker: Local, folder: Path, vault: Vault, ours: Mapping[str, str]) -> Restart:
+def describe(worker: Local, folder: Path, vault: Vault, ours: Mapping[str, str], server: Sequence[Local] = ()) -> Restart:
     """Describe a worker for the experiment file in `folder`. `ours` is this process's environment."""
     keys = {**_locator(worker, folder), "part": "group"}
     supervisor, start = _supervisor(worker.pid)
@@ -51,23 +54,32 @@ def describe(worker: Local, folder: Path, vault: Vault, ours: Mapping[str, str])
         return Restart({**keys, "start": start}, "")
     if supervisor:
         return Restart(keys, _("Lo reinicia {supervisor}.", supervisor=supervisor))
+    if title := titles.parse(worker.words):
+        # Only an environment that enables the journal is known to be the application's.
+        environments = (*(process.environment or {} for process in server), ours)
+        environment = next((dict(one) for one in environments if "CELERY_LOADER" in one), None)
+        if environment and (words := titles.command(worker.pid, title)):
+            worker = replace(worker, words=words, environment=environment)
     if why := _obstacle(worker):
         return Restart({**keys, "start": "…"}, why, is_complete=False)
     remark = _("Si cambia las opciones o las variables del trabajador, cámbielas también aquí.")
-    return Restart({**keys, "start": _start(worker, folder, vault, ours)}, remark)
+    return Restart({**keys, "start": _start(worker, folder, vault, ours)}, remark, is_guess=title is not None)
 
 
 def _locator(worker: Local, folder: Path) -> dict[str, str]:
-    line = " ".join(worker.words)
+    title = titles.parse(worker.words)
+    arguments = title.arguments if title else worker.words
+    line = " ".join(arguments)
     if worker.cwd and (option := re.search(r"--pidfile[= ](\S+)", line)):
         with suppress(OSError, ValueError):
             if int((worker.cwd / option[1]).read_text()) == worker.pid:
                 return {"pid_file": relative(worker.cwd / option[1], folder)}
-    words = (
-        r"\S+" if _is_secret_word(worker.words, index) else _escape(word) for index, word in enumerate(worker.words)
+    words = " ".join(
+        r"\S+" if _is_secret_word(arguments, index) else _escape(word) for index, word in enumerate(arguments)
     )
-    title = re.match(r"\[celeryd: [^\]]*\]", line)  # setproctitle; the rest changes with the worker's state
-    pattern = _escape(title[0]) if title else f"^{' '.join(words)}$"
+    pattern = f"^{words}$"
+    if title:  # the worker's state comes between its name and its arguments
+        pattern = f"^{_escape(title.name)}" + (rf" \S+ \({words}\)" if arguments else "")
     return {"command": pattern, **({"cwd": relative(worker.cwd, folder)} if worker.cwd else {})}
 
 

@@ -1,8 +1,11 @@
 """The `[[process]]` tables and notes for workers that cannot simply be started again."""
 
 import json
+import mmap
 import os
+import re
 import socket
+import sys
 import tomllib
 
 import psutil
@@ -64,3 +67,49 @@ def test_a_system_that_hides_its_processes_gives_a_note_and_no_fault_target(tmp_
 )
 def test_only_a_foreground_loop_counts_as_a_supervisor(script, restarts):
     assert restart.loops_over_celery(script) == restarts
+
+
+TITLE = "[celeryd: w@h:MainProcess] -active- (-A shop -b redis://:hidden@h/0 worker -Q mail)"
+SERVER = machine.Local(1, environment={"CELERY_LOADER": "a:B", "APP_MODE": "1"})
+
+
+@pytest.fixture
+def titled(tmp_path, monkeypatch):
+    """Describe this process as a worker that has loaded setproctitle from a virtual environment."""
+    if sys.platform != "linux":
+        pytest.skip("needs the memory maps of a process")
+    library = tmp_path / "lib/python3/site-packages/setproctitle/_setproctitle.so"
+    library.parent.mkdir(parents=True)
+    library.write_bytes(b"\0")
+    (tmp_path / "bin").mkdir()
+    (tmp_path / "bin/python").symlink_to(sys.executable)
+    monkeypatch.setattr(restart, "_supervisor", lambda _pid: ("", ""))  # the test run may have one
+
+    def describe(title, server):
+        worker = machine.Local(os.getpid(), (title, "", ""), tmp_path, {})
+        return restart.describe(worker, tmp_path, Vault({}.get), {}, server)
+
+    with library.open("rb") as file, mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ):
+        yield describe
+
+
+def test_a_worker_with_a_process_title_is_restarted_from_its_virtual_environment(titled, tmp_path):
+    keys, _remark, is_complete, is_guess = titled(TITLE, [SERVER])
+    assert (is_complete, is_guess) == (True, True)
+    assert f"{tmp_path}/bin/python -m celery -A shop -b ${{WORKER_ARGUMENT}} worker -Q mail" in keys["start"]
+    assert "APP_MODE=1" in keys["start"]
+    assert "hidden" not in str(keys)
+    assert re.search(keys["command"], TITLE)
+    assert not re.search(keys["command"], TITLE.replace("mail", "video"))  # the same node name on another queue
+
+
+@pytest.mark.parametrize(
+    ("title", "server"),
+    [
+        (TITLE, []),  # no environment is known to be the application's
+        (TITLE[:-9], [SERVER]),  # truncated
+        ("[celeryd: w@h:MainProcess] -active- ()", [SERVER]),  # a script that calls `worker_main`
+    ],
+)
+def test_no_start_command_is_guessed_from_an_incomplete_title_or_environment(titled, title, server):
+    assert not titled(title, server).is_complete

@@ -1,0 +1,48 @@
+"""Rebuild the command of a worker whose command line and environment `setproctitle` has overwritten."""
+
+import re
+from collections.abc import Iterable
+from contextlib import suppress
+from pathlib import Path
+from typing import NamedTuple
+
+import psutil
+
+from experimento.discovery.machine import DENIED
+
+# celery.apps.worker.Worker.set_process_status: `[celeryd: NODE:MainProcess] -active- (ARGUMENTS)`
+_TITLE = re.compile(r"(\[celeryd: [^\]]*\])(?: \S+ \((.*)\)$)?")
+
+
+class Title(NamedTuple):
+    """A worker's process title. It has no `arguments` if it is truncated, and it keeps no quoting."""
+
+    name: str
+    arguments: tuple[str, ...]
+
+
+def parse(words: Iterable[str]) -> Title | None:
+    """Return the title that a process shows in place of its command line, if any."""
+    match = _TITLE.match(" ".join(words).strip())
+    return Title(match[1], tuple((match[2] or "").split())) if match else None
+
+
+def command(pid: int, title: Title) -> tuple[str, ...]:
+    """Return a command that is equivalent to the worker's, or () if it cannot be deduced."""
+    python = _interpreter(pid)
+    # celery.platforms.strargv drops the first argument if the program's path contains "manage".
+    if "worker" not in title.arguments or not python or "manage" in python:
+        return ()
+    return python, "-m", "celery", *title.arguments
+
+
+def _interpreter(pid: int) -> str:
+    """Return the Python of a process's virtual environment. Its executable is only the target of that link."""
+    with suppress(*DENIED, AttributeError):  # macOS has no memory_maps
+        process = psutil.Process(pid)
+        for library in (Path(mapping.path) for mapping in process.memory_maps()):
+            if library.name.startswith("_setproctitle."):  # PREFIX/lib/python3.X/site-packages/setproctitle/…
+                for python in (parent / "bin" / "python" for parent in library.parents[3:5]):
+                    if python.exists() and python.samefile(process.exe()):
+                        return str(python)
+    return ""
