@@ -219,6 +219,8 @@ def after_method_control(context: object, state: object, **_others: object) -> N
 def _inject(scope: Scope, fault: str, now: Callable[[], int]) -> tuple[int, int]:
     """Inject a fault, and return when the injection started and ended."""
     definition, target = scope.fault(fault), scope.target(fault)
+    if _trials and (pointer := _trials[0].pointer) and pointer.exists():  # written before the load's first request
+        target.load_began = pointer.stat().st_mtime_ns // 1_000
     _active.add(fault)
     events.tell("" if scope.system else target.broker_url, target.history, fault, Kind.INJECTED)
     start = now()

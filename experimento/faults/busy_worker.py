@@ -7,7 +7,7 @@ import time
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import AbstractContextManager, suppress
 from pathlib import Path
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
 import psutil
 
@@ -31,7 +31,16 @@ _RECENT = 1_000_000  # bytes read from the end of a segment, to find tasks that 
 _ENDS = (Kind.FINISHED, Kind.FAILED, Kind.RETRIED, Kind.REJECTED, Kind.REVOKED)
 
 
+class Requests(NamedTuple):
+    """The requests of one load. The loss of any other task would not appear in that load's account."""
+
+    since: int = 0  # microseconds since the epoch; a request with an earlier event is a backlog
+    tasks: Collection[str] = ()  # each request has a task with one of these names; empty: any
+
+
 class _Target(Protocol):
+    load_began: int
+
     def undone_by(self, *steps: rollback.Step) -> None: ...
     def started_again(self, name: str) -> None: ...
     def signalling(self, name: str) -> AbstractContextManager[None]: ...
@@ -60,15 +69,17 @@ def kill_busy(target: _Target, system: System, name: str, victim: str) -> list[i
     workers = [worker for worker in read_workers(system.journals) if pid_of(worker.process, pids)]
     mains = {pid_of(worker.process, pids) for worker in workers}
     pool = [child.pid for pid in mains for child in psutil.Process(pid).children()] if mains else pids[1:]
+    names = {system.tables.put.task, *(hop.task for hop in system.tables.hop)}
+    tasks = RunningTasks(system.journals, Requests(target.load_began, {name for name in names if name}))
     target.undone_by(*map(rollback.resume, pids))
     with target.signalling(name):
-        busy = suspend_busy(name, pool if victim == "child" else pids, system.journals)
+        busy = suspend_busy(name, pool if victim == "child" else pids, tasks)
     for pid in pool if victim == "worker" else ():
         with suppress(psutil.NoSuchProcess):
             psutil.Process(pid).suspend()
     time.sleep(_STALL)
     if victim == "worker" and busy in pool:  # a main process that is still awake can reserve messages
-        _wait_for_reservation(pids, system.journals)
+        _wait_for_reservation(pids, tasks)
     victims = [busy] if victim == "child" else list(dict.fromkeys((*pids, busy)))
     if victim == "worker":
         target.started_again(name)
@@ -78,18 +89,20 @@ def kill_busy(target: _Target, system: System, name: str, victim: str) -> list[i
     return victims
 
 
-def _wait_for_reservation(pids: Collection[int], folders: Iterable[Path]) -> None:
+def _wait_for_reservation(pids: Collection[int], tasks: "RunningTasks") -> None:
     """Wait until one of these processes holds a message that has not started. At a low rate this takes a while."""
-    tasks, end = RunningTasks(folders), time.monotonic() + PATIENCE
+    end = time.monotonic() + PATIENCE
     while time.monotonic() < end and not any(pid_of(holder, pids) for holder in tasks.holders()):
         time.sleep(0.1)
 
 
 class RunningTasks:
-    """Follows the ends of the journals, and tracks the tasks that a worker has and that have not ended."""
+    """Follows the ends of the journals, and tracks the unfinished tasks of a load that a worker has."""
 
-    def __init__(self, folders: Iterable[Path]) -> None:
-        self._folders = list(folders)
+    def __init__(self, folders: Iterable[Path], requests: Requests) -> None:
+        self._folders, self._requests = list(folders), requests
+        self._earlier: set[str] = set()  # ids of the requests that began before the load
+        self._named: set[str] = set()  # ids of the requests that have one of the load's tasks
         self._offsets: dict[Path, int] = {}
         self._last: dict[str, Event] = {}  # task id → its last receipt or start
         self._listed_at = -_RELIST
@@ -106,11 +119,19 @@ class RunningTasks:
         if time.monotonic() - self._listed_at >= _RELIST:
             self._list_segments()
         for event in sorted(self._new_events(), key=lambda event: int(event.time)):
+            if int(event.time) < self._requests.since:
+                self._earlier.add(event.request or event.task)
+            elif not self._requests.tasks or event.name in self._requests.tasks:
+                self._named.add(event.request or event.task)
             if event.kind in (Kind.RECEIVED, Kind.STARTED) and not event.name.startswith("celery."):
                 self._last[event.task] = event
             elif event.kind in _ENDS:
                 self._last.pop(event.task, None)
-        return {event.process for event in self._last.values() if event.kind == kind}
+        return {event.process for event in self._last.values() if event.kind == kind and self._is_of_load(event)}
+
+    def _is_of_load(self, event: Event) -> bool:
+        request = event.request or event.task
+        return request in self._named and request not in self._earlier
 
     def _list_segments(self) -> None:
         self._listed_at = time.monotonic()
@@ -151,12 +172,12 @@ def _innermost_pid(pid: int) -> int:
     return pid
 
 
-def suspend_busy(name: str, pids: Collection[int], folders: Iterable[Path]) -> int:
+def suspend_busy(name: str, pids: Collection[int], tasks: RunningTasks) -> int:
     """Suspend one of these processes in the middle of a task, and return its PID.
 
     The caller must have written an undo record that resumes them. Raises SuiteError, or psutil's errors.
     """
-    tasks, end = RunningTasks(folders), time.monotonic() + PATIENCE
+    end = time.monotonic() + PATIENCE
     handles = {pid: psutil.Process(pid) for pid in pids}
     known: dict[str, int | None] = {}
     while time.monotonic() < end:

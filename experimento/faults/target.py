@@ -105,6 +105,7 @@ class Target:
     """The supervised suite as the target of one fault: find its processes and write the fault's undo record."""
 
     system: System | None = None  # None: the suite
+    load_began = 0  # microseconds since the epoch; 0 if unknown
 
     def __init__(self, fault: str, settings: Settings | None = None) -> None:
         """Raises SuiteError if no suite is running."""
