@@ -46,7 +46,9 @@ class Restart(NamedTuple):
     is_guess: bool = False  # `start` has the variables of another process
 
 
-def describe(worker: Local, folder: Path, vault: Vault, ours: Mapping[str, str], server: Sequence[Local] = ()) -> Restart:
+def describe(
+    worker: Local, folder: Path, vault: Vault, ours: Mapping[str, str], server: Sequence[Local] = ()
+) -> Restart:
     """Describe a worker for the experiment file in `folder`. `ours` is this process's environment."""
     keys = {**_locator(worker, folder), "part": "group"}
     supervisor, start = _supervisor(worker.pid)

@@ -25,6 +25,7 @@ PATIENCE = 20.0  # seconds to wait for a running task, and then for a reserved m
 _STALL = (
     1.5  # seconds that the pool stays suspended before the kill, while the main process acknowledges and prefetches
 )
+_DECAY = 4.0  # seconds over which the run time asked of a task in the main process falls from _STALL to zero
 _POLL = 0.0005  # seconds; a trivial task runs for about a millisecond
 _RELIST = 0.5  # seconds between listings of the segments
 _RECENT = 1_000_000  # bytes read from the end of a segment, to find tasks that are already running
@@ -73,11 +74,14 @@ def kill_busy(target: _Target, system: System, name: str, victim: str) -> list[i
     tasks = RunningTasks(system.journals, Requests(target.load_began, {name for name in names if name}))
     target.undone_by(*map(rollback.resume, pids))
     with target.signalling(name):
-        busy = suspend_busy(name, pool if victim == "child" else pids, tasks)
+        busy = suspend_busy(name, pool if victim == "child" else pids, tasks, mains=mains)
     for pid in pool if victim == "worker" else ():
         with suppress(psutil.NoSuchProcess):
             psutil.Process(pid).suspend()
-    time.sleep(_STALL)
+    # A suspended main process (solo and thread pools) is killed at once. Redis would answer its pending BRPOP
+    # meanwhile, and that message would be lost to the suspension rather than to the kill.
+    if busy in pool:
+        time.sleep(_STALL)
     if victim == "worker" and busy in pool:  # a main process that is still awake can reserve messages
         _wait_for_reservation(pids, tasks)
     victims = [busy] if victim == "child" else list(dict.fromkeys((*pids, busy)))
@@ -107,15 +111,16 @@ class RunningTasks:
         self._last: dict[str, Event] = {}  # task id → its last receipt or start
         self._listed_at = -_RELIST
 
-    def runners(self) -> set[str]:
-        """Read the new lines, and return the journal's names of the processes that run a task."""
-        return self._processes(Kind.STARTED)
+    def runners(self) -> dict[str, float]:
+        """Read the new lines, and return each busy process's name and the seconds that its oldest task has run."""
+        events = sorted(self._unfinished(Kind.STARTED), key=lambda event: -int(event.time))
+        return {event.process: max(0.0, time.time() - int(event.time) / 1e6) for event in events}
 
     def holders(self) -> set[str]:
         """Read the new lines, and return the names of the processes with a message that has not started."""
-        return self._processes(Kind.RECEIVED)
+        return {event.process for event in self._unfinished(Kind.RECEIVED)}
 
-    def _processes(self, kind: Kind) -> set[str]:
+    def _unfinished(self, kind: Kind) -> list[Event]:
         if time.monotonic() - self._listed_at >= _RELIST:
             self._list_segments()
         for event in sorted(self._new_events(), key=lambda event: int(event.time)):
@@ -127,7 +132,7 @@ class RunningTasks:
                 self._last[event.task] = event
             elif event.kind in _ENDS:
                 self._last.pop(event.task, None)
-        return {event.process for event in self._last.values() if event.kind == kind and self._is_of_load(event)}
+        return [event for event in self._last.values() if event.kind == kind and self._is_of_load(event)]
 
     def _is_of_load(self, event: Event) -> bool:
         request = event.request or event.task
@@ -172,19 +177,24 @@ def _innermost_pid(pid: int) -> int:
     return pid
 
 
-def suspend_busy(name: str, pids: Collection[int], tasks: RunningTasks) -> int:
+def suspend_busy(name: str, pids: Collection[int], tasks: RunningTasks, *, mains: Collection[int | None] = ()) -> int:
     """Suspend one of these processes in the middle of a task, and return its PID.
 
+    One of the `mains` cannot acknowledge while it is suspended, so its task is first given time to run.
     The caller must have written an undo record that resumes them. Raises SuiteError, or psutil's errors.
     """
     end = time.monotonic() + PATIENCE
     handles = {pid: psutil.Process(pid) for pid in pids}
     known: dict[str, int | None] = {}
+    first_seen = 0.0
     while time.monotonic() < end:
-        for runner in tasks.runners():
+        for runner, seconds in tasks.runners().items():
             if runner not in known:
                 known[runner] = pid_of(runner, pids)
             if (pid := known[runner]) is None:
+                continue
+            first_seen = first_seen or time.monotonic()
+            if pid in mains and seconds < _STALL * (1 - (time.monotonic() - first_seen) / _DECAY):
                 continue
             handles[pid].suspend()
             while handles[pid].status() != psutil.STATUS_STOPPED and time.monotonic() < end:

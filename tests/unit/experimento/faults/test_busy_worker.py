@@ -1,7 +1,20 @@
 """The choice of the running task that a busy-worker fault kills."""
 
+import signal
+import subprocess
+import sys
+import time
+from unittest.mock import MagicMock, Mock
+
+import psutil
+import pytest
+
 from celery_accounting.event import compose
+from experimento.faults import busy_worker
 from experimento.faults.busy_worker import Requests, RunningTasks
+from experimento.findings.worker import Worker
+from experimento.supervision import rollback
+from experimento.system.reading import read
 
 
 def journal(folder, *events):
@@ -26,5 +39,34 @@ def test_a_backlog_and_a_periodic_task_are_not_victims(tmp_path):
         (170, "holder", "received", "c", "work"),
     )
     tasks = RunningTasks([tmp_path], Requests(since=100, tasks={"work"}))
-    assert (tasks.runners(), tasks.holders()) == ({"first", "successor"}, {"holder"})
-    assert RunningTasks([tmp_path], Requests(since=100)).runners() == {"beat", "first", "successor"}
+    assert (set(tasks.runners()), tasks.holders()) == ({"first", "successor"}, {"holder"})
+    assert set(RunningTasks([tmp_path], Requests(since=100)).runners()) == {"beat", "first", "successor"}
+
+
+@pytest.fixture
+def sleeper():
+    with subprocess.Popen([sys.executable, "-c", "input()"], stdin=subprocess.PIPE) as process:
+        yield process.pid, f"{process.pid}.{rollback.born(process.pid)}-0-token"
+        process.kill()
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="needs SIGSTOP")
+def test_a_main_process_gets_time_to_acknowledge_and_is_not_left_suspended_before_the_kill(
+    tmp_path, sleeper, monkeypatch
+):
+    (pid, process), started, suspensions = sleeper, time.time(), []
+    journal(tmp_path, (int(started * 1e6), process, "started", "a", "work"))
+    (tmp_path / "e.toml").write_text('name = "a"\napp.journals = "."\nput.task = "work"')
+    monkeypatch.setattr(busy_worker, "tree", lambda *_arguments: [pid])
+    monkeypatch.setattr(busy_worker, "read_workers", lambda _folders: [Worker("host", process, pool="solo")])
+    monkeypatch.setattr(
+        psutil.Process, "suspend", lambda self: (suspensions.append(time.time()), self.send_signal(signal.SIGSTOP))
+    )
+    pauses = []
+    monkeypatch.setattr(
+        busy_worker, "time", Mock(wraps=time, sleep=lambda seconds: (pauses.append(seconds), time.sleep(seconds)))
+    )
+    target = MagicMock(load_began=0)
+    assert busy_worker.kill_busy(target, read(tmp_path / "e.toml", {}.get), "worker", "worker") == [pid]
+    assert suspensions[0] > started + 1  # a lower bound, which a slow machine cannot break
+    assert max(pauses, default=0) < 0.1  # only polls
