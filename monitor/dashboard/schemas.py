@@ -18,6 +18,8 @@ from monitor.dashboard.json_schema import (
     one_of,
     ref,
 )
+from monitor.dashboard.json_schema import MICROSECONDS as MICROSECONDS  # noqa: PLC0414 released under this module's name
+from monitor.dashboard.json_schema import UUID_PATTERN as UUID_PATTERN  # noqa: PLC0414 likewise
 from monitor.dashboard.panel_state import DRAWN, RANKS, STATIONS
 
 

@@ -17,6 +17,7 @@ from comun.messages import LEGS, Check, Status
 from comun.store import IS_NEW, RUN, UNNUMBERED, Command, Write, entries
 from comun.store.script import Script
 from monitor.observability.batch_counters import aggregate
+from monitor.observability.counter_commands import GROWN_AT_ONCE as GROWN_AT_ONCE  # noqa: PLC0414 a released name
 from monitor.observability.counter_commands import (
     chunk_commands,
     chunk_key,
