@@ -18,13 +18,14 @@ class SuiteTarget:
         self.name, self._api = name, api
 
     def period(self) -> float:
-        """Return the seconds after which the monitor's schedule for this target repeats. Raises SuiteError."""
+        """Return the seconds between two checks of this target, or between its heartbeats. Raises SuiteError."""
         try:
-            return max(_TICK, float(self._api.target(self.name).get("interval") or 0))
+            target = self._api.target(self.name)
         except NotFound as exc:
             raise SuiteError(_("El monitor de la suite no tiene ningún destino «{name}».", name=self.name)) from exc
         except HttpError as exc:
             raise SuiteError(_("no se pudo leer el monitor: {detail}", detail=exc)) from exc
+        return max(_TICK, *(float(target.get(key) or 0) for key in ("interval", "period")))
 
     def read(self) -> list[Reading]:
         try:

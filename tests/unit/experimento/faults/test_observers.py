@@ -2,6 +2,7 @@
 
 import sys
 from contextlib import closing
+from types import SimpleNamespace
 
 import pytest
 from pydantic import ValidationError
@@ -12,6 +13,7 @@ from comun.http.client import Response
 from experimento.faults import commands, detection
 from experimento.faults.observers import State
 from experimento.faults.observers.log import LogCommand, LogFile, Patterns
+from experimento.faults.observers.suite import SuiteTarget
 from experimento.faults.observers.url import StateUrl, classify
 from experimento.faults.target import Scope
 from experimento.system.fault_tables import Monitor
@@ -178,6 +180,14 @@ def test_the_check_of_a_monitor_names_what_would_stop_an_experiment(path, conten
         path.write_text(content)
     result = detection.check(Scope.of_file(Settings(), str(file)), seconds=0)
     assert (result[0], message in result[1]) == (passed, True)
+
+
+@pytest.mark.parametrize(
+    ("row", "period"),
+    [({"interval": 5, "period": None}, 5), ({"interval": 10, "period": 60}, 60), ({"interval": None}, 1)],
+)
+def test_the_period_of_a_target_is_its_check_interval_or_its_heartbeat(row, period):
+    assert SuiteTarget(SimpleNamespace(target=lambda _name: row), "backup").period() == period
 
 
 def test_a_failed_command_is_named_with_its_last_line_and_without_its_arguments(tmp_path):
