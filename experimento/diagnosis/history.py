@@ -40,12 +40,15 @@ def earlier(out: Path, report: Report) -> Report | None:
     """Return the last diagnosis of the same file before its settings changed, one with faults if there is one.
 
     If the settings never changed, a proved diagnosis is compared with the previous proved one: the code may differ.
+    An interrupted proof never hides a finished one.
     """
     stored = sorted(_of_file(out, report.file), key=lambda other: other.time, reverse=True)
     changed = next((other.settings for other in stored if other.settings != report.settings), None)
     if changed is None:
-        return next((other for other in stored if report.is_proved and other.is_proved), None)
-    return max((other for other in stored if other.settings == changed), key=lambda other: other.is_proved)
+        candidates = [other for other in stored if report.is_proved and other.is_proved]
+    else:
+        candidates = [other for other in stored if other.settings == changed]
+    return max(candidates, key=lambda other: (other.is_proved, not other.is_interrupted), default=None)
 
 
 def _of_file(out: Path, file: str) -> Iterator[Report]:

@@ -66,3 +66,7 @@ class Report:
     proofs: tuple[Proof, ...] = ()
     is_proved: bool = False  # made with `--prove`
     version: int = VERSION
+
+    @property
+    def is_interrupted(self) -> bool:
+        return any(note.code == "interrupted" for note in self.notes)

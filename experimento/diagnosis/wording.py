@@ -119,6 +119,8 @@ def outcome_of_test(report: Report, risk: Risk, state: State) -> str:
         return ""
     if faults:
         return _("No se pudo inyectar {faults}.", faults=faults)
+    if report.is_interrupted:  # the file may well have the process
+        return _(NOTES["interrupted"])
     if trial is Trial.BROKER_KILL:
         return _("Para probarlo, añada al archivo un `[[process]]` llamado `broker`. El broker perderá sus datos.")
     return _("Para probarlo, añada al archivo un `[[process]]` por cada trabajador.")

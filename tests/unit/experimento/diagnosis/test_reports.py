@@ -161,3 +161,20 @@ def test_an_unreadable_diagnosis_is_skipped_unless_it_is_asked_for(tmp_path, tex
     assert history.earlier(tmp_path, report()) is None
     with pytest.raises(ConfigurationError, match=why):
         history.read(tmp_path / "0")
+
+
+def interrupted(time=2.0):
+    baseline = Proof(Trial.BASELINE, "nothing", counts={"accepted": 30})
+    return replace(report((EARLY,), baseline, time=time), notes=(Fact("interrupted"),))
+
+
+def test_an_interrupted_proof_does_not_ask_for_a_process_that_the_file_has():
+    assert "[[process]]" not in text_of(interrupted())
+
+
+@pytest.mark.parametrize("late", ["False", "True"])
+def test_an_interrupted_proof_does_not_hide_a_finished_one(tmp_path, late):
+    for name, stored in {"finished": report((EARLY,), kill()), "interrupted": interrupted()}.items():
+        (tmp_path / name).mkdir()
+        history.write(tmp_path / name, stored)
+    assert history.earlier(tmp_path, report((), kill(), late=late, time=3.0)).time == 1.0
