@@ -96,6 +96,7 @@ def command(
     seconds, settle = seconds or proving.seconds_for(rate), proving.settle_for(described, workers)
     _announce(steps, rate, seconds, settle)
     before_faults, is_interrupted = set(proving.restarted(described, steps)), False
+    were_running = proving.running(described)
     try:
         for proof in _run(described, steps, proving.load_of(rate, seconds, settle), folder):
             report = replace(report, proofs=(*report.proofs, proof))
@@ -112,6 +113,8 @@ def command(
                 pid=pid,
             )
         )
+    for name in sorted(were_running - proving.running(described)):
+        click.echo(_("«{name}» ya no está en marcha: revise su registro y arránquelo de nuevo.", name=name))
     return Exit.INTERRUPTED if is_interrupted else exit_of(report)
 
 

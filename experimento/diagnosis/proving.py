@@ -13,7 +13,7 @@ from experimento.faults.busy_worker import busy_faults, pid_of, tree
 from experimento.faults.catalogue import NOTHING, Fault
 from experimento.faults.experiment import Load
 from experimento.faults.runner import Played
-from experimento.faults.target import faults_for
+from experimento.faults.target import faults_for, is_there
 from experimento.findings.catalogue import Diagnosis
 from experimento.findings.finding import from_documents, to_document
 from experimento.findings.worker import Worker
@@ -71,6 +71,11 @@ def restarted(system: System, steps: Sequence[Step]) -> Iterator[tuple[str, int]
         if process.name in killed and process.start:
             with suppress(SuiteError):
                 yield process.name, tree(system, process.name)[0]
+
+
+def running(system: System) -> set[str]:
+    """Return the names of the processes that run and are not suspended."""
+    return {process.name for process in system.tables.process if is_there(process, system.folder)}
 
 
 def settle_for(system: System, workers: Sequence[Worker]) -> float:

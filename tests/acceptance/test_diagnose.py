@@ -9,8 +9,10 @@ import sys
 from contextlib import suppress
 
 import pytest
+from click.testing import CliRunner
 
 from experimento.account.worker_records import read_workers
+from experimento.cli import diagnose as diagnose_cli
 from experimento.diagnosis import history
 from experimento.diagnosis.verdicts import State, verdicts_of
 from experimento.exits import Exit
@@ -91,6 +93,14 @@ def test_journals_without_settings_are_a_configuration_error(app):
     done, report = diagnose(app, "--prove")
     assert (done.returncode, report) == (Exit.USAGE, None)
     assert "ningún trabajador ha registrado sus ajustes" in done.stderr
+
+
+def test_a_process_that_the_faults_left_dead_is_named(app, monkeypatch):
+    deploy(app, settle=5)
+    monkeypatch.chdir(app.folder)
+    monkeypatch.setattr(diagnose_cli, "_run", lambda *_arguments: stop_workers(app) or ())
+    options = ["--experiment", "experiment.toml", "--prove", "--out", str(app.folder / "runs")]
+    assert "«worker» ya no está en marcha" in CliRunner().invoke(diagnose_cli.command, options).output
 
 
 @pytest.mark.elsewhere
