@@ -117,10 +117,8 @@ def outcome_of_test(report: Report, risk: Risk, state: State) -> str:
         return _("Tras {faults} quedaron peticiones sin terminar o sin explicar.", faults=faults)
     if state is not State.UNTRIED:
         return ""
-    if faults:
-        return _("No se pudo inyectar {faults}.", faults=faults)
-    if report.is_interrupted:  # the file may well have the process
-        return _(NOTES["interrupted"])
+    if faults or report.is_interrupted:  # the file may well have the process
+        return _("No se pudo inyectar {faults}.", faults=faults) if faults else _(NOTES["interrupted"])
     if trial is Trial.BROKER_KILL:
         return _("Para probarlo, añada al archivo un `[[process]]` llamado `broker`. El broker perderá sus datos.")
     return _("Para probarlo, añada al archivo un `[[process]]` por cada trabajador.")
