@@ -12,6 +12,7 @@ from experimento.findings import render as finding_texts
 from experimento.judgement.models import Summary
 from experimento.judgement.wording import verdict_of
 from experimento.reconciliation.findings import FINDING_TITLES
+from experimento.reports.text import is_answers_only
 from experimento.runs.run_folder import FINDINGS
 from experimento.stats.verdict import Verdict
 
@@ -59,6 +60,8 @@ def _add_accounting(suite: ET.Element, summary: Summary) -> None:
         error.text = _clean("\n".join(f"{sample['id']} {sample['witness']}: {sample['detail']}" for sample in samples))
     elif gaps := summary.get("gaps"):
         ET.SubElement(case, "skipped", message=_clean("; ".join([*gaps, *summary["run"]["warnings"]])))
+    elif is_answers_only(summary):
+        ET.SubElement(case, "skipped", message=_("el sistema no tiene diarios ni testigos"))
     elif accounting is None:
         ET.SubElement(case, "skipped", message=_("la ejecución no se pudo conciliar"))
     if diagnoses := finding_texts.of_summary(summary):

@@ -186,6 +186,13 @@ def test_the_junit_report_counts_its_cases(name: str, failures: int, errors: int
     assert [case.get("name") for case in suite.iter("testcase")] == ["service>=99%", "lost==0", "contabilidad"]
 
 
+def test_the_junit_report_does_not_call_a_system_without_witnesses_unreconciled() -> None:
+    result = summary(RUNS["unreconciled"], "service>=99%")
+    result["run"]["plan"]["experiment"] = {}
+    case = ET.fromstring(render(result, "junit")).find("testcase[@name='contabilidad']/skipped")  # noqa: S314
+    assert case.get("message") == "el sistema no tiene diarios ni testigos"
+
+
 def test_the_junit_report_fails_only_what_the_run_as_a_whole_is_not_met_by() -> None:
     run = make_run(1000, fails=lambda number: number % 55 == 1 and number < 990)  # 18 failures: 1.4 % by chance
     alone, among_two = summary(run, "service>=99%"), summary(run, "service>=99%", "reported>=50%")
