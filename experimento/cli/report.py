@@ -46,7 +46,7 @@ from experimento.stats.outage import Outage
 def command(
     *, run: Path | None, runs: Path, texts: tuple[str, ...], outage: Outage | None, form: str, out: Path | None
 ) -> Exit:
-    folder = records.find_folder(run or runs / "latest")
+    folder = _run_folder(run or runs / "latest")
     plan = records.read_plan(folder)
     wanted = requirements(texts, (*plan.get("hops", HOPS), *plan.get("declared_hops", ())), with_fault=True)
     summary = judge(folder, wanted, outage)
@@ -55,3 +55,17 @@ def command(
     else:
         click.echo(render_text(summary, painter()) if form == "text" else formats.render(summary, form), nl=False)
     return Exit(summary["exit"])
+
+
+def _run_folder(path: Path) -> Path:
+    """Return the run at a path, which may also be the folder of `faults run` or of one of its faults."""
+    folder = records.find_folder(path)
+    if any(folder.glob("records*.jsonl")):
+        return folder
+    found = list(folder.glob("latest")) or sorted(folder.glob("*/latest"))
+    if len(found) > 1:
+        choices = ", ".join(str(path / each.parent.name) for each in found)
+        raise records.UnreadableRun(
+            _("{path} tiene varias ejecuciones; elija una: {choices}", path=path, choices=choices)
+        )
+    return records.find_folder(found[0]) if found else folder
