@@ -48,7 +48,7 @@ app = create_app(
     given_up=partial(heartbeat.given_up, bus.store),
     check_store=partial(store_requirements.check, settings),
     targets=targets,
-    is_pending=calls.is_pending,
+    calls=calls,
 )
 app.register_blueprint(make_heartbeats(targets, calls.record))
 app.register_blueprint(

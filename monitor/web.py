@@ -19,6 +19,7 @@ from comun.ids import key_of, parse_id
 from comun.ledger_format import lines_of
 from comun.messages import Check, Status
 from comun.store.outbox import Outbox
+from comun.store.target_calls import TargetCalls
 from comun.text import clean
 from monitor.intake import Intake
 from monitor.middleware import accepted, handle_error, problem
@@ -38,13 +39,13 @@ def create_app(
     given_up: Callable[[], list[str]] = list,
     check_store: Callable[[], None] = lambda: None,
     targets: Targets = NO_TARGETS,
-    is_pending: Callable[[Target], bool] = lambda target: False,
+    calls: TargetCalls | None = None,
 ) -> Flask:
     """Build the Flask application from its collaborators, without opening any connection.
 
     `given_up` returns the names of the processes that the supervisor has stopped restarting. `check_store` raises
     ConfigurationError if the store does not meet the suite's requirements; once it passes, it is not called again.
-    `is_pending` tells whether a target is a heartbeat that has not called yet, but still has time.
+    `calls` knows the heartbeat targets that have not called yet, but still have time.
     """
     app = Flask(__name__)
     app.json.ensure_ascii = False  # type: ignore[attr-defined]
@@ -63,7 +64,7 @@ def create_app(
         if name is None or name == DEFAULT:
             check_id = intake.accept()
         elif target := targets.named(name):
-            _refuse_pending(target, is_pending)
+            _refuse_pending(target, calls)
             (check_id,) = intake.accept_for([target.key])
         else:
             raise NotFound(f"No hay ningún destino llamado «{clean(name, 64)}».")
@@ -133,9 +134,9 @@ def wait_for(results: Results, check_id: str, seconds: float) -> Check | None:
     return check
 
 
-def _refuse_pending(target: Target, is_pending: Callable[[Target], bool]) -> None:
+def _refuse_pending(target: Target, calls: TargetCalls | None) -> None:
     with suppress(StoreUnavailable):  # the intake counts and reports that refusal
-        if is_pending(target):
+        if calls is not None and calls.is_pending(target):
             raise Conflict(f"El destino «{target.name}» aún no ha enviado su latido, y todavía está a tiempo.")
 
 

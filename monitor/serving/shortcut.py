@@ -27,7 +27,7 @@ from monitor.serving.fingerprint import fingerprint, is_library
 log = logging.getLogger(__name__)
 # Fingerprint of the view, middleware, guard, error handler and `Intake.accept`, whose behaviour `asgi.py` reproduces.
 # Update it only if the shortcut still responds as they do. `tests/unit/monitor/test_shortcut.py` shows the new value.
-VERIFIED_SOURCE = "eab00f3311ef5f35"
+VERIFIED_SOURCE = "830aaea5691d457f"
 
 # Attributes of the application that a plain check does not use, or that are examined separately.
 _EXEMPT_ATTRIBUTES = frozenset(

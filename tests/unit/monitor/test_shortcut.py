@@ -2,6 +2,8 @@
 
 import functools
 import importlib.util
+import os
+import subprocess
 import sys
 from pathlib import Path
 
@@ -12,6 +14,7 @@ from flask.sessions import SecureCookieSessionInterface
 from flask_cors import CORS
 from werkzeug.middleware.proxy_fix import ProxyFix
 
+from comun.installation import ROOT
 from monitor import web
 from monitor.serving.shortcut import VERIFIED_SOURCE, source_digest
 from tests.support.served import Served
@@ -85,6 +88,14 @@ def assert_off(served, caplog):
 def test_the_shipped_source_is_the_verified_one():
     """After an edit, make `monitor/serving/asgi.py` respond as the view does; only then update VERIFIED_SOURCE."""
     assert source_digest(Served().app) == VERIFIED_SOURCE
+
+
+def test_the_launcher_assembles_the_verified_application(tmp_path):
+    """A callable that only the launcher passes to the view would change the digest, and turn the shortcut off."""
+    code = "import monitor.app as m, monitor.serving.shortcut as s; print(s.source_digest(m.app))"
+    environment = {**os.environ, "VAR_DIR": str(tmp_path)}
+    done = subprocess.run([sys.executable, "-c", code], cwd=ROOT, env=environment, capture_output=True, check=True)
+    assert done.stdout.decode().strip() == VERIFIED_SOURCE
 
 
 @pytest.mark.parametrize("is_late", [False, True], ids=["at start", "after a check"])

@@ -1,5 +1,6 @@
 """`GET /status?target=` and `/heartbeat/<name>`, behind the access guard."""
 
+from types import SimpleNamespace
 from unittest.mock import Mock
 
 import pytest
@@ -59,7 +60,7 @@ def test_an_unknown_target_is_not_found_and_makes_no_check(name):
 
 
 def test_a_heartbeat_target_without_data_is_not_checked():
-    api = Api(is_pending=lambda target: target is JOB)
+    api = Api(calls=SimpleNamespace(is_pending=lambda target: target is JOB))
     response = api.client.get("/status?target=job")
     assert (response.status_code, response.mimetype, api.intake.mock_calls) == (409, PROBLEM, [])
     assert api.client.get("/status?target=web").status_code == 200
