@@ -18,6 +18,7 @@ from comun.config.settings import Settings
 from experimento.__main__ import main
 from experimento.exits import Exit
 from experimento.faults.catalogue import FAULTS
+from experimento.faults.target import faults_for
 from receptor_de_callcenter.components import connect
 from tests.acceptance.conftest import ROOT, Suite
 
@@ -59,7 +60,9 @@ def parsed(words: list[str]) -> click.Context:
 
 
 LINES = lines(PAGES[0])
-COMMANDS = [typed(line) for line in LINES]
+EXAMPLE = "examples/replicas"  # the last lesson runs on it, and the others on the suite
+FIRST_OF_EXAMPLE = LINES.index(f"python {EXAMPLE}/replicas.py start")
+COMMANDS = [typed(line) for line in LINES[:FIRST_OF_EXAMPLE]]
 OURS = [each.words[3:] for each in COMMANDS if each.words[:3] == ["python", "-m", "experimento"]]
 FAULTY = [words for words in OURS if words[:2] == ["faults", "run"]]
 
@@ -100,6 +103,21 @@ def test_each_variable_is_a_setting_and_its_value_is_allowed() -> None:
         model = Settings.load(variables).receptor
         if isinstance(model, Component):
             assert connect(model, 2.0, {})("an id") in (True, False)
+
+
+def test_the_lesson_on_the_example_uses_its_faults_and_variables():
+    file = ROOT / EXAMPLE / "experiment.toml"
+    sources = file.read_text() + (ROOT / EXAMPLE / "replicas.py").read_text()
+    assert LINES[FIRST_OF_EXAMPLE + 1] == f"export EXPERIMENT={EXAMPLE}/experiment.toml"
+    assert LINES[-1] == "unset EXPERIMENT"
+    for variables, words in map(typed, LINES[FIRST_OF_EXAMPLE + 2 : -1]):
+        assert all(name in sources for name in variables)
+        if words[1] == f"{EXAMPLE}/replicas.py":
+            assert words[2] in ("start", "stop")
+        else:
+            assert words[:5] == ["python", "-m", "experimento", "faults", "run"]
+            asked = parsed([*words[3:], "--experiment", str(file)]).params
+            assert set(asked["names"]) <= set(faults_for(asked["described"]))
 
 
 @pytest.mark.slow
