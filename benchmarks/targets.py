@@ -131,8 +131,9 @@ def _write_targets(path: Path, count: int, port: int, interval: float) -> Target
 
 def _poll_state(port: int, until: float) -> tuple[Sequence[float], bytes]:
     """Request the panel's state once a second. Return the seconds of each request, and the last body."""
-    waits, body = [], b""
-    while (began := time.monotonic()) < until:
+    waits: list[float] = []
+    body = b""
+    while (began := time.monotonic()) < until or not waits:  # a busy machine may have used up a short run already
         with urlopen(f"http://127.0.0.1:{port}/api/state", timeout=30) as response:
             body = response.read()
         waits.append(time.monotonic() - began)

@@ -193,5 +193,7 @@ def test_tasks_that_die_with_their_worker_belong_to_the_fault_and_recovery_inclu
     assert done.returncode == Exit.BROKEN, done.stdout
     (row,) = read(next(terminal.runs.glob("*/faults.json")))["faults"]
     assert row["before"]["good"] == row["before"]["total"]
-    assert row["during"]["total"] - row["during"]["good"] == row["lost"] > 0
+    assert row["lost"] > 0
+    # A message that was not yet acknowledged at the kill is held instead of lost.
+    assert row["during"]["total"] - row["during"]["good"] == row["lost"] + row["held"]
     assert row["recovery"] > 3_000_000  # a lower bound that the start script sets

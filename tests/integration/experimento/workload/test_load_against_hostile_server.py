@@ -89,10 +89,10 @@ def test_no_answer_fills_the_memory(behaviour: str) -> None:
 
 
 def test_the_time_allowed_is_that_of_the_whole_request() -> None:
-    with attacking("drip:6") as server:
-        made = put_on(server.url, timeout=1)
+    with attacking("drip:12") as server:
+        made = put_on(server.url, timeout=3)  # enough to connect on a busy machine
     assert Counter(record.outcome for record in made) == {Outcome.UNKNOWN: 4}
-    assert {record.reason for record in made} == {f"sin respuesta en 1{THIN}s"}
+    assert {record.reason for record in made} == {f"sin respuesta en 3{THIN}s"}
 
 
 def test_a_slow_answer_within_the_time_allowed_is_accepted() -> None:
