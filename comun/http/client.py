@@ -1,9 +1,11 @@
 """The HTTP client of the load generator, URL witnesses and the HTTP receptor; docs/http-client.md gives its limits."""
 
 import asyncio
+import string
 from collections.abc import Container, Mapping, Sequence
 from http import HTTPStatus
 from typing import NamedTuple
+from urllib.parse import quote, urlsplit
 
 import aiohttp
 from yarl import URL
@@ -15,7 +17,17 @@ from comun.http.errors import ClientLimit, HttpError, RedirectLimit
 from comun.i18n.language import _
 from comun.text import clean
 
-__all__ = ["REDIRECTS", "ClientLimit", "HttpError", "Response", "fetch", "fetch_all", "parse_url", "request"]
+__all__ = [
+    "REDIRECTS",
+    "ClientLimit",
+    "HttpError",
+    "Response",
+    "fetch",
+    "fetch_all",
+    "join_url",
+    "parse_url",
+    "request",
+]
 
 REDIRECTS = (301, 302, 303, 307, 308)
 MOST_REDIRECTS = 20  # as in the Fetch standard
@@ -33,15 +45,49 @@ class Response(NamedTuple):
 
 
 def parse_url(url: str) -> URL:
-    """Parse an HTTP or HTTPS URL. Raises ConfigurationError."""
+    """Parse an HTTP or HTTPS URL, keeping its path and query as written. Raises ConfigurationError."""
     try:
-        parsed = URL(url)
+        parsed = join_url(URL(), url)
         (parsed.raw_host or "").encode("idna")  # the resolver will encode it this way
         if parsed.scheme not in ("http", "https") or not parsed.raw_host or parsed.port == 0:
             raise ValueError(parsed.scheme or "—")
     except ValueError as exc:
         raise ConfigurationError(_("{url}: no es una dirección que se pueda pedir ({why})", url=url, why=exc)) from exc
     return parsed
+
+
+def join_url(base: URL, reference: str) -> URL:
+    """Resolve a reference such as a Location header (RFC 3986, section 5.2), without its fragment. Raises ValueError.
+
+    Escapes are kept, because a signature may cover them; `URL(...)` and `URL.join` would rewrite them. Only spaces,
+    control characters and non-ASCII text are percent-encoded.
+    """
+    reference = reference.strip().partition("#")[0]
+    parts = urlsplit(reference)
+    path, query = (quote(text, string.punctuation, errors="surrogateescape") for text in (parts.path, parts.query))
+    if parts.netloc or parts.scheme not in ("", base.scheme):
+        base = URL(f"{parts.scheme or base.scheme}://{parts.netloc}")
+    elif not path and "?" not in reference:
+        return base
+    elif not path.startswith("/"):
+        base_path = base.raw_path.removesuffix("?")
+        path = f"{base_path.rpartition('/')[0]}/{path}" if path else base_path
+    path = _remove_dot_segments(path)
+    if "?" in reference and not query:  # yarl has no other way to keep an empty query
+        path = f"{path or '/'}?"
+    return URL.build(scheme=base.scheme, authority=base.raw_authority, path=path, query_string=query, encoded=True)
+
+
+def _remove_dot_segments(path: str) -> str:
+    if "/." not in path:
+        return path
+    segments: list[str] = []
+    for segment in path.split("/")[1:]:
+        if segment == "..":
+            del segments[-1:]
+        elif segment != ".":
+            segments.append(segment)
+    return "/" + "/".join([*segments, ""] if path.endswith(("/.", "/..")) else segments)
 
 
 def fetch(
@@ -138,7 +184,7 @@ def _redirect_target(url: URL, location: str, status: int) -> URL:
     This keeps load and credentials away from third parties.
     """
     try:
-        target = url.join(URL(location)).with_fragment(None)
+        target = join_url(url, location)
         same_origin = (target.scheme, target.port) == (url.scheme, url.port)
     except ValueError as exc:
         raise HttpError(_("redirige a algo que no es una dirección"), detail="Location") from exc

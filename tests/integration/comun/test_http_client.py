@@ -145,6 +145,55 @@ def test_a_response_that_browsers_reject_is_a_failure(raw):
     assert (record.outcome, record.client_limit) == (Outcome.FAILED, False)
 
 
+AS_WRITTEN = [
+    "/login?next=%2Fhome",
+    "/query?full&city=Bogot%E1&q=a%20b",
+    "/a%2Fb/%7euser/%41;v=1?sig=a%2bb%3D&plus=a+b&&=",
+    "/100%?ids[]=1|2&at=12:00&url=http://a/../b?c",
+    "//a//%2e%2e/b",
+    "/empty?",
+    "?only=%3F",
+    "/a/./b/../c/..#fragment",
+]
+
+
+def curl(*arguments):
+    subprocess.run(["curl", "--globoff", "--silent", "--fail", *arguments], check=True, capture_output=True)
+
+
+@pytest.mark.parametrize("path", AS_WRITTEN)
+def test_a_path_and_query_arrive_as_curl_sends_them(path):
+    with answering(OK) as server:
+        url = server.url.removesuffix("/status") + path
+        curl(url)
+        fetch(url, timeout=5)
+        load(url)
+    assert [request.path for request in server.received] == [server.received[0].path] * 3
+
+
+@pytest.mark.parametrize("location", [*AS_WRITTEN[:4], "?q=%2f", "next%2Fpage", "../%7e//y", "./", "//HOST/x?%2F"])
+def test_a_location_is_followed_as_curl_follows_it(location):
+    start = "/a%2Fb/c%20d/start?k=%31"
+
+    def answer(request):
+        header = f"Location: {location.replace('HOST', server.url.split('/')[2])}"
+        return response(b"", header, status=308) if request.path == start else OK
+
+    with answering(answer) as server:
+        curl("--location", server.url.removesuffix("/status") + start)
+        fetch(server.url.removesuffix("/status") + start, timeout=5)
+    paths = [request.path for request in server.received]
+    assert paths[2:] == paths[:2]
+
+
+def test_only_what_a_request_line_cannot_hold_is_encoded():
+    moved = b"HTTP/1.1 308 Moved\r\nContent-Length: 0\r\nLocation: /Bogot\xe1 D.C.?q=\xc3\xb1\r\n\r\n"
+    with answering(lambda request: OK if "Bogot" in request.path else moved) as server:
+        fetch(server.url.removesuffix("/status") + "/año 1?q=a ñ%2F", timeout=5)
+    paths = [request.path for request in server.received]
+    assert paths == ["/a%C3%B1o%201?q=a%20%C3%B1%2F", "/Bogot%E1%20D.C.?q=%C3%B1"]
+
+
 def redirecting(status, target):
     return lambda request: OK if request.path == target else response(b"", f"Location: {target}", status=status)
 
