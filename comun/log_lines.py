@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from datetime import UTC, datetime
 from typing import Any
 
+from comun.secrets import mask
 from comun.text import SHOWN, clean, clean_lines
 
 NEXT_LINE = "\n    "  # indent continuation lines, so that they cannot pass for new records
@@ -23,7 +24,7 @@ class CleanRecord(logging.LogRecord):
     @exc_text.setter
     def exc_text(self, text: str | None) -> None:
         if text and len(text) > LONGEST_TRACE:
-            text = f"(+{len(text) - LONGEST_TRACE})…{text[-LONGEST_TRACE:]}"
+            text = f"(+{len(text) - LONGEST_TRACE})…{mask(text[-2 * LONGEST_TRACE :])[-LONGEST_TRACE:]}"
         self._exc_text = text and clean_lines(text).replace("\n", NEXT_LINE)
 
     def getMessage(self) -> str:
@@ -80,8 +81,8 @@ class _Escaped:
         return clean(self._value)
 
     def __repr__(self) -> str:
-        # Truncate first: the repr of 100 MB can take 400 MB.
-        return clean(repr(self._value[:SHOWN] if isinstance(self._value, str | bytes) else self._value))
+        # Truncate first, since the repr of 100 MB can take 400 MB, but not so soon that a secret is cut in two.
+        return clean(repr(self._value[: 4 * SHOWN] if isinstance(self._value, str | bytes) else self._value))
 
 
 def keep_clean() -> None:

@@ -1,8 +1,9 @@
-"""Escape and truncate untrusted text for terminals, tables, files and reports."""
+"""Mask, escape and truncate untrusted text for terminals, tables, files and reports."""
 
 import re
 
 from comun.i18n.language import text_of
+from comun.secrets import mask
 
 SHOWN = 500  # default limit, in characters
 # Characters that control a terminal, break or reorder a line, are invisible or cannot be encoded: DEL and C1, line and
@@ -20,13 +21,13 @@ _FORMULA = re.compile(r"\s*[=+\-@\uff0b\uff0d\uff1d\uff20]")  # full-width forms
 
 
 def clean(value: object, limit: int = SHOWN) -> str:
-    r"""Return `value` as one line, with control characters escaped (`\x1b`), truncated to `limit` characters.
+    r"""Return `value` as one line, without secrets, with control characters escaped (`\x1b`), cut at `limit`.
 
     A suffix gives the number of characters dropped. Backslashes are not escaped: the result is for display only.
     """
     text = _text(value)
     rest = len(text) - limit
-    shown = text[:limit]
+    shown = mask(text, end=limit)
     if not _is_plain(shown):
         shown = _CONTROLS.sub(_escaped, shown)
     if shown == text:
@@ -35,7 +36,8 @@ def clean(value: object, limit: int = SHOWN) -> str:
 
 
 def clean_lines(text: str) -> str:
-    """Escape every control character except the line feed."""
+    """Mask secrets, and escape every control character except the line feed."""
+    text = mask(text)
     return text if _is_plain(text.replace("\n", "")) else _CONTROLS_IN_LINES.sub(_escaped, text)
 
 

@@ -43,3 +43,9 @@ def _temporary_directory(tmp_path_factory: pytest.TempPathFactory) -> Iterator[N
         patch.setattr(tempfile, "tempdir", own)
         patch.setitem(current_process()._config, "tempdir", own)  # else multiprocessing makes one, and removes it later
         yield
+
+
+@pytest.fixture(autouse=True)
+def _own_secrets(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Forget the secrets that a test registers, which could be ordinary words in the next one."""
+    monkeypatch.setattr("comun.secrets._registered", {})

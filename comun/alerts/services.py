@@ -16,12 +16,12 @@ from comun.config.targets import DEFAULT
 from comun.errors import ConfigurationError
 from comun.i18n.language import _, choose, speaking
 from comun.messages import Status
+from comun.secrets import mask
 from comun.text import clean
 
 # Apprise's messages can quote parts of a URL, such as an ntfy topic. `send` returns them with those parts masked.
 logging.getLogger("apprise").propagate = False
 _HTTP_STATUS = re.compile(r"\berror[=:] ?([1-5]\d\d)\b")  # Apprise reports the status only in its log message
-_SHORTEST_SECRET = 4
 
 
 class Service:
@@ -42,8 +42,7 @@ class Service:
                 )
             )
         self.name = f"{scheme.lower()}-{hashlib.sha256(url.encode()).hexdigest()[:8]}"
-        parts = {part for text in (rest, unquote(rest)) for part in re.split(r"[/:@?&=,#]", text)}
-        self._secrets = sorted((part for part in parts if len(part) >= _SHORTEST_SECRET), key=len, reverse=True)
+        self._secrets = {part for text in (rest, unquote(rest)) for part in re.split(r"[/:@?&=,#]", text)}
 
     def send(self, alert: Mapping[str, Any], timeout: float) -> str | None:
         """Send an alert once. Return None on success, otherwise the reason. `timeout` is in seconds."""
@@ -62,9 +61,7 @@ class Service:
             messages = " ".join(entry.message for entry in result.logs()) or result.status.name
         if status := _HTTP_STATUS.search(messages):
             return f"HTTP {status[1]}"
-        for secret in self._secrets:
-            messages = messages.replace(secret, "***")
-        return clean(messages, 300)
+        return clean(mask(messages, self._secrets), 300)
 
 
 def _heading(alert: Mapping[str, Any]) -> tuple[str, apprise.NotifyType]:

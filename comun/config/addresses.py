@@ -35,7 +35,7 @@ def broker(text: str) -> str:
         return store(text)
     parts = _split(text)
     if parts is None or parts.query or parts.fragment:
-        raise ValueError(_("una dirección amqp://usuario:contraseña@servidor:puerto/anfitrión-virtual"))
+        raise ValueError(_("una dirección amqp://[usuario:contraseña@]servidor:puerto/anfitrión-virtual"))
     return text
 
 

@@ -15,6 +15,7 @@ from urllib.parse import parse_qsl, urlencode, urlsplit
 from comun.i18n.language import N_, _
 from comun.inputs import quantities
 from comun.inputs.quantities import or_none
+from comun.secrets import mask_url
 
 WEB = ("http", "https")
 COMPONENTS = (*WEB, "tcp", "redis", "rediss", "python")
@@ -85,7 +86,7 @@ class Component:
     @property
     def shown(self) -> str:
         """The target for display, without credentials or query string."""
-        return re.sub(r"//[^/]*@", "//***@", self.target.partition("?")[0])
+        return mask_url(self.target)
 
 
 def parse(text: str, *, strict: bool = True) -> Model | Component:

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 from urllib.parse import urlsplit
 
+from comun import secrets
 from comun.config import addresses, discovery, parsers
 from comun.config.receptor_model import TIMEOUTS, Component, Model, parse
 from comun.errors import ConfigurationError
@@ -146,12 +147,17 @@ class Settings:
                 except ValueError as exc:
                     secret = any(word in variable for word in ("TOKEN", "URL", "WEBHOOK", "HEADER"))
                     secret = secret or "@" in text or "://" in text
-                    shown = "***" if secret else text
+                    shown = secrets.MASK if secret else text
                     where = variable if _is_set(variable, environ) else item.metadata["file"]
                     raise ConfigurationError(
                         _("{where}={shown}: debe ser {wanted}", where=where, shown=shown, wanted=exc)
                     ) from None
-        return cls(**values).checked()
+        settings = cls(**values).checked()
+        secrets.register(settings.monitor_token, *settings.receptor_headers.values())
+        secrets.register(*secrets.list_url_secrets(settings.receptor_model))
+        for url in (settings.alert_webhook, settings.traces_url):
+            secrets.register(*secrets.list_url_secrets(url, is_private=True))
+        return settings
 
     def checked(self) -> "Settings":
         """Return these settings after checking that they are consistent. Raises ConfigurationError."""
@@ -211,16 +217,14 @@ def _spelled(value: object) -> str:
 def _masked(variable: str, text: str) -> str:
     """Mask the secrets in a setting's value. A URL keeps its scheme and host."""
     if any(word in variable for word in ("TOKEN", "COMMAND", "HEADER", "ALERT_URLS")):
-        return "***"
+        return secrets.MASK
     if variable == "RECEPTOR_MODEL":
         return parse(text).shown
     if not any(word in variable for word in ("URL", "WEBHOOK")):
         return text
     parts = urlsplit(text)
-    user, _, host = parts.netloc.rpartition("@")
-    is_hook = variable not in ("BROKER_URL", "STORE_URL")
-    path = "/***" if is_hook and parts.path.strip("/") else parts.path  # a webhook's path is a secret
-    return f"{parts.scheme}://{'***@' if user else ''}{host}{path}"
+    is_hook = variable not in ("BROKER_URL", "STORE_URL") and parts.path.strip("/")  # a webhook's path is a secret
+    return secrets.mask_url(f"{parts.scheme}://{parts.netloc}{f'/{secrets.MASK}' if is_hook else parts.path}")
 
 
 def shut_out_others(environ: MutableMapping[str, str] = os.environ) -> None:

@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 
 from comun import ids
 from comun.config.receptor_model import Component, Model
+from comun.secrets import mask
 
 DEFAULT = "default"  # the name of the call center; no named target may have it
 HEARTBEAT = "heartbeat"
@@ -64,9 +65,7 @@ class Target:
 
     def redact(self, text: str) -> str:
         """Return `text` with this target's secrets masked."""
-        for secret in sorted(self.secrets, key=len, reverse=True):
-            text = text.replace(secret, "***")
-        return text
+        return mask(text, self.secrets)
 
 
 class Targets:

@@ -15,6 +15,7 @@ from numbers import Integral
 from pathlib import Path
 
 from comun.installation import MODULE_COMMAND, invoked_command
+from comun.secrets import mask_registered
 
 LANGUAGES = ("es", "en")
 LOCALE = Path(__file__).resolve().parent / "locale"
@@ -99,7 +100,7 @@ def message(text: str, source: object, **values: object) -> Message:
 
 
 def _message(text: str, source: object, values: "dict[str, object]") -> Message:
-    result = Message(text)
+    result = Message(mask_registered(text))
     result.language = current()
     result.source, result.values = source, {name: _argument(value) for name, value in values.items()}
     return result
@@ -107,9 +108,11 @@ def _message(text: str, source: object, values: "dict[str, object]") -> Message:
 
 def _argument(value: object) -> object:
     """Reduce a value to text or a number: a message must not keep an exception and its frames alive."""
-    if isinstance(value, (str, float)):
+    if isinstance(value, float):
         return value
-    return int(value) if isinstance(value, Integral) else text_of(value)
+    if isinstance(value, Integral):
+        return int(value)
+    return mask_registered(value if isinstance(value, str) else text_of(value))
 
 
 def text_of(value: object) -> str:

@@ -10,12 +10,12 @@ from typing import Any
 from comun.errors import MalformedMessage
 from comun.i18n.language import _
 from comun.messaging.envelope import ENVELOPE, NONE, TEXT, WHOLE, Fields, check_fields, is_name
+from comun.secrets import mask
 
 PING = "ping"
 LARGEST = 65_536  # maximum bytes of a broadcast; `celery inspect ping` sends 700
 _MAX_DESTINATIONS = 1_000  # maximum destinations of a command
 _HARMLESS = {"enable_events", "disable_events", "heartbeat"}  # `control` commands that only concern events
-_SECRETS = re.compile(r"(?<=://)[^/\s]*(?=@)|(?<=password=)[^&\s'\"]*")  # in a URL
 _BROADCAST: Fields = {"body": TEXT, "content-type": ENVELOPE["content-type"]}
 _REPLY_TO: Fields = {
     "exchange": {str: re.compile(r"reply\.[\w.-]{1,200}\.pidbox").fullmatch},
@@ -57,7 +57,7 @@ def _without_secrets(command: Callable[..., Any], state: object, /, **arguments:
             return {key: masked(each) for key, each in value.items()}
         if isinstance(value, list | tuple):
             return [masked(each) for each in value]
-        return _SECRETS.sub("***", value) if isinstance(value, str) else value
+        return mask(value) if isinstance(value, str) else value
 
     return masked(command(state, **arguments))
 

@@ -15,6 +15,7 @@ from redis.retry import Retry
 from comun.errors import StoreUnavailable
 from comun.i18n.language import _
 from comun.reasons import reason
+from comun.secrets import mask_url
 from comun.store.sentinel import SentinelLoginRefused, way_to
 
 OUTBOX = "suite:outbox"  # sorted set: id → time of the next attempt by CLOCK, microseconds
@@ -117,9 +118,7 @@ def translated() -> Iterator[None]:
         raise StoreUnavailable(_("el broker no responde: {why}", why=_why(exc))) from exc
 
 
-def masked(url: str) -> str:
-    """Return a broker URL without credentials or options, for display."""
-    return re.sub(r"//.*@", "//***@", url.partition("?")[0])
+masked = mask_url  # its released name
 
 
 def _why(exc: redis.RedisError) -> str:

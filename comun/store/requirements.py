@@ -15,6 +15,7 @@ from comun.config.settings import Settings
 from comun.errors import ConfigurationError
 from comun.i18n.language import _
 from comun.messages import QUEUES
+from comun.secrets import mask_url
 from comun.store import entries
 
 _KEY = "suite:probe"
@@ -86,7 +87,7 @@ def _check_server(url: str, *, is_broker: bool, replicas: int, timeout: float) -
         raise ConfigurationError(
             _(
                 "el Redis de {url} no sirve para la suite: {causes}. Requisitos: docs/es/managed-redis.md",
-                url=store.masked(url),
+                url=mask_url(url),
                 causes="; ".join(causes),
             )
         )

@@ -15,6 +15,7 @@ from comun.errors import StoreUnavailable
 from comun.messages import Role, Status
 from comun.messaging import queues
 from comun.messaging.dead_letters import DeadLetters
+from comun.secrets import mask_url
 from comun.store import entries, heartbeat
 from comun.store.outbox import Outbox
 from experimento.supervision.dead_letter_notices import Newest
@@ -68,7 +69,7 @@ class Probes:
             url = self._broker_url
             self._queues.is_busy()
         except StoreUnavailable as exc:
-            return f"{store.masked(url)}: {exc}"
+            return f"{mask_url(url)}: {exc}"
         return ""
 
     def worker_beats(self, pid: int) -> bool:

@@ -11,12 +11,13 @@ from typing import Any, NamedTuple
 
 import psutil
 
-from comun import files, store
+from comun import files
 from comun.config.addresses import store_of
 from comun.config.discovery import STATE_FILE, SUPERVISOR_LOCK, supervisor_is_running
 from comun.config.settings import Settings, is_configured
 from comun.errors import StoreUnavailable, SuiteError
 from comun.i18n.language import _
+from comun.secrets import mask_url
 
 LOCK = "up.lock"
 
@@ -68,7 +69,7 @@ def explained(suite: Running, settings: Settings) -> Iterator[None]:
     try:
         yield
     except StoreUnavailable as exc:
-        address = store.masked(suite.store)
+        address = mask_url(suite.store)
         if suite.pid is not None:
             raise StoreUnavailable(f"{address}: {exc}.") from exc
         raise StoreUnavailable(

@@ -17,6 +17,7 @@ from comun.errors import ConfigurationError
 from comun.i18n.language import N_, _
 from comun.inputs import toml_errors, toml_reader
 from comun.inputs.toml_errors import Place, line_of
+from comun.secrets import register
 from comun.text import clean
 from experimento.account.brokers.address import BrokerAddress, with_prefix
 from experimento.account.structure import Part
@@ -199,6 +200,7 @@ class _Variables:
             raise ValueError(_("falta la variable de entorno {name}", name=name))
         if value and (name in self.stored or expansion.is_secret(name)):
             self.secrets.append(value)
+            register(value)
         return value
 
     def _content_type(self, place: Place) -> str:

@@ -20,6 +20,7 @@ from comun.http.client import HttpError, fetch
 from comun.i18n.figures import count
 from comun.i18n.language import _, current
 from comun.ledger_format import LEDGER
+from comun.secrets import mask_url
 from comun.store import receptor_choice
 from comun.store.outbox import Outbox
 from comun.text import clean
@@ -128,7 +129,7 @@ class Ledger:
         """Return the suite behind the address, if its outbox and ledger are on this machine. Raises Elsewhere."""
         suite = running.find(self.settings)
         if not _is_local(self.url):
-            raise Elsewhere(_("{url} está en otra máquina", url=store.masked(self.url)))
+            raise Elsewhere(_("{url} está en otra máquina", url=mask_url(self.url)))
         if not (suite.logs_dir / LEDGER).exists():
             raise Elsewhere(_("no hay libro de registro en {folder} (LOGS_DIR)", folder=suite.logs_dir))
         if suite.pid is None:
@@ -153,7 +154,7 @@ class Ledger:
             raise Elsewhere(
                 _(
                     "la carga fue a {url} y la suite que está en marcha aquí es {own}",
-                    url=store.masked(self.url),
+                    url=mask_url(self.url),
                     own=own,
                 )
             )
