@@ -8,12 +8,11 @@ import aiohttp
 
 from comun.causes import Cause, Code
 from comun.config.targets import Conditions
-from comun.http import client
+from comun.http import client, conditions
 from comun.http.body import BODY_LIMIT
 from comun.http.connection import Connection, Destination
 from comun.http.errors import ClientLimit, HttpError, RedirectLimit
 from comun.i18n.language import _
-from receptor_de_callcenter import conditions
 from receptor_de_callcenter.failures import Failure, chain, network_cause
 from receptor_de_callcenter.probes import Probe
 

@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from comun.causes import Cause, Code
 from comun.config.targets import Target
-from receptor_de_callcenter.conditions import check_latency
+from comun.http.conditions import check_latency
 from receptor_de_callcenter.event_loop import ProbeLoop, probe_loop
 from receptor_de_callcenter.failures import Failure, timeout_cause
 from receptor_de_callcenter.probes import Probe

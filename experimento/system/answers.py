@@ -3,18 +3,20 @@
 import json
 import re
 from collections.abc import Callable, Mapping
-from contextlib import suppress
 from typing import Any, NamedTuple
 
+from comun.http.conditions import MISSING, decode_text, find_mismatch, json_matches, value_at
+from comun.http.conditions import parse_json as parse_json  # noqa: PLC0414 a public name of this module
 from comun.i18n.language import _
 from comun.text import clean
 from experimento.runs.records import Outcome
-from experimento.system.schema import Id, Request, Scalar
+from experimento.system.schema import Id, Request
 
 REASON_KEPT = 200  # characters
 _VALUE_KEPT = 60  # characters
 ACCEPTED = 202  # RFC 9110: accepted even if the response has no id
 _USUAL = (0, 200, 201, ACCEPTED, 204)  # 0 is a command's exit code
+at, stands = value_at, json_matches  # released names
 
 
 class Answer(NamedTuple):
@@ -52,7 +54,7 @@ def read_answer(
         if request_id or code == ACCEPTED:
             return Outcome.ACCEPTED, request_id, None
         return Outcome.REFUSED, None, _("{code} sin el id de una consulta", code=code)
-    detail = next((value for key in ("detail", "title") if (value := at(document, f"/{key}"))), None)
+    detail = next((value for key in ("detail", "title") if (value := value_at(document, f"/{key}"))), None)
     why = clean(f"{code}: {hide(str(detail))}", REASON_KEPT) if detail else _("respuesta {code}", code=code)
     return Outcome.REFUSED, request_id, why
 
@@ -69,14 +71,14 @@ def client_limit(why: object) -> str:
 
 def _mismatch(answer: Answer, asked: Request, document: Any, hide: Callable[[str], str]) -> str:
     """Return how a response differs from `where`, `redirect` and `text`, or ""."""
-    for pointer, expected in asked.where.items():
-        if (actual := at(document, pointer)) != expected:
-            shown = (clean(hide(json.dumps(value, ensure_ascii=False)), _VALUE_KEPT) for value in (actual, expected))
-            return _("respuesta incorrecta: {pointer} es {actual} y se esperaba {expected}",
-                     pointer=pointer, actual=next(shown), expected=next(shown))  # fmt: skip
+    if mismatch := find_mismatch(asked.where, document):
+        values = None if mismatch.actual is MISSING else mismatch.actual, mismatch.expected
+        actual, expected = (clean(hide(json.dumps(value, ensure_ascii=False)), _VALUE_KEPT) for value in values)
+        return _("respuesta incorrecta: {pointer} es {actual} y se esperaba {expected}",
+                 pointer=mismatch.pointer, actual=actual, expected=expected)  # fmt: skip
     if asked.redirect and not re.search(asked.redirect, value_in(answer, header="Location")):
         return _("respuesta incorrecta: no redirige a «{pattern}»", pattern=clean(asked.redirect, _VALUE_KEPT))
-    if asked.text and not re.search(asked.text, answer.body.decode(errors="replace")):
+    if asked.text and not re.search(asked.text, decode_text(answer.body)):
         return _("respuesta incorrecta: no contiene «{pattern}»", pattern=clean(hide(asked.text), _VALUE_KEPT))
     return ""
 
@@ -97,47 +99,18 @@ def _doubt(answer: Answer, asked: Request, request_id: str | None) -> str:
     return ""
 
 
-def stands(where: Mapping[str, Scalar], answer: Any) -> bool:
-    """Return whether a JSON response, raw or parsed, has the expected value at each JSON pointer in `where`."""
-    document = parse_json(answer) if isinstance(answer, bytes) else answer
-    return all(at(document, pointer) == value for pointer, value in where.items())
-
-
-def at(document: Any, pointer: str) -> Any:
-    """Return the value at a JSON pointer (RFC 6901), or None if there is none."""
-    for part in pointer.split("/")[1:]:
-        step = part.replace("~1", "/").replace("~0", "~")
-        if isinstance(document, dict):
-            document = document.get(step)
-        elif isinstance(document, list) and step.isdecimal() and int(step) < len(document):
-            document = document[int(step)]
-        else:
-            return None
-    return document
-
-
-def parse_json(body: bytes) -> Any:
-    """Return the value of a JSON body, or None if it is not JSON."""
-    with suppress(ValueError, RecursionError):
-        try:
-            return json.loads(body)
-        except UnicodeDecodeError:  # browsers replace the bytes that are not UTF-8
-            return json.loads(body.decode(errors="replace"))
-    return None
-
-
 def value_in(answer: Answer, pointer: str = "", header: str = "", text: str = "", document: Any = None) -> str:
     """Return the value at a JSON pointer, in a header or in the body, narrowed by the expression `text`; or "".
 
     `document` is the parsed body, if the caller has it.
     """
     if pointer:
-        found = at(parse_json(answer.body) if document is None else document, pointer)
-        value = str(found) if isinstance(found, str | int) and not isinstance(found, bool) else ""
+        field = value_at(parse_json(answer.body) if document is None else document, pointer)
+        value = str(field) if isinstance(field, str | int) and not isinstance(field, bool) else ""
     elif header:
         value = next((value for name, value in answer.headers.items() if name.lower() == header.lower()), "")
     else:
-        value = answer.body.decode(errors="replace")
+        value = decode_text(answer.body)
     value = first_group(text, value) if text else value
     return value.encode(errors="backslashreplace").decode()  # lone surrogates cannot be written as UTF-8
 

@@ -6,7 +6,10 @@ import pytest
 
 from comun.causes import Cause, Code
 from comun.config.targets import Conditions
-from receptor_de_callcenter.conditions import check_body, check_certificate, check_latency
+from comun.http.conditions import MISSING, check_body, check_certificate, check_latency, json_matches, value_at
+from experimento.runs.records import Outcome
+from experimento.system.answers import Answer, read_answer
+from experimento.system.schema import Request
 
 
 @pytest.mark.parametrize(
@@ -47,3 +50,41 @@ def test_a_measurement_just_beyond_its_limit_is_not_rounded_to_the_limit():
     assert check_latency(conditions, 0.5) is check_certificate(conditions, 14 * 86_400) is None
     assert check_latency(conditions, 0.5001) == Cause(Code.LATENCY, "501 ms > 500 ms")
     assert check_certificate(conditions, 14 * 86_400 - 1) == Cause(Code.CERTIFICATE, "13.9 d < 14 d")
+
+
+@pytest.mark.parametrize(
+    ("body", "matches"),
+    [
+        ('{"a": [{"b/~": "ñ"}]}'.encode(), True),
+        ('{"a": [{"b/~": "ñ"}]}'.encode("utf-8-sig"), True),
+        ('{"a": [{"b/~": "ñ"}]}'.encode("utf-16-le"), True),
+        (b'{"a": {"0": {"b/~": "\\u00f1"}}, "stray": "\xe9"}', True),
+        (b'{"a": [{"b/~": "n"}]}', False),
+        (b'{"a": []}', False),
+        (b"null", False),
+        (b"<html>", False),
+    ],
+)
+def test_a_target_a_request_and_a_witness_agree(body, matches):
+    where = {"/a/0/b~1~0": "ñ"}
+    assert (check_body(Conditions(json=((("a", "0", "b/~"), "ñ"),)), body) is None) == matches
+    assert (read_answer(Answer(200, body), Request(where=where), "id")[0] is Outcome.ACCEPTED) == matches
+    assert json_matches(where, body) == matches
+
+
+@pytest.mark.parametrize(("actual", "expected"), [("1", True), ("0", False), ("true", 1), ("false", 0), ("1.0", True)])
+def test_where_accepts_a_number_for_a_boolean_with_one_warning_and_a_target_does_not(actual, expected, caplog):
+    key = f"is {actual}"
+    body = f'{{"{key}": {actual}, "other": 2}}'.encode()
+    for _repeat in range(2):
+        assert read_answer(Answer(200, body), Request(where={f"/{key}": expected}), "id")[0] is Outcome.ACCEPTED
+    (warning,) = caplog.messages
+    assert f"/{key}" in warning
+    assert warning.endswith(f"escriba {actual}")
+    assert not json_matches({f"/{key}": expected, "/other": True}, body)
+    assert check_body(Conditions(json=(((key,), expected),)), body).code is Code.JSON
+
+
+def test_a_missing_value_differs_from_null():
+    assert value_at({"a": None}, "/a", MISSING) is None
+    assert value_at({"a": None}, "/b", MISSING) is MISSING

@@ -1,0 +1,175 @@
+"""The response checker of targets, requests, witnesses and monitors.
+
+Each `check_` function returns the cause of a failure, or None.
+"""
+
+import json
+import logging
+import math
+from collections.abc import Iterable, Iterator, Mapping
+from functools import lru_cache
+from typing import Any, NamedTuple
+
+from comun.causes import Cause, Code
+from comun.config.targets import Conditions, JsonValue
+from comun.i18n.language import _
+from comun.text import clean
+
+log = logging.getLogger(__name__)
+MISSING: Any = object()  # a value that a document lacks, as opposed to null
+_DAY = 86_400.0
+# A response may hold secrets, so a cause quotes only numbers, booleans, null and these words.
+_STATES = frozenset(
+    (
+        *("up", "down", "ok", "ko", "pass", "warn", "warning", "fail", "failed", "failing", "failure", "error"),
+        *("healthy", "unhealthy", "degraded", "critical", "unknown", "available", "unavailable", "out_of_service"),
+        *("ready", "not_ready", "starting", "running", "stopping", "stopped", "maintenance", "online", "offline"),
+        *("green", "yellow", "red", "true", "false", ""),
+    )
+)
+_LARGEST_QUOTED = 1e6  # a longer number may be a code or an account
+
+
+class Mismatch(NamedTuple):
+    """A JSON value that is not the expected one."""
+
+    path: tuple[str, ...]
+    actual: Any  # MISSING if the document has no such value
+    expected: JsonValue
+
+    @property
+    def pointer(self) -> str:
+        return "".join(f"/{step.replace('~', '~0').replace('/', '~1')}" for step in self.path)
+
+
+def decode_text(body: bytes) -> str:
+    """Decode a UTF-8 body as browsers do: without its byte order mark, and with invalid bytes replaced."""
+    return body.decode(errors="replace").removeprefix("\ufeff")
+
+
+def parse_json(body: bytes, default: Any = None) -> Any:
+    """Return the value of a JSON body, or `default` if it is not JSON."""
+    try:
+        try:
+            return json.loads(body)  # also detects UTF-16 and UTF-32
+        except UnicodeDecodeError:
+            return json.loads(decode_text(body))
+    except (ValueError, RecursionError):
+        return default
+
+
+def split_pointer(pointer: str) -> tuple[str, ...]:
+    """Return the steps of a JSON pointer (RFC 6901)."""
+    return tuple([step.replace("~1", "/").replace("~0", "~") for step in pointer.split("/")[1:]])
+
+
+def value_at(document: Any, pointer: str, default: Any = None) -> Any:
+    """Return the value at a JSON pointer, or `default` if there is none."""
+    value = _look_up(document, split_pointer(pointer))
+    return default if value is MISSING else value
+
+
+def find_mismatch(where: Mapping[str, JsonValue], document: Any) -> Mismatch | None:
+    """Return the first value of a parsed document that differs from an experiment file's `where`, or None.
+
+    Released experiment files may rely on `true` matching 1 and `false` matching 0, so those match, with a warning.
+    """
+    for mismatch in _compare(((split_pointer(pointer), value) for pointer, value in where.items()), document):
+        if mismatch.actual != mismatch.expected:
+            return mismatch
+        _warn_of_type(mismatch.pointer, _to_json(mismatch.actual), _to_json(mismatch.expected))
+    return None
+
+
+def json_matches(where: Mapping[str, JsonValue], answer: Any) -> bool:
+    """Return whether a JSON response, raw or parsed, has the values in `where`; see `find_mismatch`."""
+    return find_mismatch(where, parse_json(answer) if isinstance(answer, bytes) else answer) is None
+
+
+def needs_body(conditions: Conditions) -> bool:
+    return bool(conditions.body_contains or conditions.body_matches or conditions.json)
+
+
+def check_status(conditions: Conditions, status: int) -> Cause | None:
+    return None if status in conditions.statuses else Cause(Code.STATUS, f"HTTP {status}")
+
+
+def check_body(conditions: Conditions, body: bytes) -> Cause | None:
+    """Evaluate the text and JSON conditions on a UTF-8 body."""
+    if not needs_body(conditions):
+        return None
+    text = decode_text(body)
+    for fragment in conditions.body_contains:
+        if fragment not in text:
+            return Cause(Code.BODY, f'body_contains "{fragment}"')
+    if conditions.body_matches and not conditions.body_matches.search(text):
+        return Cause(Code.BODY, f'body_matches "{conditions.body_matches.pattern}"')
+    return _check_json(conditions, body) if conditions.json else None
+
+
+def check_latency(conditions: Conditions, seconds: float) -> Cause | None:
+    if conditions.max_latency is None or seconds <= conditions.max_latency:
+        return None
+    return Cause(Code.LATENCY, f"{math.ceil(seconds * 1000)} ms > {conditions.max_latency * 1000:g} ms")
+
+
+def check_certificate(conditions: Conditions, seconds_left: float) -> Cause | None:
+    minimum = conditions.certificate_valid_for
+    if minimum is None or seconds_left >= minimum:
+        return None
+    unit, name = (_DAY, "d") if minimum >= _DAY else (3_600.0, "h")
+    return Cause(Code.CERTIFICATE, f"{math.floor(seconds_left / unit * 10) / 10:g} {name} < {minimum / unit:g} {name}")
+
+
+def _check_json(conditions: Conditions, body: bytes) -> Cause | None:
+    if (document := parse_json(body, MISSING)) is MISSING:
+        return Cause(Code.JSON, "body ≠ JSON")
+    for path, actual, expected in _compare(conditions.json, document):
+        return Cause(Code.JSON, f"{'.'.join(path)} = {_quote_value(actual)} ≠ {_to_json(expected)}")
+    return None
+
+
+def _compare(values: Iterable[tuple[tuple[str, ...], JsonValue]], document: Any) -> Iterator[Mismatch]:
+    """Yield each value that differs from the expected one, in value or in JSON type."""
+    for path, expected in values:
+        actual = _look_up(document, path)
+        if actual != expected or isinstance(actual, bool) != isinstance(expected, bool):  # in Python, True == 1
+            yield Mismatch(path, actual, expected)
+
+
+@lru_cache(maxsize=256)  # once for each condition, not for each response
+def _warn_of_type(pointer: str, actual: str, expected: str) -> None:
+    log.warning(
+        _(
+            "Aviso: where espera {expected} en {pointer} y la respuesta tiene {actual}. Se acepta, pero en JSON son "
+            "valores distintos: escriba {actual}",
+            pointer=clean(pointer, 60),
+            actual=actual,
+            expected=expected,
+        )
+    )
+
+
+def _look_up(value: Any, path: tuple[str, ...]) -> Any:
+    for step in path:
+        if isinstance(value, dict) and step in value:
+            value = value[step]
+        elif isinstance(value, list) and step.isdecimal() and int(step) < len(value):
+            value = value[int(step)]
+        else:
+            return MISSING
+    return value
+
+
+def _quote_value(value: Any) -> str:
+    if value is MISSING:
+        return "undefined"
+    if isinstance(value, str):
+        return _to_json(value) if value.lower() in _STATES else '"…"'
+    if isinstance(value, dict | list):
+        return "{…}" if isinstance(value, dict) else "[…]"
+    return _to_json(value) if value is None or abs(value) < _LARGEST_QUOTED else "…"
+
+
+def _to_json(value: JsonValue | None) -> str:
+    return json.dumps(value, ensure_ascii=False)
