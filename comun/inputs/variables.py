@@ -1,29 +1,49 @@
-"""Substitute `${NAME}` and `${NAME:-default}` in the values of a user's file."""
+"""Substitute `${NAME}`, `${NAME:-default}` and `${NAME:raw}` in the values of a user's file.
+
+`${'{id}'}` and `${'${NAME}'}` stand for the text between the quotes. The usual `$${NAME}` and `{{id}}` cannot be the
+escapes: they mean a dollar sign before a value, and an id in braces.
+"""
 
 import re
 from collections.abc import Callable
 from urllib.parse import quote
 
 VARIABLE = re.compile(r"\$\{(\w++)(?::-([^}]{0,4096}+))?\}")  # ${NAME} or ${NAME:-default}
+LITERAL = re.compile(r"\$\{'(?P<literal>(?:\{|\$[{\w])[^']{0,4096}+)'\}")  # its text starts with `{`, `${` or `$NAME`
+REFERENCE = re.compile(rf"\$\{{(\w++)(?::-([^}}]{{0,4096}}+)|(?P<raw>:raw))?\}}|{LITERAL.pattern}")  # any of the forms
 Lookup = Callable[[re.Match[str]], str | None]  # the value of a variable; None if its default applies
 Escape = Callable[[str, str, str], str]  # (value, expanded text before it, template after it)
 
+_SPECIAL = re.compile(r"\$\{(?:\w{1,256}\})?|\{[A-Za-z_]\w{0,256}\}")
 _ENCODED = re.compile(r"(?:[\w.~!$&'()*+,;=:-]|%[0-9A-Fa-f]{2})*", re.ASCII).fullmatch
 _NEXT_URL = re.compile(r";(?=[\w+]+://)")  # kombu's list of brokers
 _USERINFO_REST = re.compile(r"([^/@]*)@")
 
 
-def substitute(text: str, lookup: Lookup, escape: Escape | None = None) -> str:
-    """Replace the variables in `text`, escaping each value with `escape`. A default is not escaped."""
-    if escape is None or VARIABLE.fullmatch(text):  # a variable that is the whole value has the syntax of its key
-        return VARIABLE.sub(lambda variable: lookup(variable) or variable[2], text)
-    done, place = "", 0
-    for variable in VARIABLE.finditer(text):
-        done += text[place : variable.start()]
-        place = variable.end()
-        value = lookup(variable)
-        done += variable[2] if value is None else escape(value, done, text[place:])
-    return done + text[place:]
+def substitute(text: str, lookup: Lookup, escape: Escape | None = None, protect: Callable[[str], str] = str) -> str:
+    """Replace the variables in `text`, escaping each value with `escape`. A default or a `:raw` value is not escaped.
+
+    `protect` is applied to literal text and to `:raw` values, to hide their braces from a later pass.
+    """
+    is_whole = VARIABLE.fullmatch(text)  # a variable that is the whole value has the syntax of its key
+    parts, start = [], 0
+    for reference in REFERENCE.finditer(text):
+        parts.append(text[start : reference.start()])
+        start = reference.end()
+        if reference["literal"]:
+            parts.append(protect(reference["literal"]))
+        elif not (value := lookup(reference)):
+            parts.append(reference[2] or "")
+        elif reference["raw"]:
+            parts.append(protect(value))
+        else:
+            parts.append(value if escape is None or is_whole else escape(value, "".join(parts), text[start:]))
+    return "".join(parts) + text[start:]
+
+
+def escape_literal(text: str) -> str:
+    """Return the spelling of a text in which nothing is to be taken for a variable or a `{placeholder}`."""
+    return _SPECIAL.sub(r"${'\g<0>'}", text)
 
 
 def in_url(value: str, before: str, after: str) -> str:
