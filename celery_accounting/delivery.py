@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import platform
-import re
 from collections.abc import Mapping
 from datetime import timedelta
 from typing import Any
@@ -11,12 +10,11 @@ from typing import Any
 import celery
 import kombu
 
+from celery_accounting.masking import without_secrets
+
 _VISIBILITY_TIMEOUTS = {"redis": 3600, "sqs": 1800}  # kombu's defaults in seconds; other transports have none
 _TRANSIENT = (1, "transient")  # delivery modes that RabbitMQ keeps only in memory
 _KEY_OPTIONS = ("global_keyprefix", "sep", "master_name", "unacked_key", "unacked_index_key")
-_SCHEME = re.compile(r"[\w+.-]+")
-_NEXT_URL = re.compile(r";(?=[\w+.-]+://)")
-_PLAIN_SCHEMES = re.compile(r"rediss?|redis\+socket|sentinel|(py)?amqps?|db\+[\w+]+|file")  # secrets only before the @
 
 
 def describe(consumer: Any) -> dict[str, Any]:
@@ -79,23 +77,6 @@ def _task_settings(task: Any, worker: Any) -> dict[str, Any]:
         "ignore_result": bool(task.ignore_result),
         "serializer": str(task.serializer),
     }
-
-
-def without_secrets(urls: object) -> str:
-    """Return one URL or a failover list, with `***` for the user and password, and without the query."""
-    text = ";".join(map(str, urls)) if isinstance(urls, (list, tuple)) else urls
-    return ";".join(map(_masked, _NEXT_URL.split(text))) if isinstance(text, str) else ""
-
-
-def _masked(url: str) -> str:
-    scheme, separator, rest = url.partition("://")
-    if not _SCHEME.fullmatch(scheme):
-        return ""
-    location, _mark, query = rest.partition("?")
-    if "@" in query or not _PLAIN_SCHEMES.fullmatch(scheme):  # a secret could be anywhere in it
-        return scheme + separator
-    _login, at, address = location.rpartition("@")
-    return f"{scheme}{separator}{'***@' if at else ''}{address}"
 
 
 def _key_options(options: Mapping[str, Any]) -> dict[str, Any]:

@@ -14,6 +14,7 @@ import sys
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from contextvars import ContextVar
+from functools import cached_property
 from pathlib import Path
 from typing import Any
 
@@ -25,11 +26,11 @@ from celery_accounting.delivery import consumed, describe
 from celery_accounting.event import BROADCAST, ETA, IGNORED, REDELIVERED, REPLACED, REQUEUED, Kind
 from celery_accounting.identity import HEADER, belongs_to, carried_by, current
 from celery_accounting.journal import Journal
+from celery_accounting.masking import list_secrets, mask_message
 from celery_accounting.worker_record import WorkerRecord
 
 LONGEST_TEXT = 200  # maximum characters of an exception message
 _SCANNED = 4_096  # characters searched for credentials: a long token may reach past the recorded ones
-_USERINFO = re.compile(r"://[^/\s]*@")
 _DELAY = re.compile(r"^(?:[01]\.){28}")
 
 _log = logging.getLogger(__name__)
@@ -248,8 +249,13 @@ class Receivers:
             return REQUEUED if task.acks_late else "not requeued: acknowledged before"
         return self._in_words(reject, reject.reason)
 
+    @cached_property
+    def _secrets(self) -> list[str]:
+        """Read at the first failure, when the application has loaded its own `.env` file."""
+        return list_secrets(os.environ)
+
     def _in_words(self, exc: BaseException | None, reason: object = None) -> str:
-        """Format an exception as `Type: message`, masking URL credentials. `reason` replaces the message."""
+        """Format an exception as `Type: message`, without credentials. `reason` replaces the message."""
         if exc is None:
             return "unknown"
         kind = type(exc).__name__
@@ -259,7 +265,7 @@ class Receivers:
             text = str(exc if reason is None else reason)
         except Exception:  # noqa: BLE001 - a custom __str__ may raise anything
             text = ""
-        return f"{kind}: {_USERINFO.sub('://***@', text[:_SCANNED])}"[:LONGEST_TEXT] if text else kind
+        return f"{kind}: {mask_message(text[:_SCANNED], self._secrets)}"[:LONGEST_TEXT] if text else kind
 
 
 RECEIVERS = Receivers()

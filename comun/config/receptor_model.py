@@ -7,10 +7,11 @@ takes `latency=…`, `hang=1%` and `malformed=1%`. A real component is `http://�
 
 import re
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
+from contextlib import suppress
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import ClassVar, NamedTuple
-from urllib.parse import parse_qsl, urlencode, urlsplit
+from urllib.parse import SplitResult, parse_qsl, unquote_plus, urlsplit
 
 from comun.i18n.language import N_, _
 from comun.inputs import quantities
@@ -150,6 +151,23 @@ def _has_several(text: str) -> bool:
     return any(not re.search(r"[?&][^&=]*=[^&]*//[^&]*$", text[: mark.start()]) for mark in _NEXT.finditer(text))
 
 
+def parse_target(text: str) -> Model | Component:
+    """Parse the `url` of a named target. Unlike `parse`, it leaves an HTTP address whole.
+
+    Its `timeout` and `expect` parameters are the service's, and also the probe's options where they are valid ones.
+    """
+    kind = text.partition(":")[0].lower()
+    if kind not in WEB or _has_several(text):
+        return parse(text)
+    parameters = dict(_pairs(_split_address(text, kind).query))
+    component = Component(text, kind, text)
+    with suppress(ValueError):
+        component = replace(component, timeout=_timeout(parameters))
+    with suppress(ValueError):
+        component = replace(component, expect=_expected_status(parameters))
+    return component
+
+
 def _component(text: str, kind: str) -> Component:
     if kind == "python":
         target, _mark, query = text[len("python:") :].partition("?")
@@ -157,22 +175,28 @@ def _component(text: str, kind: str) -> Component:
         if not re.fullmatch(r"\w+(\.\w+)*:\w+", target) or given.keys() - {"timeout"}:
             raise ValueError(_("python:paquete.módulo:función, quizá con ?timeout=2s"))
         return Component(text, kind, target, timeout=_timeout(given))
-    try:
-        parts = urlsplit(text)
-        host, port = parts.hostname, parts.port
-    except ValueError:
-        host = port = None
-    if not host or (kind == "tcp" and port is None) or re.search(r"[\s\x00-\x1f]", text):
-        raise ValueError(_("una dirección {kind}://servidor:puerto…", kind=kind))
-    pairs = _pairs(parts.query)
-    own = _options(pair for pair in pairs if pair[0] in ("timeout", "expect"))
-    others = [pair for pair in pairs if pair[0] not in own]
+    parts = _split_address(text, kind)
+    own = _options(pair for pair in _pairs(parts.query) if pair[0] in ("timeout", "expect"))
+    others = "&".join(pair for pair in parts.query.split("&") if unquote_plus(pair.partition("=")[0]) not in own)
     if kind not in WEB and (others or "expect" in own):
         raise ValueError(_("de {kind}:// solo se admite la opción timeout", kind=kind))
-    status = _whole(own, "expect", 599) or 200
+    return Component(text, kind, parts._replace(query=others).geturl(), _timeout(own), _expected_status(own))
+
+
+def _split_address(text: str, kind: str) -> SplitResult:
+    with suppress(ValueError):
+        parts = urlsplit(text)
+        has_port = parts.port is not None
+        if parts.hostname and (has_port or kind != "tcp") and not re.search(r"[\s\x00-\x1f]", text):
+            return parts
+    raise ValueError(_("una dirección {kind}://servidor:puerto…", kind=kind))
+
+
+def _expected_status(given: Mapping[str, str]) -> int:
+    status = _whole(given, "expect", 599) or 200
     if status < 100:
         raise ValueError(_(_WRONG, name="expect", wanted=_("un código de HTTP, como 200")))
-    return Component(text, kind, parts._replace(query=urlencode(others)).geturl(), _timeout(own), status)
+    return status
 
 
 def _pairs(query: str) -> list[tuple[str, str]]:

@@ -246,12 +246,12 @@ def users_environment() -> dict[str, str]:
     return {**os.environ, **_shut_out}
 
 
-def variable(name: str) -> str | None:
+def variable(name: str, environ: Mapping[str, str] | None = None) -> str | None:
     """Return the value of a variable named in a user's file, or the content of `NAME_FILE`; None if unset.
 
     Raises ConfigurationError.
     """
-    return _given(name, f"{name}_FILE", users_environment()) or None
+    return _given(name, f"{name}_FILE", users_environment() if environ is None else environ) or None
 
 
 def is_configured(variable: str, environ: Mapping[str, str] = os.environ) -> bool:

@@ -1,21 +1,27 @@
-"""Validate one `[[target]]` table and build its `Target`."""
+"""The schema of the targets file, and the `Target` that each of its tables describes."""
 
 import math
 import re
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
-from difflib import get_close_matches
-from functools import partial
-from typing import Any, TypeVar
-from urllib.parse import parse_qsl, quote, quote_plus, unquote, urlsplit
+from pathlib import Path
+from typing import Annotated, Any, Self
+from urllib.parse import urlsplit
 
+from pydantic import ConfigDict, Field, model_validator
+
+from comun import formats, secrets
 from comun.config import parsers, receptor_model
 from comun.config.receptor_model import WEB, Component, Model
-from comun.config.targets import DEFAULT, Conditions, Heartbeat, JsonValue, Target
+from comun.config.targets import DEFAULT, Conditions, Heartbeat, JsonValue, Target, Targets
 from comun.i18n.language import _
 from comun.inputs import quantities, variables
+from comun.inputs.toml_reader import KeyPath
+from comun.inputs.typed_file import BadKeyError, Table, TypedFile, parsed_by
+from comun.text import clean
 
-T = TypeVar("T")
+VERSION = 1
+MAX_TARGETS = 10_000
 NAME = re.compile(r"[^\W_][\w.-]{0,63}")  # safe in a URL path, a store key, a metric label and a file name
 DAY = 86_400.0
 INTERVAL = 10.0  # default seconds between checks
@@ -39,153 +45,10 @@ _SYNONYMS = {
     "where": "json",
 }
 _HEADER_NAME = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+")
-_SHORTEST_SECRET = 4  # characters; masking shorter texts would garble messages
-
-
-class BadKeyError(ValueError):
-    """Raised when a key of a table is missing, unknown or has an invalid value. The text quotes no value."""
-
-    def __init__(self, key: str, why: object) -> None:
-        super().__init__(str(why))
-        self.key = key
-
-
-def build(table: Mapping[str, Any], variable: Callable[[str], str | None], timeout: float) -> Target:
-    """Return the target of a table. `variable` looks up `${NAME}`; `timeout` is the default. Raises BadKeyError."""
-    for key in table:
-        if key not in KEYS:
-            raise BadKeyError(key, unknown_key(key, KEYS))
-    values = _Values(table, variable)
-    name = name_of(table, variable)
-    if "heartbeat" in table:
-        values.allow((*_COMMON, *_OF_HEARTBEATS), "heartbeat")
-        target = _heartbeat(name, values)
-    elif "url" in table:
-        target = _probed(name, values, timeout)
-    else:
-        raise BadKeyError("url", _("falta; un destino que llama al monitor lleva heartbeat en su lugar"))
-    return replace(
-        target,
-        interval=values.get("interval", _time(0.1, DAY), target.interval),
-        failures=values.get("failures", _count, target.failures),
-        successes=values.get("successes", _count, target.successes),
-        objective=values.get("objective", parsers.share, None),
-        secrets=tuple(sorted({*_secrets(target, values.substituted)})),
-    )
-
-
-def name_of(table: Mapping[str, Any], variable: Callable[[str], str | None]) -> str:
-    """Return a table's name. Raises BadKeyError."""
-    return _Values(table, variable).required("name", _name)
-
-
-def unknown_key(key: str, known: tuple[str, ...]) -> str:
-    """Return the error text for an unknown key, with the closest valid one."""
-    synonym = _SYNONYMS.get(key.lower())
-    near = [synonym] if synonym in known else get_close_matches(key.lower(), known, n=1, cutoff=0.5)
-    if near:
-        return _("no se conoce; ¿será «{near}»?", near=near[0])
-    return _("no se conoce; las claves son {known}", known=", ".join(known))
-
-
-class _Values:
-    """The values of a table, with variables substituted as they are read."""
-
-    def __init__(self, table: Mapping[str, Any], variable: Callable[[str], str | None]) -> None:
-        self.table = table
-        self.substituted: set[str] = set()  # the variables' values in keys that may hold secrets
-        self._variable = variable
-
-    def get(self, key: str, parse: Callable[[Any], T], default: T) -> T:
-        return self.required(key, parse) if key in self.table else default
-
-    def required(self, key: str, parse: Callable[[Any], T]) -> T:
-        """Parse the value of `key`. `parse` raises ValueError with a description of the allowed values."""
-        if key not in self.table:
-            raise BadKeyError(key, _("falta"))
-        value = self._filled(self.table[key], key)
-        try:
-            return parse(value)
-        except quantities.AmbiguousQuantity as exc:
-            raise BadKeyError(key, exc) from None
-        except ValueError as exc:
-            raise BadKeyError(key, _("debe ser {allowed}", allowed=exc)) from None
-
-    def allow(self, keys: tuple[str, ...], kind: str) -> None:
-        for key in self.table:
-            if key not in keys:
-                raise BadKeyError(key, _("un destino de tipo {kind} no admite esta clave", kind=kind))
-
-    def _filled(self, value: Any, key: str) -> Any:
-        if isinstance(value, dict):
-            return {name: self._filled(inner, key) for name, inner in value.items()}
-        if isinstance(value, list):
-            return [self._filled(inner, key) for inner in value]
-        if not isinstance(value, str) or "${" not in value:
-            return value
-        escape = {"url": variables.in_url, "body_matches": lambda text, *_rest: re.escape(text)}.get(key)
-        return variables.substitute(value, partial(self._lookup, key), escape)
-
-    def _lookup(self, key: str, match: re.Match[str]) -> str | None:
-        value = self._variable(match[1]) or None
-        if value is None and match[2] is None:
-            raise BadKeyError(key, _("falta la variable de entorno {name}", name=match[1]))
-        if value and key in ("url", "headers", "token", "body_contains", "body_matches", "json"):
-            self.substituted.add(value)
-        return value
-
-
-def _heartbeat(name: str, values: _Values) -> Target:
-    period = values.required("heartbeat", _time(0.1, 366 * DAY))
-    grace = values.get("grace", _time(0, 366 * DAY), max(1.0, period / 10))
-    heartbeat = Heartbeat(period, grace, values.get("token", lambda value: parsers.token(_text(value)), ""))
-    # The grace period already absorbs a late call, so one failed check opens an incident.
-    return Target(name, heartbeat, interval=min(INTERVAL, max(1.0, period / 4)), failures=1, successes=1)
-
-
-def _probed(name: str, values: _Values, timeout: float) -> Target:
-    probe = values.required("url", _probe)
-    is_web = probe.kind in WEB
-    own = (*(_OF_HTTP if is_web else ()), *(_OF_HTTPS if probe.kind == "https" else ()))
-    values.allow((*_COMMON, *_OF_PROBES, *own), probe.kind)
-    statuses: frozenset[int] = frozenset()
-    if isinstance(probe, Component):
-        options = dict(parse_qsl(probe.text.partition("?")[2]))
-        for key, option in (("timeout", "timeout"), ("status", "expect")):
-            if key in values.table and option in options:
-                raise BadKeyError(key, _("la url ya lleva {option}=; deje solo uno de los dos", option=option))
-        timeout = probe.timeout or timeout
-        statuses = frozenset([probe.expect] if is_web else [])
-    timeout = values.get("timeout", _time(receptor_model.TIMEOUTS[0], LONGEST_TIMEOUT), timeout)
-    conditions = Conditions(
-        statuses=values.get("status", _statuses, statuses),
-        body_contains=values.get("body_contains", _texts, ()),
-        body_matches=values.get("body_matches", _pattern, None),
-        json=values.get("json", lambda value: tuple(_json_values(value, ())), ()),
-        max_latency=values.get("max_latency", _time(0.001, LONGEST_TIMEOUT), None),
-        certificate_valid_for=values.get("certificate_valid_for", _validity, None),
-    )
-    if conditions.max_latency is not None and conditions.max_latency > timeout:
-        raise BadKeyError("max_latency", _("no puede superar timeout ({timeout:g} s)", timeout=timeout))
-    return Target(name, probe, INTERVAL, timeout, values.get("headers", _headers, ()), conditions)
-
-
-def _secrets(target: Target, substituted: set[str]) -> Iterator[str]:
-    """Yield the texts to mask: variables' values outside the host, header values, and a URL's password."""
-    texts = substituted | {variables.in_url(value, "http://host/", "/") for value in substituted}  # as in a path
-    texts |= {
-        encode(value, errors="surrogateescape")
-        for value in substituted
-        for encode in (partial(quote, safe=""), quote_plus)
-    }
-    if isinstance(target.probe, Component) and target.kind != "python":
-        parts = urlsplit(target.probe.target)
-        origin = f"{parts.scheme}://{parts.netloc.rpartition('@')[2]}"
-        texts = {text for text in texts if text not in origin}
-        texts |= {parts.password or "", unquote(parts.password or ""), parts.query}
-    for _name, value in target.headers:
-        texts |= {value, value.rpartition(" ")[2]}
-    return (text for text in texts if len(text) >= _SHORTEST_SECRET)
+_ESCAPES: Mapping[str | int, variables.Escape] = {
+    "url": variables.in_url,
+    "body_matches": lambda value, _before, _after: re.escape(value),
+}
 
 
 def _text(value: object) -> str:
@@ -230,7 +93,7 @@ def _name(value: object) -> str:
 
 
 def _probe(value: object) -> Model | Component:
-    return receptor_model.parse(_text(value).strip())
+    return receptor_model.parse_target(_text(value).strip())
 
 
 def _statuses(value: object) -> frozenset[int]:
@@ -275,3 +138,173 @@ def _headers(value: object) -> tuple[tuple[str, str], ...]:
             return headers
     example = '{ Authorization = "Bearer ${TOKEN}" }'
     raise ValueError(_("una tabla de cabeceras de HTTP, en ASCII y de una línea, como {example}", example=example))
+
+
+class TargetTable(Table):
+    """One `[[target]]`. A key that is None has a default that depends on the kind of target."""
+
+    model_config = ConfigDict(use_attribute_docstrings=False)  # which would read this file in every process
+
+    name: Annotated[str, parsed_by(_name)]
+    interval: Annotated[float | None, parsed_by(_time(0.1, DAY))] = None
+    failures: Annotated[int | None, parsed_by(_count)] = None
+    successes: Annotated[int | None, parsed_by(_count)] = None
+    objective: Annotated[float | None, parsed_by(parsers.share)] = None
+    url: Annotated[Model | Component | None, parsed_by(_probe)] = None
+    timeout: Annotated[float | None, parsed_by(_time(receptor_model.TIMEOUTS[0], LONGEST_TIMEOUT))] = None
+    max_latency: Annotated[float | None, parsed_by(_time(0.001, LONGEST_TIMEOUT))] = None
+    headers: Annotated[tuple[tuple[str, str], ...], parsed_by(_headers)] = ()
+    status: Annotated[frozenset[int], parsed_by(_statuses)] = frozenset()
+    body_contains: Annotated[tuple[str, ...], parsed_by(_texts)] = ()
+    body_matches: Annotated[re.Pattern[str] | None, parsed_by(_pattern)] = None
+    json_values: Annotated[
+        tuple[tuple[tuple[str, ...], JsonValue], ...], parsed_by(lambda value: tuple(_json_values(value, ())))
+    ] = Field((), alias="json")
+    certificate_valid_for: Annotated[float | None, parsed_by(_validity)] = None
+    heartbeat: Annotated[float | None, parsed_by(_time(0.1, 366 * DAY))] = None
+    grace: Annotated[float | None, parsed_by(_time(0, 366 * DAY))] = None
+    token: Annotated[str, parsed_by(lambda value: parsers.token(_text(value)))] = ""
+
+    @model_validator(mode="after")
+    def _has_keys_of_its_kind(self) -> Self:
+        allowed: tuple[str, ...]
+        if self.heartbeat:
+            kind, allowed = "heartbeat", _OF_HEARTBEATS
+        elif self.url:
+            kind = self.url.kind
+            allowed = (*_OF_PROBES, *(_OF_HTTP if kind in WEB else ()), *(_OF_HTTPS if kind == "https" else ()))
+        else:
+            raise BadKeyError("url", _("falta; un destino que llama al monitor lleva heartbeat en su lugar"))
+        for name, field in type(self).model_fields.items():
+            if name in self.model_fields_set and (key := field.alias or name) not in (*_COMMON, *allowed):
+                raise BadKeyError(key, _("un destino de tipo {kind} no admite esta clave", kind=kind))
+        return self
+
+    def build_target(self, default_timeout: float, values: list[str]) -> Target:
+        """Return the target. `values` are those of the variables that may hold its secrets."""
+        target = self._build_probed(self.url, default_timeout) if self.url else self._build_heartbeat()
+        return replace(
+            target,
+            interval=self.interval or target.interval,
+            failures=self.failures or target.failures,
+            successes=self.successes or target.successes,
+            objective=self.objective,
+            secrets=_list_secrets(target, values),
+        )
+
+    def _build_heartbeat(self) -> Target:
+        period = self.heartbeat or 0.0
+        heartbeat = Heartbeat(period, max(1.0, period / 10) if self.grace is None else self.grace, self.token)
+        # The grace period already absorbs a late call, so one failed check opens an incident.
+        return Target(self.name, heartbeat, interval=min(INTERVAL, max(1.0, period / 4)), failures=1, successes=1)
+
+    def _build_probed(self, probe: Model | Component, timeout: float) -> Target:
+        statuses = self.status
+        if isinstance(probe, Component):
+            timeout = probe.timeout or timeout
+            statuses = statuses or frozenset([probe.expect] if probe.kind in WEB else [])
+        conditions = Conditions(
+            statuses,
+            self.body_contains,
+            self.body_matches,
+            self.json_values,
+            self.max_latency,
+            self.certificate_valid_for,
+        )
+        return Target(self.name, probe, INTERVAL, self.timeout or timeout, self.headers, conditions)
+
+
+class _Document(Table):
+    version: Any = VERSION
+    target: list[TargetTable]
+
+    @model_validator(mode="before")
+    @classmethod
+    def _has_tables(cls, document: dict[str, Any]) -> dict[str, Any]:
+        for key in document:
+            if key in KEYS:
+                raise BadKeyError(key, _("debe ir debajo de una línea [[target]]"))
+        if str(document.get("version", VERSION)) != str(VERSION):
+            raise BadKeyError("version", _("debe ser {allowed}", allowed=VERSION))
+        tables = document.get("target", [])
+        if not isinstance(tables, list) or not all(isinstance(table, dict) for table in tables):
+            raise BadKeyError("target", _("cada destino empieza con [[target]], entre corchetes dobles"))
+        if not 1 <= len(tables) <= MAX_TARGETS and document.keys() <= cls.model_fields.keys():
+            raise BadKeyError("target", _("el archivo debe tener de 1 a {most} tablas [[target]]", most=MAX_TARGETS))
+        return {**document, "target": tables}
+
+
+class TargetsFile(TypedFile):
+    """The text of a targets file."""
+
+    private_keys = frozenset(("url", "headers", "token", "body_contains", "body_matches", "json"))
+    synonyms = _SYNONYMS
+
+    def load_targets(self, timeout: float, deadline: float) -> Targets:
+        """Return the targets. `timeout` is the default of each, and a given one must be below `deadline`.
+
+        Raises ConfigurationError, with a line per error.
+        """
+        formats.check_version(self.path, self.data.get("version"), VERSION)
+        tables = self.load(_Document).target
+        values: list[list[str]] = [[] for _table in tables]
+        for key_path, _variable, value in self.substitutions:
+            if self.is_private(key_path):
+                values[int(key_path[1])].append(value)
+        by_key: dict[str, Target] = {}
+        errors: list[tuple[KeyPath, str]] = []
+        for index, table in enumerate(tables):
+            target = table.build_target(timeout, values[index])
+            same_key = by_key.setdefault(target.key, target)
+            conflicts = _find_conflicts(target, same_key, deadline if table.timeout else None)
+            errors += [(("target", index, key), reason) for key, reason in conflicts]
+        if errors:
+            raise self.make_error(errors)
+        return Targets(by_key.values())
+
+    def label_key(self, key_path: KeyPath) -> str:
+        if [type(key) for key in key_path[:3]] != [str, int, str] or key_path[0] != "target":
+            return super().label_key(key_path)
+        name = self.data["target"][key_path[1]].get("name")
+        label = _("destino «{name}»: ", name=clean(name, 64)) if isinstance(name, str) and name else ""
+        return label + super().label_key(key_path[2:])
+
+    def substitute(self, text: str, key_path: KeyPath, lookup: variables.Lookup) -> str:
+        return variables.substitute(text, lookup, _ESCAPES.get(key_path[-1]) if len(key_path) == 3 else None)
+
+    def allows_null(self, key_path: KeyPath) -> bool:
+        return not {"body_contains", "body_matches", "json"}.isdisjoint(key_path)
+
+
+def build(table: Mapping[str, Any], variable: Callable[[str], str | None], timeout: float) -> Target:
+    """Return the target of one table. `variable` looks up `${NAME}`; `timeout` is the default."""
+    file = TargetsFile("", Path(), variable)
+    file.data = {"target": [dict(table)]}
+    return next(iter(file.load_targets(timeout, math.inf)))
+
+
+def _find_conflicts(target: Target, same_key: Target, deadline: float | None) -> Iterator[tuple[str, str]]:
+    """Yield each key whose value conflicts with another key, target or setting, and the reason."""
+    if same_key is not target and same_key.name == target.name:
+        yield "name", _("otro destino ya tiene este nombre")
+    elif same_key is not target:
+        reason = _("daría a sus consultas los mismos ids que «{name}»; cambie uno de los nombres", name=same_key.name)
+        yield "name", reason
+    if deadline is not None and target.timeout >= deadline:
+        yield "timeout", _("debe ser menor que CHECK_DEADLINE ({deadline:g} s)", deadline=deadline)
+    if (target.conditions.max_latency or 0) > target.timeout:
+        yield "max_latency", _("no puede superar timeout ({timeout:g} s)", timeout=target.timeout)
+
+
+def _list_secrets(target: Target, values: list[str]) -> tuple[str, ...]:
+    """Return what the target's own texts must not show: variables' values outside the host, headers and the query."""
+    texts = {*values, *(text for _name, value in target.headers for text in (value, value.rpartition(" ")[2]))}
+    if isinstance(target.probe, Component) and target.kind != "python":
+        parts = urlsplit(target.probe.target)
+        origin = f"{parts.scheme}://{parts.netloc.rpartition('@')[2]}"
+        # Of a variable that holds the start of the address, or all of it, only the path may be a secret.
+        starts = {text for text in texts if target.probe.text.startswith(text)}
+        texts = {text for text in texts - starts if text not in origin}
+        texts |= {urlsplit(text).path.strip("/") for text in starts if "://" in text}
+        texts |= {parts.query, *secrets.list_url_secrets(target.probe.target)}
+    return tuple(sorted(text for text in texts if len(text) >= secrets.SHORTEST))

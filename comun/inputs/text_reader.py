@@ -39,6 +39,7 @@ _BOMS = (
 _CP1252 = "".join(bytes([byte]).decode("cp1252", "ignore") or chr(byte) for byte in range(256))
 _NOT_UTF8 = re.compile("[\udc80-\udcff]")
 _END_OF_FILE = "\x1a"  # `copy` on Windows appends it
+TYPOGRAPHIC_QUOTE = re.compile("[\u2018\u2019\u201a\u201c-\u201e\u00ab]")
 
 
 class UnreadableText(ConfigurationError):
@@ -177,3 +178,8 @@ def _repaired(text: str) -> str:
 
 def _size(limit: int) -> str:
     return f"{limit // MIB} MiB" if limit % MIB == 0 else f"{limit} B"
+
+
+def describe_quote(quote: str) -> str:
+    """Return the message for a quotation mark that a word processor put in the place of a straight one."""
+    return _("lleva comillas tipográficas ({quote}), que no agrupan nada; cámbielas por comillas rectas", quote=quote)

@@ -1,7 +1,9 @@
-"""Read a user's TOML file, checking limits first so that the parser cannot exhaust the stack or the CPU."""
+"""Parse a user's TOML file within limits, name the likely cause of a syntax error, and find the line of a key."""
 
 import re
 import tomllib
+from collections import Counter
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
@@ -23,6 +25,14 @@ _STRING_OR_COMMENT = re.compile(
 )
 _TOKEN = re.compile(r"[\[\]{}]|[\w.+-][\w.+\- \t]*+")  # a bracket, a dotted key or a bare value
 _LONG_NUMBER = re.compile(rf"[+-]?[0-9][\w.+-]{{{MAX_DIGITS}}}")
+_HEAD = re.compile(r"""\s*\[\[?\s*([\w.'"-]+)\s*\]\]?""")
+_KEY = re.compile(r"""\s*([\w.'"-]+)\s*=""")
+_REPEATED = re.compile("overwrite|twice|mutate|Duplicate")  # tomllib's messages for a duplicate key or table
+_LINE = re.compile(r"line (\d+)")
+_PASTED = re.compile("[\u00a0\u200b\u202f\u2018\u2019\u201c\u201d]")
+_UNQUOTED = re.compile(r"^[^\"'=]*=\s*[0-9][0-9.]*\s*[,%/a-z]")  # `duration = 30s`
+_UNQUOTED_TEXT = re.compile(r"^[^\"'=]*=\s*(?!(?i:true|false)\b)[A-Za-z$/]")  # `task = shop.ship`
+KeyPath = Sequence[str | int]  # path to a value: table names, keys and list indices
 
 
 def read(path: Path) -> str:
@@ -34,7 +44,58 @@ def read(path: Path) -> str:
 
 
 def parse(text: str, path: Path) -> dict[str, Any]:
-    """Parse the text of a file. Raises ConfigurationError beyond a limit, and TOMLDecodeError for bad syntax."""
+    """Parse the text of a file. Raises ConfigurationError, with the line of a syntax error."""
+    try:
+        return _parse_within_limits(text, path)
+    except tomllib.TOMLDecodeError as exc:
+        match = _LINE.search(str(exc))
+        line = match[1] if match else text.count("\n") + 1
+        if _REPEATED.search(str(exc)):
+            raise ConfigurationError(
+                _("{path}, línea {line}: repite lo que ya está dicho", path=path, line=line)
+            ) from exc
+        message = _("{path}, línea {line}: no es TOML", path=path, line=line)
+        raise ConfigurationError(message + _guess_cause(text.split("\n")[int(line) - 1], str(exc))) from exc
+
+
+def _guess_cause(line: str, error: str) -> str:
+    """Name the likely cause of a syntax error if it is hard to see; never quote the line, which may hold a secret."""
+    if re.search("Unescaped|hex value", error):
+        return _("; una barra invertida va doble, o entre comillas simples")
+    if pasted := _PASTED.search(line):
+        return _("; lleva un espacio o unas comillas de un procesador de textos (U+{code:04X})", code=ord(pasted[0]))
+    if _UNQUOTED_TEXT.search(line) and "Invalid value" in error:
+        return _("; un texto va entre comillas")
+    return _("; un valor con unidad o con coma va entre comillas") if _UNQUOTED.search(line) else ""
+
+
+def find_line(text: str, key_path: KeyPath) -> int:
+    """Return the line number of a key, or else of its innermost enclosing table, or else 1."""
+    names = [step for step in key_path if isinstance(step, str)]
+    item = next((step for step in key_path if isinstance(step, int)), 0)  # index in an array of tables
+    best, line, table, seen = 0, 1, list[str](), Counter[str]()
+    for number, content in enumerate(text.split("\n"), 1):
+        if head := _HEAD.match(content):
+            table = _split_key(head[1])
+            seen[head[1]] += 1
+            line_path = table
+        elif key := _KEY.match(content):
+            line_path = table + _split_key(key[1])
+        else:
+            continue
+        depth = next((n for n, pair in enumerate(zip(line_path, names, strict=False)) if pair[0] != pair[1]),
+                     min(len(line_path), len(names)))  # fmt: skip
+        if depth > best and (not table or table[0] != names[0] or seen[table[0]] in (0, item + 1)):
+            best, line = depth, number
+    return line
+
+
+def _split_key(dotted: str) -> list[str]:
+    return [name.strip("'\"") for name in dotted.split(".")]
+
+
+def _parse_within_limits(text: str, path: Path) -> dict[str, Any]:
+    """Check the limits first, so that the parser cannot exhaust the stack or the CPU."""
     _check_tokens(text, path)
     document = tomllib.loads(text)
     level: list[Any] = [document]
@@ -46,7 +107,7 @@ def parse(text: str, path: Path) -> dict[str, Any]:
 
 
 def _check_tokens(text: str, path: Path) -> None:
-    bare = _STRING_OR_COMMENT.sub(lambda found: "s" + "\n" * found[0].count("\n"), text)
+    bare = _STRING_OR_COMMENT.sub(lambda match: "s" + "\n" * match[0].count("\n"), text)
     depth = 0
     for token in _TOKEN.finditer(bare):
         depth += (token[0] in "[{") - (token[0] in "]}")

@@ -94,7 +94,7 @@ def command(
     targets = check_targets() if {Role.API, Role.MONITOR, Role.CALLCENTER}.intersection(roles) else NO_TARGETS
     if Role.MONITOR in roles:
         channels(settings)  # refuses an invalid ALERT_URLS before anything starts
-    declared = services.read(services_file, services.base_environment(settings)) if services_file else []
+    _read_services(services_file, settings)  # refuses an invalid file before anything starts
     settings = settled(settings, port, host, logs=Role.LOGS in roles)
     for message in rollback.replay(settings.var_dir):
         click.echo(message)
@@ -120,6 +120,7 @@ def command(
             store_requirements.check(settings)
     probes = Probes(settings.store, url_of(settings), settings.broker_url)
     specs = plan(settings, probes, sockets=sockets_allowed(), broker=broker, roles=roles, receptors=receptors)
+    declared = _read_services(services_file, settings)  # `${BROKER_URL}` and the port are known only now
     specs += [services.spec(service, services.base_environment(settings)) for service in declared]
 
     def welcomed(seconds: float) -> str:
@@ -139,6 +140,10 @@ def command(
         watcher=_watcher(settings, declared, check_targets) if reload else None,
         draining=probes.pause_schedule if targets and Role.MONITOR in roles else None,
     )
+
+
+def _read_services(file: Path | None, settings: Settings) -> list[services.Service]:
+    return services.read(file, services.base_environment(settings)) if file else []
 
 
 def _watcher(settings: Settings, declared: Sequence[services.Service], check_targets: Callable[[], object]) -> Watcher:

@@ -7,17 +7,20 @@ import shutil
 import socket
 import sysconfig
 import time
-import tomllib
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
-from difflib import get_close_matches
+from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Annotated
 
-from comun.config.settings import Settings
-from comun.errors import ConfigurationError
-from comun.i18n.language import N_, _
-from comun.inputs import quantities, toml_reader
+from pydantic import Field
+
+from comun.config import parsers
+from comun.config.settings import Settings, variable
+from comun.i18n.language import _
+from comun.inputs import quantities, text_reader, toml_reader, variables
+from comun.inputs.toml_reader import KeyPath
+from comun.inputs.typed_file import Table, TypedFile, parsed_by
 from comun.messages import Role
 from comun.text import clean
 from experimento.supervision.plan import WORKERS, ChildSpec
@@ -25,7 +28,10 @@ from experimento.supervision.plan import WORKERS, ChildSpec
 SETTLE = 1.0  # seconds that a service must run to count as ready; also bounds how often it can be restarted
 _NAME = re.compile(r"[a-z][a-z0-9_-]{0,31}")  # it becomes the name of a log file
 _RESERVED = re.compile("|".join(("suite", "broker", r"callcenter-\d+", *(role.id for role in Role))))
-_SHELL_OPERATORS = {"|", "||", "&", "&&", ";", "<", ">", ">>", "2>&1"}
+_QUOTED = re.compile(r"""\\.|'[^']*'|"(?:[^"\\]|\\.)*+\"""", re.DOTALL)
+_SHELL_SYNTAX = re.compile(r"(?<!\S)(?:\d?[<>]+|[|&;]+)|&&|\|\||\$\(|`")
+_LIKELY_SHELL_SYNTAX = re.compile(r"[<>|;]|&(?!\S)|(?<!\S)(?:~|\#|\S*\*\.)")  # also valid inside an argument
+_SHELL_CALL = re.compile(r"(?:^|[ /])(?:ba|da|a|k|z)?sh(?: -\w+| pipefail)*? -\w*c$")
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,97 +47,121 @@ class Service:
     reload: bool = True  # whether `up --reload` restarts it
 
 
-def _is_text(value: object) -> bool:
-    return isinstance(value, str) and "\0" not in value
+def _parse_text(value: object) -> str:
+    if not isinstance(value, str) or not value:
+        raise ValueError(_("un texto entre comillas, no vacío"))
+    return value
 
 
-def _is_command(value: object) -> bool:
-    return _is_text(value) or (isinstance(value, list) and all(map(_is_text, value)))
+def _parse_command(value: object) -> tuple[str, ...]:
+    if not (isinstance(value, list) and value and all(type(word) in (str, int) for word in value)):
+        raise ValueError(_("un texto o una lista de textos"))
+    return tuple(map(str, value))
 
 
-def _is_environment(value: object) -> bool:
-    return isinstance(value, dict) and all(
-        name and "=" not in name and _is_text(name) and _is_text(text) for name, text in value.items()
-    )
+def _parse_environment(value: object) -> dict[str, str]:
+    if not isinstance(value, dict) or not all(
+        re.fullmatch(r"[^=\0]+", name) and type(item) in (str, int, bool) for name, item in value.items()
+    ):  # a float has lost its spelling: 3.10 would become 3.1
+        raise ValueError(_("una tabla de textos, números enteros o booleanos; un decimal va entre comillas"))
+    return {name: item if isinstance(item, str) else str(item).lower() for name, item in value.items()}
 
 
-_KEYS: dict[str, tuple[Callable[[Any], bool], str]] = {  # key: validator and description of valid values
-    "command": (_is_command, N_("un texto o una lista de textos")),
-    "directory": (_is_text, N_("un texto")),
-    "env": (_is_environment, N_("una tabla de textos")),
-    "ready_text": (lambda value: _is_text(value) and bool(value), N_("un texto no vacío")),
-    "ready_port": (lambda value: type(value) is int and 0 < value < 65_536, N_("un puerto, entre 1 y 65535")),
-    "reload": (lambda value: isinstance(value, bool), N_("true o false")),
-}
+class _ServiceTable(Table):
+    command: Annotated[tuple[str, ...], parsed_by(_parse_command)]
+    directory: str = ""
+    env: Annotated[dict[str, str], parsed_by(_parse_environment)] = Field(default_factory=dict)
+    ready_text: Annotated[str, parsed_by(_parse_text)] = ""
+    ready_port: Annotated[int, parsed_by(parsers.between(int, 1, 65_535))] = 0
+    reload: Annotated[bool, parsed_by(quantities.boolean)] = True
+
+
+class _Document(Table):
+    services: dict[str, _ServiceTable] = Field(default_factory=dict)
+
+
+class _ServicesFile(TypedFile):
+    """A command is split into words before its variables are expanded, so a value is always one word."""
+
+    def split_commands(self) -> None:
+        """Replace each command that is a text with its words. Raises ConfigurationError."""
+        tables = self.data.get("services")
+        for name, table in tables.items() if isinstance(tables, dict) else ():
+            if isinstance(table, dict) and isinstance(table.get("command"), str):
+                key_path = ("services", name, "command")
+                try:
+                    table["command"] = _split_command(table["command"], partial(self.warn, key_path))
+                except ValueError as exc:
+                    raise self.make_error([(key_path, str(exc))]) from None
+
+    def label_key(self, key_path: KeyPath) -> str:
+        return super().label_key([key for key in key_path if isinstance(key, str)])
+
+    def get_variable(self, name: str, key_path: KeyPath) -> str | None:
+        """Outside `env`, the service's own variables come first."""
+        is_own = len(key_path) > 2 and key_path[2] != "env" and isinstance(key_path[1], str)
+        own = self.data[str(key_path[0])][key_path[1]].get("env") if is_own else None
+        if not isinstance(own, dict) or name not in own:
+            return super().get_variable(name, key_path)
+        value = own[name] if isinstance(own[name], str) else str(own[name]).lower()
+        return variables.substitute(value, lambda match: self._variable(match[1]))
+
+    def is_shell_source(self, key_path: KeyPath) -> bool:
+        if len(key_path) != 4 or key_path[2] != "command" or not isinstance(index := key_path[3], int):
+            return False
+        words = self.data[str(key_path[0])][key_path[1]]["command"][:index]
+        return bool(_SHELL_CALL.search(" ".join(map(str, words))))
+
+    def substitute(self, text: str, key_path: KeyPath, lookup: variables.Lookup) -> str:
+        """Leave a shell's script to the shell, which has the same variables and never parses their values."""
+        return text if self.is_shell_source(key_path) else variables.substitute(text, lookup)
 
 
 def read(path: Path, environment: Mapping[str, str]) -> list[Service]:
-    """Read and validate the file; programs are looked up in the `environment`'s PATH. Raises ConfigurationError."""
-    document = _parse(path)
-    for key in document.keys() - {"services"}:
-        raise ConfigurationError(
-            _("{path}: clave desconocida «{key}»; cada servicio va en [services.NOMBRE]", path=path, key=clean(key))
-        )
-    tables = document.get("services", {})
-    if not isinstance(tables, dict) or not all(isinstance(table, dict) for table in tables.values()):
-        raise ConfigurationError(_("{path}: cada servicio debe ser una tabla [services.NOMBRE]", path=path))
-    services = []
-    for name, table in tables.items():
-        try:
-            services.append(_service(name, table, path.absolute().parent, environment))
-        except ValueError as exc:
-            raise ConfigurationError(f"{path}, [services.{clean(name)}]: {exc}") from exc
+    """Read and validate the file; variables and programs are looked up in `environment`. Raises ConfigurationError."""
+    broker = _celery_variables(environment["BROKER_URL"]) if "BROKER_URL" in environment else {}
+    file = _ServicesFile(toml_reader.read(path), path, partial(variable, environ={**environment, **broker}))
+    file.split_commands()
+    services = [
+        Service(name, **{**dict(table), "directory": path.absolute().parent / table.directory})
+        for name, table in file.load(_Document).services.items()
+    ]
+    if errors := [error for service in services for error in _find_errors(service, environment)]:
+        raise file.make_error(errors)
     return services
 
 
-def _parse(path: Path) -> dict[str, Any]:
+def _find_errors(service: Service, environment: Mapping[str, str]) -> Iterator[tuple[KeyPath, str]]:
+    table, program = ("services", service.name), service.command[0]
+    search_path = {**environment, **service.env}.get("PATH")
+    if not _NAME.fullmatch(service.name):
+        yield table, _("el nombre lleva hasta 32 minúsculas, cifras, «-» o «_», y empieza por una letra")
+    elif _RESERVED.fullmatch(service.name):
+        yield table, _("ese nombre es de un proceso de la suite")
+    elif not os.path.isdir(service.directory):  # noqa: PTH112 - Path.is_dir raises for a name that is too long
+        yield (*table, "directory"), _("no existe el directorio {directory}", directory=service.directory)
+    elif not shutil.which(service.directory / program if os.sep in program else program, path=search_path):
+        reason = _("no se encuentra el programa «{program}», o no es ejecutable", program=clean(program))
+        yield (*table, "command"), reason
+
+
+def _split_command(command: str, warn: Callable[[str], None]) -> list[str]:
+    """Split a command as a shell would. Raises ValueError for syntax that only a shell can run."""
+    unquoted = _QUOTED.sub("_", variables.REFERENCE.sub("_", command))
+    if quote := re.search(rf"(?<![^\s=]){text_reader.TYPOGRAPHIC_QUOTE.pattern}", unquoted):
+        raise ValueError(text_reader.describe_quote(quote[0]))
+    if syntax := _SHELL_SYNTAX.search(unquoted) or _LIKELY_SHELL_SYNTAX.search(unquoted):
+        reason = _('«{syntax}» no pasa por un shell; para usar uno: ["sh", "-c", "…"]', syntax=syntax[0])
+        if syntax.re is _SHELL_SYNTAX:
+            raise ValueError(reason)
+        warn(reason)
+    # A default may have spaces, and an escape has quotes: hide them from shlex.
+    references = [match[0] for match in variables.REFERENCE.finditer(command)][::-1]
     try:
-        return toml_reader.parse(toml_reader.read(path), path)
-    except tomllib.TOMLDecodeError as exc:
-        raise ConfigurationError(_("{path}: no es TOML válido: {why}", path=path, why=exc)) from exc
-
-
-def _service(name: str, table: Mapping[str, Any], folder: Path, environment: Mapping[str, str]) -> Service:
-    """Validate one table. Raises ValueError with the message for the user."""
-    if not _NAME.fullmatch(name):
-        raise ValueError(_("el nombre lleva hasta 32 minúsculas, cifras, «-» o «_», y empieza por una letra"))
-    if _RESERVED.fullmatch(name):
-        raise ValueError(_("ese nombre es de un proceso de la suite"))
-    table = {key: _quantity(key, value) for key, value in table.items()}
-    for key, value in table.items():
-        if key not in _KEYS:
-            known = ", ".join(get_close_matches(key, _KEYS, n=1) or _KEYS)
-            raise ValueError(_("clave desconocida «{key}»; ¿quiso decir {known}?", key=clean(key), known=known))
-        is_valid, wanted = _KEYS[key]
-        if not is_valid(value):
-            raise ValueError(_("{key} debe ser {wanted}", key=key, wanted=_(wanted)))
-    directory = folder / table.get("directory", "")
-    if not os.path.isdir(directory):  # noqa: PTH112 - Path.is_dir raises for a name that is too long
-        raise ValueError(_("no existe el directorio {directory}", directory=directory))
-    command = _split(table.get("command", ""))
-    search_path = {**environment, **table.get("env", {})}.get("PATH")
-    if not shutil.which(directory / command[0] if os.sep in command[0] else command[0], path=search_path):
-        raise ValueError(_("no se encuentra el programa «{program}», o no es ejecutable", program=clean(command[0])))
-    return Service(name, **{**table, "command": command, "directory": directory})
-
-
-def _quantity(key: str, value: object) -> object:
-    """Read a port or a switch that is given as text; None if it is invalid."""
-    if key == "ready_port":
-        return quantities.or_none(quantities.count, value)
-    return quantities.or_none(quantities.boolean, value) if key == "reload" else value
-
-
-def _split(command: str | list[str]) -> tuple[str, ...]:
-    try:
-        words = shlex.split(command) if isinstance(command, str) else command
-    except ValueError as exc:
-        raise ValueError(_("command tiene unas comillas sin cerrar")) from exc
-    if not words:
-        raise ValueError(_("falta command"))
-    if isinstance(command, str) and _SHELL_OPERATORS.intersection(shlex.split(command, posix=False)):
-        raise ValueError(_('command no pasa por un shell; para usar uno: ["sh", "-c", "…"]'))
-    return tuple(words)
+        words = shlex.split(variables.REFERENCE.sub("\ud800", command))
+    except ValueError:
+        raise ValueError(_("tiene unas comillas sin cerrar")) from None
+    return [re.sub("\ud800", lambda _mark: references.pop(), word) for word in words]
 
 
 def base_environment(settings: Settings) -> dict[str, str]:

@@ -10,8 +10,9 @@ from comun.i18n.language import _
 from comun.inputs import text_reader
 
 _ENTRY = re.compile(
-    r"""[ \t]*+(?:\#[^\n]*+|(?:export[ \t]++)?(?P<name>\w++)[ \t]*+=[ \t]*+
-        (?:(?:'(?P<literal>[^']*+)'|"(?P<escaped>(?:[^"\\]|\\.)*+)")[ \t]*+(?:\#[^\n]*+)?|(?P<bare>(?!['"])[^\n]*+)))?
+    r"""[ \t]*+(?:\#[^\n]*+|(?:export[ \t]++)?(?P<name>\w++)[ \t]*+=
+        (?:[ \t]*+(?:'(?P<literal>[^']*+)'|"(?P<escaped>(?:[^"\\]|\\.)*+)")[ \t]*+(?:\#[^\n]*+)?
+        |(?P<bare>(?![ \t]*+['"])[^\n]*+)))?
         (?:\n|\Z)""",
     re.VERBOSE | re.DOTALL,
 )
@@ -26,16 +27,29 @@ def read(path: Path) -> dict[str, str]:
         return {}
     except OSError as exc:
         raise ConfigurationError(files.in_words(exc)) from exc
-    values, place = {}, 0
-    while place < len(text):
-        if (entry := _ENTRY.match(text, place)) is None:
-            line = text.count("\n", 0, place) + 1  # the line itself may hold a secret
-            raise ConfigurationError(_("{path}, línea {line}: se espera NOMBRE=valor", path=path, line=line))
+    values, offset = {}, 0
+    while offset < len(text):
+        entry = _ENTRY.match(text, offset)
+        bare = re.split(r"[ \t]#", entry["bare"] or "", maxsplit=1)[0].strip() if entry else ""
+        if entry is None or (reason := _find_mistake(bare)):
+            line = text.count("\n", 0, offset) + 1  # the line itself may hold a secret
+            location = _("{path}, línea {line}", path=path, line=line)
+            raise ConfigurationError(f"{location}: {reason if entry else _('se espera NOMBRE=valor')}")
         if entry["name"]:
-            bare = re.split(r"(?<=[ \t])#", entry["bare"] or "", maxsplit=1)[0].strip()
             values[entry["name"]] = entry["literal"] or _unescaped(entry["escaped"] or "") or bare
-        place = entry.end()
+        offset = entry.end()
     return values
+
+
+def _find_mistake(bare: str) -> str:
+    """Return why an unquoted value cannot be what the user meant, or ""."""
+    if quote := text_reader.TYPOGRAPHIC_QUOTE.match(bare):
+        return text_reader.describe_quote(quote[0])
+    if re.search("^[\u200b\ufeff]|[\u200b\ufeff]$", bare):
+        return _("el valor lleva un carácter invisible; bórrelo y escríbalo de nuevo")
+    if re.fullmatch(r"\$\{\w+\}|\$\(.*\)", bare):
+        return _("aquí no se expanden variables ni órdenes; escriba el valor, entre comillas simples si es ese texto")
+    return ""
 
 
 def written(values: Mapping[str, str]) -> str:

@@ -51,6 +51,29 @@ def test_the_options_of_a_receptor_url_still_apply(read):
 
 
 @pytest.mark.parametrize(
+    "query",
+    ["wait_for_status=yellow&timeout=10s", "timeout=1s", "timeout=30000&timeout=1", "expect=all", "full&c=%E1&q=a%20b"],
+)
+def test_the_query_of_a_target_is_kept_as_written(read, query):
+    (target,) = read(WEB.replace("/health", f"/health?{query}") + "timeout = 3\nstatus = 204")
+    assert (target.probe.target, target.timeout) == (f"http://127.0.0.1:1/health?{query}", 3)
+
+
+@pytest.mark.parametrize(
+    ("text", "warning"),
+    [("$API_KEY", "write ${API_KEY}"), ("${API_KEY", "a variable is written"), ("${ A }", "a variable is written")],
+)
+def test_text_that_looks_like_a_variable_gets_a_warning(read, caplog, text, warning):
+    assert read(f'{WEB}body_contains = "{text}"')[0].conditions.body_contains == (text,)
+    assert warning in caplog.text
+
+
+def test_prices_odata_and_escapes_get_no_warning(read, caplog):
+    (target,) = read(WEB.replace("health", "$metadata?$top=1&c=%C3%A1") + """body_contains = ["$USD", "${'$A_B'}"]""")
+    assert (target.conditions.body_contains, caplog.text) == (("$USD", "$A_B"), "")
+
+
+@pytest.mark.parametrize(
     ("value", "statuses"),
     [("204", {204}), ('"204"', {204}), ('[301, "2XX"]', {301, *range(200, 300)}), ('"200-202"', {200, 201, 202})],
 )
@@ -104,7 +127,8 @@ def test_secrets_reach_the_probe_and_no_display(read):
         (WEB + 'max_latency = "3s"', "max_latency: cannot exceed timeout (2 s)"),
         (WEB + "status = []", "status: must be"),
         (WEB + "status = 999", "status: must be"),
-        (WEB.replace("health", "?expect=204") + "status = 200", "status: the url already has expect="),
+        (WEB + 'headers = { Authorization = "Bearer $API_KEY" }', "write ${API_KEY}"),
+        (BEAT + 'token = "%HEARTBEAT_TOKEN%"', "write ${HEARTBEAT_TOKEN}"),
         (WEB + 'body_matches = "("', "body_matches: must be a regular expression"),
         (WEB + 'body_contains = ""', "body_contains: must be"),
         (WEB + 'json = "UP"', "json: must be a table"),

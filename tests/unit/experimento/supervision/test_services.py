@@ -40,31 +40,38 @@ def test_a_file_declares_services_relative_to_its_own_folder(tmp_path: Path) -> 
 @pytest.mark.parametrize(
     ("text", "message"),
     [
-        ("[services", "no es TOML válido"),
-        ("\udcff", "no es TOML válido"),
-        (MINE + MINE, "line 3"),
-        ('[service.mine]\ncommand = "sh"', "clave desconocida «service»"),
+        ("[services", "línea 1: no es TOML"),
+        ("\udcff", "no es TOML"),
+        (MINE + MINE, "línea 3: repite"),
+        ("[services.mine]\ncommand = “sleep 600”", "línea 2: no es TOML; lleva un espacio o unas comillas"),
+        ('[service.mine]\ncommand = "sh"', "service: no se conoce; ¿será «services»?"),
         ('[[services]]\ncommand = "sh"', "debe ser una tabla"),
         ('[services]\nmine = "sh"', "debe ser una tabla"),
         ('[services."../x"]\ncommand = "sh"', "el nombre lleva"),
         *((MINE.replace("mine", name), "de la suite") for name in ("api", "broker", "suite", "callcenter-2")),
-        ("[services.mine]", "[services.mine]: falta command"),
-        ("[services.mine]\ncommand = []", "falta command"),
-        ('[services.mine]\ncommand = ["sh", 1]', "command debe ser"),
-        ('[services.mine]\ncommand = "sh \\u0000"', "command debe ser"),
+        ("[services.mine]", "services.mine.command: falta"),
+        ("[services.mine]\ncommand = []", "command: debe ser"),
+        ('[services.mine]\ncommand = ["sh", true]', "command: debe ser"),
+        ('[services.mine]\ncommand = "sh \\u0000"', "carácter nulo"),
         ('[services.mine]\ncommand = "sh \'x"', "comillas sin cerrar"),
-        ('[services.mine]\ncommand = "sh a && sh b"', "no pasa por un shell"),
+        ('[services.mine]\ncommand = "sh -c “sleep 5”"', "comillas tipográficas"),
+        *(
+            (f'[services.mine]\ncommand = "sh {rest}"', "no pasa por un shell")
+            for rest in ("a && sh b", "a&&b", "> out.log", ">out.log", "2>/dev/null", "&>x", "<in", "|cat", "&", "$(a)")
+        ),
+        ('[services.mine]\ncommand = "sh ${SOME_UNSET_NAME}"', "línea 2: services.mine.command: falta la variable"),
         ('[services.mine]\ncommand = "no-such-program"', "«no-such-program»"),
         ('[services.mine]\ncommand = "./services.toml"', "no es ejecutable"),
         pytest.param(MINE + "env = " + "[" * 600 + "]" * 600, "100 niveles como máximo", id="nested"),
-        (MINE + "comand = 1", "¿quiso decir command?"),
+        (MINE + "comand = 1", "línea 3: services.mine.comand: no se conoce; ¿será «command»?"),
+        (MINE.replace("mine", "my-web") + "comand = 1", "línea 3: services.my-web.comand: no se conoce; ¿será"),
         (MINE + 'directory = "missing"', "no existe el directorio"),
-        (MINE + "env = { A = 1 }", "env debe ser"),
-        (MINE + 'env = { "A=B" = "1" }', "env debe ser"),
-        (MINE + "ready_port = true", "ready_port debe ser"),
-        (MINE + "ready_port = 65536", "ready_port debe ser"),
-        (MINE + 'ready_text = ""', "ready_text debe ser"),
-        (MINE + 'reload = "maybe"', "reload debe ser"),
+        (MINE + "env = { A = 3.10 }", "un decimal va entre comillas"),
+        (MINE + 'env = { "A=B" = "1" }', "env: debe ser"),
+        (MINE + "ready_port = true", "ready_port: debe ser"),
+        (MINE + "ready_port = 65536", "ready_port: debe ser"),
+        (MINE + 'ready_text = ""', "ready_text: debe ser"),
+        (MINE + 'reload = "maybe"', "reload: debe ser"),
     ],
 )
 def test_a_bad_file_is_refused_with_its_path_and_the_cause(tmp_path: Path, text: str, message: str) -> None:
@@ -72,6 +79,31 @@ def test_a_bad_file_is_refused_with_its_path_and_the_cause(tmp_path: Path, text:
         read(tmp_path, text)
     assert str(caught.value).startswith(str(tmp_path / "services.toml"))
     assert message in str(caught.value)
+
+
+def test_variables_are_expanded_and_stay_one_word(tmp_path, monkeypatch):
+    monkeypatch.setenv("GREETING", "hello; there")
+    text = """
+        [services.web]
+        command = "sh ${GREETING} --port=${PORT} '${UNSET_NAME:-a b}' ${BROKER_URL} ${'${HOME}'}"
+        env = { PORT = 8000, DEBUG = true, KEY = "${GREETING}" }
+        ready_port = "${PORT}"
+        [services.script]
+        command = ["sh", "-c", "for x in a; do echo ${x} $GREETING; done"]
+    """
+    web, script = read(tmp_path, text)
+    assert web.command == ("sh", "hello; there", "--port=8000", "a b", Settings().broker_url, "${HOME}")
+    assert (web.env, web.ready_port) == ({"PORT": "8000", "DEBUG": "true", "KEY": "hello; there"}, 8000)
+    assert script.command[2] == "for x in a; do echo ${x} $GREETING; done"
+
+
+@pytest.mark.parametrize(
+    ("word", "warning"),
+    [("600>out.log", "«>» no pasa"), ("~/app.py", "«~» no pasa"), ("$MY_PORT", "escriba ${MY_PORT}"), ("a?b&c", "")],
+)
+def test_an_argument_that_a_shell_would_change_is_passed_with_a_warning(tmp_path, caplog, word, warning):
+    assert read(tmp_path, f'[services.mine]\ncommand = "sh {word}"')[0].command == ("sh", word)
+    assert warning in caplog.text if warning else not caplog.text
 
 
 def test_a_missing_file_is_refused(tmp_path: Path) -> None:

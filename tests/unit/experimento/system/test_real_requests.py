@@ -82,3 +82,27 @@ def test_cookies_go_only_where_their_scope_allows():
 )
 def test_a_wrong_answer_says_how_it_differs(asked, reason):
     assert read_answer(Answer(200, b'{"total": 41}'), Request(**asked), "made")[2] == reason
+
+
+@pytest.mark.parametrize(
+    ("line", "value"), [("A= # paste here", ""), ("A=\t#x", ""), ("A=#x", "#x"), ("A = b#c # d", "b#c")]
+)
+def test_a_comment_in_an_env_file_follows_a_space(tmp_path, line, value):
+    (tmp_path / "a.env").write_text(line)
+    assert env_file.read(tmp_path / "a.env") == {"A": value}
+
+
+@pytest.mark.parametrize(
+    ("value", "cause"),
+    [
+        ("“abc123”", "tipográficas"),
+        ("‘abc123’", "tipográficas"),
+        ("abc123\u200b", "invisible"),
+        ("${abc123}", "no se expanden"),
+    ],
+)
+def test_a_value_that_cannot_be_meant_is_refused_without_quoting_it(tmp_path, value, cause):
+    (tmp_path / "a.env").write_text(f"B=1\nA={value}\n")
+    with pytest.raises(ConfigurationError, match=f"línea 2: .*{cause}") as caught:
+        env_file.read(tmp_path / "a.env")
+    assert "abc123" not in str(caught.value)
