@@ -45,7 +45,7 @@ MEANINGS = {
     Exit.MET: _("el requisito se cumple"),
     Exit.NOT_MET: _("el requisito no se cumple"),
     Exit.INCONCLUSIVE: _("las pruebas no bastan para afirmar ni lo uno ni lo otro"),
-    Exit.BROKEN: _("la contabilidad no cuadra, alguna consulta se perdió o cuenta dos veces"),
+    Exit.BROKEN: _("alguna consulta se perdió, cuenta dos veces o no coincide con su registro"),
     Exit.INTERRUPTED: _("la prueba se interrumpió"),
 }
 

@@ -17,6 +17,7 @@ from experimento.exits import Exit
 from experimento.judgement.wording import HEADLINES, latency, stage_title
 from experimento.reports.html import make_environment
 from experimento.reports.text import EXIT_COLOURS
+from experimento.reports.text import headline as run_headline
 from experimento.runs.latency import END_TO_END, GET
 from experimento.workload.run import Done
 
@@ -39,7 +40,7 @@ def spoken_load(by: str, load: int) -> str:
 
 def outcome(done: Done) -> str:
     """Return a probe's verdict as a short label."""
-    return HEADLINES.get(done.exit, _("Interrumpida"))
+    return run_headline(done.summary) if done.exit is Exit.BROKEN else HEADLINES.get(done.exit, _("Interrumpida"))
 
 
 def conclusion(found: Capacity, by: str, done: Sequence[Done] = ()) -> list[str]:

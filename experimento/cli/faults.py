@@ -22,6 +22,7 @@ from comun.i18n import language
 from comun.i18n.figures import count, decimal
 from comun.i18n.language import _
 from comun.installation import shell_join
+from comun.secrets import mask
 from experimento.cli.options import common as common_options
 from experimento.cli.options import detection as detection_options
 from experimento.cli.options import system as system_options
@@ -35,13 +36,14 @@ from experimento.faults import report as table
 from experimento.faults import sandbox as places
 from experimento.faults.busy_worker import busy_faults
 from experimento.faults.catalogue import FAULTS, Fault, Place
+from experimento.faults.detection import least_seconds
 from experimento.faults.experiment import STOCK_PAUSE, Load, experiment
 from experimento.faults.runner import Played, interruptible, needs, play
 from experimento.faults.sandbox import Sandbox, sandbox
 from experimento.faults.target import STOCK, Scope, faults_for
 from experimento.findings import render as finding_texts
 from experimento.runs import records
-from experimento.screen import make_screen
+from experimento.screen import make_screen, painter
 from experimento.supervision import fault_history, rollback
 from experimento.supervision.running import is_alive, supervised
 from experimento.system.reading import System
@@ -141,8 +143,8 @@ def show_command(ctx: click.Context, *, name: str, described: System | None, out
 @command.command("run", options_metavar=_("[OPCIONES]"), help=_("""Inyecta uno o varios fallos y guarda el informe.
 
     La carga y los requisitos son los de «load», con sus opciones y su archivo; además, el sistema debe recuperarse.
-    Códigos de salida: 0 si todo cumple, 1 si algo no cumple, 2 si no es concluyente, 3 si la contabilidad no cuadra,
-    69 si un fallo no se pudo inyectar y 130 si se interrumpe (el fallo se deshace antes de salir).
+    Códigos de salida: 0 si todo cumple, 1 si algo no cumple, 2 si no es concluyente, 3 si hay pérdidas, duplicados o
+    un descuadre, 69 si un fallo no se pudo inyectar y 130 si se interrumpe (el fallo se deshace antes de salir).
     """), epilog=METRICS)  # fmt: skip
 @click.argument("names", metavar=_("NOMBRE..."), nargs=-1, required=True)
 @click.option("--here", is_flag=True, help=_("Usar la suite en marcha; el fallo aparece en su panel."))
@@ -236,7 +238,13 @@ def _run_faults(
     folder = records.make_folder(out.resolve(), _("fallos"), datetime.now().astimezone(), is_run=False)
     if load.repeat:
         click.echo(_("Repeticiones de cada fallo, en fases aleatorias: {n}.", n=count(load.repeat.times)))
-    if load.seconds > _LONG:
+        message = _(
+            "Duración: al menos {time}, más lo que tarden la detección y la recuperación; el tiempo restante se "
+            "calcula con cada repetición.",
+            time=spoken(sum(least_seconds(load, fault) for fault in chosen)),
+        )
+        click.echo(message)
+    elif load.seconds > _LONG:
         click.echo(_("La carga de cada fallo dura unos {time}.", time=spoken(load.seconds)))
     results: list[Played] = []
     with interruptible():
@@ -252,6 +260,8 @@ def _run_faults(
                         click.echo(f"    {line}")
                     _write_reports(results, load, folder, system)
     click.echo(_("Tabla: {path}", path=folder / "faults.html"))
+    for played in results:
+        click.echo("\n  ".join([f"{played.fault.name}:", *table.requirement_lines(played, painter())]))
     return table.exit_code(results)
 
 
@@ -292,7 +302,7 @@ def _sweep(settings: Settings) -> None:
 
 
 def _write_reports(done: Sequence[Played], load: Load, folder: Path, system: System | None) -> None:
-    command_line = f"{language.command()} {shell_join(*sys.argv[1:])}"
+    command_line = mask(f"{language.command()} {shell_join(*sys.argv[1:])}")
     source = {"name": system.tables.name, "file": str(system.file.resolve())} if system else None
     files.replace(folder / "faults.md", table.as_markdown(done))
     files.replace(folder / "faults.html", table.as_page(done, load, command_line, system.tables.name if system else ""))

@@ -99,7 +99,9 @@ def verdict(configuration: Configuration = None) -> int:
     played = measure_fault(
         scope.fault(trial.fault), run, scope, (trial.injected, trial.undone), back=trial.back, steady=trial.steady
     )
-    click.echo("\n  ".join([f"{trial.fault}: {table.line(played)}", *table.details(played)]))
+    click.echo(
+        "\n  ".join([f"{trial.fault}: {table.line(played)}", *table.details(played), *table.requirement_lines(played)])
+    )
     return int(played.exit)
 
 
@@ -155,6 +157,7 @@ def inject(fault: str, configuration: Configuration = None) -> dict[str, int]:
             raise SuiteError(trial.failure)
         trial.fault = fault
         trial.injected, _done = _inject(Scope.of(configuration), fault, Clock().now)
+        trial.record_injection()
     return {"at": trial.injected}
 
 
@@ -198,6 +201,7 @@ def end(fault: str, configuration: Configuration = None) -> dict[str, int | None
     trial = _trial(configuration if fault in _active else None)
     with trial.step():
         scope, was_active = Scope.of(configuration), fault in _active
+        trial.record_undo()
         _started, at = _undo(scope, fault, Clock().now)
         if was_active:
             trial.back, trial.undone = _wait_for_process(scope, scope.fault(fault), trial), at

@@ -9,11 +9,12 @@ from comun.errors import SuiteError
 from comun.i18n.language import _
 from comun.inputs.text_reader import decode_line
 from comun.reasons import reason
-from comun.text import clean
+from comun.secrets import mask
+from comun.text import SHOWN, clean
 from experimento.system import shell
 
 TIMEOUT = 120.0  # seconds for one command
-_TAIL = 4_096  # bytes of a failed command's output that are searched for its last line
+_TAIL = 65_536  # bytes of a failed command's output that are searched for its last line
 
 
 def run(command: str, folder: Path, *, key: str, detached: bool = False, timeout: float = TIMEOUT) -> None:
@@ -21,7 +22,7 @@ def run(command: str, folder: Path, *, key: str, detached: bool = False, timeout
 
     With `detached`, the programs that it leaves in the background outlive the experiment.
     """
-    label = f"{key} ({shell.program(command)})"
+    label = f"{key} ({mask(shell.program(command))})"
     # The output goes to a file: a pipe would stay open as long as a program that the command started.
     with tempfile.TemporaryFile() as output:
         try:
@@ -37,6 +38,7 @@ def run(command: str, folder: Path, *, key: str, detached: bool = False, timeout
             raise SuiteError(f"{label}: {reason(exc)}") from exc
         if code:
             output.seek(max(0, output.seek(0, 2) - _TAIL))
-            lines = output.read().strip().splitlines()
+            # The tail may begin inside a secret, so only the end of a long line is shown.
+            lines = mask(decode_line(output.read())).strip().splitlines()
             message = _("«{program}» terminó con el código {code}", program=label, code=code)
-            raise SuiteError(f"{message}: {clean(decode_line(lines[-1]))}" if lines else message)
+            raise SuiteError(f"{message}: {clean(lines[-1][-SHOWN:])}" if lines else message)

@@ -2,19 +2,21 @@
 
 import re
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
+from statistics import fmean
 from urllib.parse import quote
 
 from comun import files
 from comun.errors import SuiteError
 from comun.i18n.language import _
 from experimento.faults.catalogue import Fault
-from experimento.faults.experiment import LEAST_REPETITIONS, Repeat
+from experimento.faults.experiment import Load, Repeat
+from experimento.faults.live_requests import LiveRequests
 from experimento.faults.observers import Source
 from experimento.faults.observers.log import LogCommand, LogFile, Patterns
 from experimento.faults.observers.observer import Observer
@@ -26,10 +28,8 @@ from experimento.faults.target import Scope, faults_for, running_suite
 from experimento.judgement.detection import describe
 from experimento.judgement.detection_verdicts import is_refuted
 from experimento.judgement.incidents import CALL_CENTER
-from experimento.reports.judge_folder import requirements_of
-from experimento.runs import detection, records
+from experimento.runs import detection
 from experimento.runs.detection import Code, Observations
-from experimento.runs.run_folder import Run
 from experimento.system.fault_tables import COMPONENT, Monitor
 from experimento.system.monitor_api import MonitorApi
 from experimento.workload.load import Watch
@@ -67,30 +67,39 @@ def run(
     Returns the times of the last injection and undo (microseconds). Raises SuiteError.
     """
     now, monitor = Watch().now, monitor_of(scope, fault)
-    requirements = requirements_of(Run("", [], plan=records.read_plan(folder)))
+    requests = LiveRequests(folder)
     # The actions run in another thread, so that the monitor is read while a slow command runs.
     with closing(open_source(monitor, scope)) as source, ThreadPoolExecutor(1) as pool:
-        observations, earliest = plan(fault, repeat, monitor, source), now() + seconds * 1e6
-        repetitions = observations["repetitions"]
+        observations, started = plan(fault, repeat, monitor, source), now()
+        repetitions, earliest = observations["repetitions"], started + seconds * 1e6
 
         def after_each() -> Code | None:
             detection.write(folder, observations)
-            may_stop = repeat.stops_early and len(repetitions) >= LEAST_REPETITIONS // 2
-            judged = [requirement for requirement in requirements if requirement.of_monitor and may_stop]
-            if any(is_refuted(requirement, observations, len(requirements)) for requirement in judged):
+            progress = min(len(repetitions) / repeat.times, (now() - started) / max(1, earliest - started))
+            if repeat.stops_early and (requests.has_failed(observations, progress) or has_monitor_failed()):
                 return "refuted"
             return None if actions.is_loading() else "load_ended"
 
+        def has_monitor_failed() -> bool:
+            wanted = requests.requirements
+            return any(is_refuted(each, observations, len(wanted)) for each in wanted if each.of_monitor)
+
+        def is_cut_short() -> bool:
+            return observations["stopped"] is not None or (repeat.stops_early and has_monitor_failed())
+
+        def is_over() -> bool:
+            is_watched = now() >= earliest and observations["healthy"] > repeat.healthy * 1e6
+            return not actions.is_loading() or (now() >= shown_at and (is_watched or is_cut_short()))
+
         inject, undo = (partial(pool.submit, action, now) for action in (actions.inject, actions.undo))
-        controls = Controls(now, time.sleep, inject, undo)
+        controls = Controls(now, time.sleep, inject, undo, partial(requests.is_serving, observations))
         repeater = Repeater(observations, Observer(source, now), controls, round(fault.recovers * 1e6))
         detection.write(folder, observations)
         repeater.run(after_each)
-        is_complete = observations["stopped"] is None
         # The load goes on until it can show the recovery from the last repetition.
-        until = max(earliest * is_complete, now() + (BEGINS + SPAN) * bool(repetitions))
-        healthy = repeat.healthy * 1e6 * is_complete
-        repeater.watch(lambda: not actions.is_loading() or (now() >= until and observations["healthy"] > healthy))
+        shown_at = now() + (BEGINS + SPAN) * bool(repetitions)
+        repeater.watch(is_over)
+        until = shown_at if is_cut_short() else max(earliest, shown_at)
     while actions.is_loading() and now() < until:
         time.sleep(_HTTP_POLL)
     detection.write(folder, observations)
@@ -104,6 +113,25 @@ def timing(repeat: Repeat, period: float | None) -> Timing:
     default = max(_LEAST_TIMEOUT, 2 * repeat.limit) if repeat.limit else _TIMEOUT
     timeout = repeat.timeout or max(default, _PERIODS * (period or 0))
     return Timing(period, period or repeat.limit or SPREAD, timeout)
+
+
+def least_seconds(load: Load, fault: Fault) -> float:
+    """Return the duration of a fault's experiment if detection and recovery take no time."""
+    if (repeat := load.repeat) is None:
+        return load.seconds
+    waits = repeat.times * timing(repeat, None).spread / 2
+    repetitions = repeat.times * fault.lasts + max(waits + (BEGINS + SPAN) / 1e6, repeat.healthy)
+    return load.before + max(load.seconds, repetitions)
+
+
+def expected_end(observations: Observations, load: Load) -> int:
+    """Estimate from at least one finished repetition when the experiment ends (microseconds since the epoch)."""
+    done = observations["repetitions"]
+    left = 0 if observations["stopped"] else observations["planned"] - len(done)
+    cycle = fmean(each["ended"] - each["failure"]["start"] for each in done)
+    healthy = load.repeat.healthy * 1e6 - observations["healthy"] if load.repeat else 0
+    end = done[-1]["ended"] + left * cycle + max(left * observations["spread"] / 2 + BEGINS + SPAN, healthy)
+    return round(max(end, done[0]["failure"]["start"] + load.seconds * 1e6))
 
 
 def monitor_of(scope: Scope, fault: Fault) -> Monitor:
@@ -153,11 +181,11 @@ def open_source(monitor: Monitor, scope: Scope) -> Source:
 
 def check(scope: Scope, seconds: float = _CHECK) -> tuple[bool, str]:
     """Read the monitor of another system for a moment. Return whether an experiment could start, and a message."""
-    faults = (fault for fault in faults_for(scope.system).values() if {"process", "component"} & set(fault.arguments))
-    if (fault := next(faults, None)) is None:
+    faults = [fault for fault in faults_for(scope.system).values() if {"process", "component"} & set(fault.arguments)]
+    if not faults:
         return False, _("no hay ningún [[fault]] ni [[process]] cuya caída pueda detectar")
     try:
-        with closing(open_source(monitor_of(scope, fault), scope)) as source:
+        with closing(open_source(monitor_of(scope, faults[0]), scope)) as source:
             observer = Observer(source, Watch().now)
             observer.poll()
             time.sleep(seconds)
@@ -168,7 +196,20 @@ def check(scope: Scope, seconds: float = _CHECK) -> tuple[bool, str]:
         return False, describe({"code": "unreadable", "detail": observer.problem})
     if observer.is_down and observer.shows_up:
         return False, describe({"code": "already_down", "detail": observer.down_text})
+    if missing := _find_missing_key(scope, faults):
+        return False, missing
     return True, _("{source}: se puede leer", source=source.name)
+
+
+def _find_missing_key(scope: Scope, faults: Sequence[Fault]) -> str:
+    """Describe a `where` key that the monitor lacks for a `[[fault]]`, or for every `[[process]]`; "" if none."""
+    monitors = {fault.component: monitor_of(scope, fault) for fault in faults}
+    missing = {
+        name: StateUrl(monitor).find_missing_key() if monitor.where else "" for name, monitor in monitors.items()
+    }
+    # A file may list processes that its monitor does not watch.
+    expected = [fault for fault in faults if fault.action == "command" or all(missing.values())]
+    return next(filter(None, (missing[fault.component] for fault in expected)), "")
 
 
 def plan(fault: Fault, repeat: Repeat, monitor: Monitor, source: Source) -> Observations:
@@ -182,6 +223,7 @@ def plan(fault: Fault, repeat: Repeat, monitor: Monitor, source: Source) -> Obse
         "spread": round(times.spread * 1e6),
         "period": None if times.period is None else round(times.period * 1e6),
         "timeout": round(times.timeout * 1e6),
+        "hold": round(repeat.hold * 1e6),
         "poll": round((monitor.poll or (_LOG_POLL if monitor.log or monitor.command else _HTTP_POLL)) * 1e6),
         "planned": repeat.times,
         "repetitions": [],

@@ -15,11 +15,15 @@ from chaoslib.experiment import run_experiment
 from comun import files
 from comun.config.settings import shut_out_others
 from comun.i18n import language
+from comun.secrets import mask
 
 
 def main(experiment: Path, journal: Path) -> None:
     shut_out_others()
     result = run_experiment(json.loads(files.read_text(experiment)), settings={})
+    for run in (*result.get("run", ()), *result.get("rollbacks", ())):
+        if "exception" in run:
+            run["exception"] = [mask(line) for line in run["exception"]]
     files.replace(journal, json.dumps(result, default=str))
 
 

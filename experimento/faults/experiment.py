@@ -6,7 +6,7 @@ again. `chaos run` accepts the same document. Format: https://chaostoolkit.org/r
 
 import re
 from collections.abc import Mapping
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Any
 
@@ -35,6 +35,7 @@ class Repeat:
     limit: float | None = None  # the longest detection time that a requirement allows
     healthy: float = 0.0  # the least time in which false alarms are counted
     stops_early: bool = False  # once the remaining repetitions cannot change the verdict
+    hold: float = 0.0  # the least time for which each fault stays active; `experiment` takes it from the fault
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,9 +86,8 @@ def experiment(
     steps = [{**inject, "pauses": {"after": fault.lasts}}, undo]
     if load.repeat:
         options.append("--until-stopped")
-        steps = [
-            _activity("action", REPEAT, "repeat", fault=fault.name, plan=asdict(load.repeat), seconds=load.seconds)
-        ]
+        plan = asdict(replace(load.repeat, hold=fault.lasts))
+        steps = [_activity("action", REPEAT, "repeat", fault=fault.name, plan=plan, seconds=load.seconds)]
     target = {"var_dir": {"type": "env", "key": "VAR_DIR", "default": str(var_dir)}, "experiment": str(file or "")}
     return {
         "title": fault.name,

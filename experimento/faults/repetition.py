@@ -1,7 +1,8 @@
 """Repeat a fault at random phases of a monitor's cycle, and record when the monitor reports it and its recovery.
 
 One repetition: wait until the monitor shows the component as up, wait a random time, inject, wait for the report or the
-timeout, undo, and wait for the report of the recovery. All times are microseconds.
+timeout, hold the fault for its minimum time, undo, and wait until the monitor and the service have recovered.
+All times are microseconds.
 """
 
 import random
@@ -16,6 +17,7 @@ from experimento.runs.detection import Code, Observations, Obstacle, Repetition,
 Action = Callable[[], "Future[tuple[int, int]]"]  # starts the injection or the undo; its result is its start and end
 
 _UNREADABLE = 5_000_000  # the experiment stops if the monitor is unreadable for this long before an injection
+_CONFIRMATION = 2_000_000  # the time that the load needs to show a recovery
 _MOST_UNOBSERVED = 3  # consecutive repetitions that prove nothing, after which the experiment stops
 _MOST_RESTARTS = 20  # of one random wait, each after a false alarm
 _EXTRA_TIMEOUTS = 3  # for which the first fault is kept, if nothing has matched `down` by its timeout
@@ -30,6 +32,7 @@ class Controls:
     sleep: Callable[[float], None]  # takes seconds
     inject: Action
     undo: Action
+    is_serving: Callable[[int], bool | None] = lambda _since: True  # None: no request since that time has ended
 
 
 class Repeater:
@@ -40,6 +43,7 @@ class Repeater:
         self._record, self._observer, self._controls = observations, observer, controls
         self._now = controls.now
         self._random = random.Random(observations["seed"])
+        self._recovers = recovers
         self._patience = observations["timeout"] + recovers
         self._quiet = _QUIET_PERIODS * period if (period := observations["period"]) else observations["spread"]
         self._was_down = False  # an old "down" line may still hold, and no `up` pattern can show otherwise
@@ -54,8 +58,9 @@ class Repeater:
                 break
             observer.keep_baseline()
             record["repetitions"].append(self._repeat(wait))
+            unrecovered = self._wait_for_service(record["repetitions"][-1])
             is_last = len(record["repetitions"]) == record["planned"]
-            if (code := after_each()) and not is_last:
+            if (code := after_each() or unrecovered) and not is_last:
                 record["stopped"] = {"code": code, "detail": ""}
             elif not is_last:
                 record["stopped"] = self._hopeless() or self._wait_until_up(0)
@@ -67,6 +72,19 @@ class Repeater:
         while not is_over() and not self._is_lost():
             if not self._stays_up(self._record["poll"]) and self._clear_false_alarm():
                 return
+
+    def _wait_for_service(self, repetition: Repetition) -> Code | None:
+        """Wait until requests are served again, since a monitor may report "up" before the component is ready."""
+        undone, is_serving = repetition["recovery"]["end"], self._controls.is_serving
+        deadline = undone + self._recovers + _CONFIRMATION
+        self.watch(lambda: is_serving(undone) is not None or self._now() >= deadline)
+        if is_serving(undone) is False:  # the component is not healthy yet, so a report of "down" is no false alarm
+            was_down = self._observer.is_down
+            self._poll_until(lambda: bool(is_serving(undone)), deadline)
+            if not was_down:
+                self._wait_until_up(self._patience)
+        repetition["ended"] = self._now()
+        return "unrecovered" if self._now() >= deadline and is_serving(undone) is False else None
 
     def _start(self) -> Obstacle | None:
         """Learn the monitor's initial state, which may take one of its periods."""
@@ -147,6 +165,8 @@ class Repeater:
         elif failure["outcome"] == "seen":
             self._quiet = max(self._quiet, (observer.changes[-1].at - failure["end"]) * 3 // 2)
             self._prove_earlier_misses()
+        if (undo_at := failure["end"] + self._record.get("hold", 0)) > self._now():
+            self._poll_until(lambda: False, undo_at)
         is_visible = failure["outcome"] == "seen" and observer.shows_up
         recovery = self._sight(self._controls.undo, State.UP, self._patience if is_visible else 0)
         if not is_visible:

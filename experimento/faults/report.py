@@ -14,10 +14,12 @@ from experimento.faults.timeline import timeline
 from experimento.findings import render as finding_texts
 from experimento.judgement.models import Summary
 from experimento.judgement.requirements import MASKED
-from experimento.judgement.wording import duration, number
+from experimento.judgement.wording import HEADLINES, duration, number
 from experimento.reports.detection import detection_rows, with_interval
 from experimento.reports.html import make_environment
 from experimento.reports.plots import detection_plot
+from experimento.reports.text import headline, marked_line, requirement_line
+from experimento.screen import Paint, plain
 from experimento.stats.verdict import Verdict
 
 _OF_CLIENTS = (4, 7, 8)  # the columns of accepted requests, checks unknown to the client, and the longest wait
@@ -29,7 +31,7 @@ STATES = {  # the name of each exit code in JSON and HTML, the most serious firs
     Exit.MET: "met",
 }
 SHORTFALLS = {
-    "accounting": _("la contabilidad no cuadra (perdidas: {lost}, duplicadas: {duplicated})"),
+    "accounting": _("{headline} (perdidas: {lost}, duplicadas: {duplicated})"),
     "held": _("{held} siguen sin respuesta"),
     "service": _("el servicio baja de {share}"),
     "recovery": _("tarda en recuperarse"),
@@ -104,6 +106,20 @@ def details(played: Played) -> list[str]:
     return [f"{title}: {text}" for title, text in detection_rows(summary)]
 
 
+def requirement_lines(played: Played, paint: Paint = plain) -> list[str]:
+    """Return one marked line per requirement, after one for the verdict if the requirements do not explain it."""
+    return [text for _state, text in _marked_lines(played, paint)]
+
+
+def _marked_lines(played: Played, paint: Paint = plain) -> list[tuple[str, str]]:
+    items = _summary(played).get("requirements", [])
+    lines = [(item["verdict"], requirement_line(item, paint)) for item in items]
+    overall = {Exit.MET: Verdict.MET, Exit.INCONCLUSIVE: Verdict.INCONCLUSIVE}.get(played.exit, Verdict.NOT_MET)
+    if played.exit is not Exit.BROKEN and any(item["verdict"] == overall for item in items):
+        return lines
+    return [(overall.value, marked_line(overall, verdict(played), paint)), *lines]
+
+
 def diagnoses(played: Played) -> list[finding_texts.Described]:
     """Return the causes and remedies of the requests that did not simply finish."""
     return finding_texts.of_summary(played.result.summary) if played.result else []
@@ -126,11 +142,11 @@ def verdict(played: Played) -> str:
 
 
 def _reasons(played: Played, result: Result) -> Iterator[str]:
-    figures = {"share": percent(result.required), "lost": known(result.lost), "duplicated": known(result.duplicated),
-               "held": count(result.held)}  # fmt: skip
+    figures = {"headline": _loss_headline(played), "share": percent(result.required), "lost": known(result.lost),
+               "duplicated": known(result.duplicated), "held": count(result.held)}  # fmt: skip
     wrong = played.shortfalls
     if played.exit is Exit.BROKEN and "accounting" not in wrong:
-        yield _("la contabilidad no cuadra")
+        yield _loss_headline(played)
     yield from (_(SHORTFALLS[name], **figures) for name in wrong)
     for item in result.summary.get("requirements", ()):
         if item["verdict"] != Verdict.MET and played.exit is not Exit.BROKEN:
@@ -141,6 +157,13 @@ def _reasons(played: Played, result: Result) -> Iterator[str]:
         yield from (*gaps, *result.summary["run"]["warnings"])
     elif is_unobserved(played.fault, result) and not result.held and _was_injected(played):
         yield _("la carga terminó antes de que se viera la recuperación")
+
+
+def _loss_headline(played: Played) -> str:
+    """Name what is wrong with the accounting: a measured loss or duplicate, or evidence that does not add up."""
+    summary = _summary(played)
+    is_judged = summary.get("exit") == Exit.BROKEN
+    return (headline(summary) if is_judged else HEADLINES[Exit.BROKEN]).lower()
 
 
 def _was_injected(played: Played) -> bool:
@@ -195,6 +218,7 @@ def as_page(all_played: Sequence[Played], load: Load, made: str, experiment: str
             "played": played,
             "cells": row(played, columns),
             "diagnoses": diagnoses(played),
+            "requirements": _marked_lines(played),
             "picture": timeline(played),
             "figures": detection_rows(_summary(played)),
             "detection": detection_plot(_summary(played)),

@@ -15,6 +15,7 @@ from typing import Any
 import click
 
 from comun import files
+from comun.config.durations import spoken
 from comun.config.settings import Settings
 from comun.errors import SuiteError
 from comun.i18n.figures import count
@@ -24,6 +25,7 @@ from experimento.account.pins import pinned
 from experimento.exits import Exit
 from experimento.faults import events
 from experimento.faults.catalogue import Fault
+from experimento.faults.detection import expected_end
 from experimento.faults.experiment import Load, experiment, failed, is_steady_after, moments, process_back
 from experimento.faults.injections import BURST
 from experimento.faults.journal_times import ended_at, events_since, replacement_ready
@@ -40,6 +42,7 @@ from experimento.supervision.running import find
 from experimento.system.application import Evidence
 from experimento.system.reading import read
 from experimento.system.suite import variables
+from experimento.workload.load import Watch
 
 _SIGNALS = (signal.SIGTERM, signal.SIGHUP) if sys.platform != "win32" else (signal.SIGTERM,)
 
@@ -101,7 +104,7 @@ def _play(fault: Fault, load: Load, sandbox: Sandbox, folder: Path) -> Played:
         engine = start(argv, sandbox.environment, output.fileno(), signal.SIGKILL)
     try:
         if load.repeat:
-            _show_repetitions(engine, folder, load.repeat.times)
+            _show_repetitions(engine, folder, load, load.repeat.times)
         engine.wait()
     except KeyboardInterrupt:
         os.killpg(engine.pid, signal.SIGKILL)  # and the load with it
@@ -129,16 +132,22 @@ def _play(fault: Fault, load: Load, sandbox: Sandbox, folder: Path) -> Played:
         shutil.rmtree(sandbox.var_dir / rollback.FOLDER / BURST, ignore_errors=True)
 
 
-def _show_repetitions(engine: subprocess.Popen[bytes], folder: Path, planned: int) -> None:
-    """Show the progress of a repeated fault until the engine exits."""
-    with Bar(make_console(), _("Repeticiones"), planned) as bar:
+def _show_repetitions(engine: subprocess.Popen[bytes], folder: Path, load: Load, planned: int) -> None:
+    """Show the progress of a repeated fault and the time left, until the engine exits."""
+    console, now = make_console(), Watch().now
+    with Bar(console, _("Repeticiones"), planned) as bar:
         while engine.poll() is None:
             with suppress(subprocess.TimeoutExpired):
                 engine.wait(_PROGRESS)
             with suppress(OSError, SuiteError):  # the load has not started yet
-                if observations := detection.read(Path(files.read_text(folder / "folder"))):
-                    failures = [repetition["failure"] for repetition in observations["repetitions"]]
-                    bar.update(len(failures), _("detectadas: {n}", n=count(number_of(failures, "seen"))))
+                observations = detection.read(Path(files.read_text(folder / "folder")))
+                if observations and (done := observations["repetitions"]):
+                    # Without a terminal each change is a new line, so the time counts down once per repetition.
+                    left = expected_end(observations, load) - (now() if console.is_interactive else done[-1]["ended"])
+                    text = _("detectadas: {n}", n=count(number_of((each["failure"] for each in done), "seen")))
+                    is_going_on = observations["stopped"] is None and left > 0
+                    time_left = _("tiempo restante: {time}", time=spoken(left / 1e6))
+                    bar.update(len(done), f"{text} · {time_left}" if is_going_on else text)
 
 
 def measure_fault(

@@ -2,9 +2,14 @@
 
 import subprocess
 from collections.abc import Iterator
-from contextlib import contextmanager
-from dataclasses import dataclass
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, field
 from pathlib import Path
+
+from comun import files
+from experimento.runs import records
+from experimento.runs.detection import INJECTION, Injection
+from experimento.workload.load import Watch
 
 
 @dataclass
@@ -19,6 +24,8 @@ class Trial:
     back: int | None = 0  # when the killed or restarted process ran again; None: never; 0: no such process
     steady: bool = False  # the last result of the steady-state probe
     failure: str = ""  # the error of the first step that failed
+    clock: Watch = field(default_factory=Watch)  # the load's kind of clock, which a clock fault does not step
+    injection: Injection | None = None
 
     @property
     def has_begun(self) -> bool:
@@ -32,6 +39,21 @@ class Trial:
     def is_over(self) -> bool:
         """Whether there is an outcome: a failure, or a finished load and a fault that was undone."""
         return bool(self.failure) or (self.load is not None and not self.is_loading and bool(self.undone))
+
+    def record_injection(self) -> None:
+        """Write to the load's run that the injection has just returned."""
+        self._write_injection({"injected": self.clock.now(), "undoing": None})
+
+    def record_undo(self) -> None:
+        """Write to the load's run that the undo is about to begin."""
+        if self.injection is not None:
+            self._write_injection({**self.injection, "undoing": self.clock.now()})
+
+    def _write_injection(self, injection: Injection) -> None:
+        self.injection = injection
+        if self.pointer is not None:
+            with suppress(OSError):  # it must not prevent the undo; a run without the file is judged with more doubt
+                records.write_document(Path(files.read_text(self.pointer)) / INJECTION, injection)
 
     @contextmanager
     def step(self) -> Iterator[None]:

@@ -26,6 +26,7 @@ _OBSTACLES: Mapping[Code, str] = {
     "already_down": N_("el monitor ya daba el componente por caído antes del fallo: {detail}"),
     "undetected": N_("el monitor no informó del fallo"),
     "refuted": N_("las repeticiones restantes no cambiarían el veredicto"),
+    "unrecovered": N_("las peticiones seguían fallando al acabar el plazo de recuperación"),
     "load_ended": N_("la carga terminó antes que las repeticiones"),
 }
 
@@ -92,6 +93,7 @@ def describe_detection(observations: Observations, requirements: Sequence[Requir
         "spread": observations["spread"],
         "period": observations["period"],
         "timeout": observations["timeout"],
+        "hold": observations.get("hold", 0),
         "poll": observations["poll"],
         "planned": observations["planned"],
         "stopped": early_end(observations),

@@ -48,7 +48,9 @@ def is_refuted(requirement: Requirement, observations: Observations, tested: int
     """
     sightings, planned = detection.sightings_of(observations, requirement.subject), observations["planned"]
     if requirement.kind is Kind.RATE:
-        return False
+        # A rate has no planned sample, so each of the planned looks gets an equal part of the error.
+        item = judge_detection(requirement, observations)
+        return item["verdict"] == Verdict.NOT_MET and (item["chance"] or 0.0) < ALPHA / tested / planned
     if requirement.kind is Kind.COUNT:
         return judge_detection(requirement, observations)["verdict"] == Verdict.NOT_MET
     failed = len(sightings) - _successes(requirement, sightings)[1]

@@ -18,7 +18,7 @@ from experimento.stats.intervals import ALPHA, Flags, Floats, Interval
 from experimento.stats.time_claim import gaps_of
 from experimento.stats.verdict import Verdict, compare_with_target
 
-REPAIRS = 5  # minimum number of recoveries for an MTTR
+REPAIRS = 5  # minimum number of recoveries for a mean outage
 _LISTED = 100
 _NEARLY = 0.999  # coverage above this share counts as full; the rest is rounding of a constant pace
 _SIZES = 1_000  # candidate outage lengths that `tolerated` searches
@@ -92,7 +92,7 @@ def list_outages(outages: Outages, records: Sequence[Record], stood: NDArray[np.
 
 
 def judge_time(outages: Outages, worth: float, target: float | None) -> TimeAvailability:
-    """Estimate time-based availability, MTBF and MTTR (microseconds) from open arrivals, and judge the target.
+    """Estimate time-based availability and the mean uptime and outage (microseconds) from open arrivals, and judge.
 
     Outages may begin at any time, so their count is Poisson. If none is longer than D, the downtime amounts to at least
     down / D outages. D is the longest outage seen or, if longer, the time per independent request; `worth` is the

@@ -6,12 +6,12 @@ repetitions of a fault.
 
 from collections.abc import Iterator, Sequence
 from itertools import groupby, pairwise
-from statistics import fmean
 
 import numpy as np
 
 from comun import causes
 from comun.i18n.language import _
+from comun.incidents import Incident, reliability
 from comun.messages import Status
 from comun.text import clean
 from experimento.judgement.measures import Measures
@@ -39,9 +39,12 @@ def find_incidents(run: Run, measures: Measures) -> Incidents | None:
         return None
     entries.sort(key=lambda entry: entry["first_failure"])
     by_target = groupby(sorted(entries, key=lambda entry: entry["target"]), key=lambda entry: entry["target"])
+    targets = {target: list(group) for target, group in by_target}
+    for group in targets.values():
+        _fill_uptimes(group)
     return {
         "monitored": run.incidents is not None or run.observations is not None,
-        "reliability": [_reliability(target, list(group)) for target, group in by_target],
+        "reliability": [_reliability(target, group) for target, group in targets.items()],
         "list": entries,
     }
 
@@ -54,14 +57,19 @@ def _recorded(incident: MonitorIncident) -> IncidentEntry:
             cause = causes.unpack(incident["cause"]).describe()
         except ValueError:  # a code of a later release
             cause = clean(incident["cause"])
-    return {
+    entry: IncidentEntry = {
         "target": clean(incident["target"]),
         "cause": cause,
         "first_failure": incident["first_failure"],
         "detected": incident["detected"],
         "recovered": incident["recovered"],
         "source": "monitor",
+        # An older run does not record pauses. A monitor that stored no detection time did not measure them either.
+        "unobserved": incident.get("unobserved", None if incident["detected"] is None else 0),
     }
+    if "uptime_before" in incident or incident["detected"] is None:
+        entry["uptime_before"] = incident.get("uptime_before")
+    return entry
 
 
 def _streaks(run: Run, measures: Measures) -> Iterator[IncidentEntry]:
@@ -84,21 +92,27 @@ def _streaks(run: Run, measures: Measures) -> Iterator[IncidentEntry]:
                 "detected": None,
                 "recovered": int(max(times[after], times[first])) if after < len(times) else None,
                 "source": "answers",
+                "unobserved": 0,
             }
 
 
 def _repeated(observations: Observations) -> Iterator[IncidentEntry]:
+    previous = None  # the last recovery, also from a repetition that is not listed
     for repetition in observations["repetitions"]:
         failure, recovery = repetition["failure"], repetition["recovery"]
+        recovered = None if recovery["outcome"] == "missed" else recovery["at"] or recovery["end"]
         if failure["outcome"] != "unobserved":
             yield {
                 "target": clean(observations["fault"]),
                 "cause": _("fallo inyectado"),
                 "first_failure": failure["start"],
                 "detected": failure["at"],
-                "recovered": None if recovery["outcome"] == "missed" else recovery["at"] or recovery["end"],
+                "recovered": recovered,
                 "source": "fault",
+                "unobserved": 0,
+                "uptime_before": previous and failure["start"] - previous,
             }
+        previous = recovered
 
 
 def _overlap(one: IncidentEntry, other: IncidentEntry) -> bool:
@@ -106,16 +120,29 @@ def _overlap(one: IncidentEntry, other: IncidentEntry) -> bool:
     return not ends or max(one["first_failure"], other["first_failure"]) <= min(ends)
 
 
+def _fill_uptimes(entries: Sequence[IncidentEntry]) -> None:
+    """Give one target's incidents their uptime: the recorded one, but no more than the time since the last recovery."""
+    entries[0].setdefault("uptime_before", None)
+    for previous, entry in pairwise(entries):
+        gap = None if previous["recovered"] is None else max(0, entry["first_failure"] - previous["recovered"])
+        uptime = entry.get("uptime_before", gap)
+        entry["uptime_before"] = uptime if uptime is None or gap is None else min(uptime, gap)
+
+
 def _reliability(target: str, entries: Sequence[IncidentEntry]) -> Reliability:
-    repairs = [entry["recovered"] - entry["first_failure"] for entry in entries if entry["recovered"] is not None]
-    gaps = [
-        later["first_failure"] - entry["recovered"]
-        for entry, later in pairwise(entries)
-        if entry["recovered"] is not None
+    def seconds(microseconds: int | None) -> float | None:
+        return None if microseconds is None else microseconds / 1e6
+
+    incidents = [
+        Incident(
+            target,
+            Status.UNAVAILABLE,
+            entry["first_failure"] / 1e6,
+            recovered=seconds(entry["recovered"]),
+            unobserved=seconds(entry["unobserved"]),
+            uptime_before=seconds(entry["uptime_before"]),
+        )
+        for entry in entries
     ]
-    return {
-        "target": target,
-        "incidents": len(entries),
-        "mttr": round(fmean(repairs)) if repairs else None,
-        "mtbf": round(fmean(gaps)) if gaps else None,
-    }
+    means = {name: None if mean is None else round(mean * 1e6) for name, mean in reliability(incidents).items()}
+    return {"target": target, "incidents": len(entries), "mttr": means["mttr"], "mtbf": means["mtbf"]}

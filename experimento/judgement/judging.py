@@ -14,15 +14,15 @@ from comun.i18n.language import _, ngettext
 from experimento.judgement.client_limits import excuse_client
 from experimento.judgement.detection_verdicts import judge_detection
 from experimento.judgement.items import COMPLIES, make_item
-from experimento.judgement.masking import during_faults, masked_share
+from experimento.judgement.masking import masked_share, masking_doubt, select_requests
 from experimento.judgement.measures import Measures, held, share_of_time, undecided, untimed, with_served
 from experimento.judgement.models import Accounting, RequirementResult
 from experimento.judgement.requirements import Kind, Requirement
-from experimento.judgement.wording import between, duration, too_few
+from experimento.judgement.wording import between, duration, served_counts, too_few
 from experimento.runs.latency import GET
 from experimento.runs.models import Plan
 from experimento.runs.run_folder import FINDINGS, Run
-from experimento.stats.intervals import Flags, Floats, longest_failure_run
+from experimento.stats.intervals import ALPHA, Flags, Floats, longest_failure_run
 from experimento.stats.multiple_testing import tell_refuting
 from experimento.stats.outage import declared, requests_of
 from experimento.stats.repetitions import chance_of
@@ -149,20 +149,32 @@ def _judge_one(run: Run, measures: Measures, requirement: Requirement, against: 
 
 
 def _judge_masked(run: Run, measures: Measures, requirement: Requirement, against: Against) -> Item:
-    """Judge the share served among the requests that were made while a fault was active."""
-    during = during_faults(run, measures)
-    if not during.any():
+    """Judge the share served while a fault was active. Failures outside the faults count against it too."""
+    requests = select_requests(run, measures)
+    if not requests.during.any():
         return make_item(requirement, Verdict.INCONCLUSIVE, _("ninguna petición coincidió con un fallo inyectado"))
-    served, spans = measures.served[during], held(measures.clock)[during]
+    served, spans = measures.served[requests.counted], held(measures.clock)[requests.counted]
     by_time = min(1.0, float(np.average(served, weights=spans))) if spans.any() else None
     share = masked_share(served, against.outage)
-    reason = _("{good} de {total} servidas durante el fallo", good=count(share.good), total=count(share.total))
+    reason = served_counts(share.good, share.total, int(requests.stray.sum()))
+    figures = {"observed": share.ratio, "effect": share.effect, "by_time": by_time, **share.interval._asdict()}
+
+    def chance(chosen: Flags) -> float:
+        return chance_of(int(measures.served[chosen].sum()), int(chosen.sum()), requirement.value)
+
     if compare_with_target(share.interval, requirement.value, strict=requirement.strict) is Verdict.NOT_MET:
-        (low, high), chance = share.interval, chance_of(share.good, share.total, requirement.value)
-        figures = {"observed": share.ratio, "low": low, "high": high, "effect": share.effect, "chance": chance}
-        return make_item(requirement, Verdict.NOT_MET, f"{reason}; {between(low, high)}", **figures, by_time=by_time)
+        # Stray failures may be the service's usual ones. They refute only if they are too many for the whole period.
+        least = min(chance(requests.during), chance(requests.exposed))
+        if least <= ALPHA:
+            return make_item(
+                requirement, Verdict.NOT_MET, f"{reason}; {between(*share.interval)}", **figures, chance=least
+            )
+        why = _("no se sabe si las fallidas fuera del fallo se deben a él")
+        return make_item(requirement, Verdict.INCONCLUSIVE, f"{reason}; {why}", **figures, chance=least)
     judgement = judge(served, requirement.value, strict=requirement.strict, outage=against.outage)
-    return _per_request({**_judged(requirement, judgement, reason, against), "by_time": by_time}, run.plan)
+    item = _per_request({**_judged(requirement, judgement, reason, against), "by_time": by_time}, run.plan)
+    doubt = masking_doubt(run, measures, requirement.value)
+    return _unproven(item, doubt) if doubt else item
 
 
 def _with_time_claim(item: Item, times: NDArray[np.int64], good: Flags, plan: Plan, pace: float) -> Item:

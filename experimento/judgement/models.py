@@ -100,6 +100,13 @@ class ServiceShare(Share):
     by_time: float | None
 
 
+class MaskedShare(Share):
+    """The share of requests that were served despite the injected faults."""
+
+    stray: NotRequired[int]  # failures between two faults or after the last; they are part of `total`
+    doubt: NotRequired[str]  # why the share proves no masking; empty if it can
+
+
 class ReportedShare(Share):
     """The share of answers that were `Disponible`."""
 
@@ -108,7 +115,10 @@ class ReportedShare(Share):
 
 
 class TimeAvailability(TypedDict):
-    """The confidence interval of time-based availability, with its verdict, MTBF and MTTR."""
+    """The confidence interval of time-based availability, with its verdict and the mean times of the outages.
+
+    The keys `mtbf` and `mttr` hold the uptime per outage and the mean outage. MTBF and MTTR are in `Reliability`.
+    """
 
     low: float
     high: float
@@ -298,6 +308,7 @@ class Detection(TypedDict):
     spread: int
     period: int | None
     timeout: int
+    hold: NotRequired[int]
     poll: int
     planned: int
     stopped: str  # why there are fewer repetitions than planned
@@ -318,15 +329,17 @@ class IncidentEntry(TypedDict):
     detected: int | None
     recovered: int | None
     source: Literal["monitor", "answers", "fault"]  # the monitor's record, the run's answers or a repeated fault
+    unobserved: NotRequired[int | None]  # time of the incident without answers; None if unknown
+    uptime_before: NotRequired[int | None]  # observed time since the previous recovery
 
 
 class Reliability(TypedDict):
-    """The mean times of one target's incidents."""
+    """The mean times of one target's incidents, as `comun.incidents.reliability` defines them."""
 
     target: str
     incidents: int
-    mttr: int | None  # from first failure to recovery
-    mtbf: int | None  # from one recovery to the next first failure
+    mttr: int | None
+    mtbf: int | None
 
 
 class Incidents(TypedDict):
@@ -356,6 +369,6 @@ class Summary(TypedDict):
     timeline: Timeline
     events: Events
     trails: list[TrailSample]
-    masked: NotRequired[Share]  # the requests made while a fault was active; absent without any
+    masked: NotRequired[MaskedShare]  # absent if no request coincided with a fault
     detection: NotRequired[Detection]  # absent unless a fault was repeated
     incidents: NotRequired[Incidents]  # absent if there were none

@@ -19,7 +19,7 @@ from experimento.judgement.downtime import Outages, find_outages, judge_time, li
 from experimento.judgement.gaps import find_gaps
 from experimento.judgement.incidents import CALL_CENTER, find_incidents
 from experimento.judgement.judging import is_closed, judge_all
-from experimento.judgement.masking import during_faults, masked_share
+from experimento.judgement.masking import masked_share, masking_doubt, select_requests
 from experimento.judgement.measures import Measures, measure, share_of_time, undecided, untimed
 from experimento.judgement.models import Downtime, EventEntry, Latency, ReportedShare, RunInfo, Share, Summary, Timeline
 from experimento.judgement.requirements import MASKED, Requirement
@@ -97,9 +97,11 @@ def summarize(run: Run, requirements: Sequence[Requirement]) -> Summary:
     }
     # The suite serves a check that says `No disponible` too, so its share is no sign of masking unless it is asked for.
     shows_masking = "experiment" in run.plan or any(requirement.subject == MASKED for requirement in requirements)
-    if shows_masking and (during := during_faults(run, measures)).any():
-        masked = masked_share(measures.served[during], requests_of(declared(run.plan), measures.clock))
-        summary["masked"] = {**_share(masked), "bounded": True}
+    if shows_masking and (requests := select_requests(run, measures)).during.any():
+        masked = masked_share(measures.served[requests.counted], requests_of(declared(run.plan), measures.clock))
+        summary["masked"] = {
+            **_share(masked), "bounded": True, "stray": int(requests.stray.sum()), "doubt": masking_doubt(run, measures)
+        }  # fmt: skip
     if run.observations is not None:
         summary["detection"] = describe_detection(run.observations, requirements)
     if incidents := find_incidents(run, measures):

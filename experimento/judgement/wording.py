@@ -127,6 +127,20 @@ def between(low: float, high: float) -> str:
     return _("con un {sure} de confianza, entre {low} y {high}", sure=sure, low=percent(low), high=percent(high))
 
 
+def served_counts(good: int, total: int, stray: int) -> str:
+    """Describe the requests that count for masking, of which `stray` failed outside the faults."""
+    served = _("{good} de {total} servidas durante el fallo", good=count(good), total=count(total - stray))
+    if not stray:
+        return served
+    return ngettext(
+        "{served}, y {n} fallida fuera de él",
+        "{served}, y {n} fallidas fuera de él",
+        stray,
+        served=served,
+        n=count(stray),
+    )
+
+
 def too_few(worth: float) -> str:
     """Explain that the effective sample size `worth` is too small for a confidence interval."""
     return _(
@@ -160,13 +174,16 @@ def verdict_by_time(proven: TimeAvailability) -> str:
 
 
 def mean_times(proven: TimeAvailability) -> str:
-    """Describe the MTBF and, if there were enough recoveries, the MTTR."""
-    low, high = duration(proven["mtbf_low"]), duration(proven["mtbf_high"])
-    mtbf = _("tiempo medio entre cortes (MTBF): {time}, entre {low} y {high}", time=duration(proven["mtbf"]), low=low,
-        high=high)  # fmt: skip
+    """Describe the uptime per outage and, if there were enough recoveries, the mean outage."""
+    times = {
+        "time": duration(proven["mtbf"]),
+        "low": duration(proven["mtbf_low"]),
+        "high": duration(proven["mtbf_high"]),
+    }
+    uptime = _("tiempo en servicio por corte: {time}, entre {low} y {high}", **times)
     if proven["mttr"] is None:
-        return mtbf
-    return f"{mtbf}; " + _("de recuperación (MTTR): {time}", time=duration(proven["mttr"]))
+        return uptime
+    return f"{uptime}; " + _("duración media de un corte: {time}", time=duration(proven["mttr"]))
 
 
 def latency(microseconds: float | None) -> str:

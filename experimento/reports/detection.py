@@ -9,7 +9,7 @@ from comun.i18n.language import N_, _, ngettext
 from experimento.judgement.detection_verdicts import hourly
 from experimento.judgement.incidents import CALL_CENTER
 from experimento.judgement.models import Detection, IncidentEntry, Incidents, Percentile, ReportTimes, Summary
-from experimento.judgement.wording import between, duration, latency
+from experimento.judgement.wording import between, duration, latency, served_counts
 
 LISTED = 10  # incidents that a text report lists
 _SOURCES = {
@@ -25,10 +25,9 @@ def detection_rows(summary: Summary) -> list[tuple[str, str]]:
     rows = []
     if masked := summary.get("masked"):
         interval = between(masked["low"], masked["high"])
-        served = _(
-            "{good} de {total} servidas durante el fallo", good=count(masked["good"]), total=count(masked["total"])
-        )
-        rows.append((_("Enmascaramiento"), f"{percent(masked['ratio'])} ({served}; {interval})"))
+        served = served_counts(masked["good"], masked["total"], masked.get("stray", 0))
+        notes = "; ".join(filter(None, (served, interval, masked.get("doubt"))))
+        rows.append((_("Enmascaramiento"), f"{percent(masked['ratio'])} ({notes})"))
     if detection := summary.get("detection"):
         rows += _rows(detection)
     return rows
@@ -77,13 +76,15 @@ def _observer(detection: Detection) -> str:
         parts.append(_("resolución medida: {time}", time=duration(reading)))
     if (action := detection["failures"]["action"]) is not None:
         parts.append(_("los tiempos incluyen la inyección, que tardó hasta {time}", time=duration(action)))
-    parts.append(_("un fallo sin aviso en {time} no se detectó", time=duration(detection["timeout"])))
+    parts.append(_("plazo para avisar de cada fallo: {time}", time=duration(detection["timeout"])))
     return "; ".join(parts)
 
 
 def _phases(detection: Detection) -> str:
     text = _("espera aleatoria de 0 a {spread} antes de cada fallo, semilla {seed}",
              spread=duration(detection["spread"]), seed=detection["seed"])  # fmt: skip
+    if hold := detection.get("hold"):
+        text += "; " + _("cada fallo se mantiene al menos {time}", time=duration(hold))
     if detection["period"] is not None:
         return text
     return _("{phases}; con «period» en [monitor], todas las fases son igual de probables", phases=text)
@@ -129,7 +130,7 @@ def _incident(entry: IncidentEntry, incidents: Incidents) -> str:
         return f"{tenths(moment)} (+{duration(moment - entry['first_failure'])})"
 
     detected, recovered = entry["detected"], entry["recovered"]
-    return _(
+    line = _(
         "incidente de {target}, {cause}: primer fallo {first}, {detected}, {recovered}",
         target=target_title(entry["target"]),
         cause=entry["cause"],
@@ -137,6 +138,14 @@ def _incident(entry: IncidentEntry, incidents: Incidents) -> str:
         detected=undetected(incidents) if detected is None else _("detectado {time}", time=later(detected)),
         recovered=_("sin recuperar al final") if recovered is None else _("recuperado {time}", time=later(recovered)),
     )
+    return "; ".join(filter(None, (line, unobserved_note(entry))))
+
+
+def unobserved_note(entry: IncidentEntry) -> str:
+    """Explain why an incident is left out of the MTTR; "" if it was observed throughout."""
+    if not (unobserved := entry.get("unobserved")):
+        return ""
+    return _("{time} sin observar, así que no cuenta en el MTTR", time=duration(unobserved))
 
 
 def tenths(microseconds: int) -> str:

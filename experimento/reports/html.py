@@ -93,7 +93,7 @@ def render_html(summary: Summary) -> str:
         get=GET, end_to_end=END_TO_END, outcomes=wording.OUTCOME_TITLES,
         findings={name: _(FINDING_TITLES[name]) for name in FINDINGS}, ranks=list(PERCENTILES),
         verdict_of=wording.verdict_of, target_title=detection.target_title, undetected=detection.undetected,
-        reliability_lines=detection.reliability_lines,
+        reliability_lines=detection.reliability_lines, unobserved_note=detection.unobserved_note,
     )  # fmt: skip
     target, reported = required_service(summary), summary["reported"]
     stages = wording.stage_titles(summary)

@@ -12,7 +12,7 @@ from experimento.findings import render as finding_texts
 from experimento.judgement.models import Summary
 from experimento.judgement.wording import verdict_of
 from experimento.reconciliation.findings import FINDING_TITLES
-from experimento.reports.text import is_answers_only
+from experimento.reports.text import headline, is_answers_only, is_contradictory
 from experimento.runs.run_folder import FINDINGS
 from experimento.stats.verdict import Verdict
 
@@ -55,7 +55,9 @@ def _add_accounting(suite: ET.Element, summary: Summary) -> None:
     case = ET.SubElement(suite, "testcase", classname=_CLASS, name="contabilidad")
     if accounting is not None and not accounting["clean"]:
         counts = ", ".join(f"{_(FINDING_TITLES[name]).lower()}: {accounting[name]['count']}" for name in FINDINGS)
-        error = ET.SubElement(case, "error", message=_("los testigos no concuerdan ({counts})", counts=counts))
+        message = _("los testigos no concuerdan ({counts})", counts=counts)
+        message = message if is_contradictory(summary) else f"{headline(summary).lower()} ({counts})"
+        error = ET.SubElement(case, "error", message=message)
         samples = (sample for name in FINDINGS for sample in accounting[name]["samples"])
         error.text = _clean("\n".join(f"{sample['id']} {sample['witness']}: {sample['detail']}" for sample in samples))
     elif gaps := summary.get("gaps"):

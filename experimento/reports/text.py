@@ -54,11 +54,8 @@ def render_text(summary: Summary, paint: Paint = plain) -> str:
     lines += [_("Aviso: {warning}", warning=warning) for warning in _warnings(summary)]
     painted = paint(headline(summary), EXIT_COLOURS[Exit(summary["exit"])])
     lines.append(_("Veredicto: {verdict}", verdict=painted))
-    for item in summary["requirements"]:
-        verdict = Verdict(item["verdict"])
-        label = paint(f"{_SIGNS[verdict]} {item['text']}: {wording.verdict_of(item)}", _COLOURS[verdict])
-        lines.append(f"  {label} ({item['reason']})")
-    lines += [f"  {paint(f'{_SIGNS[Verdict.INCONCLUSIVE]} {gap}', 'yellow')}" for gap in gaps_of(summary)]
+    lines += [f"  {requirement_line(item, paint)} ({item['reason']})" for item in summary["requirements"]]
+    lines += [f"  {marked_line(Verdict.INCONCLUSIVE, gap, paint)}" for gap in gaps_of(summary)]
     return "\n".join(lines) + "\n"
 
 
@@ -113,7 +110,7 @@ def render_csv(summary: Summary) -> str:
     ):
         if not share:
             continue
-        figures = {key: value for key, value in share.items() if key not in ("basis", "bounded")}
+        figures = {key: value for key, value in share.items() if key not in ("basis", "bounded", "doubt")}
         if not share["bounded"]:
             figures |= {"low": None, "high": None, "interval": _NO_INTERVAL}
         writer.writerows(_rows("availability", name, figures))
@@ -139,8 +136,23 @@ def render_csv(summary: Summary) -> str:
 
 
 def headline(summary: Summary) -> str:
-    """Return the run's result in a few words. Broken accounting takes precedence over the verdict."""
-    return wording.HEADLINES[Exit(summary["exit"])]
+    """Return the run's result in a few words. Losses, duplicates and broken accounting come before the verdict."""
+    accounting = summary["accounting"]
+    if summary["exit"] != Exit.BROKEN or accounting is None or is_contradictory(summary):
+        return wording.HEADLINES[Exit(summary["exit"])]
+    if not accounting["duplicated"]["count"]:
+        return _("Hay peticiones perdidas")
+    return _("Hay peticiones perdidas y duplicadas") if accounting["lost"]["count"] else _("Hay peticiones duplicadas")
+
+
+def requirement_line(item: RequirementResult, paint: Paint = plain) -> str:
+    """Return a requirement with its sign and verdict, such as `✓ lost==0: cumple`."""
+    return marked_line(Verdict(item["verdict"]), f"{item['text']}: {wording.verdict_of(item)}", paint)
+
+
+def marked_line(verdict: Verdict, text: str, paint: Paint = plain) -> str:
+    """Return the text after the verdict's sign, in its colour."""
+    return paint(f"{_SIGNS[verdict]} {text}", _COLOURS[verdict])
 
 
 def gaps_of(summary: Summary) -> list[str]:

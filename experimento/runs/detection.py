@@ -1,10 +1,12 @@
 """`detection.json`: the repetitions of a fault, and the monitor's reports as an observer saw them.
 
+A fault that is injected once has `injection.json` instead.
+
 Timestamps and durations are microseconds on the observer's clock, so the monitor's own clock does not matter.
 """
 
 from pathlib import Path
-from typing import Literal
+from typing import Literal, NotRequired
 
 from typing_extensions import TypedDict
 
@@ -12,6 +14,7 @@ from experimento.runs import records, stored_messages
 from experimento.runs.validation import Integer, Text
 
 DETECTION = "detection.json"
+INJECTION = "injection.json"
 STOP = "stop"  # in the run folder: the repetitions are over, so the load ends
 
 Outcome = Literal["seen", "missed", "unobserved"]
@@ -23,6 +26,7 @@ Code = Literal[
     "already_down",  # the monitor reported the component as down before the fault
     "undetected",  # the failure was not reported, so there was no recovery to report
     "refuted",  # the remaining repetitions could not have changed the verdict
+    "unrecovered",  # requests still failed at the end of the fault's recovery limit
     "load_ended",
 ]
 
@@ -54,6 +58,7 @@ class Repetition(TypedDict):
     wait: Integer  # the random wait before the injection
     failure: Sighting
     recovery: Sighting
+    ended: NotRequired[Integer]  # the monitor and the service had recovered, or the wait for that was over
 
 
 class FalseAlarm(TypedDict):
@@ -73,6 +78,7 @@ class Observations(TypedDict):
     spread: Integer  # each wait is uniform between 0 and this
     period: Integer | None  # the monitor's polling period, if known
     timeout: Integer  # a fault that is not reported within this time is a miss
+    hold: NotRequired[Integer]  # the least time from the end of an injection to its undo; absent in older runs
     poll: Integer  # the planned interval between two readings
     planned: Integer  # repetitions
     repetitions: list[Repetition]
@@ -80,6 +86,13 @@ class Observations(TypedDict):
     healthy: Integer  # time in which a false alarm would have been seen
     blind: Integer  # time without a fault in which the monitor could not be read
     stopped: Obstacle | None  # the reason for ending before `planned`
+
+
+class Injection(TypedDict):
+    """The content of `injection.json`. The run's events have the start of the injection and the end of the undo."""
+
+    injected: Integer  # the injection returned
+    undoing: Integer | None  # the undo began; None if it has not
 
 
 def write(run: Path, observations: Observations) -> None:

@@ -2,6 +2,7 @@
 
 from collections.abc import Sequence
 from pathlib import Path
+from typing import NotRequired
 
 from typing_extensions import TypedDict
 
@@ -20,6 +21,9 @@ class MonitorIncident(TypedDict):
     first_failure: Integer
     detected: Integer | None
     recovered: Integer | None  # None: still open at the end of the run
+    # Durations as in `comun.incidents.Incident`; older runs lack them.
+    unobserved: NotRequired[Integer | None]
+    uptime_before: NotRequired[Integer | None]
 
 
 class _Document(TypedDict):

@@ -10,7 +10,7 @@ from comun.i18n.figures import count
 from comun.i18n.language import _
 from comun.messages import DEADLINE
 from experimento.runs import detection, events, incidents, records, trails
-from experimento.runs.detection import Observations
+from experimento.runs.detection import Injection, Observations
 from experimento.runs.events import Event
 from experimento.runs.incidents import MonitorIncident
 from experimento.runs.latency import HOPS
@@ -37,6 +37,7 @@ class Run:
     events: Sequence[Event] = ()  # in time order
     observations: Observations | None = None  # None: no fault was repeated
     incidents: Sequence[MonitorIncident] | None = None  # None: the suite's monitor did not report them
+    injection: Injection | None = None  # None: no single fault was injected, or the run is too old to record it
 
     @property
     def deadline(self) -> float:
@@ -104,7 +105,8 @@ def read(path: Path) -> Run:
     if step := round(plan.get("clock_step", 0) * 1e6):
         run_trails = _without_clock_steps(run_trails, requests, step)
     observed = events.read(folder), detection.read(folder), incidents.read(folder)
-    return Run(folder.name, requests, run_trails, reconciliation, plan, *observed)
+    injection = records.read_model(folder / detection.INJECTION, Injection)
+    return Run(folder.name, requests, run_trails, reconciliation, plan, *observed, injection)
 
 
 def _without_clock_steps(run_trails: Mapping[str, Trail], requests: Sequence[Record], step: int) -> dict[str, Trail]:

@@ -32,7 +32,7 @@ class CommandFault(Table):
     component: str = ""
     """Replaces `{component}` in `[monitor]`. Default: the fault's name."""
     lasts: PositiveTime = 5.0
-    """Time from `inject` to `undo`. A repeated fault lasts until the monitor reports it."""
+    """Time from `inject` to `undo`; the minimum, if the fault is repeated. `masked` may raise the default."""
     recovers: PositiveTime = 30.0
     """Time that the service may take to recover after `undo`."""
 

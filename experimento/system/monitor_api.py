@@ -72,4 +72,6 @@ def _incident(entry: dict[str, Any]) -> MonitorIncident:
         "first_failure": round(float(entry["first_failure"]) * 1e6),
         "detected": moment("detected"),
         "recovered": moment("recovered"),
+        "unobserved": moment("unobserved"),
+        "uptime_before": moment("uptime_before"),
     }

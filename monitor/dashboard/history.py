@@ -5,11 +5,11 @@ from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
 from comun.config.targets import DEFAULT
+from comun.incidents import Incident
 from comun.inputs import quantities
 from comun.messages import DEADLINE, Status
 from monitor.dashboard.availability import Window, measure, window
 from monitor.observability.events import Event, said
-from monitor.observability.incidents import Incident
 from monitor.observability.latency_sketch import milliseconds
 from monitor.observability.legacy_latency import with_histograms
 from monitor.observability.time_buckets import LEVELS, Chunk, Count, Level, Span, chunks_of, finest, merged, series

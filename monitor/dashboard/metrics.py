@@ -14,6 +14,7 @@ from prometheus_client.registry import Collector
 
 from comun import store
 from comun.errors import StoreUnavailable
+from comun.incidents import reliability
 from comun.messages import DEADLINE, LEGS, Status
 from comun.store.heartbeat import running
 from monitor.dashboard import budget, target_metrics
@@ -22,7 +23,6 @@ from monitor.dashboard.snapshot import Snapshot, queue_age, refused
 from monitor.dashboard.target_board import TargetBoard
 from monitor.observability.events import ROLES
 from monitor.observability.histogram_bins import BINS, BOUNDS
-from monitor.observability.incidents import reliability
 from monitor.observability.roster import Watched
 
 LIMITS = [*(f"{bound:g}" for bound in BOUNDS), "+Inf"]

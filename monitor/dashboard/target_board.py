@@ -8,6 +8,7 @@ import redis
 
 from comun.config.settings import Settings
 from comun.config.targets import DEFAULT, NO_TARGETS, Targets
+from comun.incidents import Incident, ordered
 from comun.messages import Check, Status
 from comun.store import receptor_choice
 from monitor.dashboard import budget
@@ -15,7 +16,6 @@ from monitor.dashboard.availability import Measured, Sample, Share, measure, rep
 from monitor.dashboard.target_rows import INCIDENTS_SHOWN, SHOWN, Entry, Overview, by_urgency, open_incidents
 from monitor.observability import target_buckets
 from monitor.observability.counter_store import CounterStore
-from monitor.observability.incidents import Incident, ordered
 from monitor.observability.roster import Watched, roster
 from monitor.observability.target_counters import TargetCounters
 from monitor.observability.target_store import KEPT, TargetStore

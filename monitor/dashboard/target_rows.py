@@ -4,8 +4,8 @@ from collections import Counter
 from collections.abc import Iterable, Sequence
 from typing import Any, NamedTuple
 
+from comun.incidents import Incident
 from monitor.dashboard.availability import Share
-from monitor.observability.incidents import Incident
 from monitor.observability.roster import Watched
 from monitor.observability.target_state import TargetState
 

@@ -5,11 +5,11 @@ from typing import Any
 
 from flask import Blueprint, Response, jsonify, request
 
+from comun.incidents import reliability
 from monitor.dashboard import history, query, target_rows
 from monitor.dashboard.panel_state import describe, log_lines
 from monitor.dashboard.snapshot import SHOWN
 from monitor.dashboard.target_board import TargetBoard
-from monitor.observability.incidents import reliability
 from monitor.observability.roster import Watched
 from monitor.observability.target_store import KEPT
 from monitor.web import only

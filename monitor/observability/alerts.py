@@ -17,9 +17,9 @@ from comun.causes import SIMULATED, UNRECORDED, Cause
 from comun.config.targets import DEFAULT
 from comun.i18n.language import _
 from comun.ids import new_id, requested_at
+from comun.incidents import Incident
 from comun.messages import Check, Status
 from monitor.observability.events import Event, noted
-from monitor.observability.incidents import Incident
 from monitor.observability.target_state import Flip as Flip  # noqa: PLC0414 released under this module's name
 from monitor.observability.target_state import TargetState, take
 from monitor.observability.target_state import Thresholds as Thresholds  # noqa: PLC0414 likewise

@@ -1,87 +1,14 @@
-"""Incidents of a target, and the mean times to repair and between failures."""
+"""Rebuild incidents from the state changes that releases without incidents stored."""
 
-from collections.abc import Iterable, Sequence
-from dataclasses import dataclass, replace
-from statistics import fmean
-from typing import Any
+from collections.abc import Iterable
+from dataclasses import replace
 
-from comun.causes import Cause
 from comun.config.targets import DEFAULT
+from comun.incidents import Incident, elapsed, ordered, reliability
 from comun.messages import Status
 from monitor.observability.events import Event
 
-
-@dataclass(frozen=True, slots=True)
-class Incident:
-    """One period in which a target was down. Times are epoch seconds.
-
-    Releases without incidents stored only the state changes, so theirs have no `detected` and no `unobserved`.
-    """
-
-    target: str
-    status: Status  # UNAVAILABLE, or UNANSWERED for a silent call center
-    first_failure: float  # the first failure of the streak that opened it
-    cause: Cause | None = None  # of the failure that opened it
-    detected: float | None = None  # the monitor decided that the target was down, and queued the alert
-    recovered: float | None = None  # the first success of the streak that closed it
-    closed: float | None = None  # the monitor decided that the target was up, and queued the alert
-    unobserved: float | None = None  # seconds of the incident without answers
-    uptime_before: float | None = None  # observed seconds from the previous recovery to `first_failure`
-    was_up: bool = True  # False if the target was down from its first answer
-
-    @property
-    def is_open(self) -> bool:
-        return self.recovered is None
-
-    @property
-    def duration(self) -> float | None:
-        """The seconds from the first failure to the recovery; None while open, or if the clock was set back."""
-        return None if self.recovered is None else elapsed(self.first_failure, self.recovered)
-
-    def overlaps(self, start: float, end: float) -> bool:
-        return self.first_failure < end and (self.recovered is None or self.recovered >= start)
-
-    def as_json(self) -> dict[str, Any]:
-        return {
-            "target": self.target,
-            "status": self.status.name.lower(),
-            "cause": self.cause and self.cause.as_json(),
-            "first_failure": self.first_failure,
-            "detected": self.detected,
-            "recovered": self.recovered,
-            "closed": self.closed,
-            "duration": self.duration,
-            "unobserved": self.unobserved,
-            "uptime_before": self.uptime_before,
-        }
-
-
-def elapsed(start: float, end: float) -> float | None:
-    """Return the seconds from `start` to `end`, or None if they are out of order."""
-    return round(end - start, 6) if end >= start else None
-
-
-def ordered(incidents: Iterable[Incident]) -> list[Incident]:
-    """Return the incidents without duplicates: the open ones first, and the newest first in each group."""
-    unique = {(incident.target, incident.first_failure): incident for incident in incidents}
-    return sorted(unique.values(), key=lambda incident: (not incident.is_open, -incident.first_failure))
-
-
-def reliability(incidents: Sequence[Incident]) -> dict[str, float | None]:
-    """Return MTTR and MTBF in seconds, with their sample sizes. A mean without a sample is None.
-
-    MTTR is the mean duration of the closed incidents that were observed throughout. MTBF is the mean observed uptime
-    between a recovery and the next first failure.
-    """
-    repairs = [each.duration for each in incidents if each.duration is not None and each.unobserved == 0]
-    intervals = [each.uptime_before for each in incidents if each.uptime_before is not None]
-    return {
-        "incidents": len(incidents),
-        "mttr": fmean(repairs) if repairs else None,
-        "repairs": len(repairs),
-        "mtbf": fmean(intervals) if intervals else None,
-        "intervals": len(intervals),
-    }
+__all__ = ["Incident", "elapsed", "from_flips", "ordered", "reliability"]  # released under this module
 
 
 def from_flips(events: Iterable[Event], down: tuple[Status, float] | None) -> list[Incident]:

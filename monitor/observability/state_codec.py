@@ -7,9 +7,9 @@ from typing import Any
 
 from comun import causes
 from comun.ids import parse_id
+from comun.incidents import Incident
 from comun.messages import Status
 from comun.store import entries
-from monitor.observability.incidents import Incident
 from monitor.observability.target_state import OUTCOMES_KEPT, TargetState
 
 

@@ -13,12 +13,12 @@ import redis
 
 from comun import store
 from comun.ids import DEFAULT_KEY, requested_at
+from comun.incidents import Incident
 from comun.messages import Check
 from comun.store import RUN, Command, entries
 from comun.store.script import Script
 from monitor.observability import incidents, target_buckets
 from monitor.observability.counter_commands import chunk_key, decode_check, push
-from monitor.observability.incidents import Incident
 from monitor.observability.journal import Journal, decode_receptor
 from monitor.observability.state_codec import decode_incident, decode_state, encode
 from monitor.observability.target_counters import prefix, total_field

@@ -9,13 +9,13 @@ import redis
 from comun.config.settings import Settings
 from comun.config.targets import DEFAULT, Targets
 from comun.ids import DEFAULT_KEY, key_of
+from comun.incidents import Incident
 from comun.messages import Check, Status
 from comun.store.outbox import Outbox
 from monitor.observability import alerts, journal
 from monitor.observability.alerts import Alert
 from monitor.observability.counter_store import CounterStore
 from monitor.observability.events import Event
-from monitor.observability.incidents import Incident
 from monitor.observability.roster import Watched, roster
 from monitor.observability.target_counters import FORGOTTEN, TargetCounters
 from monitor.observability.target_state import Flip, TargetState, follow_named, with_flip, with_pauses

@@ -2,7 +2,7 @@
 
 import { WORDS, _, count, lasting, make, ngettext, percent, twoDecimals } from './common.js';
 
-export const VERDICTS = { ...WORDS, broken: _('La contabilidad no cuadra'), failed: _('No se pudo hacer') };
+export const VERDICTS = { ...WORDS, broken: _('Pérdidas, duplicados o descuadre'), failed: _('No se pudo hacer') };
 const FORMATS = { // by kind of requirement
   share: percent,
   ratio: percent,

@@ -8,6 +8,8 @@ import subprocess
 import sys
 import threading
 import time
+from html import unescape
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
 import pytest
@@ -147,6 +149,84 @@ def test_chaos_run_repeats_the_fault(terminal, service):
     (terminal.folder / "crash.json").write_text(shown.stdout)
     done = terminal.run(CHAOS, "--no-version-check", "run", "crash.json", HOME=str(terminal.folder))
     assert (done.returncode, "Tiempo de detección" in done.stdout) == (0, True), done.stdout
+
+
+class Gateway(ThreadingHTTPServer):
+    """A cache of 1.5 s before a replica that is down while the file `broken` exists, and for 2.6 s after that.
+
+    /failover has a second replica. /monitor shows the file at once, and so reports "up" early. /echo quotes its URL.
+    """
+
+    def __init__(self, folder):
+        super().__init__(("127.0.0.1", 0), GatewayHandler)
+        self.folder, self.cached, self.ready, self.failures = folder, 0.0, 0.0, []
+
+    def answer(self, path):
+        now, is_broken = time.monotonic(), (self.folder / "broken").exists()
+        self.ready = now + 2.6 if is_broken else self.ready
+        if path == "/monitor":
+            return 200, {"crash": "down" if is_broken else "up"}
+        if path.startswith("/echo"):
+            return 500, {"detail": f"{'no ' * 40}{path}"}
+        if now > self.cached + 1.5 and (now >= self.ready or path == "/failover"):
+            self.cached = now
+        if now > self.cached + 1.5:
+            self.failures.append(now)
+            return 503, {}
+        return 200, {}
+
+
+class GatewayHandler(BaseHTTPRequestHandler):
+    def do_GET(self):
+        status, document = self.server.answer(self.path)
+        self.send_response_only(status)
+        self.end_headers()
+        self.wfile.write(json.dumps(document).encode())
+
+
+@pytest.fixture
+def gateway(tmp_path):
+    with Gateway(tmp_path) as server:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        yield server
+        server.shutdown()
+
+
+def describe_gateway(gateway, path, tables):
+    url, file = f"http://127.0.0.1:{gateway.server_port}", gateway.folder / "experiment.toml"
+    file.write_text(f"name = 'cache'\n[put]\nurl = '{url}{path}'\n[load]\nrate = 20\n{tables.replace('URL', url)}")
+    return file
+
+
+@pytest.mark.parametrize(("path", "options", "code"), [("/cache", (), Exit.NOT_MET), ("/failover", ("--repeat", 1), 0)])
+def test_a_cache_does_not_pass_for_masking_and_failover_does(terminal, gateway, path, options, code):
+    monitor = "[monitor]\nurl = 'URL/monitor'\nwhere = { '/crash' = 'down' }\nperiod = '0.1s'\n"
+    file = describe_gateway(gateway, path, f"{FAULT}{monitor}[require]\nthat = ['misses==0', 'masked>=95%']")
+    done = terminal.experimento("faults", "run", "crash", "--experiment", file, *options)
+    assert done.returncode == code, done.stdout
+    (folder,) = terminal.runs.iterdir()
+    (row,) = read(folder / "faults.json")["faults"]
+    assert row["masked"]["total"] - row["masked"]["good"] == len(gateway.failures)
+    assert len(row["detection"]["repetitions"]) < 5  # of the 20 that the cache's run plans
+    last = done.stdout.splitlines()[-1].strip()
+    assert last.startswith("✕ masked>=95%: no cumple" if code else "✓ masked>=95%: cumple")
+    assert last in unescape((folder / "faults.html").read_text())
+
+
+def test_a_secret_that_a_monitor_or_a_command_repeats_is_in_no_output(terminal, gateway):
+    terminal.env |= {"ADMIN_TOKEN": "canary-admin-0123456789", "MONITOR_KEY": "canary-monitor-0123456789"}
+    tables = FAULT.replace("touch broken", "echo refused for ${ADMIN_TOKEN} >&2; exit 3")
+    file = describe_gateway(
+        gateway, "/", tables + "[monitor]\nurl = 'URL/echo/${MONITOR_KEY}'\ndown = 'DOWN'\nperiod = 0.1"
+    )
+    runs = [
+        terminal.experimento("check", file),
+        terminal.experimento("faults", "run", "crash", "--experiment", file, "--repeat", 1),
+        terminal.experimento("faults", "run", "crash", "--experiment", file, "--seconds", 10, "--require", "lost==0"),
+    ]
+    assert ["HTTP 500" in runs[0].stdout, "HTTP 500" in runs[1].stdout, "refused for" in runs[2].stdout] == [True] * 3
+    assert not [done.args for done in runs if "canary" in done.stdout]
+    assert not [path for path in gateway.folder.rglob("*") if path.is_file() and b"canary" in path.read_bytes()]
 
 
 def consecutive_ports(number):

@@ -303,7 +303,7 @@ def test_the_runs_are_listed_with_their_verdicts_and_a_report_each(stub: PanelSt
     page = visit.open(stub.url)
     rows = page.locator("#runs tr")
     for place, verdict in enumerate(
-        ["Cumple", "No concluyente interrumpida", "No cumple", "La contabilidad no cuadra", "Sin juzgar"]
+        ["Cumple", "No concluyente interrumpida", "No cumple", "Pérdidas, duplicados o descuadre", "Sin juzgar"]
     ):
         expect(rows.nth(place).locator("td").nth(1)).to_have_text(verdict)
     expect(rows.first.get_by_role("link")).to_have_attribute("href", f"runs/{stub.runs[0]['name']}/report.html")

@@ -26,6 +26,7 @@ class SimulatedMonitor:
     unreadable: tuple[int, ...] = ()  # the faults during which its log cannot be read; 0: always
     is_broken: bool = False
     command: int = 0  # the duration of an injection, which takes effect at its end
+    start_up: int = 0  # the time after the undo for which requests still fail, unseen by the monitor
     log: list[str] = field(default_factory=lambda: ["UP"])
     name: str = "monitor.log"
 
@@ -64,6 +65,9 @@ class SimulatedMonitor:
         lines, self.log = self.log, []
         return [self.patterns.match(line) for line in lines]
 
+    def is_serving(self, since):
+        return self.now >= since + self.start_up
+
     def inject(self):
         self.faults += 1
         self.is_broken, self.broken_from = True, self.now + self.command
@@ -79,15 +83,15 @@ class SimulatedMonitor:
         future.done = lambda: self.now >= end
         return future
 
-    def observe(self, times, *, seed=0, timeout=10 * SECOND, poll=10_000, after_each=lambda observations: None):
+    def observe(self, times, *, seed=0, timeout=10 * SECOND, poll=10_000, hold=0, after_each=lambda observations: None):
         """Run the repetitions and a few periods more, and return the observations."""
         observations = {
             "fault": "crash", "source": "log", "monitor": self.name, "seed": seed, "spread": self.period,
             "period": self.period, "timeout": timeout, "poll": poll, "planned": times, "repetitions": [],
-            "false_alarms": [], "healthy": 0, "blind": 0, "stopped": None,
+            "false_alarms": [], "healthy": 0, "blind": 0, "stopped": None, "hold": hold,
         }  # fmt: skip
-        controls = Controls(lambda: self.now, self.sleep, self.inject, self.undo)
-        repeater = Repeater(observations, Observer(self, controls.now), controls)
+        controls = Controls(lambda: self.now, self.sleep, self.inject, self.undo, self.is_serving)
+        repeater = Repeater(observations, Observer(self, controls.now), controls, 30 * SECOND)
         repeater.run(lambda: after_each(observations))
         end = self.now + 3 * self.period
         repeater.watch(lambda: self.now >= end)

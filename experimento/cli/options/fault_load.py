@@ -11,15 +11,17 @@ import numpy as np
 from click.core import ParameterSource
 
 from comun.i18n.figures import count
-from comun.i18n.language import N_, _
+from comun.i18n.language import _
 from comun.inputs.quantities import spelled
 from experimento.cli.options import load as load_options
 from experimento.cli.options.common import parse_window
 from experimento.cli.options.detection import plan_repeat
 from experimento.cli.options.requirements import requirements
-from experimento.faults.catalogue import NOTHING, Fault
+from experimento.faults.catalogue import LASTS, NOTHING, Fault
 from experimento.faults.detection import timing
 from experimento.faults.experiment import STOCK_PAUSE, Load, Repeat, excused_window
+from experimento.judgement.requirements import Requirement
+from experimento.judgement.wording import duration
 from experimento.reports.judge_folder import usual
 from experimento.runs.latency import HOPS
 from experimento.system.reading import System
@@ -31,6 +33,7 @@ OTHER_PAUSE = 1.0  # seconds, for another system: the default of `load`
 _SPARE = 2  # failures that a computed duration allows for
 _ANSWER = 0.01  # minimum seconds between a user's requests, for estimates
 _AFTER = 10.0  # least seconds of load after a fault is undone
+_LONGEST_HOLD = 600  # seconds for which a fault is held to prove `masked`, unless its file says otherwise
 _ACTIONS = 30.0  # seconds of a repetition that its commands may take, for the upper bound of the load
 _LONG_INTERVAL = 60.0  # seconds, assumed for that bound: only the running suite knows a target's interval
 _MOST_SECONDS, _MOST_REQUESTS = 86_400, 10**6  # the limits of `load`
@@ -64,19 +67,24 @@ def plan_load(
         for name in (*load_options.typed(ctx, [length]), *({way} - {"", "rate"})):
             raise click.UsageError(_("--{option} no va con --{other}.", option="seconds", other=name))
 
-    def model_for(duration: float) -> Closed | Open:
-        requests = max(1, round(duration / interval))
-        return load_options.model_of(way, {**values, "duration": duration, "requests": requests})
+    def model_for(time: float) -> Closed | Open:
+        requests = max(1, round(time / interval))
+        return load_options.model_of(way, {**values, "duration": time, "requests": requests})
 
-    def needed(model: Closed | Open, failures: int) -> int:
-        return requests_to_prove(wanted or usual(), model, values["outage"], failures)
+    def rate_of(model: Closed | Open) -> float:
+        return model.rate if isinstance(model, Open) else model.threads / interval
 
+    masked = [each for each in wanted if each.needs_fault and not each.of_monitor]
+    of_the_load = [each for each in wanted or usual() if each not in masked]
+    is_computed = seconds is None and values[length] is None and way in ("", "rate")
+    sample = model_for(LONGEST)
+    to_mask = requests_to_prove(masked, sample, values["outage"], _SPARE) if masked and (repeat or is_computed) else 0
+    faults = [_timed(fault, wanted, system, repeat, 1.1 * to_mask / rate_of(sample)) for fault in faults]
     windows = [parse_window(text) for text in values["maintenance"]]
-    if seconds is None and values[length] is None and way in ("", "rate"):
-        rate = values["rate"] if way else values["threads"] / interval
+    if is_computed:
         excused = max((end - start for start, end in _excused(faults, Load())), default=0.0)
         uncounted = excused + sum(end - start for start, end in windows)
-        enough = needed(model_for(LONGEST), _SPARE) / rate + uncounted
+        enough = requests_to_prove(of_the_load, sample, values["outage"], _SPARE) / rate_of(sample) + uncounted
         # Poisson arrivals fall short of their mean, and a closed load rounds its requests down.
         least = 1 if repeat else max(Load().seconds, *(ceil((fault.lasts + _AFTER) / 0.7) for fault in faults))
         seconds = min(LONGEST, max(least, ceil(1.1 * enough + (0 if way else interval))))
@@ -85,20 +93,53 @@ def plan_load(
         seconds = model.duration if isinstance(model, Open) else model.requests * interval
     if repeat:
         has_target = bool(system and system.tables.monitor and system.tables.monitor.target)
-        extra = seconds + max(fault.recovers for fault in faults) * repeat.times
+        extra = seconds + max(fault.lasts + fault.recovers for fault in faults) * repeat.times
         model = _open_ended(model, repeat, extra, has_target=has_target)
     options = (*_model_options(model), *_judge_options(ctx, values, is_suite=system is None))
     pace = model.rate if isinstance(model, Open) else None
     load = Load(values["threads"], values["pause"], seconds, options, pace, repeat)
     counted = _counted(model.planned, seconds, [*windows, *_excused(faults, load)])
-    if not repeat and counted < (least := needed(model, 0)):
+    if not repeat:
+        _warn_if_too_few(counted, requests_to_prove(of_the_load, model, values["outage"]))
+    if masked:
+        active = min(fault.lasts or LASTS for fault in faults) * (repeat.times if repeat else 1)
+        _warn_if_too_few(round(active * rate_of(model)), requests_to_prove(masked, model, values["outage"]))
+    return list(faults), load
+
+
+def _warn_if_too_few(requests: int, needed: int) -> None:
+    if requests < needed:
         warning = _(
             "Aviso: {n} peticiones no demostrarán los requisitos aunque no falle ninguna: hacen falta unas {needed}.",
-            n=count(counted),
-            needed=count(least),
+            n=count(requests),
+            needed=count(needed),
         )
         click.echo(warning, err=True)
-    return list(faults), load
+
+
+def _timed(
+    fault: Fault, wanted: Sequence[Requirement], system: System | None, repeat: Repeat | None, to_mask: float
+) -> Fault:
+    """Return the fault with the time for which it is held. Proving `masked` takes `to_mask` seconds of faults in all.
+
+    A fault that is undone at once can hide behind a cache or a retry, so it is held whenever requests are judged on it.
+    """
+    if repeat and all(each.of_monitor for each in wanted):
+        title = _("{title}; al repetirlo, dura hasta que el monitor avisa", title=fault.title)
+        return replace(fault, lasts=0, title=title)
+    # A process that its parent or supervisor replaces cannot be kept down, and waiting would only dilute its outage.
+    stays_down = fault.action in ("kill", "restart") and any(
+        process.name == fault.arguments["process"] and process.start and process.part != "child"
+        for process in (system.tables.process if system else ())
+    )
+    if not repeat and not (any(each.needs_fault for each in wanted) and (stays_down or fault.action == "command")):
+        return fault
+    lasts = fault.lasts or LASTS
+    given = [table.name for table in (system.tables.fault if system else ()) if "lasts" in table.model_fields_set]
+    if (fault.lasts or stays_down) and fault.name not in given:
+        lasts = min(_LONGEST_HOLD, max(lasts, ceil(to_mask / (repeat.times if repeat else 1))))
+    title = _("{title}; se mantiene al menos {time}", title=fault.title, time=duration(lasts * 1e6))
+    return replace(fault, lasts=lasts, title=title)
 
 
 def _repeatable(faults: Sequence[Fault], way: str, *, stock: bool) -> list[Fault]:
@@ -107,8 +148,7 @@ def _repeatable(faults: Sequence[Fault], way: str, *, stock: bool) -> list[Fault
         raise click.UsageError(_("--{option} no va con un fallo repetido (--repeat o detección).", option=option))
     if not (repeatable := [fault for fault in faults if fault.name != NOTHING]):
         raise click.UsageError(_("«{name}» no rompe nada que un monitor pueda detectar.", name=NOTHING))
-    title = N_("{title}; al repetirlo, dura hasta que el monitor avisa")
-    return [replace(fault, title=_(title, title=fault.title)) for fault in repeatable]
+    return repeatable
 
 
 def _open_ended(model: Closed | Open, repeat: Repeat, extra: float, *, has_target: bool) -> Closed | Open:

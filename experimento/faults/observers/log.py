@@ -15,6 +15,7 @@ from comun import files
 from comun.config.settings import users_environment
 from comun.i18n.language import _
 from comun.inputs.text_reader import MIB, decode_line, detect_encoding
+from comun.secrets import mask
 from experimento.faults.observers import CERTAIN, SHOWN, Reading, State
 from experimento.system import shell
 
@@ -34,11 +35,12 @@ class Patterns:
         self.shows_up = bool(up)
 
     def match(self, line: str) -> Reading:
+        excerpt = mask(line, end=SHOWN)
         if self._down.search(line):
-            return Reading(State.DOWN, line[:SHOWN])
+            return Reading(State.DOWN, excerpt)
         if self._up and self._up.search(line):
-            return Reading(State.UP, line[:SHOWN], CERTAIN)
-        return Reading(State.OTHER, line[:SHOWN])
+            return Reading(State.UP, excerpt, CERTAIN)
+        return Reading(State.OTHER, excerpt)
 
 
 class Lines:
@@ -107,7 +109,7 @@ class LogFile:
     """A log file that may be missing, rotated or truncated."""
 
     def __init__(self, path: Path, patterns: Patterns, name: str = "") -> None:
-        self.name, self.shows_up = name or str(path), patterns.shows_up
+        self.name, self.shows_up = mask(name or str(path)), patterns.shows_up
         self._path, self._patterns = path, patterns
         self._logs: list[_OpenLog] = []  # the current file last; a writer may still append to the one before it
 
@@ -138,7 +140,7 @@ class LogCommand:
 
     def __init__(self, command: str, folder: Path, patterns: Patterns) -> None:
         """Start the command. Raises OSError."""
-        self.name, self.shows_up = shell.program(command), patterns.shows_up
+        self.name, self.shows_up = mask(shell.program(command)), patterns.shows_up
         self._patterns, self._lines, self._last = patterns, Lines(), ""
         self._output, writer = os.pipe()
         os.set_blocking(self._output, False)

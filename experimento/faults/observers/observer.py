@@ -3,6 +3,7 @@
 from collections.abc import Callable
 from dataclasses import dataclass
 
+from comun.secrets import mask
 from experimento.faults.observers import CERTAIN, Reading, Source, State
 
 BLIND = 1_000_000  # microseconds; a shorter failure to read, such as a log rotation, only lowers the resolution
@@ -44,7 +45,7 @@ class Observer:
         for reading in readings:
             if reading.state is not State.UNREADABLE:
                 self._take(reading, at)
-        problem = next((reading.text or "?" for reading in readings if reading.state is State.UNREADABLE), "")
+        problem = next((mask(reading.text) or "?" for reading in readings if reading.state is State.UNREADABLE), "")
         if (cause := problem or self.problem) and at - self.read_at > BLIND:
             if self.blind and self.blind[-1][0] == self.read_at:
                 self.blind.pop()

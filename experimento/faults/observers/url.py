@@ -3,15 +3,16 @@
 import hashlib
 import json
 import re
-from collections.abc import Mapping
 from http import HTTPStatus
 from urllib.parse import urlsplit
 
 from comun.errors import ConfigurationError
 from comun.http.client import HttpError, Response, fetch
+from comun.http.conditions import MISSING, decode_text, json_matches, parse_json, value_at
 from comun.i18n.language import _
+from comun.secrets import mask
+from comun.text import clean
 from experimento.faults.observers import CERTAIN, SHOWN, Reading, State
-from experimento.system.answers import at
 from experimento.system.fault_tables import Monitor
 
 TIMEOUT = 10.0  # seconds for one reading
@@ -24,33 +25,56 @@ class StateUrl:
 
     def __init__(self, monitor: Monitor) -> None:
         parts = urlsplit(monitor.url)
-        self.name = parts._replace(netloc=parts.netloc.rpartition("@")[2], query="", fragment="").geturl()
+        self.name = mask(parts._replace(netloc=parts.netloc.rpartition("@")[2], query="", fragment="").geturl())
         self._monitor = monitor
         self._headers = {**({"Authorization": f"Bearer {monitor.token}"} if monitor.token else {}), **monitor.headers}
 
     def read(self) -> list[Reading]:
         try:
-            return [classify(fetch(self._monitor.url, timeout=TIMEOUT, headers=self._headers), self._monitor)]
+            return [classify(self._fetch(), self._monitor)]
         except TimeoutError:
             return [Reading(State.UNREADABLE, _("no responde"))]
         except (HttpError, ConfigurationError) as exc:
-            return [Reading(State.UNREADABLE, str(exc))]
+            return [Reading(State.UNREADABLE, mask(str(exc)))]
+
+    def find_missing_key(self) -> str:
+        """Describe a pointer of `where` that the response lacks; "" if it has them all or cannot be read."""
+        try:
+            document = parse_json(self._fetch().body, MISSING)
+        except (TimeoutError, HttpError, ConfigurationError):
+            return ""
+        missing = (pointer for pointer in self._monitor.where if value_at(document, pointer, MISSING) is MISSING)
+        if document is MISSING or (pointer := next(missing, None)) is None:
+            return ""
+        parent = pointer
+        while (container := value_at(document, parent, MISSING)) is MISSING:
+            parent = parent.rpartition("/")[0]
+        if container in ({}, []):  # a list of the components that are down
+            return ""
+        keys = ", ".join(container) if isinstance(container, dict) else json.dumps(container, ensure_ascii=False)
+        values = {"pointer": pointer, "parent": parent or "/", "keys": clean(keys, SHOWN)}
+        return _("where: la respuesta no tiene {pointer}; en {parent} hay: {keys}", **values)
 
     def close(self) -> None:
         """Each reading has its own connection."""
 
+    def _fetch(self) -> Response:
+        return fetch(self._monitor.url, timeout=TIMEOUT, headers=self._headers)
+
 
 def classify(response: Response, monitor: Monitor) -> Reading:
     """Return the state that a response shows."""
-    status, body = response.status, response.body.decode(errors="replace").removeprefix("\ufeff")
+    status, body = response.status, decode_text(response.body)
     if status // 100 not in (2, 5) and status not in monitor.status:
         return Reading(State.UNREADABLE, f"HTTP {status}")
     reads_body = bool(monitor.where or monitor.down or monitor.up)
-    if (values := _values(body, monitor.where)) is None or (reads_body and response.unread):
+    document = parse_json(response.body, MISSING) if monitor.where else None
+    if document is MISSING or (reads_body and response.unread):
         return Reading(State.UNREADABLE, response.unread or _("la respuesta (HTTP {status}) no es JSON", status=status))
-    excerpt = json.dumps(values, ensure_ascii=False) if values else " ".join(body[: 4 * SHOWN].split())
-    text = f"HTTP {status} {excerpt}".strip()[:SHOWN]
-    if _is_down(status, body, values, monitor):
+    values = {pointer: value_at(document, pointer) for pointer in monitor.where}
+    excerpt = json.dumps(values, ensure_ascii=False) if values else body
+    text = " ".join(f"HTTP {status} {mask(excerpt, end=4 * SHOWN)}".split())[:SHOWN]
+    if _is_down(status, body, document, monitor):
         return Reading(State.DOWN, text)
     if monitor.up and re.search(monitor.up, body):
         return Reading(State.UP, text, CERTAIN)
@@ -61,18 +85,9 @@ def classify(response: Response, monitor: Monitor) -> Reading:
     return Reading(State.OTHER, text) if monitor.up else Reading(State.UP, text, evidence)
 
 
-def _is_down(status: int, body: str, values: Mapping[str, object], monitor: Monitor) -> bool:
+def _is_down(status: int, body: str, document: object, monitor: Monitor) -> bool:
     """Return whether every given condition holds. Without any, a missing `up` or else a 5xx status means down."""
     if monitor.status or monitor.where or monitor.down:
         has_status = not monitor.status or status in monitor.status
-        return has_status and values == monitor.where and re.search(monitor.down, body) is not None
+        return has_status and json_matches(monitor.where, document) and re.search(monitor.down, body) is not None
     return re.search(monitor.up, body) is None if monitor.up else status >= HTTPStatus.INTERNAL_SERVER_ERROR
-
-
-def _values(body: str, where: Mapping[str, object]) -> dict[str, object] | None:
-    """Return the response's value at each pointer; None if it is not JSON."""
-    try:
-        document = json.loads(body) if where else None
-    except (ValueError, RecursionError):
-        return None
-    return {pointer: at(document, pointer) for pointer in where}

@@ -10,6 +10,7 @@ from prometheus_client.samples import Sample
 
 from comun.config.settings import Settings
 from comun.errors import StoreUnavailable
+from comun.incidents import Incident
 from comun.messages import Status
 from monitor.dashboard import target_metrics
 from monitor.dashboard.metrics import registry
@@ -17,7 +18,6 @@ from monitor.dashboard.snapshot import Snapshot, nothing
 from monitor.dashboard.target_rows import Entry
 from monitor.observability.alerts import Receptor
 from monitor.observability.histogram_bins import BINS, BOUNDS
-from monitor.observability.incidents import Incident
 from monitor.observability.roster import roster
 from monitor.observability.time_buckets import Chunk
 

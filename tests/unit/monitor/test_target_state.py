@@ -6,11 +6,12 @@ import pytest
 
 from comun.causes import Cause, Code
 from comun.ids import for_target, new_id, target_key
+from comun.incidents import Incident, reliability
 from comun.messages import Check, Status, failed
 from comun.store import entries
 from monitor.observability import target_buckets
 from monitor.observability.alerts import flip_alert, flip_event
-from monitor.observability.incidents import Incident, from_flips, reliability
+from monitor.observability.incidents import from_flips
 from monitor.observability.state_codec import decode_state, encode
 from monitor.observability.target_state import Flip, TargetState, Thresholds, follow_named, with_flip
 from monitor.observability.time_buckets import Count, chunks_of, cover, total

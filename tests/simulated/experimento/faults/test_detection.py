@@ -2,11 +2,15 @@
 
 import json
 from dataclasses import replace
+from itertools import pairwise
 
 import numpy as np
 import pytest
 from scipy.stats import kstest
 
+from experimento.faults.catalogue import FAULTS
+from experimento.faults.detection import expected_end, least_seconds
+from experimento.faults.experiment import Load, Repeat
 from experimento.judgement.detection_verdicts import is_refuted
 from experimento.judgement.requirements import parse
 from experimento.reports import formats
@@ -177,15 +181,36 @@ def test_a_run_without_repetitions_cannot_decide_a_requirement_on_the_monitor():
     }
 
 
-def test_masking_counts_only_the_requests_during_the_faults():
-    observations = SimulatedMonitor().observe(5, poll=50_000)
-    run = replace(make_run(3_000, gap=10_000), observations=observations)
-    spans = [(each["failure"]["start"], each["recovery"]["end"]) for each in observations["repetitions"]]
-    during = [any(r.done >= start and r.intended < end for start, end in spans) for r in run.records]
-    assert judged(run, "masked>=99%")["masked"]["total"] == sum(during) < len(during)
-    for fails, masked in ((lambda n: not during[n] and n % 2, "met"), (lambda n: during[n] and n % 2, "not_met")):
-        failing = replace(make_run(3_000, gap=10_000, fails=fails), observations=observations)
-        assert verdicts(judged(failing, "masked>=99%")) == {"masked>=99%": masked}
+def test_a_fault_is_held_and_the_next_one_waits_for_the_service_although_the_monitor_says_up():
+    done = SimulatedMonitor(start_up=8 * SECOND).observe(3, poll=50_000, hold=5 * SECOND)["repetitions"]
+    assert all(each["recovery"]["start"] - each["failure"]["end"] >= 5 * SECOND for each in done)
+    assert all(later["failure"]["start"] - each["recovery"]["end"] >= 8 * SECOND for each, later in pairwise(done))
+
+
+def test_a_service_that_does_not_recover_is_not_broken_again():
+    observations = SimulatedMonitor(start_up=100 * SECOND).observe(3, poll=100_000)
+    assert (len(observations["repetitions"]), observations["stopped"]["code"]) == (1, "unrecovered")
+
+
+@pytest.mark.parametrize("repeat", [Repeat(12, period=1, hold=5), Repeat(12, period=1, healthy=60)])
+def test_the_end_is_estimated_from_the_first_repetition(repeat):
+    estimates, monitor, load = [], SimulatedMonitor(start_up=8 * SECOND), Load(seconds=1, repeat=repeat)
+    observations = monitor.observe(
+        12,
+        poll=50_000,
+        hold=repeat.hold * SECOND,
+        after_each=lambda so_far: estimates.append(expected_end(so_far, load)),
+    )
+    end = monitor.now + max(0, repeat.healthy * SECOND - observations["healthy"])
+    assert estimates[0] - START == pytest.approx(end - START, rel=0.1)
+    assert least_seconds(load, replace(FAULTS["api-kill"], lasts=repeat.hold)) * SECOND <= end - START
+
+
+@pytest.mark.parametrize(("alarms", "is_certain"), [(1, False), (5, True)])
+def test_a_rate_of_false_alarms_stops_the_experiment_only_beyond_chance(alarms, is_certain):
+    observations = SimulatedMonitor().observe(3, poll=100_000)
+    observations |= {"planned": 20, "healthy": 10 * SECOND, "false_alarms": [{"at": START, "cleared": None}] * alarms}
+    assert is_refuted(parse("false_alarms<6/h"), observations, 1) == is_certain
 
 
 def test_one_outage_that_lasts_as_long_as_a_single_fault_refutes_masking():

@@ -5,10 +5,12 @@ from html import unescape
 
 import pytest
 
+from comun.incidents import Incident, reliability
 from comun.messages import Status
 from experimento.reports import formats
 from experimento.reports.run_events import NONE
 from experimento.runs import incidents, run_folder
+from experimento.system.monitor_api import MonitorApi
 from tests.simulated.experimento.judgement.test_summary import judged
 from tests.support.made_run import START, make_run, reconcile, write_run
 
@@ -69,6 +71,23 @@ def test_mttr_and_mtbf_are_per_target_and_leave_out_an_open_incident():
     ]
 
 
+def test_the_report_has_the_mttr_and_mtbf_of_the_panel(tmp_path, monkeypatch):
+    def incident(first, lasts, **times):
+        first += START / SECOND
+        return Incident("shop", Status.UNAVAILABLE, first, detected=first + 1, recovered=first + lasts, **times)
+
+    listed = [incident(1, 10, unobserved=0), incident(100, 600, unobserved=580, uptime_before=60)]
+    monkeypatch.setattr(MonitorApi, "_get", lambda *_path: {"incidents": [each.as_json() for each in listed]})
+    folder = write_run(make_run(3_000, gap=10_000, fails=lambda number: number % 500 == 9), tmp_path / "run")
+    incidents.write(folder, MonitorApi("").incidents(START, START + 1_000 * SECOND))
+    summary, panel = judged(run_folder.read(folder)), reliability(listed)
+    (figures,) = summary["incidents"]["reliability"]
+    assert (figures["mttr"] / SECOND, figures["mtbf"] / SECOND) == (panel["mttr"], panel["mtbf"]) == (10, 60)
+    for form in ("text", "markdown", "html"):
+        page = unescape(formats.render(summary, form))
+        assert (page.count("MTBF"), "no cuenta en el MTTR" in page) == (1, True)
+
+
 @pytest.mark.parametrize(
     ("plan", "findings", "changes", "is_doubted"),
     [
@@ -84,6 +103,9 @@ def test_only_contradictory_or_missing_evidence_puts_the_figures_in_doubt(plan, 
     summary = judged(replace(run, reconciliation=reconcile(run.trails, **findings) | changes))
     page = formats.render(summary, "html")
     assert summary["exit"] == 3
+    for form in ("text", "markdown", "html", "junit"):
+        words = "no concuerdan" if form == "junit" else "no cuadra"
+        assert (words in formats.render(summary, form)) == is_doubted
     assert ("ninguna cifra de abajo es de fiar" in page, "Comprobado id por id: perdidas" in page) == (
         is_doubted,
         not is_doubted,

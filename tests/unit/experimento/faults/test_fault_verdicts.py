@@ -167,9 +167,11 @@ SLOW = make_run(72, gap=SECOND // 3, requirements=["service>=50%"])
 def test_the_table_has_the_verdict_of_the_judge(run: Run, expected: Exit, tmp_path: Path) -> None:
     row = played(run)
     assert table.exit_code([row]) == judge(write_run(run, tmp_path / "run"), ())["exit"] == expected
-    words = {0: "cumple", 1: "no cumple: ", 2: "no concluyente: ", 3: "la contabilidad no cuadra"}
+    words = {0: "cumple", 1: "no cumple: ", 2: "no concluyente: ", 3: "hay peticiones perdidas"}
     assert table.verdict(row).startswith(words[expected])
     assert table.as_document(row)["exit"] == expected
+    signs = {line[0] for line in table.requirement_lines(row)}
+    assert ("✕" in signs, signs == {"✓"}) == (expected in (Exit.NOT_MET, Exit.BROKEN), expected is Exit.MET)
 
 
 def test_zero_losses_are_not_reported_while_requests_are_unknown() -> None:
@@ -180,6 +182,7 @@ def test_a_fault_that_came_after_the_load_is_not_met() -> None:
     row = played(make_run(1000))  # 5 s
     assert row.exit is Exit.INCONCLUSIVE
     assert "la carga terminó antes" in table.verdict(row)
+    assert table.requirement_lines(row)[0] == f"≈ {table.verdict(row)}"  # although both requirements are met
 
 
 def test_requests_that_die_with_the_worker_count_during_the_fault() -> None:

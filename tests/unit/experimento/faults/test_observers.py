@@ -1,5 +1,6 @@
 """The sources through which a monitor is read: log files, commands and URLs."""
 
+import json
 import sys
 from contextlib import closing
 from types import SimpleNamespace
@@ -7,6 +8,7 @@ from types import SimpleNamespace
 import pytest
 from pydantic import ValidationError
 
+from comun import secrets
 from comun.config.settings import Settings
 from comun.errors import SuiteError
 from comun.http.client import Response
@@ -199,3 +201,35 @@ def test_a_failed_command_is_named_with_its_last_line_and_without_its_arguments(
 def test_a_command_that_does_not_exit_is_an_error(tmp_path):
     with pytest.raises(SuiteError, match="en segundo plano"):
         commands.run(f"exec {sys.executable} -c 'import time; time.sleep(600)'", tmp_path, key="undo", timeout=0.1)
+
+
+@pytest.mark.parametrize(
+    ("document", "message"),
+    [
+        ({"db": {"state": "up"}, "cache": {"state": None}}, "se puede leer"),
+        ({"db": {"state": "up"}, "redis": {"state": "up"}}, "no tiene /cache/state; en / hay: db, redis"),
+        ({"db": {"status": "up"}}, "no tiene /db/state; en /db hay: status"),
+        ({}, "se puede leer"),  # it lists only the components that are down
+    ],
+)
+def test_the_check_notices_a_key_that_the_monitor_lacks(tmp_path, monkeypatch, document, message):
+    monkeypatch.setattr(StateUrl, "_fetch", lambda _self: Response(200, {}, json.dumps(document).encode()))
+    faults = "".join(f"[[fault]]\nname = '{name}'\ninject = 'true'\nundo = 'true'\n" for name in ("db", "cache"))
+    file = tmp_path / "experiment.toml"
+    file.write_text(
+        f"name = 'a'\n[put]\nurl = 'http://127.0.0.1/'\n{faults}"
+        "[monitor]\nurl = 'http://127.0.0.1/'\nwhere = { '/{component}/state' = 'down' }\n"
+    )
+    passed, text = detection.check(Scope.of_file(Settings(), str(file)), seconds=0)
+    assert (passed, message in text) == (message == "se puede leer", True)
+
+
+@pytest.mark.parametrize("padding", [0, 140, 150, 490, 630, 70_000])
+def test_no_part_of_a_secret_survives_the_shortening_of_outside_text(tmp_path, padding):
+    canary = "canary0123456789canary"
+    secrets.register(canary)
+    (tmp_path / "line").write_text(line := f"{'x' * padding} {canary} {'y' * padding}")
+    with pytest.raises(SuiteError) as raised:
+        commands.run("cat line; exit 1", tmp_path, key="inject")
+    page = classify(Response(500, {}, line.encode()), Monitor(url="http://127.0.0.1/", down="DOWN"))
+    assert "canary" not in f"{raised.value} {page.text} {PATTERNS.match(line).text}"

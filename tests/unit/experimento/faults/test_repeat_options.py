@@ -100,3 +100,36 @@ def test_load_skips_a_files_fault_requirements_and_refuses_typed_ones(tmp_path, 
     assert [each.text for each in planned(monkeypatch, "--experiment", str(file)).requirements] == ["p99<1s"]
     with pytest.raises(click.UsageError, match="solo se juzga con un fallo"):
         load.command.main(["--experiment", str(file), "--require", "misses==0"], standalone_mode=False)
+
+
+CRASH = "[load]\nrate = 25\n[[fault]]\nname = 'crash'\ninject = 'true'\nundo = 'true'\n"
+
+
+@pytest.mark.parametrize(
+    ("tables", "words", "hold"),
+    [
+        (CRASH, ("misses==0",), 0),  # no request is judged
+        (CRASH, ("misses==0", "masked>=99%"), 5),
+        (CRASH, ("misses==0", "service>=99%"), 5),
+        (CRASH, ("misses==0", "masked>=99.9%"), 16),  # 20 repetitions need that long for the requests
+        (CRASH + "lasts = '2s'\n", ("misses==0", "masked>=99%"), 2),
+    ],
+)
+def test_a_repeated_fault_is_held_if_its_requests_are_judged(tmp_path, tables, words, hold):
+    options = [word for text in words for word in ("--require", text)]
+    assert plan_of("crash", "--experiment", describe(tmp_path, tables + MONITOR), *options)["hold"] == hold
+
+
+@pytest.mark.parametrize(
+    ("fault", "tables", "requirement", "lasts"),
+    [
+        ("crash", CRASH, "service>=99%", 5),
+        ("crash", CRASH, "masked>=99%", 32),
+        ("crash", CRASH + "lasts = '16s'\n", "masked>=99%", 16),
+        ("db-kill", CRASH + "[[process]]\nname = 'db'\npid_file = 'db.pid'\nstart = 'true'\n", "masked>=90%", 5),
+        ("db-kill", CRASH + "[[process]]\nname = 'db'\npid_file = 'db.pid'\n", "masked>=90%", 0),  # it is supervised
+    ],
+)
+def test_a_single_fault_lasts_long_enough_to_prove_masking(tmp_path, fault, tables, requirement, lasts):
+    steps = show(fault, "--experiment", describe(tmp_path, tables), "--require", requirement)["method"]
+    assert [step["pauses"]["after"] for step in steps if "pauses" in step] == [lasts]

@@ -25,6 +25,7 @@ from experimento.workload.run import conclude
 from tests.support.made_run import START, make_run, reconcile, write_run
 
 HEADLINES = {"Cumple": 0, "No cumple": 1, "No concluyente": 2, "La contabilidad no cuadra": 3}
+HEADLINES["Hay peticiones perdidas"] = 3
 STATES = {"met": 0, "not_met": 1, "inconclusive": 2, "broken": 3}
 
 

@@ -1,0 +1,144 @@
+"""Masking on synthetic runs of 50 requests a second, whose failures are known. Times in the tables are seconds."""
+
+from dataclasses import replace
+
+import pytest
+
+from experimento.faults.live_requests import LiveRequests
+from experimento.runs import records
+from experimento.runs.events import Event, Kind
+from tests.simulated.experimento.judgement.test_summary import judged
+from tests.support.made_run import START, make_run, write_run
+
+RATE, CYCLE = 50, 20  # requests a second; seconds from one repetition to the next
+
+
+def at(seconds):
+    return START + round(seconds * 1e6)
+
+
+def load(seconds, fails):
+    """Return a run without reconciliation in which a request fails if `fails` holds for its time."""
+    run = make_run(seconds * RATE, gap=1_000_000 // RATE, fails=lambda number: fails(number / RATE), experiment="shop")
+    return replace(run, reconciliation=None, trails={})
+
+
+def sighting(start, end, reported):
+    seen = None if reported is None else at(reported)
+    outcome = "unobserved" if seen is None else "seen"
+    return {"start": at(start), "end": at(end), "outcome": outcome, "after": at(end), "at": seen, "obstacle": None}
+
+
+def repeated(fails, *, injected=1, undo=(6, 6), up=8, hold=5, times=3):
+    """Return a run whose faults begin at second 1 of each cycle. `fails` takes the cycle and the time within it."""
+    repetitions = [
+        {
+            "wait": 0,
+            "failure": sighting(start + 1, start + injected, start + injected + 0.1),
+            "recovery": sighting(start + undo[0], start + undo[1], up and start + up),
+        }
+        for start in range(0, times * CYCLE, CYCLE)
+    ]
+    observations = {
+        "fault": "crash", "source": "log", "monitor": "log", "seed": 0, "spread": 1, "period": 1, "timeout": 10**7,
+        "poll": 1, "planned": times, "repetitions": repetitions, "false_alarms": [], "healthy": 1, "blind": 0,
+        "stopped": None, **({} if hold is None else {"hold": hold * 1_000_000}),
+    }  # fmt: skip
+    return replace(load(times * CYCLE, lambda time: fails(*divmod(time, CYCLE))), observations=observations)
+
+
+def single(fails, *, injected=1, undoing=11, seconds=30, is_old=False):
+    events = [Event(Kind.INJECTED, "crash", at(1)), Event(Kind.UNDONE, "crash", at(undoing))]
+    injection = None if is_old else {"injected": at(injected), "undoing": at(undoing)}
+    return replace(load(seconds, fails), events=events, injection=injection)
+
+
+def never(*_time):
+    return False
+
+
+def between(first, last):
+    return lambda *time: first <= time[-1] < last
+
+
+CASES = {  # the run, the target, the verdict, and the seconds of served and of counted requests
+    "failover": (repeated(never), 99, "met", 21, 21),
+    "a cache outlasts part of the fault": (repeated(between(2.5, 8)), 99, "not_met", 4.5, 21),
+    "the monitor says up early": (repeated(between(2.5, 12), up=6.1), 50, "not_met", 4.5, 33),
+    "the monitor says up late": (repeated(between(1, 6), up=19), 50, "not_met", 0, 15),
+    "the monitor shows no recovery": (repeated(between(2.5, 9), up=None), 50, "not_met", 4.5, 24),
+    "a slow undo": (repeated(between(1, 6.5), undo=(6, 18), up=18), 50, "not_met", 0, 16.5),
+    "a slow injection": (repeated(between(11, 16), injected=11, undo=(16, 16), up=16), 50, "not_met", 0, 15),
+    "a slow injection with failover": (repeated(never, injected=11, undo=(16, 16), up=16), 99, "met", 15, 15),
+    "failures during the injection": (repeated(between(2, 4), injected=4, undo=(9, 9), up=9), 90, "not_met", 15, 21),
+    "a supervisor repairs it": (repeated(between(1, 1.5), up=1.5), 80, "not_met", 0, 1.5),
+    "failures between the faults": (repeated(between(13, 16)), 99, "not_met", 21, 30),
+    "usual failures": (repeated(lambda _cycle, time: time in (13, 15, 17)), 99.5, "inconclusive", 21, 21.18),
+    "one unmasked repetition": (repeated(lambda cycle, time: cycle == 1 and 1 <= time < 8), 90, "not_met", 14, 21),
+    "an older run with a cache": (repeated(between(2.5, 4), undo=(1.1, 1.1), up=4, hold=None), 99, "not_met", 4.5, 9),
+    "an older run without a hold": (repeated(never, undo=(1.1, 1.1), up=4, hold=None), 99, "inconclusive", 9, 9),
+    "an older run with long faults": (repeated(never, hold=None), 99, "met", 21, 21),
+    "too few requests": (repeated(never, times=1), 99.9, "inconclusive", 7, 7),
+    "single: failover": (single(never), 99, "met", 10, 10),
+    "single: failures before it": (single(between(0, 0.9)), 99, "met", 10, 10),
+    "single: a slow start": (single(between(10.5, 15)), 90, "not_met", 9.5, 14),
+    "single: no recovery": (single(between(10.5, 30)), 90, "not_met", 9.5, 29),
+    "single: a slow injection": (single(between(9, 11), injected=9), 50, "not_met", 0, 2),
+    "single: an older slow injection": (single(between(10.9, 11), is_old=True), 50, "inconclusive", 9.9, 10),
+    "single: instantaneous": (single(never, undoing=1), 90, "met", 5, 5),
+    "single: the load ends first": (single(never, seconds=10), 90, "inconclusive", 9, 9),
+    "single: every third request": (single(lambda t: 1 <= t < 16 and round(t * RATE) % 3 == 0), 90, "not_met", 10, 15),
+}
+
+
+@pytest.mark.parametrize(("run", "target", "verdict", "good", "total"), CASES.values(), ids=CASES)
+def test_the_requests_that_count_for_masking(run, target, verdict, good, total):
+    summary = judged(run, f"masked>={target}%")
+    (item,), masked = summary["requirements"], summary["masked"]
+    assert item["verdict"] == summary["verdict"] == verdict, item["reason"]
+    assert (masked["good"], masked["total"]) == pytest.approx((good * RATE, total * RATE), abs=2)
+    assert item["observed"] == masked["ratio"]
+
+
+def test_a_request_that_was_in_flight_at_the_injection_and_failed_counts():
+    run = single(lambda time: time == 0.5)
+    run.records[RATE // 2] = run.records[RATE // 2]._replace(done=at(3))
+    masked = judged(run, "masked>=99%")["masked"]
+    assert (masked["total"] - masked["good"], masked["stray"]) == (1, 0)
+
+
+def live(run, folder, requirement):
+    return LiveRequests(write_run(replace(run, plan={"requirements": [requirement]}), folder / "run"))
+
+
+@pytest.mark.parametrize(
+    ("requirement", "fails", "progress", "has_failed"),
+    [
+        ("masked>=99%", between(2.5, 8), 3 / 72, True),
+        ("masked>=90%", between(2.5, 8), 3 / 72, False),  # 69 flawless repetitions would make up for it
+        ("masked>=90%", between(2.5, 8), 3 / 6, True),
+        ("masked>=99%", never, 1, False),
+        ("service>=99%", lambda _cycle, time: round(time * RATE) % 4 == 0, 3 / 20, True),
+        ("p99<100us", never, 3 / 20, True),
+    ],
+)
+def test_a_run_stops_only_if_no_ending_can_save_it(tmp_path, requirement, fails, progress, has_failed):
+    run = repeated(fails)
+    assert live(run, tmp_path, requirement).has_failed(run.observations, progress) == has_failed
+
+
+@pytest.mark.parametrize(
+    ("fails", "since", "is_serving"),
+    [
+        (between(1, 8), 6, True),
+        (between(1, 20), 6, False),
+        (lambda _cycle, time: round(time * RATE) % 10 == 0, 6, True),  # as often as before the fault
+        (never, 21, None),
+    ],
+)
+def test_the_service_is_back_when_it_fails_no_more_than_before(tmp_path, fails, since, is_serving):
+    run = repeated(fails, times=1)
+    requests = live(run, tmp_path, "misses==0")
+    with (tmp_path / "run" / records.RECORDS).open("a") as file:
+        file.write('{"id": nu')  # the load is writing this line
+    assert requests.is_serving(run.observations, at(since)) is is_serving
