@@ -43,14 +43,14 @@ class Code(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Cause:
-    """A code and its detail. The detail is escaped and truncated here; the caller removes secrets from it first."""
+    """A code and its detail. The detail is masked, escaped and truncated here."""
 
     code: Code
     detail: str = ""
     packed: str = field(init=False, repr=False, compare=False)  # `code` or `code:detail`, as sent and stored
 
     def __post_init__(self) -> None:
-        detail = str(clean(self.detail[: MAX_DETAIL + 1], MAX_DETAIL + 1))
+        detail = str(clean(self.detail, MAX_DETAIL + 1))
         if len(detail) > MAX_DETAIL:
             detail = f"{detail[: MAX_DETAIL - 1]}…"
         object.__setattr__(self, "detail", detail)

@@ -7,12 +7,12 @@ from comun.causes import Cause, Code
 from comun.config.receptor_model import Component
 from comun.config.targets import DEFAULT, Target
 from comun.messages import Status
-from receptor_de_callcenter.components import MOST_STUCK
 from receptor_de_callcenter.probe_queue import ProbeQueue
 from receptor_de_callcenter.probes import FunctionProbe
+from receptor_de_callcenter.probes.base import MAX_STUCK_THREADS
 
 SLACK = 0.5  # a released name; a batch needs no extra time, because each call has its own timeout
-MOST_LOST = MOST_STUCK  # maximum hung threads; at this limit, probing stops
+MOST_LOST = MAX_STUCK_THREADS  # maximum hung threads; at this limit, probing stops
 
 
 class Trouble(Enum):

@@ -21,7 +21,7 @@ def bernoulli(availability: float, seed: int, check_id: str) -> Status:
     The result depends only on the seed and the id, so a redelivered check gets the same answer. The random number is 64
     bits of BLAKE2b keyed with the seed, read as a fraction of 2**64.
     """
-    return Status.AVAILABLE if _number(seed, check_id) < int(availability * 2**64) else Status.UNAVAILABLE
+    return Status.AVAILABLE if _hash_id(seed, check_id) < int(availability * 2**64) else Status.UNAVAILABLE
 
 
 class Behaviour(NamedTuple):
@@ -31,7 +31,7 @@ class Behaviour(NamedTuple):
     seconds: float  # the delay before the answer; infinite if it hangs
 
 
-def behave(model: Model, check_id: str, now: float, since: float) -> Behaviour:
+def simulate_response(model: Model, check_id: str, now: float, since: float) -> Behaviour:
     """Return the simulated response to a check at `now`. `since` is when the model was set; both are epoch seconds.
 
     Every random choice is a hash of the seed and the id, so the same arguments give the same response.
@@ -42,11 +42,11 @@ def behave(model: Model, check_id: str, now: float, since: float) -> Behaviour:
         up = is_up(model, now)
     else:
         up = not any(start <= now - since < end for start, end in model.down)
-    unreadable = _number(model.seed, check_id, b"malformed") < int(model.malformed * 2**64)
-    status = None if unreadable else Status.AVAILABLE if up else Status.UNAVAILABLE
-    if _number(model.seed, check_id, b"hang") < int(model.hang * 2**64):
+    is_malformed = _hash_id(model.seed, check_id, b"malformed") < int(model.malformed * 2**64)
+    status = None if is_malformed else Status.AVAILABLE if up else Status.UNAVAILABLE
+    if _hash_id(model.seed, check_id, b"hang") < int(model.hang * 2**64):
         return Behaviour(status, math.inf)
-    return Behaviour(status, seconds(model.latency, _number(model.seed, check_id, b"latency") / 2**64))
+    return Behaviour(status, latency_quantile(model.latency, _hash_id(model.seed, check_id, b"latency") / 2**64))
 
 
 def is_up(model: Model, now: float) -> bool:
@@ -58,11 +58,11 @@ def is_up(model: Model, now: float) -> bool:
     workers agree regardless of when they started.
     """
     day, second = divmod(now, _DAY)
-    changes, up = _changes(model, int(day))
+    changes, up = _simulate_day(model, int(day))
     return up != bool(bisect_right(changes, second) % 2)
 
 
-def seconds(latency: Latency | None, chance: float) -> float:
+def latency_quantile(latency: Latency | None, chance: float) -> float:
     """Return the `chance` quantile (0 to 1) of the latency distribution, in seconds."""
     if latency is None:
         return 0.0
@@ -77,18 +77,18 @@ def seconds(latency: Latency | None, chance: float) -> float:
 
 
 @lru_cache(maxsize=4)
-def _changes(model: Model, day: int) -> tuple[list[float], bool]:
+def _simulate_day(model: Model, day: int) -> tuple[list[float], bool]:
     """Return the seconds of a day at which the receptor changes state, and whether it is up at midnight."""
     rng = random.Random(f"{model.seed} {model.mtbf} {model.mttr} {day}")
-    up = at_midnight = rng.random() < model.mtbf / (model.mtbf + model.mttr)
-    changes, at = [], 0.0
-    while (at := at + rng.expovariate(1 / (model.mtbf if up else model.mttr))) < _DAY:
-        changes.append(at)
+    up = is_up_at_midnight = rng.random() < model.mtbf / (model.mtbf + model.mttr)
+    changes, second = [], 0.0
+    while (second := second + rng.expovariate(1 / (model.mtbf if up else model.mttr))) < _DAY:
+        changes.append(second)
         up = not up
-    return changes, at_midnight
+    return changes, is_up_at_midnight
 
 
-def _number(seed: int, check_id: str, of: bytes = b"") -> int:
-    """Return a deterministic 64-bit hash of an id and a purpose (`of`), using BLAKE2b keyed with the seed."""
+def _hash_id(seed: int, check_id: str, purpose: bytes = b"") -> int:
+    """Return a deterministic 64-bit hash of an id and a purpose, using BLAKE2b keyed with the seed."""
     key = seed.to_bytes(8, "big")
-    return int.from_bytes(hashlib.blake2b(check_id.encode(), digest_size=8, key=key, person=of).digest(), "big")
+    return int.from_bytes(hashlib.blake2b(check_id.encode(), digest_size=8, key=key, person=purpose).digest(), "big")

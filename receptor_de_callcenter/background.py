@@ -49,61 +49,61 @@ class Background:
         self._forward = forward
         self._lease = grace + 2 * RENEWAL  # seconds; the grace period covers the answer's remaining hops
         self._answered = answered
-        self._held: set[str] = set()
+        self._held_ids: set[str] = set()
         self._changed = threading.Condition()
         self._renewing = threading.Lock()  # keeps a renewal from undoing the release at shutdown
         self._answers: deque[Check] = deque()
-        self._sender = Loop("answers", self._send, lambda: 0.0 if self._answers else None)
-        self._renewer = Loop("leases", self._renew, lambda: RENEWAL)
+        self._sender = Loop("answers", self._send_answers, lambda: 0.0 if self._answers else None)
+        self._renewer = Loop("leases", self._renew_leases, lambda: RENEWAL)
 
     def start(self, probes: Sequence[tuple[Check, ProbeQueue]]) -> None:
         """Start probing checks, except duplicates of those that any receptor holds or has just answered."""
         if not probes:
             return
-        new = {check.id: (check, queue) for check, queue in probes}
+        new_probes = {check.id: (check, queue) for check, queue in probes}
         # Lease first: in a backlog the checks are already due, and the fast ones are about to overtake the slow ones.
         with suppress(StoreUnavailable):  # the next renewal includes them
-            unleased = self._leases.renew(list(new), self._lease)
-            new = {check_id: probe for check_id, probe in new.items() if check_id in unleased}
+            unleased = self._leases.renew(list(new_probes), self._lease)
+            new_probes = {check_id: probe for check_id, probe in new_probes.items() if check_id in unleased}
         with self._changed:
-            new = {check_id: probe for check_id, probe in new.items() if check_id not in self._held}
-            self._held.update(new)
+            new_probes = {check_id: probe for check_id, probe in new_probes.items() if check_id not in self._held_ids}
+            self._held_ids.update(new_probes)
         self._renewer.start()
-        for check, queue in new.values():
-            queue.submit(check.id, partial(self._done, check))
+        for check, queue in new_probes.values():
+            queue.submit(check.id, partial(self._queue_answer, check))
 
     def wait_for_room(self) -> None:
         """Block while ROOM checks of the call center are held, at most for the time that one message can take."""
         with self._changed:
-            self._changed.wait_for(lambda: sum(not key_of(held) for held in self._held) < ROOM, TIMEOUTS[1] + 1)
+            self._changed.wait_for(lambda: sum(not key_of(held) for held in self._held_ids) < ROOM, TIMEOUTS[1] + 1)
 
     def shut_down(self, timeout: float = DRAIN) -> None:
         """Wait for the answers of the running probes. Release the other checks, so that they are re-sent at once."""
         with self._changed:
-            self._changed.wait_for(lambda: not self._held, timeout)
-            unanswered, self._held = list(self._held), set()
+            self._changed.wait_for(lambda: not self._held_ids, timeout)
+            unanswered, self._held_ids = list(self._held_ids), set()
         self._renewer.stop()
         with self._renewing, suppress(StoreUnavailable):
             self._leases.renew(unanswered, 0)
 
-    def _done(self, check: Check, failure: Failure | None) -> None:
+    def _queue_answer(self, check: Check, failure: Failure | None) -> None:
         self._answers.append(with_answer(check, failure.cause if failure else None))
         self._answered()
         self._sender.wake()
 
-    def _send(self) -> None:
+    def _send_answers(self) -> None:
         if not (answers := [self._answers.popleft() for _ in range(len(self._answers))]):
             return
         try:
             self._forward(answers)
         finally:
             with self._changed:
-                self._held.difference_update(check.id for check in answers)
+                self._held_ids.difference_update(check.id for check in answers)
                 self._changed.notify_all()
         rest(PAUSE)
 
-    def _renew(self) -> None:
+    def _renew_leases(self) -> None:
         with self._renewing:
             with self._changed:
-                held = list(self._held)
+                held = list(self._held_ids)
             self._leases.renew(held, self._lease)

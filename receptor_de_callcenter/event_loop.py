@@ -13,7 +13,7 @@ from comun.descriptors import sockets_allowed
 
 P = ParamSpec("P")
 T = TypeVar("T")
-MOST_PROBES = 2_048  # concurrent probes in one process
+MAX_PROBES = 2_048  # concurrent probes in one process
 TICK = 0.05  # seconds between measurements of the loop's lag; a shorter lag is ignored
 
 
@@ -98,10 +98,10 @@ _loops: dict[int, ProbeLoop] = {}  # by PID, because a forked pool child does no
 _creating = threading.Lock()
 
 
-def probe_loop() -> ProbeLoop:
+def get_probe_loop() -> ProbeLoop:
     """Return this process's loop, which starts at the first call."""
     with _creating:
         if os.getpid() not in _loops:
             # A connection attempt can hold two sockets, for IPv6 and IPv4.
-            _loops[os.getpid()] = ProbeLoop(min(MOST_PROBES, sockets_allowed() // 2))
+            _loops[os.getpid()] = ProbeLoop(min(MAX_PROBES, sockets_allowed() // 2))
         return _loops[os.getpid()]

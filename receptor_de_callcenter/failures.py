@@ -23,8 +23,8 @@ _PROGRAMMING_ERRORS = (
 )
 _PROSE = re.compile(r"(?:[^\W\d_]{1,16}[,.!]?(?: |$)){1,20}")
 _SENSITIVE = re.compile(r"pass|secret|token|key|bearer|auth|clave|contraseña", re.IGNORECASE)
-_MOST_CHAINED = 8  # exceptions examined in one chain
-_MOST_FRAMES = 30  # innermost frames shown for each exception
+_MAX_CHAINED = 8  # exceptions examined in one chain
+_MAX_FRAMES = 30  # innermost frames shown for each exception
 
 
 class Failure(NamedTuple):
@@ -34,19 +34,19 @@ class Failure(NamedTuple):
     error: BaseException | None = None  # never logged as it is; see `format_traceback`
 
 
-def chain(exc: BaseException) -> Iterator[BaseException]:
+def walk_exceptions(exc: BaseException) -> Iterator[BaseException]:
     """Yield an exception and then those that led to it."""
     current: BaseException | None = exc
-    for _depth in range(_MOST_CHAINED):
+    for _depth in range(_MAX_CHAINED):
         if current is None:
             return
         yield current
         current = current.__cause__ or (None if current.__suppress_context__ else current.__context__)
 
 
-def network_cause(exc: BaseException, host: str) -> Cause | None:
+def classify_network_error(exc: BaseException, host: str) -> Cause | None:
     """Return the cause for the innermost operating system error behind `exc`, or None if there is none."""
-    errors = [error for error in chain(exc) if isinstance(error, OSError)]
+    errors = [error for error in walk_exceptions(exc) if isinstance(error, OSError)]
     if not errors:
         return None
     error = errors[-1]
@@ -63,35 +63,37 @@ def network_cause(exc: BaseException, host: str) -> Cause | None:
     return Cause(Code.TIMEOUT if isinstance(error, TimeoutError) else Code.CONNECTION, name or type(error).__name__)
 
 
-def timeout_cause(exc: BaseException, host: str, seconds: float) -> Cause:
+def classify_timeout(exc: BaseException, host: str, seconds: float) -> Cause:
     """Return the cause for a probe that timed out: DNS if it was still waiting for the host's address."""
-    if any(DURING_LOOKUP in getattr(error, "__notes__", ()) for error in chain(exc)):
+    if any(DURING_LOOKUP in getattr(error, "__notes__", ()) for error in walk_exceptions(exc)):
         return Cause(Code.DNS, f"{host}, > {seconds:g} s")
     return Cause(Code.TIMEOUT, f"{seconds:g} s")
 
 
-def summarize(exc: BaseException) -> str:
+def summarize_exception(exc: BaseException) -> str:
     """Return an exception's class name, with its message if that cannot hold a secret."""
-    name, message = type(exc).__name__, _safe_message(exc)
+    name, message = type(exc).__name__, _extract_safe_message(exc)
     return f"{name}: {message}" if message else name
 
 
 def format_traceback(exc: BaseException) -> str:
     """Format a traceback with the file, line and function of each frame. Source lines can hold credentials."""
     parts = []
-    for error in reversed(list(chain(exc))):
+    for error in reversed(list(walk_exceptions(exc))):
         frames = [
             f'  File "{frame.f_code.co_filename}", line {line}, in {frame.f_code.co_name}'
             for frame, line in traceback.walk_tb(error.__traceback__)
         ]
-        parts.append("\n".join(["Traceback (most recent call last):", *frames[-_MOST_FRAMES:], summarize(error)]))
+        parts.append(
+            "\n".join(["Traceback (most recent call last):", *frames[-_MAX_FRAMES:], summarize_exception(error)])
+        )
     return "\nThe above exception led to this one:\n".join(parts)
 
 
-def _safe_message(exc: BaseException) -> str:
+def _extract_safe_message(exc: BaseException) -> str:
     if isinstance(exc, OSError) and not isinstance(exc, ssl.SSLError | socket.gaierror) and type(exc.errno) is int:
         return errno.errorcode.get(exc.errno, "")
-    last = _innermost(exc.__traceback__)
+    last = _find_innermost(exc.__traceback__)
     message = exc.args[0] if len(exc.args) == 1 else None
     if last is None or not isinstance(message, str):
         return ""
@@ -102,7 +104,7 @@ def _safe_message(exc: BaseException) -> str:
     return message if message in code.co_consts and _PROSE.fullmatch(message) and not _SENSITIVE.search(message) else ""
 
 
-def _innermost(entry: TracebackType | None) -> TracebackType | None:
+def _find_innermost(entry: TracebackType | None) -> TracebackType | None:
     while entry is not None and entry.tb_next is not None:
         entry = entry.tb_next
     return entry

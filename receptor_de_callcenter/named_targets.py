@@ -17,13 +17,12 @@ from comun.ids import key_of
 from comun.messages import Check
 from comun.store.retry import insist
 from comun.store.target_calls import TargetCalls
-from receptor_de_callcenter.availability import behave
+from receptor_de_callcenter.availability import simulate_response
 from receptor_de_callcenter.background import with_answer
 from receptor_de_callcenter.cause_log import CauseLog
-from receptor_de_callcenter.components import probe_of
 from receptor_de_callcenter.failures import Failure
 from receptor_de_callcenter.probe_queue import ProbeQueue
-from receptor_de_callcenter.probes import Probe, SimulatedProbe, simulated_cause
+from receptor_de_callcenter.probes import Probe, SimulatedProbe, build_probe, simulated_cause
 
 log = logging.getLogger(__name__)
 SHARE_AFTER = 2.0  # seconds of waiting for a probe after which a target's checks share one
@@ -41,7 +40,7 @@ class NamedTargets:
         self._queues = {
             key: queue
             for key, target in self._targets.items()
-            if (queue := self._new_queue(target, settings.receptor_concurrency))
+            if (queue := self._build_queue(target, settings.receptor_concurrency))
         }
         self._has_warned = False
 
@@ -65,33 +64,35 @@ class NamedTargets:
         for check in checks:
             target = self._targets.get(key := key_of(check.id))
             if target is None:
-                answers.append(with_answer(check, self._unknown(key)))
+                answers.append(with_answer(check, self._report_unknown(key)))
             elif queue := self._queues.get(key):
                 probes.append((check, queue))
             elif isinstance(target.probe, Model):
-                status = behave(target.probe, check.id, time.time(), self._since).status
-                answers.append(self._answer(check, simulated_cause(status)))
+                status = simulate_response(target.probe, check.id, time.time(), self._since).status
+                answers.append(self._log_and_answer(check, simulated_cause(status)))
             else:
                 heartbeats.append((check, target))
         if heartbeats:
             causes = insist(lambda: self._calls.causes([target for _check, target in heartbeats]))
-            answers += [self._answer(check, cause) for (check, _target), cause in zip(heartbeats, causes, strict=True)]
+            answers += [
+                self._log_and_answer(check, cause) for (check, _target), cause in zip(heartbeats, causes, strict=True)
+            ]
         return answers, probes
 
-    def _answer(self, check: Check, cause: Cause | None) -> Check:
+    def _log_and_answer(self, check: Check, cause: Cause | None) -> Check:
         self._logs[key_of(check.id)].observe(Failure(cause) if cause else None)
         return with_answer(check, cause)
 
-    def _unknown(self, key: str) -> Cause:
+    def _report_unknown(self, key: str) -> Cause:
         if not self._has_warned:
             self._has_warned = True
             log.warning(_("Llegan consultas de un destino que este receptor no conoce; revise su variable TARGETS"))
         return Cause(Code.UNKNOWN_TARGET, key)
 
-    def _new_queue(self, target: Target, concurrency: int) -> ProbeQueue | None:
+    def _build_queue(self, target: Target, concurrency: int) -> ProbeQueue | None:
         probe: Probe
         if isinstance(target.probe, Component):
-            probe = probe_of(target, target.probe)
+            probe = build_probe(target, target.probe)
         elif isinstance(target.probe, Model) and target.probe.takes_time:
             probe = SimulatedProbe(target.probe, self._since)
         else:

@@ -12,15 +12,15 @@ from typing import NamedTuple
 from comun.causes import Cause, Code
 from comun.config.targets import Target
 from comun.http.conditions import check_latency
-from receptor_de_callcenter.event_loop import ProbeLoop, probe_loop
-from receptor_de_callcenter.failures import Failure, timeout_cause
+from receptor_de_callcenter.event_loop import ProbeLoop, get_probe_loop
+from receptor_de_callcenter.failures import Failure, classify_timeout
 from receptor_de_callcenter.probes import Probe
 
 STALL = 1.0  # seconds of event loop lag from which a timeout may be this process's fault
 Done = Callable[[Failure | None], object]  # called on the event loop with a check's result
 
 
-class _Waiting(NamedTuple):
+class _WaitingCheck(NamedTuple):
     id: str
     since: float  # monotonic seconds
     done: Done
@@ -47,15 +47,15 @@ class ProbeQueue:
         self._at_once = at_once
         self._share_after = share_after
         self._observe = observe
-        self._waiting: deque[_Waiting] = deque()
+        self._waiting: deque[_WaitingCheck] = deque()
         self._workers: set[asyncio.Task[None]] = set()
         self._running = 0  # workers that have not returned; a finished task leaves `_workers` later
         self._timed_out = False  # the latest probe took the whole timeout
 
     def submit(self, check_id: str, done: Done) -> None:
         """Queue a check, from any thread. `done` must not block."""
-        loop = probe_loop()
-        loop.call(partial(self._add, loop, _Waiting(check_id, time.monotonic(), done)))
+        loop = get_probe_loop()
+        loop.call(partial(self._enqueue, loop, _WaitingCheck(check_id, time.monotonic(), done)))
 
     def run_all(self, ids: Sequence[str], answered: Callable[[], object] = bool) -> list[Failure | None]:
         """Wait for the result of each check, and return them in order. `answered` is called after each."""
@@ -68,57 +68,57 @@ class ProbeQueue:
             answered()
         return results
 
-    def _add(self, loop: ProbeLoop, check: _Waiting) -> None:
+    def _enqueue(self, loop: ProbeLoop, check: _WaitingCheck) -> None:
         self._waiting.append(check)
         if self._running < self._at_once:
-            worker = asyncio.create_task(self._work(loop, is_extra=self._running > 0))
+            worker = asyncio.create_task(self._drain(loop, is_extra=self._running > 0))
             self._running += 1
             self._workers.add(worker)  # the loop keeps only a weak reference
             worker.add_done_callback(self._workers.discard)
 
-    async def _work(self, loop: ProbeLoop, is_extra: bool) -> None:
+    async def _drain(self, loop: ProbeLoop, is_extra: bool) -> None:
         try:
             while self._waiting:
                 async with loop.slot(is_slow=is_extra or self._timed_out):
-                    if checks := self._take():
-                        failure = await self._result(loop, checks[0].id)
+                    if checks := self._take_checks():
+                        failure = await self._probe_with_retry(loop, checks[0].id)
                         self._observe(failure)
                         for check in checks:
                             check.done(failure)
         finally:
             self._running -= 1
 
-    def _take(self) -> list[_Waiting]:
+    def _take_checks(self) -> list[_WaitingCheck]:
         is_overloaded = self._waiting and time.monotonic() - self._waiting[0].since > self._share_after
         count = len(self._waiting) if is_overloaded else min(1, len(self._waiting))
         return [self._waiting.popleft() for _ in range(count)]
 
-    async def _result(self, loop: ProbeLoop, check_id: str) -> Failure | None:
+    async def _probe_with_retry(self, loop: ProbeLoop, check_id: str) -> Failure | None:
         """Probe the target. If a delay of this process may explain a late answer, probe it once more."""
-        failure, lag = await self._attempt(loop, check_id)
+        failure, lag = await self._probe_once(loop, check_id)
         if lag:
-            failure, lag = await self._attempt(loop, check_id)
+            failure, lag = await self._probe_once(loop, check_id)
         if lag >= STALL:
             return Failure(Cause(Code.CLIENT, f"event loop lag {lag:.1f} s"))
         if failure is None or not self._target.secrets:
             return failure
         return failure._replace(cause=Cause(failure.cause.code, self._target.redact(failure.cause.detail)))
 
-    async def _attempt(self, loop: ProbeLoop, check_id: str) -> tuple[Failure | None, float]:
+    async def _probe_once(self, loop: ProbeLoop, check_id: str) -> tuple[Failure | None, float]:
         """Return the result of one probe, and the seconds of event loop lag if they may explain its failure."""
         timeout, conditions = self._target.timeout, self._target.conditions
-        began, earlier_lag = time.monotonic(), loop.lag()
+        started, earlier_lag = time.monotonic(), loop.lag()
         try:
             async with asyncio.timeout(timeout):
                 failure = await self._probe.run(check_id)
         except TimeoutError as exc:
             self._timed_out, lag = True, loop.lag() - earlier_lag
             is_stalled = lag >= max(STALL, timeout / 2)
-            return Failure(timeout_cause(exc, self._probe.host, timeout)), lag if is_stalled else 0.0
+            return Failure(classify_timeout(exc, self._probe.host, timeout)), lag if is_stalled else 0.0
         except Exception as exc:  # noqa: BLE001 every check gets an answer
             return Failure(Cause(Code.CLIENT, type(exc).__name__), exc), 0.0
         self._timed_out = False
-        elapsed, lag = time.monotonic() - began, loop.lag() - earlier_lag
+        elapsed, lag = time.monotonic() - started, loop.lag() - earlier_lag
         if failure is None and (cause := check_latency(conditions, elapsed)):
             return Failure(cause), 0.0 if check_latency(conditions, elapsed - lag) else lag
         return failure, 0.0

@@ -19,13 +19,13 @@ from comun.messaging.bus import Bus
 from comun.store.probe_leases import ProbeLeases
 from comun.store.receptor_choice import Chosen
 from receptor_de_callcenter.asking import Answer, answer_for
-from receptor_de_callcenter.availability import behave, bernoulli
+from receptor_de_callcenter.availability import bernoulli, simulate_response
 from receptor_de_callcenter.background import Background, with_answer
 from receptor_de_callcenter.cause_log import CauseLog
-from receptor_de_callcenter.components import default_target, probe_of
+from receptor_de_callcenter.components import build_default_target
 from receptor_de_callcenter.named_targets import NamedTargets
 from receptor_de_callcenter.probe_queue import ProbeQueue
-from receptor_de_callcenter.probes import SimulatedProbe, simulated_cause
+from receptor_de_callcenter.probes import SimulatedProbe, build_probe, simulated_cause
 
 log = logging.getLogger(__name__)
 
@@ -40,7 +40,7 @@ class Receptor:
         self._answered = answered
         self._queues: dict[tuple[Model | Component, float], ProbeQueue] = {}  # only the latest slow model's
         configured = settings.receptor
-        self._component = self._new_queue(configured, 0.0) if isinstance(configured, Component) else None
+        self._component = self._build_queue(configured, 0.0) if isinstance(configured, Component) else None
 
     @classmethod
     def make_or_exit(cls, settings: Settings, chosen: Chosen, answered: Callable[[], object]) -> "Receptor":
@@ -58,31 +58,31 @@ class Receptor:
         """Wait for the answers, and return the cause of each "unavailable" and None for each "available"."""
         model, since = self._chosen.now()
         if isinstance(model, Component) or model.takes_time:
-            failures = self._queue_of(model, since).run_all(ids, self._answered)
+            failures = self._get_queue(model, since).run_all(ids, self._answered)
             return [failure.cause if failure else None for failure in failures]
         if model.kind == "bernoulli" and not model.malformed:
             return [None if bernoulli(model.p, model.seed, check_id) else SIMULATED for check_id in ids]
         now = time.time()
-        return [simulated_cause(behave(model, check_id, now, since).status) for check_id in ids]
+        return [simulated_cause(simulate_response(model, check_id, now, since).status) for check_id in ids]
 
     def queue(self) -> ProbeQueue | None:
         """Return the queue of the call center's probes, or None if it answers at once."""
         model, since = self._chosen.now()
-        return self._queue_of(model, since) if model.takes_time else None
+        return self._get_queue(model, since) if model.takes_time else None
 
-    def _queue_of(self, model: Model | Component, since: float) -> ProbeQueue:
+    def _get_queue(self, model: Model | Component, since: float) -> ProbeQueue:
         if isinstance(model, Component) and self._component:
             return self._component
-        queue = self._queues.get((model, since)) or self._new_queue(model, since)
+        queue = self._queues.get((model, since)) or self._build_queue(model, since)
         self._queues = {(model, since): queue}
         return queue
 
-    def _new_queue(self, model: Model | Component, since: float) -> ProbeQueue:
-        target = default_target(model, self.settings.receptor_timeout, self.settings.receptor_headers)
+    def _build_queue(self, model: Model | Component, since: float) -> ProbeQueue:
+        target = build_default_target(model, self.settings.receptor_timeout, self.settings.receptor_headers)
         at_once = self.settings.receptor_concurrency
         if isinstance(model, Model):
             return ProbeQueue(target, SimulatedProbe(model, since), at_once=at_once)
-        return ProbeQueue(target, probe_of(target, model), at_once=at_once, observe=CauseLog(target).observe)
+        return ProbeQueue(target, build_probe(target, model), at_once=at_once, observe=CauseLog(target).observe)
 
 
 def register(bus: Bus, receptor: Receptor, named: NamedTargets | None = None) -> None:
@@ -91,7 +91,7 @@ def register(bus: Bus, receptor: Receptor, named: NamedTargets | None = None) ->
 
     def forward(answers: list[Check]) -> None:
         bus.forward(answers, Route.CALLCENTER_REQUEST)
-        log.info(_summary(answers))
+        log.info(_summarize_answers(answers))
 
     background = Background(ProbeLeases(bus.store), forward, receptor.settings.resend_grace, bus.answered)
 
@@ -117,10 +117,10 @@ def register(bus: Bus, receptor: Receptor, named: NamedTargets | None = None) ->
             background.start([(check, queue) for check in checks])
         elif checks:
             answers += map(with_answer, checks, receptor.causes([check[0] for check in checks]))
-        return answers, _summary(answers) if answers else ""
+        return answers, _summarize_answers(answers) if answers else ""
 
 
-def _summary(answers: Sequence[Check]) -> str:
+def _summarize_answers(answers: Sequence[Check]) -> str:
     causes = Counter(cause.code for check in answers if not check[1] and (cause := check.cause))
     text = f"Consultas respondidas: {len(answers) - causes.total()} disponible, {causes.total()} no disponible"
     return f"{text} ({', '.join(f'{code}: {count}' for code, count in causes.items())})" if causes else text

@@ -1,15 +1,22 @@
 """The HTTP client of the load generator, URL witnesses and the HTTP receptor; docs/http-client.md gives its limits."""
 
 import asyncio
+import re
 import string
-from collections.abc import Container, Mapping, Sequence
+from collections.abc import Callable, Container, Mapping, Sequence
+from email.message import Message
 from http import HTTPStatus
+from http.cookiejar import CookieJar
+from io import BytesIO
 from typing import NamedTuple
 from urllib.parse import quote, urlsplit
+from urllib.request import Request
+from urllib.response import addinfourl
 
 import aiohttp
 from yarl import URL
 
+from comun.config.settings import is_loopback
 from comun.errors import ConfigurationError
 from comun.http.body import BODY_LIMIT, CorruptBody, UnsupportedCoding, decompress, to_utf8
 from comun.http.connection import Connection, Destination
@@ -32,6 +39,7 @@ __all__ = [
 REDIRECTS = (301, 302, 303, 307, 308)
 MOST_REDIRECTS = 20  # as in the Fetch standard
 _PERMANENT = (301, 308)
+_DOTLESS_DOMAIN = re.compile(r";\s*domain=\.?[^.;]*(?=;|$)", re.IGNORECASE)
 
 
 class Response(NamedTuple):
@@ -42,6 +50,7 @@ class Response(NamedTuple):
     body: bytes  # decompressed, and transcoded to UTF-8 if it declares another charset
     unread: str = ""  # the client limit that left `body` incomplete or empty, if any
     diverted: str = ""  # a redirect that may have led to another resource, such as a login page
+    url: URL | None = None  # after any redirects
 
 
 def parse_url(url: str) -> URL:
@@ -118,14 +127,14 @@ def fetch_all(
     `timeout` is in seconds per request, and `limit` in bytes per body. Without `verify`, any TLS certificate is
     accepted. Raises the first TimeoutError, HttpError or ConfigurationError.
     """
-    destination, waiting = Destination(verify), enumerate([parse_url(url) for url in urls])
+    destination, pending = Destination(verify), enumerate([parse_url(url) for url in urls])
     responses: dict[int, Response] = {}
     request_headers = {"Accept-Encoding": "identity", **(headers or {})}
 
-    async def work() -> None:
-        connection = Connection(destination, limit)
+    async def fetch_pending() -> None:
+        connection = Connection(destination, limit, keeps_alive=len(urls) > 1)
         try:
-            for index, url in waiting:
+            for index, url in pending:
                 async with asyncio.timeout(timeout):
                     responses[index] = await request(
                         connection, "GET", url, request_headers, final=() if follow else REDIRECTS
@@ -133,10 +142,10 @@ def fetch_all(
         finally:
             await connection.close()
 
-    async def work_together() -> None:
-        await asyncio.gather(*(work() for _worker in range(min(at_once, len(urls)))))
+    async def fetch_concurrently() -> None:
+        await asyncio.gather(*(fetch_pending() for _worker in range(min(at_once, len(urls)))))
 
-    asyncio.run(work_together())
+    asyncio.run(fetch_concurrently())
     return [responses[index] for index in range(len(urls))]
 
 
@@ -148,69 +157,145 @@ async def request(
     *,
     body: str | bytes | None = None,
     final: Container[int] = (),
+    foreign_headers: Mapping[str, str] | None = None,
+    time_left: Callable[[Response], float | None] | None = None,
 ) -> Response:
-    """Make a request and follow redirects within its origin, except those whose status is in `final`.
+    """Make a request and follow redirects, except those whose status is in `final`.
 
+    A redirect to another origin is followed only if `foreign_headers` are user_cookies, and gets those instead of `headers`.
+    `time_left` takes the response so far, and returns the seconds to wait for more, or None for the whole body.
     A redirect loop returns its last redirect. Raises HttpError or ConfigurationError; the caller sets the timeout.
     """
+
+    def is_followed(response: aiohttp.ClientResponse) -> bool:
+        return response.status in REDIRECTS and response.status not in final and "Location" in response.headers
+
+    def limit_wait(response: aiohttp.ClientResponse, raw: bytearray) -> float | None:
+        if time_left is None or is_followed(response):
+            return 0
+        return time_left(_decode(response, bytes(raw), connection.limit, is_partial=True))
+
+    wait = limit_wait if time_left else None
     if url.raw_user is not None:
-        headers = _without(headers, "authorization")  # the credentials in the URL take its place
-    response, raw = await connection.exchange(method, url, headers, body)
-    cookies: aiohttp.CookieJar | None = None
+        headers = _drop_headers(headers, "authorization")  # the credentials in the URL take its place
+    response, raw = await connection.exchange(method, url, headers, body, wait)
+    cookies, first_url = _ChainCookies(), url
     diverted, visited = "", {(method, url, "")}
-    while response.status in REDIRECTS and response.status not in final and "Location" in response.headers:
-        target = _redirect_target(url, response.headers["Location"], response.status)
-        to_get = response.status == HTTPStatus.SEE_OTHER or (response.status in (301, 302) and method == "POST")
-        moved = response.status not in _PERMANENT and target.path.rstrip("/") != url.path.rstrip("/")
-        if moved or (to_get and method != "GET"):
-            diverted = f"{response.status} → {clean(target.raw_path, 60)}"
-        if to_get:
-            method, body, headers = "GET", None, _without(headers, "content-type", "content-length")
-        # Cookies last for one chain of redirects: the requests of a load are independent of each other.
-        cookies = aiohttp.CookieJar(unsafe=True) if cookies is None else cookies
-        cookies.update_cookies(response.cookies, url)
-        cookie = "; ".join(f"{morsel.key}={morsel.coded_value}" for morsel in cookies.filter_cookies(target).values())
+    while is_followed(response):
+        target = _resolve_location(url, response.headers["Location"])
+        is_own = _is_own_origin(first_url, target)
+        if is_own:
+            target = target.with_user(first_url.user).with_password(first_url.password)
+        elif foreign_headers is None or not is_safe_redirect(first_url, target):
+            origin = clean(f"{target.scheme}://{target.host_port_subcomponent or ''}", 80)
+            why = _("no sigue la redirección a otro origen, {origin}", origin=origin)
+            raise RedirectLimit(why, detail=f"HTTP {response.status} → {origin}")
+        becomes_get = response.status == HTTPStatus.SEE_OTHER or (response.status in (301, 302) and method == "POST")
+        is_elsewhere = target.raw_host != url.raw_host or target.path.rstrip("/") != url.path.rstrip("/")
+        if (is_elsewhere and response.status not in _PERMANENT) or (becomes_get and method != "GET"):
+            origin = "" if is_own else f"{target.scheme}://{target.host_port_subcomponent}"
+            diverted = f"{response.status} → {clean(origin + target.raw_path, 60)}"
+        if becomes_get:
+            method, body, headers = "GET", None, _drop_headers(headers, "content-type", "content-length")
+        cookies.update(url, response.headers.getall("Set-Cookie", ()))
+        cookie = cookies.format_header(target)
         if (method, target, cookie) in visited or len(visited) > MOST_REDIRECTS:
             break
         visited.add((method, target, cookie))
         url = target
-        response, raw = await connection.exchange(method, url, _with_cookie(headers, cookie), body)
-    return _decode(response, raw, connection.limit, diverted)
+        next_headers = _add_cookies(headers if is_own else foreign_headers or {}, cookie)
+        response, raw = await connection.exchange(method, url, next_headers, body, wait)
+    return _decode(response, raw, connection.limit, is_partial=connection.is_partial)._replace(
+        diverted=diverted, url=url
+    )
 
 
-def _redirect_target(url: URL, location: str, status: int) -> URL:
-    """Resolve a Location header. Other origins are refused, except an upgrade to HTTPS on the same host.
+class _ChainCookies:
+    """The cookies of one chain of redirects: the requests of a load are independent of each other.
 
-    This keeps load and credentials away from third parties.
+    Values return as they came. aiohttp's jar would requote them, and drop those that RFC 6265 discourages.
     """
+
+    def __init__(self) -> None:
+        self._jar: CookieJar | None = None  # made by the first cookie
+
+    def update(self, url: URL, set_cookies: Sequence[str]) -> None:
+        if set_cookies:
+            message = Message()
+            for value in set_cookies:
+                # The jar refuses a domain without a dot, such as `localhost`.
+                message["Set-Cookie"] = _DOTLESS_DOMAIN.sub("", value.encode(errors="replace").decode())
+            self._jar = CookieJar() if self._jar is None else self._jar
+            self._jar.extract_cookies(addinfourl(BytesIO(), message, ""), self._describe(url))  # type: ignore[arg-type]
+
+    def format_header(self, url: URL) -> str:
+        if self._jar is None:
+            return ""
+        self._jar.add_cookie_header(description := self._describe(url))
+        return description.get_header("Cookie", "")
+
+    @staticmethod
+    def _describe(url: URL) -> Request:
+        """Return a URL as the jar takes it. Like browsers, this treats the local machine as secure."""
+        scheme = "https" if _is_local(url.raw_host or "") else url.scheme
+        return Request(f"{scheme}://{url.host_subcomponent}{url.raw_path}")  # noqa: S310 it is never opened
+
+
+def _resolve_location(url: URL, location: str) -> URL:
     try:
         target = join_url(url, location)
-        same_origin = (target.scheme, target.port) == (url.scheme, url.port)
+        target.port  # noqa: B018 validates it
     except ValueError as exc:
         raise HttpError(_("redirige a algo que no es una dirección"), detail="Location") from exc
-    if target.raw_host != url.raw_host or not (same_origin or (url.scheme, target.scheme) == ("http", "https")):
-        origin = clean(f"{target.scheme}://{target.host_port_subcomponent or ''}", 80)
-        why = _("no sigue la redirección a otro origen, {origin}", origin=origin)
-        raise RedirectLimit(why, detail=f"HTTP {status} → {origin}")
-    return target.with_user(url.user).with_password(url.password)
+    return target
 
 
-def _without(headers: Mapping[str, str], *names: str) -> dict[str, str]:
+def _is_own_origin(url: URL, target: URL) -> bool:
+    """Return whether a redirect stays in the origin, or upgrades to HTTPS on the same host.
+
+    Only those may get a load and the user's credentials.
+    """
+    is_upgrade = (url.scheme, target.scheme) == ("http", "https")
+    return target.raw_host == url.raw_host and (is_upgrade or (target.scheme, target.port) == (url.scheme, url.port))
+
+
+def is_safe_redirect(url: URL, target: URL) -> bool:
+    """Return whether a request for `url` may go on to another origin.
+
+    Another host may not be named by its IP address, nor be this machine: a site must not point the client inwards.
+    """
+    host, target_host = url.raw_host or "", (target.raw_host or "").rstrip(".")
+    if target.scheme not in ("http", "https") or not target_host:
+        return False
+    if target_host == host or (_is_local(host) and _is_local(target_host)):
+        return True
+    return not (_is_local(target_host) or ":" in target_host or target_host.rpartition(".")[2][:1].isdigit())
+
+
+def _is_local(host: str) -> bool:
+    return is_loopback(host) or host.endswith(".localhost")
+
+
+def _drop_headers(headers: Mapping[str, str], *names: str) -> dict[str, str]:
     return {name: value for name, value in headers.items() if name.lower() not in names}
 
 
-def _with_cookie(headers: Mapping[str, str], cookie: str) -> Mapping[str, str]:
+def _add_cookies(headers: Mapping[str, str], cookie: str) -> Mapping[str, str]:
     if not cookie:
         return headers
-    given = [value for name, value in headers.items() if name.lower() == "cookie"]
-    return {**_without(headers, "cookie"), "Cookie": "; ".join([*given, cookie])}
+    renewed = {pair.partition("=")[0] for pair in cookie.split("; ")}
+    user_cookies = [
+        pair.strip() for name, value in headers.items() if name.lower() == "cookie" for pair in value.split(";")
+    ]
+    kept = [pair for pair in user_cookies if pair and pair.partition("=")[0] not in renewed]
+    return {**_drop_headers(headers, "cookie"), "Cookie": "; ".join([*kept, cookie])}
 
 
-def _decode(response: aiohttp.ClientResponse, raw: bytes, limit: int, diverted: str) -> Response:
+def _decode(response: aiohttp.ClientResponse, raw: bytes, limit: int, *, is_partial: bool) -> Response:
     headers, body, unread = response.headers, raw, ""
     if "Content-Encoding" in headers:
         try:
-            body = decompress(raw, ",".join(headers.getall("Content-Encoding")))
+            body = decompress(raw, ",".join(headers.getall("Content-Encoding")), is_partial=is_partial)
         except UnsupportedCoding as exc:
             body, unread = b"", _("no descomprime {coding}", coding=clean(str(exc), 20))
         except CorruptBody as exc:
@@ -218,4 +303,5 @@ def _decode(response: aiohttp.ClientResponse, raw: bytes, limit: int, diverted: 
             raise HttpError(why, detail=f"Content-Encoding: {exc}") from exc
     if len(raw) > limit or len(body) > BODY_LIMIT:
         unread = _("no lee más de {n} MiB de una respuesta", n=format(limit / 2**20, "g"))
-    return Response(response.status, headers, to_utf8(body, headers.get("Content-Type", "")), unread, diverted)
+    body = to_utf8(body, headers.get("Content-Type", ""), is_partial=is_partial or bool(unread))
+    return Response(response.status, headers, body, unread)

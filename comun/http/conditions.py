@@ -3,6 +3,7 @@
 Each `check_` function returns the cause of a failure, or None.
 """
 
+import html
 import json
 import logging
 import math
@@ -100,7 +101,8 @@ def check_body(conditions: Conditions, body: bytes) -> Cause | None:
         return None
     text = decode_text(body)
     for fragment in conditions.body_contains:
-        if fragment not in text:
+        # A page may spell "ó" as an entity. Markup such as "<h1>" must be there itself.
+        if fragment not in text and (fragment.isascii() or fragment not in html.unescape(text)):
             return Cause(Code.BODY, f'body_contains "{fragment}"')
     if conditions.body_matches and not conditions.body_matches.search(text):
         return Cause(Code.BODY, f'body_matches "{conditions.body_matches.pattern}"')

@@ -2,10 +2,13 @@
 
 import asyncio
 import socket
+import ssl
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
+from contextlib import suppress
+from functools import cache
 from http import HTTPStatus
-from typing import Any
+from typing import Any, cast
 
 import aiohttp
 from aiohttp.abc import AbstractResolver, ResolveResult
@@ -15,6 +18,7 @@ from comun.http import keep_alive
 from comun.http.body import BODY_LIMIT
 from comun.http.errors import ClientLimit, translate
 from comun.http.network import proxy_for, tls_context
+from comun.http.repair import HEAD_LIMIT, RepairingProtocol
 from comun.i18n.language import _
 from comun.reasons import DURING_LOOKUP
 
@@ -23,6 +27,9 @@ MOST_HEADERS = 512
 _BUFFER = 65_536  # bytes
 _DNS_TTL = 10.0  # DNS cache lifetime in seconds; short, to follow failovers
 _ERRORS = (aiohttp.ClientError, OSError, ValueError)
+_DECISION_INTERVAL = 0.05  # minimum seconds between calls of a TimeLeft, which may decode the whole body
+# Takes a response and its body so far. Returns the seconds to wait for more, or None if the rest is needed.
+TimeLeft = Callable[[aiohttp.ClientResponse, bytearray], float | None]
 
 
 class Destination:
@@ -56,64 +63,104 @@ class Route:
 class Connection:
     """At most one open connection, replaced when it broke or was idle for too long. One request at a time."""
 
-    def __init__(self, destination: Destination, limit: int = BODY_LIMIT) -> None:
+    def __init__(
+        self,
+        destination: Destination,
+        limit: int = BODY_LIMIT,
+        *,
+        omit: Collection[str] = (),
+        keeps_alive: bool = True,
+    ) -> None:
+        """`omit` names headers that the client must not add by itself.
+
+        Unless it `keeps_alive`, every request opens a new connection. A response then cannot be confused with the
+        next, so it is read as tolerantly as in a browser.
+        """
         self.limit = limit  # maximum body bytes to read
         self.reached = False  # set when a request has a connection; the caller resets it
         self.certificate: Mapping[str, Any] | None = None  # the peer's verified certificate on the last connection
+        self.tls_sessions: list[ssl.SSLObject] = []  # of every request, unless it keeps alive
+        self.is_partial = False  # the latest body was not read to its end
+        self._omit = omit
+        self._keeps_alive = keeps_alive
         self._destination = destination
         self._session: aiohttp.ClientSession | None = None
         self._transport: asyncio.Transport | None = None
-        self._reused = False
-        self._used = 0.0  # monotonic seconds of the last response
-        self._sent = 0.0
+        self._is_reused = False
+        self._is_spent = False  # the connection must not carry another request
+        self._last_response_at = 0.0  # monotonic seconds of the last response
+        self._sent_at = 0.0
 
     async def exchange(
-        self, method: str, url: URL, headers: Mapping[str, str], body: str | bytes | None
+        self,
+        method: str,
+        url: URL,
+        headers: Mapping[str, str],
+        body: str | bytes | None,
+        time_left: TimeLeft | None = None,
     ) -> tuple[aiohttp.ClientResponse, bytes]:
         """Send one request; return the response and its raw body, cut one byte beyond the limit.
 
         Raises HttpError or ConfigurationError. The caller sets the timeout.
         """
         route = self._destination.route(url)
+        if self._is_spent or not self._keeps_alive:
+            await self.close()
         await self._drop_if_stale()
         self._session = self._session or self._open_session()
-        self._reused, self._sent = False, time.monotonic()
+        self._is_reused, self._sent_at = False, time.monotonic()
         try:
             async with self._session.request(
                 method, url, headers=headers, data=body, allow_redirects=False, proxy=route.proxy, ssl=route.tls or True
             ) as response:
-                self._destination.keep_alive.record_response(time.monotonic() - self._sent)
-                parts, room = [], self.limit + 1
-                # Small reads: aiohttp buffers as much as a read asks for.
-                while room and (part := await response.content.read(min(room, _BUFFER))):
-                    parts.append(part)
-                    room -= len(part)
-                if not response.content.at_eof():
+                self._destination.keep_alive.record_response(time.monotonic() - self._sent_at)
+                raw = await self._read_body(response, time_left)
+                self.is_partial = not response.content.at_eof()
+                # A server that was asked to close the connection need not say that it does.
+                if self.is_partial or "close" in response.request_info.headers.get("Connection", "").lower():
                     response.close()
+                    self._is_spent = True
         except TimeoutError:
             raise
         except _ERRORS as exc:
             raise translate(exc, proxied=route.proxy is not None) from exc
-        self._used = time.monotonic()
+        self._last_response_at = time.monotonic()
         if route.proxy is not None and response.status == HTTPStatus.PROXY_AUTHENTICATION_REQUIRED:
             raise ClientLimit(_("el proxy responde {code}", code=response.status), detail="proxy: HTTP 407")
-        return response, b"".join(parts)
+        return response, raw
 
     async def close(self) -> None:
         """Close the connection; the next request opens another."""
-        session, self._session = self._session, None
+        session, self._session, self._is_spent = self._session, None, False
         if session is not None:
             await session.close()
 
+    async def _read_body(self, response: aiohttp.ClientResponse, time_left: TimeLeft | None) -> bytes:
+        body, content, next_decision = bytearray(), response.content, 0.0
+        while (room := self.limit + 1 - len(body)) and not content.at_eof():
+            size = min(room, _BUFFER)  # aiohttp buffers as much as a read asks for
+            if time_left is None:
+                body += await content.read(size)
+            elif part := content.read_nowait(size):
+                body += part
+            elif (pause := next_decision - time.monotonic()) > 0:
+                body += await _read_within(content, size, pause) or b""
+            else:
+                seconds, next_decision = time_left(response, body), time.monotonic() + _DECISION_INTERVAL
+                if (late_part := await _read_within(content, size, seconds)) is None:
+                    break
+                body += late_part
+        return bytes(body)
+
     async def _drop_if_stale(self) -> None:
-        idle = time.monotonic() - self._used
+        idle = time.monotonic() - self._last_response_at
         if self._session is None or idle <= keep_alive.SHORTEST:
             return
         for _turn in range(2):  # a busy event loop has yet to read the server's FIN
             await asyncio.sleep(0)
         if self._transport is not None and not self._transport.is_closing():
             self._destination.keep_alive.record_open(idle)
-            if time.monotonic() - self._used > self._destination.keep_alive.limit:
+            if time.monotonic() - self._last_response_at > self._destination.keep_alive.limit:
                 await self.close()
 
     def _open_session(self) -> aiohttp.ClientSession:
@@ -131,17 +178,22 @@ class Connection:
             auto_decompress=False,
             read_bufsize=_BUFFER,
             max_line_size=HEADER_LIMIT,
-            max_field_size=HEADER_LIMIT,
-            max_headers=MOST_HEADERS,
-            middlewares=(self._without_retry,),
+            max_field_size=HEADER_LIMIT if self._keeps_alive else HEAD_LIMIT,
+            max_headers=MOST_HEADERS if self._keeps_alive else 8 * MOST_HEADERS,
+            skip_auto_headers=self._omit,
+            middlewares=(self._send_without_retry,),
         )
 
     def _on_connected(self, transport: asyncio.Transport | None) -> None:
-        self.reached, self._reused, self._transport = True, transport is self._transport, transport
-        if transport is not None and not self._reused:
+        self.reached, self._is_reused, self._transport = True, transport is self._transport, transport
+        if transport is not None and not self._is_reused:
             self.certificate = transport.get_extra_info("peercert")
+            if not self._keeps_alive:
+                transport.set_protocol(RepairingProtocol(cast("asyncio.Protocol", transport.get_protocol())))
+                if tls_session := transport.get_extra_info("ssl_object"):
+                    self.tls_sessions.append(tls_session)
 
-    async def _without_retry(
+    async def _send_without_retry(
         self, request: aiohttp.ClientRequest, send: aiohttp.ClientHandlerType
     ) -> aiohttp.ClientResponse:
         """Translate the errors that aiohttp would retry, because a hidden retry would go unrecorded."""
@@ -150,10 +202,23 @@ class Connection:
         except aiohttp.ClientConnectorError:
             raise
         except (aiohttp.ClientConnectionError, ConnectionError) as exc:
-            idle, elapsed = self._sent - self._used, time.monotonic() - self._sent
-            if self._reused and self._destination.keep_alive.record_close(idle, elapsed):
+            idle, elapsed = self._sent_at - self._last_response_at, time.monotonic() - self._sent_at
+            if self._is_reused and self._destination.keep_alive.record_close(idle, elapsed):
                 raise ClientLimit(_("reutilizó una conexión inactiva justo cuando el servicio la cerraba")) from exc
             raise translate(exc) from exc
+
+
+async def _read_within(content: aiohttp.StreamReader, size: int, seconds: float | None) -> bytes | None:
+    """Return the next bytes of a body, or None if none arrive in time."""
+    if seconds is not None and seconds <= 0:
+        return None
+    try:
+        async with asyncio.timeout(seconds) as timer:
+            return await content.read(size)
+    except TimeoutError:
+        if timer.expired():
+            return None
+        raise
 
 
 class _Connector(aiohttp.TCPConnector):
@@ -177,17 +242,17 @@ class _SharedResolver(AbstractResolver):
 
     def __init__(self) -> None:
         self._lookups: dict[tuple[str, int], asyncio.Task[list[ResolveResult]]] = {}
-        self._until = 0.0
+        self._expires_at = 0.0
 
     async def resolve(
         self, host: str, port: int = 0, family: socket.AddressFamily = socket.AF_INET
     ) -> list[ResolveResult]:
-        if (now := time.monotonic()) >= self._until:
-            self._lookups, self._until = {}, now + _DNS_TTL
+        if (now := time.monotonic()) >= self._expires_at:
+            self._lookups, self._expires_at = {}, now + _DNS_TTL
         lookup = self._lookups.get((host, port))
-        if lookup is None or (lookup.done() and _failed(lookup)):
-            lookup = asyncio.create_task(aiohttp.ThreadedResolver().resolve(host, port, family))
-            lookup.add_done_callback(_failed)  # retrieves the error even if every request has timed out
+        if lookup is None or (lookup.done() and _has_failed(lookup)):
+            lookup = asyncio.create_task(_look_up(host, port, family))
+            lookup.add_done_callback(_has_failed)  # retrieves the error even if every request has timed out
             self._lookups[host, port] = lookup
         try:
             return await asyncio.shield(lookup)
@@ -199,5 +264,33 @@ class _SharedResolver(AbstractResolver):
         """Release nothing: lookups end by themselves."""
 
 
-def _failed(lookup: "asyncio.Task[list[ResolveResult]]") -> bool:
+async def _look_up(host: str, port: int, family: socket.AddressFamily) -> list[ResolveResult]:
+    """Resolve a name. As in browsers, `localhost` and its subdomains have both loopback addresses (RFC 6761).
+
+    The system's resolver may know neither, and omits ::1 on a machine that has no other IPv6 address.
+    """
+    is_local, addresses = f".{host}".rstrip(".").endswith(".localhost"), []
+    try:
+        addresses = await aiohttp.ThreadedResolver().resolve(host, port, family)
+    except socket.gaierror:
+        if not is_local:
+            raise
+    known = {address["host"] for address in addresses}
+    return addresses + [
+        ResolveResult(hostname=host, host=address, port=port, family=kind, proto=0, flags=socket.AI_NUMERICHOST)
+        for kind, address in (_list_loopbacks() if is_local else ())
+        if address not in known
+    ]
+
+
+@cache
+def _list_loopbacks() -> list[tuple[socket.AddressFamily, str]]:
+    loopbacks = [(socket.AF_INET, "127.0.0.1")]
+    with suppress(OSError), socket.socket(socket.AF_INET6) as sock:
+        sock.bind(("::1", 0))
+        loopbacks.append((socket.AF_INET6, "::1"))
+    return loopbacks
+
+
+def _has_failed(lookup: "asyncio.Task[list[ResolveResult]]") -> bool:
     return lookup.cancelled() or lookup.exception() is not None

@@ -14,7 +14,7 @@ from comun.text import clean
 
 _CLOSED = N_("el servicio la cerró")
 _NO_PORTS = N_("no quedan puertos libres en este equipo")
-_WORDS = {
+_ERRNO_MESSAGES = {
     errno.ECONNABORTED: _CLOSED,
     errno.ECONNRESET: _CLOSED,
     errno.EPIPE: _CLOSED,
@@ -72,6 +72,6 @@ def describe(exc: BaseException) -> str:
     if isinstance(exc, aiohttp.ClientResponseError):
         return _("la respuesta no es HTTP ({why})", why=exc.message)
     if isinstance(exc, OSError):
-        words = _WORDS.get(exc.errno or 0)
-        return _(words) if words else reason(exc) or type(exc).__name__
+        message = _ERRNO_MESSAGES.get(exc.errno or 0)
+        return _(message) if message else reason(exc) or type(exc).__name__
     return str(exc) or type(exc).__name__

@@ -17,7 +17,7 @@ class KeepAlive:
 
     def __init__(self) -> None:
         self._longest_open = 0.0
-        self._fastest = inf  # an upper bound of the round trip
+        self._fastest_response = inf  # an upper bound of the round trip
         self._ceiling = LONGEST
 
     @property
@@ -27,10 +27,10 @@ class KeepAlive:
 
     @property
     def _margin(self) -> float:
-        return 2 * self._fastest + _SLACK
+        return 2 * self._fastest_response + _SLACK
 
     def record_response(self, elapsed: float) -> None:
-        self._fastest = min(self._fastest, elapsed)
+        self._fastest_response = min(self._fastest_response, elapsed)
 
     def record_open(self, idle: float) -> None:
         """Note that the server had not closed a connection after this idle time."""

@@ -2,6 +2,7 @@
 
 import ipaddress
 import ssl
+import sys
 from contextlib import suppress
 from functools import lru_cache
 from pathlib import Path
@@ -22,14 +23,14 @@ def tls_context(*, verify: bool = True) -> ssl.SSLContext:
     certificates.
     """
     if not verify:
-        return _unverified_context()
+        return _make_unverified_context()
     environment = users_environment()
     bundles = tuple((name, environment[name]) for name in _BUNDLES if environment.get(name))
-    return _context(bundles, environment.get("SSL_CERT_DIR", ""))
+    return _load_context(bundles, environment.get("SSL_CERT_DIR", ""))
 
 
 @lru_cache(maxsize=1)
-def _unverified_context() -> ssl.SSLContext:
+def _make_unverified_context() -> ssl.SSLContext:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     context.set_alpn_protocols(["http/1.1"])
@@ -37,7 +38,7 @@ def _unverified_context() -> ssl.SSLContext:
 
 
 @lru_cache(maxsize=4)  # loading the certificates takes tens of milliseconds
-def _context(bundles: tuple[tuple[str, str], ...], _directories: str) -> ssl.SSLContext:
+def _load_context(bundles: tuple[tuple[str, str], ...], _directories: str) -> ssl.SSLContext:
     """OpenSSL reads SSL_CERT_DIR itself; the argument only keys the cache."""
     import certifi  # noqa: PLC0415 needed for HTTPS only
 
@@ -57,6 +58,22 @@ def _context(bundles: tuple[tuple[str, str], ...], _directories: str) -> ssl.SSL
     return context
 
 
+def read_chain_expiry(session: ssl.SSLObject) -> float:
+    """Return when the first certificate of a session's verified chain expires, in epoch seconds.
+
+    A certificate that the server sent but the verification did not use is no part of that chain.
+    """
+    if sys.version_info >= (3, 13):
+        _leaf, *authorities = session.get_verified_chain()
+        store = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)  # the standard library's only public decoder
+        if authorities:
+            store.load_verify_locations(cadata=b"".join(authorities))
+        certificates = [session.getpeercert() or {}, *store.get_ca_certs()]
+    else:  # the method was private
+        certificates = [entry.get_info() for entry in session._sslobj.get_verified_chain()]  # type: ignore[attr-defined]
+    return min(ssl.cert_time_to_seconds(str(certificate["notAfter"])) for certificate in certificates)
+
+
 def proxy_for(scheme: str, host: str, port: int) -> str | None:
     """Return the proxy URL for a destination, or None to connect directly. Local addresses are never proxied.
 
@@ -69,7 +86,7 @@ def proxy_for(scheme: str, host: str, port: int) -> str | None:
     name = f"{scheme}_proxy" if f"{scheme}_proxy" in environment else f"{scheme}_proxy".upper()
     proxy = environment.get(name, "").strip()
     exceptions = environment.get("no_proxy") or environment.get("NO_PROXY", "")
-    if not proxy or any(_matches(entry, host, port) for entry in exceptions.lower().replace(",", " ").split()):
+    if not proxy or any(_is_excepted(entry, host, port) for entry in exceptions.lower().replace(",", " ").split()):
         return None
     proxy = proxy if "://" in proxy else f"http://{proxy}"
     with suppress(ValueError):
@@ -80,7 +97,7 @@ def proxy_for(scheme: str, host: str, port: int) -> str | None:
     raise ConfigurationError(_("{name}: debe ser la dirección de un proxy HTTP, como http://proxy:3128", name=name))
 
 
-def _matches(entry: str, host: str, port: int) -> bool:
+def _is_excepted(entry: str, host: str, port: int) -> bool:
     """Match one entry of NO_PROXY: `*`, a domain with its subdomains, an address or a network, with optional port."""
     entry = entry.removesuffix(f":{port}").strip("[]")
     with suppress(ValueError):

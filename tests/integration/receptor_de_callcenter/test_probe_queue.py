@@ -44,7 +44,7 @@ def gate():
 
 def test_a_hanging_target_leaves_slots_for_the_others(gate, monkeypatch):
     loop, results = ProbeLoop(slots=8), []
-    monkeypatch.setattr(probe_queue, "probe_loop", lambda: loop)
+    monkeypatch.setattr(probe_queue, "get_probe_loop", lambda: loop)
     hanging = queue_of(gate, at_once=20)
     for number in range(20):
         hanging.submit(str(number), results.append)
@@ -57,7 +57,7 @@ def test_a_hanging_target_leaves_slots_for_the_others(gate, monkeypatch):
 
 def test_waiting_for_a_slot_counts_toward_neither_timeout_nor_latency(gate, monkeypatch):
     loop, results = ProbeLoop(slots=1), []
-    monkeypatch.setattr(probe_queue, "probe_loop", lambda: loop)
+    monkeypatch.setattr(probe_queue, "get_probe_loop", lambda: loop)
 
     class Instant(Probe):
         async def run(self, check_id):

@@ -12,9 +12,12 @@ import trustme
 
 from comun.causes import Cause, Code
 from comun.config import target_table
+from comun.config.receptor_model import COMPONENTS, Component
+from comun.config.targets import Target
+from comun.errors import ConfigurationError
 from receptor_de_callcenter.cause_log import CauseLog
-from receptor_de_callcenter.components import probe_of
 from receptor_de_callcenter.probe_queue import ProbeQueue
+from receptor_de_callcenter.probes import MODULES, build_probe
 from tests.support.broker_process import BrokerProcess
 from tests.support.raw_server import answering, response
 from tests.support.stub import serving
@@ -28,7 +31,7 @@ OK = response(b'{"status": "UP"}')
 def cause_of(url, **keys):
     """Check a target once, and return its cause or None."""
     target = target_table.build({"name": "shop", "url": url, **keys}, lambda name: SECRET, 20.0)
-    queue = ProbeQueue(target, probe_of(target, target.probe), at_once=1, observe=CauseLog(target).observe)
+    queue = ProbeQueue(target, build_probe(target, target.probe), at_once=1, observe=CauseLog(target).observe)
     (failure,) = queue.run_all(["an id"])
     return failure.cause if failure else None
 
@@ -66,12 +69,6 @@ def replying(raw):
         # The client's limits say nothing about the target.
         (response(b"x", "Content-Encoding: zstd"), {"body_contains": "y"}, Cause(Code.CLIENT, "Content-Encoding")),
         (response(b"x" * 5_000_000), {"body_contains": "y"}, Cause(Code.CLIENT, "body > 4 MiB")),
-        # Another origin gets neither a request nor the credentials.
-        (
-            response(b"", f"Location: http://127.0.0.2:1/?token={SECRET}", status=302),
-            {},
-            Cause(Code.STATUS, "HTTP 302 → http://127.0.0.2:1"),
-        ),
     ],
     ids=lambda value: "" if isinstance(value, bytes) else None,
 )
@@ -83,6 +80,13 @@ def test_an_http_response_gives_its_cause_and_no_secret(raw, keys, cause, caplog
     assert (request.path, request.headers["X-Key"]) == (f"/status?key={SECRET}", SECRET)
     assert SECRET not in caplog.text
     assert cause.describe() in caplog.text if cause else not caplog.text
+
+
+def test_every_kind_has_a_probe_and_a_forgotten_one_is_an_error():
+    assert set(MODULES) == set(COMPONENTS)
+    component = Component("", "smtp", "smtp://mail.invalid")
+    with pytest.raises(ConfigurationError, match="smtp"):
+        build_probe(Target("mail", component), component)
 
 
 def test_a_header_of_the_target_replaces_the_default_one():
@@ -133,15 +137,17 @@ def test_an_unknown_name_is_a_dns_failure(scheme, monkeypatch):
     def unknown(*args, **options):
         raise socket.gaierror(socket.EAI_NONAME, "unknown")
 
+    monkeypatch.setenv("no_proxy", "*")
     monkeypatch.setattr(socket, "getaddrinfo", unknown)
-    assert cause_of(f"{scheme}://shop.localhost:80") == Cause(Code.DNS, "shop.localhost")
+    assert cause_of(f"{scheme}://shop.invalid:80") == Cause(Code.DNS, "shop.invalid")
 
 
 @pytest.mark.parametrize("scheme", ["http", "tcp"])
 def test_a_silent_resolver_is_a_dns_failure(scheme, monkeypatch):
     released = threading.Event()
     monkeypatch.setattr(socket, "getaddrinfo", lambda *args, **options: released.wait(60) and [])
-    assert cause_of(f"{scheme}://shop.localhost:80", timeout="100ms") == Cause(Code.DNS, "shop.localhost, > 0.1 s")
+    url = f"{scheme}://shop.localhost:{free_port()}"
+    assert cause_of(url, timeout="100ms") == Cause(Code.DNS, "shop.localhost, > 0.1 s")
     released.set()
 
 

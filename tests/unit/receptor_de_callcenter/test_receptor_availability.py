@@ -6,7 +6,7 @@ import pytest
 from comun.config.receptor_model import Model, parse
 from comun.ids import new_id
 from comun.messages import Status
-from receptor_de_callcenter.availability import Behaviour, behave, bernoulli, is_up, seconds
+from receptor_de_callcenter.availability import Behaviour, bernoulli, is_up, latency_quantile, simulate_response
 
 IDS = [new_id(1_790_000_000_000_000 + 137 * n, n * 2_654_435_761) for n in range(1_000)]
 
@@ -42,22 +42,26 @@ def model(text: str) -> Model:
 
 def test_a_coin_with_an_id_behaves_the_same_whenever_it_is_asked() -> None:
     coin = model("bernoulli?p=0.5&seed=0&latency=lognormal(5ms,0.5)&hang=10%&malformed=10%")
-    assert [behave(coin, each, NOON, NOON) for each in IDS] == [behave(coin, each, NOON + 7e6, NOON) for each in IDS]
-    plain = [behave(model("bernoulli?p=0.5&seed=0"), each, NOON, NOON).status for each in IDS]
+    assert [simulate_response(coin, each, NOON, NOON) for each in IDS] == [
+        simulate_response(coin, each, NOON + 7e6, NOON) for each in IDS
+    ]
+    plain = [simulate_response(model("bernoulli?p=0.5&seed=0"), each, NOON, NOON).status for each in IDS]
     assert plain == list(map(partial(bernoulli, 0.5, 0), IDS))
 
 
 def test_a_schedule_is_down_when_it_says_from_when_it_was_set() -> None:
     schedule = model("schedule?down=10s-20s,60s-61s")
     times = (0, 9.9, 10, 19.9, 20, 59.9, 60, 61)
-    down = [behave(schedule, IDS[0], NOON + after, NOON).status is Status.UNAVAILABLE for after in times]
+    down = [simulate_response(schedule, IDS[0], NOON + after, NOON).status is Status.UNAVAILABLE for after in times]
     assert down == [False, False, True, True, False, False, True, False]
 
 
 def test_an_answer_that_never_comes_or_that_nobody_can_read_is_one_of_so_many() -> None:
-    assert {behave(model("bernoulli?hang=100%"), each, NOON, NOON).seconds for each in IDS} == {math.inf}
-    assert {behave(model("bernoulli?malformed=100%"), each, NOON, NOON).status for each in IDS} == {None}
-    assert {behave(model("bernoulli?p=1&hang=0"), each, NOON, NOON) for each in IDS} == {Behaviour(Status.AVAILABLE, 0)}
+    assert {simulate_response(model("bernoulli?hang=100%"), each, NOON, NOON).seconds for each in IDS} == {math.inf}
+    assert {simulate_response(model("bernoulli?malformed=100%"), each, NOON, NOON).status for each in IDS} == {None}
+    assert {simulate_response(model("bernoulli?p=1&hang=0"), each, NOON, NOON) for each in IDS} == {
+        Behaviour(Status.AVAILABLE, 0)
+    }
 
 
 def test_outages_are_the_same_for_whoever_asks_and_in_whatever_order() -> None:
@@ -80,4 +84,4 @@ def test_outages_are_the_same_for_whoever_asks_and_in_whatever_order() -> None:
 )
 def test_a_latency_has_the_quantiles_of_its_distribution(text: str, quantiles: tuple[float, ...]) -> None:
     latency = model(f"bernoulli?latency={text}").latency
-    assert [seconds(latency, chance) for chance in (0.25, 0.5, 0.75)] == pytest.approx(quantiles, rel=1e-3)
+    assert [latency_quantile(latency, chance) for chance in (0.25, 0.5, 0.75)] == pytest.approx(quantiles, rel=1e-3)

@@ -1,0 +1,48 @@
+"""The registry of probes. A kind of component is one module with a `build_probe` function, and one row in MODULES."""
+
+from importlib import import_module
+
+from comun.config.receptor_model import Component
+from comun.config.targets import Target
+from comun.errors import ConfigurationError
+from comun.i18n.language import _
+from receptor_de_callcenter.probes.base import BlockingProbe, Probe
+from receptor_de_callcenter.probes.function import FunctionProbe, import_function
+from receptor_de_callcenter.probes.redis import RedisProbe
+from receptor_de_callcenter.probes.simulated import MALFORMED, SimulatedProbe, simulated_cause
+from receptor_de_callcenter.probes.tcp import TcpProbe
+
+__all__ = [
+    "MALFORMED",
+    "MODULES",
+    "BlockingProbe",
+    "FunctionProbe",
+    "Probe",
+    "RedisProbe",
+    "SimulatedProbe",
+    "TcpProbe",
+    "build_probe",
+    "import_function",
+    "simulated_cause",
+]
+
+# URL scheme → module of this package. Modules are imported on first use, because aiohttp takes 0.2 s.
+MODULES = {
+    "http": "http",
+    "https": "http",
+    "tcp": "tcp",
+    "redis": "redis",
+    "rediss": "redis",
+    "python": "function",
+}
+
+
+def build_probe(target: Target, component: Component) -> Probe:
+    """Return the probe for a target's component.
+
+    Raises ConfigurationError for an unknown kind, a missing function, or an invalid proxy or certificate variable.
+    """
+    if component.kind not in MODULES:
+        raise ConfigurationError(_("el receptor no sabe consultar un destino de tipo {kind}", kind=component.kind))
+    probe: Probe = import_module(f"{__name__}.{MODULES[component.kind]}").build_probe(target, component)
+    return probe

@@ -1,0 +1,182 @@
+"""The probe of an HTTP or HTTPS target."""
+
+import re
+import time
+from collections.abc import Mapping
+from functools import partial
+
+import aiohttp
+from yarl import URL
+
+from comun.causes import Cause, Code
+from comun.config.receptor_model import Component
+from comun.config.targets import DEFAULT, Conditions, Target
+from comun.http import client, conditions
+from comun.http.body import BODY_LIMIT
+from comun.http.connection import Connection, Destination
+from comun.http.errors import ClientLimit, HttpError, RedirectLimit
+from comun.http.network import read_chain_expiry
+from comun.i18n.language import _
+from receptor_de_callcenter.failures import Failure, classify_network_error, walk_exceptions
+from receptor_de_callcenter.probes.base import Probe
+
+UNUSED_BODY_LIMIT = 65_536  # maximum bytes read from a response body that no condition needs
+STREAM_WAIT = 1.0  # maximum seconds from a check's start for which a body that may be endless is watched for a break
+_HEADERS = {
+    "User-Agent": "availability-experiment",
+    "Accept": "*/*",
+    "Accept-Encoding": "identity",
+    "Connection": "close",
+}
+_STREAM_TYPE = re.compile(r"^(?:audio|video)/|/ogg|event-stream|mixed-replace|ndjson|jsonl|json-seq|stream\+json")
+# Words in the address of a page that stands in for the one requested.
+_LOGIN = re.compile(
+    r"log[-_]?[io]n(?![a-z])|sign[-_]?[io]n|(?<![a-z])(?:o?auth[a-z]*|sso|saml|cas|sessions?|ingresar|acceso|entrar)(?![a-z])|sesion"
+)
+_OUTAGE = re.compile(
+    r"maint|manten|unavailable|disponible|offline|outage|sorry|error|suspend|construc|not[-_]?found|denied|blocked"
+    r"|(?<![a-z\d])(?:down|oops|busy|closed|expired|install|setup|[45]0[\dx])(?![a-z\d])|^status\."
+)
+_PASSWORD_FIELD = re.compile(rb"""type\s*=\s*["']?password""", re.IGNORECASE)
+_OUTAGE_TITLE = re.compile(
+    rb"(?:^|<title[^<>]*>|<h1[^<>]*>)[^<]{0,200}(?:maintenance|mantenimiento|unavailable|no disponible)", re.IGNORECASE
+)
+
+
+class HttpProbe(Probe):
+    """Sends a GET on a new connection, so that every check also tests the connection and the TLS handshake."""
+
+    def __init__(
+        self,
+        url: str,
+        headers: Mapping[str, str],
+        wanted: Conditions,
+        unused_body: int,
+        *,
+        timeout: float = 2 * STREAM_WAIT,
+        may_leave_origin: bool = False,
+    ) -> None:
+        """`unused_body` is the number of bytes to wait for if no condition needs the body. `timeout` is in seconds.
+
+        Raises ConfigurationError for an invalid URL, or an invalid proxy or certificate variable.
+        """
+        self._url = client.parse_url(url)
+        self.host = self._url.host or ""
+        self._destination = Destination()
+        self._destination.route(self._url)
+        user_names = {name.lower() for name in headers}
+        self._headers = {name: value for name, value in _HEADERS.items() if name.lower() not in user_names} | dict(
+            headers
+        )
+        self._foreign_headers = _HEADERS if may_leave_origin else None
+        self._conditions = wanted
+        self._limit = BODY_LIMIT if conditions.needs_body(wanted) else unused_body
+        self._stream_wait = min(STREAM_WAIT, timeout / 2, (wanted.max_latency or timeout) / 2)
+
+    async def run(self, check_id: str) -> Failure | None:
+        connection = Connection(self._destination, self._limit, keeps_alive=False)
+        try:
+            response = await client.request(
+                connection,
+                "GET",
+                self._url,
+                self._headers,
+                final=self._conditions.statuses,
+                foreign_headers=self._foreign_headers,
+                time_left=partial(self._limit_wait, time.monotonic() + self._stream_wait),
+            )
+            cause = self._check_response(response) or self._check_certificates(connection)
+        except HttpError as exc:
+            return Failure(self._classify_error(exc), exc)
+        finally:
+            await connection.close()
+        return Failure(cause) if cause else None
+
+    def _limit_wait(self, deadline: float, response: client.Response) -> float | None:
+        """Return the seconds to wait for more of a body, or None to wait for its end.
+
+        A document must arrive whole, so that a truncated one fails. A stream is read until the conditions hold.
+        """
+        if conditions.check_status(self._conditions, response.status):
+            return 0
+        media_type = response.headers.get("Content-Type", "").partition(";")[0].lower()
+        length = response.headers.get("Content-Length", "")
+        if length.isdecimal() and int(length) <= self._limit:
+            return None
+        is_stream = bool(_STREAM_TYPE.search(media_type)) or "icy-name" in response.headers
+        if not is_stream and _is_document(media_type, response.body):
+            return None
+        if conditions.check_body(self._conditions, response.body):
+            return None
+        return 0 if is_stream else deadline - time.monotonic()
+
+    def _check_response(self, response: client.Response) -> Cause | None:
+        """Evaluate the conditions. Raises ClientLimit if the response is no evidence either way."""
+        if cause := conditions.check_status(self._conditions, response.status):
+            return cause
+        if response.diverted and not conditions.needs_body(self._conditions) and _is_stand_in(self._url, response):
+            redirect = response.diverted.partition(";")[0]  # a session id may follow
+            why = _("no juzga la página a la que se redirige ({to})", to=redirect)
+            raise RedirectLimit(why, detail=f"HTTP {redirect}")
+        cause = conditions.check_body(self._conditions, response.body)
+        if cause and response.unread:
+            detail = f"body > {BODY_LIMIT >> 20} MiB" if response.body else "Content-Encoding"
+            raise ClientLimit(response.unread, detail=detail)
+        return cause
+
+    def _check_certificates(self, connection: Connection) -> Cause | None:
+        if self._conditions.certificate_valid_for is None or not connection.tls_sessions:
+            return None
+        expiry = min(map(read_chain_expiry, connection.tls_sessions))
+        return conditions.check_certificate(self._conditions, expiry - time.time())
+
+    def _classify_error(self, exc: HttpError) -> Cause:
+        if isinstance(exc, RedirectLimit):  # the target's own answer, such as a redirect to a maintenance page
+            return Cause(Code.STATUS, exc.detail)
+        network = classify_network_error(exc, self.host)
+        if isinstance(exc, ClientLimit):
+            underlying = (network.detail or network.code) if network else type(exc.__cause__).__name__
+            return Cause(Code.CLIENT, exc.detail or underlying)
+        if exc.detail:
+            return Cause(Code.PROTOCOL, exc.detail)
+        if any(isinstance(error, aiohttp.ClientResponseError) for error in walk_exceptions(exc)):
+            return Cause(Code.PROTOCOL, "≠ HTTP")
+        return network or Cause(Code.CONNECTION, "EOF")
+
+
+def build_probe(target: Target, component: Component) -> Probe:
+    # The call center is checked at the rate of a load, which no third party should get.
+    return HttpProbe(
+        component.target,
+        dict(target.headers),
+        target.conditions,
+        UNUSED_BODY_LIMIT,
+        timeout=target.timeout,
+        may_leave_origin=target.name != DEFAULT,
+    )
+
+
+def _is_document(media_type: str, body: bytes) -> bool:
+    """Return whether an unfinished body is of a kind that has an end. JSON lines may have none."""
+    if "json" in media_type:
+        first_line, newline, _rest = body.partition(b"\n")
+        return not newline or conditions.parse_json(first_line) is None
+    return "html" in media_type or "xml" in media_type
+
+
+def _is_stand_in(url: URL, response: client.Response) -> bool:
+    """Return whether a temporary redirect seems to have ended at another site, or at an outage or login page.
+
+    Those answer 200 too. A site's front page may well be its login page.
+    """
+    final = response.url or url
+    site, final_site = (f".{(address.raw_host or '').removeprefix('www.')}" for address in (url, final))
+    if not (site.endswith(final_site) or final_site.endswith(site)):
+        return True
+    if final_site == site and final.path.rstrip("/") == url.path.rstrip("/"):
+        return False  # it came back, as after setting a cookie
+    new_parts = [part for part in final.parts if part not in url.parts]
+    address = "/".join([final_site.removesuffix(site)[1:] + ".", *new_parts]).lower()
+    if _OUTAGE.search(address) or _OUTAGE_TITLE.search(response.body):
+        return True
+    return url.path != "/" and bool(_LOGIN.search(address) or _PASSWORD_FIELD.search(response.body))

@@ -1,0 +1,32 @@
+"""The probe of a simulated model."""
+
+import asyncio
+import time
+
+from comun.causes import SIMULATED, Cause, Code
+from comun.config.receptor_model import Model
+from comun.messages import Status
+from receptor_de_callcenter.availability import simulate_response
+from receptor_de_callcenter.failures import Failure
+from receptor_de_callcenter.probes.base import Probe
+
+MALFORMED = Cause(Code.PROTOCOL, "malformed")  # the simulated option of that name
+
+
+class SimulatedProbe(Probe):
+    """A simulated model with a latency. `since` is the start of its schedule, in epoch seconds."""
+
+    def __init__(self, model: Model, since: float) -> None:
+        self._model = model
+        self._since = since
+
+    async def run(self, check_id: str) -> Failure | None:
+        status, seconds = simulate_response(self._model, check_id, time.time(), self._since)
+        await asyncio.sleep(min(seconds, 3_600))  # a hang is infinite
+        cause = simulated_cause(status)
+        return Failure(cause) if cause else None
+
+
+def simulated_cause(status: Status | None) -> Cause | None:
+    """Return the cause for a model's answer, which is None if it is malformed."""
+    return MALFORMED if status is None else None if status is Status.AVAILABLE else SIMULATED
