@@ -3,14 +3,17 @@
 The targets, services and experiment files all go through `TypedFile`, so they follow the same rules (docs/inputs.md).
 """
 
+import json
 import logging
 import os
 import re
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
 from difflib import get_close_matches
 from functools import cache
 from pathlib import Path
 from typing import Any, ClassVar, TypeVar
+from urllib.parse import unquote, unquote_plus
 
 from pydantic import BaseModel, ConfigDict, PlainValidator, ValidationError
 from pydantic_core import ErrorDetails
@@ -227,7 +230,7 @@ class TypedFile:
             if secrets.is_url(value):
                 values += secrets.list_url_secrets(value, is_private=True)
             elif secrets.is_secret(name):
-                values.append(value)
+                values += [value, *_list_decodings(value)]
             elif (is_private and (name, value, False) not in uses) or self.is_secret_variable(name):
                 is_public = _is_word(value) or value in hosts or value in self.text or _is_file_or_program(value)
                 values += [value] if len(value) >= _SHORTEST_PRIVATE and not is_public else []
@@ -258,6 +261,14 @@ class TypedFile:
 @cache
 def _warn_once(message: str) -> None:
     log.warning("%s", message)
+
+
+def _list_decodings(value: str) -> list[str]:
+    """Return what a server reads in a value that is already encoded for a URL or for JSON."""
+    decodings = [unquote(value), unquote_plus(value)]
+    with suppress(ValueError):
+        decodings.append(json.loads(f'"{value}"'))
+    return decodings
 
 
 def _is_word(text: str) -> bool:

@@ -6,6 +6,8 @@ import signal
 import socket
 import subprocess
 import sys
+import threading
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 import requests
@@ -41,6 +43,74 @@ def targets(tmp_path):
         closed.bind(("127.0.0.1", 0))
         path.write_text(FILE.format(port=closed.getsockname()[1]))
         yield path
+
+
+CANARY_FILE = """
+[[target]]
+name = "whole"
+url = "${HOOK_URL}"
+interval = "200ms"
+failures = 1
+
+[[target]]
+name = "pattern"
+url = "${ORIGIN}/?full&q=a%20b&timeout=10s"
+headers = { X-Client = "${CLIENT}" }
+body_matches = "key ${API_KEY}"
+interval = "200ms"
+failures = 1
+
+[[target]]
+name = "closed"
+url = "http://ana:${API_KEY}@127.0.0.1:1/a/${CLIENT}?k=${API_KEY}"
+interval = "200ms"
+failures = 1
+"""
+
+
+class Echo(BaseHTTPRequestHandler):
+    """Quotes each request in its answer, redirects `/hook/…` to a login page, and keeps the alerts posted to it."""
+
+    def do_GET(self):
+        self.server.paths.add(self.path)
+        self.send_response(302 if self.path.startswith("/hook") else 200)
+        self.send_header("Location", f"/login/{self.path}")
+        self.end_headers()
+        self.wfile.write(f"{self.path} {self.headers}".encode())
+
+    def do_POST(self):
+        self.server.alerts.append(self.rfile.read(int(self.headers["Content-Length"])))
+        self.send_response(204)
+        self.end_headers()
+
+
+@pytest.fixture
+def echo():
+    with ThreadingHTTPServer(("127.0.0.1", 0), Echo) as server:
+        server.paths, server.alerts = set(), []
+        threading.Thread(target=server.serve_forever).start()
+        yield server
+        server.shutdown()
+
+
+def test_addresses_arrive_as_written_and_no_secret_is_in_any_output(launch_suite, targets, echo):
+    origin, hook = f"http://127.0.0.1:{echo.server_port}", "/hook/T0-canary?x=Z9canary"
+    targets.write_text(CANARY_FILE)
+    variables = {"ORIGIN": origin, "HOOK_URL": origin + hook, "API_KEY": "a-canary+1/é", "CLIENT": "b-canary.2"}
+    suite = launch_suite(TARGETS=str(targets), ALERT_WEBHOOK=f"{origin}/C3-canary", **variables).wait_ready()
+    wait_until(lambda: len(echo.alerts) >= 3, 60)
+    assert {hook, "/?full&q=a%20b&timeout=10s"} <= echo.paths
+    routes = ["/", "/metrics", "/api/state", "/api/targets", "/api/incidents"]
+    for name in ("whole", "pattern", "closed"):
+        routes += [f"/status?wait=30&target={name}", f"/api/checks?target={name}"]
+    responses = {route: requests.get(suite.url + route, timeout=60) for route in routes}
+    assert [route for route, response in responses.items() if not response.ok] == []
+    outputs = {route: response.content for route, response in responses.items()}
+    outputs |= {"alerts": b"".join(echo.alerts), "status": suite.run("status").stdout.encode()}
+    assert suite.interrupt() == 0
+    files = [path for folder in (suite.var_dir, suite.logs_dir) for path in folder.rglob("*") if path.is_file()]
+    outputs |= {str(path): path.read_bytes() for path in files} | {"terminal": suite.output().encode()}
+    assert [name for name, output in outputs.items() if b"canary" in output] == []
 
 
 def ask(suite, name):

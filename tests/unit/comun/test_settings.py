@@ -1,5 +1,4 @@
 import dataclasses
-import re
 from pathlib import Path
 
 import pytest
@@ -33,7 +32,7 @@ def test_every_default_is_a_value_that_is_allowed() -> None:
         (
             "BROKER_URL",
             "amqp://localhost?heartbeat=1",
-            "una dirección amqp://[usuario:contraseña@]servidor:puerto/anfitrión-virtual",
+            r"una dirección amqp://\[usuario:contraseña@\]servidor:puerto/anfitrión-virtual",
         ),
         (
             "STORE_URL",
@@ -91,7 +90,7 @@ def test_every_default_is_a_value_that_is_allowed() -> None:
     ],
 )
 def test_a_bad_value_is_named_with_its_variable_and_what_is_allowed(variable: str, value: str, allowed: str) -> None:
-    with pytest.raises(ConfigurationError, match=re.escape(allowed)) as caught:
+    with pytest.raises(ConfigurationError, match=allowed) as caught:
         Settings.load({variable: value})
     shown = "***" if variable in ("BROKER_URL", "STORE_URL") else value
     assert str(caught.value).startswith(f"{variable}={shown}: debe ser ")
