@@ -14,7 +14,7 @@ REFERENCE = re.compile(rf"\$\{{(\w++)(?::-([^}}]{{0,4096}}+)|(?P<raw>:raw))?\}}|
 Lookup = Callable[[re.Match[str]], str | None]  # the value of a variable; None if its default applies
 Escape = Callable[[str, str, str], str]  # (value, expanded text before it, template after it)
 
-_SPECIAL = re.compile(r"\$\{(?:\w{1,256}\})?|\{[A-Za-z_]\w{0,256}\}")
+_SPECIAL = re.compile(r"\$\{(?:\w{1,256}\})?|\{[A-Za-z_]\w{0,256}\}|\$[A-Z][A-Z0-9_]{2,256}")
 _ENCODED = re.compile(r"(?:[\w.~!$&'()*+,;=:-]|%[0-9A-Fa-f]{2})*", re.ASCII).fullmatch
 _NEXT_URL = re.compile(r";(?=[\w+]+://)")  # kombu's list of brokers
 _USERINFO_REST = re.compile(r"([^/@]*)@")

@@ -24,6 +24,7 @@ from comun.http.client import HttpError, fetch
 from comun.i18n.language import _
 from comun.inputs import text_reader
 from comun.installation import accounting_install_command
+from comun.secrets import mask_url
 from experimento.account.brokers import snapshot as brokers
 from experimento.account.brokers.address import BrokerAddress, with_prefix
 from experimento.account.brokers.connection import connected
@@ -148,12 +149,12 @@ def _command_text(argument: str) -> str:
                 keys = "Ctrl-Z, Enter" if sys.platform == "win32" else "Ctrl-D"
                 click.echo(_("Pegue el comando curl y termine con {keys} en una línea vacía:", keys=keys), err=True)
                 return _pasted()
-            return text_reader.decode(sys.stdin.buffer.read(), "--curl -")
+            return "\n".join(text_reader.stream_lines(sys.stdin.buffer, "--curl -", text_reader.DOCUMENT_LIMIT))
         if argument.startswith("@") or os.path.isfile(argument):  # noqa: PTH113 - Path raises for a long name
             return text_reader.read_text(Path(argument.removeprefix("@")).expanduser())
     except OSError as exc:
         raise ConfigurationError(files.in_words(exc)) from exc
-    return argument
+    return os.fsencode(argument).decode(errors="surrogateescape")  # UTF-8 also in an ASCII locale
 
 
 def _pasted() -> str:
@@ -198,8 +199,7 @@ def _operation(url: str) -> Operation | None:
         answer = fetch(f"{parts.scheme}://{parts.netloc}/openapi.json", timeout=_TIMEOUT, follow=False)
     except (HttpError, TimeoutError) as exc:
         why = str(exc) or _("sin respuesta a tiempo")
-        shown = parts._replace(netloc=parts.netloc.rpartition("@")[2], query="").geturl()
-        raise SuiteError(_("No se puede conectar con {url}: {why}.", url=shown, why=why)) from exc
+        raise SuiteError(_("No se puede conectar con {url}: {why}.", url=mask_url(url), why=why)) from exc
     try:
         return operation_of(json.loads(answer.body)) if answer.status == 200 and parts.path in ("", "/") else None
     except (ValueError, LookupError, TypeError, AttributeError):

@@ -9,6 +9,7 @@ from urllib.parse import urlsplit
 
 from comun.errors import ConfigurationError, StoreUnavailable
 from comun.i18n.language import _
+from comun.secrets import MASK
 from experimento.account.brokers.address import RABBITMQ, REDIS, BrokerAddress
 from experimento.account.brokers.connection import connected
 from experimento.account.evidence import State
@@ -18,7 +19,7 @@ from experimento.system import env_file, sources
 from experimento.system.schema import Witness
 
 _TIMEOUT = 5.0  # seconds
-_MASK = "***@"
+_MASK = f"{MASK}@"  # the login of an address in the journals
 _PORTS = {"redis": 6379, "rediss": 6379, "amqp": 5672, "amqps": 5671}
 
 

@@ -10,6 +10,8 @@ from urllib.parse import urlsplit
 from comun.errors import ConfigurationError, StoreUnavailable
 from comun.http.client import HttpError, Response
 from comun.i18n.language import _
+from comun.inputs.text_reader import DOCUMENT_LIMIT
+from comun.secrets import mask
 from comun.text import clean
 from experimento.discovery import linking, toml_text
 from experimento.discovery.call import Call
@@ -23,7 +25,8 @@ from experimento.system.session import STEP_TIMEOUT, Credentials, Session, Setup
 _KEEPING_THE_METHOD = (307, 308)  # any other redirect is the answer itself
 _PAGE_HEADERS = ("cookie", "authorization", "user-agent", "host")  # sent also with a request for the form's page
 _UNSEEN = re.compile(r"<(style|script)\b.*?</\1>", re.DOTALL)
-_READ = 16_384  # bytes of a refusal
+_LONGEST = DOCUMENT_LIMIT // 2  # bytes of the requests' tables; the file has others
+_READ = 16_384  # characters of a refusal that are examined
 _SHOWN = 200  # characters of a refusal
 
 
@@ -48,10 +51,9 @@ class Browser:
             self._visit_form(call)
         linking.link(call, self._sources, self._credentials.values)
         linking.without_cookies(call, self._credentials.jar.by_name())
-        if unset := next(filter(None, (UNSET.search(value.text) for value in call.values())), None):
+        if unset := next(filter(None, map(UNSET.search, call.texts())), None):
             raise ConfigurationError(_("falta la variable de entorno {name}", name=unset[1]))
         self._vault.protect(call)
-        self._session.keep_secret([*self._vault.values.values(), *self._credentials.values.values()])
 
     def set_up(self, call: Call) -> None:
         """Send a prepared request as a set-up step. Raises ConfigurationError or StoreUnavailable."""
@@ -76,7 +78,7 @@ class Browser:
             response = asyncio.run(asyncio.wait_for(sending, STEP_TIMEOUT))[-1]
         except (HttpError, TimeoutError) as exc:
             why = str(exc) or _("sin respuesta a tiempo")
-            url = clean(call.url.partition("?")[0])
+            url = clean(call.address)
             raise StoreUnavailable(_("No se puede conectar con {url}: {why}.", url=url, why=why)) from exc
         if response.status >= HTTPStatus.BAD_REQUEST or response.status in _KEEPING_THE_METHOD:
             raise self.refusal(response)
@@ -88,8 +90,9 @@ class Browser:
 
     def refusal(self, response: Response) -> ConfigurationError:
         """Return the error for a refused request."""
-        page = re.sub(r"(?:\s|<[^<>]*>)+", " ", _UNSEEN.sub("", response.body[:_READ].decode(errors="replace")))
-        answer = clean(self._session.hide(response.headers.get("Location") or page).strip(), _SHOWN) or "—"
+        page = mask(response.body.decode(errors="replace"), end=_READ)  # first: a secret may look like a tag
+        page = re.sub(r"(?:\s|<[^<>]*>)+", " ", _UNSEEN.sub("", page))
+        answer = clean((response.headers.get("Location") or page).strip(), _SHOWN) or "—"
         lines = [_("La aplicación rechaza la petición con {code}: {answer}", code=response.status, answer=answer)]
         if self.is_signed_out(response) and any(step.method != "GET" for step in self.steps):
             lines.append(_("El inicio de sesión no dio acceso: revise su usuario y su contraseña."))
@@ -112,4 +115,9 @@ class Browser:
         """Return a request as the file's reader will see it. Raises ConfigurationError."""
         tables = [line for step in (*self.steps, call) for line in toml_text.table("[[setup]]", step.table())]
         text = "\n".join(['name = "init"', 'put.command = "true"', *tables])
+        if len(text.encode()) + sum(map(len, self._vault.values.values())) > _LONGEST:
+            raise ConfigurationError(
+                _("la petición no cabe en un archivo de experimento: guarde su cuerpo en un archivo y use "
+                  "--data-binary @RUTA")
+            )  # fmt: skip
         return reading.parse(text, self._file, self._vault.values.get).tables.setup[-1]

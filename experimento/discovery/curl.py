@@ -13,7 +13,7 @@ from comun.i18n.language import _
 from comun.text import clean
 from experimento.discovery import bodies, words
 from experimento.discovery.call import Call
-from experimento.system.http_request import FORM, header
+from experimento.system.http_request import FORM
 from experimento.system.http_tables import METHODS
 
 _SHORT = {
@@ -31,18 +31,16 @@ _FLAGS = {"get", "insecure", "location", "compressed", "globoff", "basic", "http
 _UNUSED_VALUED = {"output", "write-out", "dump-header", "max-time", "connect-timeout", "max-redirs", "retry"}
 _UNUSED_FLAGS = {"silent", "show-error", "verbose", "include", "fail", "fail-with-body", "no-buffer", "progress-bar"}
 _UNUSED_FLAGS |= {"no-progress-meter", "http2", "http3", "location-trusted"}
-# Headers that the HTTP client sets, and those that only describe the browser or its cache.
-_DROPPED = re.compile(
-    r"content-length|connection|accept-encoding|te|expect|transfer-encoding|priority|pragma|cache-control|dnt"
-    r"|upgrade-insecure-requests|if-none-match|if-modified-since|postman-token|authority|sec-.*|:.*",
-    re.IGNORECASE,
-)
+# Headers about the connection, which the HTTP client manages.
+_MANAGED = re.compile(r"content-length|connection|te|expect|transfer-encoding|:.*", re.IGNORECASE)
+_CACHE_VALIDATORS = ("if-none-match", "if-modified-since")  # of the browser's copy; a GET would only get 304
+_DEFAULT_HEADERS = ("Accept", "Content-Type", "User-Agent")  # those that `-H 'Name:'` removes
 _HEADER_NAME = re.compile(r":?[\w!#$%&'*+.^`|~-]+", re.ASCII)
 Option = tuple[str, str]  # long name and value
 
 
 class Parsed(NamedTuple):
-    """The requests of some curl commands, and the options that have no effect here."""
+    """The requests of some curl commands, and the options and headers that have no effect here."""
 
     calls: list[Call]
     unused: list[str]
@@ -59,7 +57,17 @@ def parse(texts: Sequence[str], lookup: words.Lookup, folder: Path) -> Parsed:
         _call([one for one in options if one[0] != "cookie" or one[1] not in jars], folder) for options in commands
     ]
     unused = {f"--{name}" for options in commands for name, _value in options if name in _UNUSED_FLAGS | _UNUSED_VALUED}
+    for call in calls:
+        dropped = [name for name, value in call.headers.items() if _is_dropped(name, value, call.method)]
+        call.headers = {name: value for name, value in call.headers.items() if name not in dropped}
+        unused.update(f"-H {name}" for name in dropped)
     return Parsed(calls, sorted(unused))
+
+
+def _is_dropped(name: str, value: str, method: str) -> bool:
+    if name.lower() == "accept-encoding":
+        return bool(re.search(r"zstd|dc[bz]|\*", value))  # the client could not read the response
+    return bool(_MANAGED.fullmatch(name)) or (method == "GET" and name.lower() in _CACHE_VALIDATORS)
 
 
 def _not_curl() -> ConfigurationError:
@@ -95,25 +103,32 @@ def _options(command: Sequence[str]) -> Iterator[Option]:
 def _call(options: Sequence[Option], folder: Path) -> Call:
     given = defaultdict[str, list[str]](list)
     for name, value in options:
-        given[name].append(value)
-    url, login = _url(given["url"])
-    call = Call("GET", url, _headers(given, login), insecure=bool(given["insecure"]))
+        given[name].append(value if name in _DATA else words.decode_latin1(value))
+    url, login = _url(given["url"], has_globs=not given["globoff"])
+    headers, removed = _headers(given, login)
+    call = Call("GET", url, headers, insecure=bool(given["insecure"]))
     if call.header("host").lower() == urlsplit(url).netloc.lower():
         call.headers = {name: value for name, value in call.headers.items() if name.lower() != "host"}
     data = [option for option in options if option[0] in _DATA]
-    query = [bodies.encoded("data-urlencode", value, folder) for value in given["url-query"]]
+    query = [bodies.encoded("url-query", value, folder) for value in given["url-query"]]
     if given["get"]:
         query += [bodies.encoded(name, value, folder) for name, value in data]
     elif data:
-        defaults = {"Content-Type": "application/json"} if given["json"] else {"Content-Type": FORM}
-        call.headers |= {name: value for name, value in defaults.items() if not call.header(name)}
+        if not call.header("content-type") and "content-type" not in removed:
+            call.headers["Content-Type"] = "application/json" if given["json"] else FORM
         bodies.add_data(call, data, folder)
     bodies.add_fields(call, [option for option in options if option[0] in _FORMS], folder)
     if given["upload-file"]:
-        call.body_file = str(folder / given["upload-file"][-1])
-        call.url += quote(Path(call.body_file).name) if call.url.endswith("/") else ""
+        call.body_file = str(folder / Path(given["upload-file"][-1]).expanduser())
+        address, mark, rest = call.url.partition("?")
+        if address.endswith(("/", "/.", "/..")) or not urlsplit(address).path:
+            call.url = f"{address.removesuffix('/')}/{quote(Path(call.body_file).name)}{mark}{rest}"
+        removed.add("content-type")
+    if added := "&".join(filter(None, query)):
+        address, _mark, rest = call.url.partition("?")
+        call.url = f"{address}?{rest}{'&' if rest and not rest.endswith('&') else ''}{added}"
+    call.omit_headers = [name for name in _DEFAULT_HEADERS if name.lower() in removed and not call.header(name)]
     bodies.finish(call, folder)
-    call.url += ("&" if "?" in call.url else "?") + "&".join(query) if query else ""
     has_body = call.multipart or (data and not given["get"])
     call.method = (given["request"] or ["PUT" if given["upload-file"] else "POST" if has_body else "GET"])[-1].upper()
     if call.method not in METHODS:
@@ -121,7 +136,7 @@ def _call(options: Sequence[Option], folder: Path) -> Call:
     return call
 
 
-def _url(urls: Sequence[str]) -> tuple[str, str]:
+def _url(urls: Sequence[str], *, has_globs: bool) -> tuple[str, str]:
     """Return the only URL, without its login and fragment, and the login as `user:password`."""
     if len(urls) != 1:
         raise ConfigurationError(
@@ -129,9 +144,11 @@ def _url(urls: Sequence[str]) -> tuple[str, str]:
               "«--curl -»", n=len(urls))
         )  # fmt: skip
     text = urls[0] if re.match(r"\w+://", urls[0]) else f"http://{urls[0]}"
+    text = re.sub(r"\\([][{}])", r"\1", text) if has_globs else text  # Chrome escapes curl's globs
+    text = text.strip().replace(" ", "%20").partition("#")[0]
     try:
-        parts = urlsplit(re.sub(r"\\([][{}])", r"\1", text).replace(" ", "%20"))  # Chrome escapes curl's globs
-        is_usable = parts.scheme in ("http", "https") and parts.hostname and parts.port != 0
+        parts = urlsplit(text)
+        is_usable = parts.scheme in ("http", "https") and parts.hostname and parts.port != 0 and parts.netloc in text
     except ValueError:
         is_usable = False
     if unset := words.UNSET.search(text.partition("://")[2].partition("/")[0]):
@@ -139,30 +156,39 @@ def _url(urls: Sequence[str]) -> tuple[str, str]:
     if not is_usable or "{{" in parts.netloc:
         raise ConfigurationError(_("el comando curl no lleva una URL como http://127.0.0.1:8000/orders"))
     login, _at, host = parts.netloc.rpartition("@")
-    return parts._replace(netloc=host, fragment="").geturl(), unquote(login)
+    rest = text.partition("://")[2].removeprefix(parts.netloc)
+    return f"{parts.scheme}://{host}{rest}", unquote(login, errors="surrogateescape")
 
 
-def _headers(given: Mapping[str, Sequence[str]], login: str) -> dict[str, str]:
+def _headers(given: Mapping[str, Sequence[str]], login: str) -> tuple[dict[str, str], set[str]]:
+    """Return the headers, and the lowercase names of those that the command removes."""
     headers: dict[str, str] = {}
+    removed = set[str]()
     for cookie in given["cookie"]:
         if cookie and "=" not in cookie:
             raise ConfigurationError(_("no se admite un archivo de cookies en -b; escriba -b 'nombre=valor'"))
-    for line in [*given["header"], *(f"Cookie: {cookie}" for cookie in given["cookie"])]:
-        match = re.fullmatch(rf"({_HEADER_NAME.pattern})\s*(?:;|:\s*([^\r\n]*?))\s*", line.strip(), re.ASCII)
-        if match is None:
-            raise ConfigurationError(_("una cabecera de curl (-H) no tiene la forma «Nombre: valor»"))
-        name, value = match[1], match[2]
-        if value != "" and not _DROPPED.fullmatch(name):  # `Name:` removes a header, and `Name;` sends it empty
-            name = next((known for known in headers if known.lower() == name.lower()), name)
-            separator = "; " if name.lower() == "cookie" else ", "
-            headers[name] = separator.join(filter(None, [headers.get(name), value]))
     login = (given["user"] or [login])[-1]
     if unset := words.UNSET.search(login):
         raise ConfigurationError(_("falta la variable de entorno {name}", name=unset[1]))
-    basic = b64encode((login if ":" in login else f"{login}:").encode(errors="replace")).decode()
+    basic = b64encode((login if ":" in login else f"{login}:").encode(errors="surrogateescape")).decode()
     implied = {
+        "Accept": [] if given["json"] else ["*/*"],  # an experiment file's default is that of `--json`
         "Authorization": [*([f"Basic {basic}"] if login else []), *(f"Bearer {one}" for one in given["oauth2-bearer"])],
+        "Cookie": ["; ".join(cookies)] if (cookies := list(filter(None, given["cookie"]))) else [],
         "User-Agent": given["user-agent"],
-        "Referer": given["referer"],
+        "Referer": [referer.removesuffix(";auto") for referer in given["referer"]],
     }
-    return headers | {name: values[-1] for name, values in implied.items() if values and not header(headers, name)}
+    written = {re.split("[:;]", line)[0].strip().lower() for line in given["header"]}
+    lines = [f"{name}: {values[-1]}" for name, values in implied.items() if values and name.lower() not in written]
+    for line in [*given["header"], *lines]:
+        match = re.fullmatch(rf"({_HEADER_NAME.pattern})\s*(?:;|:[ \t]*([^\r\n]*))", line.strip(" \t\r\n"), re.ASCII)
+        if match is None:
+            raise ConfigurationError(_("una cabecera de curl (-H) no tiene la forma «Nombre: valor»"))
+        name, value = match[1], match[2]
+        if value == "":  # `Name:` removes a header, and `Name;` sends it empty
+            removed.add(name.lower())
+            continue
+        name = next((known for known in headers if known.lower() == name.lower()), name)
+        separator = "; " if name.lower() == "cookie" else ", "
+        headers[name] = separator.join(filter(None, [headers.get(name), value]))
+    return headers, removed

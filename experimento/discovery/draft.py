@@ -1,6 +1,5 @@
 """Assemble the tables of an experiment file from what one request showed, with a note for everything missing."""
 
-import re
 import socket
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
@@ -10,8 +9,10 @@ from string import ascii_lowercase
 from typing import Any
 
 from comun.i18n.language import _
+from comun.inputs.variables import escape_literal
 from comun.installation import accounting_install_command
 from comun.messages import DEADLINE
+from comun.secrets import mask_url
 from comun.text import clean
 from experimento.account.worker_records import is_running, read_workers
 from experimento.discovery import addresses, restart, toml_text
@@ -76,11 +77,11 @@ class Draft:
             candidates = addresses.unrecorded_brokers(list(addresses.settings_of(local, {})))
         url, why = addresses.reachable(candidates, options)
         if url:
-            self.found(_("Broker: {url}", url=_shown(url)))
+            self.found(_("Broker: {url}", url=clean(mask_url(url), 200)))
         elif recorded or given:
-            shown = _shown(given or (recorded.broker_url if recorded else ""))
+            shown = mask_url(given or (recorded.broker_url if recorded else ""))
             self.missing(_("Broker {url}: {why}. Indique su dirección completa con --broker, o en la variable {name}.",
-                           url=shown, why=why.rstrip("."), name=_BROKER))  # fmt: skip
+                           url=clean(shown, 200), why=why.rstrip("."), name=_BROKER))  # fmt: skip
         else:
             self.missing(
                 _("No se encontró el broker. Indique su dirección con --broker, o en la variable {name}.", name=_BROKER)
@@ -89,7 +90,7 @@ class Draft:
         return {"broker": text, **({"transport_options": self._protected(options)} if options else {})}
 
     def _address(self, name: str, url: str) -> str:
-        return self.vault.variable(name, url) if holds_secret(url) else url
+        return self.vault.variable(name, url) if holds_secret(url) else escape_literal(url)
 
     def _protected(self, options: Mapping[str, Any]) -> dict[str, Any]:
         return {
@@ -142,7 +143,7 @@ class Draft:
             options = worker.result_backend_options
             url, why = addresses.storing(candidates, options, trace.tasks, self.folder)
             if url:
-                self.found(_("Testigo: el backend de resultados, {url}", url=_shown(url)))
+                self.found(_("Testigo: el backend de resultados, {url}", url=clean(mask_url(url), 200)))
                 keys = {"result_backend": self._address("APP_RESULT_BACKEND", url)}
                 self.lines += toml_text.table(
                     "[[witness]]", keys | ({"transport_options": self._protected(options)} if options else {})
@@ -229,7 +230,3 @@ def _unrecorded(host: str, process: str) -> Worker:
 
 def _broker_key(worker: Worker) -> tuple[str, str]:
     return worker.broker_url.replace("localhost", "127.0.0.1"), str(worker.broker_options.get("global_keyprefix") or "")
-
-
-def _shown(url: str) -> str:
-    return clean(re.sub(r"://[^;]*@", "://***@", url).partition("?")[0], 200)

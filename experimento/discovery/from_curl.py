@@ -3,7 +3,6 @@
 import os
 import re
 import sys
-import uuid
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -13,11 +12,12 @@ from urllib.parse import urlsplit
 from celery_accounting.event import Kind
 from comun.config.settings import users_environment, variable
 from comun.i18n.language import _
+from comun.inputs.variables import escape_literal
 from comun.installation import accounting_install_command, shell_join
 from comun.text import clean
 from experimento.discovery import curl, machine, toml_text
 from experimento.discovery.browsing import Browser
-from experimento.discovery.call import Call, Place
+from experimento.discovery.call import Call, Place, reference
 from experimento.discovery.draft import Draft
 from experimento.discovery.observation import Match, Observer
 from experimento.discovery.vault import Vault
@@ -59,21 +59,16 @@ def discover(order: Order, report: Report) -> tuple[str, str]:
     Raises ConfigurationError, or StoreUnavailable if the application does not answer.
     """
     folder, ours, vault = order.file.resolve().parent, users_environment(), Vault(variable)
-    (*steps, put), unused = curl.parse(order.commands, ours.get, Path.cwd())
-    if unused:
-        report.doing(_("Opciones de curl que aquí no tienen efecto: {options}", options=", ".join(unused)))
-    for call in (*steps, put):
-        _relocate(call, folder)
+    *steps, put = _read_calls(order.commands, ours, folder, report)
     observer, browser = Observer(put.url, order.journals, ours), Browser(order.file, vault, report.doing)
     for step in steps:
         browser.prepare(step)
         browser.set_up(step)
     browser.prepare(put)
-    generated = uuid.uuid4().hex
     sent = [value.text for value in put.values() if len(value.text) >= _DISTINCTIVE and value.place is not Place.BODY]
     observer.start()
-    response = browser.send(put, generated)
-    match = observer.identify(response, [generated, *sent], order.wait)
+    response = browser.send(put, "")
+    match = observer.identify(response, sent, order.wait)
     draft = Draft(folder, vault, ours, report.found, report.missing, observer.server)
     request: dict[str, Any] = {"status": [response.status]}
     if browser.is_signed_out(response):  # a redirect to the login page, which also follows a sign-up that worked
@@ -84,7 +79,7 @@ def discover(order: Order, report: Report) -> tuple[str, str]:
         report.missing(_no_trace(observer, response.status))
     else:
         if not match.place:  # a fixed id would make all requests one
-            put.rewrite(lambda value: MARK if value.text == match.name else None)
+            put.rewrite(lambda value: reference(MARK) if value.text == match.name else None)
         report.found(_identified(match, response.status))
         if match.others:
             report.missing(_("Durante la petición también se publicó {tasks}; solo se sigue la primera tarea. Para "
@@ -108,11 +103,19 @@ def discover(order: Order, report: Report) -> tuple[str, str]:
     return "\n".join([*lines, *draft.lines, ""]), env_file.written(vault.values)
 
 
-def _relocate(call: Call, folder: Path) -> None:
-    """Make a request's paths relative to the experiment file."""
-    call.body_file = call.body_file and machine.relative(Path(call.body_file), folder)
-    for upload in (upload for uploads in call.files.values() for upload in uploads if "path" in upload):
-        upload["path"] = machine.relative(Path(upload["path"]), folder)
+def _read_calls(commands: Sequence[str], environment: Mapping[str, str], folder: Path, report: Report) -> list[Call]:
+    """Parse the commands, with their paths relative to the experiment file's `folder`. Raises ConfigurationError."""
+    calls, unused = curl.parse(commands, environment.get, Path.cwd())
+    if unused:
+        report.doing(_("Opciones de curl que aquí no tienen efecto: {options}", options=clean(", ".join(unused))))
+    if any(value.text == MARK for value in calls[-1].values()):
+        report.doing(_("«{mark}» se envía tal cual. Para que cada petición lleve un id nuevo, cambie {escape} por "
+                       "{mark} en el archivo.", mark=MARK, escape=escape_literal(MARK)))  # fmt: skip
+    for call in calls:
+        call.body_file = call.body_file and machine.relative(Path(call.body_file), folder)
+        for upload in (upload for upload in call.uploads if "path" in upload):
+            upload["path"] = machine.relative(Path(upload["path"]), folder)
+    return calls
 
 
 def _identified(match: Match, status: int) -> str:

@@ -9,14 +9,13 @@ from typing import NamedTuple
 from urllib.parse import unquote
 
 from comun.http.client import Response
-from experimento.discovery.call import Call, Place, Value, leaves
+from comun.http.conditions import parse_json
+from comun.secrets import is_secret
+from experimento.discovery.call import Call, Place, Value, leaves, reference
 from experimento.discovery.vault import JWT, SCHEME
 from experimento.discovery.words import UNSET
 from experimento.system import cookies
-from experimento.system.answers import parse_json
 from experimento.system.captures import html_fields
-from experimento.system.expansion import is_secret
-from experimento.system.schema import MARK
 
 _CSRF = re.compile(r"csrf|xsrf|authenticity|verification_?token|^_token$", re.IGNORECASE)
 _TOKEN = re.compile(r"token|auth|jwt|session", re.IGNORECASE)
@@ -67,7 +66,7 @@ def link(call: Call, sources: Sequence[Source], values: dict[str, str]) -> None:
 
     def replacement(value: Value) -> str | None:
         token = _without_scheme(value.text) if value.place is Place.HEADER else value.text
-        is_usable = token not in ("", MARK) and value.name.lower() != "cookie" and value.text[:6].lower() != "basic "
+        is_usable = token and value.name.lower() != "cookie" and value.text[:6].lower() != "basic "
         source = _source(value._replace(text=token), call, sources) if is_usable else None
         if source is None:
             return None
@@ -76,7 +75,7 @@ def link(call: Call, sources: Sequence[Source], values: dict[str, str]) -> None:
         while name in values and source.step.capture.get(name) != source.capture:
             name += "_2"
         source.step.capture[name], values[name] = source.capture, source.text
-        return f"{value.text.removesuffix(token)}{{{name}}}"
+        return value.text.removesuffix(token) + reference(f"{{{name}}}")
 
     call.rewrite(replacement)
 
@@ -84,7 +83,7 @@ def link(call: Call, sources: Sequence[Source], values: dict[str, str]) -> None:
 def without_cookies(call: Call, names: Mapping[str, str]) -> None:
     """Remove the pasted cookies that the set-up steps now supply."""
     for key in [key for key in call.headers if key.lower() == "cookie"]:
-        call.headers[key] = "; ".join(f"{n}={value}" for n, value in cookies.pairs(call.headers[key]) if n not in names)
+        call.headers[key] = cookies.without(call.headers[key], names)
         if not call.headers[key]:
             del call.headers[key]
 
@@ -93,6 +92,8 @@ def _source(value: Value, call: Call, sources: Sequence[Source]) -> Source | Non
     if _is_csrf(value):
         return _csrf_source(value, call, sources)
     placeholder = _PLACEHOLDER.fullmatch(value.text)
+    if placeholder and placeholder[2] and not (_TOKEN.search(placeholder[2]) and is_secret(value.name)):
+        return None  # braces are ordinary text, except for a missing credential such as Postman's `Bearer {{token}}`
     name = placeholder[1] or placeholder[2] if placeholder else value.name
     is_token = bool(placeholder or _TOKEN.search(name)) and value.place is not Place.PATH
     is_long = len(value.text) >= _DISTINCTIVE and " " not in value.text

@@ -4,9 +4,10 @@ import re
 from collections.abc import Collection, Iterator
 
 from comun.http.client import Response
+from comun.http.conditions import parse_json
 from comun.inputs.id_spelling import as_uuid, canonical
 from experimento.discovery.call import leaves
-from experimento.system.answers import first_group, parse_json
+from experimento.system.answers import first_group
 
 _UUID = r"[0-9a-fA-F]{8}(?:-?[0-9a-fA-F]{4}){3}-?[0-9a-fA-F]{12}"
 _DISTINCTIVE = 8  # characters from which an id is recognised anywhere; `17` needs a telling name

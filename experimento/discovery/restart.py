@@ -13,10 +13,11 @@ from typing import NamedTuple
 import psutil
 
 from comun.i18n.language import _
+from comun.inputs.variables import escape_literal
+from comun.secrets import is_secret
 from experimento.discovery import titles
 from experimento.discovery.machine import DENIED, Local, relative
 from experimento.discovery.vault import Vault, holds_secret
-from experimento.system.expansion import is_secret
 
 _SUPERVISORS = re.compile(r"(?:^|[/\\ ])(supervisord|runsv|s6-supervise|supervise|circusd|PM2|watchmedo)\b")
 _WORKER = r"\bcelery\b[^\n;&]*\bworker\b"
@@ -156,7 +157,7 @@ def _obstacle(worker: Local) -> str:
 
 def _start(worker: Local, folder: Path, vault: Vault, ours: Mapping[str, str]) -> str:
     words = [
-        vault.variable("WORKER_ARGUMENT", word) if _is_secret_word(worker.words, index) else shlex.quote(word)
+        vault.variable("WORKER_ARGUMENT", word) if _is_secret_word(worker.words, index) else _quote(word)
         for index, word in enumerate(worker.words)
     ]
     cwd = relative(worker.cwd or folder, folder)
@@ -175,7 +176,11 @@ def _variables(worker: Local, vault: Vault, ours: Mapping[str, str]) -> Iterator
         if is_needed and re.fullmatch(r"\w+", name, re.ASCII) and not _SESSION.fullmatch(name):
             is_plain = _HARMLESS_NAME.fullmatch(name) or _HARMLESS_VALUE.fullmatch(value) or _is_path(value)
             is_harmless = not value or (is_plain and not is_secret(name) and not holds_secret(value))
-            yield f"{name}={shlex.quote(value) if is_harmless else vault.variable(name, value)}"
+            yield f"{name}={_quote(value) if is_harmless else vault.variable(name, value)}"
+
+
+def _quote(word: str) -> str:
+    return escape_literal(shlex.quote(word))
 
 
 def _is_path(value: str) -> bool:

@@ -1,13 +1,13 @@
 """Replace secrets with `${VARIABLES}`, and collect their values for the `env_file`."""
 
+import json
 import re
 from itertools import count
-from urllib.parse import quote
 
-from experimento.discovery.call import Call, Place, Value
+from comun.inputs.variables import escape_literal, in_query
+from comun.secrets import is_secret, register
+from experimento.discovery.call import REFERENCE, Call, Place, Value, reference
 from experimento.discovery.words import Lookup
-from experimento.system.expansion import is_secret
-from experimento.system.http_tables import PLACEHOLDER
 
 JWT = re.compile(r"eyJ[\w-]{6,}\.[\w-]{6,}\.[\w-]*")
 SCHEME = re.compile(r"(?:(?:Bearer|Token|JWT|Basic|Api-?Key) +)?", re.IGNORECASE)  # of an Authorization header
@@ -37,29 +37,44 @@ class Vault:
     def protect(self, call: Call) -> None:
         """Replace the secrets of a request."""
         call.rewrite(self._replacement)
-        for upload in (upload for uploads in call.files.values() for upload in uploads):
-            if holds_secret(upload.get("content", "")):
-                upload["content"] = self.variable("UPLOAD", upload["content"])
+        for upload in call.uploads:
+            if "filename" in upload and holds_secret(content := upload.get("content", "")):
+                upload["content"] = self._reference(Value(Place.BODY, "UPLOAD", content))
 
     def _replacement(self, value: Value) -> str | None:
-        place, name, text = value
+        place, name, text, spelling = value
         is_named = is_secret(name) and (place is not Place.PATH or len(text) >= _SHORTEST_IN_PATH)
-        scheme = SCHEME.match(text) if name.lower().endswith("authorization") else None
+        scheme = SCHEME.match(spelling or text) if name.lower().endswith("authorization") else None
         prefix = scheme[0] if scheme else ""
         secret = text.removeprefix(prefix)
-        if not secret or PLACEHOLDER.fullmatch(secret) or not (is_named or holds_secret(text)):
+        if not secret or REFERENCE.search(secret) or not (is_named or holds_secret(text)):
             return None
-        if place in (Place.PATH, Place.QUERY) and "%" in secret:  # otherwise it would pass for already encoded
-            secret = quote(secret, safe="")
         name = {"bearer": "TOKEN", "basic": "BASIC_AUTH"}.get(prefix.strip().lower(), name)
-        return prefix + self.variable(name if is_named or place is not Place.PATH else "URL_TOKEN", secret)
+        name = name if is_named or place is not Place.PATH else "URL_TOKEN"
+        return prefix + self._reference(Value(place, name, secret, spelling.removeprefix(prefix)))
+
+    def _reference(self, value: Value) -> str:
+        """Store a secret decoded if the file's reader will restore its spelling, and otherwise as it was pasted."""
+        register(value.text)
+        if _is_respelled(value) or escape_literal(value.text) != value.text:
+            return reference(self.variable(value.name, value.spelling or value.text).replace("}", ":raw}"))
+        return reference(self.variable(value.name, value.text))
+
+
+def _is_respelled(value: Value) -> bool:
+    """Return whether escaping a value for its place may give something else than the pasted text."""
+    place, name, text, spelling = value
+    if not spelling:
+        return False
+    escaped = json.dumps(text)[1:-1] if place is Place.JSON else in_query(text, "=", "")
+    has_own_rules = place is Place.PATH or not name  # a segment may keep its slashes, and a bare parameter everything
+    return escaped != spelling or not text.isprintable() or (has_own_rules and text != spelling)
 
 
 def holds_secret(text: str) -> bool:
-    """Return whether a text looks like a credential or contains one. The file has no escape for `${`, so that too."""
+    """Return whether a text looks like a credential or contains one."""
     return bool(
-        "${" in text
-        or JWT.search(text)
+        JWT.search(text)
         or _LOGIN_IN_URL.search(text)
         or (len(text) < 4_096 and _OPAQUE.fullmatch(text) and not text.startswith("/"))
         or any(map(is_secret, _NAMED.findall(text)))

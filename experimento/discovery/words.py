@@ -1,4 +1,4 @@
-"""Split pasted text into commands and words, as bash or Windows cmd would. Nothing is ever run."""
+"""Split pasted text into commands and words, as bash, Windows cmd or PowerShell would. Nothing is ever run."""
 
 import re
 from collections.abc import Callable, Iterator
@@ -6,75 +6,152 @@ from collections.abc import Callable, Iterator
 from comun.errors import ConfigurationError
 from comun.i18n.language import _
 
-UNSET = re.compile("\ue000(\\w+)\ue001")  # stands for a `$NAME` without a value; a login may still supply it
+UNSET = re.compile("\ufdd0(\\w+)\ufdd1")  # stands for a `$NAME` without a value; a login may still supply it
 Lookup = Callable[[str], str | None]
 
 _IS_CMD = re.compile(r'\A\s*curl(?:\.exe)?\s+\^"|\A[^\']*(?:\^\n|\s\^"|\s"[{\[]+"")|\A\s*curl\.exe\s[^\']*\Z')
+_IS_POWERSHELL = re.compile(  # a backtick that continues a line, or curl.exe with PowerShell's quotes or variables
+    r"""\A(?:\$'(?:[^'\\]|\\.)*+'|'[^']*+'|"(?:[^"\\`]|[\\`].)*+"|\\.|[^'"`\\])*+`[ \t]*\n"""
+    r"""|\A\s*curl\.exe\s(?!.*(?:\\\n|\^"))(?:[^']*?`"|.*?\$\{?env:|(?!.*\$')[^"']*+')""",
+    re.DOTALL,
+)
 _NEXT_CMD = re.compile(r"(?:\s&&?\s*|(?<!\^)\n\s*)(?=curl(?:\.exe)?\s)")
 _CMD_TOKEN = re.compile(r'(\\*)"|\\\\|.', re.DOTALL)
 _BASH_TOKEN = re.compile(
-    r"""(?P<blank>[ \t\u00a0]+|[\\`][ \t]*\n|\\(?=[ \t]+-))|(?P<end>\n|;|&&|&(?=\s|\Z))
+    r"""(?P<joined>(?<=\S)\\\n(?=[^\s-]))|(?P<blank>[ \t\u00a0]+|\\[ \t]*\n|\\(?=[ \t]+-))
+      |(?P<end>\n|;|&&|&(?=\s|\Z))
       |\$'(?P<ansi>(?:[^'\\]|\\.)*+)'|'(?P<single>[^']*+)'|"(?P<double>(?:[^"\\]|\\.)*+)"|\\(?P<escaped>.|\Z)
       |(?P<plain>[^\s'"\\;|<>`$]++|\$\{\w+\}|\$\w*+(?![('{]))""",
     re.VERBOSE | re.DOTALL,
 )
+_POWERSHELL_TOKEN = re.compile(  # Postman continues lines with a backtick, but escapes quotes as bash does
+    r"""(?P<blank>[ \t\u00a0]+|`[ \t]*\n|`(?=[ \t]+-))|(?P<end>\n|;|&&)|`(?P<escaped>.|\Z)
+      |'(?P<doubled>(?:'\\''|''|[^'])*+)'|"(?P<expandable>(?:`.|""|\\"(?![ \t]*(?:`?\n|\Z)|[ \t]+-)|[^"`])*+)"
+      |(?P<bare>[^\s'";|<>`]++)""",
+    re.VERBOSE | re.DOTALL,
+)
+_IN_POWERSHELL = re.compile(
+    r""""(")|`(.)|\$(?:(?:env:)?([A-Za-z_]\w*)|\{(?:env:)?(\w+)\})|\$\(""", re.DOTALL | re.IGNORECASE
+)
+_TYPOGRAPHIC = "\u201c\u201d\u201e\u2018\u2019\u201a\u00ab"  # the quotes that word processors and chats substitute
+# Where a straight quote or a hyphen must have been: at the start of a word or of an option's value.
+_MISTYPED = re.compile(rf"(?:-\w|--[\w-]+=|\$)?([{_TYPOGRAPHIC}])|([\u2013\u2014])[\w-]")
+_MISTYPED_JSON = re.compile(rf"\s*(?:\[\s*)?\{{\s*([{_TYPOGRAPHIC}])")
 _IN_DOUBLE = re.compile(r"""\\([$`"\\\n])|\$(?:([A-Za-z_]\w*)|\{(\w+)\})|\$[({]|`""")
 _ANSI = re.compile(r"\\(?:x([0-9a-fA-F]{1,2})|([0-7]{1,3})|u([0-9a-fA-F]{1,4})|U(00[01][0-9a-fA-F]{5})|(.))", re.DOTALL)
 _ANSI_LETTERS = dict(zip("abeEfnrtv\\'\"?", "\a\b\x1b\x1b\f\n\r\t\v\\'\"?", strict=True))
+_HIGH_BYTE = re.compile("[\udc80-\udcff]")
+_CONTROL = re.compile("[\0-\x08\x0e-\x1a\x1c-\x1f\udc80-\udc9f]")  # of Latin-1; they tell binary data from text
+_RESERVED = re.compile("[\ufdd0-\ufdef]")
 _SURROGATE_PAIR = re.compile("[\ud800-\udbff][\udc00-\udfff]")
 
 
 def commands(text: str, lookup: Lookup) -> list[list[str]]:
     """Return the words of each command. `lookup` gives the value of `$NAME`. Raises ConfigurationError."""
     text = re.sub(r"\A\s*[$>] ", "", text.replace("\r\n", "\n"))  # a prompt
-    if _IS_CMD.search(text):
-        return [list(_cmd_words(command)) for command in _NEXT_CMD.split(text.strip())]
-    return [words for words in _bash_commands(text, lookup) if words]
+    if _RESERVED.search(text):
+        raise ConfigurationError(
+            _("la petición lleva datos binarios: guárdelos en un archivo y use --data-binary @RUTA")
+        )
+    if _IS_POWERSHELL.search(text):
+        result = list(_split_commands(text, _POWERSHELL_TOKEN, lookup))
+    elif _IS_CMD.search(text):
+        result = [list(_cmd_words(command)) for command in _NEXT_CMD.split(text.strip())]
+    else:
+        result = list(_split_commands(text, _BASH_TOKEN, lookup))
+    for word in (word for words in result for word in words):
+        _refuse_typography(_MISTYPED_JSON.match(word))
+    return [words for words in result if words]
 
 
-def _bash_commands(text: str, lookup: Lookup) -> Iterator[list[str]]:
-    words: list[str] = []
-    place, is_in_word = 0, False
-    while place < len(text):
-        if text[place] == "#" and not is_in_word:
-            place = (text + "\n").index("\n", place)
+def decode_latin1(text: str) -> str:
+    r"""Read the bytes that are not UTF-8 as Latin-1, unless the text is binary: Firefox writes `é` as `\xe9`."""
+    if _CONTROL.search(text):
+        return text
+    return _HIGH_BYTE.sub(lambda byte: chr(ord(byte[0]) & 0xFF), text)
+
+
+def _split_commands(text: str, tokens: re.Pattern[str], lookup: Lookup) -> Iterator[list[str]]:
+    words: list[list[str]] = []  # each in pieces
+    start, is_in_word = 0, False
+    while start < len(text):
+        if not is_in_word and text[start] == "#":
+            start = end if (end := text.find("\n", start)) >= 0 else len(text)
             continue
-        if (token := _BASH_TOKEN.match(text, place)) is None:
-            raise _unreadable(text[place : place + 2])
-        kind, place = token.lastgroup or "", token.end()
+        _refuse_typography(None if is_in_word else _MISTYPED.match(text, start))
+        if (token := tokens.match(text, start)) is None:
+            raise _unreadable(text[start:])
+        kind, start = token.lastgroup or "", token.end()
         if kind == "end":
-            yield words
+            yield ["".join(pieces) for pieces in words]
             words = []
         elif kind != "blank":
-            value = token[kind]
-            value = (
-                _ansi(value) if kind == "ansi" else _expanded(value, lookup) if kind in ("double", "plain") else value
-            )
-            words.append(words.pop() + value if is_in_word else value)
+            words += [] if is_in_word else [[]]
+            words[-1].append(_unquote(kind, token[kind], lookup))
         is_in_word = kind not in ("blank", "end")
-    yield words
+    yield ["".join(pieces) for pieces in words]
+
+
+def _unquote(kind: str, text: str, lookup: Lookup) -> str:
+    """Return the text that a token stands for. `kind` is the name of its group."""
+    if kind == "ansi":
+        return _ansi(text)
+    if kind in ("double", "plain"):
+        return _expanded(text, lookup)
+    if kind in ("expandable", "bare", "doubled"):
+        text = re.sub(r"'\\''|''", "'", text) if kind == "doubled" else _expand_powershell(text, lookup)
+        # Windows PowerShell passes a double quote on only after a backslash.
+        return text if re.search(r'(?<!\\)"', text) else re.sub(r'(?<!\\)((?:\\\\)*+)\\"', _halve, text)
+    return "" if kind == "joined" else text
+
+
+def _halve(backslashes: re.Match[str]) -> str:
+    return backslashes[1][::2] + '"'
+
+
+def _refuse_typography(mistake: re.Match[str] | None) -> None:
+    if mistake and mistake[1]:
+        raise ConfigurationError(
+            _("el comando curl lleva comillas tipográficas ({sign}): cámbielas por comillas rectas (\" o ')",
+              sign=mistake[1])
+        )  # fmt: skip
+    if mistake:
+        raise ConfigurationError(
+            _("el comando curl lleva una raya tipográfica ({sign}): cámbiela por guiones (- o --)", sign=mistake[2])
+        )
 
 
 def _unreadable(text: str) -> ConfigurationError:
     if text.lstrip("$")[:1] in ("'", '"'):
+        _refuse_typography(re.search(rf"([{_TYPOGRAPHIC}])(?!\S)", text))
         return ConfigurationError(_("el comando curl tiene unas comillas sin cerrar"))
-    sign = text if text[0] == "$" else text[0]
+    sign = text[:2] if text[0] == "$" else text[0]
     return ConfigurationError(_("el comando curl lleva «{sign}», que necesita un shell; aquí no se ejecuta", sign=sign))
 
 
-def _expanded(text: str, lookup: Lookup) -> str:
-    def replacement(match: re.Match[str]) -> str:
-        if match[1]:
-            return match[1].strip("\n")
-        if name := match[2] or match[3]:
-            return lookup(name) or f"\ue000{name}\ue001"
+def _variable(match: re.Match[str], name: str | None, lookup: Lookup) -> str:
+    if name is None:
         raise _unreadable(match[0])
+    return lookup(name) or f"\ufdd0{name}\ufdd1"
 
-    return _IN_DOUBLE.sub(replacement, text)
+
+def _expanded(text: str, lookup: Lookup) -> str:
+    return _IN_DOUBLE.sub(
+        lambda match: match[1].strip("\n") if match[1] else _variable(match, match[2] or match[3], lookup), text
+    )
+
+
+def _expand_powershell(text: str, lookup: Lookup) -> str:
+    def replacement(match: re.Match[str]) -> str:
+        if escaped := match[1] or match[2]:
+            return _ANSI_LETTERS[escaped] if escaped in "abefnrtv" else escaped
+        return _variable(match, match[3] or match[4], lookup)
+
+    return _IN_POWERSHELL.sub(replacement, text)
 
 
 def _ansi(text: str) -> str:
-    """Decode the inside of `$'…'`. Bytes that are not UTF-8 become surrogate escapes."""
+    """Decode the inside of `$'…'`. Unless its bytes are all UTF-8, they become surrogate escapes."""
 
     def character(escape: re.Match[str]) -> str:
         if escape[1] or escape[2]:
@@ -84,11 +161,14 @@ def _ansi(text: str) -> str:
             return chr(min(int(code, 16), 0x10FFFF))
         return _ANSI_LETTERS.get(escape[5], escape[0])
 
+    # Firefox writes the characters above U+00FF as `\u`, so the bytes beside one are Latin-1 even if they are valid.
+    is_latin1 = any(escape[3] and int(escape[3], 16) > 0xFF for escape in _ANSI.finditer(text))
     text = _ANSI.sub(character, text)
     text = _SURROGATE_PAIR.sub(lambda pair: pair[0].encode("utf-16", "surrogatepass").decode("utf-16"), text)
+    text = re.sub("[\ud800-\udc7f\udd00-\udfff]", "\0", text)  # half of a pair is no text either
     try:
-        return text.encode(errors="surrogateescape").decode(errors="surrogateescape")
-    except UnicodeEncodeError:  # half of a surrogate pair
+        return text if is_latin1 else text.encode(errors="surrogateescape").decode()
+    except UnicodeError:
         return text
 
 
@@ -122,11 +202,13 @@ def _cmd_words(command: str) -> Iterator[str]:
                 is_quoted = not is_quoted
         elif piece == "\\\\" and doubles_backslashes:
             piece = "\\"
+        elif word is None and (mistake := _MISTYPED.match(text, token.start())):
+            _refuse_typography(mistake)
         elif piece.isspace() and not is_quoted:
             yield from () if word is None else (word,)
             word = None
             continue
         word = (word or "") + piece
     if is_quoted:
-        raise _unreadable('"')
+        raise _unreadable(f'"{word}')
     yield from () if word is None else (word,)

@@ -1,6 +1,6 @@
 """A cookie jar for the set-up steps (RFC 6265). Unlike aiohttp's, it is not tied to one event loop."""
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Container, Iterator, Mapping
 from contextlib import suppress
 from datetime import UTC, datetime
 from email.utils import parsedate_to_datetime
@@ -63,6 +63,11 @@ def pairs(text: str) -> Iterator[tuple[str, str]]:
         name, _equals, value = part.partition("=")
         if name.strip():
             yield name.strip(), value.strip()
+
+
+def without(text: str, names: Container[str]) -> str:
+    """Return a Cookie header without these cookies. The others keep their spelling and order."""
+    return ";".join(part for part in text.split(";") if part.partition("=")[0].strip() not in names).strip()
 
 
 def _is_within(host: str, domain: str) -> bool:

@@ -5,7 +5,8 @@ import re
 from collections.abc import Mapping
 
 from comun.i18n.language import _
-from comun.inputs.variables import Escape, Lookup, in_query, in_url, substitute
+from comun.inputs.variables import REFERENCE, Escape, Lookup, in_query, in_url, substitute
+from comun.secrets import is_secret as is_secret  # noqa: PLC0414 - a released name of this module
 from experimento.system import shell
 
 MAX_VARIABLES = 1_000  # in one value
@@ -13,16 +14,8 @@ SHORTEST_SECRET = 6  # characters; masking a shorter value would garble other te
 _SHELL = {("put", "command"), ("witness", "command"), ("process", "start")}
 _SHELL |= {("fault", "inject"), ("fault", "undo"), ("monitor", "command")}
 BODIES = (("put", "body"), ("setup", "body"))
+_FILLED = {"url", "token", "headers", "cookies", "body", "form"}  # keys of a request that take `{placeholders}`
 _JSON_STRING = re.compile(r'"(?:[^"\\]|\\.)*+"', re.DOTALL)
-_SECRET_NAME = re.compile(
-    r"pass(?:w|phrase|code)|secret|token|credential|authorization|cookie|session|signature|csrf|xsrf|jwt|bearer|apikey"
-    r"|contrase|(?<![a-z])(?:pass|pwd?|keys?|auth|sig|sid|pin|otp|clave|dsn|cvv|cvc|salt)(?![a-z])"
-)
-
-
-def is_secret(name: str) -> bool:
-    """Return whether the name of a variable, header, field or parameter suggests a credential."""
-    return bool(_SECRET_NAME.search(re.sub(r"(?<=[a-z])(?=[A-Z])", "_", name).lower()))
 
 
 def is_json_text(body: str) -> bool:
@@ -35,12 +28,29 @@ def expand(text: str, keys: tuple[str, ...], lookup: Lookup, content_type: str =
 
     `content_type` is that of the request. A default is part of the file and is not escaped.
     """
-    if text.count("${") > MAX_VARIABLES:
+    if sum(not reference["literal"] for reference in REFERENCE.finditer(text)) > MAX_VARIABLES:
         raise ValueError(_("un valor puede llevar {most} variables como máximo", most=MAX_VARIABLES))
+    protect = _hide_braces if _takes_placeholders(keys) else str
     if keys in _SHELL:
-        return shell.expand(text, lookup)
+        return shell.expand(text, lookup, protect)
     escape = _body_escape(text, content_type.lower()) if keys in BODIES else _ESCAPES.get(keys)
-    return substitute(text, lookup, escape)
+    return substitute(text, lookup, escape, protect)
+
+
+def _takes_placeholders(keys: tuple[str, ...]) -> bool:
+    match keys:
+        case ("put", "command" | "args" | "kwargs", *_rest):
+            return True
+        case ("put" | "setup", "files" | "parts", _name, *_rest, "content" | "filename"):
+            return True
+        case ("put" | "setup" | "witness", key, *_rest):
+            return key in _FILLED
+    return False
+
+
+def _hide_braces(text: str) -> str:
+    """Keep literal braces escaped until `http_request.fill` has replaced the placeholders."""
+    return text.replace("{", "${'{'}")
 
 
 def _in_json(value: str, before: str, _after: str) -> str:

@@ -2,6 +2,7 @@
 
 import json
 import mimetypes
+import re
 import uuid
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
@@ -11,12 +12,14 @@ from urllib.parse import quote, quote_plus, urlencode
 from comun import files
 from comun.errors import ConfigurationError
 from comun.i18n.language import _
+from comun.inputs.variables import LITERAL
 from experimento.system.expansion import is_json_text
-from experimento.system.http_tables import PLACEHOLDER, HttpRequest, Upload
+from experimento.system.http_tables import PLACEHOLDER, FormPart, HttpRequest, Upload
 from experimento.system.table import Scalar
 
 FORM = "application/x-www-form-urlencoded"
 UPLOAD_LIMIT = 256 << 20  # bytes of one file; it is kept in memory
+_TO_FILL = re.compile(f"{PLACEHOLDER.pattern}|{LITERAL.pattern}", re.ASCII)
 _IN_PART_HEADER = str.maketrans({'"': "%22", "\r": "%0D", "\n": "%0A"})  # as browsers do
 
 
@@ -35,14 +38,16 @@ class Template:
         """Resolve the table's paths against `folder`. Raises ConfigurationError for a file that cannot be read."""
         self.table = table
         self._boundary = uuid.uuid4().hex
-        self._is_multipart = bool(table.files or table.multipart)
         self._file = read_upload(folder / table.body_file) if table.body_file else None
+        uploads = [(name, upload) for name, uploads in table.files.items() for upload in uploads]
         self._uploads = [
             (name, upload, read_upload(folder / upload.path) if upload.path else None)
-            for name, uploads in table.files.items()
-            for upload in uploads
+            for name, upload in [*uploads, *((part.name, part) for part in table.parts)]
         ]
         self._text = table.body if isinstance(table.body, str) else json.dumps(table.body, default=str)
+        # The HTTP client would label even a missing body.
+        has_body = self._text or table.body_file or table.form or table.is_multipart
+        self.omitted_headers = (*table.omit_headers, *(() if has_body else ("Content-Type",)))
         self._headers = self._all_headers()
         content_type = header(self._headers, "content-type").lower()
         is_json = "json" in content_type or is_json_text(self._text)
@@ -59,15 +64,15 @@ class Template:
         defaults |= {"Authorization": f"Bearer {table.token}"} if table.token else {}
         defaults |= {} if isinstance(table.body, str) else {"Content-Type": "application/json"}
         defaults |= {"Content-Type": FORM} if table.form else {}
-        given = {name.lower() for name in table.headers}
+        given = {name.lower() for name in (*table.headers, *table.omit_headers)}
         headers = {name: value for name, value in defaults.items() if name.lower() not in given} | table.headers
-        if self._is_multipart:  # a given Content-Type would name another boundary
+        if table.is_multipart:  # a given Content-Type would name another boundary
             headers = {name: value for name, value in headers.items() if name.lower() != "content-type"}
             headers["Content-Type"] = f"multipart/form-data; boundary={self._boundary}"
         return headers
 
     def _body(self, values: Mapping[str, str]) -> str | bytes | None:
-        if self._is_multipart:
+        if self.table.is_multipart:
             return b"".join(self._parts(values))
         if self.table.form:
             return urlencode(list(self._fields(values)), errors="surrogateescape")
@@ -84,20 +89,24 @@ class Template:
         for name, value in self._fields(values):
             yield _encode(f"{opening % name.translate(_IN_PART_HEADER)}\r\n\r\n{value}\r\n")
         for name, upload, content in self._uploads:
-            filename = fill(_filename(upload), values).translate(_IN_PART_HEADER)
-            kind = upload.type or mimetypes.guess_type(filename)[0] or "application/octet-stream"
-            head = f'{opening % name.translate(_IN_PART_HEADER)}; filename="{filename}"'
-            yield _encode(f"{head}\r\nContent-Type: {kind}\r\n\r\n")
+            head, kind = opening % name.translate(_IN_PART_HEADER), upload.type
+            if not isinstance(upload, FormPart) or upload.path or upload.filename is not None:
+                filename = _filename(upload, values).translate(_IN_PART_HEADER)
+                head += f'; filename="{filename}"'
+                kind = kind or mimetypes.guess_type(filename)[0] or "application/octet-stream"
+            yield _encode(f"{head}\r\nContent-Type: {kind}\r\n\r\n" if kind else f"{head}\r\n\r\n")
             yield _encode(fill(upload.content, values)) if content is None else content
             yield b"\r\n"
         yield f"--{self._boundary}--\r\n".encode()
 
 
 def fill(text: str, values: Mapping[str, str], escape: Callable[[str], str] = str) -> str:
-    """Replace each `{name}` that has a value. Other braces stay."""
+    """Replace each `{name}` that has a value, and each escape with its text. Other braces stay."""
     if "{" not in text:
         return text
-    return PLACEHOLDER.sub(lambda match: escape(values[match[1]]) if match[1] in values else match[0], text)
+    return _TO_FILL.sub(
+        lambda match: escape(values[match[1]]) if match[1] in values else match["literal"] or match[0], text
+    )
 
 
 def fill_url(url: str, values: Mapping[str, str]) -> str:
@@ -125,8 +134,8 @@ def read_upload(path: Path) -> bytes:
     return content
 
 
-def _filename(upload: Upload) -> str:
-    return upload.filename if upload.filename is not None else Path(upload.path).name or "file"
+def _filename(upload: Upload, values: Mapping[str, str]) -> str:
+    return fill(upload.filename if upload.filename is not None else Path(upload.path).name or "file", values)
 
 
 def _as_text(value: Scalar) -> str:

@@ -35,6 +35,19 @@ class Upload(Table):
         return self
 
 
+class FormPart(Upload):
+    """A part of a multipart request. Without `path` and `filename` it is a plain field, whose value is `content`."""
+
+    name: str
+    """Name of the field."""
+
+    @model_validator(mode="after")
+    def _has_one_source(self) -> Self:
+        if self.path:
+            self._one_of("path", "content")
+        return self
+
+
 def _uploads(value: object) -> object:
     """Accept a path for a table, and a single file for a list."""
     items = value if isinstance(value, list | tuple) else [value]
@@ -52,10 +65,12 @@ class HttpRequest(Table):
     url: Address = ""
     """URL to request."""
     method: Annotated[_Method, any_case(*METHODS)] = "GET"
-    """Default: POST with `form`, `files` or `body_file`, and for a set-up step with `body`; otherwise GET."""
+    """Default: POST with `form`, `files`, `parts` or `body_file`, and for a set-up step with `body`; otherwise GET."""
     headers: dict[str, str] = {}
     token: str = ""
     """Sent as `Authorization: Bearer …` unless empty."""
+    omit_headers: tuple[str, ...] = ()
+    """Default headers that are not to be sent: `Accept`, `Accept-Encoding`, `Content-Type` or `User-Agent`."""
     cookies: dict[str, str] = {}
     """Cookies to send. A cookie that a set-up step receives replaces the one with its name."""
     body: str | dict[str, Any] | list[Any] = ""
@@ -66,6 +81,8 @@ class HttpRequest(Table):
     """Form fields; a list repeats its field. URL-encoded, unless there are `files` or `multipart` is set."""
     files: dict[str, Uploads] = {}
     """Files to upload as `multipart/form-data`, by field name."""
+    parts: tuple[FormPart, ...] = ()
+    """Further parts of a multipart body, sent in this order after `form` and `files`."""
     multipart: Boolean = False
     """Whether `form` is sent as `multipart/form-data` even without files."""
     insecure: Boolean = False
@@ -79,18 +96,22 @@ class HttpRequest(Table):
 
     @classmethod
     def _keys_that_imply_post(cls) -> tuple[str, ...]:
-        return "form", "files", "body_file"
+        return "form", "files", "parts", "body_file"
 
     @model_validator(mode="after")
     def _has_one_body(self) -> Self:
-        if sum((self.body != "", bool(self.body_file), bool(self.form or self.files or self.multipart))) > 1:
+        if sum((self.body != "", bool(self.body_file), bool(self.form) or self.is_multipart)) > 1:
             raise ValueError(
                 _("el cuerpo va en una sola de estas claves: {names}", names="body, body_file, form/files")
             )
-        for key in ("cookies", "body_file", "form", "files", "multipart", "insecure"):
+        for key in ("cookies", "body_file", "form", "files", "parts", "multipart", "omit_headers", "insecure"):
             if getattr(self, key) and not self.url:
                 raise ValueError(_("«{one}» necesita «{other}»", one=key, other="url"))
         return self
+
+    @property
+    def is_multipart(self) -> bool:
+        return bool(self.files or self.parts or self.multipart)
 
     def placeholders(self) -> Iterator[str]:
         """Yield the names in braces that can only be meant as placeholders. A body may contain literal braces."""

@@ -1,26 +1,35 @@
 """Run the `[[setup]]` steps, and hold their cookies and captured values for the load and the witnesses."""
 
 import asyncio
-import json
 import re
 import time
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from http import HTTPStatus
 from pathlib import Path
-from urllib.parse import quote, quote_plus, urlsplit
+from urllib.parse import urlsplit
 
 from yarl import URL
 
 from comun.errors import ConfigurationError, StoreUnavailable
-from comun.http.client import MOST_REDIRECTS, REDIRECTS, ClientLimit, HttpError, Response, fetch_all, parse_url, request
+from comun.http.client import (
+    MOST_REDIRECTS,
+    REDIRECTS,
+    ClientLimit,
+    HttpError,
+    Response,
+    fetch_all,
+    join_url,
+    parse_url,
+    request,
+)
 from comun.http.connection import Connection, Destination
 from comun.i18n.language import _, joined, text_of
+from comun.secrets import mask, register
 from comun.text import clean
 from experimento.system import cookies
 from experimento.system.answers import Answer
 from experimento.system.captures import captured
-from experimento.system.expansion import SHORTEST_SECRET
 from experimento.system.http_request import Built, Template, fill, fill_url, header
 from experimento.system.http_tables import HttpRequest, Setup
 
@@ -34,7 +43,6 @@ _LOGIN_PAGE = re.compile(
     r"|[?&](?:next|return_?(?:to|url))=",
     re.IGNORECASE,
 )
-_LONG_PART = re.compile(r"[^\s;=]{16,}")  # one cookie of a Cookie header
 
 
 class SetupFailed(ConfigurationError):
@@ -58,12 +66,13 @@ class Credentials:
 
     def with_cookies(self, headers: dict[str, str], url: str, given: Mapping[str, str]) -> dict[str, str]:
         """Merge the Cookie header, the `given` cookies and the jar's, in rising priority."""
-        received = self.jar.sent_to(URL(url)) if self.jar.by_name() else {}
+        received = self.jar.sent_to(parse_url(url)) if self.jar.by_name() else {}
         if not given and not received:
             return headers
-        merged = {**dict(cookies.pairs(header(headers, "cookie"))), **given, **received}
+        added = {**given, **received}
+        parts = [cookies.without(header(headers, "cookie"), added), *(f"{name}={text}" for name, text in added.items())]
         others = {name: value for name, value in headers.items() if name.lower() != "cookie"}
-        return {**others, "Cookie": "; ".join(f"{name}={value}" for name, value in merged.items())}
+        return {**others, "Cookie": "; ".join(filter(None, parts))}
 
 
 class Session:
@@ -74,10 +83,9 @@ class Session:
         self.steps = steps
         self.credentials: Credentials | None = None if steps else Credentials()
         self._folder = folder
-        self._secrets = set[str]()
         self._login: asyncio.Task[Credentials] | None = None
         self._finished = 0.0  # monotonic time at which the last login ended
-        self.keep_secret(secrets)
+        register(*secrets)
 
     def open(self) -> Credentials:
         """Run the steps unless that was done. Raises SetupFailed, or StoreUnavailable if the service is down."""
@@ -146,17 +154,12 @@ class Session:
         return [responses[index] for index in range(len(urls))]
 
     def keep_secret(self, values: Iterable[str]) -> None:
-        """Add values for `hide` to mask."""
-        for secret in (part for value in values for part in (value, *_LONG_PART.findall(value))):
-            if len(secret) >= SHORTEST_SECRET:
-                raw = secret.encode(errors="replace")
-                self._secrets |= {secret, quote(raw, safe=""), quote_plus(raw), json.dumps(secret)[1:-1]}
+        """Mask these values in all of the process's output."""
+        register(*values)
 
     def hide(self, text: str) -> str:
         """Mask the credentials that a service has echoed in a text."""
-        for secret in sorted((secret for secret in self._secrets if secret in text), key=len, reverse=True):
-            text = text.replace(secret, "***")
-        return text
+        return mask(text)
 
     async def _log_in(self) -> Credentials:
         credentials = Credentials()
@@ -173,7 +176,7 @@ class Session:
 
         Raises SetupFailed, or HttpError if the service is down.
         """
-        label = f"[[setup]] {number} ({step.method} {self.hide(urlsplit(step.url).path) or '/'})"
+        label = f"[[setup]] {number} ({step.method} {mask(urlsplit(step.url).path) or '/'})"
 
         def failure(why: object) -> str:
             return joined(label, ": ", text_of(why))
@@ -185,7 +188,7 @@ class Session:
             raise HttpError(failure(_("sin respuesta a tiempo"))) from None
         except HttpError as exc:
             raise (SetupFailed if isinstance(exc, ClientLimit) else HttpError)(failure(exc)) from exc
-        self.keep_secret(credentials.jar.by_name().values())
+        register(*credentials.jar.by_name().values())
         first, last = responses[0].status, responses[-1].status
         if not ({r.status for r in responses} & set(step.status) if step.status else last < HTTPStatus.BAD_REQUEST):
             if last >= HTTPStatus.INTERNAL_SERVER_ERROR:
@@ -200,7 +203,7 @@ class Session:
             if not value:
                 raise SetupFailed(failure(_("la respuesta no lleva «{name}» donde dice «capture»", name=clean(name))))
             credentials.values[name] = value
-            self.keep_secret([value])
+            register(value)
         return responses
 
 
@@ -213,7 +216,8 @@ async def exchange(
     """
     built, method = credentials.build(template, request_id), str(template.table.method)
     url, headers, body = parse_url(built.url), built.headers, built.body
-    connection, responses = Connection(Destination(verify=not template.table.insecure)), list[Response]()
+    connection = Connection(Destination(verify=not template.table.insecure), omit=template.omitted_headers)
+    responses: list[Response] = []
     try:
         while True:
             response = await request(connection, method, url, headers, body=body, final=REDIRECTS)
@@ -232,7 +236,7 @@ async def exchange(
 
 def _next_url(url: URL, response: Response) -> URL | None:
     try:
-        target = url.join(URL(response.headers["Location"]))
+        target = join_url(url, response.headers["Location"])
         is_same = (target.scheme, target.port) == (url.scheme, url.port) or (url.scheme, target.scheme) == (
             "http",
             "https",

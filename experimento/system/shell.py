@@ -6,9 +6,10 @@ never parses the result of an expansion, so misjudging the quoting context canno
 
 import re
 import shlex
+from collections.abc import Callable
 
 from comun.i18n.language import _
-from comun.inputs.variables import VARIABLE, Lookup
+from comun.inputs.variables import LITERAL, VARIABLE, Lookup
 
 _PLAIN = re.compile(r"[\w@%+:,./-]+", re.ASCII).fullmatch  # means the same in every context
 _HERE_DOCUMENT = re.compile(r"""<<(-?)[ \t]*((?:[\w.-]|\\\w|'[^'\n]*'|"[^"\n]*")+)""")
@@ -26,15 +27,18 @@ _REFERENCES = {"'": "'\"${%s}\"'", '"': "${%s}"}  # by the open quote; elsewhere
 _BOUNDARY = " \t\n;&|("
 
 
-def expand(command: str, lookup: Lookup) -> str:
+def expand(command: str, lookup: Lookup, protect: Callable[[str], str] = str) -> str:
     """Return the command with each variable replaced so that its value reaches the program as one literal word.
 
     There are two exceptions. A variable in the program position may include arguments. A default, or a variable that is
-    the whole command, is treated as shell source. Raises ValueError for a value that cannot be passed.
+    the whole command, is treated as shell source. The text of an escape, such as `${'${HOME}'}`, goes through `protect`
+    to the shell. Raises ValueError for a value that cannot be passed.
     """
     if whole := VARIABLE.fullmatch(command.strip()):
         return lookup(whole) or whole[2]
-    return _Expansion(command, lookup).result()
+    # The quotes of an escape are not the shell's, so a null character, which no command has, stands in for each.
+    literals = (protect(escape["literal"]) for escape in LITERAL.finditer(command))
+    return re.sub("\0", lambda _mark: next(literals, "\0"), _Expansion(LITERAL.sub("\0", command), lookup).result())
 
 
 def program(command: str) -> str:

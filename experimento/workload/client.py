@@ -9,6 +9,7 @@ from typing import Protocol, Self, cast
 from comun.clock import Clock
 from comun.http.errors import ClientLimit, HttpError, describe, is_exhausted
 from comun.i18n.language import _
+from comun.secrets import mask
 from comun.text import clean
 from experimento.judgement.wording import duration
 from experimento.runs.records import Outcome, Record
@@ -53,7 +54,6 @@ class Client:
         self._needs_id = self._makes_id or system.tables.put.sends_id  # `{id}` may also just make a value unique
         task = self._asked.id.task if self._asked.id else ""
         self._publications = Publications(system.journals, task) if task else None
-        self._hide = system.session.hide
         self._has_setup = bool(system.tables.setup)
         self._timeout = timeout
         self._free = lines
@@ -108,7 +108,7 @@ class Client:
         lag = sent - intended + round((self._stalls.total() - stalled + delay) * 1e6)
         if self._publications and not is_signed_out and is_accepting(answer.code, self._asked):
             generated_id = await self._publications.claim(position)
-        outcome, request_id, why = read_answer(answer, self._asked, generated_id, self._hide)
+        outcome, request_id, why = read_answer(answer, self._asked, generated_id, mask)
         if is_signed_out and (outcome is not Outcome.ACCEPTED or self._makes_id):
             outcome, why = Outcome.UNKNOWN, self._signed_out(answer)
         limited, lag = outcome is Outcome.UNKNOWN, lag if lag > LATE else 0

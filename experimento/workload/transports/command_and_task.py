@@ -16,8 +16,8 @@ from redis.exceptions import TimeoutError as RedisTimeout
 from comun.config.settings import users_environment
 from comun.errors import SuiteError
 from experimento.system.answers import Answer
+from experimento.system.http_request import fill
 from experimento.system.reading import System
-from experimento.system.schema import MARK
 from experimento.workload.transports.publisher import Publisher
 
 _THREADS = 64  # publisher threads
@@ -46,7 +46,7 @@ class CommandLine:
         """Return the command's exit code and output. On timeout or cancellation, kill its process group."""
         self.reached = False
         process = await asyncio.create_subprocess_shell(
-            self._command.replace(MARK, request_id), cwd=self._folder, env=users_environment(),
+            fill(self._command, {"id": request_id}), cwd=self._folder, env=users_environment(),
             stdin=DEVNULL, stdout=PIPE, stderr=DEVNULL, start_new_session=True,
         )  # fmt: skip
         self.reached = True
@@ -77,7 +77,8 @@ class TaskLines:
 
     def send(self, request_id: str, connected: Callable[[], object] = lambda: None) -> None:
         """Publish a task whose id is `request_id`, calling `connected` just before. Raises SuiteError."""
-        args, kwargs = json.loads(json.dumps([self._put.args, self._put.kwargs], default=str).replace(MARK, request_id))
+        arguments = json.dumps([self._put.args, self._put.kwargs], default=str)
+        args, kwargs = json.loads(fill(arguments, {"id": request_id}))
         producer = self._publisher.acquire()
         connected()
         self._publisher.publish(producer, self._put.task, request_id, args, kwargs)

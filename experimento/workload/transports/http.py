@@ -9,6 +9,7 @@ from comun.http.body import BODY_LIMIT as BODY_READ
 from comun.http.client import REDIRECTS, Response, request
 from comun.http.client import parse_url as prepare
 from comun.http.connection import Connection, Destination
+from comun.secrets import mask
 from experimento.system.answers import Answer
 from experimento.system.http_request import Template
 from experimento.system.schema import Put
@@ -74,7 +75,7 @@ class HttpLine:
         )
         self._template = template or Template(put, Path())
         self._url = None if "{" in put.url else prepare(put.url)
-        self._connection = Connection(names)
+        self._connection = Connection(names, omit=self._template.omitted_headers)
 
     @property
     def reached(self) -> bool:
@@ -98,7 +99,7 @@ class HttpLine:
             self.is_signed_out = self._is_denied(response)
         credentials.has_worked |= not self.is_signed_out
         status, headers, body, unread, diverted = response[:5]
-        return Answer(status, body, headers, unread, diverted and session.hide(diverted))
+        return Answer(status, body, headers, unread, mask(diverted))
 
     async def close(self) -> None:
         await self._connection.close()

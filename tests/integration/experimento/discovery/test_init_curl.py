@@ -130,3 +130,8 @@ def test_the_written_process_finds_and_restarts_only_this_worker(tmp_path):
                     with suppress(psutil.NoSuchProcess):
                         psutil.Process(pid).kill()
                     wait_until(lambda pid=pid: is_gone(pid), 30)
+
+
+def test_standard_input_has_a_size_limit(tmp_path):
+    code, output = experimento(tmp_path, "init", "--curl", "-", stdin="curl\n" * 1_000_000)
+    assert (code, "--curl -: supera el límite de 4 MiB" in output) == (64, True), output

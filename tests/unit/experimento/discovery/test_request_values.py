@@ -43,7 +43,8 @@ def protected(options, **environment):
         "a -F clave=hidden",
         """a -d '{"next": "/?a=1", "password": "hidden \\""}'""",
         "a -H 'Content-Type: text/xml' -d '<password>hidden</password>'",
-        "a -d 'template=${hidden}'",
+        "a -d 'a=%2f&password=hidden%2f+'",
+        "a -d 'login(password: hidden) a=b'",
         "a/?apiKey=hidden&page=2",
         f"a/hooks/{JWT}/run",
         "a/token/hidden-0123456789",
@@ -83,6 +84,7 @@ def test_ordinary_values_stay_and_the_environment_is_not_shadowed():
         ("", '<meta name="csrf-token" content="new">', {}, {}, "-H 'X-CSRF-Token: old'", {"field": "csrf-token"}),
         ("", "<input name=_token value=new>", {}, {"XSRF-TOKEN": "n"}, "-d _token=old", {"field": "_token"}),
         ("", "", {}, {"csrftoken": "new"}, "-H 'X-CSRFToken: old' -b csrftoken=old", {"cookie": "csrftoken"}),
+        ("", {"id": ID, "user": "ana"}, {}, {}, """--json '{"a": "{id}", "b": "{{user}}"}'""", None),
         ("", {"token": NEW_JWT}, {}, {}, "-H 'X-Api-Key: fixed-key-0123456789' -u a:b -d password=a", None),
     ],
 )

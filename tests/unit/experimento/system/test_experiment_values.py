@@ -123,6 +123,9 @@ def test_no_value_of_any_key_raises_anything_but_a_configuration_error(load):
                 "monitor": {"url": "'http://a'"},
                 "require": {},
             }
+            if "parts" in path[:-1]:
+                request = {"url": "'http://a'", "parts": [{"name": "'a'"}]}
+                document |= {"put": request, "setup": [request]}
             table = document
             for key in path[:-1]:
                 table = table[key]
