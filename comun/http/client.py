@@ -162,7 +162,7 @@ async def request(
 ) -> Response:
     """Make a request and follow redirects, except those whose status is in `final`.
 
-    A redirect to another origin is followed only if `foreign_headers` are user_cookies, and gets those instead of `headers`.
+    A redirect to another origin is followed only if `foreign_headers` are given, and gets those instead of `headers`.
     `time_left` takes the response so far, and returns the seconds to wait for more, or None for the whole body.
     A redirect loop returns its last redirect. Raises HttpError or ConfigurationError; the caller sets the timeout.
     """

@@ -14,6 +14,7 @@ from comun.inputs.text_reader import decode_line, detect_encoding, stream_lines
 from experimento.account.gaps import Gap
 
 SUFFIX = ".tsv"
+LOAD_FOLDER = "load-generator"  # inside a journal folder; it records the messages that `[put] task` published
 _BLOCK = 1 << 20  # bytes read at once; the arrays of a larger block miss the processor's cache
 _LINES = 20_000  # lines taken at once from a re-saved journal
 _HEAD = 16_384  # bytes that show a file's encoding and line ending
@@ -39,14 +40,21 @@ class Segment:
 
 
 def find(folders: Iterable[Path], suffix: str = SUFFIX) -> set[Path]:
-    """Return the files with this suffix under some folders. Raises OSError for an unreadable folder."""
-    return {
-        Path(place, name)
-        for folder in folders
-        for place, _folders, names in os.walk(folder, onerror=_refuse)
-        for name in names
-        if name.endswith(suffix)
-    }
+    """Return the files with this suffix under some folders. Raises OSError for an unreadable folder.
+
+    The load generator's journal is left out unless its folder is given: it is no sign of an instrumented application.
+    """
+    paths = set[Path]()
+    for folder in folders:
+        for directory, subfolders, names in os.walk(folder, onerror=_refuse):
+            subfolders[:] = [name for name in subfolders if name != LOAD_FOLDER]
+            paths.update(Path(directory, name) for name in names if name.endswith(suffix))
+    return paths
+
+
+def find_load_folders(folders: Iterable[Path]) -> list[Path]:
+    """Return the folders of the load generator's journals under some folders."""
+    return sorted({path for folder in folders for path in folder.glob(f"**/{LOAD_FOLDER}") if path.is_dir()})
 
 
 def identify(path: Path) -> tuple[Path, str, int]:

@@ -12,12 +12,14 @@ from sys import intern
 from typing import NamedTuple
 
 from celery_accounting.event import BROADCAST, IGNORED, REDELIVERED, REPLACED, REQUEUED, Event, Kind, Successor
+from comun.secrets import mask
 
 _COUNTERS = {  # (kind, detail) → counter; other events use the counter named after their kind
     ("rejected", REQUEUED): "requeued",
     ("finished", REPLACED): "replaced",
     ("finished", IGNORED): "ignored",
 }
+_WITH_ERROR = frozenset(("failed", "rejected", "retried"))  # kinds whose detail may quote an exception
 _ATTEMPT = re.compile(r"attempt (\d{1,3})")
 ANNOTATIONS = (Kind.EXPIRES, Kind.EXPECTS)  # they add to a known task, and leave its times alone
 _KINDS = frozenset(map(str, Kind)) - {str(Kind.WORKER)}
@@ -125,9 +127,10 @@ class Task:
             self.queue = intern(event.detail) or self.queue
             self.resent += kind == "published" and self._is_resent(event, process)
         else:
-            self._note_worker(counter, event.detail, process)
+            detail = mask(event.detail) if kind in _WITH_ERROR else event.detail  # older journals may hold secrets
+            self._note_worker(counter, detail, process)
             if len(self.steps) < _STEPS:
-                self.steps += (Step(intern(kind), time, process, event.detail),)
+                self.steps += (Step(intern(kind), time, process, detail),)
         setattr(self, counter, getattr(self, counter) + 1)
         if counter in ("finished", "ignored") and not self.ended:
             self.ended = time

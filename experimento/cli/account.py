@@ -1,6 +1,7 @@
 """`python -m experimento account`: report the outcome of each request to a Celery application."""
 
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
@@ -21,10 +22,12 @@ from experimento.account import json_report, render
 from experimento.account.accounting import Account
 from experimento.account.collect import Asked, settled
 from experimento.account.diagram import mermaid
+from experimento.account.gaps import Damage
 from experimento.account.hops import Path as Way
 from experimento.account.hops import path_of
 from experimento.account.html import as_page
 from experimento.account.journals import Journals
+from experimento.account.segments import find_load_folders
 from experimento.account.witnesses import Together, by_command
 from experimento.account.witnesses.result_backend import Results
 from experimento.cli.options import system as system_options
@@ -33,6 +36,7 @@ from experimento.cli.options.quantities import Seconds
 from experimento.exits import Exit
 from experimento.progress import Bar, make_console
 from experimento.reports.formats import write_report
+from experimento.runs import records
 from experimento.screen import make_screen
 from experimento.system import sources
 from experimento.system.application import Evidence
@@ -123,6 +127,7 @@ FORMS: dict[str, Callable[[Account, Way], str]] = {  # renderers by file extensi
         "Guarda también el informe en este archivo; la extensión elige el formato: {forms}.", forms=", ".join(FORMS)
     ),
 )
+@click.option("--runs", type=click.Path(path_type=Path), default=records.RUNS, envvar="RUNS_DIR", hidden=True)
 def command(
     *,
     folders: tuple[Path, ...],
@@ -136,6 +141,7 @@ def command(
     outs: tuple[Path, ...],
     transport_options: dict[str, Any] | None = None,
     result_backend: str = "",
+    runs: Path = records.RUNS,
 ) -> Exit:
     """Account for the application's requests and print the report."""
     extra_witnesses = [("--witness", 1, by_command(witness))] if witness else []
@@ -159,6 +165,7 @@ def command(
     try:
         if journals.folders:
             journals.check()
+            journals = Journals((*journals.folders, *find_load_folders(journals.folders)), journals.ignore)
         elif ids is None or not (asked.witness or asked.results):
             raise ConfigurationError(_("el archivo no tiene [app]: hacen falta diarios, o bien --ids y un testigo"))
         if isinstance(ids, IdLines):
@@ -166,6 +173,11 @@ def command(
         if described and ids is not None:
             ids = list(evidence.known_as(ids, wait).values())
         account = _account(journals, replace(asked, accepted=ids))
+        if ids is None and (sent := _find_recorded_requests(account, runs)):
+            explained = {gap.name for gap in account.gaps}
+            account = _account(journals, replace(asked, accepted=list(dict.fromkeys([*account.endings, *sent]))))
+            gaps = (gap for gap in account.gaps if gap.damage is not Damage.PUBLISHER or gap.name not in explained)
+            account = replace(account, gaps=tuple(gaps))
     except OSError as exc:
         raise SuiteError(in_words(exc)) from exc
     request_path = path_of(account)
@@ -174,6 +186,29 @@ def command(
         form = json_report.pieces if path.suffix == ".json" else FORMS[path.suffix]  # it may list millions of requests
         write_report(path, form(account, request_path))
     return render.exit_of(account)
+
+
+def _find_recorded_requests(account: Account, runs: Path) -> list[str]:
+    """Return the accepted requests of the stored loads that explain every gap in the journals, if there are such loads.
+
+    A load's records stand in for its journal, which earlier releases did not write.
+    """
+    if not account.gaps or any(gap.damage is not Damage.PUBLISHER for gap in account.gaps):
+        return []
+    names, loads = {gap.name for gap in account.gaps}, []
+    for plan in runs.glob(f"**/{records.PLAN}"):
+        with suppress(records.UnreadableRun):
+            if records.read_plan(plan.parent).get("request") in names:
+                loads.append(records.read(plan.parent))
+    if not loads:
+        return []
+    unpublished = {
+        task_id for task_id, task in account.tasks.items() if task.name in names and task.published <= task.resent
+    }
+    requests = [record for load in loads if any(record.id in unpublished for record in load) for record in load]
+    if not unpublished <= {record.id for record in requests}:
+        return []
+    return [record.id for record in requests if record.id and record.outcome is records.Outcome.ACCEPTED]
 
 
 def _known_ids(journals: Journals) -> Iterator[str]:

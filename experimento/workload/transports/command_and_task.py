@@ -69,7 +69,7 @@ class TaskLines:
     def __init__(self, system: System) -> None:
         """Raises ConfigurationError for a bad broker address."""
         self._put = system.tables.put
-        self._publisher = Publisher(system.broker, self._put.queue)
+        self._publisher = Publisher(system.broker, self._put.queue, system.journals)
         self._threads = ThreadPoolExecutor(_THREADS)
 
     def __call__(self) -> "TaskLine":

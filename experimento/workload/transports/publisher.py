@@ -1,7 +1,12 @@
 """Publish Celery tasks to another application's broker without changing its queues."""
 
+import atexit
+import os
+import shutil
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from functools import cache
+from pathlib import Path
 from queue import Empty, SimpleQueue
 from typing import Any
 
@@ -10,12 +15,15 @@ from celery import Celery
 from kombu.connection import Connection
 from kombu.messaging import Producer
 
+from celery_accounting.event import Kind
 from celery_accounting.identity import HEADER
+from celery_accounting.journal import Journal
 from comun.errors import SuiteError
 from comun.i18n.language import _
 from experimento.account.brokers import snapshot as broker
 from experimento.account.brokers.address import BrokerAddress
 from experimento.account.brokers.connection import CLIENT_ERRORS, close, opened, translated
+from experimento.account.segments import LOAD_FOLDER, find
 
 _TIMEOUT = 30.0  # seconds to wait for the broker; a blocked thread would keep the program from exiting
 
@@ -27,12 +35,17 @@ class NotPublished(SuiteError):
 class Publisher:
     """Thread-safe publisher to one queue, with one connection per concurrent call and no retries."""
 
-    def __init__(self, address: BrokerAddress, queue: str) -> None:
-        """Raises ConfigurationError for a bad address; nothing is connected yet."""
+    def __init__(self, address: BrokerAddress, queue: str, journals: Sequence[Path] = ()) -> None:
+        """`journals` are the application's journal folders. One of them gets a journal of the publications.
+
+        Raises ConfigurationError for a bad address; nothing is connected yet.
+        """
         confirms = {"confirm_publish": True} if address.is_rabbitmq else {}
         self._address = BrokerAddress(address.url, {**address.options, **confirms}, address.tls)
         self._address.connections(_TIMEOUT)
         self._queue = queue
+        folders = sorted(filter(_is_writable, journals), key=lambda folder: not folder.exists())
+        self._journal = _open_journal(folders[0]) if folders else None
         # Only builds messages. Its own connections would follow CELERY_BROKER_URL and CELERY_RESULT_BACKEND.
         self._amqp = Celery(set_as_current=False).amqp
         self._idle: SimpleQueue[Producer] = SimpleQueue()
@@ -58,21 +71,28 @@ class Publisher:
     ) -> None:
         """Send one task and wait for the broker's confirmation; the producer is released. Raises SuiteError."""
         message = self._amqp.create_task_message(task_id, name, args, kwargs, root_id=task_id)
+        outcome = Kind.UNSENT
         try:
             with translated():
                 self._amqp.send_task_message(
                     producer, name, message, queue=self._queue, headers={HEADER: task_id}, declare=[], retry=False,
                     mandatory=self._address.is_rabbitmq, confirm_timeout=_TIMEOUT,
                 )  # fmt: skip
+            outcome = Kind.PUBLISHED
         except (SuiteError, MessageNacked) as exc:
             close(producer.connection)
             if isinstance(exc, MessageNacked):
                 raise NotPublished(_("el broker rechazó el mensaje (nack)")) from exc
             raise
+        finally:
+            if self._journal:
+                self._journal.write(outcome, task_id, task_id, "", task_id, name, self._queue)
         self._idle.put(producer)
 
     def close(self) -> None:
         """Close the idle connections."""
+        if self._journal:
+            self._journal.record_length()
         with suppress(Empty):
             while True:
                 close(self._idle.get_nowait().connection)
@@ -98,6 +118,33 @@ class Publisher:
         except CLIENT_ERRORS:
             return False
         return bool(producer.connection.connected)
+
+
+def _is_writable(folder: Path) -> bool:
+    """Return whether this user owns a journal folder, or else its parent. Foreign files would lock workers out."""
+    try:
+        directory = folder if folder.exists() else folder.parent
+        return directory.is_dir() and directory.stat().st_uid == os.geteuid() and os.access(directory, os.W_OK)
+    except OSError:
+        return False
+
+
+@cache  # a journal's file stays open, and one process may make many loads
+def _open_journal(folder: Path) -> Journal:
+    if not folder.exists():  # the workers may be starting
+        atexit.register(_remove_if_unused, folder)
+    return Journal(folder / LOAD_FOLDER)
+
+
+def _remove_if_unused(folder: Path) -> None:
+    """Remove a new journal folder that no worker has written to.
+
+    Workers without a journal may have taken the messages, which would look lost once they keep one.
+    """
+    with suppress(OSError):
+        if not find([folder]):
+            shutil.rmtree(folder / LOAD_FOLDER)
+            folder.rmdir()
 
 
 def _returned(*_details: object) -> None:

@@ -151,8 +151,9 @@ def test_the_journal_and_the_experiment_file_give_the_same_account(release, data
     (requests,) = data.glob("runs/*-carga/records.jsonl")
     ids = [json.loads(line)["id"] for line in requests.read_text().splitlines()]
     (data / "shop.py").write_text(f"print(*{ids}, sep='\\n')")  # the file's witness
-    # Inconclusive: `load` published the first tasks, and it keeps no journal.
-    run("account", "--experiment", data / "experiment.toml", "--out", data / "now.json", code=Exit.INCONCLUSIVE)
+    # That release's `load` kept no journal, so only its run's records show who published the first tasks.
+    run("account", "--experiment", data / "experiment.toml", code=Exit.INCONCLUSIVE)
+    run("account", "--experiment", data / "experiment.toml", "--out", data / "now.json", "--runs", data / "runs")
     now, released = json.loads((data / "now.json").read_text()), releases.document(release, "account.json")
     assert (now["requests"], now["fates"]["done"]) == (released["requests"], released["fates"]["done"]) == (3, 3)
     assert {task["name"]: task["finished"] for task in now["tasks"]} == {

@@ -1,0 +1,129 @@
+"""`account` knows the messages that `load` published."""
+
+import os
+import shutil
+import subprocess
+import sys
+
+import pytest
+
+from celery_accounting.event import compose
+from comun.errors import ConfigurationError
+from comun.installation import ROOT
+from experimento.account.journals import Journals
+from experimento.account.segments import LOAD_FOLDER
+from experimento.exits import Exit
+from experimento.runs import records
+from experimento.supervision import broker as embedded
+from experimento.system.reading import read
+from experimento.workload.client import ask_once
+from tests.support.broker_process import BrokerProcess
+from tests.support.evidence import application, declare, run_account, write_experiment, write_journal
+from tests.support.waiting import free_port
+
+RUN = ("received", "started", "finished")
+
+
+@pytest.fixture
+def tcp_url(tmp_path):
+    process = BrokerProcess(embedded.prepare(tmp_path, free_port()))
+    process.start()
+    yield process.broker.tcp_url
+    process.kill()
+
+
+def publish(folder, broker_url, count):
+    """Publish tasks as `load` does, take them off the queue, and return their ids."""
+    system = read(write_experiment(folder, f"[put]\ntask = 'shop.pay'\n[app]\nbroker = '{broker_url}'"), {}.get)
+    declare(broker_url)
+    ids = [ask_once(system)[0].id for _number in range(count)]
+    with application(broker_url).connection_for_write() as connection:
+        assert connection.default_channel.queue_purge("celery") == count
+    return ids
+
+
+def test_the_shop_is_all_clear_after_a_load(tmp_path, tcp_url):
+    for name in ("shop.py", "experiment.toml"):
+        shutil.copy(ROOT / "examples" / "shop" / name, tmp_path)
+    environment = os.environ | {
+        "BROKER_URL": tcp_url,
+        "RUNS_DIR": str(tmp_path / "runs"),
+        "PATH": f"{os.path.dirname(sys.executable)}{os.pathsep}{os.environ['PATH']}",  # noqa: PTH120
+        "PYTHONPATH": str(ROOT),
+        "VAR_DIR": str(tmp_path / "var"),
+    }
+
+    def run(*words):
+        argv = [sys.executable, "-m", "experimento", *words]
+        return subprocess.run(argv, cwd=tmp_path, env=environment, capture_output=True, text=True, check=False)
+
+    argv = [sys.executable, "-m", "celery", "-A", "shop", "worker", "--pool=threads"]
+    loader = {"CELERY_LOADER": "celery_accounting.loader:Loader"}
+    with subprocess.Popen(argv, cwd=tmp_path, env=environment | loader) as worker:
+        try:  # without waiting for the worker, whose journal folder may not exist yet
+            load = run("load", "--experiment", "experiment.toml", "--rate", "10/s", "--duration", "1s")
+            (tmp_path / "runs").rename(tmp_path / "old runs")
+            accounts = [run("account")]  # from the load's journal
+            (tmp_path / "old runs").rename(tmp_path / "runs")
+            shutil.rmtree(tmp_path / "celery-accounting" / LOAD_FOLDER)
+            accounts.append(run("account", "--experiment", "experiment.toml"))  # from its records
+        finally:
+            worker.terminate()
+    assert load.returncode in (Exit.MET, Exit.INCONCLUSIVE), load.stdout + load.stderr
+    for account in accounts:
+        assert account.returncode == Exit.MET, account.stdout + account.stderr
+        assert "Nota" not in account.stdout
+
+
+@pytest.mark.parametrize(
+    ("received", "code", "fates"), [(3, Exit.MET, {"done": 3}), (2, Exit.BROKEN, {"done": 2, "lost": 1})]
+)
+def test_a_message_of_the_load_that_no_worker_received_is_lost(received, code, fates, tmp_path, broker_url):
+    ids = publish(tmp_path, broker_url, 3)
+    journal = write_journal(tmp_path, **dict.fromkeys(ids[:received], RUN))
+    assert run_account(tmp_path, journal, "--broker", broker_url)[::2] == (code, fates)
+
+
+def test_the_load_does_not_vouch_for_another_publisher(tmp_path, broker_url):
+    journal = write_journal(tmp_path, **dict.fromkeys([*publish(tmp_path, broker_url, 1), "other"], RUN))
+    code, output, _fates = run_account(tmp_path, journal, "--broker", broker_url)
+    assert code == Exit.INCONCLUSIVE
+    assert "falta la publicación de shop.pay" in output
+
+
+@pytest.mark.parametrize(
+    ("received", "code", "fates"),
+    [
+        ("ab", Exit.MET, {"done": 2}),
+        ("a", Exit.BROKEN, {"done": 1, "lost": 1}),
+        ("abx", Exit.INCONCLUSIVE, {"done": 3}),  # another publisher's journal is missing
+    ],
+)
+def test_the_records_of_a_load_stand_in_for_its_journal(received, code, fates, tmp_path, broker_url):
+    declare(broker_url)
+    for ids in ("ab", "yz"):  # the second load went to another deployment
+        (run := tmp_path / "runs" / ids).mkdir(parents=True)
+        records.write_document(run / records.PLAN, {"request": "shop.pay"})
+        with (run / "records.jsonl").open("w") as file:
+            records.write(file, [records.Record(name, 1, 1, 2, records.Outcome.ACCEPTED, None) for name in ids])
+    journal = write_journal(tmp_path, **dict.fromkeys(received, RUN))
+    assert run_account(tmp_path, journal, "--broker", broker_url, "--runs", tmp_path / "runs")[::2] == (code, fates)
+
+
+def test_the_loads_journal_is_not_the_applications(tmp_path, broker_url):
+    publish(tmp_path, broker_url, 1)
+    assert list((tmp_path / "celery-accounting" / LOAD_FOLDER).glob("*.tsv"))
+    with pytest.raises(ConfigurationError, match="no hay ningún diario"):
+        Journals((tmp_path / "celery-accounting",)).check()
+
+
+def test_a_secret_in_an_older_journal_reaches_no_report(tmp_path, broker_url):
+    declare(broker_url)
+    journal = write_journal(tmp_path, order=("published", "received", "started"))
+    error = "HTTPError: 403 for url: https://bank.example/pay?api_key=canary1234&n=1"
+    with (journal / "host.1.tsv").open("ab") as segment:
+        segment.write(compose("7.a", 4, 2**51, "failed", "order", "order", "", "order", "shop.pay", error))
+    reports = [word for suffix in ("html", "md", "xml") for word in ("--out", tmp_path / f"account.{suffix}")]
+    _code, output, _fates = run_account(tmp_path, journal, "--broker", broker_url, *reports)
+    assert "api_key=***" in output
+    assert not any("canary" in text for text in (output, *(path.read_text() for path in tmp_path.glob("account.*"))))
