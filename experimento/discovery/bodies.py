@@ -81,7 +81,8 @@ def add_fields(call: Call, options: Sequence[tuple[str, str]], folder: Path) -> 
         if charset := re.search(r"type=[^;]*(;\s*charset=[^;]*)", field[4]):
             extras["type"] += charset[1]
         if unsupported := re.search(r";\s*(headers|encoder)=", field[4]):
-            raise ConfigurationError(_("no se admite la opción {option} de curl", option=f"-F …;{unsupported[1]}="))
+            spelling = f"-F …;{unsupported[1]}="
+            raise ConfigurationError(_("no se admite la opción {option} de curl", option=spelling))
         if field[1] != "@":
             call.parts.append({"name": name, "content": _text_of(folder, text) if field[1] else text, **extras})
             continue

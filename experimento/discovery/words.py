@@ -15,7 +15,7 @@ _IS_POWERSHELL = re.compile(  # a backtick that continues a line, or curl.exe wi
     r"""|\A\s*curl\.exe\s(?!.*(?:\\\n|\^"))(?:[^']*?`"|.*?\$\{?env:|(?!.*\$')[^"']*+')""",
     re.DOTALL,
 )
-_NEXT_CMD = re.compile(r"(?:\s&&?\s*|(?<!\^)\n\s*)(?=curl(?:\.exe)?\s)")
+_NEXT_CMD = re.compile(r"(?:\s&&?\s*|(?<!\^)\n[ \t]*+)(?=curl(?:\.exe)?\s)")
 _CMD_TOKEN = re.compile(r'(\\*)"|\\\\|.', re.DOTALL)
 _BASH_TOKEN = re.compile(
     r"""(?P<joined>(?<=\S)\\\n(?=[^\s-]))|(?P<blank>[ \t\u00a0]+|\\[ \t]*\n|\\(?=[ \t]+-))
