@@ -1,6 +1,5 @@
 """An HTTP witness that fetches one URL per request."""
 
-import json
 import re
 import uuid
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -11,6 +10,7 @@ from typing import TYPE_CHECKING
 from urllib.parse import quote
 
 from comun.errors import StoreUnavailable
+from comun.http.conditions import MISSING, parse_json
 from comun.i18n.language import _
 from comun.inputs.id_spelling import TEXT_FORMS, Form, as_uuid, canonical
 from experimento.account.effects import Ask, Effects
@@ -121,8 +121,4 @@ def _ambiguity(response: "Response") -> str:
 
 
 def _is_json(body: bytes) -> bool:
-    try:
-        json.loads(body)
-    except (ValueError, RecursionError):
-        return False
-    return True
+    return parse_json(body, MISSING) is not MISSING

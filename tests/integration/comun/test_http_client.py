@@ -229,6 +229,12 @@ def test_a_redirect_to_another_origin_is_neither_followed_nor_a_failure():
     assert record.reason.endswith(other.url.removesuffix("/status"))
 
 
+def test_a_connection_that_the_request_asked_to_close_is_not_reused():
+    with answering(redirecting(308, "/new"), close=True) as server:
+        records = load(server.url, f'headers = {{Connection = "close"}}\n{ID_IN_BODY}', Closed(1, 5, 0))
+    assert [record.outcome for record in records] == [Outcome.ACCEPTED] * 5
+
+
 def test_an_expected_redirect_is_not_followed():
     with answering(redirecting(303, "/new")) as server:
         assert load(server.url, f"{OWN_ID}\n[request]\nstatus = [303]")[0].outcome is Outcome.ACCEPTED
