@@ -21,12 +21,13 @@ from typing import Any
 from celery import signals, states
 from celery.exceptions import Ignore, MaxRetriesExceededError, Reject
 
+from celery_accounting import settings
 from celery_accounting.canvas import chord_bodies, successors
 from celery_accounting.delivery import consumed, describe
 from celery_accounting.event import BROADCAST, ETA, IGNORED, REDELIVERED, REPLACED, REQUEUED, Kind
 from celery_accounting.identity import HEADER, belongs_to, carried_by, current
 from celery_accounting.journal import Journal
-from celery_accounting.masking import list_secrets, mask_message
+from celery_accounting.masking import mask_message
 from celery_accounting.worker_record import WorkerRecord
 
 LONGEST_TEXT = 200  # maximum characters of an exception message
@@ -252,7 +253,7 @@ class Receivers:
     @cached_property
     def _secrets(self) -> list[str]:
         """Read at the first failure, when the application has loaded its own `.env` file."""
-        return list_secrets(os.environ)
+        return settings.list_own_secrets()
 
     def _in_words(self, exc: BaseException | None, reason: object = None) -> str:
         """Format an exception as `Type: message`, without credentials. `reason` replaces the message."""

@@ -7,6 +7,8 @@ import os
 from dataclasses import dataclass
 from pathlib import Path
 
+from celery_accounting.masking import list_secrets
+
 SEGMENTS = 8  # files per host
 SEGMENT_SIZE = 32 * 1024 * 1024  # bytes
 
@@ -37,6 +39,11 @@ def load(
         exception_texts=exceptions == "text",  # any other value omits messages, so a typo cannot leak secrets
         id_from=os.environ.get("CELERY_ACCOUNTING_ID", ""),
     )
+
+
+def list_own_secrets() -> list[str]:
+    """Return the credentials in this process's environment."""
+    return list_secrets(os.environ)
 
 
 def _number(variable: str, default: int) -> int:

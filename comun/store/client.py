@@ -15,7 +15,6 @@ from redis.retry import Retry
 from comun.errors import StoreUnavailable
 from comun.i18n.language import _
 from comun.reasons import reason
-from comun.secrets import mask_url
 from comun.store.sentinel import SentinelLoginRefused, way_to
 
 OUTBOX = "suite:outbox"  # sorted set: id → time of the next attempt by CLOCK, microseconds
@@ -116,9 +115,6 @@ def translated() -> Iterator[None]:
         raise
     except _CONNECTION_ERRORS as exc:
         raise StoreUnavailable(_("el broker no responde: {why}", why=_why(exc))) from exc
-
-
-masked = mask_url  # its released name
 
 
 def _why(exc: redis.RedisError) -> str:

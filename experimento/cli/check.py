@@ -70,10 +70,10 @@ def _run_checks(system: System, settings: Settings, wait: float) -> Iterator[Sai
     yield True, _("{path}: válido", path=system.file)
     _wait_until_reachable(system, wait)
     for number, step in enumerate(system.tables.setup, 1):
-        label = f"[[setup]] {number} ({step.method} {system.session.hide(urlsplit(step.url).path) or '/'})"
+        label = f"[[setup]] {number} ({step.method} {clean(urlsplit(step.url).path) or '/'})"
         yield True, _("{step}: captura {names}", step=label, names=", ".join(step.capture)) if step.capture else label
     record, body = ask_once(system)
-    answer = clean(system.session.hide(body.decode(errors="replace")), _SHOWN)
+    answer = clean(body.decode(errors="replace"), _SHOWN)
     if record.outcome is not Outcome.ACCEPTED or record.id is None:
         why = record.reason or _("no lleva el id donde dice [request.id]")
         yield False, _("[put] {asked}: {why}. Respuesta: {answer}", asked=system.asked, why=why, answer=answer or "—")

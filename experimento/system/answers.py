@@ -5,7 +5,7 @@ import re
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
-from comun.http.conditions import MISSING, decode_text, find_mismatch, json_matches, value_at
+from comun.http.conditions import MISSING, decode_text, find_mismatch, value_at
 from comun.http.conditions import parse_json as parse_json  # noqa: PLC0414 a public name of this module
 from comun.i18n.language import _
 from comun.text import clean
@@ -16,7 +16,6 @@ REASON_KEPT = 200  # characters
 _VALUE_KEPT = 60  # characters
 ACCEPTED = 202  # RFC 9110: accepted even if the response has no id
 _USUAL = (0, 200, 201, ACCEPTED, 204)  # 0 is a command's exit code
-at, stands = value_at, json_matches  # released names
 
 
 class Answer(NamedTuple):

@@ -4,15 +4,11 @@ import json
 import re
 from collections.abc import Mapping
 
-from comun.i18n.language import _
-from comun.inputs.variables import REFERENCE, Escape, Lookup, in_query, in_url, substitute
-from comun.secrets import is_secret as is_secret  # noqa: PLC0414 - a released name of this module
+from comun.inputs.variables import Escape, Lookup, in_query, in_url, substitute
 from experimento.system import shell
 
-MAX_VARIABLES = 1_000  # in one value
-SHORTEST_SECRET = 6  # characters; masking a shorter value would garble other text
-_SHELL = {("put", "command"), ("witness", "command"), ("process", "start")}
-_SHELL |= {("fault", "inject"), ("fault", "undo"), ("monitor", "command")}
+SHELL_KEYS = {("put", "command"), ("witness", "command"), ("process", "start")}
+SHELL_KEYS |= {("fault", "inject"), ("fault", "undo"), ("monitor", "command")}
 BODIES = (("put", "body"), ("setup", "body"))
 _FILLED = {"url", "token", "headers", "cookies", "body", "form"}  # keys of a request that take `{placeholders}`
 _JSON_STRING = re.compile(r'"(?:[^"\\]|\\.)*+"', re.DOTALL)
@@ -28,10 +24,8 @@ def expand(text: str, keys: tuple[str, ...], lookup: Lookup, content_type: str =
 
     `content_type` is that of the request. A default is part of the file and is not escaped.
     """
-    if sum(not reference["literal"] for reference in REFERENCE.finditer(text)) > MAX_VARIABLES:
-        raise ValueError(_("un valor puede llevar {most} variables como máximo", most=MAX_VARIABLES))
     protect = _hide_braces if _takes_placeholders(keys) else str
-    if keys in _SHELL:
+    if keys in SHELL_KEYS:
         return shell.expand(text, lookup, protect)
     escape = _body_escape(text, content_type.lower()) if keys in BODIES else _ESCAPES.get(keys)
     return substitute(text, lookup, escape, protect)

@@ -8,8 +8,8 @@ from typing import Annotated, Self
 from pydantic import Field, model_validator
 
 from comun.i18n.language import _
+from comun.inputs.typed_file import Scalar, Table
 from experimento.runs.records import NAME, NAME_RULE
-from experimento.system.table import Scalar, Table
 from experimento.system.values import Address, Command, Count, Expression, Pointer, PositiveTime
 
 COMPONENT = "{component}"  # placeholder for the process or component that a fault breaks

@@ -12,10 +12,10 @@ from urllib.parse import quote, quote_plus, urlencode
 from comun import files
 from comun.errors import ConfigurationError
 from comun.i18n.language import _
+from comun.inputs.typed_file import Scalar
 from comun.inputs.variables import LITERAL
 from experimento.system.expansion import is_json_text
 from experimento.system.http_tables import PLACEHOLDER, FormPart, HttpRequest, Upload
-from experimento.system.table import Scalar
 
 FORM = "application/x-www-form-urlencoded"
 UPLOAD_LIMIT = 256 << 20  # bytes of one file; it is kept in memory

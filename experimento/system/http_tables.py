@@ -9,7 +9,7 @@ from typing import Annotated, Any, Literal, Self, get_args
 from pydantic import BeforeValidator, Field, model_validator
 
 from comun.i18n.language import _
-from experimento.system.table import Scalar, Table
+from comun.inputs.typed_file import Scalar, Table
 from experimento.system.values import Address, Boolean, Count, Expression, Pointer, any_case
 
 PLACEHOLDER = re.compile(r"\{([A-Za-z_]\w*)\}", re.ASCII)  # `{id}`, or the name of a captured value

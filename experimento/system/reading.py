@@ -159,7 +159,7 @@ class _ExperimentFile(TypedFile):
         return name in self.stored
 
     def is_shell_source(self, key_path: KeyPath) -> bool:
-        return _drop_table_index(key_path) in expansion._SHELL
+        return _drop_table_index(key_path) in expansion.SHELL_KEYS
 
     def allows_null(self, key_path: KeyPath) -> bool:
         return _drop_table_index(key_path)[:2] in _DATA

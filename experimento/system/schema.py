@@ -14,6 +14,7 @@ from pydantic import Field, model_validator
 
 from comun.errors import ConfigurationError
 from comun.i18n.language import _
+from comun.inputs.typed_file import Scalar, Table
 from comun.messages import DEADLINE
 from experimento.judgement import requirements
 from experimento.runs.latency import END_TO_END, GET
@@ -21,8 +22,6 @@ from experimento.runs.records import NAME, NAME_RULE
 from experimento.stats import outage
 from experimento.system.fault_tables import CommandFault, Monitor
 from experimento.system.http_tables import PLACEHOLDER, HttpRequest, Setup
-from experimento.system.table import Scalar as Scalar  # noqa: PLC0414 - a released name of this module
-from experimento.system.table import Table as Table  # noqa: PLC0414
 from experimento.system.values import (
     Address,
     Boolean,

@@ -6,11 +6,11 @@ from pathlib import Path
 from urllib.parse import quote, unquote
 
 from comun.errors import ConfigurationError
+from comun.http.conditions import json_matches
 from comun.i18n.language import _
 from experimento.account.brokers.address import BrokerAddress
 from experimento.account.witnesses import Ask, by_command, by_file, by_redis, by_sql, by_url, result_backend
 from experimento.account.witnesses.url import AT_ONCE, TIMEOUT
-from experimento.system.answers import stands
 from experimento.system.http_tables import HttpRequest
 from experimento.system.schema import Witness
 from experimento.system.session import Session
@@ -55,7 +55,7 @@ def effects_of(witness: Witness, folder: Path, session: Session | None = None) -
         raise ConfigurationError(_("el libro de registro de la suite lo concilia: python -m experimento verify"))
     table = HttpRequest(**witness.model_dump(include={"url", "headers", "token", "cookies", "insecure"}))
     get_all = partial((session or Session()).fetch_all, table=table, timeout=TIMEOUT, at_once=AT_ONCE)
-    return by_url(witness.url, lambda body: stands(witness.where, body), get_all=get_all)
+    return by_url(witness.url, lambda body: json_matches(witness.where, body), get_all=get_all)
 
 
 def database_of(address: str, folder: Path) -> str:

@@ -129,8 +129,9 @@ def test_the_environment_is_read_for_the_settings_and_for_the_language_only(modu
 def test_no_module_of_a_role_is_named_like_an_installed_one(modules: list[Module]) -> None:
     """A role's folder comes first on the path of `cd monitor && celery -A app.celery worker`."""
     elsewhere = [entry for entry in sys.path if Path(entry or ".").resolve() != ROOT]
-    names = {module.path.stem: str(module) for module in modules if module.package in ROLES} | {r: r for r in PACKAGES}
-    del names["__init__"]
+    top = [path for role in ROLES for path in (*(ROOT / role).glob("*.py"), *(ROOT / role).glob("*/__init__.py"))]
+    names = {path.parent.name if path.stem == "__init__" else path.stem: str(path) for path in top}
+    names = {name: where for name, where in names.items() if name not in ROLES} | {name: name for name in PACKAGES}
     taken = {
         where
         for name, where in names.items()

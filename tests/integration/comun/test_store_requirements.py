@@ -6,6 +6,7 @@ import redis
 from comun import store
 from comun.config.settings import Settings
 from comun.errors import ConfigurationError, StoreUnavailable
+from comun.secrets import mask_url
 from comun.store import requirements as store_requirements
 from tests.support.servers import redis_server
 from tests.support.waiting import free_port
@@ -103,7 +104,7 @@ def test_a_sentinel_that_requires_a_password_leads_to_the_primary(port, sentinel
     user(port, "~* &* +@all")
     settings = Settings.load({"BROKER_URL": url.format(sentinel)})
     assert store.connect(settings.store).info("server")["tcp_port"] == port
-    assert "password" not in store.masked(settings.store) + str(settings.shown())
+    assert "password" not in mask_url(settings.store) + str(settings.shown())
 
 
 @pytest.mark.parametrize("option", ["", "&sentinel_password=wrong"])

@@ -10,6 +10,7 @@ from comun.errors import StoreUnavailable
 from comun.messaging import queues
 from comun.messaging.queues import Lists
 from comun.messaging.rabbitmq import Exchanged
+from comun.secrets import mask_url
 
 
 def failed(cause: Exception) -> redis.ConnectionError:
@@ -48,7 +49,7 @@ def test_why_a_broker_does_not_answer_is_said_in_words(error: redis.RedisError, 
     ],
 )
 def test_an_address_is_shown_without_what_is_secret(url: str, shown: str) -> None:
-    assert store.masked(url) == shown
+    assert mask_url(url) == shown
 
 
 def test_an_address_says_who_has_the_queues() -> None:
