@@ -79,7 +79,7 @@ refusal = guard(
 beat = heartbeat.of_server(bus.store, Role.API.id)
 protect(app, refusal=refusal, beat=beat)
 # Both look up `app` for each request, so that `app = Middleware(app)` takes effect.
-server = front(LateBound(lambda: app), refusal=refusal, accept=intake.accept_async, beat=beat)
+server = front(LateBound(lambda: app), accept=intake.accept_async, beat=beat, has_shortcut=settings.monitor_shortcut)
 application = flask_cli_app(LateBound(lambda: app))  # `flask run` uses this if `app` is no longer a Flask object
 
 # Add your own routes, hooks, middleware and tasks here.

@@ -63,18 +63,37 @@ _DETAILS = {
 _UNEXPECTED = N_("Error inesperado; consta en el registro del servidor.")
 
 
-def protect(app: Flask, *, refusal: Guard, beat: Callable[[object], object]) -> None:
+class EnvironHook:
+    """A `before_request` hook whose function takes the WSGI environment, so that the shortcut can call it too."""
+
+    def __init__(self, function: Callable[[Environ], Any]) -> None:
+        self.function = function
+
+    def __call__(self) -> Any:
+        return self.function(request.environ)
+
+
+def protect(
+    app: Flask,
+    *,
+    refusal: Guard | None = None,
+    beat: Callable[[object], object] = bool,
+    token: str = "",
+    allow_public: bool = False,
+) -> None:
     """Install the access guard and the WSGI middleware on an application.
 
     The guard is the first `before_request` hook, so no other hook can respond before it. Error handlers,
-    `after_request` hooks and signals still run for a refused request.
+    `after_request` hooks and signals still run for a refused request. Without `refusal`, the guard is that of `token`
+    and `allow_public`.
     """
+    find_refusal = refusal or guard(token=token, allow_public=allow_public)
 
-    def refuse() -> None:
-        if refused := refusal(request.environ):
-            raise refused
+    def refuse(environ: Environ) -> None:
+        if error := find_refusal(environ):
+            raise error
 
-    app.before_request_funcs.setdefault(None, []).insert(0, refuse)
+    app.before_request_funcs.setdefault(None, []).insert(0, EnvironHook(refuse))
     app.wsgi_app = door(app.wsgi_app, beat=beat, restrict_html=False)  # type: ignore[method-assign, assignment]
 
 

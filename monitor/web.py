@@ -6,11 +6,12 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from datetime import UTC, datetime
-from functools import cache
+from functools import cache, partial
 from typing import Any
 
-from flask import Flask, Response, jsonify, request
-from werkzeug.exceptions import BadRequest, Conflict, MethodNotAllowed, NotFound
+from flask import Flask, Response, jsonify, request  # noqa: F401 `request` is for your own hooks and routes
+from flask.typing import ResponseReturnValue
+from werkzeug.exceptions import BadRequest, Conflict, NotFound
 
 from comun.config.targets import DEFAULT, NO_TARGETS, Target, Targets
 from comun.errors import ConfigurationError, MalformedMessage, StoreUnavailable
@@ -21,6 +22,7 @@ from comun.messages import Check, Status
 from comun.store.outbox import Outbox
 from comun.store.target_calls import TargetCalls
 from comun.text import clean
+from monitor.check_view import Accept, CheckView, Query, read_query
 from monitor.intake import Intake
 from monitor.middleware import accepted, handle_error, problem
 from monitor.results import Results
@@ -56,21 +58,20 @@ def create_app(
     seats = threading.Semaphore(WAITERS)
 
     @app.get("/status")
-    def request_check() -> Response:
-        if request.method == "HEAD":  # Flask routes HEAD to GET views, but HEAD must not create a check
-            raise MethodNotAllowed(valid_methods=["GET"])
-        wait = _wait_asked_for()
-        name = request.args.get("target")
+    @partial(CheckView, intake)
+    async def request_check(query: Query, accept: Accept) -> ResponseReturnValue:
+        """Without a query, `up` runs this on its event loop, where it must not block (docs/performance.md)."""
+        wait = _parse_wait(query) if query else None
+        name = query.get("target")
         if name is None or name == DEFAULT:
-            check_id = intake.accept()
+            check_id = await accept()
         elif target := targets.named(name):
             _refuse_pending(target, calls)
             (check_id,) = intake.accept_for([target.key])
         else:
             raise NotFound(f"No hay ningún destino llamado «{clean(name, 64)}».")
         if wait is None:
-            body, headers = accepted(check_id, name or "")
-            return Response(body, headers=headers)
+            return accepted(check_id, name or "")
         if not seats.acquire(blocking=False):
             return _answer(check_id, None, targets)
         try:
@@ -118,10 +119,12 @@ def create_app(
 
 def only(*known: str) -> None:
     """Raise BadRequest if the request has a query parameter that is repeated or not in `known`."""
-    if unknown := set(request.args) - set(known):
+    _refuse_unknown(read_query(), *known)
+
+
+def _refuse_unknown(query: Query, *known: str) -> None:
+    if unknown := set(query) - set(known):
         raise BadRequest(_("Parámetro desconocido: {names}.", names=", ".join(sorted(unknown))))
-    if repeated := [name for name in request.args if len(request.args.getlist(name)) > 1]:
-        raise BadRequest(_("Parámetro repetido: {names}.", names=", ".join(repeated)))
 
 
 def wait_for(results: Results, check_id: str, seconds: float) -> Check | None:
@@ -167,9 +170,9 @@ def _valid(check_id: str) -> str:
         raise BadRequest(str(exc)) from exc
 
 
-def _wait_asked_for() -> float | None:
-    only("wait", "target")
-    text = request.args.get("wait")
+def _parse_wait(query: Query) -> float | None:
+    _refuse_unknown(query, "wait", "target")
+    text = query.get("wait")
     if text is None:
         return None
     try:

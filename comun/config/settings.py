@@ -107,6 +107,7 @@ class Settings:
     logs_kept: int = setting("LOGS_KEPT", 0, parsers.between(int, 0, 100_000))
     targets: str = setting("TARGETS", "", os.path.abspath)
     alert_urls: str = setting("ALERT_URLS", "", parsers.alert_urls, file="ALERT_URLS_FILE")
+    monitor_shortcut: bool = setting("MONITOR_SHORTCUT", True, parsers.yes_or_no)
 
     @property
     def has_store(self) -> bool:

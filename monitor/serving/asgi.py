@@ -3,13 +3,13 @@
 See decision 0027 and https://asgi.readthedocs.io/en/stable/specs/www.html.
 """
 
-from collections.abc import Awaitable, Callable
-from functools import cache
+from collections.abc import Callable
 
 from flask import Flask
 
-from monitor.middleware import CHECKS, Guard, Wsgi, accepted, problem, with_our_headers
-from monitor.serving.bridge import Asgi, Message, Receive, Send, bridge, encode_headers, environ_of
+from monitor.check_view import EARLIER_OUTCOME, Accept
+from monitor.middleware import CHECKS, Guard, Wsgi
+from monitor.serving.bridge import EXTRA_ENVIRON, Asgi, Message, Receive, Send, bridge, encode_headers, environ_of
 from monitor.serving.shortcut import Shortcut
 from monitor.serving.threads import THREADS
 
@@ -19,38 +19,33 @@ PLAIN = (CHECKS, "GET", b"")
 
 
 def front(
-    wsgi: Wsgi, *, refusal: Guard, accept: Callable[[], Awaitable[str]], beat: Callable[[object], object]
+    wsgi: Wsgi,
+    *,
+    refusal: Guard | None = None,
+    accept: Accept,
+    beat: Callable[[object], object],
+    has_shortcut: bool = True,
 ) -> Asgi:
     """Return the ASGI application that serves `wsgi` in threads.
 
-    While `wsgi` is a `LateBound` of the unmodified application, a `GET /status` without a query is answered on the
-    event loop instead: with the view's own functions, and byte for byte as the view would.
+    While `wsgi` is a `LateBound` of an application without extensions, a `GET /status` without a query is answered on
+    the event loop instead. The shortcut uses the application's own guard, so `refusal` is not needed.
     """
     through_flask = bridge(wsgi)
-    shortcut = Shortcut(wsgi, accept, refusal)
+    shortcut = Shortcut(wsgi, accept, refusal) if has_shortcut else None
 
-    @cache
-    def our_headers() -> list[tuple[bytes, bytes]]:
-        return encode_headers(with_our_headers(CHECKS, "200 OK", [], None))
-
-    async def answer(scope: Message, receive: Receive, send: Send) -> None:
+    async def serve(scope: Message, receive: Receive, send: Send) -> None:
         beat(scope["server"][1])  # here too, since a user's middleware may bypass ours
         is_plain = (scope["path"], scope["method"], scope["query_string"]) == PLAIN
-        if not is_plain or not shortcut(environ := environ_of(scope)) or refusal(environ):
-            await through_flask(scope, receive, send)
-            return
-        status = 200
-        try:
-            body, headers = accepted(await accept())
-        except Exception as exc:  # noqa: BLE001 the equivalent of Flask's error handler
-            response = problem(exc)
-            status, body, headers = response.status_code, response.data, list(response.headers)
-        await send(
-            {"type": "http.response.start", "status": status, "headers": encode_headers(headers) + our_headers()}
-        )
-        await send({"type": "http.response.body", "body": body})
+        if is_plain and shortcut and shortcut(environ := environ_of(scope)):
+            if response := await shortcut.respond(environ):
+                await send({"type": "http.response.start", "status": 200, "headers": encode_headers(response[1])})
+                await send({"type": "http.response.body", "body": response[0]})
+                return
+            scope = {**scope, EXTRA_ENVIRON: {EARLIER_OUTCOME: environ.get(EARLIER_OUTCOME)}}
+        await through_flask(scope, receive, send)
 
-    return answer
+    return serve
 
 
 def flask_cli_app(wsgi: Wsgi) -> Flask:

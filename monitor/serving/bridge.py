@@ -30,6 +30,9 @@ class ClientGone(ConnectionError):
     """Raised in a request's thread when the client has closed the connection."""
 
 
+EXTRA_ENVIRON = "monitor.environ"  # key of a scope: more entries for its WSGI environment
+
+
 def bridge(wsgi: Wsgi, pool: ThreadPool | None = None) -> Asgi:
     """Return an ASGI application that calls `wsgi` in the threads of a pool."""
     submit = (pool or ThreadPool()).submit
@@ -67,6 +70,8 @@ def environ_of(scope: Message) -> Environ:
         "wsgi.multiprocess": True,
         "wsgi.run_once": False,
     }
+    if EXTRA_ENVIRON in scope:
+        environ |= scope[EXTRA_ENVIRON]
     for name, value in scope["headers"]:
         if key := _environ_key(name):
             text = value.decode("latin-1")

@@ -1,33 +1,33 @@
-"""Decide whether `GET /status` may bypass Flask, which is safe only while the application is unmodified.
+"""Answer a plain check, a `GET /status` without a query string, on the event loop.
 
-A "plain check" is a `GET /status` without a query string. The application is compared with an allowlist of harmless
-changes, so any unknown change turns the shortcut off.
+The shortcut runs the application's own middleware, guard and handler, so an edit to them applies with and without it.
+It skips only Flask's dispatch, and turns itself off if anything is attached to that, or needs Flask's context.
 """
 
 import asyncio
 import inspect
 import logging
+import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import suppress
 from functools import lru_cache
-from types import FunctionType, MethodType
-from typing import Any, cast
+from types import FunctionType, MappingProxyType, MethodType
+from typing import Any, NoReturn
 
 import flask
 from flask import Flask
 from flask.ctx import AppContext, RequestContext
+from flask.globals import _cv_app, _cv_request
 from flask.sessions import SecureCookieSessionInterface
 from werkzeug.exceptions import HTTPException
 
 from comun.i18n.language import _
+from monitor.check_view import EARLIER_OUTCOME, Accept, CheckView, Query
 from monitor.intake import Intake
-from monitor.middleware import CHECKS, Environ, Guard, Start, Wsgi
-from monitor.serving.fingerprint import fingerprint, is_library
+from monitor.middleware import CHECKS, Environ, EnvironHook, Guard, Start, Wsgi, door, handle_error
 
 log = logging.getLogger(__name__)
-# Fingerprint of the view, middleware, guard, error handler and `Intake.accept`, whose behaviour `asgi.py` reproduces.
-# Update it only if the shortcut still responds as they do. `tests/unit/monitor/test_shortcut.py` shows the new value.
-VERIFIED_SOURCE = "830aaea5691d457f"
+_NO_QUERY: Query = MappingProxyType({})
+_OWN_PACKAGES = frozenset({*sys.stdlib_module_names, "flask", "werkzeug"})  # those that define Flask's methods
 
 # Attributes of the application that a plain check does not use, or that are examined separately.
 _EXEMPT_ATTRIBUTES = frozenset(
@@ -74,24 +74,48 @@ class LateBound:
         return self.resolve()(environ, start_response)
 
 
-class Shortcut:
-    """A predicate on a plain check's WSGI environment: may this request bypass Flask?
+class _NeedsContext(BaseException):
+    """Raised when code uses Flask's context in the shortcut. No `except Exception` of that code may swallow it."""
 
-    Call it on the event loop. Once it detects a modification, the shortcut stays off. `wsgi` serves all other requests;
-    `accept` and `refusal` are the functions that the shortcut calls.
+
+class _ContextTrap:
+    """Stands in for Flask's contexts. Without it, `if has_request_context(): authenticate()` would be skipped."""
+
+    is_sprung = False
+
+    def __getattr__(self, name: str) -> NoReturn:
+        self.is_sprung = True
+        raise _NeedsContext
+
+
+class _Dispatch(list[bytes]):
+    """The body that the middleware gets in place of Flask's. It keeps the middleware's `start_response`."""
+
+    def __init__(self, _environ: Environ, start_response: Start) -> None:
+        self.start_response = start_response
+
+
+class Shortcut:
+    """Calling it with a plain check's WSGI environment tells whether that request may bypass Flask.
+
+    Use it on the event loop. Once it is off, it stays off. `wsgi` serves all other requests, and `accept` is the
+    intake's `accept_async`. `refusal` is not needed: the guard is the application's own.
     """
 
-    def __init__(self, wsgi: Wsgi, accept: object, refusal: Guard) -> None:
+    _view: CheckView
+    _guard: EnvironHook
+
+    def __init__(self, wsgi: Wsgi, accept: Accept, refusal: Guard | None = None) -> None:
         self._current_app = wsgi.resolve if type(wsgi) is LateBound else lambda: wsgi
-        self._accept, self._refusal = accept, refusal
+        self._accept = accept
+        self._middleware = door(_Dispatch, beat=bool, restrict_html=False)
+        self._trap: Any = _ContextTrap()
         self._is_off = self._is_compared = False
         self._app: Any = None
         # The containers that the last inspection depended on, and their contents at that time.
         self._watched: list[Any] = []
         self._contents: list[Any] | None = None
         self._is_routed = lru_cache(256)(self._routes_to_view)
-        with suppress(Exception):  # read the source now, before the files can be edited
-            source_digest(cast(Flask, self._current_app()))
 
     def __call__(self, environ: Environ) -> bool:
         if self._is_off:
@@ -102,9 +126,45 @@ class Shortcut:
                 return self._is_routed(environ.get("HTTP_HOST"))
         except Exception as exc:  # noqa: BLE001 treat an application that cannot be inspected as modified
             difference = repr(exc)
-        self._is_off = True
-        log.warning(_("GET /status pasa por Flask, sin el atajo: la aplicación cambió ({change}).", change=difference))
+        self._turn_off(difference)
         return False
+
+    async def respond(self, environ: Environ) -> tuple[bytes, list[tuple[str, str]]] | None:
+        """Return the body and headers of a 200 response, or None if Flask must answer, as it does every error.
+
+        The outcome of accepting the check is kept in `environ`, so that Flask does not accept a second one.
+        """
+
+        async def accept() -> str:
+            try:
+                check_id = environ[EARLIER_OUTCOME] = await self._accept()
+            except Exception as exc:
+                environ[EARLIER_OUTCOME] = exc
+                raise
+            return check_id
+
+        tokens = _cv_app.set(self._trap), _cv_request.set(self._trap)
+        try:
+            dispatch = self._middleware(environ, _return_headers)
+            if type(dispatch) is not _Dispatch or self._guard.function(environ) is not None:
+                return None
+            match await self._view.handler(_NO_QUERY, accept):
+                case bytes(body), list(headers) if not self._trap.is_sprung:
+                    return body, dispatch.start_response("200 OK", headers)
+            self._turn_off("request_check")  # only Flask can make a response of anything else
+        except (Exception, _NeedsContext):  # noqa: BLE001, S110 Flask meets the same error, and handles it
+            pass
+        finally:
+            _cv_app.reset(tokens[0])
+            _cv_request.reset(tokens[1])
+            if self._trap.is_sprung:
+                self._turn_off("flask.request")
+        return None
+
+    def _turn_off(self, change: str) -> None:
+        if not self._is_off:
+            self._is_off = True
+            log.warning(_("GET /status pasa por Flask, sin el atajo: la aplicación cambió ({change}).", change=change))
 
     def _compare(self) -> str | None:
         """Inspect the application if it may have changed. The result holds for this event loop iteration.
@@ -145,16 +205,19 @@ class Shortcut:
         hooks = {name: _app_wide(getattr(app, name)) for name in _HOOKS}
         guards, handlers = hooks.pop("before_request_funcs"), hooks.pop("error_handler_spec")
         yield from (f"app.{name}" for name, callbacks in hooks.items() if callbacks)
-        if len(guards) != 1 or _variable(guards[0], "refusal") is not self._refusal:
+        if [type(guard) for guard in guards] != [EnvironHook]:
             yield "app.before_request_funcs"
-        if len(handlers) != 1 or list(handlers[0]) != [Exception]:
+        if handlers != [{Exception: handle_error}]:
             yield "app.error_handler_spec"
-        if _variable(app.wsgi_app, "flask") != MethodType(Flask.wsgi_app, app):
+        if _get_wrapped(app.wsgi_app, self._middleware) != MethodType(Flask.wsgi_app, app):
             yield "app.wsgi_app"
-        if source_digest(app) != VERIFIED_SOURCE:
-            yield _("código de la vista")
-        intake = _variable(app.view_functions[_endpoint(app, None)], "intake")
-        if type(intake) is not Intake or vars(intake).keys() & vars(Intake) or self._accept != intake.accept_async:
+        self._guard, view = guards[0], app.view_functions[_endpoint(app, None)]
+        if type(view) is not CheckView:
+            yield "app.view_functions"
+            return
+        self._view, intake = view, view.intake
+        is_patched = vars(intake).keys() & vars(Intake) or Intake.accept.__globals__["__name__"] != Intake.__module__
+        if type(intake) is not Intake or is_patched or self._accept != intake.accept_async:
             yield "intake"
 
     def _routes_to_view(self, host: str | None) -> bool:
@@ -165,12 +228,8 @@ class Shortcut:
             return False
 
 
-def source_digest(app: Flask) -> str:
-    """Return the fingerprint of the monitor's code that a plain check runs under Flask."""
-    view = app.view_functions[_endpoint(app, None)]
-    handler = app.error_handler_spec[None][None][Exception]
-    roots = (view, handler, app.wsgi_app, *app.before_request_funcs[None], Intake.accept, Intake.accept_async)
-    return fingerprint(roots)
+def _return_headers(_status: str, headers: list[tuple[str, str]]) -> list[tuple[str, str]]:
+    return headers
 
 
 def _endpoint(app: Flask, host: str | None) -> str:
@@ -188,9 +247,12 @@ def _app_wide(by_blueprint: Mapping[str | None, Any]) -> list[Any]:
     return list(filter(None, callbacks.values() if isinstance(callbacks, dict) else callbacks))
 
 
-def _variable(function: object, name: str) -> object:
-    """Return a variable of a function's closure, None if there is none."""
-    return inspect.getclosurevars(function).nonlocals.get(name) if type(function) is FunctionType else None
+def _get_wrapped(wsgi: object, middleware: Any) -> object:
+    """Return the application inside `wsgi` if that is another instance of our middleware, without its own guard."""
+    if type(wsgi) is not FunctionType or wsgi.__code__ is not middleware.__code__:
+        return None
+    variables = inspect.getclosurevars(wsgi).nonlocals
+    return None if variables["refusal"] else variables["flask"]
 
 
 def _changed_attributes(app: Flask) -> Iterator[str]:
@@ -214,5 +276,5 @@ def _patched_methods() -> Iterator[str]:
                 module = member.__globals__.get("__name__", "")  # `functools.wraps` copies `__module__`
             else:
                 module = member.__module__ if isinstance(member, type) else type(member).__module__
-            if not is_library(module):
+            if module.partition(".")[0] not in _OWN_PACKAGES:
                 yield f"{cls.__name__}.{name}"

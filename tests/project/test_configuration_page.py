@@ -10,12 +10,14 @@ VAR, RUNS, HERE = str(ROOT / "var"), str(ROOT / "runs"), str(Path())
 SAID = {  # defaults that a page puts in words
     "configuration.md": {
         "": "empty",
+        "True": "`yes`",
         VAR: "`var` in the project",
         RUNS: "`runs` in the project",
         HERE: "the working directory",
     },
     "es/configuration.md": {
         "": "vacío",
+        "True": "`sí`",
         VAR: "`var` del proyecto",
         RUNS: "`runs` del proyecto",
         HERE: "el directorio de trabajo",

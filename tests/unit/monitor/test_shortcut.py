@@ -1,10 +1,7 @@
 """The shortcut for `GET /status` turns itself off for every change that could affect the request."""
 
 import functools
-import importlib.util
-import os
-import subprocess
-import sys
+import json
 from pathlib import Path
 
 import flask
@@ -14,9 +11,10 @@ from flask.sessions import SecureCookieSessionInterface
 from flask_cors import CORS
 from werkzeug.middleware.proxy_fix import ProxyFix
 
-from comun.installation import ROOT
-from monitor import web
-from monitor.serving.shortcut import VERIFIED_SOURCE, source_digest
+from monitor import middleware, web
+from monitor.intake import Intake
+from monitor.serving.asgi import front
+from monitor.serving.shortcut import LateBound
 from tests.support.served import Served
 
 
@@ -85,17 +83,12 @@ def assert_off(served, caplog):
     assert [record.getMessage()[:26] for record in caplog.records] == ["GET /status pasa por Flask"]
 
 
-def test_the_shipped_source_is_the_verified_one():
-    """After an edit, make `monitor/serving/asgi.py` respond as the view does; only then update VERIFIED_SOURCE."""
-    assert source_digest(Served().app) == VERIFIED_SOURCE
-
-
-def test_the_launcher_assembles_the_verified_application(tmp_path):
-    """A callable that only the launcher passes to the view would change the digest, and turn the shortcut off."""
-    code = "import monitor.app as m, monitor.serving.shortcut as s; print(s.source_digest(m.app))"
-    environment = {**os.environ, "VAR_DIR": str(tmp_path)}
-    done = subprocess.run([sys.executable, "-c", code], cwd=ROOT, env=environment, capture_output=True, check=True)
-    assert done.stdout.decode().strip() == VERIFIED_SOURCE
+def test_the_setting_turns_the_shortcut_off():
+    served = Served()
+    served.server = front(
+        LateBound(lambda: served.app), accept=served.intake.accept_async, beat=bool, has_shortcut=False
+    )
+    assert (served.get().status, served.ways) == (200, ["flask"])
 
 
 @pytest.mark.parametrize("is_late", [False, True], ids=["at start", "after a check"])
@@ -142,8 +135,7 @@ def test_a_signal_receiver_turns_it_off(name, caplog):
         (Flask, "wsgi_app"),
         (Flask, "process_response"),
         (flask.ctx.RequestContext, "push"),
-        (web, "accepted"),
-        (web, "only"),
+        (Intake, "accept"),
     ],
 )
 def test_a_monkeypatch_turns_it_off(owner, name, caplog, monkeypatch):
@@ -164,27 +156,85 @@ def test_a_replaced_accept_turns_it_off(caplog):
     assert_off(served, caplog)
 
 
+def edit_module(module, old, new, monkeypatch):
+    """Give the module's functions the code of an edited source, as if the file had been changed before the start."""
+    source = Path(module.__file__).read_text()
+    assert source.count(old) == 1
+    edited = {}
+    exec(compile(source.replace(old, new), module.__file__, "exec"), edited)  # noqa: S102 the project's own source
+    monkeypatch.setattr(module, "flask", flask, raising=False)
+    for name in ("create_app", "protect", "door", "accepted"):
+        if name in edited:
+            monkeypatch.setattr(getattr(module, name), "__code__", edited[name].__code__)
+
+
+ACCEPT = "            check_id = await accept()\n"
+RETURN = 'return accepted(check_id, name or "")'
+ROUTE, ADAPTER = '    @app.get("/status")\n', "    @partial(CheckView, intake)\n"
+AUTHENTICATE = 'flask.request.headers.get("X-Key") or flask.abort(401)'
+GUARD, MIDDLEWARE = "        if error := find_refusal(environ):\n", "        language = language_of(environ)\n"
+
+
+@pytest.mark.parametrize(
+    ("module", "old", "new", "ways"),
+    [
+        (web, ACCEPT, "            check_id = (await accept()).upper()\n", ["shortcut"] * 2),
+        (middleware, '"id":"{check_id}"', '"id":"{check_id.upper()}"', ["shortcut"] * 2),
+        # The first request falls back to Flask with the check that it has.
+        (
+            web,
+            ACCEPT,
+            f"{ACCEPT}            request.path\n            check_id = check_id.upper()\n",
+            ["shortcut", "flask"],
+        ),
+        (web, RETURN, 'return {"id": check_id.upper()}', ["shortcut", "flask"]),
+        (web, RETURN, "return jsonify(id=check_id.upper())", ["shortcut", "flask"]),
+    ],
+)
+def test_an_edit_applies_to_a_plain_check_which_is_accepted_once(module, old, new, ways, monkeypatch):
+    edit_module(module, old, new, monkeypatch)
+    served = Served()
+    ids = [json.loads(served.get().body)["id"] for _ in range(2)]
+    assert (ids, served.ways) == ([check_id.upper() for check_id in ids], ways)
+
+
+@pytest.mark.parametrize(
+    ("module", "old", "new"),
+    [
+        (web, ACCEPT, f"            {AUTHENTICATE}\n{ACCEPT}"),
+        (web, ACCEPT, f"            if flask.has_request_context(): {AUTHENTICATE}\n{ACCEPT}"),
+        (web, ACCEPT, f"            if request: {AUTHENTICATE}\n{ACCEPT}"),
+        (web, ACCEPT, f"            with suppress(RuntimeError): {AUTHENTICATE}\n{ACCEPT}"),
+        (web, ROUTE, f"{ROUTE}    @(lambda view: lambda: ({AUTHENTICATE}) and view())\n"),
+        (web, ADAPTER, f"{ADAPTER}    @(lambda f: lambda *a: f(*a) if 'X-Key' in request.headers else ('', 401))\n"),
+        (web, "    return app\n", f"    app.before_request(lambda: ({AUTHENTICATE}) and None)\n    return app\n"),
+        (middleware, GUARD, f"        {AUTHENTICATE}\n{GUARD}"),
+        (middleware, GUARD, f"        if 'HTTP_X_KEY' not in environ: return '', 401\n{GUARD}"),
+        (
+            middleware,
+            MIDDLEWARE,
+            f"        if 'HTTP_X_KEY' not in environ: return Unauthorized()(environ, start_response)\n{MIDDLEWARE}",
+        ),
+    ],
+)
+def test_authentication_is_never_skipped_wherever_it_is_written(module, old, new, monkeypatch):
+    edit_module(module, old, new, monkeypatch)
+    served = Served()
+    assert [served.get().status for _ in range(2)] == [401, 401]
+    assert served.ways == []
+    assert served.get(headers=[(b"x-key", b"open")]).status == 200
+    assert (served.get().status, len(served.ways)) == (401, 1)
+
+
 @pytest.mark.parametrize(
     ("old", "new", "way"),
     [
-        ("check_id = intake.accept()", "check_id = intake.accept().upper()", "flask"),
-        ('    only("wait", "target")', '    only("wait", "target", "mine")', "flask"),  # a helper of the view
-        ('@app.get("/status")\n', '@app.get("/status")\n    @(lambda view: lambda: view())\n', "flask"),
-        ("    return app\n", "    app.before_request(lambda: None)\n    return app\n", "flask"),
         ("    return app\n", "    app.wsgi_app = app.wsgi_app.__call__\n    return app\n", "flask"),
         ("app = Flask(__name__)", 'app = type("Mine", (Flask,), {})(__name__)', "flask"),
         ("    return app\n", '    app.get("/mine")(lambda: "mine")\n    return app\n', "shortcut"),
-        ('ok=[_("proceso")], failing={})', "ok=[], failing={})", "shortcut"),  # another view
     ],
 )
-def test_an_edit_of_the_source_counts_if_a_check_could_run_it(old, new, way, tmp_path, monkeypatch):
-    source = Path(web.__file__).read_text()
-    assert source.count(old) == 1
-    (tmp_path / "edited.py").write_text(source.replace(old, new))
-    spec = importlib.util.spec_from_file_location("edited", tmp_path / "edited.py")
-    edited = importlib.util.module_from_spec(spec)
-    monkeypatch.setitem(sys.modules, "edited", edited)
-    spec.loader.exec_module(edited)
-    served = Served(create=edited.create_app)
-    assert served.get().status == 200
-    assert served.ways == [way]
+def test_an_edit_of_the_factory_counts_if_it_changes_the_dispatch(old, new, way, monkeypatch):
+    edit_module(web, old, new, monkeypatch)
+    served = Served()
+    assert (served.get().status, served.ways) == (200, [way])

@@ -1,0 +1,51 @@
+"""Adapt one handler of `GET /status` to Flask, so that the view and the shortcut (`serving/`) run the same code."""
+
+import inspect
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Any
+
+from flask import request
+from werkzeug.exceptions import BadRequest, MethodNotAllowed
+
+from comun.i18n.language import _
+from monitor.intake import Intake
+
+Query = Mapping[str, str]
+Accept = Callable[[], Awaitable[str]]  # accepts a check and returns its id
+Handler = Callable[[Query, Accept], Any]  # a coroutine function that returns what a Flask view returns
+# Key of the WSGI environment: the id or the error of a check that the shortcut accepted before it fell back to Flask.
+EARLIER_OUTCOME = "monitor.earlier_outcome"
+
+
+class CheckView:
+    """The Flask view of a handler. Put your own logic in the handler: the shortcut does not call the view."""
+
+    def __init__(self, intake: Intake, handler: Handler) -> None:
+        self.intake, self.handler = intake, handler
+        self.__name__ = handler.__name__  # Flask names the endpoint after it
+
+    def __call__(self) -> Any:
+        if request.method == "HEAD":  # Flask routes HEAD to GET views, but HEAD must not create a check
+            raise MethodNotAllowed(valid_methods=["GET"])
+        result = self.handler(read_query(), self._accept)
+        if not inspect.iscoroutine(result):  # a decorator has answered in the handler's place
+            return result
+        try:
+            result.send(None)  # it runs to its end, because `_accept` blocks this thread instead of suspending
+        except StopIteration as end:
+            return end.value
+        result.close()
+        raise RuntimeError("the handler of GET /status can await only `accept`")
+
+    async def _accept(self) -> str:
+        outcome = request.environ.pop(EARLIER_OUTCOME, None)
+        if isinstance(outcome, Exception):
+            raise outcome
+        return outcome or self.intake.accept()
+
+
+def read_query() -> Query:
+    """Return the request's query parameters. Raises BadRequest if one is repeated."""
+    if repeated := [name for name in request.args if len(request.args.getlist(name)) > 1]:
+        raise BadRequest(_("Parámetro repetido: {names}.", names=", ".join(repeated)))
+    return request.args.to_dict()
