@@ -3,8 +3,12 @@
 from dataclasses import dataclass, field
 from enum import StrEnum
 from functools import lru_cache
+from typing import Annotated
+
+from typing_extensions import TypedDict
 
 from comun.i18n.language import N_, _
+from comun.json_types import Keywords
 from comun.text import clean
 
 MAX_DETAIL = 200  # characters
@@ -41,6 +45,14 @@ class Code(StrEnum):
         return member
 
 
+class CauseJson(TypedDict):
+    """A cause as the HTTP API and the alerts show it."""
+
+    code: Annotated[str, Keywords(enum=[code.value for code in Code])]
+    detail: str
+    text: str
+
+
 @dataclass(frozen=True, slots=True)
 class Cause:
     """A code and its detail. The detail is masked, escaped and truncated here."""
@@ -60,7 +72,7 @@ class Cause:
         """Return the cause in the current language, such as `unexpected status code (HTTP 500)`."""
         return f"{_(self.code.text)} ({self.detail})" if self.detail else _(self.code.text)
 
-    def as_json(self) -> dict[str, str]:
+    def as_json(self) -> CauseJson:
         """Return the cause as the HTTP API shows it."""
         return {"code": self.code.value, "detail": self.detail, "text": self.describe()}
 

@@ -3,10 +3,38 @@
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from statistics import fmean
-from typing import Any
+from typing import Annotated
 
-from comun.causes import Cause
+from typing_extensions import TypedDict
+
+from comun.causes import Cause, CauseJson
+from comun.json_types import Amount, Count, Keywords
 from comun.messages import Status
+
+
+class IncidentJson(TypedDict):
+    """An incident as the HTTP API shows it."""
+
+    target: str
+    status: Annotated[str, Keywords(enum=("unavailable", "unanswered"))]
+    cause: CauseJson | None
+    first_failure: float
+    detected: Amount | None
+    recovered: Amount | None
+    closed: Amount | None
+    duration: Amount | None
+    unobserved: Amount | None
+    uptime_before: Amount | None
+
+
+class Reliability(TypedDict):
+    """MTTR and MTBF in seconds, with their sample sizes. A mean without a sample is None."""
+
+    incidents: Count
+    mttr: Amount | None
+    repairs: Count
+    mtbf: Amount | None
+    intervals: Count
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,11 +67,11 @@ class Incident:
     def overlaps(self, start: float, end: float) -> bool:
         return self.first_failure < end and (self.recovered is None or self.recovered >= start)
 
-    def as_json(self) -> dict[str, Any]:
+    def as_json(self) -> IncidentJson:
         return {
             "target": self.target,
             "status": self.status.name.lower(),
-            "cause": self.cause and self.cause.as_json(),
+            "cause": self.cause.as_json() if self.cause else None,
             "first_failure": self.first_failure,
             "detected": self.detected,
             "recovered": self.recovered,
@@ -65,8 +93,8 @@ def ordered(incidents: Iterable[Incident]) -> list[Incident]:
     return sorted(unique.values(), key=lambda incident: (not incident.is_open, -incident.first_failure))
 
 
-def reliability(incidents: Sequence[Incident]) -> dict[str, float | None]:
-    """Return MTTR and MTBF in seconds, with their sample sizes. A mean without a sample is None.
+def reliability(incidents: Sequence[Incident]) -> Reliability:
+    """Return the MTTR and MTBF of these incidents.
 
     MTTR is the mean duration of the closed incidents that were observed throughout. MTBF is the mean observed uptime
     between a recovery and the next first failure.

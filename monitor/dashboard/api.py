@@ -17,11 +17,12 @@ from comun.ids import key_of, requested_at
 from comun.messages import DEADLINE, Check, Status
 from comun.store.outbox import Outbox
 from monitor.dashboard import badges, history, pages, query, targets_api
-from monitor.dashboard.availability import METRICS, Share, verdict
+from monitor.dashboard.availability import Share, verdict
 from monitor.dashboard.metrics import TargetCollector
 from monitor.dashboard.openapi import document
 from monitor.dashboard.panel import Panel
 from monitor.dashboard.panel_state import describe
+from monitor.dashboard.responses import METRICS
 from monitor.dashboard.target_board import TargetBoard
 from monitor.observability.counter_store import RECENT, CounterStore
 from monitor.observability.journal import Journal
@@ -106,18 +107,18 @@ def _add_figures(api: Blueprint, sources: Sources, board: TargetBoard) -> None:
         _name, length = query.window("24h")
         end = query.whole("to", now + 1, 0, query.FARTHEST)
         start = query.whole("from", max(0, end - length), 0, query.FARTHEST)
-        plan = history.plan(start, end, now, sources.deadline, board.levels(target))
+        counters = board.counters[target.key]
+        plan = history.plan(start, end, now, sources.deadline, counters.levels)
         report = history.compose(
             plan,
-            board.chunks(target, plan.chunks),
+            counters.chunks(plan.chunks),
             sources.journal.events(),
-            sources.figures.watched_since() if target.is_default else None,
-            sketches=sources.figures.sketches(plan.sketched) if target.is_default else None,
+            None,
+            sketches=counters.sketches(plan.sketched),
             target=target.name,
             incidents=board.incidents(target),
         )
-        if not target.is_default:
-            report["unknown_seconds"] = board.unknown_seconds(plan.start, plan.end, now)
+        report["unknown_seconds"] = board.unknown_seconds(plan.start, plan.end, now)
         return jsonify(report)
 
     @api.get("/api/budget")

@@ -6,16 +6,16 @@ target's: the fraction of its answers that were "available".
 
 from collections.abc import Iterator, Mapping, Sequence
 from math import ceil
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from comun.messages import DEADLINE
 from comun.stats.intervals import ALPHA
 from comun.stats.sequential import Evidence
+from monitor.dashboard import responses
 from monitor.dashboard.intervals import exact
 from monitor.observability.time_buckets import LEVELS, Chunk, Count, Level, Span, cover, series, total
 
 WINDOWS = {"1m": 60, "5m": 300, "1h": 3_600, "24h": 86_400}
-METRICS = ("service", "reported")
 DECIDING = ("5m", "1h", "24h")  # windows on which a verdict may be based, shortest first
 _LOOKS = 86_400  # a viewer sees a new window every second; the error rate is split over a day of them
 
@@ -35,7 +35,7 @@ class Share(NamedTuple):
         """The exact (Clopper-Pearson) 95 % confidence interval, valid for a single reading."""
         return exact(self.good, self.total) if self.total else None
 
-    def as_json(self) -> dict[str, float | int | None]:
+    def as_json(self) -> responses.Share:
         low, high = self.interval or (None, None)
         return {"good": self.good, "total": self.total, "ratio": self.ratio, "low": low, "high": high}
 
@@ -60,10 +60,10 @@ class Measured(NamedTuple):
     counters: list[int]
 
     def share(self, metric: str) -> Share:
-        """Return the availability by one of METRICS."""
+        """Return the availability by one of `responses.METRICS`."""
         return self.reported if metric == "reported" else self.service
 
-    def as_json(self) -> dict[str, Any]:
+    def as_json(self) -> responses.Availability:
         return {
             "service": self.service.as_json(),
             "reported": self.reported.as_json(),

@@ -1,10 +1,10 @@
 """Availability badges, as SVG and as shields.io endpoint JSON."""
 
 from html import escape
-from typing import Any
 
 from comun.i18n.figures import THIN, percent
 from comun.i18n.language import _
+from monitor.dashboard import responses
 from monitor.dashboard.availability import Share
 
 CHARACTER = 6.2  # average character width in pixels of 11 px Verdana; textLength fits the text to it
@@ -49,7 +49,7 @@ def svg(window: str, share: Share, verdict: str, subject: str = "") -> str:
     )
 
 
-def shields(window: str, share: Share, verdict: str, subject: str = "") -> dict[str, Any]:
+def shields(window: str, share: Share, verdict: str, subject: str = "") -> responses.Shields:
     """Return the JSON described at https://shields.io/badges/endpoint-badge."""
     label, message = words(window, share, subject)
     colour = SHIELDS[verdict if share.total else "none"]

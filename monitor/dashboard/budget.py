@@ -4,10 +4,11 @@ Budget and burn rate are defined as in Google's The Site Reliability Workbook, c
 """
 
 from collections.abc import Mapping, Sequence
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from comun.messages import DEADLINE
 from comun.stats.intervals import Interval
+from monitor.dashboard import responses
 from monitor.dashboard.availability import Measured, Share, Window, measure, window
 from monitor.dashboard.intervals import exact
 from monitor.observability.time_buckets import LEVELS, Chunk, Level, chunks_of, finest
@@ -16,7 +17,6 @@ DAY = 86_400
 WINDOWS = {"7d": 7 * DAY, "30d": 30 * DAY}
 RECENT = {"1h": 3_600, "6h": 21_600}  # burn rate windows; the forecast uses the last one
 BLOCKS = 12  # blocks per burn rate window; their variance reveals outages (see docs/monitoring.md)
-OUTLOOKS = ("spent", "runs_out", "lasts", "unsure")
 
 
 class Plan(NamedTuple):
@@ -43,8 +43,8 @@ def plan(now: int, deadline: float = DEADLINE, levels: Sequence[Level] = LEVELS)
 
 def compose(
     plan: Plan, chunks: Mapping[Chunk, Sequence[int]], watched_since: int | None, target: float, metric: str = "service"
-) -> dict[str, Any]:
-    """Build the response of `/api/budget` from the chunks of a plan. `metric` is one of `availability.METRICS`."""
+) -> responses.Budget:
+    """Build the response of `/api/budget` from the chunks of a plan. `metric` is one of `responses.METRICS`."""
     recent = {
         name: [measure(block, chunks, None).share(metric) for block in blocks] for name, blocks in plan.blocks.items()
     }
@@ -55,12 +55,9 @@ def compose(
     return {
         "target": target,
         "metric": metric,
-        "burn_rates": [{"window": name, **_burn_rate(blocks, target)} for name, blocks in recent.items()],
+        "burn_rates": [_burn_rate(name, blocks, target) for name, blocks in recent.items()],
         "windows": [
-            {
-                "window": name,
-                **_budget([measure(day, chunks, watched_since) for day in days], metric, gained, target, plan.now),
-            }
+            _budget(name, [measure(day, chunks, watched_since) for day in days], metric, gained, target, now=plan.now)
             for name, days in plan.days.items()
         ],
     }
@@ -110,17 +107,18 @@ def _sum(shares: Sequence[Share]) -> Share:
     return Share(sum(share.good for share in shares), sum(share.total for share in shares))
 
 
-def _burn_rate(blocks: Sequence[Share], target: float) -> dict[str, Any]:
+def _burn_rate(name: str, blocks: Sequence[Share], target: float) -> responses.BurnRate:
     """Return the failure rate as a multiple of the allowed one; null without requests or with a 100 % target."""
     good, total = _sum(blocks)
     if not total or target == 1:
-        return {"total": total, "rate": None, "low": None, "high": None}
-    low, high = failing(blocks)
-    shares = {"rate": 1 - good / total, "low": low, "high": high}
-    return {"total": total, **{name: share / (1 - target) for name, share in shares.items()}}
+        return {"window": name, "total": total, "rate": None, "low": None, "high": None}
+    rate, low, high = (share / (1 - target) for share in (1 - good / total, *failing(blocks)))
+    return {"window": name, "total": total, "rate": rate, "low": low, "high": high}
 
 
-def _budget(days: Sequence[Measured], metric: str, gained: Sequence[float], target: float, now: int) -> dict[str, Any]:
+def _budget(
+    name: str, days: Sequence[Measured], metric: str, gained: Sequence[float], target: float, *, now: int
+) -> responses.BudgetWindow:
     shares = [day.share(metric) for day in days]
     good, total = _sum(shares)
     allowed, spent = round((1 - target) * total, 6), total - good
@@ -132,6 +130,7 @@ def _budget(days: Sequence[Measured], metric: str, gained: Sequence[float], targ
         ends = [end for daily_gain in gained if (end := lasts(allowed - spent, daily_gain, leaving)) is not None]
         outlook = ("lasts", "unsure", "runs_out")[len(ends)] if any(gained) else "unsure"  # no recent traffic
     return {
+        "window": name,
         "total": total,
         "allowed": allowed,
         "spent": spent,

@@ -2,12 +2,13 @@
 
 import re
 from collections.abc import Mapping, Sequence
-from typing import Any, NamedTuple
+from typing import NamedTuple, cast
 
 from comun.config.targets import DEFAULT
 from comun.incidents import Incident
 from comun.inputs import quantities
 from comun.messages import DEADLINE, Status
+from monitor.dashboard import responses
 from monitor.dashboard.availability import Window, measure, window
 from monitor.observability.events import Event, said
 from monitor.observability.latency_sketch import milliseconds
@@ -74,7 +75,7 @@ def compose(
     sketches: Mapping[Chunk, Sequence[int]] | None,
     target: str = DEFAULT,
     incidents: Sequence[Incident] = (),
-) -> dict[str, Any]:
+) -> responses.History:
     """Build the response of `/api/history`. `sketches` holds the chunks in `plan.sketched`; a named target has none."""
     measured, spans = measure(plan.window, chunks, watched_since), plan.window.spans
     sketch = [] if sketches is None else with_histograms(merged(spans, sketches), spans, chunks)
@@ -92,25 +93,29 @@ def compose(
         "to": plan.end,
         "step": plan.step,
         **measured.as_json(),
-        "latency_ms": milliseconds(sketch, PERCENTILES),
+        "latency_ms": cast(responses.Percentiles, milliseconds(sketch, PERCENTILES)),
         "points": [
-            {"at": first + index * plan.step, **dict(zip(columns, counts, strict=True))}
+            cast(responses.Point, {"at": first + index * plan.step, **dict(zip(columns, counts, strict=True))})
             for index, counts in enumerate(zip(*columns.values(), strict=True))
         ],
         "flips": [flip for flip in flips if plan.start <= flip["at"] < plan.end],
         "incidents": [incident.as_json() for incident in incidents if incident.overlaps(plan.start, plan.end)],
-        "events": [{"at": event["at"], "kind": event["kind"], "text": said(event)} for event in in_range],
+        "events": [format_event(event) for event in in_range],
     }
 
 
-def _event_flips(events: Sequence[Event]) -> list[dict[str, Any]]:
+def format_event(event: Event) -> responses.Event:
+    return {"at": event["at"], "kind": event["kind"], "text": said(event)}
+
+
+def _event_flips(events: Sequence[Event]) -> list[responses.Flip]:
     flips = (event for event in events if event["kind"] == "flip")
     return [{"at": event["at"], "before": event["before"], "after": event["after"]} for event in flips]
 
 
-def _incident_flips(incidents: Sequence[Incident]) -> list[dict[str, Any]]:
+def _incident_flips(incidents: Sequence[Incident]) -> list[responses.Flip]:
     """Return the state changes of incidents, newest first."""
-    flips: list[dict[str, Any]] = []
+    flips: list[responses.Flip] = []
     for incident in incidents:
         up, down = Status.AVAILABLE.name.lower(), incident.status.name.lower()
         if incident.recovered is not None:

@@ -6,19 +6,19 @@ from typing import Any
 
 from comun.i18n.language import LANGUAGES, N_, _, current, speaking
 from comun.messages import Status
-from monitor.dashboard import targets_api
-from monitor.dashboard.availability import METRICS
+from monitor.dashboard import responses, targets_api
 from monitor.dashboard.history import WINDOW_PATTERN
-from monitor.dashboard.json_schema import COUNT, STRING, id_schema, one_of, ref
 from monitor.dashboard.query import FARTHEST
+from monitor.dashboard.responses import DESCRIPTIONS, ID_DESCRIPTION, METRICS, TARGET_STATES, UUID_PATTERN
 from monitor.dashboard.runs import FOLDER
-from monitor.dashboard.schemas import components
-from monitor.dashboard.target_rows import STATES
+from monitor.dashboard.schemas import components, ref
 from monitor.observability.counter_store import RECENT
 from monitor.observability.target_store import KEPT
 from monitor.web import WAITERS
 
 Json = dict[str, Any]
+STRING: Json = {"type": "string"}
+COUNT: Json = {"type": "integer", "minimum": 0}
 
 WINDOW = N_("un número y s, m, h, d, w o y")
 INTRODUCTION = N_(
@@ -106,7 +106,7 @@ def _paths() -> Json:
     accepted = _answer(_("Encolada; con wait, su resultado."), {"oneOf": [ref("Accepted"), ref("Check")]})
     pending = _answer(_("Aceptada, aún sin terminar."), ref("Check"))
     ended, broker_down = _answer(_("Terminada."), ref("Check")), _answer(_("El broker no responde."), ref("Health"))
-    state = {200: _ok("State"), 304: {"description": _("No ha cambiado desde ese ETag.")}}
+    state = {200: _ok(responses.State), 304: {"description": _("No ha cambiado desde ese ETag.")}}
     budget = _("El presupuesto de errores: fallos permitidos, fallos observados y cuándo se agota")
     svg, html, text = ({200: _answer(media, STRING, media)} for media in ("image/svg+xml", "text/html", "text/plain"))
     request_check = _get(_("Pide el estado del receptor"), {200: accepted, 202: pending}, [wait, target], 404, 409, 503)
@@ -116,23 +116,25 @@ def _paths() -> Json:
         "/status/{id}": _get(
             _("Devuelve el resultado de una consulta"), {200: ended, 202: pending}, [identifier], 404, 503
         ),
-        "/health/live": _public(_("Indica si el proceso está vivo"), {200: _ok("Health")}),
+        "/health/live": _public(_("Indica si el proceso está vivo"), {200: _ok(responses.Health)}),
         "/health/ready": _public(
-            _("Indica si el monitor puede aceptar consultas"), {200: _ok("Health"), 503: broker_down}
+            _("Indica si el monitor puede aceptar consultas"), {200: _ok(responses.Health), 503: broker_down}
         ),
         "/api/state": _get(_("Todo lo que muestra el panel"), state),
         "/api/history": _get(
             _("La disponibilidad de cualquier tramo, hasta un año"),
-            {200: _ok("History")},
+            {200: _ok(responses.History)},
             [window, since, until, target],
             404,
             503,
         ),
-        "/api/budget": _get(budget, {200: _ok("Budget")}, [target, metric], 404, 503),
-        "/api/checks": _get(_("Las últimas consultas"), {200: _ok("Checks")}, [status, limit, target], 404, 503),
+        "/api/budget": _get(budget, {200: _ok(responses.Budget)}, [target, metric], 404, 503),
+        "/api/checks": _get(
+            _("Las últimas consultas"), {200: _ok(responses.Checks)}, [status, limit, target], 404, 503
+        ),
         "/badge/availability.svg": _get(_("La disponibilidad como insignia"), svg, badge, 404, 503),
         "/badge/availability.json": _get(
-            _("La disponibilidad para shields.io"), {200: _ok("Shields")}, badge, 404, 503
+            _("La disponibilidad para shields.io"), {200: _ok(responses.Shields)}, badge, 404, 503
         ),
         **_target_paths(second),
         **_run_paths(html),
@@ -143,6 +145,14 @@ def _paths() -> Json:
     }
 
 
+def id_schema() -> Json:
+    return {**STRING, "pattern": UUID_PATTERN, "description": _(ID_DESCRIPTION)}
+
+
+def one_of(*values: str) -> Json:
+    return {**STRING, "enum": list(values)}
+
+
 def _target_name() -> Json:
     return {**STRING, "description": _("el nombre de un destino, o default")}
 
@@ -150,7 +160,7 @@ def _target_name() -> Json:
 def _target_paths(second: Json) -> Json:
     most = targets_api.MOST_TARGETS
     filters = [
-        _parameter("state", one_of(*STATES), _("Solo los que están en este estado.")),
+        _parameter("state", one_of(*TARGET_STATES), _("Solo los que están en este estado.")),
         _parameter("q", {**STRING, "description": _("un texto")}, _("Solo aquellos cuyo nombre contiene este texto.")),
         _parameter("limit", {**COUNT, "minimum": 1, "maximum": most}, _("Número máximo de resultados.")),
         _parameter("offset", {**COUNT, "maximum": most, "default": 0}, _("Número de resultados que se omiten.")),
@@ -165,12 +175,16 @@ def _target_paths(second: Json) -> Json:
     name = _parameter("name", _target_name(), _("El destino."), "path")
     token_text = _("El token del destino, si lo tiene y no va en la cabecera Authorization.")
     token = _parameter("token", {**STRING, "description": _("un texto")}, token_text)
-    beat = _get(_("Anota un latido de un destino"), {200: _ok("Beat")}, [name, token], 404, 503)["get"]
+    beat = _get(_("Anota un latido de un destino"), {200: _ok(responses.Beat)}, [name, token], 404, 503)["get"]
     return {
         "/heartbeat/{name}": {"get": beat, "post": beat},
-        "/api/targets": _get(_("Los destinos y su estado"), {200: _ok("Targets")}, filters, 503),
-        "/api/targets/{name}": _get(_("Un destino, con sus incidentes"), {200: _ok("Target")}, [name], 404, 503),
-        "/api/incidents": _get(_("Los incidentes, con MTTR y MTBF"), {200: _ok("Incidents")}, selection, 404, 503),
+        "/api/targets": _get(_("Los destinos y su estado"), {200: _ok(responses.Targets)}, filters, 503),
+        "/api/targets/{name}": _get(
+            _("Un destino, con sus incidentes"), {200: _ok(responses.Target)}, [name], 404, 503
+        ),
+        "/api/incidents": _get(
+            _("Los incidentes, con MTTR y MTBF"), {200: _ok(responses.Incidents)}, selection, 404, 503
+        ),
     }
 
 
@@ -189,10 +203,10 @@ def _run_paths(html: dict[int, Json]) -> Json:
     anyway = _parameter("anyway", flag, _("1: también con cargas distintas."))
     started = {202: _answer(_("Aceptada para su procesamiento."), ref("Started"))}
     of_kind = _parameter("kind", {"type": "string", "enum": ["load", "all"]}, _("all: también las de fallos."))
-    compared = {200: _ok("Comparison")}
+    compared = {200: _ok(responses.Comparison)}
     return {
         "/api/runs": {
-            **_get(_("Las ejecuciones, y cómo va la iniciada desde el panel"), {200: _ok("Runs")}, [of_kind]),
+            **_get(_("Las ejecuciones, y cómo va la iniciada desde el panel"), {200: _ok(responses.Runs)}, [of_kind]),
             **_post(_("Inicia una ejecución contra esta suite"), started, "Order"),
         },
         "/api/runs/{id}/stop": _post(
@@ -241,8 +255,8 @@ def _problem(code: int) -> Json:
     return _answer(_(PROBLEMS[code]), ref("Problem"), "application/problem+json")
 
 
-def _ok(component: str) -> Json:
-    return _answer(components()[component]["description"], ref(component))
+def _ok(body: type) -> Json:
+    return _answer(_(DESCRIPTIONS[body]), ref(body.__name__))
 
 
 def kind(answer: Json) -> str:

@@ -7,13 +7,14 @@ import hashlib
 import json
 import threading
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any
 
 from comun.errors import StoreUnavailable
 from comun.i18n.language import current
 from comun.messages import DEADLINE
+from monitor.dashboard import responses
 from monitor.dashboard.panel_state import Plan, compose, plan
 from monitor.dashboard.snapshot import Snapshot, nothing
 from monitor.dashboard.target_board import TargetBoard
@@ -24,7 +25,7 @@ FRESH = 0.4  # seconds for which a state is cached
 AWAY = 2.0  # seconds before an unavailable broker is tried again
 
 Read = Callable[[Sequence[Chunk], float], Snapshot]
-Compose = Callable[[], dict[str, Any]]
+Compose = Callable[[], Mapping[str, Any]]
 
 
 class Panel:
@@ -65,7 +66,7 @@ class Panel:
         except StoreUnavailable:
             fresh_for = AWAY
         snapshot, shown_plan = self._known or (nothing(new_plan.chunks), new_plan)
-        broker = {"ok": True} if fresh_for == FRESH else {"ok": False, "seen": self._read_at}
+        broker: responses.Broker = {"ok": True} if fresh_for == FRESH else {"ok": False, "seen": self._read_at}
         return partial(
             compose,
             snapshot,
@@ -78,7 +79,7 @@ class Panel:
         ), fresh_for
 
 
-def tag(state: dict[str, Any]) -> str:
+def tag(state: Mapping[str, Any]) -> str:
     """Return a hash of the state without its clock readings, so that all API processes compute the same ETag.
 
     The timeline is hashed by absolute second, so an idle system keeps its ETag while the timeline scrolls.

@@ -1,8 +1,8 @@
 """Convert a snapshot of the store into the JSON state that the panel polls."""
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from math import isnan, nan
-from typing import Any, NamedTuple
+from typing import NamedTuple, cast
 
 from comun.config.targets import NO_TARGETS, Targets
 from comun.i18n.language import N_, _
@@ -10,10 +10,11 @@ from comun.ids import key_of
 from comun.ledger_format import event_lines
 from comun.messages import DEADLINE, LEGS, WAY, Check, Hop, Role, Route, Status
 from comun.store.heartbeat import is_running, running
+from monitor.dashboard import responses
 from monitor.dashboard.availability import DECIDING, WINDOWS, Window, deciding, least, measure, sample, verdict, window
+from monitor.dashboard.history import format_event
 from monitor.dashboard.snapshot import SHOWN, Snapshot, queue_age, refused
 from monitor.dashboard.target_rows import Overview, summary
-from monitor.observability.events import Event, said
 from monitor.observability.latency_sketch import BUCKETS, milliseconds
 from monitor.observability.time_buckets import SECOND, Chunk, Count, Span, chunks_of, series, total
 
@@ -88,11 +89,11 @@ def compose(
     *,
     now: float,
     target: float,
-    broker: Mapping[str, Any],
+    broker: responses.Broker,
     deadline: float = DEADLINE,
     overview: Overview | None = None,
-) -> dict[str, Any]:
-    """Build the `State` object that /openapi.json describes. `broker` is included unchanged.
+) -> responses.State:
+    """Build the panel's state. `broker` is included unchanged.
 
     Apart from `targets` and `incidents`, which come from `overview`, its checks and figures are the call center's.
     """
@@ -104,12 +105,7 @@ def compose(
         "version": VERSION,
         "broker": broker,
         "deadline": deadline,
-        "receptor": {
-            **_receptor(facts, plan.windows["24h"].settled, now, deadline),
-            "setting": facts.receptor_choice.expected if facts.receptor_choice else None,
-            "model": facts.receptor_choice.shown if facts.receptor_choice else None,
-            "simulated": facts.receptor_choice is None or bool(facts.receptor_choice.model),
-        },
+        "receptor": _receptor(facts, plan.windows["24h"].settled, now, deadline),
         **summary(overview or Overview(), now),
         "requirement": {
             "metric": "service",
@@ -121,7 +117,7 @@ def compose(
         },
         "windows": [{"window": name, **value.as_json()} for name, value in measured.items()],
         "timeline": timeline(facts, plan.timeline),
-        "events": [_shown(event) for event in sorted(facts.events, key=lambda event: event["at"], reverse=True)],
+        "events": [format_event(event) for event in sorted(facts.events, key=lambda event: event["at"], reverse=True)],
         "stations": [_station(facts, now, station) for station in STATIONS],
         "outbox": {"size": facts.outbox, "oldest_ms": _longest_wait(facts, plan.timeline, now)},
         "dead_letters": facts.dead_letters,
@@ -139,12 +135,12 @@ def compose(
     }
 
 
-def timeline(facts: Snapshot, span: Span) -> dict[str, Any]:
+def timeline(facts: Snapshot, span: Span) -> responses.Timeline:
     lists = {counter.name.lower(): series(span, facts.chunks, counter) for counter in DRAWN}
-    return {"start": span.first, "step": span.level.seconds, **lists}
+    return cast(responses.Timeline, {"start": span.first, "step": span.level.seconds, **lists})
 
 
-def describe(check: Check, deadline: float = DEADLINE, targets: Targets = NO_TARGETS) -> dict[str, Any]:
+def describe(check: Check, deadline: float = DEADLINE, targets: Targets = NO_TARGETS) -> responses.Trail:
     """Return a check as JSON. Hops that it has not reached are null, as is the duration of a check in flight."""
     status = check.status or Status.UNAVAILABLE
     hop_times = dict(check.events)
@@ -153,7 +149,7 @@ def describe(check: Check, deadline: float = DEADLINE, targets: Targets = NO_TAR
         "id": check.id,
         "target": targets.name_of(key_of(check.id)),
         "status": status.name.lower(),
-        "cause": check.cause and check.cause.as_json(),
+        "cause": check.cause.as_json() if check.cause else None,
         "late": duration is not None and duration > deadline * 1e6,
         "requested": check.trail[0] / 1e6,
         "total_ms": None if duration is None else duration / 1e3,
@@ -168,7 +164,7 @@ def log_lines(checks: Sequence[Check]) -> list[str]:
     return event_lines(sorted(events)[-SHOWN:]).splitlines()
 
 
-def _receptor(facts: Snapshot, settled: Sequence[Span], now: float, deadline: float) -> dict[str, Any]:
+def _receptor(facts: Snapshot, settled: Sequence[Span], now: float, deadline: float) -> responses.Receptor:
     """Return the receptor's current state. `settled` are the buckets of requests past their deadline.
 
     If checks are overdue and the last answer is older than the deadline, the state is "unanswered" since that answer.
@@ -182,7 +178,15 @@ def _receptor(facts: Snapshot, settled: Sequence[Span], now: float, deadline: fl
     if has_overdue and (answered is None or now - answered > deadline):
         first = since if status is Status.UNANSWERED else facts.oldest and facts.oldest / 1e6
         status, since = Status.UNANSWERED, answered or first
-    return {"status": None if status is None else status.name.lower(), "since": since, "answered": answered}
+    choice = facts.receptor_choice
+    return {
+        "status": None if status is None else status.name.lower(),
+        "since": since,
+        "answered": answered,
+        "setting": choice.expected if choice else None,
+        "model": choice.shown if choice else None,
+        "simulated": choice is None or bool(choice.model),
+    }
 
 
 _LIFE = (Count.ACCEPTED, Count.UNAVAILABLE, Count.AVAILABLE, Count.UNANSWERED)
@@ -197,16 +201,12 @@ def _waiting_since(facts: Snapshot, span: Span) -> int | None:
     return None
 
 
-def _shown(event: Event) -> dict[str, Any]:
-    return {"at": event["at"], "kind": event["kind"], "text": said(event)}
-
-
-def _station(facts: Snapshot, now: float, station: Station) -> dict[str, Any]:
+def _station(facts: Snapshot, now: float, station: Station) -> responses.Station:
     id_, role, hop, queue = station
     workers = sum(beat["role"] == role.id for beat in running(facts.workers, now))
     depth = facts.depths[queue] if queue else None
     offset = LEGS.index(hop) * BUCKETS if hop in LEGS else len(facts.legs)
-    sketch = facts.legs[offset : offset + BUCKETS]
+    latencies = milliseconds(facts.legs[offset : offset + BUCKETS], RANKS)
     age = queue_age(facts, queue, now) if queue else nan
     return {
         "id": id_,
@@ -217,7 +217,9 @@ def _station(facts: Snapshot, now: float, station: Station) -> dict[str, Any]:
         "queue": queue,
         "depth": depth,
         "oldest_ms": None if isnan(age) else age * 1e3,
-        **milliseconds(sketch, RANKS),
+        "median_ms": latencies["median_ms"],
+        "p95_ms": latencies["p95_ms"],
+        "p99_ms": latencies["p99_ms"],
     }
 
 

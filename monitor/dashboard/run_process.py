@@ -23,9 +23,9 @@ from comun.i18n.language import COMMAND_VARIABLE, N_, _, command, current
 from comun.installation import WORK_DIR, python_command
 from comun.run_names import is_folder_name
 from comun.text import clean
+from monitor.dashboard import responses
 from monitor.dashboard.runs import SUMMARY
 
-THREADS, REQUESTS = 300, 100  # upper limits; a run then takes two minutes, or twenty if every request times out
 PLAN = "run.json"  # in the run's folder; records when the last request ended
 COMPARING = 60.0  # seconds a comparison may take
 BUSY = N_("Ya hay una ejecución en marcha; se hace una a la vez.")
@@ -69,7 +69,7 @@ class RunProcess:
         except OSError as exc:
             raise RunRefused(_("No se puede iniciar: {why}.", why=files.in_words(exc))) from exc
 
-    def current(self) -> dict[str, Any] | None:
+    def current(self) -> responses.CurrentRun | None:
         """Return the progress of the most recent run, or None if the panel has never started one."""
         try:
             record: dict[str, Any] = json.loads(files.read_bytes(self._folder / "started.json"))
@@ -77,7 +77,11 @@ class RunProcess:
             return None
         folder, is_over = self._run_folder(), not self._is_held()
         return {
-            **{name: record[name] for name in ("id", "started", *Order._fields)},
+            "id": record["id"],
+            "started": record["started"],
+            "threads": record["threads"],
+            "requests": record["requests"],
+            "name": record["name"],
             "stage": "ended" if is_over else _stage(folder),
             "planned": record["threads"] * record["requests"],
             "done": 0 if folder is None else _lines(folder / "records.jsonl"),
@@ -104,8 +108,8 @@ class RunProcess:
                 # held, so the pid still belongs to the run.
                 os.kill(record["pid"], signal.SIGTERM)
 
-    def comparison(self, one: Path, other: Path, *, anyway: bool) -> dict[str, Any]:
-        """Run `compare` and return the `Comparison` object that /openapi.json describes.
+    def comparison(self, one: Path, other: Path, *, anyway: bool) -> responses.Comparison:
+        """Run `compare` and return its result.
 
         Raises RunRefused if another comparison is in progress, or if the command times out or cannot be started.
         """
@@ -132,7 +136,9 @@ class RunProcess:
             "exit": result.returncode,
             "text": warnings + report["text"],
             "warnings": warnings.splitlines(),
-            **{name: report[name] for name in ("figures", "conclusion", "scope")},
+            "figures": report["figures"],
+            "conclusion": report["conclusion"],
+            "scope": report["scope"],
         }
 
     def compare(self, one: Path, other: Path, *, anyway: bool) -> tuple[int, str]:

@@ -16,20 +16,18 @@ from typing import Any
 from comun import files, run_names
 from comun.formats import SUMMARY_VERSION
 from comun.text import clean
+from monitor.dashboard import responses
+from monitor.dashboard.responses import REQUIREMENT_KINDS, VERDICTS
 
 FOLDER = run_names.FOLDER  # pattern of a run folder's name: no path, no markup, not hidden
 SHOWN = 30  # runs
 LARGEST = 32 * 1024 * 1024  # maximum size in bytes of a file that is read
 MOST_ITEMS = 100  # faults of a run, and requirements of a run or fault
-VERDICTS = ("met", "not_met", "inconclusive", "broken", "failed")  # "failed": a fault could not be injected
-KINDS = ("share", "time", "count", "ratio", "rate")  # of requirements
 BROKEN = 3  # the exit code of a run that failed reconciliation
 ASKED = ("threads", "requests", "rate", "duration")
 SUMMARY, REPORT, RECORDS = "summary.json", "report.html", "records*.jsonl"
 FAULTS, FAULT_PAGE = "faults.json", "faults.html"
 _FAULT_VERDICTS: dict[float | None, str] = dict(zip((0, 1, 2, BROKEN, 69), VERDICTS, strict=True))  # by exit code
-
-Json = dict[str, Any]
 
 
 class Runs:
@@ -38,9 +36,9 @@ class Runs:
     def __init__(self, directory: Path) -> None:
         self._directory = directory
         self._lock = threading.Lock()
-        self._known: dict[Path, tuple[tuple[int, int], Json]] = {}  # summary path → (mtime, size), parsed description
+        self._known: dict[Path, tuple[tuple[int, int], responses.Run]] = {}  # by summary: (mtime, size), run
 
-    def latest(self, *, with_faults: bool = False) -> list[Json]:
+    def latest(self, *, with_faults: bool = False) -> list[responses.Run]:
         """Describe the newest runs, newest first. Folder names start with a timestamp, so they sort by age."""
         try:
             folders = sorted(self._directory.iterdir(), reverse=True)
@@ -69,7 +67,7 @@ class Runs:
         folder = _inside(_inside(_inside(self._directory, name, is_fault_run), fault, _is_folder), run, is_run)
         return None if folder is None else _read(folder / REPORT)
 
-    def _describe(self, folder: Path) -> Json:
+    def _describe(self, folder: Path) -> responses.Run:
         source, page, describe = (SUMMARY, REPORT, _described) if is_run(folder) else (FAULTS, FAULT_PAGE, _fault_run)
         path, has_page = folder / source, (folder / page).is_file()
         try:
@@ -100,14 +98,16 @@ def _inside(parent: Path | None, name: str, is_wanted: Callable[[Path], bool]) -
     return parent / name if parent and run_names.is_folder_name(name) and is_wanted(parent / name) else None
 
 
-def _described(folder: Path, summary: Mapping[str, Any]) -> Json:
+def _described(folder: Path, summary: Mapping[str, Any]) -> responses.Run:
     """Describe a load run from its summary, replacing missing or invalid values with null or 0."""
     if (_number(summary.get("version")) or 0) > SUMMARY_VERSION:
         summary = {}  # a newer format, whose fields may have other meanings
     run, service = _mapping(summary.get("run")), _mapping(summary.get("service"))
     verdict = "broken" if summary.get("exit") == BROKEN else summary.get("verdict")
     started, plan = _number(run.get("started")), _mapping(run.get("plan"))
-    counts = {name: int(_number(service.get(name)) or 0) for name in ("good", "total")}
+    good, total = (int(_number(service.get(name)) or 0) for name in ("good", "total"))
+    ratio, low, high = (_number(service.get(name), 1) for name in ("ratio", "low", "high"))
+    threads, requests, rate, duration = (_number(plan.get(name)) for name in ASKED)
     return {
         "name": clean(folder.name, 128),
         "kind": "load",
@@ -116,14 +116,15 @@ def _described(folder: Path, summary: Mapping[str, Any]) -> Json:
         "seconds": _number(run.get("seconds")),
         "verdict": _verdict(verdict),
         "interrupted": run.get("interrupted") is True,
-        "asked": {name: _number(plan.get(name)) for name in ASKED},
-        "service": counts | {name: _number(service.get(name), 1) for name in ("ratio", "low", "high")},
+        "asked": {"threads": threads, "requests": requests, "rate": rate, "duration": duration},
+        "service": {"good": good, "total": total, "ratio": ratio, "low": low, "high": high},
         "requirements": _requirements(summary),
         "faults": [],
+        "report": False,
     }
 
 
-def _fault_run(folder: Path, document: Mapping[str, Any]) -> Json:
+def _fault_run(folder: Path, document: Mapping[str, Any]) -> responses.Run:
     """Describe a fault run from its faults.json. It starts with its first injection."""
     rows = _mappings(document.get("faults"))
     started = min((time for row in rows if (time := _number(row.get("injected")))), default=None)
@@ -142,12 +143,12 @@ def _fault_run(folder: Path, document: Mapping[str, Any]) -> Json:
     }
 
 
-def _requirements(document: Mapping[str, Any]) -> list[Json]:
+def _requirements(document: Mapping[str, Any]) -> list[responses.JudgedRequirement]:
     """Return each judged requirement with its observed figure: a share, microseconds, a count or a rate per second."""
     return [
         {
             "text": text,
-            "kind": item["kind"] if item.get("kind") in KINDS else None,
+            "kind": item["kind"] if item.get("kind") in REQUIREMENT_KINDS else None,
             "verdict": _verdict(item.get("verdict")),
             "observed": _number(item.get("observed")),
         }

@@ -9,8 +9,9 @@ from werkzeug.exceptions import BadRequest, Conflict, Forbidden, NotFound, Reque
 from comun import run_names
 from comun.i18n.figures import count
 from comun.i18n.language import N_, _
-from monitor.dashboard import query
-from monitor.dashboard.run_process import BUSY, REQUESTS, THREADS, Order, RunProcess, RunRefused
+from monitor.dashboard import query, responses
+from monitor.dashboard.responses import MAX_REQUESTS, MAX_THREADS
+from monitor.dashboard.run_process import BUSY, Order, RunProcess, RunRefused
 from monitor.dashboard.runs import Runs
 from monitor.middleware import HEADERS, is_unasked, why_not_act
 from monitor.web import only
@@ -48,7 +49,8 @@ def make_runs_api(sources: RunSources) -> Blueprint:
         only("kind")
         latest = runs.latest(with_faults=query.one_of("kind", ("load", "all")) == "all")
         refused = why_not_act(request.environ, has_token=has_token)
-        return jsonify(runs=latest, current=process.current(), refusal=refused and refused.description)
+        refusal = refused.description if refused else None
+        return jsonify(responses.Runs(runs=latest, current=process.current(), refusal=refusal))
 
     @api.post("/api/runs")
     def start_run() -> tuple[Response, int]:
@@ -121,7 +123,7 @@ def _sandboxed(page: bytes | None) -> Response:
 def _order(body: dict[str, Any]) -> Order:
     if set(body) != set(Order._fields):
         raise BadRequest(_("El cuerpo debe tener threads, requests y name, y nada más."))
-    threads, requests = _whole(body, "threads", THREADS), _whole(body, "requests", REQUESTS)
+    threads, requests = _whole(body, "threads", MAX_THREADS), _whole(body, "requests", MAX_REQUESTS)
     name = run_names.normalized(body["name"]) if isinstance(body["name"], str) else None
     if name is None:
         raise BadRequest(_(NAME_RULE))

@@ -2,7 +2,6 @@
 
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
-from typing import Any
 
 import redis
 
@@ -11,15 +10,14 @@ from comun.config.targets import DEFAULT, NO_TARGETS, Targets
 from comun.incidents import Incident, ordered
 from comun.messages import Check, Status
 from comun.store import receptor_choice
-from monitor.dashboard import budget
+from monitor.counters.reader import CounterReader
+from monitor.dashboard import budget, responses
 from monitor.dashboard.availability import Measured, Sample, Share, measure, reported, sample, window
 from monitor.dashboard.target_rows import INCIDENTS_SHOWN, SHOWN, Entry, Overview, by_urgency, open_incidents
 from monitor.observability import target_buckets
-from monitor.observability.counter_store import CounterStore
 from monitor.observability.roster import Watched, roster
-from monitor.observability.target_counters import TargetCounters
 from monitor.observability.target_store import KEPT, TargetStore
-from monitor.observability.time_buckets import LEVELS, Chunk, Count, Level, chunks_of, cover, total
+from monitor.observability.time_buckets import Chunk, Count, Level, chunks_of, cover, total
 
 DAY = 86_400
 
@@ -33,8 +31,7 @@ class TargetBoard:
         self._deadline = settings.check_deadline
         self._roster = roster(settings, targets)
         self._store = TargetStore(client)
-        self._default_counters = CounterStore(client)
-        self._named_counters = TargetCounters(client)
+        self.counters = CounterReader(client)
         self._shares: dict[str, tuple[tuple[int, int, int], Share]] = {}  # key → (its version, availability)
 
     def find(self, name: str) -> Watched | None:
@@ -74,7 +71,7 @@ class TargetBoard:
         }
         outdated = [key for key, version in versions.items() if self._shares.get(key, (None,))[0] != version]
         spans = cover(second + 1 - DAY, (second // 3_600 + 1) * 3_600, second, [target_buckets.HOUR])
-        for key, chunks in zip(outdated, self._named_counters.chunks(outdated, chunks_of(spans)), strict=True):
+        for key, chunks in zip(outdated, self.counters.named.chunks(outdated, chunks_of(spans)), strict=True):
             self._shares[key] = versions[key], reported(total(spans, chunks, Count.AVAILABLE + 1))
         return [
             self.measured(target, second + 1 - DAY, second + 1, second)[0].reported
@@ -99,13 +96,10 @@ class TargetBoard:
         return ordered([*open_incidents(entries), *closed])  # a closed record replaces one read while it was open
 
     def levels(self, target: Watched) -> Sequence[Level]:
-        return LEVELS if target.is_default else target_buckets.LEVELS
+        return self.counters[target.key].levels
 
     def chunks(self, target: Watched, wanted: Sequence[Chunk]) -> Mapping[Chunk, Sequence[int]]:
-        if target.is_default:
-            return self._default_counters.chunks(wanted)
-        (chunks,) = self._named_counters.chunks([target.key], wanted)
-        return chunks
+        return self.counters[target.key].chunks(wanted)
 
     def measured(self, target: Watched, start: int, end: int, now: int) -> tuple[Measured, Sample]:
         """Read a target's figures over [start, end), in epoch seconds. `unknown_seconds` is left at 0."""
@@ -115,24 +109,21 @@ class TargetBoard:
 
     def unknown_seconds(self, start: int, end: int, now: int) -> int:
         """Read the seconds of [start, end) in which no monitor was running. They are the same for all targets."""
-        buckets, counters = window(start, end, now, self._deadline), self._default_counters
+        buckets, counters = window(start, end, now, self._deadline), self.counters.call_center
         return measure(buckets, counters.chunks(chunks_of(buckets.spans)), counters.watched_since()).unknown_seconds
 
-    def budget(self, target: Watched, now: int, metric: str, objective: float) -> dict[str, Any]:
+    def budget(self, target: Watched, now: int, metric: str, objective: float) -> responses.Budget:
         """Read a target's error budget for a metric, as `/api/budget` reports it."""
         plan = budget.plan(now, self._deadline, self.levels(target))
-        since = self._default_counters.watched_since() if target.is_default else None
-        report = budget.compose(plan, self.chunks(target, plan.chunks), since, objective, metric)
-        for row in () if target.is_default else report["windows"]:
+        report = budget.compose(plan, self.chunks(target, plan.chunks), None, objective, metric)
+        for row in report["windows"]:
             row["unknown_seconds"] = self.unknown_seconds(now + 1 - budget.WINDOWS[row["window"]], now + 1, now)
         return report
 
     def recent(self, target: Watched, limit: int, status: Status | None = None) -> list[Check]:
         """Read a target's most recently ended checks, newest request first."""
-        if target.is_default:
-            return self._default_counters.recent(limit, status)
-        return self._named_counters.recent(target.key, limit, status)
+        return self.counters[target.key].recent(limit, status)
 
     def totals(self) -> tuple[Mapping[str, int], Mapping[str, int]]:
         """Read the all-time totals of the named targets, by `total_field`, and those of the call center."""
-        return self._named_counters.totals() if self.named else {}, self._default_counters.totals()
+        return self.counters.named.totals() if self.named else {}, self.counters.call_center.totals()

@@ -6,6 +6,7 @@ from typing import Any
 
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 
+from comun.incidents import Reliability
 from monitor.dashboard.target_rows import Entry
 from monitor.observability.target_counters import total_field
 from monitor.observability.time_buckets import Count
@@ -56,7 +57,7 @@ def gauges(entries: Sequence[Entry], now: float) -> Iterator[Metric]:
     yield _gauge("suite_target_incident_start_timestamp_seconds", "First failure of an open incident.", starts, "cause")
 
 
-def details(name: str, budget: Mapping[str, Any], reliability: Mapping[str, float | None]) -> Iterator[Metric]:
+def details(name: str, budget: Mapping[str, Any], reliability: Reliability) -> Iterator[Metric]:
     """Yield one target's error budget, MTTR and MTBF, which take too long to read for all targets at once."""
     for metric, text, rows, field in (
         ("suite_target_error_budget_checks", "Failures allowed in a window.", "windows", "allowed"),

@@ -2,14 +2,14 @@
 
 from collections import Counter
 from collections.abc import Iterable, Sequence
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from comun.incidents import Incident
+from monitor.dashboard import responses
 from monitor.dashboard.availability import Share
 from monitor.observability.roster import Watched
 from monitor.observability.target_state import TargetState
 
-STATES = ("up", "down", "unknown")
 SHOWN = 50  # targets in the panel's state
 INCIDENTS_SHOWN = 20
 
@@ -39,14 +39,15 @@ def open_incidents(entries: Iterable[Entry]) -> list[Incident]:
     return [state.incident for _target, state in entries if state.incident and state.incident.is_open]
 
 
-def counts(entries: Sequence[Entry], now: float) -> dict[str, int]:
+def counts(entries: Sequence[Entry], now: float) -> responses.TargetCounts:
     """Count the targets by state. A stale target also counts under its last state."""
     by_state = Counter(entry.state.label for entry in entries)
     stale = sum(target.is_stale(state, now) for target, state in entries)
-    return {"total": len(entries), **{name: by_state[name] for name in STATES}, "stale": stale}
+    up, down, unknown = (by_state[name] for name in responses.TARGET_STATES)
+    return {"total": len(entries), "up": up, "down": down, "unknown": unknown, "stale": stale}
 
 
-def row(entry: Entry, share: Share, now: float) -> dict[str, Any]:
+def row(entry: Entry, share: Share, now: float) -> responses.TargetRow:
     """Return a target as JSON. `share` is its availability over the last 24 hours."""
     target, state = entry
     return {
@@ -62,20 +63,20 @@ def row(entry: Entry, share: Share, now: float) -> dict[str, Any]:
         "stale": target.is_stale(state, now),
         "failing": state.failing,
         "threshold": target.thresholds.failures,
-        "cause": state.cause and state.cause.as_json(),
+        "cause": state.cause.as_json() if state.cause else None,
         "failed": state.failed / 1e6 or None,
         "latency_ms": None if state.latency is None else state.latency / 1e3,
         "availability": share.ratio,
         "recent": state.outcomes,
-        "incident": state.incident and state.incident.as_json(),
+        "incident": state.incident.as_json() if state.incident else None,
     }
 
 
-def rows(entries: Sequence[Entry], shares: Sequence[Share], now: float) -> list[dict[str, Any]]:
+def rows(entries: Sequence[Entry], shares: Sequence[Share], now: float) -> list[responses.TargetRow]:
     return [row(entry, share, now) for entry, share in zip(entries, shares, strict=True)]
 
 
-def summary(overview: Overview, now: float) -> dict[str, Any]:
+def summary(overview: Overview, now: float) -> responses.TargetSummary:
     """Return the `targets` and `incidents` of the panel's state."""
     return {
         "targets": {**counts(overview.entries, now), "items": rows(overview.shown, overview.shares, now)},

@@ -13,16 +13,14 @@ from datetime import datetime
 from math import inf
 from typing import Literal, NotRequired, TypedDict
 
-from comun.causes import SIMULATED, UNRECORDED, Cause
+from comun.causes import SIMULATED, UNRECORDED, Cause, CauseJson
 from comun.config.targets import DEFAULT
 from comun.i18n.language import _
 from comun.ids import new_id, requested_at
 from comun.incidents import Incident
 from comun.messages import Check, Status
 from monitor.observability.events import Event, noted
-from monitor.observability.target_state import Flip as Flip  # noqa: PLC0414 released under this module's name
-from monitor.observability.target_state import TargetState, take
-from monitor.observability.target_state import Thresholds as Thresholds  # noqa: PLC0414 likewise
+from monitor.observability.target_state import Flip, TargetState, Thresholds, take
 
 Receptor = TargetState  # the call center's state
 
@@ -35,7 +33,7 @@ class Alert(TypedDict):
     since: float
     text: str
     target: NotRequired[str]
-    cause: NotRequired[dict[str, str] | None]  # on recovery, that of the incident that ends
+    cause: NotRequired[CauseJson | None]  # on recovery, that of the incident that ends
     first_failure: NotRequired[float | None]  # of the incident
     detected: NotRequired[float | None]  # when the monitor decided on `status`
 

@@ -17,7 +17,6 @@ from comun.messages import LEGS, Check, Status
 from comun.store import IS_NEW, RUN, UNNUMBERED, Command, Write, entries
 from comun.store.script import Script
 from monitor.observability.batch_counters import aggregate
-from monitor.observability.counter_commands import GROWN_AT_ONCE as GROWN_AT_ONCE  # noqa: PLC0414 a released name
 from monitor.observability.counter_commands import (
     chunk_commands,
     chunk_key,
@@ -29,6 +28,7 @@ from monitor.observability.counter_commands import (
 )
 from monitor.observability.latency_sketch import BUCKETS
 from monitor.observability.time_buckets import (
+    LEVELS,
     Chunk,
     Count,
     Increments,
@@ -50,6 +50,8 @@ if ARGV[2] == '0' or is_new(ARGV[1], ARGV[2]) then run(ARGV[3]) end
 
 class CounterStore:
     """Time buckets at three resolutions, all-time totals and the most recent checks."""
+
+    levels = LEVELS
 
     def __init__(self, client: redis.Redis) -> None:
         self._client = client

@@ -4,11 +4,9 @@ from collections.abc import Iterable
 from dataclasses import replace
 
 from comun.config.targets import DEFAULT
-from comun.incidents import Incident, elapsed, ordered, reliability
+from comun.incidents import Incident
 from comun.messages import Status
 from monitor.observability.events import Event
-
-__all__ = ["Incident", "elapsed", "from_flips", "ordered", "reliability"]  # released under this module
 
 
 def from_flips(events: Iterable[Event], down: tuple[Status, float] | None) -> list[Incident]:

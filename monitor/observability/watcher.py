@@ -20,7 +20,6 @@ from monitor.observability.count_buffer import CountBuffer
 from monitor.observability.counter_store import CounterStore
 from monitor.observability.events import noted
 from monitor.observability.journal import Journal
-from monitor.observability.target_watcher import LOOKED_AT as LOOKED_AT  # noqa: PLC0414 a released name
 from monitor.observability.target_watcher import TargetWatcher
 from monitor.observability.time_buckets import Count
 from monitor.observability.worker_restarts import is_told, restarts, sent_at

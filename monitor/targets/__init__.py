@@ -1,0 +1,1 @@
+"""Schedule the targets' checks, follow their state, and record their incidents and alerts."""
