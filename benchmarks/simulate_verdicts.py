@@ -40,7 +40,7 @@ from experimento.stats.verdict import (
     requests_needed,
 )
 from experimento.workload.load import Closed
-from monitor.dashboard.availability import Sample, Share, verdict
+from monitor.dashboard.availability import Sample, Share, judge_sample
 
 TARGET = 0.99
 SEED = 20_240
@@ -157,7 +157,7 @@ def watched(failed: Rows, judged: Callable[[int, int], str], window: int = 3_600
 
 def by_panel(good: int, total: int) -> str:
     """Judge an hour as the panel does."""
-    return verdict(Sample(Share(good, total), busiest=1), TARGET)
+    return judge_sample(Sample(Share(good, total), busiest=1), TARGET)
 
 
 def by_interval(good: int, total: int) -> str:

@@ -21,7 +21,7 @@ from benchmarks.stand import BenchmarkFailed, Stand, free_port
 from comun.config import targets_file
 from comun.config.targets import Targets
 from comun.descriptors import sockets_allowed
-from monitor.observability.timetable import Timetable
+from monitor.targets.timetable import Timetable
 
 HANGING = 10  # one target in this many hangs
 PUNCTUAL = 1.0  # seconds after its scheduled time within which a check must reach the server

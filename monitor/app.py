@@ -28,9 +28,9 @@ from monitor.dashboard.run_process import RunProcess
 from monitor.dashboard.runs import Runs
 from monitor.dashboard.runs_api import RunSources, make_runs_api
 from monitor.dashboard.target_board import TargetBoard
-from monitor.heartbeats import make_heartbeats, tokens
-from monitor.middleware import guard, protect
-from monitor.serving.asgi import flask_cli_app, front
+from monitor.heartbeats import make_heartbeats, map_heartbeat_tokens
+from monitor.middleware import make_guard, protect
+from monitor.serving.asgi import make_asgi_app, make_flask_cli_app
 from monitor.serving.shortcut import LateBound
 from monitor.web import create_app
 from monitor.worker import bus, celery, figures, intake, journal, outbox, results, settings, targets
@@ -39,7 +39,7 @@ __all__ = ["app", "application", "celery", "server"]
 
 speak(settings.log_format, Role.API.id)  # in a worker, Celery's logging setup replaces this one
 client = store.connect(settings.store, timeout=0.5)  # the panel's requests time out after 2.5 s
-read = partial(snapshot.read, client, queues.connect(settings.broker_url, client, patience=1.0))
+read = partial(snapshot.read_snapshot, client, queues.connect(settings.broker_url, client, patience=1.0))
 calls = TargetCalls(bus.store)
 app = create_app(
     intake=intake,
@@ -58,7 +58,7 @@ app.register_blueprint(
             figures=figures,
             journal=journal,
             outbox=outbox,
-            metrics=metrics.registry(read, settings.monitor_target, settings.check_deadline),
+            metrics=metrics.build_registry(read, settings.monitor_target, settings.check_deadline),
             target=settings.monitor_target,
             deadline=settings.check_deadline,
             board=TargetBoard(client, settings, targets),
@@ -70,16 +70,18 @@ app.register_blueprint(
         RunSources(Runs(settings.runs_dir), RunProcess(settings), has_token=bool(settings.monitor_token)),
     )
 )
-refusal = guard(
+refusal = make_guard(
     token=settings.monitor_token,
     allow_public=settings.monitor_allow_public,
     hosts=(settings.monitor_host, *settings.monitor_hosts.split(",")),
-    heartbeat_tokens=tokens(targets),
+    heartbeat_tokens=map_heartbeat_tokens(targets),
 )
 beat = heartbeat.of_server(bus.store, Role.API.id)
 protect(app, refusal=refusal, beat=beat)
 # Both look up `app` for each request, so that `app = Middleware(app)` takes effect.
-server = front(LateBound(lambda: app), accept=intake.accept_async, beat=beat, has_shortcut=settings.monitor_shortcut)
-application = flask_cli_app(LateBound(lambda: app))  # `flask run` uses this if `app` is no longer a Flask object
+server = make_asgi_app(
+    LateBound(lambda: app), accept=intake.accept_async, beat=beat, has_shortcut=settings.monitor_shortcut
+)
+application = make_flask_cli_app(LateBound(lambda: app))  # `flask run` uses this if `app` is no longer a Flask object
 
 # Add your own routes, hooks, middleware and tasks here.

@@ -9,7 +9,7 @@ from comun.config.targets import Heartbeat, Target, Targets
 from comun.i18n.language import _
 from comun.text import clean
 from monitor.middleware import HEARTBEATS
-from monitor.web import only
+from monitor.web import allow_parameters
 
 
 def make_heartbeats(targets: Targets, record: Callable[[Target], object]) -> Blueprint:
@@ -17,8 +17,8 @@ def make_heartbeats(targets: Targets, record: Callable[[Target], object]) -> Blu
     blueprint = Blueprint("heartbeats", __name__)
 
     @blueprint.route(f"{HEARTBEATS}<name>", methods=["GET", "POST"])  # Flask adds HEAD
-    def call(name: str) -> Response:
-        only("token")
+    def record_call(name: str) -> Response:
+        allow_parameters("token")
         target = targets.named(name)
         if target is None or not isinstance(target.probe, Heartbeat):
             raise NotFound(_("No hay ningún destino de latido llamado «{name}».", name=clean(name, 64)))
@@ -28,7 +28,7 @@ def make_heartbeats(targets: Targets, record: Callable[[Target], object]) -> Blu
     return blueprint
 
 
-def tokens(targets: Targets) -> dict[str, str]:
+def map_heartbeat_tokens(targets: Targets) -> dict[str, str]:
     """Return the token of each heartbeat target that has one, by name."""
     return {
         target.name: target.probe.token

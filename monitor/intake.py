@@ -24,17 +24,17 @@ from comun.store.retry import Loop, insist, rest
 from monitor.results import Counting
 
 log = logging.getLogger(__name__)
-CROWDED = 2_000  # checks in flight above which new requests are throttled; 0.2 s of work at full speed
-SLOWED = 0.25  # maximum seconds of throttling per group, also capped at half the accept timeout
-FRESH = 0.05  # seconds for which the cached in-flight count may be used to refuse requests
+THROTTLE_THRESHOLD = 2_000  # checks in flight above which new requests are throttled; 0.2 s of work at full speed
+MAX_THROTTLE = 0.25  # maximum seconds of throttling per group, also capped at half the accept timeout
+COUNT_MAX_AGE = 0.05  # seconds for which the cached in-flight count may be used to refuse requests
 RETRY_PAUSE = 0.05  # maximum seconds between retries of a write
 BATCH = 1_000  # maximum checks per message
 LINGER = 0.25  # maximum seconds to wait for a fuller batch while any queue has messages
-LOOK_AGAIN = 0.005  # seconds between polls of busy queues or a crowded outbox
+POLL_INTERVAL = 0.005  # seconds between polls of busy queues or a crowded outbox
 REST, LONGEST_REST = 0.003, 0.1  # seconds of pause after a message: per check in it, and the maximum
-QUICK = 0.01  # maximum seconds that an inline write may block the event loop
+INLINE_WRITE_LIMIT = 0.01  # maximum seconds that an inline write may block the event loop
 HEAD_START = 0.0003  # seconds for the HTTP response to reach the client before workers compete for CPU
-NOBODY = Check(new_id(0, 0), None, (0,))  # placeholder for a request refused because the clock is wrong
+PLACEHOLDER_CHECK = Check(new_id(0, 0), None, (0,))  # placeholder for a request refused because the clock is wrong
 
 
 class InFlight:
@@ -44,10 +44,10 @@ class InFlight:
     because a query can block for longer than a request's accept timeout.
     """
 
-    def __init__(self, outbox: Outbox, limit: int, slowed: float = SLOWED) -> None:
+    def __init__(self, outbox: Outbox, limit: int, slowed: float = MAX_THROTTLE) -> None:
         self._outbox = outbox
         self.limit = limit
-        self._slowed = slowed
+        self._max_throttle = slowed
         self.count, self.heard_at = 0, 0.0  # monotonic seconds
 
     def refuse(self, look_until: float | None = None) -> None:
@@ -57,26 +57,26 @@ class InFlight:
         then, and raises StoreUnavailable if it never succeeds.
         """
         if look_until is not None:
-            insist(self._look, until=look_until, longest=RETRY_PAUSE)
-        elif time.monotonic() - self.heard_at > FRESH:
+            insist(self._refresh_count, until=look_until, longest=RETRY_PAUSE)
+        elif time.monotonic() - self.heard_at > COUNT_MAX_AGE:
             return
         if self.count >= self.limit:
             raise Overloaded(f"hay {self.count} consultas en curso, el máximo es {self.limit}")
 
     def wait_while_crowded(self) -> None:
         """Delay the next write briefly while too many checks are in flight, to limit queue growth."""
-        until = time.monotonic() + self._slowed
+        until = time.monotonic() + self._max_throttle
         try:
-            while CROWDED < self.count < self.limit and time.monotonic() < until:
-                self._look()
-                if self.count > CROWDED:
-                    time.sleep(LOOK_AGAIN)
+            while THROTTLE_THRESHOLD < self.count < self.limit and time.monotonic() < until:
+                self._refresh_count()
+                if self.count > THROTTLE_THRESHOLD:
+                    time.sleep(POLL_INTERVAL)
         except StoreUnavailable:
             pass  # the write has its own retries
         except Exception:
             log.exception("looking at the outbox failed")  # no request is refused because of this
 
-    def _look(self) -> None:
+    def _refresh_count(self) -> None:
         self.count, self.heard_at = self._outbox.size(), time.monotonic()
 
 
@@ -105,7 +105,7 @@ class Publisher(Loop):
             while len(self.pending) < min(BATCH, self._in_flight.count) and self._bus.queues.is_busy():
                 if time.monotonic() >= until:
                     break
-                time.sleep(LOOK_AGAIN)
+                time.sleep(POLL_INTERVAL)
         checks = [self.pending.popleft() for _ in range(min(BATCH, len(self.pending)))]
         self._bus.send(checks, Hop.REQUESTED, Route.PLATFORM_REQUEST)
         if len(self.pending) < BATCH:  # workers pay mostly per message, not per check (decision 0033)
@@ -129,7 +129,7 @@ class Intake:
     """Accepts checks in one API process. One thread writes them to the outbox, and another publishes them."""
 
     def __init__(self, settings: Settings, bus: Bus, outbox: Outbox, counting: Counting) -> None:
-        self._budget = settings.accept_timeout
+        self._accept_timeout = settings.accept_timeout
         self._grace = int(settings.resend_grace * 1e6)
         self._clock = bus.clock
         self._outbox = outbox
@@ -137,14 +137,14 @@ class Intake:
         # checks must then be counted as refused too, or the refusals would be invisible.
         self._has_replicas = settings.store_replicas > 0
         self._counting = counting
-        self._in_flight = InFlight(outbox, settings.max_in_flight, min(SLOWED, self._budget / 2))
+        self._in_flight = InFlight(outbox, settings.max_in_flight, min(MAX_THROTTLE, self._accept_timeout / 2))
         self._writer = Writer()
         self._publisher = Publisher(bus, self._in_flight)
         self._open = _Group()
         self._closed: _Group | None = None  # an unfinished inline write; it goes first, to keep writes in order
-        self._is_calm = False  # the last write was fast and had a single check
+        self._can_write_inline = False  # the last write was fast and had a single check
         self._is_answering = False
-        self._joining, self._writing = threading.Lock(), threading.Lock()
+        self._group_lock, self._write_lock = threading.Lock(), threading.Lock()
         self._written = threading.Condition()
         self._loop = Loop("intake", self._write_next, lambda: 0.0 if self._open.checks else None)
 
@@ -156,14 +156,14 @@ class Intake:
         """
         group, check, deadline = self._join()
         self._wait(group, deadline)
-        return self._outcome(group, check)
+        return self._get_outcome(group, check)
 
     def accept_for(self, keys: Sequence[str]) -> list[str]:
         """Like `accept`, but accept one check for each named target's key, all in the same write."""
         if not keys:
             return []
-        deadline = time.monotonic() + self._budget
-        ids = [for_target(NOBODY.id, key) for key in keys]
+        deadline = time.monotonic() + self._accept_timeout
+        ids = [for_target(PLACEHOLDER_CHECK.id, key) for key in keys]
         try:
             times = self._clock.take(len(keys))
             ids = [for_target(new_id(now, random.getrandbits(62)), key) for now, key in zip(times, keys, strict=True)]
@@ -172,12 +172,12 @@ class Intake:
             self._counting.refused(ids, exc)
             raise
         checks = requested(ids)
-        with self._joining:
+        with self._group_lock:
             group = self._open
             group.checks += checks
             group.deadline = deadline
         self._wait(group, deadline)
-        self._outcome(group, *checks)
+        self._get_outcome(group, *checks)
         return ids
 
     def _wait(self, group: _Group, deadline: float) -> None:
@@ -190,25 +190,25 @@ class Intake:
         """Like `accept`, but for requests served on the process's event loop."""
         loop = asyncio.get_running_loop()
         group, check, deadline = self._join()
-        if self._is_calm and not self._is_answering and self._write_alone(group):
+        if self._can_write_inline and not self._is_answering and self._write_alone(group):
             self._is_answering = True  # later requests in this loop iteration use group commit
-            loop.call_soon(self._answered)
+            loop.call_soon(self._end_inline_write)
             return check.id
         if group.future is None:
             group.future = loop.create_future()
-            loop.call_later(self._budget, _resolve, group.future)
+            loop.call_later(self._accept_timeout, _resolve, group.future)
         self._loop.wake()
         if group.is_done:  # the write ended before the future existed
             self._resume(group.future)
         await group.future
         while not group.is_done and time.monotonic() < deadline:  # its deadline is later than the first request's
             await asyncio.sleep(RETRY_PAUSE)
-        return self._outcome(group, check)
+        return self._get_outcome(group, check)
 
     def _join(self) -> tuple[_Group, Check, float]:
         """Add a new check to the open group. Return the group, the check and the request's deadline."""
-        deadline = time.monotonic() + self._budget
-        check = NOBODY
+        deadline = time.monotonic() + self._accept_timeout
+        check = PLACEHOLDER_CHECK
         try:
             (now,) = self._clock.take(1)
             check = Check(new_id(now, random.getrandbits(62)), None, (now,))
@@ -217,13 +217,13 @@ class Intake:
         except SuiteError as exc:
             self._counting.refused([check.id], exc)
             raise
-        with self._joining:
+        with self._group_lock:
             group = self._open
             group.checks.append(check)
             group.deadline = deadline
         return group, check, deadline
 
-    def _outcome(self, group: _Group, check: Check, *others: Check) -> str:
+    def _get_outcome(self, group: _Group, check: Check, *others: Check) -> str:
         """Return the first check's id if the checks were accepted; otherwise raise the reason for the failure."""
         if not group.is_done:
             timeout = AcceptanceUncertain("el broker no confirmó la escritura a tiempo", check.id)
@@ -235,64 +235,64 @@ class Intake:
             raise AcceptanceUncertain(str(group.error), check.id) from group.error
         return check.id
 
-    def _withdraw(self, group: _Group, checks: Sequence[Check], why: SuiteError) -> None:
+    def _withdraw(self, group: _Group, checks: Sequence[Check], reason: SuiteError) -> None:
         """Remove timed-out checks from their group and count them as refused, if the write has not begun.
 
         Otherwise the outcome of the write decides how they are counted.
         """
-        with self._joining:
+        with self._group_lock:
             withdrawn = group is self._open
             if withdrawn:
                 for check in checks:
                     group.checks.remove(check)
         if withdrawn:
-            self._counting.refused([check.id for check in checks], why)
+            self._counting.refused([check.id for check in checks], reason)
 
     def _write_alone(self, group: _Group) -> bool:
         """Write a single-check group inline on the event loop, which saves two thread switches.
 
         Returns whether the write succeeded. If not, the writer thread takes over the same write and reports any error.
         """
-        if len(group.checks) > 1 or not self._writing.acquire(blocking=False):
+        if len(group.checks) > 1 or not self._write_lock.acquire(blocking=False):
             return False
         try:
-            if self._is_calm and group is self._open and len(self._close().checks) == 1:
-                self._try(group, within=QUICK)
+            if self._can_write_inline and group is self._open and len(self._close().checks) == 1:
+                self._attempt_write(group, within=INLINE_WRITE_LIMIT)
                 self._closed = None
                 return True
         except Exception:
             log.debug("write=left to the thread", exc_info=True)
         finally:
-            self._writing.release()
+            self._write_lock.release()
         return False
 
-    def _answered(self) -> None:
+    def _end_inline_write(self) -> None:
         self._is_answering = False
         self._publisher.wake()
 
     def _close(self) -> _Group:
         """Close the open group and return it for writing. Later requests join a new group."""
         if self._closed is None:
-            with self._joining:
+            with self._group_lock:
                 self._closed, self._open = self._open, _Group()
         return self._closed
 
-    def _try(self, group: _Group, within: float | None = None) -> None:
+    def _attempt_write(self, group: _Group, within: float | None = None) -> None:
         """Write a group in one round trip and queue its checks for the publisher. Raises StoreUnavailable."""
-        self._is_calm, began = False, time.monotonic()
+        self._can_write_inline, start = False, time.monotonic()
         if not group.write.number:
             group.write = self._writer.next()
         ids, counting = [check.id for check in group.checks], self._counting.accepted(group.checks)
         count = self._outbox.add(ids, self._grace, write=group.write, counting=counting, within=within)
         self._in_flight.count, self._in_flight.heard_at = count, time.monotonic()
         self._publisher.pending += group.checks
-        if len(ids) == 1 and count < min(CROWDED, self._in_flight.limit) and not self._has_replicas:
-            self._is_calm = self._in_flight.heard_at - began < QUICK
+        if len(ids) == 1 and count < min(THROTTLE_THRESHOLD, self._in_flight.limit) and not self._has_replicas:
+            self._can_write_inline = self._in_flight.heard_at - start < INLINE_WRITE_LIMIT
 
     def _write_next(self) -> None:
         """Close and write the next group, after throttling if too many checks are in flight."""
-        with self._writing:
-            if self._in_flight.count > CROWDED:
+        with self._write_lock:
+            if self._in_flight.count > THROTTLE_THRESHOLD:
                 self._in_flight.wait_while_crowded()
             group, self._closed = self._close(), None
             if group.checks:  # unless all were withdrawn
@@ -306,7 +306,7 @@ class Intake:
         try:
             if self._in_flight.count >= self._in_flight.limit:
                 self._in_flight.refuse(look_until=group.deadline)
-            insist(lambda: self._try(group), until=group.deadline, longest=RETRY_PAUSE)
+            insist(lambda: self._attempt_write(group), until=group.deadline, longest=RETRY_PAUSE)
         except (StoreUnavailable, Overloaded) as exc:
             group.error = exc
         except BaseException as exc:
@@ -327,12 +327,12 @@ class Intake:
                 with suppress(RuntimeError):  # the event loop is closed
                     group.future.get_loop().call_soon_threadsafe(self._resume, group.future)
 
-    def _resume(self, waiting: asyncio.Future[None]) -> None:
+    def _resume(self, future: asyncio.Future[None]) -> None:
         """Resume the waiting async requests, then wake the publisher."""
-        _resolve(waiting)
-        waiting.get_loop().call_soon(self._publisher.wake)
+        _resolve(future)
+        future.get_loop().call_soon(self._publisher.wake)
 
 
-def _resolve(waiting: asyncio.Future[None]) -> None:
-    if not waiting.done():
-        waiting.set_result(None)
+def _resolve(future: asyncio.Future[None]) -> None:
+    if not future.done():
+        future.set_result(None)

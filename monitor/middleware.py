@@ -30,10 +30,10 @@ CHECKS = "/status"  # always answered in Spanish
 HEARTBEATS = "/heartbeat/"  # + a target's name
 PAGES = ("/", "/docs")  # these accept a `lang` query parameter
 LONGEST_HOST = 255 + len(":65535")  # characters; a longer Host header is invalid and must not be cached
-OPEN = "/health/"  # health probes need no token
-CACHED = ("/static/", "/badge/")  # cacheable, except for error responses
+OPEN_PREFIX = "/health/"  # health probes need no token
+CACHED_PREFIXES = ("/static/", "/badge/")  # cacheable, except for error responses
 REPORTS = "/runs/"  # reports set their own Content-Security-Policy
-ALIKE = ("/static/", "/metrics", REPORTS)  # independent of the language, except for error responses
+UNTRANSLATED_PREFIXES = ("/static/", "/metrics", REPORTS)  # independent of the language, except for error responses
 PROBLEM = "application/problem+json"
 # The monitor's own routes and static files. Those that a user adds get none of our headers.
 OWN_PATHS = re.compile(
@@ -87,17 +87,17 @@ def protect(
     `after_request` hooks and signals still run for a refused request. Without `refusal`, the guard is that of `token`
     and `allow_public`.
     """
-    find_refusal = refusal or guard(token=token, allow_public=allow_public)
+    find_refusal = refusal or make_guard(token=token, allow_public=allow_public)
 
     def refuse(environ: Environ) -> None:
         if error := find_refusal(environ):
             raise error
 
     app.before_request_funcs.setdefault(None, []).insert(0, EnvironHook(refuse))
-    app.wsgi_app = door(app.wsgi_app, beat=beat, restrict_html=False)  # type: ignore[method-assign, assignment]
+    app.wsgi_app = wrap_wsgi(app.wsgi_app, beat=beat, restrict_html=False)  # type: ignore[method-assign, assignment]
 
 
-def door(
+def wrap_wsgi(
     flask: Wsgi, *, refusal: Guard | None = None, beat: Callable[[object], object], restrict_html: bool = True
 ) -> Wsgi:
     """Return WSGI middleware that selects the language and adds our headers to the responses of our routes.
@@ -108,23 +108,23 @@ def door(
     """
 
     def answer(environ: Environ, start_response: Start) -> Iterable[bytes]:
-        language = language_of(environ)
+        language = choose_language(environ)
 
         def start(status: str, headers: list[tuple[str, str]], exc_info: Any = None) -> Any:
-            completed = with_our_headers(environ["PATH_INFO"], status, headers, language, restrict_html=restrict_html)
+            completed = add_own_headers(environ["PATH_INFO"], status, headers, language, restrict_html=restrict_html)
             # As Flask does, omit the optional argument: a user's middleware may not accept it.
             return start_response(status, completed, exc_info) if exc_info else start_response(status, completed)
 
         with speaking(language) if language else nullcontext():  # all text is translated before streaming
-            if refusal and (refused := refusal(environ)):
-                return problem(refused)(environ, start)
+            if refusal and (error := refusal(environ)):
+                return build_problem_response(error)(environ, start)
             beat(environ.get("SERVER_PORT"))
             return flask(environ, start)
 
     return answer
 
 
-def with_our_headers(
+def add_own_headers(
     path: str, status: str, headers: list[tuple[str, str]], language: str | None, *, restrict_html: bool = True
 ) -> list[tuple[str, str]]:
     """Add the security, cache and language headers to one of our responses.
@@ -136,16 +136,16 @@ def with_our_headers(
     if content_type != PROBLEM and not OWN_PATHS.fullmatch(path):
         return headers
     is_success = status[0] in "23"
-    added = HEADERS if is_success and path.startswith(CACHED) else NO_STORE
+    added = HEADERS if is_success and path.startswith(CACHED_PREFIXES) else NO_STORE
     if not restrict_html and content_type.startswith("text/html"):
         added = [header for header in added if header not in HEADERS]
-    if language and not (is_success and path.startswith(ALIKE)):
+    if language and not (is_success and path.startswith(UNTRANSLATED_PREFIXES)):
         headers = [("Vary", "Accept-Language"), *headers]
         added = [("Content-Language", language), *added]
     return [*headers, *(header for header in added if header[0].lower() not in present)]
 
 
-def accepted(check_id: str, target: str = "") -> tuple[bytes, list[tuple[str, str]]]:
+def build_accepted_response(check_id: str, target: str = "") -> tuple[bytes, list[tuple[str, str]]]:
     """Return the body and headers of a successful `GET /status` response. A target's name needs no escaping."""
     named = target and f',"target":"{target}"'
     body = f'{{"status":"{ACCEPTED}","id":"{check_id}"{named}}}\n'.encode()
@@ -160,11 +160,11 @@ def handle_error(error: Exception) -> Response:
     500. That is this function again, unless the user has registered another.
     """
     if isinstance(error, HTTPException) or (isinstance(error, SuiteError) and error.retry_after is not None):
-        return problem(error)
+        return build_problem_response(error)
     raise error
 
 
-def problem(error: Exception) -> Response:
+def build_problem_response(error: Exception) -> Response:
     """Convert an exception to a problem+json response (RFC 9457), which never includes a stack trace."""
     retry_after = None
     detail: str | None
@@ -189,7 +189,7 @@ def problem(error: Exception) -> Response:
     return response
 
 
-def language_of(environ: dict[str, Any]) -> str | None:
+def choose_language(environ: dict[str, Any]) -> str | None:
     """Return the response language, from a page's `lang` parameter or else from Accept-Language.
 
     Returns None for the `/status` routes, which are always in Spanish.
@@ -198,11 +198,11 @@ def language_of(environ: dict[str, Any]) -> str | None:
     if path == CHECKS or path.startswith(f"{CHECKS}/"):
         return None
     incoming = Request(environ)
-    chosen = incoming.args.get("lang") if path in PAGES else None
-    return chosen if chosen in LANGUAGES else incoming.accept_languages.best_match(LANGUAGES, LANGUAGES[0])
+    requested = incoming.args.get("lang") if path in PAGES else None
+    return requested if requested in LANGUAGES else incoming.accept_languages.best_match(LANGUAGES, LANGUAGES[0])
 
 
-def guard(
+def make_guard(
     *, token: str, allow_public: bool, hosts: Iterable[str] = (), heartbeat_tokens: Mapping[str, str] | None = None
 ) -> Guard:
     """Return the access guard: a function that returns the HTTP error for a refused request, or None.
@@ -221,24 +221,24 @@ def guard(
 
     @lru_cache(1024)
     def is_ours(host: str) -> bool:
-        return names_us(host, names)
+        return is_own_host(host, names)
 
     def refusal(environ: Environ) -> HTTPException | None:
-        if environ["PATH_INFO"].startswith(OPEN):
+        if environ["PATH_INFO"].startswith(OPEN_PREFIX):
             return None
         host = environ.get("HTTP_HOST", "")
         if len(host) > LONGEST_HOST or not is_ours(host):
             return Forbidden(_("El monitor no atiende con ese nombre; los suyos se añaden en MONITOR_HOSTS."))
         route = environ["PATH_INFO"].lstrip("/")
-        if (route == "status" or route.startswith("heartbeat/")) and is_unasked(environ):
+        if (route == "status" or route.startswith("heartbeat/")) and is_unsolicited(environ):
             return Forbidden(_("Una página de otro sitio o una precarga del navegador no hace consultas."))
         own = own_tokens.get(f"/{route}")
-        return _without_own_token(own, environ) if own else without_access(environ)
+        return _check_target_token(own, environ) if own else check_access(environ)
 
-    def without_access(environ: Environ) -> HTTPException | None:
+    def check_access(environ: Environ) -> HTTPException | None:
         if token:
-            if not knows(token, environ.get("HTTP_AUTHORIZATION")):
-                return Unauthorized(_("Hace falta el token del monitor."), www_authenticate=list(challenges()))
+            if not carries_token(token, environ.get("HTTP_AUTHORIZATION")):
+                return Unauthorized(_("Hace falta el token del monitor."), www_authenticate=list(list_challenges()))
         elif not allow_public and not is_local(environ.get("REMOTE_ADDR")):
             return Forbidden(_("Sin MONITOR_TOKEN el monitor solo atiende a esta máquina."))
         return None
@@ -246,16 +246,16 @@ def guard(
     return refusal
 
 
-def _without_own_token(token: str, environ: Environ) -> HTTPException | None:
+def _check_target_token(token: str, environ: Environ) -> HTTPException | None:
     """Return the error for a heartbeat call that has the target's token neither in a header nor in the query."""
-    if knows(token, environ.get("HTTP_AUTHORIZATION")) or knows(
+    if carries_token(token, environ.get("HTTP_AUTHORIZATION")) or carries_token(
         token, f"Bearer {Request(environ).args.get('token', '')}"
     ):
         return None
-    return Unauthorized(_("Hace falta el token de ese destino."), www_authenticate=list(challenges()))
+    return Unauthorized(_("Hace falta el token de ese destino."), www_authenticate=list(list_challenges()))
 
 
-def knows(token: str, authorization: str | None) -> bool:
+def carries_token(token: str, authorization: str | None) -> bool:
     """Return whether an Authorization header carries the token.
 
     The token may be a Bearer token or the password of Basic authentication, which browsers can prompt for.
@@ -269,7 +269,7 @@ def knows(token: str, authorization: str | None) -> bool:
     return hmac.compare_digest(secret.encode(errors="replace"), token.encode())
 
 
-def names_us(host: str, names: Container[str]) -> bool:
+def is_own_host(host: str, names: Container[str]) -> bool:
     """Return whether a Host header is one of `names` or an IP address.
 
     This prevents DNS rebinding, which needs a host name that the attacker controls. A missing header is accepted,
@@ -286,7 +286,7 @@ def names_us(host: str, names: Container[str]) -> bool:
     return True
 
 
-def is_unasked(environ: Environ) -> bool:
+def is_unsolicited(environ: Environ) -> bool:
     """Return whether the request is a browser's cross-site request, prefetch or WebSocket handshake.
 
     See https://www.w3.org/TR/fetch-metadata/ and https://wicg.github.io/nav-speculation/prefetch.html. Every WebSocket
@@ -300,7 +300,7 @@ def is_unasked(environ: Environ) -> bool:
     )
 
 
-def why_not_act(environ: Environ, *, has_token: bool) -> HTTPException | None:
+def check_may_start_runs(environ: Environ, *, has_token: bool) -> HTTPException | None:
     """Return the HTTP error for a request that may not start or stop runs, or None if it may.
 
     Browser requests from another origin are refused, including those from another port of this machine. `has_token`
@@ -319,7 +319,7 @@ def why_not_act(environ: Environ, *, has_token: bool) -> HTTPException | None:
     return None
 
 
-def challenges() -> Iterable[WWWAuthenticate]:
+def list_challenges() -> Iterable[WWWAuthenticate]:
     yield WWWAuthenticate("bearer", {"realm": "monitor"})
     yield WWWAuthenticate("basic", {"realm": "monitor", "charset": "UTF-8"})
 

@@ -24,7 +24,7 @@ from monitor.results import Counting, Results
 
 log = logging.getLogger(__name__)
 TICK = 0.5  # seconds between polls of the outbox
-LOOK_AT = 2_000  # maximum pending checks examined per poll
+CHECKS_PER_POLL = 2_000  # maximum pending checks examined per poll
 LONGEST_BACKOFF = 60_000_000  # microseconds, unless the grace period itself is longer
 LONGEST_STEP = 2.0  # maximum seconds that the outbox clock advances per poll
 
@@ -36,12 +36,12 @@ class Decision(NamedTuple):
     abandon: list[Pending]
 
 
-def backoff(attempts: int, grace: int) -> int:
+def compute_backoff(attempts: int, grace: int) -> int:
     """Return the delay after `attempts` attempts, in microseconds: grace × 2^attempts, capped."""
     return max(grace, int(min(grace * 2 ** min(attempts, 32), LONGEST_BACKOFF)))
 
 
-def decide(
+def decide_resends(
     pending: Sequence[Pending],
     *,
     latest_ended: int,
@@ -64,14 +64,14 @@ def decide(
     """
     decision = Decision([], [])
     for check in pending:
-        sent = check.due - backoff(check.attempts, grace)
+        sent = check.due - compute_backoff(check.attempts, grace)
         if check.id not in in_hand and (idle or latest_ended - grace >= sent + grace):
             (decision.abandon if check.attempts >= limit else decision.resend).append(check)
     return decision
 
 
 class Resender:
-    """Polls the outbox in a thread of the monitor worker, and applies `decide`."""
+    """Polls the outbox in a thread of the monitor worker, and applies `decide_resends`."""
 
     def __init__(
         self,
@@ -91,21 +91,21 @@ class Resender:
         self._counting = counting
         self._trace = trace
         self._lease = Lease(bus.store, store.LEADER)
-        self._in_hand = heartbeat.InHand(bus.store, settings.resend_grace)
+        self._in_progress = heartbeat.InHand(bus.store, settings.resend_grace)
         self._probes = ProbeLeases(bus.store)
         self._idle_since: float | None = None
-        self._looked_at: float | None = None  # monotonic seconds; the last poll made as leader
+        self._polled_at: float | None = None  # monotonic seconds; the last poll made as leader
 
     def start(self, tick: float = TICK) -> Loop:
         """Start a background thread that polls every `tick` seconds."""
-        return every(tick, self._look_if_leader, name="resender")
+        return every(tick, self._poll_if_leader, name="resender")
 
-    def _look_if_leader(self) -> None:
+    def _poll_if_leader(self) -> None:
         try:
             if self._lease.renew():
                 self.look()
             else:
-                self._looked_at = None  # the current leader advances the outbox clock meanwhile
+                self._polled_at = None  # the current leader advances the outbox clock meanwhile
         except StoreUnavailable:
             self._idle_since = None
             raise
@@ -113,12 +113,12 @@ class Resender:
     def look(self) -> Decision:
         """Poll the outbox once, and re-send or abandon the lost checks. Raises StoreUnavailable."""
         grace = int(self._settings.resend_grace * 1e6)
-        now = self._outbox_time()
-        in_hand = self._in_hand.ids()
-        decision = decide(
-            self._outbox.due(now, LOOK_AT),
+        now = self._advance_outbox_clock()
+        in_hand = self._in_progress.ids()
+        decision = decide_resends(
+            self._outbox.due(now, CHECKS_PER_POLL),
             latest_ended=self._outbox.latest_ended(),
-            idle=self._idle_for(in_hand) >= self._settings.resend_grace,
+            idle=self._measure_idle_time(in_hand) >= self._settings.resend_grace,
             grace=grace,
             limit=self._settings.resend_limit,
             in_hand=in_hand,
@@ -129,7 +129,7 @@ class Resender:
         if decision.resend:
             self._outbox.postpone(
                 [
-                    Pending(check.id, now + backoff(check.attempts + 1, grace), check.attempts + 1)
+                    Pending(check.id, now + compute_backoff(check.attempts + 1, grace), check.attempts + 1)
                     for check in decision.resend
                 ]
             )
@@ -142,11 +142,11 @@ class Resender:
         self._results.trim(self._settings.results_kept)
         return decision
 
-    def _outbox_time(self) -> int:
+    def _advance_outbox_clock(self) -> int:
         """Advance the outbox clock by the time since this leader's last poll, and return its new value."""
         now = time.monotonic()
-        elapsed = 0.0 if self._looked_at is None else min(now - self._looked_at, LONGEST_STEP)
-        self._looked_at = now
+        elapsed = 0.0 if self._polled_at is None else min(now - self._polled_at, LONGEST_STEP)
+        self._polled_at = now
         return self._outbox.clock(start=self._bus.clock.now(), step=int(elapsed * 1e6))
 
     def _abandon(self, pending: Sequence[Pending], now: int) -> None:
@@ -163,7 +163,7 @@ class Resender:
         if answered := [outcome for outcome in outcomes if outcome.status is not Status.UNANSWERED]:
             self._bus.send(answered, Hop.RECEIVED)
 
-    def _idle_for(self, in_hand: Collection[str]) -> float:
+    def _measure_idle_time(self, in_hand: Collection[str]) -> float:
         """Return the seconds for which every poll has found the queues empty and no check being processed."""
         if in_hand or self._bus.queues.is_busy():
             self._idle_since = None

@@ -15,7 +15,7 @@ from comun.store.script import Script
 
 
 class Counting(Protocol):
-    """The interface through which the request path reports counts to `monitor.observability`."""
+    """The interface through which the request path reports counts to `monitor.counters`."""
 
     def accepted(self, checks: Iterable[Check]) -> list[Command]:
         """Return the Redis commands that count accepted checks; they run atomically with the outbox write."""
@@ -114,18 +114,20 @@ class Results:
         """
         outcomes = {check.id: check for check in reversed(checks)}  # the first occurrence of each id wins
         winners, unsettled = set(outcomes), list(outcomes.values())[::-1]
-        while known := self._try(unsettled, checks[0], len(checks) - len(winners)):
+        while conflicts := self._store_if_new(unsettled, checks[0], len(checks) - len(winners)):
             unreadable = set()
-            for check_id, packed in known.items():
-                stored = _decode_result(check_id, packed) if packed else None
+            for check_id, packed in conflicts.items():
+                stored = _decode_stored(check_id, packed) if packed else None
                 if packed and stored is None:
                     with store.translated():
-                        self._client.hdel(_bucket(check_id), check_id)  # corrupt, so the new result replaces it
+                        self._client.hdel(
+                            _make_bucket_key(check_id), check_id
+                        )  # corrupt, so the new result replaces it
                     unreadable.add(check_id)
                 elif stored != outcomes[check_id]:
                     winners.discard(check_id)
                     outcomes[check_id] = stored or outcomes[check_id]
-            unsettled = [check for check in unsettled if check.id not in known or check.id in unreadable]
+            unsettled = [check for check in unsettled if check.id not in conflicts or check.id in unreadable]
             if not unsettled and len(winners) == len(checks):
                 break
         is_winner = []
@@ -134,7 +136,7 @@ class Results:
             winners.discard(check.id)  # an id that is repeated in the batch wins only once
         return [outcomes[check.id] for check in checks], is_winner
 
-    def _try(self, checks: Sequence[Check], first: Check, duplicates: int) -> dict[str, str]:
+    def _store_if_new(self, checks: Sequence[Check], first: Check, duplicates: int) -> dict[str, str]:
         """Store the checks if all are new. Otherwise return id → stored result (or "") for those that are not.
 
         The id and last timestamp of `first` identify the batch, so that a retry does not count its duplicates again.
@@ -142,7 +144,7 @@ class Results:
         batch = f"{store.WRITERS}{first.id}:{first.trail[-1]}" if duplicates else ""
         buckets: dict[int, list[tuple[str, str]]] = defaultdict(list)
         for check in checks:
-            buckets[check.trail[0] // 1_000_000].append((check.id, write_end(check)))
+            buckets[check.trail[0] // 1_000_000].append((check.id, encode_result(check)))
         parts = [
             (f"{store.RESULTS}{second}", bucket[n : n + _PART])
             for second, bucket in buckets.items()
@@ -158,14 +160,14 @@ class Results:
         args.append(orjson.dumps([*index, increment, *self._counting.ended(checks, duplicates)]))
         with store.translated():
             reply = cast("list[str]", self._settle(*args))
-        return {ids[int(place)]: packed for place, packed in zip(reply[::2], reply[1::2], strict=True)}
+        return {ids[int(position)]: packed for position, packed in zip(reply[::2], reply[1::2], strict=True)}
 
     def get(self, check_id: str) -> Check | None:
         """Return a check's result, or None if it has not ended or its result was trimmed."""
         pipe = self._client.pipeline(transaction=False)
-        pipe.hget(_bucket(check_id), check_id)
+        pipe.hget(_make_bucket_key(check_id), check_id)
         packed = entries.answers(pipe)[0]
-        return _decode_result(check_id, packed) if packed else None
+        return _decode_stored(check_id, packed) if packed else None
 
     def trim(self, kept: int) -> None:
         """Delete the oldest results, a second at a time, until at most `kept` remain.
@@ -182,16 +184,16 @@ class Results:
                 pinned += outcome == "pinned"
 
 
-def _bucket(check_id: str) -> str:
+def _make_bucket_key(check_id: str) -> str:
     return f"{store.RESULTS}{requested_at(check_id) // 1_000_000}"
 
 
-def _decode_result(check_id: str, packed: str) -> Check | None:
+def _decode_stored(check_id: str, packed: str) -> Check | None:
     """Decode a stored result; return None if it is corrupt."""
-    return entries.first(store.RESULTS, packed, lambda packed: read_end(check_id, packed))
+    return entries.first(store.RESULTS, packed, lambda packed: decode_result(check_id, packed))
 
 
-def write_end(check: Check) -> str:
+def encode_result(check: Check) -> str:
     """Encode a result: the status and the hop times after the first, separated by commas, then `;` and any cause."""
     numbers = orjson.dumps((check.status, *check.trail[1:]))[1:-1].decode()
     if check.status or (cause := check.cause) is None or cause == causes.UNRECORDED:
@@ -199,8 +201,8 @@ def write_end(check: Check) -> str:
     return f"{numbers};{cause.packed}"
 
 
-def read_end(check_id: str, packed: str) -> Check:
-    """Decode and validate the output of `write_end`. Raises ValueError or OverflowError."""
+def decode_result(check_id: str, packed: str) -> Check:
+    """Decode and validate the output of `encode_result`. Raises ValueError or OverflowError."""
     numbers, _mark, cause = packed.partition(";")
     status, *times = map(int, numbers.split(","))
     check = Check(check_id, Status(status), (requested_at(check_id), *times))

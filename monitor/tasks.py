@@ -13,7 +13,7 @@ from comun.messaging.bus import Bus
 from comun.store.retry import insist
 from monitor.results import Results
 
-SAID: dict[Status | None, str] = {
+STATUS_MESSAGES: dict[Status | None, str] = {
     status: Hop.RECEIVED.message(status) for status in (Status.UNAVAILABLE, Status.AVAILABLE)
 }
 
@@ -28,23 +28,23 @@ def register(
         """Store and trace the first result of each check; forward the answered checks for logging."""
         ends, new = insist(lambda: results.settle(checks))
         trace(list(compress(ends, new)))
-        answered = [check for check in ends if check.status in SAID]
-        return answered, "\n".join(_line(check, targets) for check in answered)
+        answered = [check for check in ends if check.status in STATUS_MESSAGES]
+        return answered, "\n".join(_format_line(check, targets) for check in answered)
 
 
-def _line(check: Check, targets: Targets) -> str:
+def _format_line(check: Check, targets: Targets) -> str:
     """Return an answer's text in the worker's log, with its named target and its cause if it has them.
 
     The call center's line ends with the status, which scripts match, so its cause gets a line of its own.
     """
     check_id, status, _trail = check
-    line = f"{check_id} {SAID[status]}"
+    line = f"{check_id} {STATUS_MESSAGES[status]}"
     if key := key_of(check_id):
-        return f"{line} - destino: {targets.name_of(key)}{_cause(check.cause)}"
-    return line if status else f"{line}\n{check_id} destino: {DEFAULT}{_cause(check.cause)}"
+        return f"{line} - destino: {targets.name_of(key)}{_format_cause(check.cause)}"
+    return line if status else f"{line}\n{check_id} destino: {DEFAULT}{_format_cause(check.cause)}"
 
 
 @lru_cache(maxsize=256)
-def _cause(cause: Cause | None) -> str:
+def _format_cause(cause: Cause | None) -> str:
     with speaking("es"):
         return f" - causa: {cause.describe()}" if cause else ""

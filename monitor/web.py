@@ -24,13 +24,13 @@ from comun.store.target_calls import TargetCalls
 from comun.text import clean
 from monitor.check_view import Accept, CheckView, Query, read_query
 from monitor.intake import Intake
-from monitor.middleware import accepted, handle_error, problem
+from monitor.middleware import build_accepted_response, build_problem_response, handle_error
 from monitor.results import Results
 
-__all__ = ["LONGEST_WAIT", "WAITERS", "create_app", "only", "problem", "wait_for"]
+__all__ = ["LONGEST_WAIT", "MAX_WAITERS", "allow_parameters", "build_problem_response", "create_app", "wait_for_result"]
 
 LONGEST_WAIT = 30.0  # seconds
-WAITERS = 16  # requests per process that may wait for a result; each occupies a thread
+MAX_WAITERS = 16  # requests per process that may wait for a result; each occupies a thread
 
 
 def create_app(
@@ -55,7 +55,7 @@ def create_app(
     app.url_map.merge_slashes = False  # merging would redirect to a URL built from the client's Host header
     app.register_error_handler(Exception, handle_error)
     check_store_once = cache(check_store)  # an exception is not cached
-    seats = threading.Semaphore(WAITERS)
+    waiter_slots = threading.Semaphore(MAX_WAITERS)
 
     @app.get("/status")
     @partial(CheckView, intake)
@@ -71,35 +71,35 @@ def create_app(
         else:
             raise NotFound(f"No hay ningún destino llamado «{clean(name, 64)}».")
         if wait is None:
-            return accepted(check_id, name or "")
-        if not seats.acquire(blocking=False):
-            return _answer(check_id, None, targets)
+            return build_accepted_response(check_id, name or "")
+        if not waiter_slots.acquire(blocking=False):
+            return _build_check_response(check_id, None, targets)
         try:
-            return _answer(check_id, wait_for(results, check_id, wait), targets)
+            return _build_check_response(check_id, wait_for_result(results, check_id, wait), targets)
         except StoreUnavailable:  # the check is already accepted, so the client can poll with its id
-            return _answer(check_id, None, targets)
+            return _build_check_response(check_id, None, targets)
         finally:
-            seats.release()
+            waiter_slots.release()
 
     @app.get("/status/<check_id>")
     def show_check(check_id: str) -> Response:
-        only()
-        check_id = _valid(check_id)
+        allow_parameters()
+        check_id = _parse_check_id(check_id)
         check = results.get(check_id)
         if check is None and not outbox.holds(check_id):
             check = results.get(check_id)  # it may have ended between the two reads
             if check is None:
                 raise NotFound("No se conoce esa consulta, o su resultado ya no se conserva.")
-        return _answer(check_id, check, targets)
+        return _build_check_response(check_id, check, targets)
 
     @app.get("/health/live")
     def live() -> Response:
-        only()
+        allow_parameters()
         return jsonify(ok=[_("proceso")], failing={})
 
     @app.get("/health/ready")
     def ready() -> Response:
-        only()
+        allow_parameters()
         try:
             check_store_once()
             outbox.check()  # accepting a check requires a writable store
@@ -117,7 +117,7 @@ def create_app(
     return app
 
 
-def only(*known: str) -> None:
+def allow_parameters(*known: str) -> None:
     """Raise BadRequest if the request has a query parameter that is repeated or not in `known`."""
     _refuse_unknown(read_query(), *known)
 
@@ -127,7 +127,7 @@ def _refuse_unknown(query: Query, *known: str) -> None:
         raise BadRequest(_("Parámetro desconocido: {names}.", names=", ".join(sorted(unknown))))
 
 
-def wait_for(results: Results, check_id: str, seconds: float) -> Check | None:
+def wait_for_result(results: Results, check_id: str, seconds: float) -> Check | None:
     """Poll for a check's result for up to `seconds`; return None on timeout."""
     deadline = time.monotonic() + seconds
     pause = 0.002
@@ -143,14 +143,14 @@ def _refuse_pending(target: Target, calls: TargetCalls | None) -> None:
             raise Conflict(f"El destino «{target.name}» aún no ha enviado su latido, y todavía está a tiempo.")
 
 
-def _answer(check_id: str, check: Check | None, targets: Targets) -> Response:
+def _build_check_response(check_id: str, check: Check | None, targets: Targets) -> Response:
     status = Status.IN_FLIGHT if check is None else check.status or Status.UNAVAILABLE
     body: dict[str, Any] = {"id": check_id, "status": status.name.lower(), "text": status.text}
     body["target"] = targets.name_of(key_of(check_id))
     if check is not None:
         with speaking("es"):
             body["cause"] = check.cause.as_json() if check.cause else None
-        body["hops"] = {hop.name.lower(): _iso(at) for hop, at in check.events}
+        body["hops"] = {hop.name.lower(): _format_iso(at) for hop, at in check.events}
         body["lines"] = lines_of(check)
     response = jsonify(body)
     response.status_code = 202 if check is None else 200
@@ -158,12 +158,12 @@ def _answer(check_id: str, check: Check | None, targets: Targets) -> Response:
     return response
 
 
-def _iso(microseconds: int) -> str:
+def _format_iso(microseconds: int) -> str:
     second, micro = divmod(microseconds, 1_000_000)
     return f"{datetime.fromtimestamp(second, UTC):%Y-%m-%dT%H:%M:%S}.{micro:06d}Z"
 
 
-def _valid(check_id: str) -> str:
+def _parse_check_id(check_id: str) -> str:
     try:
         return parse_id(check_id)
     except MalformedMessage as exc:

@@ -5,16 +5,16 @@ from comun.config.settings import Settings
 from comun.messages import Role
 from comun.messaging.bus import Bus
 from comun.store.outbox import Outbox
+from monitor.counters.buffer import Tally
+from monitor.counters.call_center import CounterStore
 from monitor.intake import Intake
-from monitor.observability import notify
-from monitor.observability.count_buffer import Tally
-from monitor.observability.counter_store import CounterStore
-from monitor.observability.journal import Journal
-from monitor.observability.schedule import Scheduler, TargetScheduler
-from monitor.observability.telemetry import tracer
+from monitor.observability.telemetry import make_tracer
 from monitor.observability.watcher import Watcher
 from monitor.resend import Resender
 from monitor.results import Results
+from monitor.targets import notify
+from monitor.targets.journal import Journal
+from monitor.targets.schedule import Scheduler, TargetScheduler
 from monitor.tasks import register
 
 settings = Settings.load_or_exit()
@@ -26,10 +26,10 @@ journal = Journal(bus.store)
 tally = Tally(figures, settings.check_deadline, targets)
 results = Results(bus.store, tally)
 intake = Intake(settings, bus, outbox, tally)
-channels = notify.channels_or_exit(settings)
+channels = notify.build_channels_or_exit(settings)
 watcher = Watcher(settings, bus.store, bus.queues, figures, channels, targets=targets)
 
-trace = tracer(settings.traces_url)
+trace = make_tracer(settings.traces_url)
 register(bus, results, trace, targets)
 bus.when_ready(Resender(settings, bus, outbox, results, tally, trace=trace).start)
 bus.when_ready(watcher.start)

@@ -7,10 +7,10 @@ import redis
 
 from comun.ids import DEFAULT_KEY
 from comun.messages import Check, Status
-from monitor.observability import target_buckets
-from monitor.observability.counter_store import CounterStore
-from monitor.observability.target_counters import TargetCounters
-from monitor.observability.time_buckets import Chunk, Level
+from monitor.counters import named_layout
+from monitor.counters.call_center import CounterStore
+from monitor.counters.named import TargetCounters
+from monitor.counters.time_buckets import Chunk, Level
 
 Chunks = Mapping[Chunk, Sequence[int]]
 
@@ -33,7 +33,7 @@ class Counters(Protocol):
 
 
 class _NamedCounters:
-    levels = target_buckets.LEVELS
+    levels = named_layout.LEVELS
 
     def __init__(self, counters: TargetCounters, key: str) -> None:
         self._counters, self._key = counters, key

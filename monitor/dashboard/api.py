@@ -16,18 +16,18 @@ from comun.i18n.language import _
 from comun.ids import key_of, requested_at
 from comun.messages import DEADLINE, Check, Status
 from comun.store.outbox import Outbox
+from monitor.counters.call_center import RECENT, CounterStore
 from monitor.dashboard import badges, history, pages, query, targets_api
-from monitor.dashboard.availability import Share, verdict
+from monitor.dashboard.availability import Share, judge_sample
 from monitor.dashboard.metrics import TargetCollector
-from monitor.dashboard.openapi import document
+from monitor.dashboard.openapi import get_document
 from monitor.dashboard.panel import Panel
-from monitor.dashboard.panel_state import describe
+from monitor.dashboard.panel_state import describe_check
 from monitor.dashboard.responses import METRICS
 from monitor.dashboard.target_board import TargetBoard
-from monitor.observability.counter_store import RECENT, CounterStore
-from monitor.observability.journal import Journal
-from monitor.observability.roster import Watched
-from monitor.web import only
+from monitor.targets.journal import Journal
+from monitor.targets.roster import WatchedTarget
+from monitor.web import allow_parameters
 
 IN_FLIGHT_SAMPLE = 2_000  # the newest checks in flight, among which those of one target are sought
 
@@ -53,17 +53,17 @@ def make_api(sources: Sources) -> Blueprint:
         sources.journal.client, Settings(monitor_target=sources.target, check_deadline=sources.deadline)
     )
     targets_api.add_routes(api, board, sources.deadline, sources.now)
-    _add_figures(api, sources, board)
+    _add_figure_routes(api, sources, board)
 
     @api.get("/")
     def show_panel() -> str:
-        only("lang")
-        query.language()
-        return pages.panel()
+        allow_parameters("lang")
+        query.check_language()
+        return pages.render_panel()
 
     @api.get("/api/state")
     def show_state() -> Response:
-        only()
+        allow_parameters()
         body, tag = sources.panel.state(board)
         response = Response(body, mimetype="application/json")
         response.set_etag(tag)
@@ -72,19 +72,19 @@ def make_api(sources: Sources) -> Blueprint:
 
     @api.get("/openapi.json")
     def show_openapi() -> Response:
-        only()
-        return jsonify(document())
+        allow_parameters()
+        return jsonify(get_document())
 
     @api.get("/docs")
     def show_docs() -> str:
-        only("lang")
-        query.language()
-        return pages.docs()
+        allow_parameters("lang")
+        query.check_language()
+        return pages.render_docs()
 
     @api.get("/metrics")
     def show_metrics() -> Response:
-        only("target")
-        target = query.target(board.find)
+        allow_parameters("target")
+        target = query.read_target(board.find)
         collector = TargetCollector(board, sources.now(), target)
         if target is not None:
             return Response(generate_latest(collector), content_type=CONTENT_TYPE_PLAIN_0_0_4)
@@ -96,20 +96,20 @@ def make_api(sources: Sources) -> Blueprint:
     return api
 
 
-def _add_figures(api: Blueprint, sources: Sources, board: TargetBoard) -> None:
+def _add_figure_routes(api: Blueprint, sources: Sources, board: TargetBoard) -> None:
     """Add the routes that describe the call center, or the target that the parameter `target` names."""
-    default = query.known_target(board.find, DEFAULT)
+    default = query.require_target(board.find, DEFAULT)
 
     @api.get("/api/history")
     def show_history() -> Response:
-        only("window", "from", "to", "target")
-        target, now = query.target(board.find) or default, int(sources.now())
-        _name, length = query.window("24h")
-        end = query.whole("to", now + 1, 0, query.FARTHEST)
-        start = query.whole("from", max(0, end - length), 0, query.FARTHEST)
+        allow_parameters("window", "from", "to", "target")
+        target, now = query.read_target(board.find) or default, int(sources.now())
+        _name, length = query.read_window("24h")
+        end = query.read_integer("to", now + 1, 0, query.MAX_EPOCH_SECOND)
+        start = query.read_integer("from", max(0, end - length), 0, query.MAX_EPOCH_SECOND)
         counters = board.counters[target.key]
-        plan = history.plan(start, end, now, sources.deadline, counters.levels)
-        report = history.compose(
+        plan = history.plan_history(start, end, now, sources.deadline, counters.levels)
+        report = history.build_history(
             plan,
             counters.chunks(plan.chunks),
             sources.journal.events(),
@@ -123,49 +123,59 @@ def _add_figures(api: Blueprint, sources: Sources, board: TargetBoard) -> None:
 
     @api.get("/api/budget")
     def show_budget() -> Response:
-        only("target", "metric")
-        target = query.target(board.find)
-        metric = query.one_of("metric", METRICS) or ("reported" if target else "service")
+        allow_parameters("target", "metric")
+        target = query.read_target(board.find)
+        metric = query.read_choice("metric", METRICS) or ("reported" if target else "service")
         objective = target.objective if target and metric == "reported" else sources.target
         return jsonify(board.budget(target or default, int(sources.now()), metric, objective))
 
     @api.get("/api/checks")
     def show_checks() -> Response:
-        only("status", "limit", "target")
-        target, limit, status = query.target(board.find) or default, query.whole("limit", 20, 1, RECENT), query.status()
+        allow_parameters("status", "limit", "target")
+        target, limit, status = (
+            query.read_target(board.find) or default,
+            query.read_integer("limit", 20, 1, RECENT),
+            query.read_status(),
+        )
         if status is Status.IN_FLIGHT:
             ids = sources.outbox.latest(IN_FLIGHT_SAMPLE if board.named else limit)
             checks = [Check(id_, status, (requested_at(id_),)) for id_ in ids if key_of(id_) == target.key][:limit]
         else:
             checks = board.recent(target, limit, status)
-        return jsonify(checks=[describe(check, sources.deadline, board.named) for check in checks])
+        return jsonify(checks=[describe_check(check, sources.deadline, board.named) for check in checks])
 
     @api.get("/badge/availability.svg")
     def show_badge() -> Response:
         return Response(
-            badges.svg(*_badge(sources, board)), mimetype="image/svg+xml", headers={"Cache-Control": "max-age=60"}
+            badges.render_svg(*_read_badge(sources, board)),
+            mimetype="image/svg+xml",
+            headers={"Cache-Control": "max-age=60"},
         )
 
     @api.get("/badge/availability.json")
     def show_shields() -> Response:
-        return jsonify(badges.shields(*_badge(sources, board)))
+        return jsonify(badges.render_shields(*_read_badge(sources, board)))
 
 
-def _badge(sources: Sources, board: TargetBoard) -> tuple[str, Share, str, str]:
+def _read_badge(sources: Sources, board: TargetBoard) -> tuple[str, Share, str, str]:
     """Return the name of the requested window, its availability, its verdict and whose availability it is.
 
     Without parameters, it is the monitor's own, unless the call center is a real component: then it is that one's.
     """
-    only("window", "target", "metric")
-    (name, length), asked, metric = query.window("24h"), query.target(board.find), query.one_of("metric", METRICS)
-    target, now = asked or board.default(), int(sources.now())
-    measured, sample = board.measured(target, now + 1 - length, now + 1, now)
-    if metric == "reported" or (metric is None and (asked or not target.is_simulated)):
-        is_met = (measured.reported.ratio or 0) >= target.objective
-        return name, measured.reported, "met" if is_met else "not_met", _subject(target)
+    allow_parameters("window", "target", "metric")
+    (name, length), requested, metric = (
+        query.read_window("24h"),
+        query.read_target(board.find),
+        query.read_choice("metric", METRICS),
+    )
+    target, now = requested or board.default(), int(sources.now())
+    figures, sample = board.measured(target, now + 1 - length, now + 1, now)
+    if metric == "reported" or (metric is None and (requested or not target.is_simulated)):
+        is_met = (figures.reported.ratio or 0) >= target.objective
+        return name, figures.reported, "met" if is_met else "not_met", _name_subject(target)
     subject = _("monitor") if metric or board.named else ""
-    return name, measured.service, verdict(sample, sources.target), subject
+    return name, figures.service, judge_sample(sample, sources.target), subject
 
 
-def _subject(target: Watched) -> str:
+def _name_subject(target: WatchedTarget) -> str:
     return _("receptor") if target.is_default else target.name

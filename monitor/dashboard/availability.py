@@ -11,13 +11,13 @@ from typing import NamedTuple
 from comun.messages import DEADLINE
 from comun.stats.intervals import ALPHA
 from comun.stats.sequential import Evidence
+from monitor.counters.time_buckets import LEVELS, Chunk, Count, Level, Span, cover_range, list_series, sum_counters
 from monitor.dashboard import responses
-from monitor.dashboard.intervals import exact
-from monitor.observability.time_buckets import LEVELS, Chunk, Count, Level, Span, cover, series, total
+from monitor.dashboard.intervals import compute_exact_interval
 
 WINDOWS = {"1m": 60, "5m": 300, "1h": 3_600, "24h": 86_400}
-DECIDING = ("5m", "1h", "24h")  # windows on which a verdict may be based, shortest first
-_LOOKS = 86_400  # a viewer sees a new window every second; the error rate is split over a day of them
+VERDICT_WINDOWS = ("5m", "1h", "24h")  # windows on which a verdict may be based, shortest first
+_VIEWS_PER_DAY = 86_400  # a viewer sees a new window every second; the error rate is split over a day of them
 
 
 class Share(NamedTuple):
@@ -33,7 +33,7 @@ class Share(NamedTuple):
     @property
     def interval(self) -> tuple[float, float] | None:
         """The exact (Clopper-Pearson) 95 % confidence interval, valid for a single reading."""
-        return exact(self.good, self.total) if self.total else None
+        return compute_exact_interval(self.good, self.total) if self.total else None
 
     def as_json(self) -> responses.Share:
         low, high = self.interval or (None, None)
@@ -51,7 +51,7 @@ class Window(NamedTuple):
         return [*self.settled, *self.fresh]
 
 
-class Measured(NamedTuple):
+class WindowFigures(NamedTuple):
     """The availability figures and summed counters of a window."""
 
     service: Share
@@ -71,29 +71,29 @@ class Measured(NamedTuple):
         }
 
 
-def window(start: int, end: int, now: int, deadline: float = DEADLINE, levels: Sequence[Level] = LEVELS) -> Window:
+def plan_window(start: int, end: int, now: int, deadline: float = DEADLINE, levels: Sequence[Level] = LEVELS) -> Window:
     """Return the buckets of [start, end), in epoch seconds. `deadline` is the seconds allowed for an answer.
 
     A bucket is settled once its last request has passed its deadline, so its failures are final.
     """
     size = levels[0].seconds  # a cut inside a bucket would count that bucket on both sides
     cut = min(end, max(start, (now - ceil(deadline)) // size * size))
-    return Window(cover(start, cut, now, levels), cover(cut, end, now, levels))
+    return Window(cover_range(start, cut, now, levels), cover_range(cut, end, now, levels))
 
 
-def measure(window: Window, chunks: Mapping[Chunk, Sequence[int]], watched_since: int | None) -> Measured:
+def measure_window(window: Window, chunks: Mapping[Chunk, Sequence[int]], watched_since: int | None) -> WindowFigures:
     """Sum a window's counters. Settled seconds after `watched_since` in which the monitor was down are unknown."""
-    settled, fresh = total(window.settled, chunks), total(window.fresh, chunks)
+    settled, fresh = sum_counters(window.settled, chunks), sum_counters(window.fresh, chunks)
     counters = [one + other for one, other in zip(settled, fresh, strict=True)]
     unknown = 0
     if watched_since is not None and window.settled:
         start = min(span.first * span.level.seconds for span in window.settled)
         end = max(span.last * span.level.seconds for span in window.settled)
         unknown = max(0, end - max(start, watched_since) - settled[Count.WATCHED])
-    return Measured(service(settled, fresh), reported(counters), unknown, counters)
+    return WindowFigures(compute_service_share(settled, fresh), compute_reported_share(counters), unknown, counters)
 
 
-def service(settled: Sequence[int], fresh: Sequence[int]) -> Share:
+def compute_service_share(settled: Sequence[int], fresh: Sequence[int]) -> Share:
     """Return the proportion of requests that were accepted and answered in time.
 
     In the `settled` counters, an accepted check without an answer is a failure. In the `fresh` counters it is still in
@@ -108,7 +108,7 @@ def service(settled: Sequence[int], fresh: Sequence[int]) -> Share:
     return Share(good, max(ended[0], settled[Count.ACCEPTED]) + ended[1] + refused)
 
 
-def reported(counters: Sequence[int]) -> Share:
+def compute_reported_share(counters: Sequence[int]) -> Share:
     """Return the proportion of answers in which the receptor said that it is available."""
     good = counters[Count.AVAILABLE]
     return Share(good, good + counters[Count.UNAVAILABLE])
@@ -121,23 +121,23 @@ class Sample(NamedTuple):
     busiest: int  # for minute or hour buckets, the per-second average of the busiest bucket
 
 
-def sample(window: Window, chunks: Mapping[Chunk, Sequence[int]]) -> Sample:
+def sample_window(window: Window, chunks: Mapping[Chunk, Sequence[int]]) -> Sample:
     """Return a window's sample. Fresh buckets are left out, because successes are known before failures."""
-    nothing = [0] * len(Count)
+    zeros = [0] * len(Count)
     return Sample(
-        service(total(window.settled, chunks), nothing),
-        max((ceil(_peak_requests(span, chunks) / span.level.seconds) for span in window.settled), default=0),
+        compute_service_share(sum_counters(window.settled, chunks), zeros),
+        max((ceil(_count_peak_requests(span, chunks) / span.level.seconds) for span in window.settled), default=0),
     )
 
 
-def _peak_requests(span: Span, chunks: Mapping[Chunk, Sequence[int]]) -> int:
+def _count_peak_requests(span: Span, chunks: Mapping[Chunk, Sequence[int]]) -> int:
     counters = (Count.UNAVAILABLE, Count.AVAILABLE, Count.UNANSWERED, Count.ACCEPTED, Count.REFUSED)
-    columns = (series(span, chunks, counter) for counter in counters)
+    columns = (list_series(span, chunks, counter) for counter in counters)
     buckets: Iterator[tuple[int, ...]] = zip(*columns, strict=True)
     return max(max(sum(ended), accepted) + refused for *ended, accepted, refused in buckets)
 
 
-def verdict(sample: Sample, target: float) -> str:
+def judge_sample(sample: Sample, target: float) -> str:
     """Return "met", "not_met" or "inconclusive" for a `target` availability (0 to 1).
 
     The test is sequential, so the verdict stays valid for someone who watches the panel all day. It assumes the worst
@@ -147,26 +147,26 @@ def verdict(sample: Sample, target: float) -> str:
     (good, requests), busiest = sample
     if not requests:
         return "inconclusive"
-    evidence = Evidence(1 - target, busiest, ALPHA / _LOOKS)
+    evidence = Evidence(1 - target, busiest, ALPHA / _VIEWS_PER_DAY)
     evidence.add(busiest, (requests - good) / busiest)
     if evidence.is_met(requests):
         return "met"
     return "not_met" if evidence.is_not_met(requests) else "inconclusive"
 
 
-def least(target: float) -> int:
+def count_seconds_to_prove(target: float) -> int:
     """Return the number of consecutive failure-free seconds needed to show that the target is met."""
-    return Evidence(1 - target, alpha=ALPHA / _LOOKS).met_from()
+    return Evidence(1 - target, alpha=ALPHA / _VIEWS_PER_DAY).met_from()
 
 
-def deciding(samples: Mapping[str, Sample], target: float) -> str:
+def choose_verdict_window(samples: Mapping[str, Sample], target: float) -> str:
     """Return the shortest window that would meet the target if none of its requests had failed.
 
     The choice depends only on request counts, never on outcomes, so it does not bias the verdict. Five minutes can
     never prove 99 %, which needs 28 minutes; an hour can never prove 99.9 %, which needs five hours.
     """
-    for name in DECIDING:
+    for name in VERDICT_WINDOWS:
         (_good, requests), busiest = samples[name]
-        if verdict(Sample(Share(requests, requests), busiest), target) == "met":
+        if judge_sample(Sample(Share(requests, requests), busiest), target) == "met":
             return name
-    return DECIDING[-1]
+    return VERDICT_WINDOWS[-1]

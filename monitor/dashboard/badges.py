@@ -24,7 +24,7 @@ SVG = """\
 """
 
 
-def words(window: str, share: Share, subject: str = "") -> tuple[str, str]:
+def build_labels(window: str, share: Share, subject: str = "") -> tuple[str, str]:
     """Return a badge's label and message. `subject` says whose availability it is."""
     label = _("disponibilidad {window}", window=window)
     label = f"{subject} · {label}" if subject else label
@@ -33,8 +33,8 @@ def words(window: str, share: Share, subject: str = "") -> tuple[str, str]:
     return label, percent(share.ratio).replace(THIN, " ")  # Verdana has no narrow space
 
 
-def svg(window: str, share: Share, verdict: str, subject: str = "") -> str:
-    label, message = words(window, share, subject)
+def render_svg(window: str, share: Share, verdict: str, subject: str = "") -> str:
+    label, message = build_labels(window, share, subject)
     label_length, message_length = round(len(label) * CHARACTER), round(len(message) * CHARACTER)
     left = label_length + 12
     return SVG.format(
@@ -49,8 +49,8 @@ def svg(window: str, share: Share, verdict: str, subject: str = "") -> str:
     )
 
 
-def shields(window: str, share: Share, verdict: str, subject: str = "") -> responses.Shields:
+def render_shields(window: str, share: Share, verdict: str, subject: str = "") -> responses.Shields:
     """Return the JSON described at https://shields.io/badges/endpoint-badge."""
-    label, message = words(window, share, subject)
+    label, message = build_labels(window, share, subject)
     colour = SHIELDS[verdict if share.total else "none"]
     return {"schemaVersion": 1, "label": label, "message": message, "color": colour}

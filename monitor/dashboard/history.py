@@ -8,18 +8,28 @@ from comun.config.targets import DEFAULT
 from comun.incidents import Incident
 from comun.inputs import quantities
 from comun.messages import DEADLINE, Status
+from monitor.counters.latency import compute_percentiles_ms
+from monitor.counters.legacy_latency import add_legacy_histograms
+from monitor.counters.time_buckets import (
+    LEVELS,
+    Chunk,
+    Count,
+    Level,
+    Span,
+    find_finest_level,
+    list_chunks,
+    list_series,
+    merge_sketches,
+)
 from monitor.dashboard import responses
-from monitor.dashboard.availability import Window, measure, window
-from monitor.observability.events import Event, said
-from monitor.observability.latency_sketch import milliseconds
-from monitor.observability.legacy_latency import with_histograms
-from monitor.observability.time_buckets import LEVELS, Chunk, Count, Level, Span, chunks_of, finest, merged, series
+from monitor.dashboard.availability import Window, measure_window, plan_window
+from monitor.targets.events import Event, describe_event
 
 UNITS = {unit: quantities.MICROSECONDS[unit] // 1_000_000 for unit in "smhdwy"}
 LONGEST = UNITS["y"]
 WINDOW_PATTERN = r"^[1-9][0-9]{0,3}[smhdwy]$"
 STEPS = (1, 5, 10, 30, 60, 300, 900, 1_800, 3_600, 10_800, 21_600, 86_400)  # seconds between two points
-MOST_POINTS = 400
+MAX_POINTS = 400
 PERCENTILES = {"p50": 0.5, "p90": 0.9, "p95": 0.95, "p99": 0.99}
 COUNTED = (
     *(Count.ACCEPTED, Count.REFUSED, Count.AVAILABLE, Count.UNAVAILABLE, Count.UNANSWERED, Count.LATE),
@@ -27,7 +37,7 @@ COUNTED = (
 )
 
 
-class Plan(NamedTuple):
+class HistoryPlan(NamedTuple):
     """The buckets to read for a range: `window` for the totals, and `line` for points `step` seconds apart."""
 
     start: int
@@ -38,36 +48,38 @@ class Plan(NamedTuple):
 
     @property
     def chunks(self) -> list[Chunk]:
-        return chunks_of([*self.window.spans, self.line])
+        return list_chunks([*self.window.spans, self.line])
 
     @property
     def sketched(self) -> list[Chunk]:
-        return chunks_of(self.window.spans)
+        return list_chunks(self.window.spans)
 
 
-def seconds_of(text: str) -> int | None:
+def parse_window(text: str) -> int | None:
     """Parse a window such as `5m` or `30d` into seconds, capped at a year. Return None if it is invalid."""
     return min(int(quantities.duration(text)), LONGEST) if re.fullmatch(WINDOW_PATTERN, text) else None
 
 
-def plan(start: int, end: int, now: int, deadline: float = DEADLINE, levels: Sequence[Level] = LEVELS) -> Plan:
+def plan_history(
+    start: int, end: int, now: int, deadline: float = DEADLINE, levels: Sequence[Level] = LEVELS
+) -> HistoryPlan:
     """Return the buckets to read for [start, end), in epoch seconds, clipped to the present and to one year."""
     end = min(end, now + 1)
     start = max(min(start, end), end - LONGEST)
-    level = finest(start, now, levels)
-    step = next((size for size in STEPS if size >= level.seconds and (end - start) / size < MOST_POINTS), STEPS[-1])
+    level = find_finest_level(start, now, levels)
+    step = next((size for size in STEPS if size >= level.seconds and (end - start) / size < MAX_POINTS), STEPS[-1])
     first, last = start // step * step, -(-end // step) * step
-    return Plan(
+    return HistoryPlan(
         start,
         end,
         step,
-        window(start, end, now, deadline, levels),
+        plan_window(start, end, now, deadline, levels),
         Span(level, first // level.seconds, last // level.seconds),
     )
 
 
-def compose(
-    plan: Plan,
+def build_history(
+    plan: HistoryPlan,
     chunks: Mapping[Chunk, Sequence[int]],
     events: Sequence[Event],
     watched_since: int | None,
@@ -77,23 +89,24 @@ def compose(
     incidents: Sequence[Incident] = (),
 ) -> responses.History:
     """Build the response of `/api/history`. `sketches` holds the chunks in `plan.sketched`; a named target has none."""
-    measured, spans = measure(plan.window, chunks, watched_since), plan.window.spans
-    sketch = [] if sketches is None else with_histograms(merged(spans, sketches), spans, chunks)
+    figures, spans = measure_window(plan.window, chunks, watched_since), plan.window.spans
+    sketch = [] if sketches is None else add_legacy_histograms(merge_sketches(spans, sketches), spans, chunks)
     buckets_per_point = plan.step // plan.line.level.seconds
     columns = {
-        counter.name.lower(): _summed(series(plan.line, chunks, counter), buckets_per_point) for counter in COUNTED
+        counter.name.lower(): _sum_groups(list_series(plan.line, chunks, counter), buckets_per_point)
+        for counter in COUNTED
     }
     first = plan.line.first * plan.line.level.seconds
     own = [event for event in events if target == DEFAULT or event["kind"] != "flip"]  # flips are the call center's
     in_range = [event for event in own if plan.start <= event["at"] < plan.end]
-    flips = _event_flips(in_range) if target == DEFAULT else _incident_flips(incidents)
+    flips = _list_event_flips(in_range) if target == DEFAULT else _list_incident_flips(incidents)
     return {
         "target": target,
         "from": plan.start,
         "to": plan.end,
         "step": plan.step,
-        **measured.as_json(),
-        "latency_ms": cast(responses.Percentiles, milliseconds(sketch, PERCENTILES)),
+        **figures.as_json(),
+        "latency_ms": cast(responses.Percentiles, compute_percentiles_ms(sketch, PERCENTILES)),
         "points": [
             cast(responses.Point, {"at": first + index * plan.step, **dict(zip(columns, counts, strict=True))})
             for index, counts in enumerate(zip(*columns.values(), strict=True))
@@ -105,15 +118,15 @@ def compose(
 
 
 def format_event(event: Event) -> responses.Event:
-    return {"at": event["at"], "kind": event["kind"], "text": said(event)}
+    return {"at": event["at"], "kind": event["kind"], "text": describe_event(event)}
 
 
-def _event_flips(events: Sequence[Event]) -> list[responses.Flip]:
+def _list_event_flips(events: Sequence[Event]) -> list[responses.Flip]:
     flips = (event for event in events if event["kind"] == "flip")
     return [{"at": event["at"], "before": event["before"], "after": event["after"]} for event in flips]
 
 
-def _incident_flips(incidents: Sequence[Incident]) -> list[responses.Flip]:
+def _list_incident_flips(incidents: Sequence[Incident]) -> list[responses.Flip]:
     """Return the state changes of incidents, newest first."""
     flips: list[responses.Flip] = []
     for incident in incidents:
@@ -125,5 +138,5 @@ def _incident_flips(incidents: Sequence[Incident]) -> list[responses.Flip]:
     return flips
 
 
-def _summed(counts: Sequence[int], each: int) -> list[int]:
-    return [sum(counts[place : place + each]) for place in range(0, len(counts), each)]
+def _sum_groups(counts: Sequence[int], size: int) -> list[int]:
+    return [sum(counts[start : start + size]) for start in range(0, len(counts), size)]

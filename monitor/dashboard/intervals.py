@@ -10,7 +10,7 @@ from comun.stats.intervals import ALPHA, Interval
 _MAX_STEPS, _MAX_TERMS = 50, 10_000  # safety limits; both iterations converge long before
 
 
-def exact(good: float, total: float) -> Interval:
+def compute_exact_interval(good: float, total: float) -> Interval:
     """Return both exact bounds of a success rate, or (0, 1) if `total` is 0. The sizes need not be whole numbers."""
     return Interval(_lower_bound(good, total), 1 - _lower_bound(total - good, total))
 

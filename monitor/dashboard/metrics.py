@@ -17,13 +17,13 @@ from comun.errors import StoreUnavailable
 from comun.incidents import reliability
 from comun.messages import DEADLINE, LEGS, Status
 from comun.store.heartbeat import running
+from monitor.counters.latency import BINS, BOUNDS
 from monitor.dashboard import budget, target_metrics
 from monitor.dashboard.panel import Read
-from monitor.dashboard.snapshot import Snapshot, queue_age, refused
+from monitor.dashboard.snapshot import Snapshot, compute_queue_age, count_refused_commands
 from monitor.dashboard.target_board import TargetBoard
-from monitor.observability.events import ROLES
-from monitor.observability.histogram_bins import BINS, BOUNDS
-from monitor.observability.roster import Watched
+from monitor.targets.events import ROLES
+from monitor.targets.roster import WatchedTarget
 
 LIMITS = [*(f"{bound:g}" for bound in BOUNDS), "+Inf"]
 
@@ -43,7 +43,7 @@ class StoreCollector(Collector):
     def collect(self) -> Iterator[Metric]:
         """Yield all metrics, or only `suite_broker_up` if the broker is unavailable."""
         now = time.time()
-        plan = budget.plan(int(now), self._deadline)
+        plan = budget.plan_budget(int(now), self._deadline)
         try:
             snapshot = self._read(plan.chunks, now)
         except StoreUnavailable:
@@ -51,16 +51,16 @@ class StoreCollector(Collector):
             return
         yield GaugeMetricFamily("suite_broker_up", "Whether the store is reachable.", 1)
         totals = Counter(snapshot.totals)  # missing totals read as 0
-        yield from _counters(totals)
-        yield from _histograms(totals)
-        yield from _gauges(snapshot, now)
-        yield from _budgets(budget.compose(plan, snapshot.chunks, snapshot.watched_since, self._target))
+        yield from _collect_counters(totals)
+        yield from _collect_histograms(totals)
+        yield from _collect_gauges(snapshot, now)
+        yield from _collect_budgets(budget.build_budget(plan, snapshot.chunks, snapshot.watched_since, self._target))
 
 
 class TargetCollector(Collector):
     """Reads the metrics of all targets, or those of one with its error budget, MTTR and MTBF."""
 
-    def __init__(self, board: TargetBoard, now: float, target: Watched | None = None) -> None:
+    def __init__(self, board: TargetBoard, now: float, target: WatchedTarget | None = None) -> None:
         self._board = board
         self._now = now
         self._target = target
@@ -69,21 +69,24 @@ class TargetCollector(Collector):
         """Return the metrics. Raises StoreUnavailable."""
         board, target = self._board, self._target
         entries = board.entries() if target is None else [board.entry(target)]
-        metrics = [*target_metrics.counters(entries, *board.totals()), *target_metrics.gauges(entries, self._now)]
+        metrics = [
+            *target_metrics.collect_counters(entries, *board.totals()),
+            *target_metrics.collect_gauges(entries, self._now),
+        ]
         if target is not None:
             report = board.budget(target, int(self._now), "reported", target.objective)
-            metrics += target_metrics.details(target.name, report, reliability(board.incidents(target)))
+            metrics += target_metrics.collect_details(target.name, report, reliability(board.incidents(target)))
         return metrics
 
 
-def registry(read: Read, target: float, deadline: float = DEADLINE) -> CollectorRegistry:
+def build_registry(read: Read, target: float, deadline: float = DEADLINE) -> CollectorRegistry:
     """Return a registry that contains only the suite's metrics."""
     collectors = CollectorRegistry(auto_describe=False)
     collectors.register(StoreCollector(read, target, deadline))
     return collectors
 
 
-def _counters(totals: Mapping[str, int]) -> Iterator[Metric]:
+def _collect_counters(totals: Mapping[str, int]) -> Iterator[Metric]:
     ended = [status.name.lower() for status in (Status.AVAILABLE, Status.UNAVAILABLE, Status.UNANSWERED)]
     checks, requests = ({name: totals[name] for name in names} for names in (ended, ("accepted", "refused")))
     restarts = {role: totals[f"restarts:{role}"] for role in ROLES}
@@ -98,7 +101,7 @@ def _counters(totals: Mapping[str, int]) -> Iterator[Metric]:
     yield CounterMetricFamily("suite_watched_seconds", "Seconds the monitor was running.", totals["watched"])
 
 
-def _labelled(
+def _build_family(
     kind: type[CounterMetricFamily | GaugeMetricFamily], name: str, text: str, label: str, values: Mapping[str, float]
 ) -> Metric:
     family = kind(name, text, labels=[label])
@@ -107,50 +110,50 @@ def _labelled(
     return family
 
 
-_counters_by, _gauges_by = partial(_labelled, CounterMetricFamily), partial(_labelled, GaugeMetricFamily)
+_counters_by, _gauges_by = partial(_build_family, CounterMetricFamily), partial(_build_family, GaugeMetricFamily)
 
 
-def _histograms(totals: Mapping[str, int]) -> Iterator[Metric]:
+def _collect_histograms(totals: Mapping[str, int]) -> Iterator[Metric]:
     whole = HistogramMetricFamily("suite_check_seconds", "End-to-end check latency.")
-    whole.add_metric([], *_histogram(totals, "check"))
+    whole.add_metric([], *_read_histogram(totals, "check"))
     yield whole
     hops = HistogramMetricFamily("suite_hop_seconds", "Latency since the previous hop.", labels=["hop"])
     for hop in LEGS:
-        hops.add_metric([hop.name.lower()], *_histogram(totals, str(int(hop))))
+        hops.add_metric([hop.name.lower()], *_read_histogram(totals, str(int(hop))))
     yield hops
 
 
-def _histogram(totals: Mapping[str, int], name: str) -> tuple[list[tuple[str, float]], float]:
-    counts = accumulate(totals[f"{name}:{place}"] for place in range(BINS))
+def _read_histogram(totals: Mapping[str, int], name: str) -> tuple[list[tuple[str, float]], float]:
+    counts = accumulate(totals[f"{name}:{index}"] for index in range(BINS))
     return list(zip(LIMITS, map(float, counts), strict=True)), totals[f"{name}:us"] / 1e6
 
 
-def _gauges(facts: Snapshot, now: float) -> Iterator[Metric]:
-    ages = {queue: queue_age(facts, queue, now) for queue in facts.depths}
+def _collect_gauges(snapshot: Snapshot, now: float) -> Iterator[Metric]:
+    ages = {queue: compute_queue_age(snapshot, queue, now) for queue in snapshot.depths}
     help_text = "Queued messages; each is a batch of checks."
-    yield _gauges_by("suite_queue_messages", help_text, "queue", facts.depths)
+    yield _gauges_by("suite_queue_messages", help_text, "queue", snapshot.depths)
     yield _gauges_by("suite_queue_oldest_seconds", "Age of the oldest queued message.", "queue", ages)
-    alive = Counter(beat["role"] for beat in running(facts.workers, now))
+    alive = Counter(beat["role"] for beat in running(snapshot.workers, now))
     workers = {role: alive[role] for role in ROLES}
     yield _gauges_by("suite_workers", "Worker processes with a recent heartbeat.", "role", workers)
-    unacknowledged = facts.unacknowledged if facts.queue_ages else nan  # RabbitMQ exposes neither
+    unacknowledged = snapshot.unacknowledged if snapshot.queue_ages else nan  # RabbitMQ exposes neither
     yield GaugeMetricFamily("suite_unacknowledged_messages", "Unacknowledged deliveries.", unacknowledged)
-    yield GaugeMetricFamily("suite_outbox_checks", "Accepted checks that have not completed.", facts.outbox)
-    oldest = max(0.0, now - facts.oldest / 1e6) if facts.oldest else 0
+    yield GaugeMetricFamily("suite_outbox_checks", "Accepted checks that have not completed.", snapshot.outbox)
+    oldest = max(0.0, now - snapshot.oldest / 1e6) if snapshot.oldest else 0
     yield GaugeMetricFamily("suite_outbox_oldest_seconds", "Age of the check in the outbox that is due first.", oldest)
-    yield GaugeMetricFamily("suite_dead_letters", "Malformed messages kept.", facts.dead_letters)
-    counts = refused(facts)
+    yield GaugeMetricFamily("suite_dead_letters", "Malformed messages kept.", snapshot.dead_letters)
+    counts = count_refused_commands(snapshot)
     codes = {code: counts[code] for code in sorted(store.PASSING)}
     help_text = "Commands that the broker temporarily refused."
     yield _gauges_by("suite_broker_refusals", help_text, "code", codes)
-    skipped = sum(facts.unreadable.values())
+    skipped = sum(snapshot.unreadable.values())
     yield GaugeMetricFamily("suite_unreadable_entries", "Invalid store entries that were skipped.", skipped)
-    if facts.receptor.status is not None:
-        up = facts.receptor.status is Status.AVAILABLE
+    if snapshot.receptor.status is not None:
+        up = snapshot.receptor.status is Status.AVAILABLE
         yield GaugeMetricFamily("suite_receptor_available", "Whether the receptor is considered available.", up)
 
 
-def _budgets(report: Mapping[str, Any]) -> Iterator[Metric]:
+def _collect_budgets(report: Mapping[str, Any]) -> Iterator[Metric]:
     yield GaugeMetricFamily("suite_target_ratio", "Availability target, as a share of requests.", report["target"])
     windows = report["windows"]
     allowed, spent = ({row["window"]: row[name] for row in windows} for name in ("allowed", "spent"))

@@ -7,29 +7,29 @@ from flask import Response, after_this_request, render_template
 from comun.causes import Code
 from comun.i18n.figures import percent
 from comun.i18n.language import LANGUAGES, _, command, current, entries
-from monitor.dashboard.openapi import allowed, document, kind
+from monitor.dashboard.openapi import describe_allowed_values, get_document, name_response_type
 from monitor.dashboard.panel_state import STATIONS
 from monitor.middleware import HEADERS
 
 NAMES = {"es": "Español", "en": "English"}  # each language's name in that language
 
 
-def panel() -> str:
+def render_panel() -> str:
     texts = {"catalogue": entries(current()), "causes": {code.value: _(code.text) for code in Code}}
-    return _page("panel.html", stations=STATIONS, percent=percent, command=command(), **texts)
+    return _render_page("panel.html", stations=STATIONS, percent=percent, command=command(), **texts)
 
 
-def docs() -> str:
-    return _page("docs.html", document=document(), allowed=allowed, kind=kind)
+def render_docs() -> str:
+    return _render_page("docs.html", document=get_document(), allowed=describe_allowed_values, kind=name_response_type)
 
 
-def _page(template: str, **values: Any) -> str:
+def _render_page(template: str, **values: Any) -> str:
     others = [(code, NAMES[code]) for code in LANGUAGES if code != current()]
     page = render_template(template, _=_, language=current(), others=others, **values)
-    after_this_request(_restrict)
+    after_this_request(_add_security_headers)
     return page
 
 
-def _restrict(response: Response) -> Response:
+def _add_security_headers(response: Response) -> Response:
     response.headers.update(HEADERS)
     return response

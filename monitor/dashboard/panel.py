@@ -14,15 +14,15 @@ from typing import Any
 from comun.errors import StoreUnavailable
 from comun.i18n.language import current
 from comun.messages import DEADLINE
+from monitor.counters.time_buckets import Chunk
 from monitor.dashboard import responses
-from monitor.dashboard.panel_state import Plan, compose, plan
-from monitor.dashboard.snapshot import Snapshot, nothing
+from monitor.dashboard.panel_state import PanelPlan, build_state, plan_panel
+from monitor.dashboard.snapshot import Snapshot, make_empty_snapshot
 from monitor.dashboard.target_board import TargetBoard
 from monitor.dashboard.target_rows import Overview
-from monitor.observability.time_buckets import Chunk
 
-FRESH = 0.4  # seconds for which a state is cached
-AWAY = 2.0  # seconds before an unavailable broker is tried again
+CACHE_SECONDS = 0.4  # seconds for which a state is cached
+RETRY_SECONDS = 2.0  # seconds before an unavailable broker is tried again
 
 Read = Callable[[Sequence[Chunk], float], Snapshot]
 Compose = Callable[[], Mapping[str, Any]]
@@ -36,41 +36,41 @@ class Panel:
         self._target = target
         self._deadline = deadline
         self._lock = threading.Lock()
-        self._known: tuple[Snapshot, Plan] | None = None
+        self._last_read: tuple[Snapshot, PanelPlan] | None = None
         self._overview: Overview | None = None
         self._read_at: float | None = None  # epoch seconds
-        self._served: dict[str, tuple[bytes, str]] = {}  # by language
+        self._rendered: dict[str, tuple[bytes, str]] = {}  # by language
         self._compose: Compose = dict
-        self._until = 0.0
+        self._expires_at = 0.0
 
     def state(self, board: TargetBoard | None = None) -> tuple[bytes, str]:
         """Return the JSON and its ETag, which does not depend on the time of the poll. `board` supplies the targets."""
         with self._lock:
-            if time.monotonic() >= self._until:
+            if time.monotonic() >= self._expires_at:
                 self._compose, fresh_for = self._refresh(time.time(), board)
-                self._until = time.monotonic() + fresh_for
-                self._served.clear()
+                self._expires_at = time.monotonic() + fresh_for
+                self._rendered.clear()
             language = current()
-            if language not in self._served:
+            if language not in self._rendered:
                 state = self._compose()
                 text = json.dumps(state, ensure_ascii=False, separators=(",", ":"))
-                self._served[language] = text.encode(), tag(state)
-            return self._served[language]
+                self._rendered[language] = text.encode(), compute_etag(state)
+            return self._rendered[language]
 
     def _refresh(self, now: float, board: TargetBoard | None) -> tuple[Compose, float]:
-        new_plan = plan(now, self._deadline)
+        new_plan = plan_panel(now, self._deadline)
         try:
-            self._known, fresh_for = (self._read(new_plan.chunks, now), new_plan), FRESH
+            self._last_read, fresh_for = (self._read(new_plan.chunks, now), new_plan), CACHE_SECONDS
             self._overview = board.overview(now) if board else None
             self._read_at = now
         except StoreUnavailable:
-            fresh_for = AWAY
-        snapshot, shown_plan = self._known or (nothing(new_plan.chunks), new_plan)
-        broker: responses.Broker = {"ok": True} if fresh_for == FRESH else {"ok": False, "seen": self._read_at}
+            fresh_for = RETRY_SECONDS
+        snapshot, snapshot_plan = self._last_read or (make_empty_snapshot(new_plan.chunks), new_plan)
+        broker: responses.Broker = {"ok": True} if fresh_for == CACHE_SECONDS else {"ok": False, "seen": self._read_at}
         return partial(
-            compose,
+            build_state,
             snapshot,
-            shown_plan,
+            snapshot_plan,
             now=now,
             target=self._target,
             broker=broker,
@@ -79,7 +79,7 @@ class Panel:
         ), fresh_for
 
 
-def tag(state: Mapping[str, Any]) -> str:
+def compute_etag(state: Mapping[str, Any]) -> str:
     """Return a hash of the state without its clock readings, so that all API processes compute the same ETag.
 
     The timeline is hashed by absolute second, so an idle system keeps its ETag while the timeline scrolls.

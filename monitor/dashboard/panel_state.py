@@ -10,17 +10,27 @@ from comun.ids import key_of
 from comun.ledger_format import event_lines
 from comun.messages import DEADLINE, LEGS, WAY, Check, Hop, Role, Route, Status
 from comun.store.heartbeat import is_running, running
+from monitor.counters.latency import BUCKETS, compute_percentiles_ms
+from monitor.counters.time_buckets import SECOND, Chunk, Count, Span, list_chunks, list_series, sum_counters
 from monitor.dashboard import responses
-from monitor.dashboard.availability import DECIDING, WINDOWS, Window, deciding, least, measure, sample, verdict, window
+from monitor.dashboard.availability import (
+    VERDICT_WINDOWS,
+    WINDOWS,
+    Window,
+    choose_verdict_window,
+    count_seconds_to_prove,
+    judge_sample,
+    measure_window,
+    plan_window,
+    sample_window,
+)
 from monitor.dashboard.history import format_event
-from monitor.dashboard.snapshot import SHOWN, Snapshot, queue_age, refused
-from monitor.dashboard.target_rows import Overview, summary
-from monitor.observability.latency_sketch import BUCKETS, milliseconds
-from monitor.observability.time_buckets import SECOND, Chunk, Count, Span, chunks_of, series, total
+from monitor.dashboard.snapshot import RECENT_ITEMS, Snapshot, compute_queue_age, count_refused_commands
+from monitor.dashboard.target_rows import Overview, build_summary
 
 VERSION = 1
 TIMELINE = 300  # seconds
-DRAWN = (
+TIMELINE_COUNTERS = (
     *(Count.AVAILABLE, Count.UNAVAILABLE, Count.UNANSWERED, Count.REFUSED),
     *(Count.OVERLOADED, Count.UNCONFIRMED),  # the reasons for refusals
 )
@@ -38,23 +48,23 @@ class Station(NamedTuple):
     @property
     def words(self) -> tuple[str, str, str]:
         """The station's name, qualifier and description, in the current language."""
-        name, part, does = _WORDS[self.id]
-        return _(name), part and _(part), _(does)
+        name, part, description = _WORDS[self.id]
+        return _(name), part and _(part), _(description)
 
     @property
     def title(self) -> str:
-        name, part, _does = self.words
+        name, part, _description = self.words
         return f"{name} ({part})" if part else name
 
 
-def _stations() -> Iterator[Station]:
+def _list_stations() -> Iterator[Station]:
     yield Station("api", Role.API, Hop.REQUESTED, None)
     for route in Route:
         is_only = [other.role for other in Route].count(route.role) == 1
         yield Station(route.role.id if is_only else route.task, route.role, route.hop, route.queue)
 
 
-STATIONS = tuple(_stations())  # in path order
+STATIONS = tuple(_list_stations())  # in path order
 _WORDS = {
     "api": (N_("Monitor"), N_("API"), N_("Acepta la consulta")),
     "platform_request": (N_("Plataforma de mensajes"), N_("ida"), N_("Reenvía la solicitud")),
@@ -65,7 +75,7 @@ _WORDS = {
 }
 
 
-class Plan(NamedTuple):
+class PanelPlan(NamedTuple):
     """The buckets to read for the panel's availability windows and timeline."""
 
     windows: dict[str, Window]
@@ -73,19 +83,19 @@ class Plan(NamedTuple):
 
     @property
     def chunks(self) -> list[Chunk]:
-        return chunks_of([self.timeline, *(span for each in self.windows.values() for span in each.spans)])
+        return list_chunks([self.timeline, *(span for window in self.windows.values() for span in window.spans)])
 
 
-def plan(now: float, deadline: float = DEADLINE) -> Plan:
+def plan_panel(now: float, deadline: float = DEADLINE) -> PanelPlan:
     """Return the buckets to read at `now` (epoch seconds)."""
     end = int(now) + 1
-    windows = {name: window(end - seconds, end, int(now), deadline) for name, seconds in WINDOWS.items()}
-    return Plan(windows, Span(SECOND, end - TIMELINE, end))
+    windows = {name: plan_window(end - seconds, end, int(now), deadline) for name, seconds in WINDOWS.items()}
+    return PanelPlan(windows, Span(SECOND, end - TIMELINE, end))
 
 
-def compose(
+def build_state(
     facts: Snapshot,
-    plan: Plan,
+    plan: PanelPlan,
     *,
     now: float,
     target: float,
@@ -97,29 +107,29 @@ def compose(
 
     Apart from `targets` and `incidents`, which come from `overview`, its checks and figures are the call center's.
     """
-    measured = {name: measure(value, facts.chunks, facts.watched_since) for name, value in plan.windows.items()}
-    samples = {name: sample(plan.windows[name], facts.chunks) for name in DECIDING}
-    verdict_window = deciding(samples, target)
+    figures = {name: measure_window(value, facts.chunks, facts.watched_since) for name, value in plan.windows.items()}
+    samples = {name: sample_window(plan.windows[name], facts.chunks) for name in VERDICT_WINDOWS}
+    verdict_window = choose_verdict_window(samples, target)
     return {
         "now": now,
         "version": VERSION,
         "broker": broker,
         "deadline": deadline,
-        "receptor": _receptor(facts, plan.windows["24h"].settled, now, deadline),
-        **summary(overview or Overview(), now),
+        "receptor": _describe_receptor(facts, plan.windows["24h"].settled, now, deadline),
+        **build_summary(overview or Overview(), now),
         "requirement": {
             "metric": "service",
             "target": target,
             "window": verdict_window,
-            "verdict": verdict(samples[verdict_window], target),
-            "total": measured[verdict_window].service.total,
-            "least": least(target),
+            "verdict": judge_sample(samples[verdict_window], target),
+            "total": figures[verdict_window].service.total,
+            "least": count_seconds_to_prove(target),
         },
-        "windows": [{"window": name, **value.as_json()} for name, value in measured.items()],
-        "timeline": timeline(facts, plan.timeline),
+        "windows": [{"window": name, **value.as_json()} for name, value in figures.items()],
+        "timeline": build_timeline(facts, plan.timeline),
         "events": [format_event(event) for event in sorted(facts.events, key=lambda event: event["at"], reverse=True)],
-        "stations": [_station(facts, now, station) for station in STATIONS],
-        "outbox": {"size": facts.outbox, "oldest_ms": _longest_wait(facts, plan.timeline, now)},
+        "stations": [_describe_station(facts, now, station) for station in STATIONS],
+        "outbox": {"size": facts.outbox, "oldest_ms": _estimate_longest_wait(facts, plan.timeline, now)},
         "dead_letters": facts.dead_letters,
         "failing": [
             {"process": beat["role"], "loop": loop, "error": error}
@@ -127,20 +137,20 @@ def compose(
             if is_running(beat, now)
             for loop, error in beat.get("failing", {}).items()
         ],
-        "refused": [{"code": code, "commands": count} for code, count in refused(facts).items()],
+        "refused": [{"code": code, "commands": count} for code, count in count_refused_commands(facts).items()],
         "unreadable": [{"key": key, "entries": count} for key, count in facts.unreadable.items()],
         "resent": facts.totals.get("resent", 0),
-        "checks": [describe(check, deadline) for check in facts.recent],
-        "logs": log_lines(facts.recent),
+        "checks": [describe_check(check, deadline) for check in facts.recent],
+        "logs": format_log_lines(facts.recent),
     }
 
 
-def timeline(facts: Snapshot, span: Span) -> responses.Timeline:
-    lists = {counter.name.lower(): series(span, facts.chunks, counter) for counter in DRAWN}
+def build_timeline(facts: Snapshot, span: Span) -> responses.Timeline:
+    lists = {counter.name.lower(): list_series(span, facts.chunks, counter) for counter in TIMELINE_COUNTERS}
     return cast(responses.Timeline, {"start": span.first, "step": span.level.seconds, **lists})
 
 
-def describe(check: Check, deadline: float = DEADLINE, targets: Targets = NO_TARGETS) -> responses.Trail:
+def describe_check(check: Check, deadline: float = DEADLINE, targets: Targets = NO_TARGETS) -> responses.Trail:
     """Return a check as JSON. Hops that it has not reached are null, as is the duration of a check in flight."""
     status = check.status or Status.UNAVAILABLE
     hop_times = dict(check.events)
@@ -154,31 +164,31 @@ def describe(check: Check, deadline: float = DEADLINE, targets: Targets = NO_TAR
         "requested": check.trail[0] / 1e6,
         "total_ms": None if duration is None else duration / 1e3,
         "hops": [hop_times[hop] / 1e6 if hop in hop_times else None for hop in WAY],
-        "lines": log_lines([check]),
+        "lines": format_log_lines([check]),
     }
 
 
-def log_lines(checks: Sequence[Check]) -> list[str]:
+def format_log_lines(checks: Sequence[Check]) -> list[str]:
     """Return the last `logs.txt` lines of these checks, in that file's format and local time, newest last."""
     events = [(time, hop, check.status) for check in checks for hop, time in check.events]
-    return event_lines(sorted(events)[-SHOWN:]).splitlines()
+    return event_lines(sorted(events)[-RECENT_ITEMS:]).splitlines()
 
 
-def _receptor(facts: Snapshot, settled: Sequence[Span], now: float, deadline: float) -> responses.Receptor:
+def _describe_receptor(snapshot: Snapshot, settled: Sequence[Span], now: float, deadline: float) -> responses.Receptor:
     """Return the receptor's current state. `settled` are the buckets of requests past their deadline.
 
     If checks are overdue and the last answer is older than the deadline, the state is "unanswered" since that answer.
     Without traffic the last state stands, and `answered` shows its age.
     """
-    status, since = facts.receptor.status, facts.receptor.since / 1e6 or None
-    answers = [check.trail[-1] for check in facts.recent if check.status is not Status.UNANSWERED]
+    status, since = snapshot.receptor.status, snapshot.receptor.since / 1e6 or None
+    answers = [check.trail[-1] for check in snapshot.recent if check.status is not Status.UNANSWERED]
     answered = max(answers) / 1e6 if answers else None
-    counters = total(settled, facts.chunks)
-    has_overdue = facts.outbox > 0 and counters[Count.ACCEPTED] > sum(counters[: Count.UNANSWERED + 1])
+    counters = sum_counters(settled, snapshot.chunks)
+    has_overdue = snapshot.outbox > 0 and counters[Count.ACCEPTED] > sum(counters[: Count.UNANSWERED + 1])
     if has_overdue and (answered is None or now - answered > deadline):
-        first = since if status is Status.UNANSWERED else facts.oldest and facts.oldest / 1e6
+        first = since if status is Status.UNANSWERED else snapshot.oldest and snapshot.oldest / 1e6
         status, since = Status.UNANSWERED, answered or first
-    choice = facts.receptor_choice
+    choice = snapshot.receptor_choice
     return {
         "status": None if status is None else status.name.lower(),
         "since": since,
@@ -189,25 +199,25 @@ def _receptor(facts: Snapshot, settled: Sequence[Span], now: float, deadline: fl
     }
 
 
-_LIFE = (Count.ACCEPTED, Count.UNAVAILABLE, Count.AVAILABLE, Count.UNANSWERED)
+_LIFECYCLE_COUNTERS = (Count.ACCEPTED, Count.UNAVAILABLE, Count.AVAILABLE, Count.UNANSWERED)
 
 
-def _waiting_since(facts: Snapshot, span: Span) -> int | None:
+def _find_oldest_pending_second(snapshot: Snapshot, span: Span) -> int | None:
     """Return the first second of a span that has an accepted check still in flight, or None."""
-    columns = [series(span, facts.chunks, counter) for counter in _LIFE]
+    columns = [list_series(span, snapshot.chunks, counter) for counter in _LIFECYCLE_COUNTERS]
     for offset, (accepted, *ended) in enumerate(zip(*columns, strict=True)):
         if accepted > sum(ended):
             return span.first + offset
     return None
 
 
-def _station(facts: Snapshot, now: float, station: Station) -> responses.Station:
+def _describe_station(snapshot: Snapshot, now: float, station: Station) -> responses.Station:
     id_, role, hop, queue = station
-    workers = sum(beat["role"] == role.id for beat in running(facts.workers, now))
-    depth = facts.depths[queue] if queue else None
-    offset = LEGS.index(hop) * BUCKETS if hop in LEGS else len(facts.legs)
-    latencies = milliseconds(facts.legs[offset : offset + BUCKETS], RANKS)
-    age = queue_age(facts, queue, now) if queue else nan
+    workers = sum(beat["role"] == role.id for beat in running(snapshot.workers, now))
+    depth = snapshot.depths[queue] if queue else None
+    offset = LEGS.index(hop) * BUCKETS if hop in LEGS else len(snapshot.legs)
+    latencies = compute_percentiles_ms(snapshot.legs[offset : offset + BUCKETS], RANKS)
+    age = compute_queue_age(snapshot, queue, now) if queue else nan
     return {
         "id": id_,
         "title": station.title,
@@ -223,17 +233,17 @@ def _station(facts: Snapshot, now: float, station: Station) -> responses.Station
     }
 
 
-def _longest_wait(facts: Snapshot, span: Span, now: float) -> float | None:
+def _estimate_longest_wait(snapshot: Snapshot, span: Span, now: float) -> float | None:
     """Estimate the age of the oldest check in flight, in milliseconds.
 
     The first entry of the outbox need not be the oldest after re-sends, so the per-second counters are used as well.
     """
-    if not facts.outbox:
+    if not snapshot.outbox:
         return None
-    since = _waiting_since(facts, span)
-    estimates = [facts.oldest, None if since is None else (since + 1) * 1_000_000]  # the end of that second
-    return max((_age(at, now) or 0.0 for at in estimates if at is not None), default=None)
+    since = _find_oldest_pending_second(snapshot, span)
+    estimates = [snapshot.oldest, None if since is None else (since + 1) * 1_000_000]  # the end of that second
+    return max((_compute_age_ms(at, now) or 0.0 for at in estimates if at is not None), default=None)
 
 
-def _age(microseconds: int | None, now: float) -> float | None:
+def _compute_age_ms(microseconds: int | None, now: float) -> float | None:
     return None if microseconds is None else max(0.0, now * 1e3 - microseconds / 1e3)

@@ -8,12 +8,12 @@ from werkzeug.exceptions import BadRequest, NotFound
 from comun.i18n.language import LANGUAGES, _
 from comun.messages import Status
 from monitor.dashboard import history
-from monitor.observability.roster import Watched
+from monitor.targets.roster import WatchedTarget
 
-FARTHEST = 4_102_444_800  # the year 2100, epoch seconds
+MAX_EPOCH_SECOND = 4_102_444_800  # the year 2100, epoch seconds
 
 
-def whole(name: str, default: int, low: int, high: int) -> int:
+def read_integer(name: str, default: int, low: int, high: int) -> int:
     """Return an integer parameter between `low` and `high`, inclusive. Raises BadRequest."""
     text = request.args.get(name)
     if text is None:
@@ -23,41 +23,41 @@ def whole(name: str, default: int, low: int, high: int) -> int:
     return int(text)
 
 
-def window(default: str) -> tuple[str, int]:
-    """Return the parameter `window` and its length in seconds. Raises BadRequest."""
+def read_window(default: str) -> tuple[str, int]:
+    """Return the parameter `read_window` and its length in seconds. Raises BadRequest."""
     text = request.args.get("window", default)
-    seconds = history.seconds_of(text)
+    seconds = history.parse_window(text)
     if seconds is None:
         raise BadRequest(_("window debe ser un número y una unidad, como 5m, 24h, 30d o 1y."))
     return text, seconds
 
 
-def status() -> Status | None:
-    """Return the `status` parameter, or None if it is absent. Raises BadRequest."""
+def read_status() -> Status | None:
+    """Return the `read_status` parameter, or None if it is absent. Raises BadRequest."""
     names = {member.name.lower(): member for member in Status}
-    text = one_of("status", names)
+    text = read_choice("status", names)
     return None if text is None else names[text]
 
 
-def language() -> None:
+def check_language() -> None:
     """Raise BadRequest if `lang` is not a supported language. The middleware has already applied a valid one."""
-    one_of("lang", LANGUAGES)
+    read_choice("lang", LANGUAGES)
 
 
-def target(find: Callable[[str], Watched | None]) -> Watched | None:
-    """Return the target that the parameter `target` names, or None if it is absent. Raises NotFound."""
+def read_target(find: Callable[[str], WatchedTarget | None]) -> WatchedTarget | None:
+    """Return the target that the parameter `read_target` names, or None if it is absent. Raises NotFound."""
     name = request.args.get("target")
-    return None if name is None else known_target(find, name)
+    return None if name is None else require_target(find, name)
 
 
-def known_target(find: Callable[[str], Watched | None], name: str) -> Watched:
+def require_target(find: Callable[[str], WatchedTarget | None], name: str) -> WatchedTarget:
     """Return the target with this name. Raises NotFound."""
     if (watched := find(name)) is None:
         raise NotFound(_("No hay ningún destino con ese nombre; /api/targets los enumera."))
     return watched
 
 
-def one_of(name: str, known: Collection[str]) -> str | None:
+def read_choice(name: str, known: Collection[str]) -> str | None:
     """Return a parameter that has one of the `known` values, or None if it is absent. Raises BadRequest."""
     text = request.args.get(name)
     if text is not None and text not in known:

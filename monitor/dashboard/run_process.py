@@ -27,7 +27,7 @@ from monitor.dashboard import responses
 from monitor.dashboard.runs import SUMMARY
 
 PLAN = "run.json"  # in the run's folder; records when the last request ended
-COMPARING = 60.0  # seconds a comparison may take
+COMPARISON_TIMEOUT = 60.0  # seconds a comparison may take
 BUSY = N_("Ya hay una ejecución en marcha; se hace una a la vez.")
 _NOT_COMPARED: dict[str, Any] = {"text": "", "figures": [], "conclusion": "", "scope": ""}
 _NO_LOCKS = N_("En Windows las ejecuciones se inician desde la terminal: python -m experimento load.")
@@ -75,20 +75,20 @@ class RunProcess:
             record: dict[str, Any] = json.loads(files.read_bytes(self._folder / "started.json"))
         except (OSError, ValueError):
             return None
-        folder, is_over = self._run_folder(), not self._is_held()
+        folder, is_over = self._read_run_folder(), not self._is_held()
         return {
             "id": record["id"],
             "started": record["started"],
             "threads": record["threads"],
             "requests": record["requests"],
             "name": record["name"],
-            "stage": "ended" if is_over else _stage(folder),
+            "stage": "ended" if is_over else _read_stage(folder),
             "planned": record["threads"] * record["requests"],
-            "done": 0 if folder is None else _lines(folder / "records.jsonl"),
+            "done": 0 if folder is None else _count_lines(folder / "records.jsonl"),
             "stopping": record["stopped"] is not None,
             "folder": None if folder is None else folder.name,
             "judged": folder is not None and (folder / SUMMARY).exists(),
-            "said": self._last_output_line() if is_over else "",
+            "said": self._read_last_output_line() if is_over else "",
         }
 
     def stop(self, run_id: str) -> None:
@@ -118,13 +118,13 @@ class RunProcess:
         flags = ["--anyway"] if anyway else []
         try:
             result = subprocess.run(
-                _experiment("compare", "--format", "json", *flags, str(one), str(other)),
+                _build_command("compare", "--format", "json", *flags, str(one), str(other)),
                 cwd=WORK_DIR,
-                env={**bare_environment(), **_language()},
+                env={**bare_environment(), **_build_language_variables()},
                 stdin=subprocess.DEVNULL,
                 capture_output=True,
                 check=False,
-                timeout=COMPARING,
+                timeout=COMPARISON_TIMEOUT,
             )
         except (OSError, subprocess.TimeoutExpired) as exc:
             raise RunRefused(_("La comparación no terminó a tiempo.")) from exc
@@ -154,9 +154,9 @@ class RunProcess:
         ]
         with files.open_bytes(self._output, "wb") as output:
             process = subprocess.Popen(
-                _experiment("load", *arguments),
+                _build_command("load", *arguments),
                 cwd=WORK_DIR,
-                env={**self._settings.environment(bare_environment()), **_language()},
+                env={**self._settings.environment(bare_environment()), **_build_language_variables()},
                 stdin=subprocess.DEVNULL,
                 stdout=output,
                 stderr=output,
@@ -179,29 +179,29 @@ class RunProcess:
             os.close(lock)
         return lock is None
 
-    def _run_folder(self) -> Path | None:
+    def _read_run_folder(self) -> Path | None:
         with suppress(OSError, UnicodeDecodeError):
             folder = Path(files.read_text(self._folder_file).strip())
             return folder if is_folder_name(folder.name) else None
         return None
 
-    def _last_output_line(self) -> str:
+    def _read_last_output_line(self) -> str:
         with suppress(OSError):
             lines = files.read_bytes(self._output).decode(errors="replace").split("\n")
             return next((clean(line, 300) for line in reversed(lines) if line.strip()), "")
         return ""
 
 
-def _experiment(*words: str) -> list[str]:
+def _build_command(*words: str) -> list[str]:
     return list(python_command("experimento", *words))
 
 
-def _language() -> dict[str, str]:
+def _build_language_variables() -> dict[str, str]:
     """Return the environment variables that make a command use the request's language and the suite's command name."""
     return {"LANGUAGE": current(), COMMAND_VARIABLE: command()}
 
 
-def _stage(folder: Path | None) -> str:
+def _read_stage(folder: Path | None) -> str:
     if folder is None:
         return "starting"
     with suppress(OSError, ValueError):
@@ -209,7 +209,7 @@ def _stage(folder: Path | None) -> str:
     return "loading"
 
 
-def _lines(path: Path) -> int:
+def _count_lines(path: Path) -> int:
     with suppress(OSError):
         return files.read_bytes(path).count(b"\n")
     return 0

@@ -20,11 +20,11 @@ from monitor.dashboard import responses
 from monitor.dashboard.responses import REQUIREMENT_KINDS, VERDICTS
 
 FOLDER = run_names.FOLDER  # pattern of a run folder's name: no path, no markup, not hidden
-SHOWN = 30  # runs
-LARGEST = 32 * 1024 * 1024  # maximum size in bytes of a file that is read
-MOST_ITEMS = 100  # faults of a run, and requirements of a run or fault
+MAX_RUNS = 30  # runs
+MAX_FILE_SIZE = 32 * 1024 * 1024  # maximum size in bytes of a file that is read
+MAX_ITEMS = 100  # faults of a run, and requirements of a run or fault
 BROKEN = 3  # the exit code of a run that failed reconciliation
-ASKED = ("threads", "requests", "rate", "duration")
+LOAD_FIELDS = ("threads", "requests", "rate", "duration")
 SUMMARY, REPORT, RECORDS = "summary.json", "report.html", "records*.jsonl"
 FAULTS, FAULT_PAGE = "faults.json", "faults.html"
 _FAULT_VERDICTS: dict[float | None, str] = dict(zip((0, 1, 2, BROKEN, 69), VERDICTS, strict=True))  # by exit code
@@ -36,7 +36,7 @@ class Runs:
     def __init__(self, directory: Path) -> None:
         self._directory = directory
         self._lock = threading.Lock()
-        self._known: dict[Path, tuple[tuple[int, int], responses.Run]] = {}  # by summary: (mtime, size), run
+        self._cache: dict[Path, tuple[tuple[int, int], responses.Run]] = {}  # by summary: (mtime, size), run
 
     def latest(self, *, with_faults: bool = False) -> list[responses.Run]:
         """Describe the newest runs, newest first. Folder names start with a timestamp, so they sort by age."""
@@ -45,39 +45,43 @@ class Runs:
         except OSError:  # no run has created the directory yet
             return []
         wanted = (folder for folder in folders if is_run(folder) or (with_faults and is_fault_run(folder)))
-        shown = list(islice(wanted, SHOWN))
+        newest = list(islice(wanted, MAX_RUNS))
         with self._lock:
-            self._known = {path: known for path, known in self._known.items() if path.parent in shown}
-            return [self._describe(folder) for folder in shown]
+            self._cache = {path: known for path, known in self._cache.items() if path.parent in newest}
+            return [self._describe(folder) for folder in newest]
 
     def folder(self, name: str) -> Path | None:
         """Return the folder of a load run."""
-        return _inside(self._directory, name, is_run)
+        return _find_child(self._directory, name, is_run)
 
     def report(self, name: str) -> bytes | None:
         folder = self.folder(name)
         return None if folder is None else _read(folder / REPORT)
 
     def fault_page(self, name: str) -> bytes | None:
-        folder = _inside(self._directory, name, is_fault_run)
+        folder = _find_child(self._directory, name, is_fault_run)
         return None if folder is None else _read(folder / FAULT_PAGE)
 
     def fault_report(self, name: str, fault: str, run: str) -> bytes | None:
         """Return the report of the load that ran during one fault of a fault run."""
-        folder = _inside(_inside(_inside(self._directory, name, is_fault_run), fault, _is_folder), run, is_run)
+        folder = _find_child(
+            _find_child(_find_child(self._directory, name, is_fault_run), fault, _is_folder), run, is_run
+        )
         return None if folder is None else _read(folder / REPORT)
 
     def _describe(self, folder: Path) -> responses.Run:
-        source, page, describe = (SUMMARY, REPORT, _described) if is_run(folder) else (FAULTS, FAULT_PAGE, _fault_run)
+        source, page, describe = (
+            (SUMMARY, REPORT, _describe_load_run) if is_run(folder) else (FAULTS, FAULT_PAGE, _describe_fault_run)
+        )
         path, has_page = folder / source, (folder / page).is_file()
         try:
             stat = files.stat_regular(path)
         except OSError:
             return {**describe(folder, {}), "report": has_page}
         stamp = (stat.st_mtime_ns, stat.st_size)
-        if self._known.get(path, (None,))[0] != stamp:
-            self._known[path] = (stamp, describe(folder, _document(_read(path))))
-        return {**self._known[path][1], "report": has_page}
+        if self._cache.get(path, (None,))[0] != stamp:
+            self._cache[path] = (stamp, describe(folder, _parse_document(_read(path))))
+        return {**self._cache[path][1], "report": has_page}
 
 
 def is_run(folder: Path) -> bool:
@@ -94,101 +98,101 @@ def _is_folder(path: Path) -> bool:
     return not path.is_symlink() and path.is_dir()
 
 
-def _inside(parent: Path | None, name: str, is_wanted: Callable[[Path], bool]) -> Path | None:
+def _find_child(parent: Path | None, name: str, is_wanted: Callable[[Path], bool]) -> Path | None:
     return parent / name if parent and run_names.is_folder_name(name) and is_wanted(parent / name) else None
 
 
-def _described(folder: Path, summary: Mapping[str, Any]) -> responses.Run:
+def _describe_load_run(folder: Path, summary: Mapping[str, Any]) -> responses.Run:
     """Describe a load run from its summary, replacing missing or invalid values with null or 0."""
-    if (_number(summary.get("version")) or 0) > SUMMARY_VERSION:
+    if (_as_number(summary.get("version")) or 0) > SUMMARY_VERSION:
         summary = {}  # a newer format, whose fields may have other meanings
-    run, service = _mapping(summary.get("run")), _mapping(summary.get("service"))
+    run, service = _as_mapping(summary.get("run")), _as_mapping(summary.get("service"))
     verdict = "broken" if summary.get("exit") == BROKEN else summary.get("verdict")
-    started, plan = _number(run.get("started")), _mapping(run.get("plan"))
-    good, total = (int(_number(service.get(name)) or 0) for name in ("good", "total"))
-    ratio, low, high = (_number(service.get(name), 1) for name in ("ratio", "low", "high"))
-    threads, requests, rate, duration = (_number(plan.get(name)) for name in ASKED)
+    started, plan = _as_number(run.get("started")), _as_mapping(run.get("plan"))
+    good, total = (int(_as_number(service.get(name)) or 0) for name in ("good", "total"))
+    ratio, low, high = (_as_number(service.get(name), 1) for name in ("ratio", "low", "high"))
+    threads, requests, rate, duration = (_as_number(plan.get(name)) for name in LOAD_FIELDS)
     return {
         "name": clean(folder.name, 128),
         "kind": "load",
-        "system": _text(plan.get("experiment")),
+        "system": _as_text(plan.get("experiment")),
         "started": None if started is None else started / 1e6,
-        "seconds": _number(run.get("seconds")),
-        "verdict": _verdict(verdict),
+        "seconds": _as_number(run.get("seconds")),
+        "verdict": _as_verdict(verdict),
         "interrupted": run.get("interrupted") is True,
         "asked": {"threads": threads, "requests": requests, "rate": rate, "duration": duration},
         "service": {"good": good, "total": total, "ratio": ratio, "low": low, "high": high},
-        "requirements": _requirements(summary),
+        "requirements": _list_requirements(summary),
         "faults": [],
         "report": False,
     }
 
 
-def _fault_run(folder: Path, document: Mapping[str, Any]) -> responses.Run:
+def _describe_fault_run(folder: Path, document: Mapping[str, Any]) -> responses.Run:
     """Describe a fault run from its faults.json. It starts with its first injection."""
-    rows = _mappings(document.get("faults"))
-    started = min((time for row in rows if (time := _number(row.get("injected")))), default=None)
+    rows = _as_mappings(document.get("faults"))
+    started = min((time for row in rows if (time := _as_number(row.get("injected")))), default=None)
     return {
-        **_described(folder, {}),
+        **_describe_load_run(folder, {}),
         "kind": "faults",
-        "system": _text(_mapping(document.get("experiment")).get("name")),
+        "system": _as_text(_as_mapping(document.get("experiment")).get("name")),
         "started": None if started is None else started / 1e6,
-        "verdict": _FAULT_VERDICTS.get(_number(document.get("exit"))),
-        "requirements": _requirements(document),
+        "verdict": _FAULT_VERDICTS.get(_as_number(document.get("exit"))),
+        "requirements": _list_requirements(document),
         "faults": [
-            {"name": name, "verdict": _verdict(row.get("verdict")), "requirements": _requirements(row)}
+            {"name": name, "verdict": _as_verdict(row.get("verdict")), "requirements": _list_requirements(row)}
             for row in rows
-            if (name := _text(row.get("fault")))
+            if (name := _as_text(row.get("fault")))
         ],
     }
 
 
-def _requirements(document: Mapping[str, Any]) -> list[responses.JudgedRequirement]:
+def _list_requirements(document: Mapping[str, Any]) -> list[responses.JudgedRequirement]:
     """Return each judged requirement with its observed figure: a share, microseconds, a count or a rate per second."""
     return [
         {
             "text": text,
             "kind": item["kind"] if item.get("kind") in REQUIREMENT_KINDS else None,
-            "verdict": _verdict(item.get("verdict")),
-            "observed": _number(item.get("observed")),
+            "verdict": _as_verdict(item.get("verdict")),
+            "observed": _as_number(item.get("observed")),
         }
-        for item in _mappings(document.get("requirements"))
-        if (text := _text(item.get("text")))
+        for item in _as_mappings(document.get("requirements"))
+        if (text := _as_text(item.get("text")))
     ]
 
 
 def _read(path: Path) -> bytes | None:
     try:
-        if files.stat_regular(path).st_size <= LARGEST:
+        if files.stat_regular(path).st_size <= MAX_FILE_SIZE:
             return files.read_bytes(path)
     except OSError:
         pass
     return None
 
 
-def _document(text: bytes | None) -> Mapping[str, Any]:
+def _parse_document(text: bytes | None) -> Mapping[str, Any]:
     with suppress(ValueError, RecursionError):
-        return _mapping(json.loads(text or b"{}"))
+        return _as_mapping(json.loads(text or b"{}"))
     return {}
 
 
-def _mapping(value: object) -> Mapping[str, Any]:
+def _as_mapping(value: object) -> Mapping[str, Any]:
     return value if isinstance(value, dict) else {}
 
 
-def _mappings(value: object) -> list[Mapping[str, Any]]:
-    return [_mapping(item) for item in value[:MOST_ITEMS]] if isinstance(value, list) else []
+def _as_mappings(value: object) -> list[Mapping[str, Any]]:
+    return [_as_mapping(item) for item in value[:MAX_ITEMS]] if isinstance(value, list) else []
 
 
-def _text(value: object) -> str | None:
+def _as_text(value: object) -> str | None:
     return clean(value, 128) if isinstance(value, str) else None
 
 
-def _verdict(value: object) -> str | None:
+def _as_verdict(value: object) -> str | None:
     return value if isinstance(value, str) and value in VERDICTS else None
 
 
-def _number(value: object, highest: float = 1e18) -> float | None:
+def _as_number(value: object, highest: float = 1e18) -> float | None:
     """Return the value if it is a number between 0 and `highest`, otherwise None."""
     if isinstance(value, bool) or not isinstance(value, int | float):
         return None

@@ -13,15 +13,15 @@ from monitor.dashboard import query, responses
 from monitor.dashboard.responses import MAX_REQUESTS, MAX_THREADS
 from monitor.dashboard.run_process import BUSY, Order, RunProcess, RunRefused
 from monitor.dashboard.runs import Runs
-from monitor.middleware import HEADERS, is_unasked, why_not_act
-from monitor.web import only
+from monitor.middleware import HEADERS, check_may_start_runs, is_unsolicited
+from monitor.web import allow_parameters
 
 NAME = run_names.NAME  # the pattern that `load --name` accepts
 NAME_RULE = N_(
     "El nombre debe tener de 1 a 64 letras, cifras, puntos, guiones o guiones bajos, y no empezar por punto ni guion."
 )
-BODY = 1_000  # maximum bytes in a request body
-READERS = 4  # concurrent body reads per process; a stalled client occupies a thread
+MAX_BODY_SIZE = 1_000  # maximum bytes in a request body
+MAX_BODY_READERS = 4  # concurrent body reads per process; a stalled client occupies a thread
 # A report embeds its own Content-Security-Policy with hashes of its contents. This header adds a sandbox, so that a
 # tampered report cannot reach the panel, the user's credentials or the network.
 REPORT_POLICY = (
@@ -42,61 +42,61 @@ def make_runs_api(sources: RunSources) -> Blueprint:
     """Build the blueprint, without starting any process."""
     api = Blueprint("runs", __name__)
     runs, process, has_token = sources
-    readers = threading.Semaphore(READERS)
+    readers = threading.Semaphore(MAX_BODY_READERS)
 
     @api.get("/api/runs")
     def show_runs() -> Response:
-        only("kind")
-        latest = runs.latest(with_faults=query.one_of("kind", ("load", "all")) == "all")
-        refused = why_not_act(request.environ, has_token=has_token)
-        refusal = refused.description if refused else None
+        allow_parameters("kind")
+        latest = runs.latest(with_faults=query.read_choice("kind", ("load", "all")) == "all")
+        error = check_may_start_runs(request.environ, has_token=has_token)
+        refusal = error.description if error else None
         return jsonify(responses.Runs(runs=latest, current=process.current(), refusal=refusal))
 
     @api.post("/api/runs")
     def start_run() -> tuple[Response, int]:
-        only()
-        return jsonify(id=_refused_as_conflict(process.start, _order(_authorised_body()))), 202
+        allow_parameters()
+        return jsonify(id=_call_or_conflict(process.start, _parse_order(_read_authorised_body()))), 202
 
     @api.post("/api/runs/<run_id>/stop")
     def stop_run(run_id: str) -> tuple[Response, int]:
-        only()
-        if _authorised_body():
+        allow_parameters()
+        if _read_authorised_body():
             raise BadRequest(_("El cuerpo debe ser un objeto vacío."))
-        _refused_as_conflict(process.stop, run_id)
+        _call_or_conflict(process.stop, run_id)
         return jsonify(id=run_id), 202
 
     @api.get("/api/comparison")
     def compare_runs() -> Response:
-        only("a", "b", "anyway")
-        if is_unasked(request.environ):  # a comparison costs two seconds of CPU
+        allow_parameters("a", "b", "anyway")
+        if is_unsolicited(request.environ):  # a comparison costs two seconds of CPU
             raise Forbidden(_("Una página de otro sitio o una precarga del navegador no compara ejecuciones."))
         one, other = (runs.folder(request.args.get(side, "")) for side in ("a", "b"))
-        anyway = query.whole("anyway", 0, 0, 1) == 1
+        anyway = query.read_integer("anyway", 0, 0, 1) == 1
         if one is None or other is None:
             raise NotFound(_("No se conoce alguna de esas dos ejecuciones."))
-        return jsonify(_refused_as_conflict(process.comparison, one, other, anyway=anyway))
+        return jsonify(_call_or_conflict(process.comparison, one, other, anyway=anyway))
 
     @api.get("/runs/<name>/report.html")
     def show_report(name: str) -> Response:
-        return _sandboxed(runs.report(name))
+        return _serve_sandboxed(runs.report(name))
 
     @api.get("/runs/<name>/faults.html")
     def show_faults(name: str) -> Response:
-        return _sandboxed(runs.fault_page(name))
+        return _serve_sandboxed(runs.fault_page(name))
 
     @api.get("/runs/<name>/<fault>/<run>/report.html")
     def show_fault_report(name: str, fault: str, run: str) -> Response:
-        return _sandboxed(runs.fault_report(name, fault, run))
+        return _serve_sandboxed(runs.fault_report(name, fault, run))
 
-    def _authorised_body() -> dict[str, Any]:
+    def _read_authorised_body() -> dict[str, Any]:
         """Authorise a state-changing request and return its JSON body. Raises HTTPException."""
-        if refused := why_not_act(request.environ, has_token=has_token):
-            raise refused
+        if error := check_may_start_runs(request.environ, has_token=has_token):
+            raise error
         if request.mimetype != "application/json":  # a cross-site form cannot send this content type
             raise UnsupportedMediaType(_("Hace falta un cuerpo de tipo application/json."))
-        if request.content_length is None or request.content_length > BODY:
+        if request.content_length is None or request.content_length > MAX_BODY_SIZE:
             raise RequestEntityTooLarge(
-                _("El cuerpo puede tener {most} bytes como máximo, y debe decir cuántos.", most=count(BODY))
+                _("El cuerpo puede tener {most} bytes como máximo, y debe decir cuántos.", most=count(MAX_BODY_SIZE))
             )
         if not readers.acquire(blocking=False):
             raise Conflict(_(BUSY))
@@ -113,32 +113,32 @@ def make_runs_api(sources: RunSources) -> Blueprint:
     return api
 
 
-def _sandboxed(page: bytes | None) -> Response:
-    only()
+def _serve_sandboxed(page: bytes | None) -> Response:
+    allow_parameters()
     if page is None:
         raise NotFound(_("No se conoce esa ejecución, o no tiene informe."))
     return Response(page, mimetype="text/html", headers=dict(HEADERS) | {"Content-Security-Policy": REPORT_POLICY})
 
 
-def _order(body: dict[str, Any]) -> Order:
+def _parse_order(body: dict[str, Any]) -> Order:
     if set(body) != set(Order._fields):
         raise BadRequest(_("El cuerpo debe tener threads, requests y name, y nada más."))
-    threads, requests = _whole(body, "threads", MAX_THREADS), _whole(body, "requests", MAX_REQUESTS)
+    threads, requests = _parse_integer(body, "threads", MAX_THREADS), _parse_integer(body, "requests", MAX_REQUESTS)
     name = run_names.normalized(body["name"]) if isinstance(body["name"], str) else None
     if name is None:
         raise BadRequest(_(NAME_RULE))
     return Order(threads, requests, name)
 
 
-def _whole(body: dict[str, Any], name: str, highest: int) -> int:
+def _parse_integer(body: dict[str, Any], name: str, highest: int) -> int:
     value = body[name]
     if type(value) not in (int, float) or value not in range(1, highest + 1):  # 5.0 is a whole number in JSON
         raise BadRequest(_("{name} debe ser un número entero entre {low} y {high}.", name=name, low=1, high=highest))
     return int(value)
 
 
-def _refused_as_conflict(act: Any, *args: Any, **options: Any) -> Any:
+def _call_or_conflict(action: Any, *args: Any, **options: Any) -> Any:
     try:
-        return act(*args, **options)
+        return action(*args, **options)
     except RunRefused as exc:
         raise Conflict(str(exc)) from exc

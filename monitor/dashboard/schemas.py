@@ -10,7 +10,7 @@ Schema = dict[str, Any]
 _PREFIX = "#/components/schemas/"
 
 
-def components() -> dict[str, Schema]:
+def build_components() -> dict[str, Schema]:
     """Return the schema of each body by name, with its description in the current language."""
     descriptions = {_get_component_name(body.__name__): text for body, text in DESCRIPTIONS.items()}
     return {
@@ -19,7 +19,7 @@ def components() -> dict[str, Schema]:
     }
 
 
-def ref(name: str) -> Schema:
+def build_ref(name: str) -> Schema:
     return {"$ref": f"{_PREFIX}{name}"}
 
 

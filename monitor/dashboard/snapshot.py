@@ -16,20 +16,20 @@ from comun.messaging.queues import Queues
 from comun.store import entries, heartbeat
 from comun.store.receptor_choice import Choice
 from comun.store.receptor_choice import decode as decode_choice
-from monitor.observability.alerts import Receptor
-from monitor.observability.counter_store import (
-    ask_chunk,
-    ask_legs,
+from monitor.counters.call_center import (
     decode_recent,
     decode_second,
     decode_totals,
+    queue_chunk_read,
+    queue_legs_read,
     unpack_legs,
 )
-from monitor.observability.events import Event
-from monitor.observability.journal import decode_events, decode_receptor
-from monitor.observability.time_buckets import Chunk, unpack
+from monitor.counters.time_buckets import Chunk, unpack_chunk
+from monitor.targets.alerts import Receptor
+from monitor.targets.events import Event
+from monitor.targets.journal import decode_events, decode_receptor
 
-SHOWN = 20  # checks, log lines and events
+RECENT_ITEMS = 20  # checks, log lines and events
 
 
 class Snapshot(NamedTuple):
@@ -59,51 +59,53 @@ class _Field(NamedTuple):
     decode: Callable[..., Any]  # takes those replies; a missing or wrongly typed key gives None
 
 
-def _fields(minute: int, chunks: Sequence[Chunk]) -> dict[str, _Field]:
+def _list_fields(minute: int, chunks: Sequence[Chunk]) -> dict[str, _Field]:
     """Return the query and decoder of each snapshot field, in pipeline order."""
     levels = [chunk.level for chunk in chunks]
     return {
-        "queue_ages": _Field([store.QUEUE_AGES], Pipeline.hgetall, _ages),
-        "unacknowledged": _Field([store.UNACKED], Pipeline.hlen, _count),
-        "outbox": _Field([store.OUTBOX], Pipeline.zcard, _count),
-        "oldest": _Field([store.OUTBOX], lambda pipe, key: pipe.zrange(key, 0, 0), _oldest),
-        "dead_letters": _Field([store.DEAD_LETTERS], Pipeline.llen, _count),
-        "workers": _Field([store.WORKERS], Pipeline.hgetall, lambda found: list(heartbeat.decode(found).values())),
+        "queue_ages": _Field([store.QUEUE_AGES], Pipeline.hgetall, _decode_ages),
+        "unacknowledged": _Field([store.UNACKED], Pipeline.hlen, _decode_count),
+        "outbox": _Field([store.OUTBOX], Pipeline.zcard, _decode_count),
+        "oldest": _Field([store.OUTBOX], lambda pipe, key: pipe.zrange(key, 0, 0), _decode_oldest),
+        "dead_letters": _Field([store.DEAD_LETTERS], Pipeline.llen, _decode_count),
+        "workers": _Field([store.WORKERS], Pipeline.hgetall, lambda reply: list(heartbeat.decode(reply).values())),
         "totals": _Field([store.TOTALS], Pipeline.hgetall, decode_totals),
-        "events": _Field([store.EVENTS], _newest, decode_events),
-        "recent": _Field([store.RECENT], _newest, decode_recent),
+        "events": _Field([store.EVENTS], _queue_newest, decode_events),
+        "recent": _Field([store.RECENT], _queue_newest, decode_recent),
         "receptor": _Field([store.RECEPTOR], Pipeline.get, decode_receptor),
         "receptor_choice": _Field([store.RECEPTOR_MODEL], Pipeline.get, decode_choice),
         "watched_since": _Field([store.WATCHED_SINCE], Pipeline.get, decode_second),
-        "legs": _Field([minute, minute - 1], ask_legs, _added),
-        "chunks": _Field(chunks, ask_chunk, lambda *found: dict(zip(chunks, map(unpack, found, levels), strict=True))),
+        "legs": _Field([minute, minute - 1], queue_legs_read, _sum_legs),
+        "chunks": _Field(
+            chunks, queue_chunk_read, lambda *reply: dict(zip(chunks, map(unpack_chunk, reply, levels), strict=True))
+        ),
     }
 
 
-def read(client: redis.Redis, queues: Queues, chunks: Sequence[Chunk], now: float) -> Snapshot:
+def read_snapshot(client: redis.Redis, queues: Queues, chunks: Sequence[Chunk], now: float) -> Snapshot:
     """Read a snapshot, including `chunks`, at `now` (epoch seconds). Raises StoreUnavailable."""
-    fields = _fields(int(now) // 60, chunks)
+    fields = _list_fields(int(now) // 60, chunks)
     with entries.noted() as unreadable:
         pipe = client.pipeline(transaction=False)
         for field in fields.values():
             for key in field.asked:
                 field.ask(pipe, key)
-        snapshot = _decoded(fields, entries.answers(pipe))._replace(depths=queues.waiting())
+        snapshot = _decode_snapshot(fields, entries.answers(pipe))._replace(depths=queues.waiting())
     return snapshot._replace(unreadable=dict(sorted(unreadable.items())))
 
 
-def nothing(chunks: Sequence[Chunk]) -> Snapshot:
+def make_empty_snapshot(chunks: Sequence[Chunk]) -> Snapshot:
     """Return an empty snapshot, for use until the store has been read."""
-    return _decoded(_fields(0, chunks), repeat(None))
+    return _decode_snapshot(_list_fields(0, chunks), repeat(None))
 
 
-def _decoded(fields: Mapping[str, _Field], answers: Iterable[Any]) -> Snapshot:
+def _decode_snapshot(fields: Mapping[str, _Field], answers: Iterable[Any]) -> Snapshot:
     replies = iter(answers)
     values = {name: field.decode(*islice(replies, len(field.asked))) for name, field in fields.items()}
     return Snapshot(**values, depths=dict.fromkeys(QUEUES, 0), unreadable={})
 
 
-def queue_age(facts: Snapshot, queue: str, now: float) -> float:
+def compute_queue_age(facts: Snapshot, queue: str, now: float) -> float:
     """Return the age in seconds of a queue's oldest message, or NaN if the broker does not expose it."""
     if not facts.depths[queue]:
         return 0.0
@@ -111,31 +113,35 @@ def queue_age(facts: Snapshot, queue: str, now: float) -> float:
     return nan if sent is None else max(0.0, now - sent / 1e6) if sent else 0.0  # 0: empty at the last poll
 
 
-def refused(facts: Snapshot) -> Counter[str]:
+def count_refused_commands(facts: Snapshot) -> Counter[str]:
     """Return the number of commands that the broker refused, by error code, summed over the known processes."""
     return sum((Counter(beat.get("refused", {})) for beat in facts.workers), Counter())
 
 
-def _newest(pipe: Pipeline, key: str) -> None:
-    pipe.lrange(key, 0, SHOWN - 1)
+def _queue_newest(pipe: Pipeline, key: str) -> None:
+    pipe.lrange(key, 0, RECENT_ITEMS - 1)
 
 
-def _count(answer: int | None) -> int:
+def _decode_count(answer: int | None) -> int:
     return answer or 0
 
 
-def _added(*minutes: bytes | None) -> list[int]:
+def _sum_legs(*minutes: bytes | None) -> list[int]:
     return [sum(both) for both in zip(*map(unpack_legs, minutes), strict=True)]
 
 
-def _ages(found: Mapping[str, str] | None) -> dict[str, int]:
-    return dict(entries.decoded(store.QUEUE_AGES, (found or {}).items(), lambda entry: (entry[0], _time(entry[1]))))
+def _decode_ages(reply: Mapping[str, str] | None) -> dict[str, int]:
+    return dict(
+        entries.decoded(store.QUEUE_AGES, (reply or {}).items(), lambda entry: (entry[0], _parse_time(entry[1])))
+    )
 
 
-def _oldest(found: Sequence[str] | None) -> int | None:
-    return next(iter(entries.decoded(store.OUTBOX, found or (), lambda id_: _time(requested_at(parse_id(id_))))), None)
+def _decode_oldest(reply: Sequence[str] | None) -> int | None:
+    return next(
+        iter(entries.decoded(store.OUTBOX, reply or (), lambda id_: _parse_time(requested_at(parse_id(id_))))), None
+    )
 
 
-def _time(microseconds: str | int) -> int:
+def _parse_time(microseconds: str | int) -> int:
     entries.moment((time := int(microseconds)) / 1_000_000)
     return time

@@ -10,14 +10,29 @@ from comun.config.targets import DEFAULT, NO_TARGETS, Targets
 from comun.incidents import Incident, ordered
 from comun.messages import Check, Status
 from comun.store import receptor_choice
+from monitor.counters import named_layout
 from monitor.counters.reader import CounterReader
+from monitor.counters.time_buckets import Chunk, Count, Level, cover_range, list_chunks, sum_counters
 from monitor.dashboard import budget, responses
-from monitor.dashboard.availability import Measured, Sample, Share, measure, reported, sample, window
-from monitor.dashboard.target_rows import INCIDENTS_SHOWN, SHOWN, Entry, Overview, by_urgency, open_incidents
-from monitor.observability import target_buckets
-from monitor.observability.roster import Watched, roster
-from monitor.observability.target_store import KEPT, TargetStore
-from monitor.observability.time_buckets import Chunk, Count, Level, chunks_of, cover, total
+from monitor.dashboard.availability import (
+    Sample,
+    Share,
+    WindowFigures,
+    compute_reported_share,
+    measure_window,
+    plan_window,
+    sample_window,
+)
+from monitor.dashboard.target_rows import (
+    PANEL_INCIDENTS,
+    PANEL_TARGETS,
+    Entry,
+    Overview,
+    list_open_incidents,
+    sort_by_urgency,
+)
+from monitor.targets.roster import WatchedTarget, build_roster
+from monitor.targets.storage import MAX_INCIDENTS, TargetStore
 
 DAY = 86_400
 
@@ -29,15 +44,15 @@ class TargetBoard:
         self.named = targets
         self._client = client
         self._deadline = settings.check_deadline
-        self._roster = roster(settings, targets)
+        self._roster = build_roster(settings, targets)
         self._store = TargetStore(client)
         self.counters = CounterReader(client)
         self._shares: dict[str, tuple[tuple[int, int, int], Share]] = {}  # key → (its version, availability)
 
-    def find(self, name: str) -> Watched | None:
+    def find(self, name: str) -> WatchedTarget | None:
         return self._roster.get(name)
 
-    def default(self) -> Watched:
+    def default(self) -> WatchedTarget:
         """Return the call center with the receptor that is active, which this process's settings may not name."""
         configured, choice = self._roster[DEFAULT], receptor_choice.read(self._client)
         if choice is None or choice.shown == configured.address:
@@ -51,14 +66,14 @@ class TargetBoard:
         targets = {**self._roster, DEFAULT: self.default()}
         return [Entry(target, states.of(target.key)) for target in targets.values()]
 
-    def entry(self, target: Watched) -> Entry:
+    def entry(self, target: WatchedTarget) -> Entry:
         return Entry(self.default() if target.is_default else target, self._store.states().of(target.key))
 
     def overview(self, now: float) -> Overview:
         entries = self.entries()
-        shown = by_urgency(entries)[:SHOWN]
-        incidents = self.incidents(read=INCIDENTS_SHOWN)[:INCIDENTS_SHOWN]
-        return Overview(entries, shown, self.shares(shown, now), incidents)
+        first_entries = sort_by_urgency(entries)[:PANEL_TARGETS]
+        incidents = self.incidents(read=PANEL_INCIDENTS)[:PANEL_INCIDENTS]
+        return Overview(entries, first_entries, self.shares(first_entries, now), incidents)
 
     def shares(self, entries: Sequence[Entry], now: float) -> list[Share]:
         """Return each target's availability over the last 24 hours.
@@ -70,9 +85,9 @@ class TargetBoard:
             target.key: (state.checked, state.failed, second // 3_600) for target, state in entries if target.key
         }
         outdated = [key for key, version in versions.items() if self._shares.get(key, (None,))[0] != version]
-        spans = cover(second + 1 - DAY, (second // 3_600 + 1) * 3_600, second, [target_buckets.HOUR])
-        for key, chunks in zip(outdated, self.counters.named.chunks(outdated, chunks_of(spans)), strict=True):
-            self._shares[key] = versions[key], reported(total(spans, chunks, Count.AVAILABLE + 1))
+        spans = cover_range(second + 1 - DAY, (second // 3_600 + 1) * 3_600, second, [named_layout.HOUR])
+        for key, chunks in zip(outdated, self.counters.named.chunks(outdated, list_chunks(spans)), strict=True):
+            self._shares[key] = versions[key], compute_reported_share(sum_counters(spans, chunks, Count.AVAILABLE + 1))
         return [
             self.measured(target, second + 1 - DAY, second + 1, second)[0].reported
             if target.is_default
@@ -80,47 +95,49 @@ class TargetBoard:
             for target, _state in entries
         ]
 
-    def incidents(self, target: Watched | None = None, read: int = KEPT) -> list[Incident]:
+    def incidents(self, target: WatchedTarget | None = None, read: int = MAX_INCIDENTS) -> list[Incident]:
         """Read the incidents of one target, or of all: the open ones first, then the newest.
 
         `read` limits how many of the closed incidents of all targets are examined.
         """
         states = self._store.states()
         targets = self._roster.values() if target is None else [target]
-        entries = [Entry(each, states.of(each.key)) for each in targets]
+        entries = [Entry(watched, states.of(watched.key)) for watched in targets]
         stored = self._store.closed(limit=read)
         if target is not None:
             stored += self._store.closed(target.key)
-        names = {each.name for each in targets}
+        names = {watched.name for watched in targets}
         closed = [incident for incident in (*states.migrated, *stored) if incident.target in names]
-        return ordered([*open_incidents(entries), *closed])  # a closed record replaces one read while it was open
+        return ordered([*list_open_incidents(entries), *closed])  # a closed record replaces one read while it was open
 
-    def levels(self, target: Watched) -> Sequence[Level]:
+    def levels(self, target: WatchedTarget) -> Sequence[Level]:
         return self.counters[target.key].levels
 
-    def chunks(self, target: Watched, wanted: Sequence[Chunk]) -> Mapping[Chunk, Sequence[int]]:
+    def chunks(self, target: WatchedTarget, wanted: Sequence[Chunk]) -> Mapping[Chunk, Sequence[int]]:
         return self.counters[target.key].chunks(wanted)
 
-    def measured(self, target: Watched, start: int, end: int, now: int) -> tuple[Measured, Sample]:
+    def measured(self, target: WatchedTarget, start: int, end: int, now: int) -> tuple[WindowFigures, Sample]:
         """Read a target's figures over [start, end), in epoch seconds. `unknown_seconds` is left at 0."""
-        buckets = window(start, end, now, self._deadline, self.levels(target))
-        chunks = self.chunks(target, chunks_of(buckets.spans))
-        return measure(buckets, chunks, None), sample(buckets, chunks)
+        buckets = plan_window(start, end, now, self._deadline, self.levels(target))
+        chunks = self.chunks(target, list_chunks(buckets.spans))
+        return measure_window(buckets, chunks, None), sample_window(buckets, chunks)
 
     def unknown_seconds(self, start: int, end: int, now: int) -> int:
         """Read the seconds of [start, end) in which no monitor was running. They are the same for all targets."""
-        buckets, counters = window(start, end, now, self._deadline), self.counters.call_center
-        return measure(buckets, counters.chunks(chunks_of(buckets.spans)), counters.watched_since()).unknown_seconds
+        buckets, counters = plan_window(start, end, now, self._deadline), self.counters.call_center
+        return measure_window(
+            buckets, counters.chunks(list_chunks(buckets.spans)), counters.watched_since()
+        ).unknown_seconds
 
-    def budget(self, target: Watched, now: int, metric: str, objective: float) -> responses.Budget:
+    def budget(self, target: WatchedTarget, now: int, metric: str, objective: float) -> responses.Budget:
         """Read a target's error budget for a metric, as `/api/budget` reports it."""
-        plan = budget.plan(now, self._deadline, self.levels(target))
-        report = budget.compose(plan, self.chunks(target, plan.chunks), None, objective, metric)
+        plan = budget.plan_budget(now, self._deadline, self.levels(target))
+        report = budget.build_budget(plan, self.chunks(target, plan.chunks), None, objective, metric)
         for row in report["windows"]:
             row["unknown_seconds"] = self.unknown_seconds(now + 1 - budget.WINDOWS[row["window"]], now + 1, now)
         return report
 
-    def recent(self, target: Watched, limit: int, status: Status | None = None) -> list[Check]:
+    def recent(self, target: WatchedTarget, limit: int, status: Status | None = None) -> list[Check]:
         """Read a target's most recently ended checks, newest request first."""
         return self.counters[target.key].recent(limit, status)
 

@@ -7,45 +7,51 @@ from typing import Any
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 
 from comun.incidents import Reliability
+from monitor.counters.named import make_total_field
+from monitor.counters.time_buckets import Count
 from monitor.dashboard.target_rows import Entry
-from monitor.observability.target_counters import total_field
-from monitor.observability.time_buckets import Count
 
 Samples = Iterable[tuple[Sequence[str], float]]  # label values and the sample's value
 
 
-def counters(entries: Sequence[Entry], named: Mapping[str, int], default: Mapping[str, int]) -> Iterator[Metric]:
+def collect_counters(
+    entries: Sequence[Entry], named: Mapping[str, int], default: Mapping[str, int]
+) -> Iterator[Metric]:
     """Yield the counters. `named` and `default` are the totals of the named targets and of the call center."""
 
-    def totals(*counts: Count) -> Samples:
+    def sample_totals(*counts: Count) -> Samples:
         for target, _state in entries:
             for count in counts:
                 name = count.name.lower()
-                value = default.get(name, 0) if target.is_default else named.get(total_field(target.key, count), 0)
+                value = default.get(name, 0) if target.is_default else named.get(make_total_field(target.key, count), 0)
                 yield [target.name, name][: 1 + (len(counts) > 1)], value
 
-    checks = totals(Count.AVAILABLE, Count.UNAVAILABLE, Count.UNANSWERED)
-    yield _counter("suite_target_checks", "A target's completed checks, by status.", checks, "status")
-    yield _counter("suite_target_checks_late", "A target's answers received after the deadline.", totals(Count.LATE))
-    yield _counter("suite_target_checks_refused", "A target's checks refused with a 503.", totals(Count.REFUSED))
+    checks = sample_totals(Count.AVAILABLE, Count.UNAVAILABLE, Count.UNANSWERED)
+    yield _build_counter("suite_target_checks", "A target's completed checks, by status.", checks, "status")
+    yield _build_counter(
+        "suite_target_checks_late", "A target's answers received after the deadline.", sample_totals(Count.LATE)
+    )
+    yield _build_counter(
+        "suite_target_checks_refused", "A target's checks refused with a 503.", sample_totals(Count.REFUSED)
+    )
     incidents = (([target.name], state.incidents) for target, state in entries)
-    yield _counter("suite_target_incidents", "Incidents opened for a target.", incidents)
+    yield _build_counter("suite_target_incidents", "Incidents opened for a target.", incidents)
 
 
-def gauges(entries: Sequence[Entry], now: float) -> Iterator[Metric]:
+def collect_gauges(entries: Sequence[Entry], now: float) -> Iterator[Metric]:
     """Yield the gauges. A target has no sample of a value that is not known."""
 
-    def known(value: Callable[[Entry], float | None]) -> Samples:
+    def sample_known(value: Callable[[Entry], float | None]) -> Samples:
         return (([entry.target.name], sample) for entry in entries if (sample := value(entry)) is not None)
 
-    up = known(lambda entry: {"up": 1, "down": 0}.get(entry.state.label))
-    yield _gauge("suite_target_up", "Whether a target is considered available.", up)
-    stale = known(lambda entry: entry.target.is_stale(entry.state, now))
-    yield _gauge("suite_target_stale", "Whether a target's scheduled checks have stopped getting answers.", stale)
-    latency = known(lambda entry: entry.state.latency and entry.state.latency / 1e6)
-    yield _gauge("suite_target_latency_seconds", "End-to-end latency of a target's last check.", latency)
-    objective = known(lambda entry: entry.target.objective)
-    yield _gauge("suite_target_objective_ratio", "A target's required availability.", objective)
+    up = sample_known(lambda entry: {"up": 1, "down": 0}.get(entry.state.label))
+    yield _build_gauge("suite_target_up", "Whether a target is considered available.", up)
+    stale = sample_known(lambda entry: entry.target.is_stale(entry.state, now))
+    yield _build_gauge("suite_target_stale", "Whether a target's scheduled checks have stopped getting answers.", stale)
+    latency = sample_known(lambda entry: entry.state.latency and entry.state.latency / 1e6)
+    yield _build_gauge("suite_target_latency_seconds", "End-to-end latency of a target's last check.", latency)
+    objective = sample_known(lambda entry: entry.target.objective)
+    yield _build_gauge("suite_target_objective_ratio", "A target's required availability.", objective)
     starts = (
         (
             [incident.target, incident.cause.code if incident.cause else incident.status.name.lower()],
@@ -54,10 +60,12 @@ def gauges(entries: Sequence[Entry], now: float) -> Iterator[Metric]:
         for _target, state in entries
         if (incident := state.incident) and incident.is_open
     )
-    yield _gauge("suite_target_incident_start_timestamp_seconds", "First failure of an open incident.", starts, "cause")
+    yield _build_gauge(
+        "suite_target_incident_start_timestamp_seconds", "First failure of an open incident.", starts, "cause"
+    )
 
 
-def details(name: str, budget: Mapping[str, Any], reliability: Reliability) -> Iterator[Metric]:
+def collect_details(name: str, budget: Mapping[str, Any], reliability: Reliability) -> Iterator[Metric]:
     """Yield one target's error budget, MTTR and MTBF, which take too long to read for all targets at once."""
     for metric, text, rows, field in (
         ("suite_target_error_budget_checks", "Failures allowed in a window.", "windows", "allowed"),
@@ -65,24 +73,26 @@ def details(name: str, budget: Mapping[str, Any], reliability: Reliability) -> I
         ("suite_target_error_budget_burn_rate", "Observed failures per allowed failure.", "burn_rates", "rate"),
     ):
         samples = (([name, row["window"]], _or_nan(row[field])) for row in budget[rows])
-        yield _gauge(metric, text, samples, "window")
-    yield _gauge("suite_target_mttr_seconds", "Mean time to repair.", [([name], _or_nan(reliability["mttr"]))])
-    yield _gauge("suite_target_mtbf_seconds", "Mean time between failures.", [([name], _or_nan(reliability["mtbf"]))])
+        yield _build_gauge(metric, text, samples, "window")
+    yield _build_gauge("suite_target_mttr_seconds", "Mean time to repair.", [([name], _or_nan(reliability["mttr"]))])
+    yield _build_gauge(
+        "suite_target_mtbf_seconds", "Mean time between failures.", [([name], _or_nan(reliability["mtbf"]))]
+    )
 
 
 def _or_nan(value: float | None) -> float:
     return nan if value is None else value
 
 
-def _counter(name: str, text: str, samples: Samples, *labels: str) -> Metric:
-    return _filled(CounterMetricFamily(name, text, labels=["target", *labels]), samples)
+def _build_counter(name: str, text: str, samples: Samples, *labels: str) -> Metric:
+    return _add_samples(CounterMetricFamily(name, text, labels=["target", *labels]), samples)
 
 
-def _gauge(name: str, text: str, samples: Samples, *labels: str) -> Metric:
-    return _filled(GaugeMetricFamily(name, text, labels=["target", *labels]), samples)
+def _build_gauge(name: str, text: str, samples: Samples, *labels: str) -> Metric:
+    return _add_samples(GaugeMetricFamily(name, text, labels=["target", *labels]), samples)
 
 
-def _filled(family: CounterMetricFamily | GaugeMetricFamily, samples: Samples) -> Metric:
+def _add_samples(family: CounterMetricFamily | GaugeMetricFamily, samples: Samples) -> Metric:
     for labels, value in samples:
         family.add_metric(labels, value)
     return family

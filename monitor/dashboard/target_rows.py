@@ -7,17 +7,17 @@ from typing import NamedTuple
 from comun.incidents import Incident
 from monitor.dashboard import responses
 from monitor.dashboard.availability import Share
-from monitor.observability.roster import Watched
-from monitor.observability.target_state import TargetState
+from monitor.targets.roster import WatchedTarget
+from monitor.targets.state import TargetState
 
-SHOWN = 50  # targets in the panel's state
-INCIDENTS_SHOWN = 20
+PANEL_TARGETS = 50  # targets in the panel's state
+PANEL_INCIDENTS = 20
 
 
 class Entry(NamedTuple):
     """A target with its current state."""
 
-    target: Watched
+    target: WatchedTarget
     state: TargetState
 
 
@@ -30,16 +30,16 @@ class Overview(NamedTuple):
     incidents: Sequence[Incident] = ()
 
 
-def by_urgency(entries: Iterable[Entry]) -> list[Entry]:
+def sort_by_urgency(entries: Iterable[Entry]) -> list[Entry]:
     """Return the targets that are down, then those that are failing, then the rest, each in the given order."""
     return sorted(entries, key=lambda entry: (entry.state.label != "down", not entry.state.failing))
 
 
-def open_incidents(entries: Iterable[Entry]) -> list[Incident]:
+def list_open_incidents(entries: Iterable[Entry]) -> list[Incident]:
     return [state.incident for _target, state in entries if state.incident and state.incident.is_open]
 
 
-def counts(entries: Sequence[Entry], now: float) -> responses.TargetCounts:
+def count_states(entries: Sequence[Entry], now: float) -> responses.TargetCounts:
     """Count the targets by state. A stale target also counts under its last state."""
     by_state = Counter(entry.state.label for entry in entries)
     stale = sum(target.is_stale(state, now) for target, state in entries)
@@ -47,7 +47,7 @@ def counts(entries: Sequence[Entry], now: float) -> responses.TargetCounts:
     return {"total": len(entries), "up": up, "down": down, "unknown": unknown, "stale": stale}
 
 
-def row(entry: Entry, share: Share, now: float) -> responses.TargetRow:
+def build_row(entry: Entry, share: Share, now: float) -> responses.TargetRow:
     """Return a target as JSON. `share` is its availability over the last 24 hours."""
     target, state = entry
     return {
@@ -72,16 +72,16 @@ def row(entry: Entry, share: Share, now: float) -> responses.TargetRow:
     }
 
 
-def rows(entries: Sequence[Entry], shares: Sequence[Share], now: float) -> list[responses.TargetRow]:
-    return [row(entry, share, now) for entry, share in zip(entries, shares, strict=True)]
+def build_rows(entries: Sequence[Entry], shares: Sequence[Share], now: float) -> list[responses.TargetRow]:
+    return [build_row(entry, share, now) for entry, share in zip(entries, shares, strict=True)]
 
 
-def summary(overview: Overview, now: float) -> responses.TargetSummary:
+def build_summary(overview: Overview, now: float) -> responses.TargetSummary:
     """Return the `targets` and `incidents` of the panel's state."""
     return {
-        "targets": {**counts(overview.entries, now), "items": rows(overview.shown, overview.shares, now)},
+        "targets": {**count_states(overview.entries, now), "items": build_rows(overview.shown, overview.shares, now)},
         "incidents": {
-            "open": len(open_incidents(overview.entries)),
+            "open": len(list_open_incidents(overview.entries)),
             "items": [incident.as_json() for incident in overview.incidents],
         },
     }

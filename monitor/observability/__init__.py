@@ -1,1 +1,1 @@
-"""Counters, latency sketches, the event journal, alerts, scheduled checks and trace export."""
+"""Watch the suite itself: its uptime, restarts and outages, and the traces of its checks."""

@@ -16,7 +16,7 @@ from comun.messages import Check, Hop, Route, Status
 from comun.store.retry import Loop
 
 log = logging.getLogger(__name__)
-WAITING = 64  # maximum queued batches; if the collector falls behind, new batches are dropped
+MAX_QUEUED_BATCHES = 64  # maximum queued batches; if the collector falls behind, new batches are dropped
 TIMEOUT = 5.0  # seconds
 INTERNAL, CONSUMER = 1, 5  # OTLP span kinds
 OK, ERROR = 1, 2  # OTLP status codes
@@ -25,7 +25,7 @@ _TASKS = {route.hop: route.task for route in Route if route.hop is not None}
 Trace = Callable[[Sequence[Check]], None]
 
 
-def tracer(address: str) -> Trace:
+def make_tracer(address: str) -> Trace:
     """Return a function that exports ended checks, or a no-op if `address` is empty.
 
     `address` is the collector's base URL, without `/v1/traces`.
@@ -33,29 +33,29 @@ def tracer(address: str) -> Trace:
     return Exporter(address).put if address else lambda checks: None
 
 
-def spans_of(check: Check) -> Iterable[tuple[str, dict[str, Any]]]:
+def build_spans(check: Check) -> Iterable[tuple[str, dict[str, Any]]]:
     """Yield a check's (component, span) pairs: the root span, then one child span per hop."""
     status = check.status or Status.UNAVAILABLE
     code = ERROR if status is Status.UNANSWERED else OK
     yield (
         Hop.REQUESTED.component,
-        _span(check, 0, "check", kind=INTERNAL, start=check.trail[0], end=check.trail[-1], code=code),
+        _build_span(check, 0, "check", kind=INTERNAL, start=check.trail[0], end=check.trail[-1], code=code),
     )
     for (_, start), (hop, end) in pairwise(check.events):
         if hop in _TASKS:
-            yield hop.component, _span(check, hop, _TASKS[hop], kind=CONSUMER, start=start, end=end, code=OK)
+            yield hop.component, _build_span(check, hop, _TASKS[hop], kind=CONSUMER, start=start, end=end, code=OK)
 
 
-def encode(checks: Iterable[Check]) -> dict[str, Any]:
+def encode_traces(checks: Iterable[Check]) -> dict[str, Any]:
     """Return an ExportTraceServiceRequest (https://github.com/open-telemetry/opentelemetry-proto) as JSON."""
     by_component: dict[str, list[dict[str, Any]]] = defaultdict(list)
     for check in checks:
-        for component, span in spans_of(check):
+        for component, span in build_spans(check):
             by_component[component].append(span)
     return {
         "resourceSpans": [
             {
-                "resource": {"attributes": [_text("service.name", component)]},
+                "resource": {"attributes": [_build_attribute("service.name", component)]},
                 "scopeSpans": [{"scope": {"name": "experimento-de-disponibilidad"}, "spans": spans}],
             }
             for component, spans in by_component.items()
@@ -68,7 +68,7 @@ class Exporter:
 
     def __init__(self, address: str) -> None:
         self._address = address.rstrip("/") + "/v1/traces"
-        self._batches: queue.Queue[Sequence[Check]] = queue.Queue(WAITING)
+        self._batches: queue.Queue[Sequence[Check]] = queue.Queue(MAX_QUEUED_BATCHES)
         self._loop = Loop("telemetry", self._send, lambda: None)
 
     def put(self, checks: Sequence[Check]) -> None:
@@ -87,12 +87,12 @@ class Exporter:
         while not self._batches.empty():
             checks = self._batches.get_nowait()
             try:
-                requests.post(self._address, json=encode(checks), timeout=TIMEOUT).raise_for_status()
+                requests.post(self._address, json=encode_traces(checks), timeout=TIMEOUT).raise_for_status()
             except requests.RequestException as exc:
                 log.warning("traces=lost count=%d reason=%s", len(checks), type(exc).__name__)
 
 
-def _span(check: Check, number: int, name: str, *, kind: int, start: int, end: int, code: int) -> dict[str, Any]:
+def _build_span(check: Check, number: int, name: str, *, kind: int, start: int, end: int, code: int) -> dict[str, Any]:
     trace = check.id.replace("-", "")
     span: dict[str, Any] = {
         "traceId": trace,
@@ -102,17 +102,17 @@ def _span(check: Check, number: int, name: str, *, kind: int, start: int, end: i
         "startTimeUnixNano": str(start * 1_000),
         "endTimeUnixNano": str(max(start, end) * 1_000),
         "attributes": [
-            _text("check.id", check.id),
-            _text("check.status", (check.status or Status.UNAVAILABLE).name.lower()),
+            _build_attribute("check.id", check.id),
+            _build_attribute("check.status", (check.status or Status.UNAVAILABLE).name.lower()),
         ],
         "status": {"code": code},
     }
     if not number and check.cause:
-        span["attributes"].append(_text("check.cause", check.cause.packed))
+        span["attributes"].append(_build_attribute("check.cause", check.cause.packed))
     if not number and key_of(check.id):
-        span["attributes"].append(_text("check.target_key", key_of(check.id)))
+        span["attributes"].append(_build_attribute("check.target_key", key_of(check.id)))
     return {**span, "parentSpanId": f"0{trace[-15:]}"} if number else span
 
 
-def _text(key: str, value: str) -> dict[str, Any]:
+def _build_attribute(key: str, value: str) -> dict[str, Any]:
     return {"key": key, "value": {"stringValue": value}}

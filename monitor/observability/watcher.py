@@ -15,14 +15,14 @@ from comun.messages import Role
 from comun.messaging.queues import Queues
 from comun.store import Writer, heartbeat
 from comun.store.retry import Loop, every
+from monitor.counters.buffer import CountBuffer
+from monitor.counters.call_center import CounterStore
+from monitor.counters.time_buckets import Count
 from monitor.lease import Lease
-from monitor.observability.count_buffer import CountBuffer
-from monitor.observability.counter_store import CounterStore
-from monitor.observability.events import noted
-from monitor.observability.journal import Journal
-from monitor.observability.target_watcher import TargetWatcher
-from monitor.observability.time_buckets import Count
-from monitor.observability.worker_restarts import is_told, restarts, sent_at
+from monitor.observability.worker_restarts import detect_restarts, is_reported, read_send_time
+from monitor.targets.events import make_event
+from monitor.targets.follower import TargetWatcher
+from monitor.targets.journal import Journal
 
 log = logging.getLogger(__name__)
 TICK = 1.0  # seconds between polls
@@ -47,46 +47,46 @@ class Watcher:
         self._has_heartbeats = any(isinstance(target.probe, Heartbeat) for target in targets)
         self._client = client
         self._queues = queues
-        self._figures = figures
+        self._counters = figures
         self._counts = CountBuffer(figures)
         self._writer = Writer()
         self._journal = Journal(client)
         self._targets = TargetWatcher(settings, client, figures, channels, targets)
         self._watched_from = self._watched_to = 0  # epoch seconds
-        self._away_since: float | None = None
-        self._back_at = 0.0  # epoch seconds; end of the last broker outage long enough to make checks late
-        self._looked_at = self._api_seen_at = self._api_down_at = 0.0  # epoch seconds
+        self._outage_start: float | None = None
+        self._outage_end = 0.0  # epoch seconds; end of the last broker outage long enough to make checks late
+        self._polled_at = self._api_seen_at = self._api_down_at = 0.0  # epoch seconds
 
     def start(self, tick: float = TICK) -> Loop:
         """Start a background thread that polls every `tick` seconds."""
-        return every(tick, self._look_if_leader, name="watcher")
+        return every(tick, self._poll_if_leader, name="watcher")
 
-    def _look_if_leader(self) -> None:
+    def _poll_if_leader(self) -> None:
         now = time.time()
         try:
             self._counts.flush()  # even if this worker is no longer the leader
             if self.lease.renew():
                 self.look(time.time())
             else:
-                self._away_since = None  # the leader reports the outage
+                self._outage_start = None  # the leader reports the outage
         except StoreUnavailable:
-            self._away_since = self._away_since or now
+            self._outage_start = self._outage_start or now
             raise
 
     def look(self, now: float) -> None:
         """Poll once; `now` is in epoch seconds. Raises StoreUnavailable."""
-        began = time.monotonic()
-        self._mark(int(now))
-        self._note_fault(now)
-        self._note_api(now)
-        had_time = not now - self._settings.check_deadline <= self._back_at <= now
-        self._targets.look(lambda: now + time.monotonic() - began, had_time=had_time, api_down_at=self._api_down_at)
-        self._note_restarts(now)
-        self._note_broker_restart(now)
-        self._looked_at = now
-        self._note_ages()
+        start = time.monotonic()
+        self._count_watched_second(int(now))
+        self._record_outage(now)
+        self._track_api(now)
+        had_time = not now - self._settings.check_deadline <= self._outage_end <= now
+        self._targets.look(lambda: now + time.monotonic() - start, had_time=had_time, api_down_at=self._api_down_at)
+        self._record_restarts(now)
+        self._record_broker_restart(now)
+        self._polled_at = now
+        self._record_queue_ages()
 
-    def _mark(self, second: int) -> None:
+    def _count_watched_second(self, second: int) -> None:
         # do not count a second twice if the clock was set back
         if not self._watched_from <= second <= self._watched_to:
             if not 0 < second - self._watched_to <= LONGEST_STALL:
@@ -98,15 +98,15 @@ class Watcher:
             self._client.set(store.WATCHED_SINCE, second, nx=True)
         self._counts.flush()
 
-    def _note_fault(self, now: float) -> None:
-        if self._away_since is not None:
-            lasted = now - self._away_since
-            self._journal.write(events=[noted(self._away_since, "fault", lasted=lasted)])
-            if lasted > self._settings.check_deadline / 2:
-                self._back_at = now
-            self._away_since = None
+    def _record_outage(self, now: float) -> None:
+        if self._outage_start is not None:
+            duration = now - self._outage_start
+            self._journal.write(events=[make_event(self._outage_start, "fault", lasted=duration)])
+            if duration > self._settings.check_deadline / 2:
+                self._outage_end = now
+            self._outage_start = None
 
-    def _note_api(self, now: float) -> None:
+    def _track_api(self, now: float) -> None:
         """Note whether the API, which receives the calls of heartbeat targets, has gone away.
 
         Under `flask run` it shows no sign of life until its first request, so its absence counts only for an hour.
@@ -119,16 +119,16 @@ class Watcher:
                 self._api_down_at = now
             self._api_down_at = min(self._api_down_at, now)  # in case the clock was set back
 
-    def _note_restarts(self, now: float) -> None:
-        detected = restarts(heartbeat.known(self._client), now)
+    def _record_restarts(self, now: float) -> None:
+        detected = detect_restarts(heartbeat.known(self._client), now)
         for restart in detected:
-            if not is_told(restart, self._journal.events(limit=20)):
+            if not is_reported(restart, self._journal.events(limit=20)):
                 self._journal.write(events=[restart.event])
             # Count the restart and delete the old heartbeat atomically, so that it is counted exactly once.
             delete_heartbeat = ("HDEL", store.WORKERS, restart.gone)
-            self._figures.count({}, {f"restarts:{restart.role}": 1}, self._writer.next(), [delete_heartbeat])
+            self._counters.count({}, {f"restarts:{restart.role}": 1}, self._writer.next(), [delete_heartbeat])
 
-    def _note_broker_restart(self, now: float) -> None:
+    def _record_broker_restart(self, now: float) -> None:
         """Detect a change of Redis run id: a failover, or a restart too quick for any command to fail.
 
         The event is dated no earlier than the last poll, because a promoted replica started long before the failover.
@@ -138,14 +138,14 @@ class Watcher:
             run_id = str(server["run_id"])
             previous = self._client.set(store.BROKER_RUN, run_id, get=True)
         if previous not in (None, run_id):
-            at = max(now - int(server["uptime_in_seconds"]), self._looked_at)
-            self._journal.write(events=[noted(at, "restart", role="")])
+            at = max(now - int(server["uptime_in_seconds"]), self._polled_at)
+            self._journal.write(events=[make_event(at, "restart", role="")])
 
-    def _note_ages(self) -> None:
+    def _record_queue_ages(self) -> None:
         oldest = self._queues.oldest()
         with store.translated():
             pipe = self._client.pipeline(transaction=False)
             pipe.delete(store.QUEUE_AGES)
             for queue, raw in oldest.items():
-                pipe.hset(store.QUEUE_AGES, queue, sent_at(raw) or 0)
+                pipe.hset(store.QUEUE_AGES, queue, read_send_time(raw) or 0)
             pipe.execute()

@@ -9,9 +9,9 @@ from typing import Any, NamedTuple
 from comun.errors import MalformedMessage
 from comun.ids import parse_id, requested_at
 from comun.store.heartbeat import FRESH
-from monitor.observability.events import ROLES, Event, noted
+from monitor.targets.events import ROLES, Event, make_event
 
-TOGETHER = 2.0  # seconds within which restarts of one role are reported as a single event
+RESTART_GROUPING = 2.0  # seconds within which restarts of one role are reported as a single event
 
 Beat = dict[str, Any]
 
@@ -27,10 +27,10 @@ class Restart(NamedTuple):
 
     @property
     def event(self) -> Event:
-        return noted(self.at, "restart", role=self.role, how=self.how)
+        return make_event(self.at, "restart", role=self.role, how=self.how)
 
 
-def restarts(beats: Mapping[str, Beat], now: float) -> list[Restart]:
+def detect_restarts(beats: Mapping[str, Beat], now: float) -> list[Restart]:
     """Return a restart for each exit that the supervisor recorded, and for each silent worker that was replaced.
 
     A replacement has the same role and host, and started after the silent worker's last heartbeat. A silent worker
@@ -46,24 +46,24 @@ def restarts(beats: Mapping[str, Beat], now: float) -> list[Restart]:
         for other in replacements:
             new = beats[other]
             # Allow one second of overlap with the old worker's last heartbeat.
-            if other != name and _same_place(old, new) and new["started"] >= old["beat"] - 1.0:
+            if other != name and _has_same_role_and_host(old, new) and new["started"] >= old["beat"] - 1.0:
                 detected.append(Restart(old["role"], new["started"], name, old["started"]))
                 replacements.remove(other)
                 break
     return detected
 
 
-def is_told(restart: Restart, events: Iterable[Event]) -> bool:
+def is_reported(restart: Restart, events: Iterable[Event]) -> bool:
     """Return whether `events` already reports this restart. Processes of a role that restart together share an event.
 
     A process that started after that event and then restarts itself gets a new one.
     """
     event = restart.event
     times = [earlier["at"] for earlier in events if earlier["text"] == event["text"]]
-    return any(at == event["at"] or (abs(at - event["at"]) <= TOGETHER and restart.born < at) for at in times)
+    return any(at == event["at"] or (abs(at - event["at"]) <= RESTART_GROUPING and restart.born < at) for at in times)
 
 
-def sent_at(raw: str | None) -> int | None:
+def read_send_time(raw: str | None) -> int | None:
     """Return the send time of a queued message in microseconds, from its first check; None if it is unreadable."""
     try:
         envelope = json.loads(raw or "")
@@ -75,5 +75,5 @@ def sent_at(raw: str | None) -> int | None:
     return last if type(last) is int else None
 
 
-def _same_place(one: Beat, other: Beat) -> bool:
+def _has_same_role_and_host(one: Beat, other: Beat) -> bool:
     return bool(one["role"] == other["role"] and one["host"] == other["host"])

@@ -9,16 +9,25 @@ from flask import Flask
 
 from monitor.check_view import EARLIER_OUTCOME, Accept
 from monitor.middleware import CHECKS, Guard, Wsgi
-from monitor.serving.bridge import EXTRA_ENVIRON, Asgi, Message, Receive, Send, bridge, encode_headers, environ_of
+from monitor.serving.bridge import (
+    EXTRA_ENVIRON,
+    Asgi,
+    Message,
+    Receive,
+    Send,
+    build_environ,
+    encode_headers,
+    wrap_in_asgi,
+)
 from monitor.serving.shortcut import Shortcut
 from monitor.serving.threads import THREADS
 
-__all__ = ["PLAIN", "THREADS", "Asgi", "flask_cli_app", "front"]
+__all__ = ["PLAIN", "THREADS", "Asgi", "make_asgi_app", "make_flask_cli_app"]
 
 PLAIN = (CHECKS, "GET", b"")
 
 
-def front(
+def make_asgi_app(
     wsgi: Wsgi,
     *,
     refusal: Guard | None = None,
@@ -31,13 +40,13 @@ def front(
     While `wsgi` is a `LateBound` of an application without extensions, a `GET /status` without a query is answered on
     the event loop instead. The shortcut uses the application's own guard, so `refusal` is not needed.
     """
-    through_flask = bridge(wsgi)
+    through_flask = wrap_in_asgi(wsgi)
     shortcut = Shortcut(wsgi, accept, refusal) if has_shortcut else None
 
     async def serve(scope: Message, receive: Receive, send: Send) -> None:
         beat(scope["server"][1])  # here too, since a user's middleware may bypass ours
         is_plain = (scope["path"], scope["method"], scope["query_string"]) == PLAIN
-        if is_plain and shortcut and shortcut(environ := environ_of(scope)):
+        if is_plain and shortcut and shortcut(environ := build_environ(scope)):
             if response := await shortcut.respond(environ):
                 await send({"type": "http.response.start", "status": 200, "headers": encode_headers(response[1])})
                 await send({"type": "http.response.body", "body": response[0]})
@@ -48,7 +57,7 @@ def front(
     return serve
 
 
-def flask_cli_app(wsgi: Wsgi) -> Flask:
+def make_flask_cli_app(wsgi: Wsgi) -> Flask:
     """Wrap a WSGI application in a Flask object: `flask run` serves nothing else."""
     wrapper = Flask(__name__, static_folder=None)
     wrapper.wsgi_app = wsgi  # type: ignore[method-assign, assignment]

@@ -33,7 +33,7 @@ class ClientGone(ConnectionError):
 EXTRA_ENVIRON = "monitor.environ"  # key of a scope: more entries for its WSGI environment
 
 
-def bridge(wsgi: Wsgi, pool: ThreadPool | None = None) -> Asgi:
+def wrap_in_asgi(wsgi: Wsgi, pool: ThreadPool | None = None) -> Asgi:
     """Return an ASGI application that calls `wsgi` in the threads of a pool."""
     submit = (pool or ThreadPool()).submit
 
@@ -49,7 +49,7 @@ def bridge(wsgi: Wsgi, pool: ThreadPool | None = None) -> Asgi:
     return serve
 
 
-def environ_of(scope: Message) -> Environ:
+def build_environ(scope: Message) -> Environ:
     """Return the WSGI environment of an ASGI request, without `wsgi.input`."""
     path, query = scope["path"], scope["query_string"]
     server, client = scope["server"], scope["client"]
@@ -93,7 +93,7 @@ def _environ_key(header: bytes) -> str | None:
     return key if key in ("CONTENT_TYPE", "CONTENT_LENGTH") else f"HTTP_{key}"
 
 
-def _for_a_future(error: BaseException) -> Exception:
+def _wrap_for_future(error: BaseException) -> Exception:
     """Wrap the exceptions that a future refuses, or that would stop the event loop."""
     is_ordinary = isinstance(error, Exception) and not isinstance(error, StopIteration)
     return cast(Exception, error) if is_ordinary else RuntimeError(repr(error))
@@ -145,7 +145,7 @@ class _Exchange:
             if self._is_finished:
                 log.exception("closing a response failed")
             else:  # the server logs it, and answers 500 or closes the connection
-                self._finish(_for_a_future(exc))
+                self._finish(_wrap_for_future(exc))
 
     def _respond(self) -> None:
         chunks = self._wsgi(self._environ(), self._start_response)
@@ -162,7 +162,7 @@ class _Exchange:
                 chunks.close()
 
     def _environ(self) -> Environ:
-        environ = environ_of(self._scope)
+        environ = build_environ(self._scope)
         if "HTTP_TRANSFER_ENCODING" in environ:
             environ["wsgi.input_terminated"] = True  # or Werkzeug reads no chunked body
         self._has_more_body = "HTTP_TRANSFER_ENCODING" in environ or environ.get("CONTENT_LENGTH", "0") != "0"

@@ -23,7 +23,7 @@ from werkzeug.exceptions import HTTPException
 from comun.i18n.language import _
 from monitor.check_view import EARLIER_OUTCOME, Accept, CheckView, Query
 from monitor.intake import Intake
-from monitor.middleware import CHECKS, Environ, EnvironHook, Guard, Start, Wsgi, door, handle_error
+from monitor.middleware import CHECKS, Environ, EnvironHook, Guard, Start, Wsgi, handle_error, wrap_wsgi
 
 log = logging.getLogger(__name__)
 _NO_QUERY: Query = MappingProxyType({})
@@ -108,7 +108,7 @@ class Shortcut:
     def __init__(self, wsgi: Wsgi, accept: Accept, refusal: Guard | None = None) -> None:
         self._current_app = wsgi.resolve if type(wsgi) is LateBound else lambda: wsgi
         self._accept = accept
-        self._middleware = door(_Dispatch, beat=bool, restrict_html=False)
+        self._middleware = wrap_wsgi(_Dispatch, beat=bool, restrict_html=False)
         self._trap: Any = _ContextTrap()
         self._is_off = self._is_compared = False
         self._app: Any = None
@@ -182,12 +182,12 @@ class Shortcut:
         if type(app) is not Flask:
             return f"app: {type(app).__name__}"
         # Copy first: a change that another thread makes during the inspection then causes another one.
-        self._app, self._watched = app, list(self._containers(app))
+        self._app, self._watched = app, list(self._list_containers(app))
         self._contents = [container.copy() for container in self._watched]
         self._is_routed.cache_clear()
-        return next(self._differences(app), None)
+        return next(self._find_differences(app), None)
 
-    def _containers(self, app: Flask) -> Iterator[Any]:
+    def _list_containers(self, app: Flask) -> Iterator[Any]:
         yield from (vars(app), app.config, app.extensions, app.view_functions, app.teardown_appcontext_funcs)
         for name in _HOOKS:
             by_blueprint = getattr(app, name)
@@ -198,11 +198,11 @@ class Shortcut:
         yield from (signal.receivers for signal in _SIGNALS.values())
         yield vars(Flask)
 
-    def _differences(self, app: Flask) -> Iterator[str]:
+    def _find_differences(self, app: Flask) -> Iterator[str]:
         yield from (f"flask.{name}" for name, signal in _SIGNALS.items() if signal.receivers)
-        yield from _patched_methods()
-        yield from _changed_attributes(app)
-        hooks = {name: _app_wide(getattr(app, name)) for name in _HOOKS}
+        yield from _find_patched_methods()
+        yield from _find_changed_attributes(app)
+        hooks = {name: _list_app_wide(getattr(app, name)) for name in _HOOKS}
         guards, handlers = hooks.pop("before_request_funcs"), hooks.pop("error_handler_spec")
         yield from (f"app.{name}" for name, callbacks in hooks.items() if callbacks)
         if [type(guard) for guard in guards] != [EnvironHook]:
@@ -211,7 +211,7 @@ class Shortcut:
             yield "app.error_handler_spec"
         if _get_wrapped(app.wsgi_app, self._middleware) != MethodType(Flask.wsgi_app, app):
             yield "app.wsgi_app"
-        self._guard, view = guards[0], app.view_functions[_endpoint(app, None)]
+        self._guard, view = guards[0], app.view_functions[_find_endpoint(app, None)]
         if type(view) is not CheckView:
             yield "app.view_functions"
             return
@@ -223,7 +223,7 @@ class Shortcut:
     def _routes_to_view(self, host: str | None) -> bool:
         """Return whether Flask would dispatch to the view; it refuses some hosts that the guard accepts."""
         try:
-            return _endpoint(self._app, host) == _endpoint(self._app, None)
+            return _find_endpoint(self._app, host) == _find_endpoint(self._app, None)
         except HTTPException:
             return False
 
@@ -232,7 +232,7 @@ def _return_headers(_status: str, headers: list[tuple[str, str]]) -> list[tuple[
     return headers
 
 
-def _endpoint(app: Flask, host: str | None) -> str:
+def _find_endpoint(app: Flask, host: str | None) -> str:
     """Return the endpoint of a plain check. Raises HTTPException if Flask would refuse or redirect it."""
     environ = {"REQUEST_METHOD": "GET", "PATH_INFO": CHECKS, "SERVER_NAME": "localhost", "SERVER_PORT": "80"}
     environ |= {"wsgi.url_scheme": "http"} | ({} if host is None else {"HTTP_HOST": host})
@@ -241,7 +241,7 @@ def _endpoint(app: Flask, host: str | None) -> str:
     return str(adapter.match()[0])
 
 
-def _app_wide(by_blueprint: Mapping[str | None, Any]) -> list[Any]:
+def _list_app_wide(by_blueprint: Mapping[str | None, Any]) -> list[Any]:
     """Return the application-wide callbacks. For error handlers, return one mapping per status code."""
     callbacks = by_blueprint.get(None, [])
     return list(filter(None, callbacks.values() if isinstance(callbacks, dict) else callbacks))
@@ -255,7 +255,7 @@ def _get_wrapped(wsgi: object, middleware: Any) -> object:
     return None if variables["refusal"] else variables["flask"]
 
 
-def _changed_attributes(app: Flask) -> Iterator[str]:
+def _find_changed_attributes(app: Flask) -> Iterator[str]:
     """Yield the attributes and settings that differ from those of a new Flask application."""
     new = Flask(__name__)
     missing = object()
@@ -268,7 +268,7 @@ def _changed_attributes(app: Flask) -> Iterator[str]:
             yield f"app.config[{name!r}]"
 
 
-def _patched_methods() -> Iterator[str]:
+def _find_patched_methods() -> Iterator[str]:
     """Yield the members of Flask's classes that were defined elsewhere."""
     for cls in _CLASSES:
         for name, member in vars(cls).items():

@@ -12,7 +12,7 @@ import pytest
 import requests
 
 from experimento.supervision.descriptors import sockets_allowed
-from monitor.web import WAITERS
+from monitor.web import MAX_WAITERS
 from tests.acceptance.conftest import Suite
 from tests.support.idle_connections import idle_connections
 from tests.support.waiting import missing, wait_until
@@ -61,7 +61,7 @@ def in_time(url: str) -> bool:
 
 def test_with_500_that_wait_for_a_frozen_receptor_the_others_are_answered(suite: Suite) -> None:
     others = [f"{suite.url}/health/live", f"{suite.url}/status"] * 5
-    seats = 2 * WAITERS  # two processes
+    seats = 2 * MAX_WAITERS  # two processes
     with frozen(suite.pid("callcenter")), asking(suite, "/status?wait=30") as connections:
         wait_until(lambda: statuses(connections)["202"] >= ASKING - seats, timeout=20)  # at once: none after its wait
         with ThreadPoolExecutor(len(others)) as pool:

@@ -15,6 +15,9 @@ from comun.messaging.bus import Bus
 from comun.messaging.queues import Lists
 from comun.store import heartbeat
 from comun.store.outbox import Outbox
+from monitor.counters.buffer import Tally
+from monitor.counters.call_center import CounterStore
+from monitor.counters.time_buckets import Count
 from monitor.dashboard import metrics, snapshot
 from monitor.dashboard.api import Sources, make_api
 from monitor.dashboard.openapi import describe_api
@@ -24,11 +27,8 @@ from monitor.dashboard.runs import Runs
 from monitor.dashboard.runs_api import RunSources, make_runs_api
 from monitor.dashboard.target_board import TargetBoard
 from monitor.intake import Intake
-from monitor.middleware import guard, protect
-from monitor.observability.count_buffer import Tally
-from monitor.observability.counter_store import CounterStore
-from monitor.observability.journal import Journal
-from monitor.observability.time_buckets import Count
+from monitor.middleware import make_guard, protect
+from monitor.targets.journal import Journal
 from monitor.web import create_app
 from tests.support.accepted import AcceptedResults
 
@@ -47,7 +47,7 @@ class Monitor:
         self.app = self._make_app(settings, bus)
 
     def _make_app(self, settings: Settings, bus: Bus) -> Flask:
-        read = partial(snapshot.read, self.store, Lists(self.store))
+        read = partial(snapshot.read_snapshot, self.store, Lists(self.store))
         intake = Intake(settings, bus, self.outbox, self.tally)
         app = create_app(intake=intake, outbox=self.outbox, results=self.results)
         app.register_blueprint(
@@ -57,7 +57,7 @@ class Monitor:
                     figures=self.figures,
                     journal=self.journal,
                     outbox=self.outbox,
-                    metrics=metrics.registry(read, settings.monitor_target),
+                    metrics=metrics.build_registry(read, settings.monitor_target),
                     target=settings.monitor_target,
                     board=TargetBoard(self.store, settings, self.targets),
                 )
@@ -69,7 +69,7 @@ class Monitor:
         )
         protect(
             app,
-            refusal=guard(token=settings.monitor_token, allow_public=False),
+            refusal=make_guard(token=settings.monitor_token, allow_public=False),
             beat=heartbeat.of_server(self.store, Role.API.id),
         )
         return app

@@ -22,8 +22,8 @@ from monitor.dashboard import badges, pages
 from monitor.dashboard.availability import Share
 from monitor.dashboard.panel_state import STATIONS
 from monitor.dashboard.run_process import BUSY
-from monitor.middleware import door
-from monitor.observability.events import noted, said
+from monitor.middleware import wrap_wsgi
+from monitor.targets.events import describe_event, make_event
 
 MONITOR = Path(__file__).resolve().parents[2] / "monitor"
 MEDIANS = (0.8, 1.2, 1.4, 1.3, 1.9, 2.3)  # of the stations, in ms
@@ -150,9 +150,9 @@ def scripted_state(now: float, seed: int = 7) -> dict[str, Any]:
             "unconfirmed": [8 if 131 <= n < 138 else 0 for n in range(300)],
         },
         "events": [
-            noted(now - 161, "restart", role="platform", how="señal SIGKILL"),
-            noted(now - 169, "fault", lasted=8.0),
-            noted(now - 254, "flip", before="unanswered", after="available"),
+            make_event(now - 161, "restart", role="platform", how="señal SIGKILL"),
+            make_event(now - 169, "fault", lasted=8.0),
+            make_event(now - 254, "flip", before="unanswered", after="available"),
         ],
         "stations": [
             {
@@ -302,13 +302,13 @@ class PanelStub:
 
     def make_app(self) -> Flask:
         app = Flask("panel_stub", template_folder=str(MONITOR / "templates"), static_folder=str(MONITOR / "static"))
-        app.wsgi_app = door(app.wsgi_app, refusal=lambda _: None, beat=lambda _: None)  # type: ignore[method-assign, assignment]
-        app.get("/")(pages.panel)
+        app.wsgi_app = wrap_wsgi(app.wsgi_app, refusal=lambda _: None, beat=lambda _: None)  # type: ignore[method-assign, assignment]
+        app.get("/")(pages.render_panel)
         app.get("/api/state")(self._state)
         app.get("/api/targets")(self._targets)
         app.get("/api/targets/<name>")(self._target)
         app.get("/api/incidents", endpoint="incidents")(lambda: jsonify(reliability=self._reliability()))
-        badge = badges.svg("24h", Share(97, 100), "not_met")
+        badge = badges.render_svg("24h", Share(97, 100), "not_met")
         app.get("/badge/availability.svg", endpoint="badge")(lambda: Response(badge, mimetype="image/svg+xml"))
         app.get("/api/history")(self._history)
         app.get("/api/budget", endpoint="budget")(lambda: jsonify(self.budget))
@@ -327,7 +327,7 @@ class PanelStub:
         version = self.version  # read before the state, so the next poll sees a concurrent change
         titles = {station.id: station.title for station in STATIONS}
         stations = [{**each, "title": titles[each["id"]]} for each in self.state["stations"]]
-        events = [{**each, "text": said(each)} for each in self.state["events"]]
+        events = [{**each, "text": describe_event(each)} for each in self.state["events"]]
         incidents = self._incidents()
         state = {**self.state, "stations": stations, "events": events}
         state["targets"] = {**self._totals(), "items": self._ordered()[:50]}
@@ -386,7 +386,7 @@ class PanelStub:
             ],
             latency_ms={"p50": 7.1, "p90": 11.0, "p95": 16.4, "p99": 212.0},
             events=[
-                {**event, "at": event["at"] - ago, "text": said(event)}
+                {**event, "at": event["at"] - ago, "text": describe_event(event)}
                 for ago in (0, step * 120)
                 for event in self.state["events"]
             ],

@@ -9,8 +9,8 @@ from unittest.mock import Mock
 from comun.clock import Clock
 from comun.config.settings import Settings
 from monitor.intake import Intake
-from monitor.middleware import guard, protect
-from monitor.serving.asgi import front
+from monitor.middleware import make_guard, protect
+from monitor.serving.asgi import make_asgi_app
 from monitor.serving.shortcut import LateBound
 from monitor.web import create_app
 
@@ -50,9 +50,9 @@ class Served:
         self._clock = Clock()
         self.intake = Intake(Settings(), Mock(clock=self), Mock(add=Mock(return_value=1)), Mock())
         self.app: Any = create(intake=self.intake, outbox=Mock(), results=Mock())
-        self.refusal = guard(token=token, allow_public=False)
+        self.refusal = make_guard(token=token, allow_public=False)
         protect(self.app, refusal=self.refusal, beat=Mock())
-        self.server = front(
+        self.server = make_asgi_app(
             LateBound(lambda: self.app), refusal=self.refusal, accept=self.intake.accept_async, beat=Mock()
         )
 

@@ -16,9 +16,9 @@ from comun.messaging.dead_letters import DeadLetters
 from comun.store import entries, heartbeat
 from comun.store.outbox import Outbox
 from experimento.supervision.probes import Probes
-from monitor.observability.counter_store import CounterStore
-from monitor.observability.journal import Journal
-from monitor.observability.worker_restarts import restarts
+from monitor.counters.call_center import CounterStore
+from monitor.observability.worker_restarts import detect_restarts
+from monitor.targets.journal import Journal
 from tests.support import hostile_store
 from tests.support.monitor import Monitor, check
 from tests.support.waiting import wait_until
@@ -55,7 +55,7 @@ def test_a_bad_entry_in_every_key_is_skipped_and_the_rest_is_told(
     probes = Probes(broker_url, "")
     assert (probes.work() is not None, probes.in_flight()) == (True, 1)
     assert Journal(monitor.store).next_alert("webhook") is None  # nor does it stand in the way of the next one
-    restarts(heartbeat.known(monitor.store), now)
+    detect_restarts(heartbeat.known(monitor.store), now)
     assert CounterStore(monitor.store).totals()["available"] == 3
     assert [letter["reason"] for letter in letters.peek()] == ["bueno"]
     assert (letters.drop_unreadable(), letters.count()) == (2, 1)

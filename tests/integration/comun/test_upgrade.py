@@ -19,8 +19,8 @@ from comun.messaging.envelope import unwrap
 from comun.store import requirements as store_requirements
 from comun.store.outbox import Outbox
 from experimento.exits import Exit
+from monitor.counters import call_center
 from monitor.dashboard import history
-from monitor.observability import counter_store
 from tests.support import releases
 from tests.support.monitor import Monitor
 from tests.support.releases import FIRST, RELEASES, SECOND
@@ -122,9 +122,9 @@ def test_dead_letters_are_dropped(run, broker_url):
 
 def latency_of_a_day(broker_url, now):
     """Return the percentiles of `/api/history?window=24h` at a given time."""
-    counters, plan = counter_store.CounterStore(store.connect(broker_url)), history.plan(now - 86_400, now, now)
+    counters, plan = call_center.CounterStore(store.connect(broker_url)), history.plan_history(now - 86_400, now, now)
     sketches = counters.sketches(plan.sketched)
-    return history.compose(plan, counters.chunks(plan.chunks), [], None, sketches=sketches)["latency_ms"]
+    return history.build_history(plan, counters.chunks(plan.chunks), [], None, sketches=sketches)["latency_ms"]
 
 
 @each_release
@@ -138,7 +138,7 @@ def test_one_slow_check_after_the_upgrade_does_not_become_the_median(release, da
     released = releases.document(release, "expected.json")["history"]
     start = released["to"] * 1_000_000
     slow = Check(new_id(start, 0), Status.AVAILABLE, (*[start] * 4, start + 35_000_000))
-    for command in counter_store.ended([slow], 0, 30):
+    for command in call_center.count_ended([slow], 0, 30):
         if command[0] != "EXPIREAT":  # the fixture's date may be long past
             store.connect(broker_url).execute_command(*command)
     found = latency_of_a_day(broker_url, released["to"] + 60)

@@ -14,9 +14,9 @@ from comun.config.receptor_model import parse
 from comun.ids import new_id
 from comun.messages import Check, Status, requested
 from comun.store import heartbeat, receptor_choice
-from monitor.observability.events import noted
-from monitor.observability.journal import Journal
-from monitor.observability.time_buckets import Count
+from monitor.counters.time_buckets import Count
+from monitor.targets.events import make_event
+from monitor.targets.journal import Journal
 from tests.support.monitor import Monitor, check
 from tests.support.waiting import free_port, wait_until
 
@@ -55,7 +55,7 @@ def test_a_state_that_has_not_changed_is_not_sent_again(monitor: Monitor, client
 
 def test_the_state_is_told_in_each_readers_language(monitor: Monitor, client: FlaskClient) -> None:
     at = time.time() - 5
-    monitor.journal.write(events=[noted(at, "restart", role="logs"), noted(at, "fault", lasted=3.0)])
+    monitor.journal.write(events=[make_event(at, "restart", role="logs"), make_event(at, "fault", lasted=3.0)])
     answers = {each: client.get("/api/state", headers={"Accept-Language": each}) for each in ("es", "en")}
     spanish, english = (each.get_json() for each in answers.values())
     assert [event["text"] for event in spanish["events"]] == [

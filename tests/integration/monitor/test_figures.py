@@ -16,14 +16,14 @@ from comun.messages import Check, Status
 from comun.messaging.queues import Lists
 from comun.store.outbox import Outbox
 from experimento.supervision import broker as embedded
+from monitor.counters.buffer import CountBuffer, Tally
+from monitor.counters.call_center import RECENT, CounterStore
+from monitor.counters.time_buckets import Count, list_chunks
 from monitor.dashboard import history
-from monitor.dashboard.availability import Measured, measure, window
+from monitor.dashboard.availability import WindowFigures, measure_window, plan_window
 from monitor.lease import Lease
-from monitor.observability.count_buffer import CountBuffer, Tally
-from monitor.observability.counter_store import RECENT, CounterStore
-from monitor.observability.journal import Journal
-from monitor.observability.time_buckets import Count, chunks_of
 from monitor.observability.watcher import Watcher
+from monitor.targets.journal import Journal
 from tests.support.accepted import AcceptedResults
 from tests.support.unconfirmed import fails_once
 from tests.support.waiting import wait_until
@@ -48,10 +48,10 @@ class Bench:
             made.append(Check(new_id(first, self.made), status, tuple(first + 1_000 * hop for hop in range(5))))
         return made
 
-    def measured(self, seconds: int, now: float | None = None) -> Measured:
+    def measured(self, seconds: int, now: float | None = None) -> WindowFigures:
         now = self.now if now is None else now
-        wanted = window(int(now) + 1 - seconds, int(now) + 1, int(now))
-        return measure(wanted, self.figures.chunks(chunks_of(wanted.spans)), self.figures.watched_since())
+        wanted = plan_window(int(now) + 1 - seconds, int(now) + 1, int(now))
+        return measure_window(wanted, self.figures.chunks(list_chunks(wanted.spans)), self.figures.watched_since())
 
 
 @pytest.fixture
@@ -110,9 +110,9 @@ def test_a_constant_latency_is_shown_within_two_per_cent_over_any_window(bench: 
     checks = bench.checks(50) + bench.checks(50, at=bench.now - 30)
     bench.results.settle([check._replace(trail=tuple(check.trail[0] + way for way in ways)) for check in checks])
     for seconds in (20, 3_600, 90_000, 31_536_000):
-        plan = history.plan(int(bench.now) + 1 - seconds, int(bench.now) + 1, int(bench.now))
+        plan = history.plan_history(int(bench.now) + 1 - seconds, int(bench.now) + 1, int(bench.now))
         chunks, sketches = bench.figures.chunks(plan.chunks), bench.figures.sketches(plan.sketched)
-        shown = history.compose(plan, chunks, [], None, sketches=sketches)["latency_ms"]
+        shown = history.build_history(plan, chunks, [], None, sketches=sketches)["latency_ms"]
         assert shown == {name: pytest.approx(micro / 1e3, rel=0.02) for name in history.PERCENTILES}
 
 
@@ -201,9 +201,9 @@ def test_a_restart_is_counted_once_when_the_store_was_away_meanwhile(
     beat(bench, 2, bench.now - 18, bench.now)
     bench.figures.count = fails_once(bench.figures.count, written)  # type: ignore[method-assign]
     with pytest.raises(StoreUnavailable):
-        watcher._note_restarts(bench.now)
+        watcher._record_restarts(bench.now)
     for _ in range(2):
-        watcher._note_restarts(bench.now)
+        watcher._record_restarts(bench.now)
     assert bench.figures.totals()["restarts:platform"] == 1
     assert len(Journal(bench.store).events()) == 1
 
@@ -364,7 +364,7 @@ def test_a_broker_that_was_away_is_no_silence_of_the_receptor(
     bench.results.settle(bench.checks(1, at=bench.now - 36))
     watcher.look(bench.now - 36)
     Outbox(bench.store).add([check.id for check in bench.checks(3, at=bench.now - 35)], 0)
-    watcher._away_since = bench.now - 34
+    watcher._outage_start = bench.now - 34
     watcher.look(bench.now)  # it is back, and nobody has had time to answer
     assert Journal(bench.store).next_alert("webhook") is None
     watcher.look(bench.now + 31)  # since then they had
@@ -372,7 +372,7 @@ def test_a_broker_that_was_away_is_no_silence_of_the_receptor(
 
 
 def test_a_clock_that_is_set_back_after_the_broker_was_away_mutes_no_alert(bench: Bench, watcher: Watcher) -> None:
-    watcher._away_since = bench.now + 3_500
+    watcher._outage_start = bench.now + 3_500
     watcher.look(bench.now + 3_600)  # by a clock that was an hour ahead
     Outbox(bench.store).add([check.id for check in bench.checks(3, at=bench.now - 35)], 0)
     watcher.look(bench.now)
@@ -385,9 +385,9 @@ def test_who_takes_over_tells_of_no_outage_that_was_over_long_before(
     away_led_by_another_then_mine = Mock(side_effect=[StoreUnavailable("away"), False, True])
     monkeypatch.setattr(watcher.lease, "renew", away_led_by_another_then_mine)
     with pytest.raises(StoreUnavailable):
-        watcher._look_if_leader()
-    watcher._look_if_leader()
-    watcher._look_if_leader()
+        watcher._poll_if_leader()
+    watcher._poll_if_leader()
+    watcher._poll_if_leader()
     assert Journal(bench.store).events() == []
 
 

@@ -19,9 +19,9 @@ from comun.messaging.bus import Bus
 from comun.messaging.queues import Lists
 from comun.store import UNNUMBERED, Write
 from comun.store.outbox import Outbox
-from monitor.intake import CROWDED, HEAD_START, InFlight, Intake, Publisher
-from monitor.observability.count_buffer import Tally
-from monitor.observability.counter_store import CounterStore
+from monitor.counters.buffer import Tally
+from monitor.counters.call_center import CounterStore
+from monitor.intake import HEAD_START, THROTTLE_THRESHOLD, InFlight, Intake, Publisher
 from tests.support.broker_process import BrokerProcess
 from tests.support.ending_outbox import EndingOutbox
 from tests.support.waiting import wait_until
@@ -182,7 +182,8 @@ on_the_event_loop = pytest.mark.parametrize("stand", ["event loop"], indirect=Tr
 def calm(here: Stand) -> Stand:
     """Ask until a request was written without the thread, and the next one would be, too."""
     wait_until(
-        lambda: here.intake.accept() and here.outbox.writers[-1] != "intake" and here.intake._is_calm, timeout=60
+        lambda: here.intake.accept() and here.outbox.writers[-1] != "intake" and here.intake._can_write_inline,
+        timeout=60,
     )
     return here
 
@@ -221,7 +222,7 @@ def test_a_request_is_written_although_all_before_it_in_its_group_gave_up(stand:
     with pytest.MonkeyPatch.context() as patch, pytest.raises(AcceptanceUncertain):
         patch.setattr(here.intake._loop, "wake", lambda: None)  # as if the thread was woken once for two groups
         here.intake.accept()
-    here.intake._budget = 20.0
+    here.intake._accept_timeout = 20.0
     assert [here.intake.accept()] == here.outbox.all_ids()
 
 
@@ -272,7 +273,7 @@ def test_a_group_whose_write_failed_looks_accepted_to_none_of_its_requests(
     futures = here.accept_in_two_groups(followers=10)
     errors = [future.exception(20) for future in futures]
     assert all(isinstance(each, AcceptanceUncertain) for each in errors)
-    with here.intake._writing:  # a request can give up just before the writer's last retry
+    with here.intake._write_lock:  # a request can give up just before the writer's last retry
         assert here.outbox.taken == []
         here.outbox.breaks_with = None
     check_id = here.intake.accept()
@@ -292,7 +293,7 @@ def test_an_error_while_newcomers_are_held_back_turns_nobody_away(
         raise RuntimeError("a defect")
 
     with monkeypatch.context() as patch:
-        patch.setattr("monitor.intake.CROWDED", 0)
+        patch.setattr("monitor.intake.THROTTLE_THRESHOLD", 0)
         here.outbox.gate.clear()
         first = here.accept_soon()
         wait_until(lambda: len(here.outbox.writes) == 1, timeout=20)
@@ -326,10 +327,10 @@ def test_beyond_the_limit_of_checks_in_flight_newcomers_are_refused_at_once(stan
 def test_beyond_the_limit_nobody_waits_longer_than_the_budget_for_a_look_at_the_outbox(
     stand: Accepts, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("monitor.intake.FRESH", -1.0)  # seconds; what is known is always too old
+    monkeypatch.setattr("monitor.intake.COUNT_MAX_AGE", -1.0)  # seconds; what is known is always too old
     here = stand(max_in_flight=1)
     here.intake.accept()
-    here.intake._budget = 0.1  # not before: the first may need more on a starved machine
+    here.intake._accept_timeout = 0.1  # not before: the first may need more on a starved machine
     here.outbox.gate.clear()
     with pytest.raises(AcceptanceUncertain) as caught:  # although the look has not ended
         here.intake.accept()
@@ -497,11 +498,13 @@ def test_a_broker_that_is_frozen_or_refuses_answers_every_client_in_time_and_cou
 
 def test_who_is_accepted_after_others_of_its_group_gave_up_is_sent_at_once(stand: Accepts) -> None:
     here = stand(accept_timeout=0.1)
-    here.intake._in_flight.count = CROWDED + 1  # so that the group stays open until the outbox says how many there are
+    here.intake._in_flight.count = (
+        THROTTLE_THRESHOLD + 1
+    )  # so that the group stays open until the outbox says how many there are
     here.outbox.gate.clear()
     with pytest.raises(AcceptanceUncertain):
         here.intake.accept()
-    here.intake._budget = 30.0
+    here.intake._accept_timeout = 30.0
     patient = here.accept_soon()
     wait_until(lambda: here.intake._open.checks, timeout=20)
     here.outbox.gate.set()

@@ -12,9 +12,9 @@ import pytest
 from comun import store
 from comun.config.settings import Settings, shut_out_others
 from monitor.lease import Lease
-from monitor.observability import notify
-from monitor.observability.alerts import Alert
-from monitor.observability.journal import Journal
+from monitor.targets import notify
+from monitor.targets.alerts import Alert
+from monitor.targets.journal import Journal
 from tests.support.waiting import wait_until
 
 
@@ -63,7 +63,7 @@ ALERT: Alert = {"kind": "flip", "status": "unavailable", "since": 1.0, "text": "
 
 
 def test_a_webhook_that_fails_is_tried_again(broker_url: str, hook: Hook, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("monitor.observability.notify.FIRST_PAUSE", 0.01)
+    monkeypatch.setattr("monitor.targets.notify.FIRST_PAUSE", 0.01)
     settings = Settings(alert_webhook=f"http://127.0.0.1:{hook.server_port}/secreto")
     client = store.connect(broker_url)
     lease, journal = Lease(client, "lease"), Journal(client)
@@ -77,7 +77,7 @@ def test_a_webhook_that_fails_is_tried_again(broker_url: str, hook: Hook, monkey
 
 
 def test_a_failed_delivery_logs_its_http_status(broker_url, hook, monkeypatch, caplog):
-    monkeypatch.setattr("monitor.observability.notify.ATTEMPTS", 1)
+    monkeypatch.setattr("monitor.targets.notify.ATTEMPTS", 1)
     deliver = notify.channels(Settings(alert_webhook=f"http://127.0.0.1:{hook.server_port}/secreto"))["webhook"]
     client = store.connect(broker_url)
     assert notify.Notifier("webhook", deliver, Journal(client), Lease(client, "lease")).insist(ALERT) is False
@@ -97,8 +97,8 @@ def test_a_command_gets_the_alert_on_its_input(tmp_path: Path) -> None:
 def test_an_alert_that_cannot_be_delivered_is_given_up_in_the_end_without_telling_its_address(
     command: str, broker_url: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr("monitor.observability.notify.FIRST_PAUSE", 0.0)
-    monkeypatch.setattr("monitor.observability.notify.ATTEMPTS", 3)
+    monkeypatch.setattr("monitor.targets.notify.FIRST_PAUSE", 0.0)
+    monkeypatch.setattr("monitor.targets.notify.ATTEMPTS", 3)
     deliver = notify.channels(Settings(alert_command=command))["command"]
     client = store.connect(broker_url)
     lease, journal = Lease(client, "lease"), Journal(client)
@@ -112,7 +112,7 @@ def test_an_alert_that_cannot_be_delivered_is_given_up_in_the_end_without_tellin
 def test_what_another_worker_delivered_meanwhile_is_not_delivered_again(
     broker_url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("monitor.observability.notify.FIRST_PAUSE", 0.0)
+    monkeypatch.setattr("monitor.targets.notify.FIRST_PAUSE", 0.0)
     client = store.connect(broker_url)
     lease, journal = Lease(client, "lease"), Journal(client)
     lease.renew()

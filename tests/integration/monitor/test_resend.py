@@ -11,8 +11,8 @@ from comun.config.settings import Settings
 from comun.ids import new_id
 from comun.messages import QUEUES, Check, Hop, Role, Status
 from comun.messaging.bus import Bus
-from monitor.observability.count_buffer import Tally
-from monitor.observability.counter_store import CounterStore
+from monitor.counters.buffer import Tally
+from monitor.counters.call_center import CounterStore
 from monitor.resend import Resender
 from monitor.results import Results
 from tests.support.broker_process import BrokerProcess

@@ -13,9 +13,9 @@ from comun.messages import Hop, Role, Route, Status, requested
 from comun.messaging.bus import Bus
 from comun.store import heartbeat
 from comun.store.outbox import Outbox
+from monitor.counters.buffer import Tally
+from monitor.counters.call_center import CounterStore
 from monitor.intake import Intake
-from monitor.observability.count_buffer import Tally
-from monitor.observability.counter_store import CounterStore
 from monitor.results import Results
 from tests.support.broker_process import BrokerProcess
 from tests.support.stub import serving

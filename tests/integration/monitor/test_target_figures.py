@@ -16,9 +16,9 @@ from comun.ids import for_target, new_id, target_key
 from comun.messages import Check, Status, failed
 from comun.messaging.queues import Lists
 from comun.store import receptor_choice
-from monitor.observability import target_counters
-from monitor.observability.target_store import TargetStore
+from monitor.counters import named
 from monitor.observability.watcher import Watcher
+from monitor.targets.storage import TargetStore
 from tests.support import hostile_store, releases
 from tests.support.monitor import Monitor, check
 from tests.support.unconfirmed import fails_once
@@ -311,7 +311,7 @@ def test_a_targets_storage_is_bounded_after_a_year(broker_url):
         suite.answer("api", "AuuuAAAuuuAA")
         suite.look()
     keys = suite.store.keys(f"{store.TARGET_DATA}*")
-    incidents = f"{target_counters.prefix(target_key('api'))}incidents"
+    incidents = f"{named.make_key_prefix(target_key('api'))}incidents"
     assert [key for key in keys if suite.store.ttl(key) < 0] == [incidents]
     assert suite.store.llen(incidents) == 50
     assert sum(suite.store.memory_usage(key, samples=0) for key in keys) < 40_000  # docs/storage.md

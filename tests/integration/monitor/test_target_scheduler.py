@@ -16,11 +16,11 @@ from comun.messages import Check, Role, Status
 from comun.messaging.bus import Bus
 from comun.store.outbox import Outbox
 from comun.store.target_calls import TargetCalls
+from monitor.counters.buffer import Tally
+from monitor.counters.call_center import CounterStore
 from monitor.intake import Intake
-from monitor.observability.count_buffer import Tally
-from monitor.observability.counter_store import CounterStore
-from monitor.observability.schedule import TargetScheduler
 from monitor.results import Results
+from monitor.targets.schedule import TargetScheduler
 from tests.support.waiting import wait_until
 
 WEB, DB = (Target(name, parse("tcp://127.0.0.1:1"), interval=2) for name in ("web", "db"))

@@ -11,7 +11,7 @@ import pytest
 
 from comun.ids import new_id
 from comun.messages import Check, Status
-from monitor.observability.telemetry import WAITING, tracer
+from monitor.observability.telemetry import MAX_QUEUED_BATCHES, make_tracer
 from tests.support.waiting import wait_until
 
 
@@ -58,7 +58,7 @@ def make_checks(count: int) -> list[Check]:
 
 
 def test_each_check_becomes_one_trace_of_five_spans(collector: Collector) -> None:
-    trace, checks = tracer(f"{collector.url}/"), make_checks(20)
+    trace, checks = make_tracer(f"{collector.url}/"), make_checks(20)
     trace(checks[:15])
     trace([])
     trace(checks[15:])
@@ -69,11 +69,11 @@ def test_each_check_becomes_one_trace_of_five_spans(collector: Collector) -> Non
 def test_a_collector_that_hangs_never_holds_up_a_check() -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
         server.settimeout(60)
-        trace = tracer(f"http://127.0.0.1:{server.getsockname()[1]}")
+        trace = make_tracer(f"http://127.0.0.1:{server.getsockname()[1]}")
         trace(make_checks(1))
         connection, _address = server.accept()  # the exporter now waits for an answer that never comes
         with connection:
-            for _ in range(3 * WAITING):  # more than its queue holds
+            for _ in range(3 * MAX_QUEUED_BATCHES):  # more than its queue holds
                 trace(make_checks(1))
             # Every call returned while the first export was still waiting: the exporter has not closed it.
             connection.setblocking(False)

@@ -29,9 +29,9 @@ from comun.messaging.bus import Bus
 from comun.messaging.dead_letters import DeadLetters
 from comun.store import heartbeat
 from comun.store.outbox import Outbox
+from monitor.counters.buffer import Tally
+from monitor.counters.call_center import CounterStore
 from monitor.intake import Intake
-from monitor.observability.count_buffer import Tally
-from monitor.observability.counter_store import CounterStore
 from monitor.results import Results
 from monitor.web import create_app
 from receptor_de_callcenter.availability import bernoulli

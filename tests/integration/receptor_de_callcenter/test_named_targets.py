@@ -21,8 +21,8 @@ from comun.store import heartbeat
 from comun.store.outbox import Outbox
 from comun.store.probe_leases import ProbeLeases
 from comun.store.target_calls import TargetCalls
-from monitor.observability.count_buffer import Tally
-from monitor.observability.counter_store import CounterStore
+from monitor.counters.buffer import Tally
+from monitor.counters.call_center import CounterStore
 from monitor.results import Results
 from tests.support.raw_server import answering, response
 from tests.support.waiting import wait_until

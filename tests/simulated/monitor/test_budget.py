@@ -4,7 +4,7 @@ import numpy as np
 import pytest
 
 from monitor.dashboard.availability import Share
-from monitor.dashboard.budget import BLOCKS, failing
+from monitor.dashboard.budget import BLOCKS, estimate_failure_rate
 
 MINUTES, REQUESTS = 360, 300  # of a stretch; of a minute
 STRETCHES = 400  # docs/monitoring.md: 2,000
@@ -23,5 +23,5 @@ def test_the_lower_bound_of_what_fails_holds_when_failures_come_in_outages(share
         place = np.searchsorted(ends, moments, "right").clip(max=cycles - 1)
         failed = (moments >= ends[place] - down[place]).reshape(BLOCKS, -1).sum(axis=1) * REQUESTS // 6
         size = MINUTES * REQUESTS // BLOCKS
-        wrong += failing([Share(size - int(bad), size) for bad in failed]).low > share
+        wrong += estimate_failure_rate([Share(size - int(bad), size) for bad in failed]).low > share
     assert wrong / STRETCHES < 0.08  # 4.1 % ± 0.4 of 2,000 at the worst of these; ± 1 of 400

@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from monitor.observability.latency_sketch import ACCURACY, percentile
+from monitor.counters.latency import ACCURACY, compute_percentile
 from tests.unit.monitor.test_sketch import sketch
 
 
@@ -18,7 +18,7 @@ def nearest_rank(durations: list[int], share: float) -> int:
 @settings(deadline=None)  # no test asserts how long something took
 @given(st.lists(st.integers(10, 86_400_000_000), min_size=1, max_size=200), st.floats(0.001, 1.0))
 def test_no_percentile_of_any_durations_is_off_by_more_than_stated(durations: list[int], share: float) -> None:
-    found = percentile(sketch(durations), share)
+    found = compute_percentile(sketch(durations), share)
     assert found is not None
     assert found * 1e6 == pytest.approx(nearest_rank(durations, share), rel=ACCURACY + 1e-9)
 
@@ -38,7 +38,7 @@ def test_skewed_and_lumpy_latencies_are_no_exception(draw) -> None:
     durations = [max(10, int(draw(chance))) for _ in range(10_000)]
     counts = sketch(durations)
     for share in (0.01, 0.5, 0.9, 0.95, 0.99, 0.999, 1.0):
-        assert percentile(counts, share) == pytest.approx(nearest_rank(durations, share) / 1e6, rel=0.02)
+        assert compute_percentile(counts, share) == pytest.approx(nearest_rank(durations, share) / 1e6, rel=0.02)
 
 
 @settings(deadline=None)  # no test asserts how long something took

@@ -22,7 +22,7 @@ def test_an_old_path_is_the_same_module_as_the_new_one(old, new):
         "from comun import settings; settings.Settings",
         "import comun.language; comun.language._",
         "from monitor.showing.api import make_api",
-        "from monitor.watching import alerts; import monitor.observability.alerts as new; assert alerts is new",
+        "from monitor.watching import alerts; import monitor.targets.alerts as new; assert alerts is new",
         "from experimento.workload.cli_load import command",
     ],
 )

@@ -11,7 +11,7 @@ from comun.errors import MalformedMessage
 from comun.i18n.language import speaking
 from comun.ids import DEFAULT_KEY, for_target, key_of, new_id, requested_at, target_key
 from comun.messages import Check, Status, decode, encode, failed, stamp
-from monitor.results import read_end, write_end
+from monitor.results import decode_result, encode_result
 
 NOW = 1_790_000_000_000_999
 ID = new_id(NOW, 2**62 - 1)
@@ -48,13 +48,13 @@ def test_the_cause_survives_the_remaining_hops_and_the_store():
     checks = [failed(ID, TRAIL, CAUSE), Check(ID, Status.AVAILABLE, TRAIL), Check(ID, Status.UNAVAILABLE, TRAIL)]
     for hop in (3, 4):
         checks = stamp(decode(orjson.loads(orjson.dumps(encode(checks))), hop), lambda count: [NOW + 9] * count)
-    stored = [read_end(ID, write_end(check)) for check in checks]
+    stored = [decode_result(ID, encode_result(check)) for check in checks]
     assert stored == checks
     assert [check.cause for check in stored] == [CAUSE, None, UNRECORDED]
 
 
 def test_a_result_stored_without_a_cause_is_read_as_unrecorded():
-    assert read_end(ID, f"0,{NOW},{NOW},{NOW},{NOW}").cause == UNRECORDED
+    assert decode_result(ID, f"0,{NOW},{NOW},{NOW},{NOW}").cause == UNRECORDED
 
 
 @pytest.mark.parametrize(

@@ -3,7 +3,15 @@ import pytest
 from comun.config.settings import Settings
 from comun.ids import new_id
 from comun.messages import Check, Status
-from monitor.observability.alerts import Receptor, Thresholds, follow, follow_overdue, is_silent, is_sure, reminder_due
+from monitor.targets.alerts import (
+    Receptor,
+    Thresholds,
+    apply_answers,
+    apply_overdue_checks,
+    is_confirmed_down,
+    is_reminder_due,
+    is_silent,
+)
 
 START = 1_795_000_000_000_000
 DEFAULT = Thresholds(Settings().alert_failures, Settings().alert_successes)
@@ -39,44 +47,44 @@ def seconds(flips) -> list[tuple[int, str]]:
     ],
 )
 def test_it_takes_so_many_answers_in_a_row_to_change_the_state(text, expected):
-    _, flips = follow(Receptor(), answers(text), Thresholds(failures=3, successes=2))
+    _, flips = apply_answers(Receptor(), answers(text), Thresholds(failures=3, successes=2))
     assert seconds(flips) == expected
 
 
 def test_answers_may_come_in_any_pieces_and_be_looked_at_twice():
     checks = answers("AAuuuuAAAuuuA")
-    _, together = follow(Receptor(), checks, Thresholds(3, 2))
+    _, together = apply_answers(Receptor(), checks, Thresholds(3, 2))
     receptor, apart = Receptor(), []
     for place in range(len(checks)):
-        receptor, flips = follow(receptor, checks[max(0, place - 4) : place + 1], Thresholds(3, 2))
+        receptor, flips = apply_answers(receptor, checks[max(0, place - 4) : place + 1], Thresholds(3, 2))
         apart += flips
     assert apart == together != []
 
 
 def test_one_id_from_the_future_hides_nothing_that_comes_after_it():
     seen = [*answers("A"), *answers("A", start=73 * 365 * 86_400)]
-    receptor, _ = follow(Receptor(), seen, Thresholds(3, 2))
-    _, flips = follow(receptor, [*seen, *answers("uuu", start=1)], Thresholds(3, 2))
+    receptor, _ = apply_answers(Receptor(), seen, Thresholds(3, 2))
+    _, flips = apply_answers(receptor, [*seen, *answers("uuu", start=1)], Thresholds(3, 2))
     assert seconds(flips) == [(1, "UNAVAILABLE")]
 
 
 def test_checks_that_pass_their_deadline_count_once_each_and_not_again_when_they_are_given_up():
-    receptor, _ = follow(Receptor(), answers("A"), Thresholds(3, 2))
+    receptor, _ = apply_answers(Receptor(), answers("A"), Thresholds(3, 2))
     waiting = answers("xxxx", start=1)
     ids = [check.id for check in waiting]
     until = START / 1e6 + 3.5  # the last one has time left
-    receptor, flips = follow_overdue(receptor, ids[:2], until, Thresholds(3, 2))
-    receptor, more = follow_overdue(receptor, ids, until, Thresholds(3, 2))
+    receptor, flips = apply_overdue_checks(receptor, ids[:2], until, Thresholds(3, 2))
+    receptor, more = apply_overdue_checks(receptor, ids, until, Thresholds(3, 2))
     assert seconds(flips + more) == [(1, "UNANSWERED")]
-    again, flips = follow_overdue(receptor, ids, until, Thresholds(3, 2))
+    again, flips = apply_overdue_checks(receptor, ids, until, Thresholds(3, 2))
     assert (again, flips) == (receptor, [])
-    after, flips = follow(receptor, [*answers("A"), *waiting[:3]], Thresholds(3, 2))
+    after, flips = apply_answers(receptor, [*answers("A"), *waiting[:3]], Thresholds(3, 2))
     assert (after.against, flips) == (0, [])
 
 
 def test_a_clock_that_was_set_back_hides_no_silence():
     ahead = Receptor(Status.AVAILABLE, overdue=new_id(START + 3_600_000_000, 1))
-    _, flips = follow_overdue(ahead, [check.id for check in answers("xxx")], START / 1e6 + 40, Thresholds(3, 2))
+    _, flips = apply_overdue_checks(ahead, [check.id for check in answers("xxx")], START / 1e6 + 40, Thresholds(3, 2))
     assert seconds(flips) == [(0, "UNANSWERED")]
 
 
@@ -92,7 +100,7 @@ def test_the_chance_of_a_false_flip_is_below_one_in_a_year_at_90_percent():
 
 
 def test_a_receptor_that_fails_for_good_is_found_after_the_threshold():
-    receptor, flips = follow(Receptor(), answers("A" * 5 + "u" * DEFAULT.failures), DEFAULT)
+    receptor, flips = apply_answers(Receptor(), answers("A" * 5 + "u" * DEFAULT.failures), DEFAULT)
     assert seconds(flips) == [(5, "UNAVAILABLE")]
     assert receptor.is_down
 
@@ -110,18 +118,18 @@ def test_a_receptor_that_fails_for_good_is_found_after_the_threshold():
     ],
 )
 def test_a_reminder_is_due_only_while_it_is_down_and_the_interval_has_passed(status, said, now, interval, due):
-    assert reminder_due(Receptor(status=status, said=said), now, interval) is due
+    assert is_reminder_due(Receptor(status=status, said=said), now, interval) is due
 
 
 @pytest.mark.parametrize(
     ("text", "said", "sure"), [("u", 0, False), ("Auu", 0, False), ("uuu", 0, True), ("uxu", 0, True), ("u", 7, True)]
 )
 def test_a_state_that_began_with_the_first_answer_is_told_once_as_many_say_so(text, said, sure):
-    assert is_sure(Receptor(Status.UNAVAILABLE, said=said), answers(text), 3) is sure
+    assert is_confirmed_down(Receptor(Status.UNAVAILABLE, said=said), answers(text), 3) is sure
 
 
 def test_a_state_begins_with_an_answer_however_long_before_it_was_asked_for():
     asked = [new_id(START, place) for place in range(4)]
     late = [Check(check_id, Status.AVAILABLE, (START, START + 60_000_000)) for check_id in asked]
-    _, flips = follow(Receptor(Status.UNAVAILABLE, said=1.0), late, Thresholds(3, 2))
+    _, flips = apply_answers(Receptor(Status.UNAVAILABLE, said=1.0), late, Thresholds(3, 2))
     assert seconds(flips) == [(60, "AVAILABLE")]

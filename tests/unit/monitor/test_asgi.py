@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from comun.errors import AcceptanceUncertain, Overloaded, WrongClock
 from comun.ids import new_id
 from monitor.middleware import NO_STORE
-from monitor.serving.asgi import front
+from monitor.serving.asgi import make_asgi_app
 from tests.support.served import Answer, Served
 
 ID = new_id(1_790_000_000_000_000, 1)
@@ -105,6 +105,8 @@ def test_nothing_but_a_check_that_is_not_refused_asks_for_one(changed: dict[str,
 
 def test_a_wsgi_application_that_is_given_directly_gets_every_request() -> None:
     served = Served()
-    served.server = front(served.app.wsgi_app, refusal=served.refusal, accept=served.intake.accept_async, beat=Mock())
+    served.server = make_asgi_app(
+        served.app.wsgi_app, refusal=served.refusal, accept=served.intake.accept_async, beat=Mock()
+    )
     assert served.get().status == 200
     assert served.ways == ["flask"]

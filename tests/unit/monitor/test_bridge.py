@@ -8,7 +8,7 @@ from wsgiref.validate import validator
 
 import pytest
 
-from monitor.serving.bridge import bridge, environ_of
+from monitor.serving.bridge import build_environ, wrap_in_asgi
 from monitor.serving.threads import ThreadPool
 from tests.support.served import call, scope_of
 from tests.support.waiting import wait_until
@@ -17,7 +17,7 @@ TEXT = [("Content-Type", "text/plain")]
 
 
 def ask(wsgi, incoming=(), **changed):
-    return asyncio.run(asyncio.wait_for(call(bridge(wsgi), incoming, **changed), 30))
+    return asyncio.run(asyncio.wait_for(call(wrap_in_asgi(wsgi), incoming, **changed), 30))
 
 
 def body_in(*chunks):
@@ -109,7 +109,7 @@ def test_an_exception_reaches_the_server(raised, seen):
 
 def test_headers_and_path_are_converted_as_wsgi_defines():
     headers = [(b"cookie", b"a=1"), (b"cookie", b"b=2"), (b"x-user", b"ana"), (b"x_user", b"root"), (b"x-user", b"eva")]
-    environ = environ_of(scope_of(path="/ñ", headers=[*headers, (b"content-type", b"text/plain")]))
+    environ = build_environ(scope_of(path="/ñ", headers=[*headers, (b"content-type", b"text/plain")]))
     assert environ["PATH_INFO"].encode("latin-1").decode() == "/ñ"
     assert (environ["HTTP_COOKIE"], environ["HTTP_X_USER"]) == ("a=1; b=2", "ana,eva")
     assert environ["CONTENT_TYPE"] == "text/plain"
@@ -125,7 +125,7 @@ def test_a_context_variable_does_not_leak_into_the_next_request():
         return [before]
 
     async def twice():
-        asgi = bridge(wsgi, ThreadPool(size=1))
+        asgi = wrap_in_asgi(wsgi, ThreadPool(size=1))
         return [(await call(asgi)).body for _ in range(2)]
 
     assert asyncio.run(twice()) == [b"nobody", b"nobody"]

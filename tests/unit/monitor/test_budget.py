@@ -2,9 +2,17 @@ from typing import Any
 
 import pytest
 
+from monitor.counters.time_buckets import WIDTH, Count, Increments, locate_counters
 from monitor.dashboard.availability import Share
-from monitor.dashboard.budget import BLOCKS, DAY, WINDOWS, compose, failing, lasts, plan
-from monitor.observability.time_buckets import WIDTH, Count, Increments, placed
+from monitor.dashboard.budget import (
+    BLOCKS,
+    DAY,
+    WINDOWS,
+    build_budget,
+    estimate_failure_rate,
+    forecast_days_left,
+    plan_budget,
+)
 
 NOW = 1_795_000_000
 HOUR = 3_600
@@ -18,12 +26,12 @@ def requests(since: int, until: int, failed: int = 0, *, each: int = 600, count:
 
 def told(increments: Increments, *, target: float = 0.99, now: int = NOW, since: int | None = NOW - 60 * DAY) -> Any:
     """What the budget is after these requests, in a store that was first watched at `since`."""
-    wanted, counted = plan(now), placed(increments)
+    wanted, counted = plan_budget(now), locate_counters(increments)
     chunks = {chunk: [0] * chunk.level.slots * WIDTH for chunk in wanted.chunks}
     for chunk in counted.keys() & chunks.keys():
         for place, count in counted[chunk].items():
             chunks[chunk][place] += count
-    return compose(wanted, chunks, since, target)
+    return build_budget(wanted, chunks, since, target)
 
 
 def month(answer: Any) -> Any:
@@ -119,12 +127,12 @@ def test_time_in_which_nobody_watched_adds_nothing_to_the_budget() -> None:
 def test_a_budget_lasts_until_what_comes_and_what_leaves_have_used_it_up(
     left: float, gained: float, leaving: list[float], days: float | None
 ) -> None:
-    assert lasts(left, gained, leaving) == days
+    assert forecast_days_left(left, gained, leaving) == days
 
 
 def test_failures_in_an_outage_are_one_event_and_scattered_ones_are_many() -> None:
-    together = failing([Share(900, 900)] * (BLOCKS - 1) + [Share(540, 900)])
-    apart = failing([Share(870, 900)] * BLOCKS)
+    together = estimate_failure_rate([Share(900, 900)] * (BLOCKS - 1) + [Share(540, 900)])
+    apart = estimate_failure_rate([Share(870, 900)] * BLOCKS)
     assert together.low < 0.003  # 3.3 % of the requests failed either way
     assert together.high > 0.15
     assert 0.029 < apart.low < apart.high < 0.038

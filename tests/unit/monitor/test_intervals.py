@@ -8,7 +8,7 @@ import pytest
 
 from comun.installation import ROOT
 from comun.stats import intervals as reference
-from monitor.dashboard.intervals import exact
+from monitor.dashboard.intervals import compute_exact_interval
 
 
 def samples():
@@ -22,7 +22,10 @@ def samples():
 
 def test_the_bounds_are_those_of_scipy():
     for good, total in samples():
-        assert exact(good, total) == pytest.approx(reference.exact(good, total), abs=1e-9), (good, total)
+        assert compute_exact_interval(good, total) == pytest.approx(reference.exact(good, total), abs=1e-9), (
+            good,
+            total,
+        )
 
 
 def test_the_panel_and_the_budget_load_neither_scipy_nor_numpy():

@@ -12,14 +12,14 @@ from comun.config.settings import Settings
 from comun.errors import StoreUnavailable
 from comun.incidents import Incident
 from comun.messages import Status
+from monitor.counters.latency import BINS, BOUNDS
+from monitor.counters.time_buckets import Chunk
 from monitor.dashboard import target_metrics
-from monitor.dashboard.metrics import registry
-from monitor.dashboard.snapshot import Snapshot, nothing
+from monitor.dashboard.metrics import build_registry
+from monitor.dashboard.snapshot import Snapshot, make_empty_snapshot
 from monitor.dashboard.target_rows import Entry
-from monitor.observability.alerts import Receptor
-from monitor.observability.histogram_bins import BINS, BOUNDS
-from monitor.observability.roster import roster
-from monitor.observability.time_buckets import Chunk
+from monitor.targets.alerts import Receptor
+from monitor.targets.roster import build_roster
 
 ROOT = Path(__file__).parents[3]
 DEPLOY = ROOT / "deploy"
@@ -27,9 +27,9 @@ DEPLOY = ROOT / "deploy"
 
 def page(**values: object) -> str:
     def read(chunks: Sequence[Chunk], now: float) -> Snapshot:
-        return nothing(chunks)._replace(receptor=Receptor(Status.AVAILABLE), **values)
+        return make_empty_snapshot(chunks)._replace(receptor=Receptor(Status.AVAILABLE), **values)
 
-    return generate_latest(registry(read, 0.99)).decode()
+    return generate_latest(build_registry(read, 0.99)).decode()
 
 
 def samples() -> list[Sample]:
@@ -40,8 +40,8 @@ def target_samples() -> list[Sample]:
     """Return every sample that one target can have."""
     incident = Incident("default", Status.UNAVAILABLE, 1.0)
     state = Receptor(Status.UNAVAILABLE, said=1.0, latency=1, incident=incident)
-    entries = [Entry(roster(Settings())["default"], state)]
-    families = (*target_metrics.counters(entries, {}, {}), *target_metrics.gauges(entries, 2.0))
+    entries = [Entry(build_roster(Settings())["default"], state)]
+    families = (*target_metrics.collect_counters(entries, {}, {}), *target_metrics.collect_gauges(entries, 2.0))
     return [sample for family in families for sample in family.samples]
 
 
@@ -62,7 +62,7 @@ def test_without_a_broker_only_that_is_told():
     def away(chunks: Sequence[Chunk], now: float) -> Snapshot:
         raise StoreUnavailable("away")
 
-    told = generate_latest(registry(away, 0.99)).decode()
+    told = generate_latest(build_registry(away, 0.99)).decode()
     assert [line for line in told.splitlines() if not line.startswith("#")] == ["suite_broker_up 0.0"]
 
 
@@ -75,7 +75,7 @@ def test_making_the_registry_reads_nothing():
     def never(chunks: Sequence[Chunk], now: float) -> Snapshot:
         raise AssertionError("read")
 
-    registry(never, 0.99)
+    build_registry(never, 0.99)
 
 
 @pytest.mark.parametrize("path", ["prometheus/alerts.yml", "prometheus/alerts_test.yml", "grafana/dashboard.json"])

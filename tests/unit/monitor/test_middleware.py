@@ -6,7 +6,7 @@ import pytest
 from flask import Flask
 
 from comun.i18n.language import current
-from monitor.middleware import door, guard
+from monitor.middleware import make_guard, wrap_wsgi
 from monitor.web import create_app
 
 
@@ -22,7 +22,7 @@ APP: Flask = create_app(intake=cast(Any, None), outbox=cast(Any, None), results=
 def answer(environ: dict[str, Any]) -> Answer:
     """What a server would send."""
     told: list[Any] = []
-    wsgi = door(APP.wsgi_app, refusal=guard(token="", allow_public=False), beat=lambda _: None)
+    wsgi = wrap_wsgi(APP.wsgi_app, refusal=make_guard(token="", allow_public=False), beat=lambda _: None)
     body = b"".join(wsgi(environ, lambda status, headers, exc_info=None: told.extend((status, headers))))
     return Answer(told[0], told[1], body)
 

@@ -7,8 +7,8 @@ from comun.i18n.language import speaking
 from comun.ids import new_id
 from comun.messages import Check, Status, encode, requested
 from comun.store.heartbeat import running
-from monitor.observability.events import noted, said
-from monitor.observability.worker_restarts import Restart, is_told, restarts, sent_at
+from monitor.observability.worker_restarts import Restart, detect_restarts, is_reported, read_send_time
+from monitor.targets.events import describe_event, make_event
 from tests.support.words import spanish
 
 NOW = 1_795_000_000.0
@@ -41,14 +41,14 @@ def beat(role: str, started: float, last: float, host: str = "here") -> dict[str
 )
 def test_a_restart_is_a_silent_worker_and_one_that_started_in_its_place(beats, expected):
     named = {f"{place}": each for place, each in enumerate(beats)}
-    assert [(each.role, each.at - NOW) for each in restarts(named, NOW)] == [
+    assert [(each.role, each.at - NOW) for each in detect_restarts(named, NOW)] == [
         (role, pytest.approx(at)) for role, at in expected
     ]
 
 
 def test_an_end_that_the_supervisor_saw_is_a_restart_at_once_whoever_follows():
     ended = {**beat("logs", -3, -3), "ended": NOW - 3, "how": "señal SIGKILL"}
-    [found] = restarts({"old": ended, "new": beat("logs", -2, 0)}, NOW)
+    [found] = detect_restarts({"old": ended, "new": beat("logs", -2, 0)}, NOW)
     assert found.event == {
         "at": NOW - 3,
         "kind": "restart",
@@ -71,23 +71,23 @@ def test_an_end_that_the_supervisor_saw_is_a_restart_at_once_whoever_follows():
 )
 def test_processes_of_one_role_that_restart_together_are_told_once(at, born, role, told):
     before = {"at": 10.0, "kind": "restart", "text": "La API del monitor se reinició"}
-    assert is_told(Restart(role, at, "gone", born), [before]) is told
+    assert is_reported(Restart(role, at, "gone", born), [before]) is told
 
 
 @pytest.mark.parametrize(
     ("event", "text"),
     [
-        (noted(1.0, "restart", role="platform", how=""), "The message platform restarted"),
-        (noted(1.0, "restart", role="logs", how="señal SIGKILL"), "The log manager restarted (signal SIGKILL)"),
-        (noted(1.0, "restart", role="logs", how="código 3"), "The log manager restarted (code 3)"),
+        (make_event(1.0, "restart", role="platform", how=""), "The message platform restarted"),
+        (make_event(1.0, "restart", role="logs", how="señal SIGKILL"), "The log manager restarted (signal SIGKILL)"),
+        (make_event(1.0, "restart", role="logs", how="código 3"), "The log manager restarted (code 3)"),
         (
-            noted(1.0, "restart", role="api", how="uno de sus procesos"),
+            make_event(1.0, "restart", role="api", how="uno de sus procesos"),
             "The monitor's API restarted (one of its processes)",
         ),
-        (noted(1.0, "restart", role=""), "The broker restarted"),
-        (noted(1.0, "fault", lasted=1234.4), "The broker did not respond for 1,234\u202fs"),
+        (make_event(1.0, "restart", role=""), "The broker restarted"),
+        (make_event(1.0, "fault", lasted=1234.4), "The broker did not respond for 1,234\u202fs"),
         (
-            noted(1.0, "flip", before="available", after="unanswered"),
+            make_event(1.0, "flip", before="available", after="unanswered"),
             "The call-center receptor went from “Available :)” to “Unanswered”",
         ),
         ({"at": 1.0, "kind": "restart", "text": "de una versión anterior"}, "de una versión anterior"),
@@ -96,8 +96,8 @@ def test_processes_of_one_role_that_restart_together_are_told_once(at, born, rol
 def test_what_happened_is_said_in_the_readers_language_though_it_was_noted_in_spanish(event, text):
     assert spanish([event["text"]])
     with speaking("en"):
-        assert said(event) == text
-    assert said(event) == event["text"]
+        assert describe_event(event) == text
+    assert describe_event(event) == event["text"]
 
 
 def test_five_kills_within_two_seconds_are_five_restarts():
@@ -105,7 +105,7 @@ def test_five_kills_within_two_seconds_are_five_restarts():
     for kill in range(5):
         restart = Restart("logs", NOW + kill / 3, "gone", NOW + kill / 3, "señal SIGKILL")
         for _ in range(2):  # the second time, its answer was lost
-            events += [] if is_told(restart, events) else [restart.event]
+            events += [] if is_reported(restart, events) else [restart.event]
     assert len(events) == 5
 
 
@@ -133,8 +133,8 @@ def message(*args: object) -> str:
 def test_the_age_of_a_message_is_that_of_its_last_hop():
     [new] = requested([new_id(1_795_000_000_000_001, 7)])
     answered = Check(new.id, Status.AVAILABLE, (*new.trail, new.trail[0] + 1, new.trail[0] + 2))
-    assert sent_at(message(encode([new]))) == new.trail[0]
-    assert sent_at(message(3, encode([answered, answered]))) == new.trail[0] + 2
+    assert read_send_time(message(encode([new]))) == new.trail[0]
+    assert read_send_time(message(3, encode([answered, answered]))) == new.trail[0] + 2
 
 
 @pytest.mark.parametrize(
@@ -154,4 +154,4 @@ def test_the_age_of_a_message_is_that_of_its_last_hop():
     ],
 )
 def test_a_message_that_does_not_tell_has_no_age(raw):
-    assert sent_at(raw) is None
+    assert read_send_time(raw) is None

@@ -15,21 +15,21 @@ from comun.messages import Check, Status
 from comun.store.outbox import Outbox
 from comun.store.receptor_choice import Choice
 from experimento.runs import records
+from monitor.counters.call_center import CounterStore
 from monitor.dashboard import budget, history, panel_state, runs_api
 from monitor.dashboard.api import Sources, make_api
-from monitor.dashboard.openapi import describe_api, document
-from monitor.dashboard.panel import Panel, tag
+from monitor.dashboard.openapi import describe_api, get_document
+from monitor.dashboard.panel import Panel, compute_etag
 from monitor.dashboard.run_process import RunProcess
 from monitor.dashboard.runs import Runs
 from monitor.dashboard.runs_api import RunSources, make_runs_api
-from monitor.dashboard.snapshot import nothing
+from monitor.dashboard.snapshot import make_empty_snapshot
 from monitor.heartbeats import make_heartbeats
 from monitor.intake import Intake
-from monitor.observability.alerts import Flip, Receptor, flip_event
-from monitor.observability.counter_store import CounterStore
-from monitor.observability.events import Event
-from monitor.observability.journal import Journal
 from monitor.results import Results
+from monitor.targets.alerts import Flip, Receptor, build_flip_event
+from monitor.targets.events import Event
+from monitor.targets.journal import Journal
 from monitor.web import create_app
 from tests.support.words import spanish
 
@@ -65,14 +65,14 @@ def make_app() -> Flask:
 
 
 def full_state() -> dict[str, Any]:
-    plan = panel_state.plan(NOW)
+    plan = panel_state.plan_panel(NOW)
     first = int(NOW * 1e6) - 5_000_000
     checks = [
         Check(new_id(first, 1), Status.AVAILABLE, tuple(range(first, first + 5))),
         Check(new_id(first, 2), Status.UNANSWERED, (first, first + 1)),
     ]
-    flip = flip_event(Flip(first, Status.AVAILABLE, Status.UNAVAILABLE))
-    facts = nothing(plan.chunks)._replace(
+    flip = build_flip_event(Flip(first, Status.AVAILABLE, Status.UNAVAILABLE))
+    facts = make_empty_snapshot(plan.chunks)._replace(
         recent=checks,
         events=[flip, {"at": NOW, "kind": "restart", "text": "…"}],
         receptor=Receptor(Status.UNAVAILABLE, since=first),
@@ -84,7 +84,7 @@ def full_state() -> dict[str, Any]:
         oldest=first,
         legs=[1] * 128,
     )
-    return panel_state.compose(facts, plan, now=NOW, target=0.99, broker={"ok": True})
+    return panel_state.build_state(facts, plan, now=NOW, target=0.99, broker={"ok": True})
 
 
 def test_every_component_is_a_valid_schema():
@@ -113,48 +113,54 @@ def test_the_state_is_what_is_described():
 
 
 def test_the_state_of_a_store_nobody_has_read_is_what_is_described():
-    plan = panel_state.plan(NOW)
+    plan = panel_state.plan_panel(NOW)
     check(
         "State",
-        panel_state.compose(nothing(plan.chunks), plan, now=NOW, target=0.99, broker={"ok": False, "seen": None}),
+        panel_state.build_state(
+            make_empty_snapshot(plan.chunks), plan, now=NOW, target=0.99, broker={"ok": False, "seen": None}
+        ),
     )
 
 
 @pytest.mark.parametrize("target", [0.0, 0.99, 1.0])
 def test_a_budget_is_what_is_described(target):
-    wanted = budget.plan(int(NOW))
+    wanted = budget.plan_budget(int(NOW))
     for counters in ([0], [1]):
         chunks = {chunk: counters * chunk.level.slots * 64 for chunk in wanted.chunks}
-        check("Budget", budget.compose(wanted, chunks, int(NOW), target))
+        check("Budget", budget.build_budget(wanted, chunks, int(NOW), target))
 
 
 @pytest.mark.parametrize("span", [0, 1, 59, 300, 3_600, 86_400, 31_536_000, 99_999_999])
 def test_a_history_is_what_is_described_and_has_a_bearable_number_of_points(span):
-    plan = history.plan(int(NOW) - span, int(NOW), int(NOW))
-    flip = flip_event(Flip(int(NOW * 1e6) - 1_000_000, Status.AVAILABLE, Status.UNAVAILABLE))
+    plan = history.plan_history(int(NOW) - span, int(NOW), int(NOW))
+    flip = build_flip_event(Flip(int(NOW * 1e6) - 1_000_000, Status.AVAILABLE, Status.UNAVAILABLE))
     restart: Event = {"at": NOW - 1, "kind": "restart", "text": "…"}
     events = [flip, restart, {**restart, "at": NOW - 200_000_000}]
-    answer = history.compose(
-        plan, nothing(plan.chunks).chunks, events, watched_since=None, sketches={key: [] for key in plan.sketched}
+    answer = history.build_history(
+        plan,
+        make_empty_snapshot(plan.chunks).chunks,
+        events,
+        watched_since=None,
+        sketches={key: [] for key in plan.sketched},
     )
     check("History", answer)
-    assert len(answer["points"]) <= history.MOST_POINTS
+    assert len(answer["points"]) <= history.MAX_POINTS
     assert len(answer["flips"]) == (span > 0)
     assert len(answer["events"]) == 2 * (span > 0)
 
 
 def test_points_add_up_to_the_counters_of_their_buckets():
-    plan = history.plan(int(NOW) - 1_000, int(NOW), int(NOW))
+    plan = history.plan_history(int(NOW) - 1_000, int(NOW), int(NOW))
     chunks = {chunk: [1] * chunk.level.slots * 64 for chunk in plan.chunks}
-    points = history.compose(plan, chunks, [], None, sketches={key: [] for key in plan.sketched})["points"]
+    points = history.build_history(plan, chunks, [], None, sketches={key: [] for key in plan.sketched})["points"]
     assert {point["accepted"] for point in points} == {plan.step}
     assert [point["at"] for point in points] == list(range(points[0]["at"], int(NOW), plan.step))
 
 
 def test_a_window_longer_than_a_year_or_in_the_future_is_cut():
     now = int(NOW)
-    assert history.plan(0, 4_102_444_800, now)[:2] == (now + 1 - history.LONGEST, now + 1)
-    assert history.plan(now + 50, now + 99, now)[:2] == (now + 1, now + 1)
+    assert history.plan_history(0, 4_102_444_800, now)[:2] == (now + 1 - history.LONGEST, now + 1)
+    assert history.plan_history(now + 50, now + 99, now)[:2] == (now + 1, now + 1)
 
 
 def test_the_name_of_a_run_follows_one_rule_here_in_the_description_and_in_load():
@@ -185,14 +191,14 @@ def texts(value: object) -> list[str]:
 
 def test_in_english_the_document_and_its_page_have_not_a_word_of_spanish():
     with language.speaking("en"):
-        described, page = document(), make_app().test_client().get("/docs").text
+        described, page = get_document(), make_app().test_client().get("/docs").text
         state = full_state()
     assert described["info"]["title"] == "Monitor of the availability experiment"
     assert spanish([text for text in texts(described) if "$ref" not in text]) == []
     page = page.replace('lang="es">Español<', "><").replace("<td>es, en</td>", "")
     assert spanish(re.findall(r">([^<]+)<", page)) == []
     assert spanish([event["text"] for event in state["events"]] + [each["title"] for each in state["stations"]]) == []
-    assert document() == DOCUMENT
+    assert get_document() == DOCUMENT
 
 
 def test_the_entity_tag_changes_with_what_happened_and_not_with_the_time():
@@ -201,6 +207,6 @@ def test_the_entity_tag_changes_with_what_happened_and_not_with_the_time():
     later["timeline"]["start"] += 1
     for name in ("available", "unavailable", "unanswered", "refused"):
         later["timeline"][name] = [*one["timeline"][name][1:], 0]
-    assert tag(later) == tag(one)
+    assert compute_etag(later) == compute_etag(one)
     later["timeline"]["available"][-1] = 1
-    assert tag(later) != tag(one)
+    assert compute_etag(later) != compute_etag(one)

@@ -2,7 +2,7 @@ import pytest
 
 from comun.ids import new_id, requested_at
 from comun.store.outbox import Pending
-from monitor.resend import LONGEST_BACKOFF, Decision, backoff, decide
+from monitor.resend import LONGEST_BACKOFF, Decision, compute_backoff, decide_resends
 
 NOW = 1_790_000_000_000_000
 GRACE = 3_000_000  # microseconds
@@ -14,11 +14,11 @@ def pending(*, sent: int = NOW, attempts: int = 0) -> Pending:
     check_id = new_id(NOW, attempts)
     if attempts == 0:
         return Pending(check_id, requested_at(check_id) + GRACE, 0)
-    return Pending(check_id, sent + backoff(attempts, GRACE), attempts)
+    return Pending(check_id, sent + compute_backoff(attempts, GRACE), attempts)
 
 
 def resend_or_not(check: Pending, *, latest_ended: int = 0, idle: bool = False) -> Decision:
-    return decide([check], latest_ended=latest_ended + GRACE, idle=idle, grace=GRACE, limit=LIMIT)
+    return decide_resends([check], latest_ended=latest_ended + GRACE, idle=idle, grace=GRACE, limit=LIMIT)
 
 
 @pytest.mark.parametrize("attempts", range(LIMIT))
@@ -53,19 +53,24 @@ def test_after_the_limit_it_is_given_up(sign: dict[str, int]) -> None:
 
 def test_each_check_is_decided_on_by_itself() -> None:
     first, second, third = pending(), pending(attempts=LIMIT), pending(sent=NOW + 5 * GRACE, attempts=1)
-    decision = decide([first, second, third], latest_ended=NOW + 2 * GRACE, idle=False, grace=GRACE, limit=LIMIT)
+    decision = decide_resends(
+        [first, second, third], latest_ended=NOW + 2 * GRACE, idle=False, grace=GRACE, limit=LIMIT
+    )
     assert decision == Decision([first], [second])
 
 
 def test_attempts_back_off_and_never_beyond_a_minute() -> None:
-    waits = [backoff(attempts, GRACE) for attempts in range(6)]
+    waits = [compute_backoff(attempts, GRACE) for attempts in range(6)]
     assert waits == [GRACE, 2 * GRACE, 4 * GRACE, 8 * GRACE, 16 * GRACE, LONGEST_BACKOFF]
-    assert backoff(10**9, GRACE) == LONGEST_BACKOFF
+    assert compute_backoff(10**9, GRACE) == LONGEST_BACKOFF
 
 
 def test_a_grace_longer_than_the_longest_back_off_is_kept_in_full() -> None:
     grace = 3_600_000_000
-    assert backoff(1, grace) == grace
+    assert compute_backoff(1, grace) == grace
     check = Pending(new_id(NOW, 1), NOW + grace, 1)
     for accepted, resent in ((NOW + grace - 1, []), (NOW + grace, [check])):
-        assert decide([check], latest_ended=accepted + grace, idle=False, grace=grace, limit=LIMIT).resend == resent
+        assert (
+            decide_resends([check], latest_ended=accepted + grace, idle=False, grace=grace, limit=LIMIT).resend
+            == resent
+        )

@@ -10,9 +10,9 @@ from flask.testing import FlaskClient
 
 from experimento.judgement.requirements import Kind
 from monitor.dashboard.run_process import Order, RunProcess, RunRefused
-from monitor.dashboard.runs import KINDS, SHOWN, Runs
+from monitor.dashboard.runs import KINDS, MAX_RUNS, Runs
 from monitor.dashboard.runs_api import REPORT_POLICY, RunSources, make_runs_api
-from monitor.middleware import door, guard
+from monitor.middleware import make_guard, wrap_wsgi
 from monitor.web import create_app
 
 SUMMARY = {
@@ -142,9 +142,9 @@ def test_what_is_no_run_is_not_listed(tmp_path: Path) -> None:
     (tmp_path / "a-file").touch()
     assert [run["name"] for run in Runs(tmp_path).latest()] == [real.name]
     assert Runs(tmp_path / "nowhere").latest() == []
-    for number in range(SHOWN + 5):
+    for number in range(MAX_RUNS + 5):
         make_folder(tmp_path, f"20261126-11{number:04d}-x")
-    assert len(Runs(tmp_path).latest()) == SHOWN
+    assert len(Runs(tmp_path).latest()) == MAX_RUNS
 
 
 class Process:
@@ -183,8 +183,8 @@ def make_client(runs: Path, process: Process, token: str = "", *, public: bool =
     app: Flask = create_app(intake=cast(Any, None), outbox=cast(Any, None), results=cast(Any, None))
     sources = RunSources(Runs(runs), cast(RunProcess, process), has_token=bool(token))
     app.register_blueprint(make_runs_api(sources))
-    refusal = guard(token=token, allow_public=public)
-    app.wsgi_app = door(app.wsgi_app, refusal=refusal, beat=lambda _: None)  # type: ignore[method-assign, assignment]
+    refusal = make_guard(token=token, allow_public=public)
+    app.wsgi_app = wrap_wsgi(app.wsgi_app, refusal=refusal, beat=lambda _: None)  # type: ignore[method-assign, assignment]
     return app.test_client()
 
 

@@ -6,7 +6,7 @@ from flask.testing import FlaskClient
 
 from comun.config.settings import Settings
 from comun.errors import ConfigurationError
-from monitor.middleware import door, guard, is_local
+from monitor.middleware import is_local, make_guard, wrap_wsgi
 from monitor.web import problem
 
 TOKEN = "0123456789abcdef"  # noqa: S105 the tests' own
@@ -17,8 +17,8 @@ def client(token: str = "", allow_public: bool = False) -> FlaskClient:
     app.register_error_handler(Exception, problem)
     for path in ("/status", "/health/live", "/api/state", "/badge/availability.svg"):
         app.add_url_rule(path, path, lambda: "ok")
-    refusal = guard(token=token, allow_public=allow_public, hosts=("0.0.0.0", "Monitor.ejemplo.org"))  # noqa: S104
-    app.wsgi_app = door(app.wsgi_app, refusal=refusal, beat=lambda _: None)
+    refusal = make_guard(token=token, allow_public=allow_public, hosts=("0.0.0.0", "Monitor.ejemplo.org"))  # noqa: S104
+    app.wsgi_app = wrap_wsgi(app.wsgi_app, refusal=refusal, beat=lambda _: None)
     return app.test_client()
 
 

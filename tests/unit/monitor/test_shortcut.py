@@ -13,7 +13,7 @@ from werkzeug.middleware.proxy_fix import ProxyFix
 
 from monitor import middleware, web
 from monitor.intake import Intake
-from monitor.serving.asgi import front
+from monitor.serving.asgi import make_asgi_app
 from monitor.serving.shortcut import LateBound
 from tests.support.served import Served
 
@@ -85,7 +85,7 @@ def assert_off(served, caplog):
 
 def test_the_setting_turns_the_shortcut_off():
     served = Served()
-    served.server = front(
+    served.server = make_asgi_app(
         LateBound(lambda: served.app), accept=served.intake.accept_async, beat=bool, has_shortcut=False
     )
     assert (served.get().status, served.ways) == (200, ["flask"])

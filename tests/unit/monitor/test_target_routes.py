@@ -11,8 +11,8 @@ from comun.config.targets import Heartbeat, Target, Targets
 from comun.errors import StoreUnavailable
 from comun.ids import for_target, new_id
 from comun.messages import failed
-from monitor.heartbeats import make_heartbeats, tokens
-from monitor.middleware import PROBLEM, guard, protect
+from monitor.heartbeats import make_heartbeats, map_heartbeat_tokens
+from monitor.middleware import PROBLEM, make_guard, protect
 from monitor.web import create_app
 from tests.support.monitor import check
 
@@ -30,7 +30,11 @@ class Api:
         self.intake.accept.return_value, self.intake.accept_for.return_value = new_id(NOW, 1), [ID]
         app = create_app(intake=self.intake, outbox=Mock(), results=self.results, targets=TARGETS, **options)
         app.register_blueprint(make_heartbeats(TARGETS, self.record))
-        protect(app, refusal=guard(token=token, allow_public=False, heartbeat_tokens=tokens(TARGETS)), beat=Mock())
+        protect(
+            app,
+            refusal=make_guard(token=token, allow_public=False, heartbeat_tokens=map_heartbeat_tokens(TARGETS)),
+            beat=Mock(),
+        )
         self.client = app.test_client()
 
 

@@ -9,12 +9,12 @@ from comun.ids import for_target, new_id, target_key
 from comun.incidents import Incident, reliability
 from comun.messages import Check, Status, failed
 from comun.store import entries
-from monitor.observability import target_buckets
-from monitor.observability.alerts import flip_alert, flip_event
-from monitor.observability.incidents import from_flips
-from monitor.observability.state_codec import decode_state, encode
-from monitor.observability.target_state import Flip, TargetState, Thresholds, follow_named, with_flip
-from monitor.observability.time_buckets import Count, chunks_of, cover, total
+from monitor.counters import named_layout
+from monitor.counters.time_buckets import Count, cover_range, list_chunks, sum_counters
+from monitor.targets.alerts import build_flip_alert, build_flip_event
+from monitor.targets.codec import decode_state, encode_state
+from monitor.targets.state import Flip, TargetState, Thresholds, apply_flip, apply_named_answers
+from monitor.targets.storage import rebuild_incidents
 from tests.support.hostile_store import BAD
 
 START = 1_795_000_000
@@ -38,11 +38,11 @@ def watch(answers):
         answers = [answer(letter, second) for second, letter in enumerate(answers) if letter != "."]
     state, incidents = TargetState(), {}
     for check in answers:
-        state, flips = follow_named(state, [check], Thresholds(3, 2), GAP)
+        state, flips = apply_named_answers(state, [check], Thresholds(3, 2), GAP)
         for flip in flips:
-            state = with_flip(state, "api", flip, check.trail[-1] / 1e6 + 0.5)
+            state = apply_flip(state, "api", flip, check.trail[-1] / 1e6 + 0.5)
             incidents[state.incident.first_failure] = state.incident
-        state = decode_state(encode(state))  # as after a restart
+        state = decode_state(encode_state(state))  # as after a restart
     return state, list(incidents.values())
 
 
@@ -121,8 +121,8 @@ def test_a_clock_that_is_set_back_gives_no_negative_duration():
 
 def test_alerts_name_the_target_and_the_cause():
     _, (incident,) = watch("AuuuAA")
-    down = flip_alert(Flip(START * 10**6, Status.AVAILABLE, Status.UNAVAILABLE, CAUSES["u"]), "api", incident)
-    up = flip_alert(Flip(START * 10**6, Status.UNAVAILABLE, Status.AVAILABLE), "api", incident)
+    down = build_flip_alert(Flip(START * 10**6, Status.AVAILABLE, Status.UNAVAILABLE, CAUSES["u"]), "api", incident)
+    up = build_flip_alert(Flip(START * 10**6, Status.UNAVAILABLE, Status.AVAILABLE), "api", incident)
     assert "«api»" in down["text"] and down["text"].endswith("(HTTP 500)")
     assert "«api»" in up["text"] and "HTTP 500" not in up["text"]
     assert down["cause"]["detail"] == up["cause"]["detail"] == "HTTP 500"
@@ -132,8 +132,8 @@ def test_alerts_name_the_target_and_the_cause():
 def test_old_flip_events_give_incidents_without_a_detection_time():
     up, down = Status.AVAILABLE, Status.UNAVAILABLE
     flips = [(1, down, up), (2, up, down), (2, up, down), (5, down, up), (7, up, down)]  # a lost start, a duplicate
-    events = [flip_event(Flip(second * 10**6, before, after)) for second, before, after in reversed(flips)]
-    incidents = from_flips(events, (down, 7.0))
+    events = [build_flip_event(Flip(second * 10**6, before, after)) for second, before, after in reversed(flips)]
+    incidents = rebuild_incidents(events, (down, 7.0))
     assert incidents == [Incident("default", down, 2.0, recovered=5.0), Incident("default", down, 7.0)]
     assert (reliability(incidents)["mttr"], reliability(incidents)["mtbf"]) == (None, None)
 
@@ -157,14 +157,16 @@ def test_a_malformed_state_is_rejected(text):
 def test_any_range_of_a_named_targets_buckets_counts_each_second_at_most_once():
     chance, now = random.Random(1), START + 4_321
     seconds = {now - int(400 ** chance.random() * 86_400 * chance.random() ** 6) for _ in range(300)}
-    counters = target_buckets.placed({second: dict.fromkeys(target_buckets.COLUMNS, 1) for second in seconds})
+    counters = named_layout.locate_named_counters(
+        {second: dict.fromkeys(named_layout.COLUMNS, 1) for second in seconds}
+    )
 
     def read(chunk):
         raw = b"".join(counters.get(chunk, {}).get(place, 0).to_bytes(4) for place in range(8 * chunk.level.slots))
-        return target_buckets.unpack(raw, chunk.level)
+        return named_layout.unpack_named_chunk(raw, chunk.level)
 
     for length, resolution in ((60, 60), (3_600, 60), (86_400, 3_600), (7 * 86_400, 3_600), (365 * 86_400, 86_400)):
-        spans = cover(now + 1 - length, now + 1, now, target_buckets.LEVELS)
-        sums = total(spans, {chunk: read(chunk) for chunk in chunks_of(spans)})
+        spans = cover_range(now + 1 - length, now + 1, now, named_layout.LEVELS)
+        sums = sum_counters(spans, {chunk: read(chunk) for chunk in list_chunks(spans)})
         expected = sum(second >= (now + 1 - length) // resolution * resolution for second in seconds)
         assert sums == [0 if counter is Count.WATCHED else expected for counter in Count]

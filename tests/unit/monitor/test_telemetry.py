@@ -5,7 +5,7 @@ import pytest
 
 from comun.ids import new_id
 from comun.messages import Check, Hop, Route, Status
-from monitor.observability.telemetry import encode, spans_of, tracer
+from monitor.observability.telemetry import build_spans, encode_traces, make_tracer
 
 FIRST = 1_795_000_000_000_123
 
@@ -16,7 +16,7 @@ def check(status: Status = Status.AVAILABLE, number: int = 1) -> Check:
 
 
 def test_an_answered_check_is_one_trace_with_a_span_for_the_whole_and_for_each_hop():
-    spans = [span for _, span in spans_of(check())]
+    spans = [span for _, span in build_spans(check())]
     assert {span["traceId"] for span in spans} == {check().id.replace("-", "")}
     assert len({span["spanId"] for span in spans}) == len(spans) == 5
     assert [span["name"] for span in spans[1:]] == [route.task for route in Route if route.hop]
@@ -29,7 +29,7 @@ def test_an_answered_check_is_one_trace_with_a_span_for_the_whole_and_for_each_h
 
 
 def test_identifiers_have_the_lengths_that_the_protocol_asks_for():
-    for _, span in spans_of(check()):
+    for _, span in build_spans(check()):
         assert len(bytes.fromhex(span["traceId"])) == 16
         assert len(bytes.fromhex(span["spanId"])) == 8
         assert int(span["spanId"], 16)
@@ -37,13 +37,13 @@ def test_identifiers_have_the_lengths_that_the_protocol_asks_for():
 
 @pytest.mark.parametrize(("status", "code"), [(Status.AVAILABLE, 1), (Status.UNAVAILABLE, 1), (Status.UNANSWERED, 2)])
 def test_only_a_check_without_an_answer_is_an_error(status: Status, code: int):
-    [(_, root), *hops] = spans_of(check(status))
+    [(_, root), *hops] = build_spans(check(status))
     assert root["status"]["code"] == code
     assert len(hops) == (0 if status is Status.UNANSWERED else 4)
 
 
 def test_spans_are_grouped_by_the_component_they_belong_to():
-    message = json.loads(json.dumps(encode([check(), check(number=2)])))
+    message = json.loads(json.dumps(encode_traces([check(), check(number=2)])))
     services = {
         resource["resource"]["attributes"][0]["value"]["stringValue"]: resource["scopeSpans"][0]["spans"]
         for resource in message["resourceSpans"]
@@ -58,8 +58,8 @@ def test_spans_are_grouped_by_the_component_they_belong_to():
 def test_clocks_that_differ_make_no_span_that_ends_before_it_starts():
     first = check()
     odd = first._replace(trail=(first.trail[0], *(time - 500_000 for time in first.trail[1:])))
-    assert all(int(span["endTimeUnixNano"]) >= int(span["startTimeUnixNano"]) for _, span in spans_of(odd))
+    assert all(int(span["endTimeUnixNano"]) >= int(span["startTimeUnixNano"]) for _, span in build_spans(odd))
 
 
 def test_without_a_collector_nothing_is_done():
-    assert tracer("")([check()]) is None
+    assert make_tracer("")([check()]) is None

@@ -7,7 +7,7 @@ import pytest
 
 from comun.config.receptor_model import parse
 from comun.config.targets import Target
-from monitor.observability.timetable import Timetable, in_flight_limit
+from monitor.targets.timetable import Timetable, compute_in_flight_limit
 
 MODEL = parse("bernoulli")
 
@@ -63,4 +63,4 @@ def test_a_late_poll_takes_a_fast_target_once():
 
 @pytest.mark.parametrize(("interval", "timeout", "limit"), [(10, 2, 2), (1, 2, 3), (0.1, 20, 10)])
 def test_a_hanging_target_may_have_a_timeout_of_checks_in_flight(interval, timeout, limit):
-    assert in_flight_limit(Target("a", MODEL, interval=interval, timeout=timeout)) == limit
+    assert compute_in_flight_limit(Target("a", MODEL, interval=interval, timeout=timeout)) == limit

@@ -15,7 +15,7 @@ from comun.ledger_format import event_lines
 from comun.messages import WAY, Check, Hop, Status
 from monitor.intake import Intake
 from monitor.results import Results
-from monitor.web import WAITERS, create_app
+from monitor.web import MAX_WAITERS, create_app
 
 NOW = 1_790_000_000_000_000  # 2026-09-21 14:13:20 UTC
 ID = new_id(NOW, 1)
@@ -304,16 +304,16 @@ def test_waiting_has_so_many_seats_and_who_finds_none_gets_202_at_once(
         seated.release()
         assert over.wait(60)
 
-    monkeypatch.setattr("monitor.web.wait_for", wait)
-    with ThreadPoolExecutor(WAITERS) as pool:
-        waiting = [pool.submit(fakes.app.test_client().get, "/status?wait=30") for _ in range(WAITERS)]
+    monkeypatch.setattr("monitor.web.wait_for_result", wait)
+    with ThreadPoolExecutor(MAX_WAITERS) as pool:
+        waiting = [pool.submit(fakes.app.test_client().get, "/status?wait=30") for _ in range(MAX_WAITERS)]
         for _ in waiting:
             assert seated.acquire(timeout=60)
         assert fakes.client.get("/status?wait=30").status_code == 202  # would hang if it waited
         assert not any(each.done() for each in waiting)
         over.set()
         assert {each.result().status_code for each in waiting} == {202}
-    assert fakes.accepted == WAITERS + 1
+    assert fakes.accepted == MAX_WAITERS + 1
 
 
 @pytest.mark.parametrize("path", ["/status//x", "//ejemplo.org/status"])

@@ -7,13 +7,13 @@ from comun.config.settings import Settings
 from comun.config.targets import DEFAULT, NO_TARGETS, Heartbeat, Target, Targets
 from comun.ids import DEFAULT_KEY
 from comun.messages import Check, Status
-from monitor.observability.target_state import TargetState, Thresholds
+from monitor.targets.state import TargetState, Thresholds
 
 MISSED_CHECKS = 3  # a target is unobserved once this many scheduled checks in a row have brought no answer
 
 
 @dataclass(frozen=True, slots=True)
-class Watched:
+class WatchedTarget:
     """A target as the watcher and the dashboard see it. It holds no secrets. Durations are in seconds."""
 
     name: str
@@ -49,10 +49,10 @@ class Watched:
         return fell_due and check.trail[-1] / 1e6 <= api_down_at + self.period + self.grace
 
 
-def roster(settings: Settings, targets: Targets = NO_TARGETS) -> dict[str, Watched]:
+def build_roster(settings: Settings, targets: Targets = NO_TARGETS) -> dict[str, WatchedTarget]:
     """Return the watched targets by name, in file order, with the call center last."""
     receptor = settings.receptor
-    default = Watched(
+    default = WatchedTarget(
         name=DEFAULT,
         key=DEFAULT_KEY,
         kind=receptor.kind,
@@ -64,12 +64,12 @@ def roster(settings: Settings, targets: Targets = NO_TARGETS) -> dict[str, Watch
         longest_gap=MISSED_CHECKS * settings.monitor_interval + settings.check_deadline + settings.receptor_timeout,
         is_simulated=isinstance(receptor, Model),
     )
-    return {watched.name: watched for watched in (*(_named(target, settings) for target in targets), default)}
+    return {watched.name: watched for watched in (*(_watch_named(target, settings) for target in targets), default)}
 
 
-def _named(target: Target, settings: Settings) -> Watched:
+def _watch_named(target: Target, settings: Settings) -> WatchedTarget:
     heartbeat = target.probe if isinstance(target.probe, Heartbeat) else None
-    return Watched(
+    return WatchedTarget(
         name=target.name,
         key=target.key,
         kind=target.kind,

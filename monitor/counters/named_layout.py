@@ -7,7 +7,7 @@ with the rare counters last, so that a target that never uses them does not stor
 from array import array
 from collections.abc import Mapping, Sequence
 
-from monitor.observability.time_buckets import WIDTH, Count, Counters, Level, placed_by, unpack_sketches
+from monitor.counters.time_buckets import WIDTH, ChunkIncrements, Count, Level, locate_increments, unpack_sketches
 
 MINUTE = Level("m", 60, 60, 6 * 3_600 + 120)  # the longer burn rate window, from the start of its first minute
 HOUR = Level("h", 3_600, 48, 8 * 86_400)
@@ -19,19 +19,19 @@ COLUMNS = (*USUAL, Count.LATE, Count.UNANSWERED, Count.REFUSED, Count.UNCONFIRME
 _COLUMN = {int(counter): column for column, counter in enumerate(COLUMNS)}
 
 
-def placed(increments: Mapping[int, Mapping[int, int]]) -> Counters:
+def locate_named_counters(increments: Mapping[int, Mapping[int, int]]) -> ChunkIncrements:
     """Map per-second increments to chunk offsets, at every level.
 
     Each chunk also gets an increment of 0 at the end of the usual counters. Redis thus allocates the string at its
     final size; it would double the allocation of one that grows.
     """
-    counters = placed_by(increments, lambda level, slot, counter: _COLUMN[counter] * level.slots + slot, LEVELS)
+    counters = locate_increments(increments, lambda level, slot, counter: _COLUMN[counter] * level.slots + slot, LEVELS)
     for chunk, offsets in counters.items():
         offsets.setdefault(len(USUAL) * chunk.level.slots - 1, 0)
     return counters
 
 
-def unpack(raw: bytes | None, level: Level) -> Sequence[int]:
+def unpack_named_chunk(raw: bytes | None, level: Level) -> Sequence[int]:
     """Decode a chunk into the layout of `time_buckets.unpack`, so that the same functions add it up."""
     size = len(COLUMNS) * level.slots * 4
     stored = array("I", unpack_sketches((raw or b"").ljust(size, b"\0")[:size], level))

@@ -9,13 +9,13 @@ import redis
 from comun import store
 from comun.messages import Status
 from comun.store import Command, entries
-from monitor.observability.alerts import Alert, Receptor
-from monitor.observability.counter_commands import push
-from monitor.observability.events import ROLES, Event
-from monitor.observability.state_codec import decode_state, encode
+from monitor.counters.commands import push_items
+from monitor.targets.alerts import Alert, Receptor
+from monitor.targets.codec import decode_state, encode_state
+from monitor.targets.events import ROLES, Event
 
-KEPT = 1_000  # maximum events; older ones are dropped
-ALERTS_KEPT = 10_000  # maximum undelivered alerts per channel: five outages of 1,000 targets
+MAX_EVENTS = 1_000  # maximum events; older ones are dropped
+MAX_ALERTS = 10_000  # maximum undelivered alerts per channel: five outages of 1,000 targets
 
 
 class Journal:
@@ -28,7 +28,7 @@ class Journal:
     def client(self) -> redis.Redis:
         return self._client
 
-    def events(self, limit: int = KEPT) -> list[Event]:
+    def events(self, limit: int = MAX_EVENTS) -> list[Event]:
         """Read the last events, newest first. Raises StoreUnavailable."""
         return decode_events(entries.answer(self._client, "LRANGE", store.EVENTS, 0, limit - 1))
 
@@ -51,8 +51,8 @@ class Journal:
         with store.translated():
             pipe = self._client.pipeline()
             if receptor is not None:
-                pipe.set(store.RECEPTOR, encode(receptor))
-            for command in commands(events, alerts, channels):
+                pipe.set(store.RECEPTOR, encode_state(receptor))
+            for command in build_commands(events, alerts, channels):
                 pipe.execute_command(*command)  # type: ignore[no-untyped-call]
             pipe.execute()
 
@@ -60,30 +60,30 @@ class Journal:
         """Return a channel's oldest alert without removing it, or None. Raises StoreUnavailable."""
         while True:
             with store.translated():
-                text = cast("str | None", self._client.lindex(_key(channel), -1))
-            if text is None or (alert := entries.first(_key(channel), text, _alert)) is not None:
+                text = cast("str | None", self._client.lindex(_make_alerts_key(channel), -1))
+            if text is None or (alert := entries.first(_make_alerts_key(channel), text, _decode_alert)) is not None:
                 return None if text is None else alert
             with store.translated():
-                self._client.rpop(_key(channel))  # a corrupt alert would block the queue
+                self._client.rpop(_make_alerts_key(channel))  # a corrupt alert would block the queue
 
     def drop_alert(self, channel: str, alert: Alert) -> None:
         """Remove this alert from a channel's queue, if it is still there. Raises StoreUnavailable."""
         with store.translated():
-            self._client.lrem(_key(channel), -1, json.dumps(alert))
+            self._client.lrem(_make_alerts_key(channel), -1, json.dumps(alert))
 
 
-def commands(events: Sequence[Event], alerts: Sequence[Alert], channels: Iterable[str]) -> list[Command]:
+def build_commands(events: Sequence[Event], alerts: Sequence[Alert], channels: Iterable[str]) -> list[Command]:
     """Return the Redis commands that add events, and queue alerts for each channel."""
     texts = [json.dumps(alert) for alert in alerts]
     return [
-        *push(store.EVENTS, [json.dumps(event) for event in events], KEPT),
-        *(command for channel in channels for command in push(_key(channel), texts, ALERTS_KEPT)),
+        *push_items(store.EVENTS, [json.dumps(event) for event in events], MAX_EVENTS),
+        *(command for channel in channels for command in push_items(_make_alerts_key(channel), texts, MAX_ALERTS)),
     ]
 
 
 def decode_events(found: Iterable[str] | None) -> list[Event]:
     """Decode stored events, skipping invalid entries."""
-    return entries.decoded(store.EVENTS, found or (), _event)
+    return entries.decoded(store.EVENTS, found or (), _decode_event)
 
 
 def decode_receptor(text: str | None) -> Receptor:
@@ -91,7 +91,7 @@ def decode_receptor(text: str | None) -> Receptor:
     return entries.first(store.RECEPTOR, text, decode_state) or Receptor()
 
 
-def _event(text: str) -> Event:
+def _decode_event(text: str) -> Event:
     event = json.loads(text)
     kind = event["kind"]
     fields = {"at": entries.moment(event["at"]), "kind": kind, "text": entries.text(event["text"])}
@@ -106,7 +106,7 @@ def _event(text: str) -> Event:
     return cast(Event, fields)
 
 
-def _alert(text: str) -> Alert:
+def _decode_alert(text: str) -> Alert:
     alert = json.loads(text)
     entries.moment(alert["since"])
     if json.dumps(alert) != text or not isinstance(alert["text"], str) or alert["kind"] not in ("flip", "reminder"):
@@ -114,5 +114,5 @@ def _alert(text: str) -> Alert:
     return cast(Alert, alert)
 
 
-def _key(channel: str) -> str:
+def _make_alerts_key(channel: str) -> str:
     return f"{store.ALERTS}:{channel}"

@@ -19,8 +19,8 @@ from comun.i18n.language import _
 from comun.ids import new_id, requested_at
 from comun.incidents import Incident
 from comun.messages import Check, Status
-from monitor.observability.events import Event, noted
-from monitor.observability.target_state import Flip, TargetState, Thresholds, take
+from monitor.targets.events import Event, make_event
+from monitor.targets.state import Flip, TargetState, Thresholds, apply_check
 
 Receptor = TargetState  # the call center's state
 
@@ -38,7 +38,7 @@ class Alert(TypedDict):
     detected: NotRequired[float | None]  # when the monitor decided on `status`
 
 
-def follow(
+def apply_answers(
     receptor: Receptor, checks: Sequence[Check], thresholds: Thresholds, longest_gap: float = inf
 ) -> tuple[Receptor, list[Flip]]:
     """Apply answers in arrival order, skipping those already processed. Return the new state and any flips.
@@ -52,12 +52,12 @@ def follow(
         receptor = replace(receptor, last=check.id)
         already_counted = check.status is Status.UNANSWERED and check.id <= receptor.overdue
         if check.status is not None and not already_counted:
-            receptor, flip = take(receptor, check, thresholds, longest_gap)
+            receptor, flip = apply_check(receptor, check, thresholds, longest_gap)
             flips += flip
     return receptor, flips
 
 
-def follow_overdue(
+def apply_overdue_checks(
     receptor: Receptor, ids: Iterable[str], until: float, thresholds: Thresholds, longest_gap: float = inf
 ) -> tuple[Receptor, list[Flip]]:
     """Count each in-flight check requested before `until` (epoch seconds) as a failure, once.
@@ -70,7 +70,7 @@ def follow_overdue(
     counted_up_to = receptor.overdue if receptor.overdue < limit else ""
     for check_id in sorted(id_ for id_ in ids if counted_up_to < id_ < limit):
         unanswered = Check(check_id, Status.UNANSWERED, (requested_at(check_id),))
-        receptor, flip = take(receptor, unanswered, thresholds, longest_gap)
+        receptor, flip = apply_check(receptor, unanswered, thresholds, longest_gap)
         receptor = replace(receptor, overdue=check_id)
         flips += flip
     return receptor, flips
@@ -81,43 +81,43 @@ def is_silent(arrived: Sequence[Check], until: float) -> bool:
     return all(check.trail[-1] / 1e6 < until for check in arrived if check.status is not Status.UNANSWERED)
 
 
-def is_sure(receptor: Receptor, arrived: Sequence[Check], failures: int) -> bool:
+def is_confirmed_down(receptor: Receptor, arrived: Sequence[Check], failures: int) -> bool:
     """Return whether the down state is certain enough for an alert.
 
     A state set by the very first answer needs `failures` consecutive failures first. `arrived` may include in-flight
-    checks that have missed their deadline. Kept for released programs; `take` now reports this as a flip.
+    checks that have missed their deadline. Kept for released programs; `apply_check` now reports this as a flip.
     """
     last = arrived[-failures:]
     return receptor.said > 0 or (len(last) == failures and all(check.status is not Status.AVAILABLE for check in last))
 
 
-def reminder_due(receptor: Receptor, now: float, interval: float) -> bool:
+def is_reminder_due(receptor: Receptor, now: float, interval: float) -> bool:
     """Return whether a "still down" alert is due. An `interval` (seconds) of 0 disables repeats."""
     return receptor.is_down and (not receptor.said or 0 < interval <= now - receptor.said)
 
 
-def flip_event(flip: Flip) -> Event:
+def build_flip_event(flip: Flip) -> Event:
     """Return the timeline event of a change of the call center from one known state to another."""
     before, after = (flip.before or Status.UNAVAILABLE).name.lower(), flip.after.name.lower()
-    return noted(flip.at / 1e6, "flip", before=before, after=after)
+    return make_event(flip.at / 1e6, "flip", before=before, after=after)
 
 
-def flip_alert(flip: Flip, target: str = DEFAULT, incident: Incident | None = None) -> Alert:
+def build_flip_alert(flip: Flip, target: str = DEFAULT, incident: Incident | None = None) -> Alert:
     """Return the alert for a flip. `incident` is the one that the flip opened or closed."""
     status, is_up = _(flip.after.text), flip.after is Status.AVAILABLE
     if target != DEFAULT:
-        values = {"target": target, "status": status, "time": _local_time(flip.at)}
+        values = {"target": target, "status": status, "time": _format_local_time(flip.at)}
         text = _("El destino «{target}» está en el estado «{status}» desde {time}", **values)
     elif flip.before is None:
         text = _("El receptor de call center está en el estado «{status}»", status=status)
     else:
-        text = flip_event(flip)["text"]
+        text = build_flip_event(flip)["text"]
     cause = incident.cause if incident and is_up else flip.cause
     return {
         "kind": "flip",
         "status": flip.after.name.lower(),
         "since": flip.at / 1e6,
-        "text": _with_cause(text, flip.cause),
+        "text": _append_cause(text, flip.cause),
         "target": target,
         "cause": cause.as_json() if cause else None,
         "first_failure": incident.first_failure if incident else None,
@@ -125,19 +125,19 @@ def flip_alert(flip: Flip, target: str = DEFAULT, incident: Incident | None = No
     }
 
 
-def reminder(receptor: TargetState, target: str = DEFAULT) -> Alert:
+def build_reminder(receptor: TargetState, target: str = DEFAULT) -> Alert:
     """Return the "still down" alert of a target, with the cause of its last failure."""
     status, incident = receptor.status or Status.UNAVAILABLE, receptor.incident
     if target == DEFAULT:
         text = f"El receptor de call center sigue en el estado «{status.text}»"
     else:
-        values = {"target": target, "status": _(status.text), "time": _local_time(receptor.since)}
+        values = {"target": target, "status": _(status.text), "time": _format_local_time(receptor.since)}
         text = _("El destino «{target}» sigue en el estado «{status}» desde {time}", **values)
     return {
         "kind": "reminder",
         "status": status.name.lower(),
         "since": receptor.since / 1e6,
-        "text": _with_cause(text, receptor.cause),
+        "text": _append_cause(text, receptor.cause),
         "target": target,
         "cause": receptor.cause.as_json() if receptor.cause else None,
         "first_failure": receptor.since / 1e6,
@@ -145,10 +145,10 @@ def reminder(receptor: TargetState, target: str = DEFAULT) -> Alert:
     }
 
 
-def _with_cause(text: str, cause: Cause | None) -> str:
+def _append_cause(text: str, cause: Cause | None) -> str:
     """Append the cause, unless it says nothing. The simulated call center's texts thus stay as they were released."""
     return text if cause is None or cause in (SIMULATED, UNRECORDED) else f"{text}: {cause.describe()}"
 
 
-def _local_time(microseconds: int) -> str:
+def _format_local_time(microseconds: int) -> str:
     return datetime.fromtimestamp(microseconds // 1_000_000).astimezone().isoformat(" ")

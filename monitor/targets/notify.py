@@ -10,8 +10,8 @@ from comun.errors import ConfigurationError
 from comun.i18n.language import _
 from comun.store.retry import Loop, every
 from monitor.lease import Lease
-from monitor.observability.alerts import Alert
-from monitor.observability.journal import Journal
+from monitor.targets.alerts import Alert
+from monitor.targets.journal import Journal
 
 __all__ = ["ATTEMPTS", "FIRST_PAUSE", "TICK", "TIMEOUT", "Deliver", "Notifier", "channels", "post", "run"]
 
@@ -23,7 +23,7 @@ FIRST_PAUSE = 1.0  # seconds before the first retry; doubles each time, for 8.5 
 Deliver = Callable[[Alert], None]
 
 
-def channels_or_exit(settings: Settings) -> dict[str, Deliver]:
+def build_channels_or_exit(settings: Settings) -> dict[str, Deliver]:
     """Return the configured channels, or exit with a one-line message if one is invalid."""
     try:
         return dict(channels(settings))

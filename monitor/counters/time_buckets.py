@@ -11,8 +11,7 @@ from enum import IntEnum
 from itertools import pairwise
 from typing import NamedTuple
 
-from monitor.observability.histogram_bins import BINS
-from monitor.observability.latency_sketch import BUCKETS
+from monitor.counters.latency import BINS, BUCKETS
 
 
 class Count(IntEnum):
@@ -71,29 +70,29 @@ class Chunk(NamedTuple):
 
 
 Increments = dict[int, dict[int, int]]  # epoch second → counter or sketch bucket → increment
-Counters = dict[Chunk, dict[int, int]]  # chunk → offset of the counter in the chunk → increment
+ChunkIncrements = dict[Chunk, dict[int, int]]  # chunk → offset of the counter in the chunk → increment
 
 
-def placed(increments: Mapping[int, Mapping[int, int]]) -> Counters:
+def locate_counters(increments: Mapping[int, Mapping[int, int]]) -> ChunkIncrements:
     """Map per-second increments to chunk offsets, at every level."""
-    return placed_by(increments, lambda level, slot, counter: slot * WIDTH + counter)
+    return locate_increments(increments, lambda level, slot, counter: slot * WIDTH + counter)
 
 
-def placed_sketches(increments: Mapping[int, Mapping[int, int]]) -> Counters:
+def locate_sketches(increments: Mapping[int, Mapping[int, int]]) -> ChunkIncrements:
     """Map per-second sketch increments to chunk offsets, at every level.
 
     A chunk is ordered by sketch bucket, then by time slot, so its length grows only with its highest latency.
     """
-    return placed_by(increments, lambda level, slot, bucket: bucket * level.slots + slot)
+    return locate_increments(increments, lambda level, slot, bucket: bucket * level.slots + slot)
 
 
-def placed_by(
+def locate_increments(
     increments: Mapping[int, Mapping[int, int]],
     place: Callable[[Level, int, int], int],
     levels: Sequence[Level] = LEVELS,
-) -> Counters:
+) -> ChunkIncrements:
     """Map per-second increments to the chunk offsets that `place(level, slot, counter)` returns."""
-    counters: Counters = defaultdict(lambda: defaultdict(int))
+    counters: ChunkIncrements = defaultdict(lambda: defaultdict(int))
     for second, by_counter in increments.items():
         for level in levels:
             number, slot = divmod(second // level.seconds, level.slots)
@@ -103,7 +102,7 @@ def placed_by(
     return counters
 
 
-def cover(start: int, end: int, now: int, levels: Sequence[Level] = LEVELS) -> list[Span]:
+def cover_range(start: int, end: int, now: int, levels: Sequence[Level] = LEVELS) -> list[Span]:
     """Return the fewest spans that cover [start, end), in epoch seconds.
 
     An edge older than a level's retention is rounded outwards to the next coarser bucket.
@@ -115,19 +114,19 @@ def cover(start: int, end: int, now: int, levels: Sequence[Level] = LEVELS) -> l
     for level, coarser in pairwise(levels):
         first_whole, last_whole = -(-start // coarser.seconds), end // coarser.seconds
         if first_whole >= last_whole:
-            return [*spans, *_span(level, start, end)]
-        spans += _span(level, start, first_whole * coarser.seconds)
-        spans += _span(level, last_whole * coarser.seconds, end)
+            return [*spans, *_make_spans(level, start, end)]
+        spans += _make_spans(level, start, first_whole * coarser.seconds)
+        spans += _make_spans(level, last_whole * coarser.seconds, end)
         start, end = first_whole * coarser.seconds, last_whole * coarser.seconds
-    return [*spans, *_span(levels[-1], start, end)]
+    return [*spans, *_make_spans(levels[-1], start, end)]
 
 
-def finest(start: int, now: int, levels: Sequence[Level] = LEVELS) -> Level:
+def find_finest_level(start: int, now: int, levels: Sequence[Level] = LEVELS) -> Level:
     """Return the finest level that still holds `start`."""
     return next((level for level in levels if start >= now - level.kept), levels[-1])
 
 
-def chunks_of(spans: Iterable[Span]) -> list[Chunk]:
+def list_chunks(spans: Iterable[Span]) -> list[Chunk]:
     """Return the chunks that hold the spans, each once."""
     return list(
         dict.fromkeys(
@@ -138,25 +137,25 @@ def chunks_of(spans: Iterable[Span]) -> list[Chunk]:
     )
 
 
-def unpack(raw: bytes | None, level: Level) -> Sequence[int]:
+def unpack_chunk(raw: bytes | None, level: Level) -> Sequence[int]:
     """Decode a chunk, padding missing counters with 0."""
     size = level.slots * WIDTH * 4
-    return _unpack((raw or b"").ljust(size, b"\0")[:size])
+    return _unpack_integers((raw or b"").ljust(size, b"\0")[:size])
 
 
 def unpack_sketches(raw: bytes | None, level: Level) -> Sequence[int]:
     whole = (raw or b"")[: level.slots * BUCKETS * 4]
-    return _unpack(whole.ljust(-(-len(whole) // 4) * 4, b"\0"))
+    return _unpack_integers(whole.ljust(-(-len(whole) // 4) * 4, b"\0"))
 
 
-def _unpack(raw: bytes) -> Sequence[int]:
+def _unpack_integers(raw: bytes) -> Sequence[int]:
     counters = array("I", raw)
     if sys.byteorder == "little":
         counters.byteswap()
     return counters
 
 
-def rows(span: Span, chunks: Mapping[Chunk, Sequence[int]]) -> Iterable[Sequence[int]]:
+def iter_rows(span: Span, chunks: Mapping[Chunk, Sequence[int]]) -> Iterable[Sequence[int]]:
     """Yield the span's counters as one flat sequence per chunk, with WIDTH counters per bucket."""
     level, first, last = span
     for number in range(first // level.slots, (last - 1) // level.slots + 1):
@@ -166,17 +165,17 @@ def rows(span: Span, chunks: Mapping[Chunk, Sequence[int]]) -> Iterable[Sequence
         ]
 
 
-def total(spans: Iterable[Span], chunks: Mapping[Chunk, Sequence[int]], width: int = len(Count)) -> list[int]:
+def sum_counters(spans: Iterable[Span], chunks: Mapping[Chunk, Sequence[int]], width: int = len(Count)) -> list[int]:
     """Add up the first `width` counters over all the spans' buckets."""
     sums = [0] * width
     for span in spans:
-        for run in rows(span, chunks):
+        for run in iter_rows(span, chunks):
             for counter in range(width):
                 sums[counter] += sum(run[counter::WIDTH])
     return sums
 
 
-def merged(spans: Iterable[Span], chunks: Mapping[Chunk, Sequence[int]]) -> list[int]:
+def merge_sketches(spans: Iterable[Span], chunks: Mapping[Chunk, Sequence[int]]) -> list[int]:
     """Merge the latency sketches of all the spans' buckets into one."""
     sketch = [0] * BUCKETS
     for level, first, last in spans:
@@ -188,15 +187,15 @@ def merged(spans: Iterable[Span], chunks: Mapping[Chunk, Sequence[int]]) -> list
     return sketch
 
 
-def series(span: Span, chunks: Mapping[Chunk, Sequence[int]], counter: int) -> list[int]:
+def list_series(span: Span, chunks: Mapping[Chunk, Sequence[int]], counter: int) -> list[int]:
     """Return one counter's value in each bucket of the span."""
-    return [count for run in rows(span, chunks) for count in run[counter::WIDTH]]
+    return [count for run in iter_rows(span, chunks) for count in run[counter::WIDTH]]
 
 
 def _round_to_retained(edge: int, now: int, levels: Sequence[Level], *, up: bool) -> int:
-    size = finest(edge, now, levels).seconds
+    size = find_finest_level(edge, now, levels).seconds
     return (-(-edge // size) if up else edge // size) * size
 
 
-def _span(level: Level, start: int, end: int) -> list[Span]:
+def _make_spans(level: Level, start: int, end: int) -> list[Span]:
     return [Span(level, start // level.seconds, end // level.seconds)] if end > start else []

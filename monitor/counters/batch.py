@@ -1,4 +1,4 @@
-"""Aggregate a batch of ended checks into counter increments."""
+"""Aggregate a batch of the call center's ended checks into counter increments."""
 
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
@@ -7,9 +7,8 @@ from operator import floordiv, sub
 from typing import NamedTuple
 
 from comun.messages import LEGS, Check, Status
-from monitor.observability.histogram_bins import bins_of
-from monitor.observability.latency_sketch import BUCKETS, buckets_of
-from monitor.observability.time_buckets import Count, Increments
+from monitor.counters.latency import BUCKETS, find_bins, find_buckets
+from monitor.counters.time_buckets import Count, Increments
 
 
 class Aggregate(NamedTuple):
@@ -21,7 +20,7 @@ class Aggregate(NamedTuple):
     totals: dict[str, int]  # name → increment; `4:17` is bin 17 of the leg to hop 4, `check:us` a sum
 
 
-def aggregate(checks: Sequence[Check], deadline: float) -> Aggregate:
+def aggregate_batch(checks: Sequence[Check], deadline: float) -> Aggregate:
     """Return the increments for a batch of ended checks. Answers slower than `deadline` (seconds) count as late.
 
     Works on columns rather than rows, because `map` and `Counter` run in C (1.5 µs per check).
@@ -37,26 +36,26 @@ def aggregate(checks: Sequence[Check], deadline: float) -> Aggregate:
     return result
 
 
-def _count_durations(trails: Sequence[tuple[int, ...]], result: Aggregate, longest: int) -> None:
+def _count_durations(trails: Sequence[tuple[int, ...]], result: Aggregate, deadline: int) -> None:
     columns = list(zip(*trails, strict=True))
     durations = list(map(sub, columns[-1], columns[0]))
-    for start in [start for start, duration in zip(columns[0], durations, strict=True) if duration > longest]:
+    for start in [start for start, duration in zip(columns[0], durations, strict=True) if duration > deadline]:
         result.buckets[start // 1_000_000][Count.LATE] += 1
         result.totals["late"] += 1
-    for (second, bucket), count in _pairs(columns[0], 1_000_000, durations).items():
+    for (second, bucket), count in _count_by_period_and_bucket(columns[0], 1_000_000, durations).items():
         result.sketches[second][bucket] += count
-    for bin_, count in Counter(bins_of(durations)).items():
+    for bin_, count in Counter(find_bins(durations)).items():
         result.totals[f"check:{bin_}"] += count
     result.totals["check:us"] += max(0, sum(durations))
     for leg, (before, after) in enumerate(pairwise(columns)):
         durations = list(map(sub, after, before))
         hop = int(LEGS[leg])
-        for (minute, bucket), count in _pairs(columns[-1], 60_000_000, durations).items():
+        for (minute, bucket), count in _count_by_period_and_bucket(columns[-1], 60_000_000, durations).items():
             result.legs[minute][leg * BUCKETS + bucket] += count
-        for bin_, count in Counter(bins_of(durations)).items():
+        for bin_, count in Counter(find_bins(durations)).items():
             result.totals[f"{hop}:{bin_}"] += count
         result.totals[f"{hop}:us"] += max(0, sum(durations))
 
 
-def _pairs(times: Iterable[int], unit: int, took: Iterable[int]) -> Counter[tuple[int, int]]:
-    return Counter(zip(map(floordiv, times, repeat(unit)), buckets_of(took), strict=True))
+def _count_by_period_and_bucket(times: Iterable[int], unit: int, durations: Iterable[int]) -> Counter[tuple[int, int]]:
+    return Counter(zip(map(floordiv, times, repeat(unit)), find_buckets(durations), strict=True))

@@ -1,15 +1,19 @@
 """Timeline events (state changes, restarts and faults) and their translated descriptions."""
 
 import re
+from collections.abc import Iterable
+from dataclasses import replace
 from typing import Literal, NotRequired, TypedDict, cast
 
+from comun.config.targets import DEFAULT
 from comun.i18n.figures import count
 from comun.i18n.language import N_, _
+from comun.incidents import Incident
 from comun.messages import Role, Status
 
 ROLES = {role.id: role.title for role in Role}
 BROKER = N_("El broker")
-_ENDED = (  # patterns of the supervisor's Spanish exit reasons, and their translatable texts
+_EXIT_REASONS = (  # patterns of the supervisor's Spanish exit reasons, and their translatable texts
     (re.compile(r"código (?P<what>\d+)"), N_("código {what}")),
     (re.compile(r"señal (?P<what>\w+)"), N_("señal {what}")),
     (re.compile(r"uno de sus procesos"), N_("uno de sus procesos")),
@@ -31,13 +35,13 @@ class Event(TypedDict):
     ends: NotRequired[str]
 
 
-def noted(at: float, kind: str, **made_of: str | float) -> Event:
+def make_event(at: float, kind: str, **details: str | float) -> Event:
     """Create an event. Its text is Spanish, because the processes that record events never select a language."""
-    event = cast(Event, {"at": at, "kind": kind, "text": "", **made_of})
-    return {**event, "text": said(event)}
+    event = cast(Event, {"at": at, "kind": kind, "text": "", **details})
+    return {**event, "text": describe_event(event)}
 
 
-def said(event: Event) -> str:
+def describe_event(event: Event) -> str:
     """Describe an event in the current language. An event stored without details keeps its stored text."""
     if event["kind"] == "flip":
         before, after = (_(Status[event[side].upper()].text) for side in ("before", "after"))
@@ -50,13 +54,35 @@ def said(event: Event) -> str:
         return _("El broker no respondió durante {seconds}\u202fs", seconds=count(event["lasted"]))
     if "role" not in event:
         return event["text"]
-    who = _(ROLES[event["role"]] if event["role"] else BROKER)
-    how = event.get("how")
-    return _("{who} se reinició ({how})", who=who, how=_how(how)) if how else _("{who} se reinició", who=who)
+    process = _(ROLES[event["role"]] if event["role"] else BROKER)
+    reason = event.get("how")
+    return (
+        _("{who} se reinició ({how})", who=process, how=_translate_exit_reason(reason))
+        if reason
+        else _("{who} se reinició", who=process)
+    )
 
 
-def _how(reason: str) -> str:
-    for pattern, text in _ENDED:
+def _translate_exit_reason(reason: str) -> str:
+    for pattern, text in _EXIT_REASONS:
         if match := pattern.fullmatch(reason):
             return _(text, **match.groupdict())
     return reason
+
+
+def rebuild_incidents(events: Iterable[Event], down: tuple[Status, float] | None) -> list[Incident]:
+    """Rebuild the call center's incidents, oldest first, from the state changes that earlier releases stored.
+
+    `down` is the status and start of the current outage, if any. An outage whose start or end is not among the events
+    is left out.
+    """
+    incidents: list[Incident] = []
+    opened: Incident | None = None
+    for event in sorted((event for event in events if event["kind"] == "flip"), key=lambda event: event["at"]):
+        status = Status[event["after"].upper()]
+        if status is not Status.AVAILABLE:
+            opened = Incident(DEFAULT, status, event["at"])
+        elif opened:
+            incidents.append(replace(opened, recovered=event["at"]))
+            opened = None
+    return [*incidents, Incident(DEFAULT, *down)] if down else incidents

@@ -8,7 +8,7 @@ from comun.config.targets import Target
 
 RATE = 20  # checks per second at which a spread starts its targets, unless their interval demands more
 PAUSE = 2.0  # seconds of lateness beyond which a target is spread again instead of checked at once
-MOST_IN_FLIGHT = 10  # scheduled checks of one target
+MAX_IN_FLIGHT = 10  # scheduled checks of one target
 
 
 class Timetable:
@@ -32,8 +32,8 @@ class Timetable:
                 paused.append(target)
                 continue
             due.append(target)
-            following = time + ((now - time) // target.interval + 1) * target.interval
-            heapq.heappush(self._heap, (max(following, math.nextafter(now, math.inf)), key, target))
+            next_time = time + ((now - time) // target.interval + 1) * target.interval
+            heapq.heappush(self._heap, (max(next_time, math.nextafter(now, math.inf)), key, target))
         self._spread(paused, now)
         return due
 
@@ -47,10 +47,10 @@ class Timetable:
             heapq.heappush(self._heap, (now + window * number / len(targets), target.key, target))
 
 
-def in_flight_limit(target: Target) -> int:
+def compute_in_flight_limit(target: Target) -> int:
     """Return how many scheduled checks of a target may be unanswered at once.
 
     It is enough for a hanging target to keep its interval. Otherwise an outage would get fewer checks than an equally
     long healthy period, and availability would look higher than it is.
     """
-    return min(MOST_IN_FLIGHT, math.ceil(target.timeout / target.interval) + 1)
+    return min(MAX_IN_FLIGHT, math.ceil(target.timeout / target.interval) + 1)

@@ -1,6 +1,6 @@
 """The Redis adapter for the call center's counters, latency sketches and lists of recent checks.
 
-`accepted` and `ended` build the counting commands for `Tally`; the panel, the API and the metrics read the counters.
+`count_accepted` and `count_ended` build the counting commands for `Tally`; the dashboard reads the counters.
 Memory use is bounded at any load (see docs/storage.md).
 """
 
@@ -16,26 +16,26 @@ from comun import store
 from comun.messages import LEGS, Check, Status
 from comun.store import IS_NEW, RUN, UNNUMBERED, Command, Write, entries
 from comun.store.script import Script
-from monitor.observability.batch_counters import aggregate
-from monitor.observability.counter_commands import (
-    chunk_commands,
-    chunk_key,
+from monitor.counters.batch import aggregate_batch
+from monitor.counters.commands import (
     decode_check,
     encode_check,
     get_bytes,
-    grow,
-    push,
+    increment_chunks,
+    increment_counters,
+    make_chunk_key,
+    push_items,
 )
-from monitor.observability.latency_sketch import BUCKETS
-from monitor.observability.time_buckets import (
+from monitor.counters.latency import BUCKETS
+from monitor.counters.time_buckets import (
     LEVELS,
     Chunk,
     Count,
     Increments,
     Level,
-    placed,
-    placed_sketches,
-    unpack,
+    locate_counters,
+    locate_sketches,
+    unpack_chunk,
     unpack_sketches,
 )
 
@@ -55,7 +55,7 @@ class CounterStore:
 
     def __init__(self, client: redis.Redis) -> None:
         self._client = client
-        self._count = Script(client, _COUNT)
+        self._parse_count = Script(client, _COUNT)
 
     def count(
         self,
@@ -68,13 +68,13 @@ class CounterStore:
 
         Idempotent for the same `write`. Raises StoreUnavailable.
         """
-        counting = (*chunk_commands(store.BUCKETS, placed(increments)), *_total_commands(totals), *besides)
+        counting = (*increment_chunks(store.BUCKETS, locate_counters(increments)), *_total_commands(totals), *besides)
         with store.translated():
-            self._count(store.WRITERS + write.writer, write.number, orjson.dumps(counting))
+            self._parse_count(store.WRITERS + write.writer, write.number, orjson.dumps(counting))
 
     def chunks(self, wanted: Sequence[Chunk]) -> dict[Chunk, Sequence[int]]:
         """Read whole chunks in one round trip. Raises StoreUnavailable."""
-        return self._read(store.BUCKETS, wanted, unpack)
+        return self._read(store.BUCKETS, wanted, unpack_chunk)
 
     def sketches(self, wanted: Sequence[Chunk]) -> dict[Chunk, Sequence[int]]:
         """Read whole chunks of latency sketches in one round trip. Raises StoreUnavailable."""
@@ -85,7 +85,7 @@ class CounterStore:
     ) -> dict[Chunk, Sequence[int]]:
         pipe = self._client.pipeline(transaction=False)
         for chunk in wanted:
-            get_bytes(pipe, chunk_key(kind, chunk))
+            get_bytes(pipe, make_chunk_key(kind, chunk))
         return {chunk: unpack(raw, chunk.level) for chunk, raw in zip(wanted, entries.answers(pipe), strict=True)}
 
     def totals(self) -> dict[str, int]:
@@ -107,39 +107,43 @@ class CounterStore:
         return decode_recent(entries.answer(self._client, "LRANGE", key, 0, limit - 1))
 
 
-def ended(checks: Sequence[Check], duplicates: int, deadline: float) -> list[Command]:
+def count_ended(checks: Sequence[Check], duplicates: int, deadline: float) -> list[Command]:
     """Return the Redis commands that count newly ended checks: about 30, whatever the batch size."""
-    buckets, sketches, legs, totals = aggregate(checks, deadline)
+    buckets, sketches, legs, totals = aggregate_batch(checks, deadline)
     if duplicates:
         totals["duplicates"] += duplicates
     return [
-        *chunk_commands(store.BUCKETS, placed(buckets)),
-        *chunk_commands(store.SKETCHES, placed_sketches(sketches)),
+        *increment_chunks(store.BUCKETS, locate_counters(buckets)),
+        *increment_chunks(store.SKETCHES, locate_sketches(sketches)),
         *_leg_commands(legs),
         *_total_commands(totals),
         *_recent_commands(checks),
     ]
 
 
-def accepted(checks: Iterable[Check]) -> list[Command]:
-    """Return the Redis commands that count accepted checks. The chunks get their expiry later, from `ended`."""
+def count_accepted(checks: Iterable[Check]) -> list[Command]:
+    """Return the Redis commands that count accepted checks. The chunks get their expiry later, from `count_ended`."""
     seconds = groupby([check.trail[0] // 1_000_000 for check in checks])
-    return [command for second, same in seconds for command in _accepted(second, len(list(same)))]
+    return [command for second, group in seconds for command in _count_accepted_in_second(second, len(list(group)))]
 
 
 @lru_cache(maxsize=256)
-def _accepted(second: int, count: int) -> list[Command]:
-    chunks = placed({second: {Count.ACCEPTED: count}}).items()
-    grown = [command for chunk, places in chunks for command in grow(chunk_key(store.BUCKETS, chunk), places)]
-    return [*grown, *_total_commands({"accepted": count})]
+def _count_accepted_in_second(second: int, count: int) -> list[Command]:
+    chunks = locate_counters({second: {Count.ACCEPTED: count}}).items()
+    commands = [
+        command
+        for chunk, offsets in chunks
+        for command in increment_counters(make_chunk_key(store.BUCKETS, chunk), offsets)
+    ]
+    return [*commands, *_total_commands({"accepted": count})]
 
 
-def ask_chunk(pipe: Pipeline, chunk: Chunk) -> None:
+def queue_chunk_read(pipe: Pipeline, chunk: Chunk) -> None:
     """Queue the read of a chunk on a pipeline. Decode the reply with `unpack`."""
-    get_bytes(pipe, chunk_key(store.BUCKETS, chunk))
+    get_bytes(pipe, make_chunk_key(store.BUCKETS, chunk))
 
 
-def ask_legs(pipe: Pipeline, minute: int) -> None:
+def queue_legs_read(pipe: Pipeline, minute: int) -> None:
     """Queue the read of a minute's per-hop sketches on a pipeline. Decode the reply with `unpack_legs`."""
     get_bytes(pipe, f"{store.LEGS}{minute}")
 
@@ -148,7 +152,7 @@ def unpack_legs(raw: bytes | None) -> list[int]:
     """Decode the latency sketches of the four legs into one concatenated list."""
     size = len(LEGS) * BUCKETS * 4
     data = (raw or b"").ljust(size, b"\0")[:size]
-    return [int.from_bytes(data[place : place + 4], "big") for place in range(0, len(data), 4)]
+    return [int.from_bytes(data[offset : offset + 4], "big") for offset in range(0, len(data), 4)]
 
 
 def decode_recent(found: Iterable[str] | None) -> list[Check]:
@@ -159,7 +163,7 @@ def decode_recent(found: Iterable[str] | None) -> list[Check]:
 
 def decode_totals(found: Mapping[str, str] | None) -> dict[str, int]:
     """Decode the hash of all-time totals."""
-    return dict(entries.decoded(store.TOTALS, (found or {}).items(), lambda entry: (entry[0], _count(entry[1]))))
+    return dict(entries.decoded(store.TOTALS, (found or {}).items(), lambda entry: (entry[0], _parse_count(entry[1]))))
 
 
 def decode_second(text: str | None) -> int | None:
@@ -167,15 +171,15 @@ def decode_second(text: str | None) -> int | None:
     return entries.first(store.WATCHED_SINCE, text, lambda text: int(entries.moment(int(text))))
 
 
-def _count(text: str) -> int:
+def _parse_count(text: str) -> int:
     if not -(2**63) <= (count := int(text)) < 2**63:
         raise ValueError("not a count")
     return count
 
 
 def _leg_commands(legs: Mapping[int, Mapping[int, int]]) -> Iterable[Command]:
-    for minute, places in legs.items():
-        yield from grow(f"{store.LEGS}{minute}", places)
+    for minute, offsets in legs.items():
+        yield from increment_counters(f"{store.LEGS}{minute}", offsets)
         yield "EXPIREAT", f"{store.LEGS}{minute}", minute * 60 + LEGS_KEPT
 
 
@@ -190,4 +194,4 @@ def _recent_commands(checks: Sequence[Check]) -> Iterable[Command]:
     for status in (Status.UNAVAILABLE, Status.AVAILABLE, Status.UNANSWERED):
         lists[f"{store.RECENT}:{status}"] = [check for check in newest if check.status is status][-RECENT:]
     for key, added in lists.items():
-        yield from push(key, [encode_check(check) for check in added], RECENT)
+        yield from push_items(key, [encode_check(check) for check in added], RECENT)

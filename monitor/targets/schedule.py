@@ -13,7 +13,7 @@ from comun.store.outbox import Outbox
 from comun.store.retry import Loop
 from comun.store.target_calls import TargetCalls
 from monitor.lease import Lease
-from monitor.observability.timetable import Timetable, in_flight_limit
+from monitor.targets.timetable import Timetable, compute_in_flight_limit
 
 log = logging.getLogger(__name__)
 TICK = 0.1  # minimum seconds between two writes of the target scheduler; the checks due meanwhile share one
@@ -61,38 +61,38 @@ class TargetScheduler:
         self._calls = TargetCalls(client)
         self._timetable: Timetable | None = None  # made when this process first leads
         self._sent: dict[str, list[str]] = {target.key: [] for target in targets}  # ids not known to be answered
-        self._asked_at = clock()
+        self._polled_at = clock()
 
     def start(self) -> Loop | None:
         """Start the background thread, unless there are no targets."""
-        return Loop("target-scheduler", self.ask, self._pause).start() if self._targets else None
+        return Loop("target-scheduler", self.ask, self._compute_pause).start() if self._targets else None
 
     def ask(self) -> None:
         """Accept one check of each target that is due, in one write. Raises SuiteError if that fails."""
-        now = self._asked_at = self._clock()
+        now = self._polled_at = self._clock()
         if not self._lease.held or self._is_paused():
             return
         self._timetable = self._timetable or Timetable(self._targets, now)
         due = self._timetable.take(now)
         heartbeats = [target for target in due if isinstance(target.probe, Heartbeat)]
         probed = [target for target in due if not isinstance(target.probe, Heartbeat)]
-        keys = [target.key for target in self._with_room(probed + self._calls.visit(heartbeats))]
+        keys = [target.key for target in self._drop_saturated(probed + self._calls.visit(heartbeats))]
         for key, check_id in zip(keys, self._accept(keys), strict=True):
             self._sent[key].append(check_id)
 
-    def _pause(self) -> float:
+    def _compute_pause(self) -> float:
         next_due = self._timetable.next if self._timetable else 0.0
-        return max(0.0, max(next_due, self._asked_at + TICK) - self._clock())
+        return max(0.0, max(next_due, self._polled_at + TICK) - self._clock())
 
     def _is_paused(self) -> bool:
         """Tell whether the suite is shutting down. A check left unfinished would count as late at the next start."""
         with store.translated():
             return bool(self._client.exists(store.SCHEDULE_PAUSED))
 
-    def _with_room(self, targets: Sequence[Target]) -> list[Target]:
+    def _drop_saturated(self, targets: Sequence[Target]) -> list[Target]:
         """Leave out the targets with too many unanswered checks, which would pile up while a worker is down."""
         sent = [check_id for target in targets for check_id in self._sent[target.key]]
         unanswered = set(self._outbox.without_result(self._outbox.in_flight(sent)))
         for target in targets:
             self._sent[target.key] = [check_id for check_id in self._sent[target.key] if check_id in unanswered]
-        return [target for target in targets if len(self._sent[target.key]) < in_flight_limit(target)]
+        return [target for target in targets if len(self._sent[target.key]) < compute_in_flight_limit(target)]

@@ -17,17 +17,18 @@ from comun.incidents import Incident
 from comun.messages import Check
 from comun.store import RUN, Command, entries
 from comun.store.script import Script
-from monitor.observability import incidents, target_buckets
-from monitor.observability.counter_commands import chunk_key, decode_check, push
-from monitor.observability.journal import Journal, decode_receptor
-from monitor.observability.state_codec import decode_incident, decode_state, encode
-from monitor.observability.target_counters import prefix, total_field
-from monitor.observability.target_state import TargetState
-from monitor.observability.time_buckets import chunks_of, cover
+from monitor.counters import named_layout
+from monitor.counters.commands import decode_check, make_chunk_key, push_items
+from monitor.counters.named import make_key_prefix, make_total_field
+from monitor.counters.time_buckets import cover_range, list_chunks
+from monitor.targets.codec import decode_incident, decode_state, encode_state
+from monitor.targets.events import rebuild_incidents
+from monitor.targets.journal import Journal, decode_receptor
+from monitor.targets.state import TargetState
 
-KEPT = 1_000  # closed incidents of all targets together, and of the call center
-KEPT_PER_TARGET = 50  # closed incidents of each named target, however many the others have
-ANSWERS_AT_ONCE = 5_000
+MAX_INCIDENTS = 1_000  # closed incidents of all targets together, and of the call center
+MAX_INCIDENTS_PER_TARGET = 50  # closed incidents of each named target, however many the others have
+ANSWERS_PER_POLL = 5_000
 
 # Compare-and-set. Arguments: the revision key, its expected and new values, the commands. Returns whether they ran.
 _COMMIT = f"""{RUN}
@@ -92,7 +93,7 @@ class TargetStore:
         if receptor.checked or receptor.status is None:
             return receptor, []
         down = (receptor.status, receptor.since / 1e6) if receptor.label == "down" else None
-        rebuilt = incidents.from_flips(Journal(self._client).events(), down)
+        rebuilt = rebuild_incidents(Journal(self._client).events(), down)
         latest = rebuilt[-1] if rebuilt else None
         checked = max(receptor.since, requested_at(receptor.last) if receptor.last else 0)
         receptor = replace(receptor, checked=checked, incident=latest, incidents=len(rebuilt))
@@ -100,10 +101,10 @@ class TargetStore:
 
     def answers(self) -> tuple[list[Check], int]:
         """Read the oldest waiting answers. Also return the number of entries, unreadable ones included."""
-        stored = entries.answer(self._client, "LRANGE", store.TARGET_ANSWERS, 0, ANSWERS_AT_ONCE - 1) or []
+        stored = entries.answer(self._client, "LRANGE", store.TARGET_ANSWERS, 0, ANSWERS_PER_POLL - 1) or []
         return entries.decoded(store.TARGET_ANSWERS, stored, decode_check), len(stored)
 
-    def closed(self, key: str | None = None, limit: int = KEPT) -> list[Incident]:
+    def closed(self, key: str | None = None, limit: int = MAX_INCIDENTS) -> list[Incident]:
         """Read the closed incidents of one target's list, or of the shared one, latest recovery first."""
         name = store.INCIDENTS if key is None else _incidents_key(key)
         stored = entries.answer(self._client, "LRANGE", name, 0, limit - 1)
@@ -123,7 +124,7 @@ class TargetStore:
         Nothing is written, and False is returned, if anything was committed since `revision` was read. A repeated call
         or a second leader therefore never opens an incident or queues an alert twice.
         """
-        texts = {key: encode(state) for key, state in states.items()}
+        texts = {key: encode_state(state) for key, state in states.items()}
         commands: list[Command] = [
             ("SET", store.RECEPTOR, text) if key == DEFAULT_KEY else ("HSET", store.TARGET_STATES, key, text)
             for key, text in texts.items()
@@ -144,15 +145,19 @@ class TargetStore:
 
     def forget(self, revision: str, keys: Iterable[str], now: float) -> None:
         """Delete everything that is stored about these named targets."""
-        day = target_buckets.DAY
-        days = chunks_of(cover(max(0, int(now) - day.kept), int(now) + 1, int(now), [day]))
+        day = named_layout.DAY
+        days = list_chunks(cover_range(max(0, int(now) - day.kept), int(now) + 1, int(now), [day]))
         commands: list[Command] = []
         for key in keys:
             commands += (
                 ("HDEL", store.TARGET_STATES, key),
-                ("HDEL", store.TARGET_TOTALS, *(total_field(key, counter) for counter in target_buckets.COLUMNS)),
+                ("HDEL", store.TARGET_TOTALS, *(make_total_field(key, counter) for counter in named_layout.COLUMNS)),
                 ("HDEL", store.TARGET_CALLS, *(f"{key}:{name}" for name in ("called", "since", "seen"))),
-                ("DEL", _incidents_key(key), *(chunk_key(prefix(key), chunk) for chunk in days)),  # the rest expires
+                (
+                    "DEL",
+                    _incidents_key(key),
+                    *(make_chunk_key(make_key_prefix(key), chunk) for chunk in days),
+                ),  # the rest expires
             )
         self.commit(revision, {}, besides=commands)
         with self._lock:
@@ -160,14 +165,16 @@ class TargetStore:
 
 
 def _incidents_key(key: str) -> str:
-    return f"{prefix(key)}incidents"
+    return f"{make_key_prefix(key)}incidents"
 
 
 def _incident_commands(closed: Iterable[tuple[str, Incident]]) -> Iterable[Command]:
     shared, by_key = [], defaultdict(list)
     for key, incident in closed:
-        shared.append(text := encode(incident))
+        shared.append(text := encode_state(incident))
         by_key[key].append(text)
-    yield from push(store.INCIDENTS, shared, KEPT)
+    yield from push_items(store.INCIDENTS, shared, MAX_INCIDENTS)
     for key, texts in by_key.items():
-        yield from push(_incidents_key(key), texts, KEPT if key == DEFAULT_KEY else KEPT_PER_TARGET)
+        yield from push_items(
+            _incidents_key(key), texts, MAX_INCIDENTS if key == DEFAULT_KEY else MAX_INCIDENTS_PER_TARGET
+        )

@@ -11,17 +11,17 @@ from comun.ids import DEFAULT_KEY, key_of, requested_at
 from comun.messages import DEADLINE, Check
 from comun.store import UNNUMBERED, Command, Write, Writer
 from comun.store.retry import Loop
-from monitor.observability import target_counters
-from monitor.observability.counter_store import CounterStore, accepted, ended
-from monitor.observability.target_counters import TargetIncrements
-from monitor.observability.time_buckets import Count, Increments
+from monitor.counters import named as target_counters
+from monitor.counters.call_center import CounterStore, count_accepted, count_ended
+from monitor.counters.named import TargetIncrements
+from monitor.counters.time_buckets import Count, Increments
 
 PERIOD = 0.5  # seconds between flushes; a killed process loses its unflushed counts
-LONGEST = 3_600  # seconds of counts kept while the broker is unavailable
-MOST_NAMED = 10_000  # counters of named targets kept meanwhile, each for one minute
+MAX_BUFFERED_SECONDS = 3_600  # seconds of counts kept while the broker is unavailable
+MAX_NAMED_COUNTERS = 10_000  # counters of named targets kept meanwhile, each for one minute
 _REASONS: dict[type[SuiteError], Count] = {Overloaded: Count.OVERLOADED, StoreUnavailable: Count.UNCONFIRMED}
 
-Counted = tuple[Write, Increments, Mapping[str, int], TargetIncrements]
+PendingWrite = tuple[Write, Increments, Mapping[str, int], TargetIncrements]
 
 
 class CountBuffer:
@@ -31,13 +31,13 @@ class CountBuffer:
     """
 
     def __init__(self, figures: CounterStore) -> None:
-        self._figures = figures
+        self._counters = figures
         self._writer = Writer()
         self._increments: Increments = {}
         self._totals: Counter[str] = Counter()
         self._named: TargetIncrements = Counter()
-        self._instead: deque[Counted] = deque()  # each applies only if the intake's write with that id did not
-        self._tried: Counted | None = None
+        self._conditional: deque[PendingWrite] = deque()  # each applies only if the intake's write with that id did not
+        self._unconfirmed: PendingWrite | None = None
         self._lock = threading.Lock()
         self._writing = threading.Lock()
 
@@ -56,59 +56,59 @@ class CountBuffer:
         named = named or Counter()
         with self._lock:
             if unless.number:
-                self._instead.append((unless, increments, totals, named))
-                if len(self._instead) <= LONGEST:
+                self._conditional.append((unless, increments, totals, named))
+                if len(self._conditional) <= MAX_BUFFERED_SECONDS:
                     return
-                _, increments, totals, named = self._instead.popleft()
+                _, increments, totals, named = self._conditional.popleft()
             self._named.update(named)
-            while len(self._named) > MOST_NAMED:
+            while len(self._named) > MAX_NAMED_COUNTERS:
                 del self._named[next(iter(self._named))]
             self._totals.update(totals)
             for second, counters in increments.items():
                 buffered = self._increments.setdefault(second, {})
                 for counter, count in counters.items():
                     buffered[counter] = buffered.get(counter, 0) + count
-            while len(self._increments) > LONGEST:
+            while len(self._increments) > MAX_BUFFERED_SECONDS:
                 del self._increments[min(self._increments)]
 
     def flush(self) -> None:
         """Write the buffered counts. Raises StoreUnavailable, and keeps them for the next flush."""
         with self._writing:
-            while (tried := self._tried or self._try_next()) is not None:
-                write, increments, totals, named = tried
-                self._figures.count(increments, totals, write, target_counters.counting(named))
-                self._tried = None
+            while (pending := self._unconfirmed or self._take_next_write()) is not None:
+                write, increments, totals, named = pending
+                self._counters.count(increments, totals, write, target_counters.build_count_commands(named))
+                self._unconfirmed = None
 
-    def _try_next(self) -> Counted | None:
+    def _take_next_write(self) -> PendingWrite | None:
         with self._lock:
-            if self._instead:
-                self._tried = self._instead.popleft()
+            if self._conditional:
+                self._unconfirmed = self._conditional.popleft()
             elif self._totals or self._named:
-                self._tried = (self._writer.next(), self._increments, self._totals, self._named)
+                self._unconfirmed = (self._writer.next(), self._increments, self._totals, self._named)
                 self._increments, self._totals, self._named = {}, Counter(), Counter()
-        return self._tried
+        return self._unconfirmed
 
 
 class Tally:
     """The implementation of `monitor.results.Counting`. A background thread flushes its buffer."""
 
-    accepted = staticmethod(accepted)
+    accepted = staticmethod(count_accepted)
 
     def __init__(self, figures: CounterStore, deadline: float = DEADLINE, targets: Targets | None = None) -> None:
         """`deadline` is the number of seconds after which an answer counts as late.
 
-        Only with `targets` can a named target's check be accepted, so only then does `accepted` examine each id.
+        Only with `targets` can a named target's check be accepted, so only then does `count_accepted` examine each id.
         """
         self.counts = CountBuffer(figures)
         self._deadline = deadline
         self._loop = Loop("tally", self.counts.flush, lambda: PERIOD)
         if targets:
-            self.accepted = _accepted_by_target
+            self.accepted = _count_accepted_by_target
 
     def ended(self, checks: Sequence[Check], duplicates: int) -> list[Command]:
-        default, named = _split(checks)
-        commands = ended(default, duplicates, self._deadline)
-        return commands + target_counters.ended(named, self._deadline) if named else commands
+        default, named = _split_by_layout(checks)
+        commands = count_ended(default, duplicates, self._deadline)
+        return commands + target_counters.count_ended(named, self._deadline) if named else commands
 
     def refused(self, ids: Iterable[str], why: BaseException, *, unless: Write = UNNUMBERED) -> None:
         """Count checks refused with a 503, by request second. Works while the broker is unavailable."""
@@ -141,12 +141,12 @@ class Tally:
         self._loop.start()  # started lazily, by the first count
 
 
-def _accepted_by_target(checks: Iterable[Check]) -> list[Command]:
-    default, named = _split(list(checks))
-    return accepted(default) + target_counters.accepted(named) if named else accepted(default)
+def _count_accepted_by_target(checks: Iterable[Check]) -> list[Command]:
+    default, named = _split_by_layout(list(checks))
+    return count_accepted(default) + target_counters.count_accepted(named) if named else count_accepted(default)
 
 
-def _split(checks: Sequence[Check]) -> tuple[Sequence[Check], Sequence[Check]]:
+def _split_by_layout(checks: Sequence[Check]) -> tuple[Sequence[Check], Sequence[Check]]:
     """Return the call center's checks and the named targets' checks."""
     named = [check for check in checks if key_of(check.id)]
     return [check for check in checks if not key_of(check.id)] if named else checks, named

@@ -10,87 +10,87 @@ from comun.ids import parse_id
 from comun.incidents import Incident
 from comun.messages import Status
 from comun.store import entries
-from monitor.observability.target_state import OUTCOMES_KEPT, TargetState
+from monitor.targets.state import OUTCOMES_KEPT, TargetState
 
 
-def encode(value: TargetState | Incident) -> str:
-    return json.dumps(_plain(value), separators=(",", ":"))
+def encode_state(value: TargetState | Incident) -> str:
+    return json.dumps(_to_json(value), separators=(",", ":"))
 
 
 def decode_state(text: str) -> TargetState:
     """Decode a state. Fields that an earlier release did not store get their defaults."""
     values = json.loads(text)
     status = values.pop("status")
-    return TargetState(None if status is None else Status(status), **_checked(values, _STATE))
+    return TargetState(None if status is None else Status(status), **_parse_fields(values, _STATE))
 
 
 def decode_incident(text: str) -> Incident:
-    return _incident(json.loads(text))
+    return _parse_incident(json.loads(text))
 
 
-def _plain(value: object) -> object:
+def _to_json(value: object) -> object:
     if isinstance(value, TargetState | Incident):
         values = ((field, getattr(value, field.name)) for field in fields(value))
-        return {field.name: _plain(item) for field, item in values if field.name == "status" or item != field.default}
+        return {field.name: _to_json(item) for field, item in values if field.name == "status" or item != field.default}
     return value.packed if isinstance(value, causes.Cause) else value
 
 
-def _checked(values: dict[str, Any], checks: dict[str, Callable[[Any], object]]) -> dict[str, Any]:
+def _parse_fields(values: dict[str, Any], checks: dict[str, Callable[[Any], object]]) -> dict[str, Any]:
     return {name: checks[name](value) for name, value in values.items()}
 
 
-def _incident(values: dict[str, Any]) -> Incident:
-    return Incident(**_checked(values, _INCIDENT))
+def _parse_incident(values: dict[str, Any]) -> Incident:
+    return Incident(**_parse_fields(values, _INCIDENT))
 
 
-def _count(value: object) -> int:
+def _parse_count(value: object) -> int:
     if type(value) is not int or not 0 <= value < 2**63:
         raise ValueError("not a count")
     return value
 
 
-def _microseconds(value: object) -> int:
-    entries.moment((count := _count(value)) / 1_000_000)
+def _parse_microseconds(value: object) -> int:
+    entries.moment((count := _parse_count(value)) / 1_000_000)
     return count
 
 
-def _flag(value: object) -> bool:
+def _parse_flag(value: object) -> bool:
     if not isinstance(value, bool):
         raise TypeError("not a boolean")
     return value
 
 
-def _id(value: object) -> str:
+def _parse_id(value: object) -> str:
     return "" if value == "" else parse_id(value)
 
 
-def _outcomes(value: str) -> str:
+def _parse_outcomes(value: str) -> str:
     if value.strip("01") or len(value) > OUTCOMES_KEPT:
         raise ValueError("not outcomes")
     return value
 
 
-def _failure(value: int) -> Status:
+def _parse_failure(value: int) -> Status:
     if Status(value) not in (Status.UNAVAILABLE, Status.UNANSWERED):
         raise ValueError("not a failure")
     return Status(value)
 
 
 _STATE: dict[str, Callable[[Any], object]] = {
-    **dict.fromkeys(("since", "against_since", "checked", "failed"), _microseconds),
-    **dict.fromkeys(("against", "failing", "incidents", "latency", "unobserved", "against_unobserved"), _count),
-    **dict.fromkeys(("last", "overdue"), _id),
+    **dict.fromkeys(("since", "against_since", "checked", "failed"), _parse_microseconds),
+    **dict.fromkeys(("against", "failing", "incidents", "latency", "unobserved", "against_unobserved"), _parse_count),
+    **dict.fromkeys(("last", "overdue"), _parse_id),
     "said": entries.moment,
-    "outcomes": _outcomes,
+    "outcomes": _parse_outcomes,
     "cause": causes.unpack,
-    "incident": _incident,
+    "incident": _parse_incident,
 }
 _INCIDENT: dict[str, Callable[[Any], object]] = {
     **dict.fromkeys(
         ("first_failure", "detected", "recovered", "closed", "unobserved", "uptime_before"), entries.moment
     ),
     "target": entries.text,
-    "status": _failure,
-    "was_up": _flag,
+    "status": _parse_failure,
+    "was_up": _parse_flag,
     "cause": causes.unpack,
 }

@@ -9,35 +9,37 @@ from comun import store
 from comun.ids import key_of
 from comun.messages import Check, Status
 from comun.store import Command, entries
-from monitor.observability import target_buckets
-from monitor.observability.counter_commands import (
-    chunk_commands,
-    chunk_key,
+from monitor.counters import named_layout
+from monitor.counters.commands import (
     decode_check,
     encode_check,
     get_bytes,
-    push,
+    increment_chunks,
+    make_chunk_key,
+    push_items,
 )
-from monitor.observability.time_buckets import Chunk, Count
+from monitor.counters.time_buckets import Chunk, Count
 
 RECENT = 20  # checks kept per target, and as many failed ones
-FORGOTTEN = 30 * 86_400  # seconds after its last answer at which a removed target's data is deleted
-BACKLOG = 50_000  # answers that may wait for the watcher: eight minutes of 1,000 targets at 10 s
+RETENTION = 30 * 86_400  # seconds after its last answer at which a removed target's data is deleted
+MAX_BACKLOG = 50_000  # answers that may wait for the watcher: eight minutes of 1,000 targets at 10 s
 
 TargetIncrements = Counter[tuple[str, int, Count]]  # (target key, epoch second, counter) → increment
 
 
-def prefix(key: str) -> str:
+def make_key_prefix(key: str) -> str:
     """Return the start of a target's own keys in the store. The call center has only its incidents there."""
     return f"{store.TARGET_DATA}{key or 'default'}:"
 
 
-def accepted(checks: Iterable[Check]) -> list[Command]:
+def count_accepted(checks: Iterable[Check]) -> list[Command]:
     """Return the Redis commands that count accepted checks of named targets."""
-    return counting(Counter((key_of(check.id), check.trail[0] // 1_000_000, Count.ACCEPTED) for check in checks))
+    return build_count_commands(
+        Counter((key_of(check.id), check.trail[0] // 1_000_000, Count.ACCEPTED) for check in checks)
+    )
 
 
-def ended(checks: Sequence[Check], deadline: float) -> list[Command]:
+def count_ended(checks: Sequence[Check], deadline: float) -> list[Command]:
     """Return the Redis commands that count newly ended checks of named targets and queue them for the watcher."""
     increments: TargetIncrements = Counter()
     lists: dict[str, list[str]] = defaultdict(list)
@@ -45,34 +47,34 @@ def ended(checks: Sequence[Check], deadline: float) -> list[Command]:
     for check in sorted(checks, key=lambda check: check.id):
         key, second, entry = key_of(check.id), check.trail[0] // 1_000_000, encode_check(check)
         increments[key, second, Count(check.status or 0)] += 1
-        lists[f"{prefix(key)}recent"].append(entry)
+        lists[f"{make_key_prefix(key)}recent"].append(entry)
         if check.status is not Status.AVAILABLE:
-            lists[f"{prefix(key)}failed"].append(entry)
+            lists[f"{make_key_prefix(key)}failed"].append(entry)
         if check.status is not Status.UNANSWERED:
             answers.append(entry)
             if check.trail[-1] - check.trail[0] > deadline * 1e6:
                 increments[key, second, Count.LATE] += 1
-    commands = counting(increments)
+    commands = build_count_commands(increments)
     for name, added in lists.items():
-        commands += (*push(name, added[-RECENT:], RECENT), ("EXPIRE", name, FORGOTTEN))
+        commands += (*push_items(name, added[-RECENT:], RECENT), ("EXPIRE", name, RETENTION))
     # A full backlog drops the newest answers, because the watcher removes those it has read by position.
-    return [*commands, *push(store.TARGET_ANSWERS, answers, BACKLOG, "RPUSH")]
+    return [*commands, *push_items(store.TARGET_ANSWERS, answers, MAX_BACKLOG, "RPUSH")]
 
 
-def counting(increments: TargetIncrements) -> list[Command]:
+def build_count_commands(increments: TargetIncrements) -> list[Command]:
     """Return the Redis commands that add increments to the targets' buckets and totals."""
     by_target: dict[str, dict[int, dict[int, int]]] = defaultdict(lambda: defaultdict(dict))
     totals: Counter[str] = Counter()
     for (key, second, counter), count in increments.items():
         by_target[key][second][counter] = count
-        totals[total_field(key, counter)] += count
+        totals[make_total_field(key, counter)] += count
     commands: list[Command] = [("HINCRBY", store.TARGET_TOTALS, field, str(count)) for field, count in totals.items()]
     for key, seconds in by_target.items():
-        commands += chunk_commands(prefix(key), target_buckets.placed(seconds))
+        commands += increment_chunks(make_key_prefix(key), named_layout.locate_named_counters(seconds))
     return commands
 
 
-def total_field(key: str, counter: Count) -> str:
+def make_total_field(key: str, counter: Count) -> str:
     """Return the field of a target's all-time total in TARGET_TOTALS."""
     return f"{key}:{counter.name.lower()}"
 
@@ -88,25 +90,27 @@ class TargetCounters:
         pipe = self._client.pipeline(transaction=False)
         for key in keys:
             for chunk in wanted:
-                get_bytes(pipe, chunk_key(prefix(key), chunk))
+                get_bytes(pipe, make_chunk_key(make_key_prefix(key), chunk))
         replies = iter(entries.answers(pipe))
-        return ({chunk: target_buckets.unpack(next(replies), chunk.level) for chunk in wanted} for _key in keys)
+        return (
+            {chunk: named_layout.unpack_named_chunk(next(replies), chunk.level) for chunk in wanted} for _key in keys
+        )
 
     def recent(self, key: str, limit: int = RECENT, status: Status | None = None) -> list[Check]:
         """Read a target's most recently ended checks, newest request first."""
-        name = prefix(key) + ("recent" if status in (None, Status.AVAILABLE) else "failed")
+        name = make_key_prefix(key) + ("recent" if status in (None, Status.AVAILABLE) else "failed")
         stored = entries.answer(self._client, "LRANGE", name, 0, RECENT - 1)
         checks = entries.decoded(store.TARGET_DATA, stored or (), decode_check)
         selected = (check for check in checks if status in (None, check.status))
         return sorted(selected, key=lambda check: check.id, reverse=True)[:limit]
 
     def totals(self) -> Mapping[str, int]:
-        """Read the all-time totals of all named targets, by `total_field`."""
+        """Read the all-time totals of all named targets, by `make_total_field`."""
         stored = entries.answer(self._client, "HGETALL", store.TARGET_TOTALS) or {}
-        return dict(entries.decoded(store.TARGET_TOTALS, stored.items(), _total))
+        return dict(entries.decoded(store.TARGET_TOTALS, stored.items(), _decode_total))
 
 
-def _total(entry: tuple[str, str]) -> tuple[str, int]:
+def _decode_total(entry: tuple[str, str]) -> tuple[str, int]:
     if not 0 <= (count := int(entry[1])) < 2**63:
         raise ValueError("not a count")
     return entry[0], count

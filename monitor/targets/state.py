@@ -74,7 +74,7 @@ class TargetState:
         return "down" if self.is_down else "up"
 
 
-def take(
+def apply_check(
     state: TargetState, check: Check, thresholds: Thresholds, longest_gap: float = inf
 ) -> tuple[TargetState, list[Flip]]:
     """Apply one ended or overdue check. Return the new state and the flip, if there is one.
@@ -85,7 +85,7 @@ def take(
     status = check.status or Status.UNAVAILABLE
     at = check.trail[0 if status is Status.UNANSWERED else -1]
     is_success = status is Status.AVAILABLE
-    state = _with_answer(_with_gap(state, check, at, longest_gap), check, at)
+    state = _record_answer(_add_gap(state, check, at, longest_gap), check, at)
     if state.status is None or (state.is_unconfirmed and state.failing == 1):
         state = replace(state, status=status, since=at, unobserved=0, against_unobserved=0)
     if is_success != state.is_down:
@@ -109,7 +109,7 @@ def take(
     ]
 
 
-def follow_named(
+def apply_named_answers(
     state: TargetState, answers: Iterable[Check], thresholds: Thresholds, longest_gap: float
 ) -> tuple[TargetState, list[Flip]]:
     """Apply a named target's answers in arrival order. Return the new state and any flips.
@@ -128,12 +128,14 @@ def follow_named(
         is_overtaken = bool(state.last) and 0 < requested_at(state.last) - check.trail[0] <= longest_gap * 1e6
         if is_overtaken and (check.status is Status.AVAILABLE) == bool(state.failing):
             continue
-        state, flip = take(state if is_overtaken else replace(state, last=check.id), check, thresholds, longest_gap)
+        state, flip = apply_check(
+            state if is_overtaken else replace(state, last=check.id), check, thresholds, longest_gap
+        )
         flips += flip
     return state, flips
 
 
-def with_flip(state: TargetState, target: str, flip: Flip, now: float) -> TargetState:
+def apply_flip(state: TargetState, target: str, flip: Flip, now: float) -> TargetState:
     """Open or close the target's incident. `now` is the moment of the decision, in epoch seconds."""
     at, previous, unobserved = flip.at / 1e6, state.incident, flip.unobserved / 1e6
     is_measured = previous is not None and previous.detected is not None
@@ -150,7 +152,7 @@ def with_flip(state: TargetState, target: str, flip: Flip, now: float) -> Target
     return replace(state, incident=opened, incidents=state.incidents + 1)
 
 
-def with_pauses(state: TargetState) -> TargetState:
+def update_unobserved(state: TargetState) -> TargetState:
     """Bring the unobserved time of the open incident up to date."""
     incident, seconds = state.incident, state.unobserved / 1e6
     if incident and incident.is_open and incident.detected is not None and incident.unobserved != seconds:
@@ -158,7 +160,7 @@ def with_pauses(state: TargetState) -> TargetState:
     return state
 
 
-def _with_gap(state: TargetState, check: Check, at: int, longest_gap: float) -> TargetState:
+def _add_gap(state: TargetState, check: Check, at: int, longest_gap: float) -> TargetState:
     # While the call center is silent, a waiting check is an observation: it shows that there is no answer yet.
     gap = (check.trail[0] if state.status is Status.UNANSWERED else at) - state.checked
     if not state.checked or gap <= longest_gap * 1e6:
@@ -168,7 +170,7 @@ def _with_gap(state: TargetState, check: Check, at: int, longest_gap: float) -> 
     return replace(state, unobserved=state.unobserved + gap)
 
 
-def _with_answer(state: TargetState, check: Check, at: int) -> TargetState:
+def _record_answer(state: TargetState, check: Check, at: int) -> TargetState:
     is_success, is_answer = check.status is Status.AVAILABLE, check.status is not Status.UNANSWERED
     return replace(
         state,

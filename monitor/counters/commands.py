@@ -1,0 +1,57 @@
+"""Redis commands and encodings that the counters of the call center and of the named targets share."""
+
+from collections.abc import Iterable, Mapping
+
+from redis.client import NEVER_DECODE, Pipeline
+
+from comun.ids import parse_id
+from comun.messages import Check
+from comun.store import Command
+from monitor.counters.time_buckets import Chunk, ChunkIncrements
+from monitor.results import decode_result, encode_result
+
+COUNTERS_PER_COMMAND = 500  # counters per BITFIELD command; Lua's stack holds 8,000 values
+ITEMS_PER_COMMAND = 1_000  # list entries per command, for the same reason
+
+
+def make_chunk_key(prefix: str, chunk: Chunk) -> str:
+    return f"{prefix}{chunk.level.letter}:{chunk.number}"
+
+
+def increment_chunks(prefix: str, counters: ChunkIncrements) -> Iterable[Command]:
+    """Yield the commands that increment chunks and set their expiry."""
+    for chunk, offsets in counters.items():
+        yield from increment_counters(make_chunk_key(prefix, chunk), offsets)
+        yield "EXPIREAT", make_chunk_key(prefix, chunk), chunk.expires
+
+
+def increment_counters(key: str, places: Mapping[int, int]) -> Iterable[Command]:
+    """Yield the commands that increment a string's 32-bit counters, by offset."""
+    items = list(places.items())
+    for first in range(0, len(items), COUNTERS_PER_COMMAND):
+        operations: list[str | int] = []
+        for offset, count in items[first : first + COUNTERS_PER_COMMAND]:
+            operations += ("INCRBY", "u32", f"#{offset}", str(count))
+        yield "BITFIELD", key, "OVERFLOW", "SAT", *operations
+
+
+def push_items(key: str, items: list[str], kept: int, command: str = "LPUSH") -> Iterable[Command]:
+    """Yield the commands that add items to a list and keep its first `kept`."""
+    for first in range(0, len(items), ITEMS_PER_COMMAND):
+        yield command, key, *items[first : first + ITEMS_PER_COMMAND]
+    if items:
+        yield "LTRIM", key, 0, kept - 1
+
+
+def get_bytes(pipe: Pipeline, key: str) -> None:
+    pipe.execute_command("GET", key, **{NEVER_DECODE: []})  # type: ignore[no-untyped-call]
+
+
+def encode_check(check: Check) -> str:
+    """Encode an ended check as a list entry."""
+    return f"{check.id},{encode_result(check)}"
+
+
+def decode_check(entry: str) -> Check:
+    check_id, packed = entry.split(",", 1)
+    return decode_result(parse_id(check_id), packed)
