@@ -5,6 +5,8 @@ ARGS ?=# more options for `up`, such as --reload
 JOBS ?= 6# parallel test workers; most tests wait on subprocesses
 UV ?= $(shell command -v uv)# installs in seconds; `make UV=` uses pip
 BIN := venv/bin
+# A worker takes whole files, so a module's fixtures are built once. tests/conftest.py orders the files.
+PARALLEL = -n $(JOBS) --dist loadfile --no-loadscope-reorder
 LOCK = $(BIN)/uv pip compile --quiet --universal --python-version 3.11 --generate-hashes --annotation-style line \
 	--custom-compile-command 'make lock' $(UPGRADE)
 
@@ -25,17 +27,17 @@ run: venv/.requirements ## Arranca toda la suite (make run PORT=8080 elige otro 
 	@exec $(BIN)/python -m experimento up $(if $(PORT),--port $(PORT)) $(ARGS)
 
 # Allow bytecode caching: the tests start thousands of processes, and each would otherwise recompile the program.
-test test-unit: export PYTHONDONTWRITEBYTECODE :=
+test test-unit coverage faults: export PYTHONDONTWRITEBYTECODE :=
 
 test: venv/.requirements-dev ## Ejecuta las pruebas de la suite: unos seis minutos en dos núcleos (ALL=1, también con otros brokers, máquinas, aplicaciones y herramientas)| Runs the test suite: about six minutes on two cores (ALL=1: also with other brokers, hosts, applications and tools)
-	@exec $(BIN)/python -m pytest -m "not slow$(if $(ALL),, and not elsewhere)" -n $(JOBS) --dist worksteal --durations=15
+	@exec $(BIN)/python -m pytest -m "not slow$(if $(ALL),, and not elsewhere)" $(PARALLEL) --durations=15
 
 test-unit: venv/.requirements-dev ## Ejecuta solo las pruebas unitarias: sin broker| Runs the unit tests only: no broker
 	@exec $(BIN)/python -m pytest tests/unit -n auto
 
 coverage: venv/.requirements-dev ## Ejecuta las pruebas (como ALL=1) y muestra las líneas sin cubrir| Runs the tests (as with ALL=1) and shows uncovered lines
 	@$(BIN)/python -m coverage erase
-	@ended=0; $(BIN)/python -m coverage run -m pytest -m "not slow" -n $(JOBS) --dist worksteal || ended=$$?; \
+	@ended=0; $(BIN)/python -m coverage run -m pytest -m "not slow" $(PARALLEL) || ended=$$?; \
 		$(BIN)/python -m coverage combine --quiet; $(BIN)/python -m coverage report; exit $$ended
 
 mutants: venv/.requirements-dev ## Ejecuta pruebas de mutación del núcleo y lista los mutantes que sobreviven (una muestra; ALL=1, todos)| Runs mutation tests on the core and lists surviving mutants (a sample; ALL=1: all)

@@ -3,9 +3,12 @@
 import gc
 import os
 import signal
+import sys
 import tempfile
 from collections.abc import Iterator
+from importlib import import_module
 from multiprocessing import current_process
+from types import SimpleNamespace
 
 import pytest
 
@@ -13,8 +16,27 @@ os.environ["LANGUAGE"] = "es"  # tests assert on Spanish messages, whatever the 
 os.environ["EXPERIMENTO_COMMAND"] = "python -m experimento"  # in hints, wherever the interpreter is
 os.environ["BROKER_URL"] = "redis://127.0.0.1:1/0"  # another test may have a broker at the default URL
 
+TIERS = {"acceptance": 0, "integration": 1, "simulated": 2, "project": 3, "unit": 4}  # longest files first
+
+
+def _check_iri_syntax(rule: str, text: str) -> bool:
+    if isinstance(sys.modules["rfc3987_syntax"], SimpleNamespace):
+        del sys.modules["rfc3987_syntax"]
+    return import_module("rfc3987_syntax").is_valid_syntax(rule, text)
+
+
+# jsonschema imports this parser, which takes three seconds to build its grammars. Import it on first use instead.
+sys.modules["rfc3987_syntax"] = SimpleNamespace(is_valid_syntax=_check_iri_syntax)
 
 gc.disable()  # during test collection, which creates little garbage
+
+
+@pytest.hookimpl(trylast=True)
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    """In a parallel run, hand out the long files first, so that the workers finish together."""
+    if hasattr(config, "workerinput"):
+        long_files = {item.path for item in items if item.get_closest_marker("elsewhere")}
+        items.sort(key=lambda item: (TIERS.get(item.nodeid.split("/")[1], 0), item.path not in long_files))
 
 
 @pytest.hookimpl(tryfirst=True)

@@ -21,10 +21,19 @@ from comun.ledger_format import LEDGER
 from comun.store.outbox import Outbox
 from experimento.supervision.broker import find_binary
 from experimento.supervision.running import Running, supervised
+from tests.support import forks
 from tests.support.waiting import free_port, missing, running_for, wait_until
 
 ROOT = Path(__file__).resolve().parents[2]
 OURS = ("BROKER_URL", "VAR_DIR", "LOGS_DIR", "LOG_FORMAT", "RUNS_DIR", "MONITOR_", "RECEPTOR_")
+
+SHARED_SUITE = pytest.StashKey[list["Suite"]]()  # at most one
+
+
+def pytest_runtest_teardown(item: pytest.Item, nextitem: pytest.Item | None) -> None:
+    """Stop the shared suite after the last acceptance test: even idle, it takes a fifteenth of a core."""
+    if nextitem and nextitem.path.parent != item.path.parent and (shared := item.config.stash.get(SHARED_SUITE, None)):
+        shared.pop().interrupt()  # `launching` checks later that nothing is left
 
 
 class Suite:
@@ -64,15 +73,7 @@ class Suite:
 
     def run(self, *words: str, **variables: str) -> subprocess.CompletedProcess[str]:
         """Run a CLI command against this suite and return the completed process."""
-        return subprocess.run(
-            self.command(*words),
-            env=self.env | variables,
-            cwd=ROOT,
-            capture_output=True,
-            text=True,
-            check=False,
-            timeout=400,
-        )
+        return forks.run(self.command(*words), env=self.env | variables, cwd=ROOT)
 
     def wait_ready(self, said: str = "Todo listo", timeout: float = 40) -> "Suite":
         """Wait until the ready message appears."""
@@ -224,10 +225,10 @@ def start_suite(launch_suite: Callable[..., Suite]) -> Callable[..., Suite]:
 
 
 @pytest.fixture(scope="session")
-def take_suite(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[[], Suite]]:
+def take_suite(pytestconfig: pytest.Config, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[[], Suite]]:
     """Return a function that reuses the previous test's suite if it is healthy, or else starts a new one."""
     with launching(tmp_path_factory.mktemp("suites")) as launch:
-        taken: list[Suite] = []
+        taken = pytestconfig.stash.setdefault(SHARED_SUITE, [])
 
         def take() -> Suite:
             if taken and not taken[-1].is_whole():

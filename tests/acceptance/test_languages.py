@@ -15,6 +15,7 @@ from pathlib import Path
 import pytest
 
 from tests.acceptance.conftest import OURS, ROOT, Suite
+from tests.support import forks
 from tests.support.stub import serving
 from tests.support.waiting import free_port, missing
 from tests.support.words import english, spanish
@@ -73,17 +74,17 @@ SAID = (  # about a running suite
 )
 
 
-def on_a_terminal(words: list[str], environment: dict[str, str], directory: Path) -> list[str]:
+def on_a_terminal(words: list[str], environment: dict[str, str], directory: Path, start=forks.Fork) -> list[str]:
     """Run a command in a terminal and return what a person sees there, line by line, without what is data."""
     master, slave = os.openpty()
     ioctl(slave, termios.TIOCSWINSZ, struct.pack("HHHH", 40, COLUMNS, 0, 0))
-    with subprocess.Popen(words, cwd=directory, env=environment, stdin=slave, stdout=slave, stderr=slave) as process:
-        os.close(slave)
-        written = b""
-        with suppress(OSError):  # Linux says so when the last one who could write has ended
-            while chunk := os.read(master, 65_536):
-                written += chunk
-        process.wait(100)
+    process = start(words, cwd=directory, env=environment, stdin=slave, stdout=slave, stderr=slave)
+    os.close(slave)
+    written = b""
+    with suppress(OSError):  # Linux says so when the last one who could write has ended
+        while chunk := os.read(master, 65_536):
+            written += chunk
+    process.wait(100)
     os.close(master)
     lines = ESCAPES.sub("", written.decode()).split("\n")
     assert any(line.strip() for line in lines), words
@@ -126,7 +127,7 @@ END = "======"
 def in_turn(commands: Sequence[list[str]], environment: dict[str, str], directory: Path) -> list[str]:
     """Run commands in one process, on a terminal, and return what a person sees there."""
     code = IN_TURN.format(all=list(commands), end=END)
-    lines = on_a_terminal([sys.executable, "-c", code], environment, directory)
+    lines = on_a_terminal([sys.executable, "-c", code], environment, directory, subprocess.Popen)
     said = "\n".join(lines).split(END)[:-1]
     assert len(said) == len(commands)
     assert all(part.strip() for part in said)
@@ -162,16 +163,18 @@ def test_no_refusal_of_a_setting_has_a_word_of_the_other_language(
     check(language, on_a_terminal(experimento("status"), environment | {name: value}, tmp_path))
 
 
-def test_the_option_goes_before_the_locale(environment: dict[str, str], tmp_path: Path) -> None:
+def test_the_option_goes_before_the_locale(language: str, environment: dict[str, str], tmp_path: Path) -> None:
     for chosen in LANGUAGES:
-        check(chosen, on_a_terminal(experimento("load", "--lang", chosen, "--help"), environment, tmp_path))
+        words = experimento("load", "--lang", chosen, "--help")
+        start = forks.Fork if chosen == language else subprocess.Popen  # a fork's imports are already done
+        check(chosen, on_a_terminal(words, environment, tmp_path, start))
 
 
 def test_make_lists_its_targets_in_one_language(language: str, environment: dict[str, str]) -> None:
     if shutil.which("make") is None:
         missing("make is not installed")
     alone = {name: value for name, value in environment.items() if not name.startswith("MAKE")}
-    lines = on_a_terminal(["make", "help"], alone, ROOT)
+    lines = on_a_terminal(["make", "help"], alone, ROOT, subprocess.Popen)
     check(language, [re.sub(r"^ *make [a-z-]+|make \w+ [A-Z]+=\S+|make faults", "", line) for line in lines])
 
 
@@ -198,7 +201,7 @@ def test_the_lines_of_the_student_stay_and_what_follows_them_is_said_in_the_lang
     with serving() as stub:
         words = ["--threads", "40", "--requests", "10", "--pause", "0", "--url", stub.url, "--lang", "en"]
         command = [sys.executable, str(ROOT / "test_monitor.py"), *words]
-        done = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, check=True)
+        done = forks.run(command, cwd=tmp_path, env=environment, check=True)
     assert done.stdout.startswith("Petición 1: 200, ")
     assert "El sistema cumple con la disponibilidad esperada\n" in done.stdout
     assert done.stdout.endswith("\nThe percentage alone does not decide. Exit code 0: the requirement is met.\n")

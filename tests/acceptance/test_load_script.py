@@ -14,6 +14,7 @@ from experimento.exits import Exit
 from experimento.runs import records
 from experimento.runs.records import Outcome
 from tests.acceptance.conftest import OURS, ROOT, Suite
+from tests.support import forks
 from tests.support.stub import Stub, serving
 from tests.support.waiting import free_port, wait_until
 
@@ -40,15 +41,7 @@ def script(*words: str) -> list[str]:
 
 
 def run(directory: Path, *words: str) -> subprocess.CompletedProcess[str]:
-    return subprocess.run(
-        script(*words),
-        cwd=directory,
-        env=environment(directory),
-        capture_output=True,
-        text=True,
-        timeout=400,
-        check=False,
-    )
+    return forks.run(script(*words), cwd=directory, env=environment(directory))
 
 
 @pytest.mark.parametrize(
@@ -197,15 +190,7 @@ def test_a_thousand_threads_need_no_more_than_256_descriptors(tmp_path: Path) ->
 
 
 def test_on_the_running_suite_every_check_is_accounted_for(suite: Suite, tmp_path: Path) -> None:
-    done = subprocess.run(
-        script("--threads", "50", "--requests", "10", "--pause", "50ms"),
-        cwd=tmp_path,
-        env=suite.env,
-        capture_output=True,
-        text=True,
-        timeout=400,
-        check=False,
-    )
+    done = forks.run(script("--threads", "50", "--requests", "10", "--pause", "50ms"), cwd=tmp_path, env=suite.env)
     assert done.returncode == Exit.MET, done.stdout[-3_000:] + done.stderr
     for part in ("Conciliación: ", "Disponibilidad del servicio: ", "Disponibilidad que informa", "Veredicto: Cumple"):
         assert part in done.stdout

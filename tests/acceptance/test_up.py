@@ -19,6 +19,7 @@ import requests
 from comun import store
 from experimento.exits import Exit
 from tests.acceptance.conftest import ROOT, Suite
+from tests.support import forks
 from tests.support.waiting import free_port, wait_until
 
 ANSWERS = ("Disponible :)", "No disponible :(")
@@ -391,12 +392,4 @@ def test_the_broker_alone_says_what_to_type_in_the_other_terminals(tmp_path: Pat
 
 
 def run_alone(*words: str, **variables: str) -> subprocess.CompletedProcess[str]:
-    return subprocess.run(
-        [sys.executable, "-m", "experimento", *words],
-        env=os.environ | variables,
-        cwd=ROOT,
-        capture_output=True,
-        text=True,
-        check=False,
-        timeout=400,
-    )
+    return forks.run([sys.executable, "-m", "experimento", *words], env=os.environ | variables, cwd=ROOT)

@@ -2,7 +2,6 @@
 
 import signal
 import sqlite3
-import subprocess
 import sys
 from contextlib import closing, suppress
 from pathlib import Path
@@ -12,6 +11,7 @@ from comun.ids import new_id, to_bytes
 from comun.ledger_format import ANSWERS, ARCHIVED, LEDGER, LINE, LOGS, MARK, Committed, event_lines
 from comun.messages import Check, Hop, Status
 from log_manager.ledger import Ledger
+from tests.support import forks
 
 ROOT = Path(__file__).parents[2]
 START = 1_790_000_000_000_000  # 2026-09-21 14:13:20 UTC
@@ -126,7 +126,7 @@ def kill_a_writer(directory: Path, name: str, kept: int) -> None:
     `kept` bytes of its lines remain in the file `name`; -1 keeps all of them.
     """
     argv = [sys.executable, "-c", _KILLED_WRITER, str(directory), name, str(kept)]
-    assert subprocess.run(argv, cwd=ROOT, check=False).returncode == -signal.SIGKILL
+    assert forks.run(argv, cwd=ROOT).returncode == -signal.SIGKILL
 
 
 def _one(path: Path, query: str, key: object) -> tuple[Any, ...] | None:

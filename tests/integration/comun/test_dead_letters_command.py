@@ -17,6 +17,7 @@ from comun.config.settings import ROOT, Settings
 from comun.messaging.celery_app import SuiteCelery
 from comun.messaging.dead_letters import ENTRY_KEPT, DeadLetters
 from experimento.exits import Exit
+from tests.support import forks
 from tests.support.hostile_publisher import packed, valid
 from tests.support.waiting import wait_until
 from tests.support.words import spanish
@@ -44,22 +45,17 @@ def environment(broker_url: str, tmp_path: Path) -> dict[str, str]:
 def log_manager(environment: dict[str, str]) -> Iterator[None]:
     """The real worker of queue `logs`."""
     command = [sys.executable, "-m", "celery", "-A", "log_manager.celery", "worker", "--pool=solo", "-Q", "logs"]
-    worker = subprocess.Popen(command, cwd=ROOT, env=environment, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+    worker = forks.Fork(command, cwd=ROOT, env=environment)
     yield
     worker.kill()
     worker.wait()
 
 
 def dead_letters(environment: dict[str, str], *arguments: str) -> subprocess.CompletedProcess[str]:
-    return subprocess.run(
+    return forks.run(
         [sys.executable, "-m", "experimento", "dead-letters", *arguments],
         cwd=ROOT,
         env=environment | {"COLUMNS": "160"},
-        stdin=subprocess.DEVNULL,
-        capture_output=True,
-        text=True,
-        timeout=400,
-        check=False,
     )
 
 
@@ -143,9 +139,7 @@ def test_on_a_terminal_it_asks_first(environment: dict[str, str], box: DeadLette
     keyboard, terminal = os.openpty()
     os.write(keyboard, answer)
     command = [sys.executable, "-m", "experimento", "dead-letters", "--drop"]
-    done = subprocess.run(
-        command, cwd=ROOT, env=environment, stdin=terminal, capture_output=True, text=True, timeout=400, check=False
-    )
+    done = forks.run(command, cwd=ROOT, env=environment, stdin=terminal)
     os.close(terminal)
     os.close(keyboard)
     assert done.returncode == Exit.MET

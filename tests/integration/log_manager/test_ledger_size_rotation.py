@@ -3,7 +3,6 @@
 import random
 import signal
 import sqlite3
-import subprocess
 import sys
 import threading
 from contextlib import closing
@@ -18,6 +17,7 @@ from experimento.reconciliation.findings import Report
 from experimento.reconciliation.verify import reconcile_directory
 from experimento.runs.trails import LedgerUnreadable
 from log_manager.ledger import Ledger
+from tests.support import forks
 from tests.support.ledger import FILES, ROOT, START, lines_of, read_lines, receive, statuses_of, told_by
 from tests.support.witnesses import World
 
@@ -126,7 +126,7 @@ receive(Ledger(Path(sys.argv[1]), max_size=1, kept=2), 3)
 def test_a_kill_during_a_rotation_neither_loses_nor_repeats(tmp_path: Path, moment: str) -> None:
     write_checks(tmp_path, 3, max_size=1, kept=2)
     argv = [sys.executable, "-c", _KILLED_IN_ROTATION, str(tmp_path), *moment.split()]
-    assert subprocess.run(argv, cwd=ROOT, check=False).returncode == -signal.SIGKILL
+    assert forks.run(argv, cwd=ROOT).returncode == -signal.SIGKILL
     assert clean(tmp_path).archived == (5 if moment == "prune after" else 0)
     with closing(Ledger(tmp_path, max_size=1, kept=2)) as ledger:
         receive(ledger, 2, 3)

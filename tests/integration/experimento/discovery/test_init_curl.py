@@ -16,6 +16,7 @@ from experimento.account.worker_records import read_workers
 from experimento.supervision import rollback
 from experimento.system import processes
 from experimento.system.reading import read
+from tests.support import forks
 from tests.support.accounted import ROOT
 from tests.support.flawed import flawed
 from tests.support.portal import PASSWORD, Portal, serving
@@ -26,10 +27,13 @@ UPLOAD = "curl 'URL/?answer=ANSWER' -b 'sid=s1' -H 'Referer: URL/' -F csrf_token
 
 
 def experimento(folder, *words, stdin=""):
-    done = subprocess.run(
-        [sys.executable, "-m", "experimento", *words], cwd=folder, env={**os.environ, "PYTHONPATH": str(ROOT)},
-        input=stdin, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False,
-    )  # fmt: skip
+    done = forks.run(
+        [sys.executable, "-m", "experimento", *words],
+        cwd=folder,
+        env={**os.environ, "PYTHONPATH": str(ROOT)},
+        input=stdin,
+        stderr=subprocess.STDOUT,
+    )
     return done.returncode, done.stdout
 
 

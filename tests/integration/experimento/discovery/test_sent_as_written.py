@@ -19,6 +19,7 @@ from experimento.discovery.vault import Vault
 from experimento.faults.observers.url import StateUrl
 from experimento.system import env_file, reading, sources
 from experimento.workload.client import ask_once
+from tests.support import forks
 from tests.support.accounted import ROOT
 from tests.support.curl_lines import FILES, SECRET, STYLES, generate_arguments, restrict, spell
 from tests.support.raw_server import answering, response
@@ -91,10 +92,12 @@ def test_the_real_commands_send_a_login_and_a_request_as_pasted(server, tmp_path
     order = f"curl '{server.origin}/a%2Fb?full&city=Bogot%E1&sig={SECRET}/a+b=' --json '{body}'"
     run_reference(["bash", "-c", f"{login}\n{order}"], tmp_path)
     for words in (["init", "--curl", "-"], ["load", "--experiment", "experiment.toml", "--threads=1", "--requests=1"]):
-        done = subprocess.run(
-            [sys.executable, "-m", "experimento", *words], cwd=tmp_path, env={**os.environ, "PYTHONPATH": str(ROOT)},
-            input=f"{login}\n{order}", capture_output=True, encoding="utf-8", check=False,
-        )  # fmt: skip
+        done = forks.run(
+            [sys.executable, "-m", "experimento", *words],
+            cwd=tmp_path,
+            env={**os.environ, "PYTHONPATH": str(ROOT)},
+            input=f"{login}\n{order}",
+        )
         assert done.returncode in (0, 2), done.stdout + done.stderr  # one request decides nothing
     received = list(map(comparable, server.received))
     assert received == received[:2] * 3

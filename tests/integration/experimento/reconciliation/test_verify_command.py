@@ -18,6 +18,7 @@ from comun.ledger_format import ANSWERS, LEDGER, LOGS
 from comun.messages import Hop
 from comun.store.outbox import Outbox
 from experimento.exits import Exit
+from tests.support import forks
 from tests.support.log_manager import Writer, edit
 from tests.support.words import spanish
 
@@ -33,15 +34,8 @@ def verify(
     logs_dir: Path, broker_url: str, *arguments: str, stdin: str | None = None
 ) -> subprocess.CompletedProcess[str]:
     environment = os.environ | {"BROKER_URL": broker_url, "VAR_DIR": str(logs_dir / "var"), "LOGS_DIR": str(logs_dir)}
-    return subprocess.run(
-        [sys.executable, "-m", "experimento", "verify", *arguments],
-        cwd=ROOT,
-        env=environment,
-        input=stdin,
-        capture_output=True,
-        text=True,
-        timeout=400,
-        check=False,
+    return forks.run(
+        [sys.executable, "-m", "experimento", "verify", *arguments], cwd=ROOT, env=environment, input=stdin
     )
 
 

@@ -6,7 +6,7 @@ from itertools import pairwise
 
 import numpy as np
 import pytest
-from scipy.stats import kstest
+import scipy  # loads `stats` on first use
 
 from experimento.faults.catalogue import FAULTS
 from experimento.faults.detection import expected_end, least_seconds
@@ -37,7 +37,7 @@ def test_detection_times_are_uniform_between_the_computed_bounds(period, thresho
     times = np.array([each["detection"] for each in figures["repetitions"]])
     assert figures["failures"]["reading"] <= 10_000
     assert (threshold - 1) * period <= times.min() <= times.max() <= threshold * period + 10_000
-    assert kstest(times, "uniform", ((threshold - 1) * period, period)).pvalue > 0.05
+    assert scipy.stats.kstest(times, "uniform", ((threshold - 1) * period, period)).pvalue > 0.05
     for rank, share in (("p50", 0.5), ("p95", 0.95)):
         interval = figures["failures"]["percentiles"][rank]
         assert interval["low"] <= (threshold - 1 + share) * period <= interval["high"]

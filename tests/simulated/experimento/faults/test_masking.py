@@ -1,6 +1,7 @@
 """Masking on synthetic runs of 50 requests a second, whose failures are known. Times in the tables are seconds."""
 
 from dataclasses import replace
+from functools import partial
 
 import pytest
 
@@ -61,39 +62,70 @@ def between(first, last):
     return lambda *time: first <= time[-1] < last
 
 
-CASES = {  # the run, the target, the verdict, and the seconds of served and of counted requests
-    "failover": (repeated(never), 99, "met", 21, 21),
-    "a cache outlasts part of the fault": (repeated(between(2.5, 8)), 99, "not_met", 4.5, 21),
-    "the monitor says up early": (repeated(between(2.5, 12), up=6.1), 50, "not_met", 4.5, 33),
-    "the monitor says up late": (repeated(between(1, 6), up=19), 50, "not_met", 0, 15),
-    "the monitor shows no recovery": (repeated(between(2.5, 9), up=None), 50, "not_met", 4.5, 24),
-    "a slow undo": (repeated(between(1, 6.5), undo=(6, 18), up=18), 50, "not_met", 0, 16.5),
-    "a slow injection": (repeated(between(11, 16), injected=11, undo=(16, 16), up=16), 50, "not_met", 0, 15),
-    "a slow injection with failover": (repeated(never, injected=11, undo=(16, 16), up=16), 99, "met", 15, 15),
-    "failures during the injection": (repeated(between(2, 4), injected=4, undo=(9, 9), up=9), 90, "not_met", 15, 21),
-    "a supervisor repairs it": (repeated(between(1, 1.5), up=1.5), 80, "not_met", 0, 1.5),
-    "failures between the faults": (repeated(between(13, 16)), 99, "not_met", 21, 30),
-    "usual failures": (repeated(lambda _cycle, time: time in (13, 15, 17)), 99.5, "inconclusive", 21, 21.18),
-    "one unmasked repetition": (repeated(lambda cycle, time: cycle == 1 and 1 <= time < 8), 90, "not_met", 14, 21),
-    "an older run with a cache": (repeated(between(2.5, 4), undo=(1.1, 1.1), up=4, hold=None), 99, "not_met", 4.5, 9),
-    "an older run without a hold": (repeated(never, undo=(1.1, 1.1), up=4, hold=None), 99, "inconclusive", 9, 9),
-    "an older run with long faults": (repeated(never, hold=None), 99, "met", 21, 21),
-    "too few requests": (repeated(never, times=1), 99.9, "inconclusive", 7, 7),
-    "single: failover": (single(never), 99, "met", 10, 10),
-    "single: failures before it": (single(between(0, 0.9)), 99, "met", 10, 10),
-    "single: a slow start": (single(between(10.5, 15)), 90, "not_met", 9.5, 14),
-    "single: no recovery": (single(between(10.5, 30)), 90, "not_met", 9.5, 29),
-    "single: a slow injection": (single(between(9, 11), injected=9), 50, "not_met", 0, 2),
-    "single: an older slow injection": (single(between(10.9, 11), is_old=True), 50, "inconclusive", 9.9, 10),
-    "single: instantaneous": (single(never, undoing=1), 90, "met", 5, 5),
-    "single: the load ends first": (single(never, seconds=10), 90, "inconclusive", 9, 9),
-    "single: every third request": (single(lambda t: 1 <= t < 16 and round(t * RATE) % 3 == 0), 90, "not_met", 10, 15),
+REPEATED, SINGLE = partial(partial, repeated), partial(partial, single)  # defer making a run until its test
+CASES = {  # what makes the run, the target, the verdict, and the seconds of served and of counted requests
+    "failover": (REPEATED(never), 99, "met", 21, 21),
+    "a cache outlasts part of the fault": (REPEATED(between(2.5, 8)), 99, "not_met", 4.5, 21),
+    "the monitor says up early": (REPEATED(between(2.5, 12), up=6.1), 50, "not_met", 4.5, 33),
+    "the monitor says up late": (REPEATED(between(1, 6), up=19), 50, "not_met", 0, 15),
+    "the monitor shows no recovery": (REPEATED(between(2.5, 9), up=None), 50, "not_met", 4.5, 24),
+    "a slow undo": (REPEATED(between(1, 6.5), undo=(6, 18), up=18), 50, "not_met", 0, 16.5),
+    "a slow injection": (REPEATED(between(11, 16), injected=11, undo=(16, 16), up=16), 50, "not_met", 0, 15),
+    "a slow injection with failover": (REPEATED(never, injected=11, undo=(16, 16), up=16), 99, "met", 15, 15),
+    "failures during the injection": (
+        partial(repeated, between(2, 4), injected=4, undo=(9, 9), up=9),
+        90,
+        "not_met",
+        15,
+        21,
+    ),
+    "a supervisor repairs it": (REPEATED(between(1, 1.5), up=1.5), 80, "not_met", 0, 1.5),
+    "failures between the faults": (REPEATED(between(13, 16)), 99, "not_met", 21, 30),
+    "usual failures": (REPEATED(lambda _cycle, time: time in (13, 15, 17)), 99.5, "inconclusive", 21, 21.18),
+    "one unmasked repetition": (
+        partial(repeated, lambda cycle, time: cycle == 1 and 1 <= time < 8),
+        90,
+        "not_met",
+        14,
+        21,
+    ),
+    "an older run with a cache": (
+        partial(repeated, between(2.5, 4), undo=(1.1, 1.1), up=4, hold=None),
+        99,
+        "not_met",
+        4.5,
+        9,
+    ),
+    "an older run without a hold": (
+        partial(repeated, never, undo=(1.1, 1.1), up=4, hold=None),
+        99,
+        "inconclusive",
+        9,
+        9,
+    ),
+    "an older run with long faults": (REPEATED(never, hold=None), 99, "met", 21, 21),
+    "too few requests": (REPEATED(never, times=1), 99.9, "inconclusive", 7, 7),
+    "single: failover": (SINGLE(never), 99, "met", 10, 10),
+    "single: failures before it": (SINGLE(between(0, 0.9)), 99, "met", 10, 10),
+    "single: a slow start": (SINGLE(between(10.5, 15)), 90, "not_met", 9.5, 14),
+    "single: no recovery": (SINGLE(between(10.5, 30)), 90, "not_met", 9.5, 29),
+    "single: a slow injection": (SINGLE(between(9, 11), injected=9), 50, "not_met", 0, 2),
+    "single: an older slow injection": (SINGLE(between(10.9, 11), is_old=True), 50, "inconclusive", 9.9, 10),
+    "single: instantaneous": (SINGLE(never, undoing=1), 90, "met", 5, 5),
+    "single: the load ends first": (SINGLE(never, seconds=10), 90, "inconclusive", 9, 9),
+    "single: every third request": (
+        partial(single, lambda t: 1 <= t < 16 and round(t * RATE) % 3 == 0),
+        90,
+        "not_met",
+        10,
+        15,
+    ),
 }
 
 
-@pytest.mark.parametrize(("run", "target", "verdict", "good", "total"), CASES.values(), ids=CASES)
-def test_the_requests_that_count_for_masking(run, target, verdict, good, total):
-    summary = judged(run, f"masked>={target}%")
+@pytest.mark.parametrize(("make", "target", "verdict", "good", "total"), CASES.values(), ids=CASES)
+def test_the_requests_that_count_for_masking(make, target, verdict, good, total):
+    summary = judged(make(), f"masked>={target}%")
     (item,), masked = summary["requirements"], summary["masked"]
     assert item["verdict"] == summary["verdict"] == verdict, item["reason"]
     assert (masked["good"], masked["total"]) == pytest.approx((good * RATE, total * RATE), abs=2)
