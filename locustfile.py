@@ -37,11 +37,11 @@ from comun.clock import Clock
 from comun.config.settings import Settings
 from comun.errors import AccessDenied
 from experimento.exits import Exit
+from experimento.output.terminal import painter
 from experimento.progress import make_console
 from experimento.reports.text import render_text
 from experimento.runs import records
 from experimento.runs.records import RUNS, Outcome, Record
-from experimento.screen import painter
 from experimento.supervision.descriptors import sockets_allowed
 from experimento.system.answers import Answer, read_answer
 from experimento.system.evidence import evidence_of

@@ -10,7 +10,7 @@ from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn
 from rich.text import Text
 
 from comun.text import clean
-from experimento.screen import literal_console
+from experimento.output.terminal import literal_console
 
 _PERIOD = 1.0  # seconds between two plain lines
 

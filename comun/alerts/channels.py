@@ -11,6 +11,7 @@ from comun.config.parsers import split_urls
 from comun.config.settings import Settings, bare_environment
 from comun.i18n.language import _
 from comun.reasons import reason
+from comun.shell import running_command
 
 TIMEOUT = 10.0  # seconds for one attempt
 FAILURES = (OSError, ValueError, subprocess.SubprocessError)  # the errors of a failed delivery
@@ -62,14 +63,11 @@ def post(address: str, alert: Mapping[str, Any]) -> None:
 def run(command: str, alert: Mapping[str, Any]) -> None:
     """Run a command without a shell, with the alert as JSON on stdin. Raises if it fails or times out."""
     text = json.dumps(alert, ensure_ascii=False) + "\n"
-    subprocess.run(
-        shlex.split(command),
-        input=text.encode(),
-        env=bare_environment(),
-        timeout=TIMEOUT,
-        check=True,
-        stdout=subprocess.DEVNULL,
-    )
+    options = {"env": bare_environment(), "stdin": subprocess.PIPE, "stderr": None}
+    with running_command(shlex.split(command), None, **options) as process:
+        process.communicate(text.encode(), TIMEOUT)
+    if process.returncode:
+        raise subprocess.CalledProcessError(process.returncode, process.args)
 
 
 def describe(failure: Exception) -> str:

@@ -23,7 +23,7 @@ from experimento.exits import Exit
 from experimento.findings import render as finding_texts
 from experimento.findings.similar import pattern
 from experimento.findings.worker import current, versions
-from experimento.reports.junit import written
+from experimento.output.junit import serialise_suite
 
 SHOWN = 10  # ids listed per cause
 FATES = {  # singular and plural labels, worst outcome first
@@ -303,4 +303,4 @@ def as_junit(account: Account, made: datetime) -> str:
         elif unknown and name == _("nada se perdió"):  # no loss was found, which is no proof that there is none
             ET.SubElement(case, "skipped", message=_("Aún no se sabe todo"))
     ET.SubElement(suite, "system-out").text = "\n".join([application(account), *finding_texts.lines(described)])
-    return written(suite)
+    return serialise_suite(suite)

@@ -15,10 +15,10 @@ from experimento.capacity.report import outcome, p99, spoken_load
 from experimento.capacity.search import MAX_PROBES, Capacity, Probe
 from experimento.exits import Exit
 from experimento.judgement.measures import measure, medians_of_answered
+from experimento.output.terminal import Paint, plain
 from experimento.reports.text import EXIT_COLOURS
 from experimento.runs import run_folder
 from experimento.runs.latency import GET
-from experimento.screen import Paint, plain
 from experimento.stats.verdict import Verdict
 from experimento.workload.run import Done, Run
 

@@ -34,10 +34,10 @@ from experimento.cli.options import system as system_options
 from experimento.cli.options.ids import IdLines, IdsFile
 from experimento.cli.options.quantities import Seconds
 from experimento.exits import Exit
+from experimento.output.terminal import make_screen
 from experimento.progress import Bar, make_console
 from experimento.reports.formats import write_report
 from experimento.runs import records
-from experimento.screen import make_screen
 from experimento.system import sources
 from experimento.system.application import Evidence
 from experimento.system.reading import System

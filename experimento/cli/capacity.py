@@ -22,11 +22,11 @@ from experimento.cli.options.quantities import Choice, Count, Seconds
 from experimento.cli.options.requirements import outage, require, requirements
 from experimento.exits import Exit
 from experimento.judgement.requirements import Requirement
+from experimento.output.terminal import make_screen, painter
 from experimento.progress import make_console
 from experimento.reports.judge_folder import usual
 from experimento.runs import records
 from experimento.runs.latency import HOPS
-from experimento.screen import make_screen, painter
 from experimento.stats.intervals import ALPHA
 from experimento.stats.outage import Outage
 from experimento.system.reading import System

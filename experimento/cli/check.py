@@ -22,9 +22,9 @@ from experimento.account.structure import ended
 from experimento.cli.options.quantities import Seconds
 from experimento.exits import Exit
 from experimento.judgement.wording import duration
+from experimento.output.terminal import painter
 from experimento.runs import trails
 from experimento.runs.records import Outcome, Record
-from experimento.screen import painter
 from experimento.supervision import running
 from experimento.system import processes, suite
 from experimento.system.application import Evidence

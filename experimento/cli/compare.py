@@ -20,10 +20,10 @@ from experimento.comparison.two_runs import Change, compare, untold
 from experimento.exits import Exit
 from experimento.judgement.gaps import has_unknowns
 from experimento.judgement.measures import measure
+from experimento.output.terminal import painter
 from experimento.reports import formats as report
 from experimento.runs import records, run_folder
 from experimento.runs.run_folder import Run
-from experimento.screen import painter
 
 _LONGEST = 4_000  # maximum characters per message
 _AFTER = "experimento.after"  # context key: the number of arguments after `--`

@@ -21,8 +21,8 @@ from comun.store import entries
 from comun.store.requirements import check_format
 from comun.text import clean
 from experimento.exits import Exit
+from experimento.output.terminal import make_screen
 from experimento.runs.legacy_messages import retold_reason
-from experimento.screen import make_screen
 from experimento.supervision.running import explained, find
 
 Letter = dict[str, Any]

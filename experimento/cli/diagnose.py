@@ -26,8 +26,8 @@ from experimento.faults.runner import interruptible, play
 from experimento.faults.sandbox import Sandbox, alone
 from experimento.faults.target import Scope
 from experimento.findings.finding import Fact
+from experimento.output.terminal import make_screen, shown_path
 from experimento.runs import records
-from experimento.screen import make_screen, shown_path
 from experimento.supervision import fault_history, rollback
 from experimento.system.reading import System
 

@@ -42,8 +42,8 @@ from experimento.faults.runner import Played, interruptible, needs, play
 from experimento.faults.sandbox import Sandbox, sandbox
 from experimento.faults.target import STOCK, Scope, faults_for
 from experimento.findings import render as finding_texts
+from experimento.output.terminal import make_screen, painter
 from experimento.runs import records
-from experimento.screen import make_screen, painter
 from experimento.supervision import fault_history, rollback
 from experimento.supervision.running import is_alive, supervised
 from experimento.system.reading import System

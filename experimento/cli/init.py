@@ -32,8 +32,8 @@ from experimento.cli.options import system as system_options
 from experimento.cli.options.quantities import Seconds
 from experimento.discovery.from_curl import Order, Report, discover
 from experimento.exits import Exit
+from experimento.output.terminal import painter
 from experimento.runs.records import NAME
-from experimento.screen import painter
 from experimento.system.scaffold import Operation, Worker, operation_of, written
 from experimento.system.suite import OWN, is_own
 

@@ -19,7 +19,7 @@ from experimento.cli.options.quantities import Choice, Count, Rate
 from experimento.cli.options.requirements import outage
 from experimento.exits import Exit
 from experimento.judgement.requirements import parse
-from experimento.screen import make_screen
+from experimento.output.terminal import make_screen
 from experimento.stats.outage import Outage
 from experimento.stats.planning import Aim, aim_for
 from experimento.system.reading import System

@@ -8,13 +8,13 @@ from comun.i18n.language import _
 from experimento.cli.options.quantities import Choice
 from experimento.cli.options.requirements import METRICS, form, outage, require, requirements, written
 from experimento.exits import Exit
+from experimento.output.terminal import painter
 from experimento.reports import formats
 from experimento.reports.judge_folder import judge
 from experimento.reports.text import render_text
 from experimento.runs import records
 from experimento.runs.latency import HOPS
 from experimento.runs.records import RUNS
-from experimento.screen import painter
 from experimento.stats.outage import Outage
 
 

@@ -8,7 +8,7 @@ from comun.config.settings import Settings
 from comun.errors import SuiteError
 from comun.i18n.language import _
 from experimento.exits import Exit
-from experimento.screen import make_screen
+from experimento.output.terminal import make_screen
 from experimento.supervision import external_workers, storage
 from experimento.supervision.running import Running, find, supervised
 from experimento.supervision.table import processes_table

@@ -20,9 +20,9 @@ from comun.store.outbox import Outbox
 from comun.text import clean
 from experimento.cli.options.suite import logs_dir_option
 from experimento.exits import Exit
+from experimento.output.terminal import make_screen
 from experimento.reconciliation import one_check
 from experimento.reconciliation.one_check import Recorded
-from experimento.screen import make_screen
 from experimento.supervision.running import Running, find
 
 

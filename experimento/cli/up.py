@@ -21,7 +21,7 @@ from comun.store import requirements as store_requirements
 from experimento.cli.options.quantities import Choice, Count
 from experimento.cli.options.suite import targets_option
 from experimento.exits import Exit
-from experimento.screen import shown_path
+from experimento.output.terminal import shown_path
 from experimento.supervision import broker as embedded
 from experimento.supervision import provenance, rollback, services, target_checks
 from experimento.supervision.descriptors import sockets_allowed

@@ -17,9 +17,9 @@ from comun.text import clean
 from experimento.cli.options.ids import IdsFile
 from experimento.cli.options.suite import logs_dir_option
 from experimento.exits import Exit
+from experimento.output.terminal import make_screen
 from experimento.reconciliation.findings import END_TITLES, FINDING_TITLES, Kind, Report
 from experimento.reconciliation.verify import reconcile_suite
-from experimento.screen import make_screen
 from experimento.supervision.running import explained, find
 
 SHOWN = 10  # findings of each kind in the table

@@ -13,10 +13,10 @@ from experimento.comparison.repetition import Key
 from experimento.comparison.report import SIGNS, aligned, finite, points, title, value
 from experimento.comparison.two_runs import Change
 from experimento.judgement.wording import stage_title
+from experimento.output.terminal import Paint, plain
 from experimento.reports.provenance import commit
 from experimento.runs.latency import END_TO_END, GET
 from experimento.runs.run_folder import Run
-from experimento.screen import Paint, plain
 
 _FIGURES = {
     "service": N_("la disponibilidad del servicio"),

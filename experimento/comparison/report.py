@@ -10,8 +10,8 @@ from comun.text import clean, markdown
 from experimento.comparison.repetition import Key
 from experimento.comparison.two_runs import Change, Figure, untold
 from experimento.judgement.wording import duration, stage_title
+from experimento.output.terminal import Paint, plain
 from experimento.runs.latency import END_TO_END
-from experimento.screen import Paint, plain
 
 Escape = Callable[[str], str]  # makes the name of a hop or a request safe for the output format
 

@@ -4,12 +4,12 @@ import subprocess
 import tempfile
 from pathlib import Path
 
-from comun.config.settings import users_environment
 from comun.errors import SuiteError
 from comun.i18n.language import _
 from comun.inputs.text_reader import decode_line
 from comun.reasons import reason
 from comun.secrets import mask
+from comun.shell import running_command
 from comun.text import SHOWN, clean
 from experimento.system import shell
 
@@ -26,10 +26,8 @@ def run(command: str, folder: Path, *, key: str, detached: bool = False, timeout
     # The output goes to a file: a pipe would stay open as long as a program that the command started.
     with tempfile.TemporaryFile() as output:
         try:
-            code = subprocess.run(  # noqa: S602 - the user's own command
-                command, shell=True, cwd=folder, env=users_environment(), stdin=subprocess.DEVNULL, stdout=output,
-                stderr=output, start_new_session=detached, timeout=timeout, check=False,
-            ).returncode  # fmt: skip
+            with running_command(command, folder, detached=detached, stdout=output, stderr=output) as process:
+                code = process.wait(timeout)
         except subprocess.TimeoutExpired:
             message = _("{command} no terminó en {seconds} s; un servidor se arranca en segundo plano",
                         command=label, seconds=round(timeout))  # fmt: skip

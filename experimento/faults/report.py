@@ -15,11 +15,11 @@ from experimento.findings import render as finding_texts
 from experimento.judgement.models import Summary
 from experimento.judgement.requirements import MASKED
 from experimento.judgement.wording import HEADLINES, duration, number
+from experimento.output.terminal import Paint, plain
 from experimento.reports.detection import detection_rows, with_interval
 from experimento.reports.html import make_environment
 from experimento.reports.plots import detection_plot
 from experimento.reports.text import headline, marked_line, requirement_line
-from experimento.screen import Paint, plain
 from experimento.stats.verdict import Verdict
 
 _OF_CLIENTS = (4, 7, 8)  # the columns of accepted requests, checks unknown to the client, and the longest wait

@@ -24,6 +24,7 @@ from experimento.exits import Exit
 from experimento.judgement import wording
 from experimento.judgement.judging import is_closed
 from experimento.judgement.models import EventEntry, RunInfo, Share, Summary, TimeAvailability, TrailSample
+from experimento.output import html
 from experimento.reconciliation.findings import FINDING_TITLES
 from experimento.reports import detection
 from experimento.reports.plots import detection_plot
@@ -78,7 +79,13 @@ def make_environment() -> Environment:
         latency=wording.latency, source=_source, clock=clock, sentence=wording.sentence,
         tenths=detection.tenths)  # fmt: skip
     environment.globals.update(
-        _=_, ngettext=ngettext, language=current(), decimal=decimal, inlined=_inlined, placed=_Placed()
+        _=_,
+        ngettext=ngettext,
+        language=current(),
+        decimal=decimal,
+        blocks=html.render,
+        inlined=_inlined,
+        placed=_Placed(),
     )
     return environment
 

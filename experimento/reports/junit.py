@@ -1,23 +1,17 @@
-"""Render the verdicts as JUnit XML: one test case per requirement and one for the accounting.
+"""Turn the verdicts into JUnit test cases: one per requirement and one for the accounting."""
 
-The schema, docs/schemas/junit-1.xsd, is a subset of the format that Jenkins, GitLab and GitHub's readers accept.
-"""
-
-import re
 from datetime import UTC, datetime
-from xml.etree import ElementTree as ET
 
 from comun.i18n.language import _
 from experimento.findings import render as finding_texts
-from experimento.judgement.models import Summary
+from experimento.judgement.models import RequirementResult, Summary
 from experimento.judgement.wording import verdict_of
+from experimento.output import junit
+from experimento.output.junit import Case
 from experimento.reconciliation.findings import FINDING_TITLES
 from experimento.reports.text import headline, is_answers_only, is_contradictory
 from experimento.runs.run_folder import FINDINGS
 from experimento.stats.verdict import Verdict
-
-_CLASS = "experimento.disponibilidad"
-_FORBIDDEN = re.compile("[^\t\n\r\u0020-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]")  # XML 1.0, production 2 (Char)
 
 
 def render_junit(summary: Summary) -> str:
@@ -27,49 +21,31 @@ def render_junit(summary: Summary) -> str:
     skipped, like a failed JUnit assumption. So is a "not met" that does not survive the correction for multiple
     testing.
     """
-    seconds = f"{summary['run']['seconds']:.3f}"
-    suite = ET.Element("testsuite", name=_clean(summary["name"]), time=seconds)
-    suite.set("timestamp", f"{datetime.fromtimestamp(summary['run']['started'] / 1e6, UTC):%Y-%m-%dT%H:%M:%S}")
-    for requirement in summary["requirements"]:
-        case = ET.SubElement(suite, "testcase", classname=_CLASS, name=_clean(requirement["text"]), time=seconds)
-        message = _clean(f"{verdict_of(requirement)}: {requirement['reason']}")
-        if requirement["verdict"] == Verdict.MET:
-            ET.SubElement(case, "system-out").text = message
-        else:
-            ET.SubElement(case, "failure" if requirement["refutes"] else "skipped", message=message)
-    _add_accounting(suite, summary)
-    return written(suite)
+    seconds, started = summary["run"]["seconds"], datetime.fromtimestamp(summary["run"]["started"] / 1e6, UTC)
+    cases = [_judge_requirement(requirement)._replace(seconds=seconds) for requirement in summary["requirements"]]
+    diagnoses = "\n".join(finding_texts.lines(finding_texts.of_summary(summary)))
+    cases.append(_judge_accounting(summary)._replace(output=diagnoses))
+    return junit.render(summary["name"], "experimento.disponibilidad", cases, started, seconds=seconds)
 
 
-def written(suite: ET.Element) -> str:
-    """Set the suite's test counts and serialise it as an XML document."""
-    counts = {"tests": "testcase", "failures": ".//failure", "errors": ".//error", "skipped": ".//skipped"}
-    for name, path in counts.items():
-        suite.set(name, str(len(suite.findall(path))))
-    ET.indent(suite)
-    return '<?xml version="1.0" encoding="UTF-8"?>\n' + _clean(ET.tostring(suite, encoding="unicode")) + "\n"
+def _judge_requirement(requirement: RequirementResult) -> Case:
+    message = f"{verdict_of(requirement)}: {requirement['reason']}"
+    if requirement["verdict"] == Verdict.MET:
+        return Case(requirement["text"], output=message)
+    return Case(requirement["text"], "failure" if requirement["refutes"] else "skipped", message)
 
 
-def _add_accounting(suite: ET.Element, summary: Summary) -> None:
-    accounting = summary["accounting"]
-    case = ET.SubElement(suite, "testcase", classname=_CLASS, name="contabilidad")
+def _judge_accounting(summary: Summary) -> Case:
+    name, accounting = "contabilidad", summary["accounting"]
     if accounting is not None and not accounting["clean"]:
-        counts = ", ".join(f"{_(FINDING_TITLES[name]).lower()}: {accounting[name]['count']}" for name in FINDINGS)
+        counts = ", ".join(f"{_(FINDING_TITLES[kind]).lower()}: {accounting[kind]['count']}" for kind in FINDINGS)
         message = _("los testigos no concuerdan ({counts})", counts=counts)
         message = message if is_contradictory(summary) else f"{headline(summary).lower()} ({counts})"
-        error = ET.SubElement(case, "error", message=message)
-        samples = (sample for name in FINDINGS for sample in accounting[name]["samples"])
-        error.text = _clean("\n".join(f"{sample['id']} {sample['witness']}: {sample['detail']}" for sample in samples))
-    elif gaps := summary.get("gaps"):
-        ET.SubElement(case, "skipped", message=_clean("; ".join([*gaps, *summary["run"]["warnings"]])))
-    elif is_answers_only(summary):
-        ET.SubElement(case, "skipped", message=_("el sistema no tiene diarios ni testigos"))
-    elif accounting is None:
-        ET.SubElement(case, "skipped", message=_("la ejecución no se pudo conciliar"))
-    if diagnoses := finding_texts.of_summary(summary):
-        ET.SubElement(case, "system-out").text = _clean("\n".join(finding_texts.lines(diagnoses)))
-
-
-def _clean(text: str) -> str:
-    """Replace characters that XML forbids, such as control characters from a response body."""
-    return _FORBIDDEN.sub("\ufffd", text)
+        samples = (sample for kind in FINDINGS for sample in accounting[kind]["samples"])
+        details = "\n".join(f"{sample['id']} {sample['witness']}: {sample['detail']}" for sample in samples)
+        return Case(name, "error", message, details)
+    if gaps := summary.get("gaps"):
+        return Case(name, "skipped", "; ".join([*gaps, *summary["run"]["warnings"]]))
+    if is_answers_only(summary):
+        return Case(name, "skipped", _("el sistema no tiene diarios ni testigos"))
+    return Case(name, "skipped", _("la ejecución no se pudo conciliar")) if accounting is None else Case(name)

@@ -14,13 +14,13 @@ from experimento.judgement import wording
 from experimento.judgement.judging import is_closed
 from experimento.judgement.models import Downtime, RequirementResult, Share, Summary
 from experimento.judgement.requirements import OF_MONITOR
+from experimento.output.terminal import Paint, plain
 from experimento.reconciliation.findings import FINDING_TITLES
 from experimento.reports.detection import csv_sections, detection_rows, incident_lines
 from experimento.reports.provenance import rows
 from experimento.reports.run_events import tell
 from experimento.runs.legacy_messages import LONGEST
 from experimento.runs.run_folder import ENDS, FINDINGS
-from experimento.screen import Paint, plain
 from experimento.stats.verdict import Verdict
 
 _SIGNS = {Verdict.MET: "✓", Verdict.NOT_MET: "✕", Verdict.INCONCLUSIVE: "≈"}

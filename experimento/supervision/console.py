@@ -13,7 +13,7 @@ import rich.console
 from comun.i18n.language import _, ngettext
 from comun.log_lines import iso
 from comun.text import clean, clean_lines
-from experimento.screen import shown_path
+from experimento.output.terminal import shown_path
 from experimento.supervision.background_writer import Outlet
 from experimento.supervision.lines import LONGEST_LINE, LONGEST_OBJECT, Lines, marked, object_line, objects
 from experimento.supervision.log_file import LogFile

@@ -14,7 +14,7 @@ from comun.i18n.language import _
 from comun.installation import IS_INSTALLED, ROOT, shell_join
 from comun.ledger_format import ANSWERS, LOGS
 from experimento.exits import Exit
-from experimento.screen import shown_path
+from experimento.output.terminal import shown_path
 from experimento.supervision import storage
 from experimento.supervision.console import Console
 from experimento.supervision.plan import API, ChildSpec

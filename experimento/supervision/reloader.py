@@ -14,7 +14,7 @@ from watchfiles import Change, awatch
 from comun.errors import ConfigurationError
 from comun.i18n.language import _
 from comun.text import clean
-from experimento.screen import shown_path
+from experimento.output.terminal import shown_path
 
 _SKIPPED = {"__pycache__", "node_modules", "site-packages"}
 _NAMED = 3  # changed files that a message names

@@ -17,10 +17,10 @@ import psutil
 import redis
 
 from comun import files, store
-from comun.config.settings import users_environment
 from comun.errors import StoreUnavailable
 from comun.i18n.language import _
 from comun.reasons import reason
+from comun.shell import start_command
 
 FOLDER = "faults"  # in VAR_DIR
 EXPERIMENTS = "experiments"  # in FOLDER; holds one history folder per experiment file
@@ -173,9 +173,7 @@ def _run(step: Step) -> None:
 
 
 def _start(step: Step) -> None:
-    quiet = subprocess.DEVNULL
-    subprocess.Popen(step["command"], shell=True, cwd=step["folder"], start_new_session=True,  # noqa: S602 user's own
-                     env=users_environment(), stdin=quiet, stdout=quiet, stderr=quiet)  # fmt: skip
+    start_command(step["command"], Path(step["folder"]), detached=True)
 
 
 _HANDLERS: Mapping[str, Callable[[Step], None]] = {

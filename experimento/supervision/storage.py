@@ -7,7 +7,7 @@ from pathlib import Path
 
 from comun.i18n.figures import decimal
 from comun.i18n.language import _
-from experimento.screen import shown_path
+from experimento.output.terminal import shown_path
 
 LARGE = 30_000_000  # warning threshold in bytes; about 17,000 checks
 ADVICE = _(

@@ -12,7 +12,7 @@ from rich.text import Text
 from comun.config.durations import spoken
 from comun.i18n.figures import decimal
 from comun.i18n.language import _
-from experimento.screen import literal_console
+from experimento.output.terminal import literal_console
 from experimento.supervision.running import Process
 
 STATES = {  # state: label and style

@@ -22,6 +22,7 @@ from experimento.exits import Exit
 from experimento.judgement.models import Summary
 from experimento.judgement.requirements import Kind, Requirement
 from experimento.judgement.wording import number
+from experimento.output.terminal import painter
 from experimento.progress import make_console
 from experimento.reports.judge_folder import judge, usual
 from experimento.reports.text import render_text
@@ -29,7 +30,6 @@ from experimento.runs import detection, events, incidents, records
 from experimento.runs.records import Outcome
 from experimento.runs.run_folder import RECONCILIATION
 from experimento.runs.trails import LedgerUnreadable
-from experimento.screen import painter
 from experimento.stats.outage import Outage, requests_of
 from experimento.stats.sequential import in_order, outage_of
 from experimento.stats.verdict import requests_needed

@@ -4,18 +4,15 @@ import codecs
 import os
 import re
 import stat
-import subprocess
 from contextlib import suppress
 from pathlib import Path
 from typing import BinaryIO
 
-import psutil
-
 from comun import files
-from comun.config.settings import users_environment
 from comun.i18n.language import _
 from comun.inputs.text_reader import MIB, decode_line, detect_encoding
 from comun.secrets import mask
+from comun.shell import end_command, start_command
 from experimento.faults.observers import CERTAIN, SHOWN, Reading, State
 from experimento.system import shell
 
@@ -145,10 +142,7 @@ class LogCommand:
         self._output, writer = os.pipe()
         os.set_blocking(self._output, False)
         try:
-            self._process = subprocess.Popen(  # noqa: S602 - the user's own command
-                command, shell=True, cwd=folder, env=users_environment(), stdin=subprocess.DEVNULL, stdout=writer,
-                stderr=writer,
-            )  # fmt: skip
+            self._process = start_command(command, folder, stdout=writer, stderr=writer)
         finally:
             os.close(writer)
 
@@ -165,11 +159,5 @@ class LogCommand:
         return [*readings, Reading(State.UNREADABLE, f"{why}: {self._last}" if self._last else why)]
 
     def close(self) -> None:
-        if self._process.poll() is None:
-            with suppress(psutil.NoSuchProcess):
-                for child in psutil.Process(self._process.pid).children(recursive=True):
-                    with suppress(psutil.NoSuchProcess):
-                        child.kill()
-            self._process.kill()
-        self._process.wait()
+        end_command(self._process)
         os.close(self._output)

@@ -2,19 +2,15 @@
 
 import asyncio
 import json
-import os
-import signal
 import threading
-from asyncio.subprocess import DEVNULL, PIPE
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
 from pathlib import Path
 
 from redis.exceptions import TimeoutError as RedisTimeout
 
-from comun.config.settings import users_environment
 from comun.errors import SuiteError
+from comun.shell import read_output_async, start_command_async
 from experimento.system.answers import Answer
 from experimento.system.http_request import fill
 from experimento.system.reading import System
@@ -45,18 +41,9 @@ class CommandLine:
     async def ask(self, request_id: str) -> Answer:
         """Return the command's exit code and output. On timeout or cancellation, kill its process group."""
         self.reached = False
-        process = await asyncio.create_subprocess_shell(
-            fill(self._command, {"id": request_id}), cwd=self._folder, env=users_environment(),
-            stdin=DEVNULL, stdout=PIPE, stderr=DEVNULL, start_new_session=True,
-        )  # fmt: skip
+        process = await start_command_async(fill(self._command, {"id": request_id}), self._folder)
         self.reached = True
-        try:
-            output, _errors = await process.communicate()
-        finally:
-            if process.returncode is None:
-                with suppress(ProcessLookupError):  # it has just exited
-                    os.killpg(process.pid, signal.SIGKILL)
-                await process.wait()
+        output = await read_output_async(process)
         return Answer(process.returncode, output[:_KEPT])
 
     async def close(self) -> None:

@@ -9,8 +9,8 @@ from experimento.account import render
 from experimento.account.hops import Hop, Path
 from experimento.comparison.report import render_markdown
 from experimento.comparison.two_runs import Change, Figure
-from experimento.reports.junit import written
-from experimento.screen import make_screen
+from experimento.output.junit import serialise_suite
+from experimento.output.terminal import make_screen
 from experimento.stats.intervals import Interval
 
 
@@ -31,5 +31,5 @@ def test_a_comparison_in_markdown_escapes_hops_and_requests(subject):
 
 
 def test_junit_with_control_characters_is_valid_xml():
-    document = written(ET.Element("testsuite", name="a\x1b<b>"))
+    document = serialise_suite(ET.Element("testsuite", name="a\x1b<b>"))
     assert ET.fromstring(document).get("name") == "a\ufffd<b>"  # noqa: S314 - our own document

@@ -13,7 +13,7 @@ from experimento.diagnosis.verdicts import State, exit_of, verdicts_of
 from experimento.exits import Exit
 from experimento.findings.catalogue import Diagnosis
 from experimento.findings.finding import Fact, Finding, to_document
-from experimento.screen import literal_console
+from experimento.output.terminal import literal_console
 
 EARLY = Risk(Diagnosis.EARLY_ACK, Diagnosis.EARLY_ACK.remedy, Fact("early_ack"), ("work",))
 GAP = Risk(Diagnosis.POP_GAP, Diagnosis.POP_GAP.remedy, Fact("pop_gap"), is_tradeoff=True)

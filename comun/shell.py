@@ -1,0 +1,80 @@
+"""Start and end users' commands.
+
+A string runs in the system's shell, and a list of words runs without one. A command has no input and inherits the
+user's environment, unless the caller says otherwise. It shares our process group, so it keeps the terminal and receives
+Ctrl-C. A `detached` one has its own session on POSIX, so the programs that it starts outlive ours.
+"""
+
+import asyncio
+import os
+import signal
+import subprocess
+import sys
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from subprocess import DEVNULL, PIPE
+from typing import Any
+
+from comun.config.settings import users_environment
+
+
+def start_command(
+    command: str | Sequence[str], folder: Path | None = None, *, detached: bool = False, **options: Any
+) -> subprocess.Popen[bytes]:
+    """Start a command in `folder`. `options` are those of `Popen`; output is discarded by default. Raises OSError."""
+    return subprocess.Popen(command, shell=isinstance(command, str), **_default_options(folder, detached) | options)
+
+
+@contextmanager
+def running_command(
+    command: str | Sequence[str], folder: Path | None = None, **options: Any
+) -> Iterator[subprocess.Popen[bytes]]:
+    """Start a command as `start_command` does, and end it on leaving the block if it is still running."""
+    process = start_command(command, folder, **options)
+    try:
+        yield process
+    finally:
+        end_command(process)
+
+
+def end_command(process: subprocess.Popen[bytes]) -> None:
+    """Kill a running command and its descendants. What a finished command left in the background keeps running."""
+    if process.poll() is None:
+        _kill_tree(process.pid)
+        process.wait()
+
+
+async def start_command_async(command: str, folder: Path) -> asyncio.subprocess.Process:
+    """Start a detached shell command for `read_output_async`. Raises OSError."""
+    return await asyncio.create_subprocess_shell(command, **_default_options(folder, detached=True) | {"stdout": PIPE})
+
+
+async def read_output_async(process: asyncio.subprocess.Process) -> bytes:
+    """Wait for a command and return its output. On cancellation, end it as `end_command` does."""
+    try:
+        return (await process.communicate())[0]
+    finally:
+        if process.returncode is None:
+            _kill_tree(process.pid)
+            await process.wait()
+
+
+def _default_options(folder: Path | None, detached: bool) -> dict[str, Any]:
+    streams = dict.fromkeys(("stdin", "stdout", "stderr"), DEVNULL)
+    return {"cwd": folder, "env": users_environment(), "start_new_session": detached, **streams}
+
+
+def _kill_tree(pid: int) -> None:
+    """Kill a process group that `pid` leads with one signal, and otherwise each descendant."""
+    if sys.platform != "win32":
+        with suppress(ProcessLookupError, PermissionError):  # it leads no group, or has just exited
+            os.killpg(pid, signal.SIGKILL)
+            return
+    import psutil  # noqa: PLC0415 the monitor needs it only when an alert command hangs
+
+    with suppress(psutil.Error):
+        root = psutil.Process(pid)
+        for process in (root, *root.children(recursive=True)):
+            with suppress(psutil.Error):
+                process.kill()
