@@ -1,7 +1,8 @@
 """Keep released import paths and names working after they move. The table is `aliases.txt`.
 
 An old module path yields the same module object as the new one, and `python -m OLD_PATH` runs it. An old name resolves
-on first use. Project code uses only the new ones. This module runs on old Pythons, because importing `comun` loads it.
+on first use. A moved module that also has names of its own in the table is a proxy: those names lead to adapters.
+Project code uses only the new ones. This module runs on old Pythons, because importing `comun` loads it.
 """
 
 import sys
@@ -51,10 +52,10 @@ class _AliasFinder:
         return None
 
     def exec_module(self, module: ModuleType) -> None:
-        if module.__name__ in MOVED:  # the import system returns the module that it finds in `sys.modules`
-            sys.modules[module.__name__] = import_module(MOVED[module.__name__])
-        else:
+        if module.__name__ in RENAMED:
             _add_old_names(module)
+        else:  # the import system returns the module that it finds in `sys.modules`
+            sys.modules[module.__name__] = import_module(MOVED[module.__name__])
 
     def get_code(self, name: str) -> Any:
         """Return the new module's code, for `python -m`."""
@@ -77,6 +78,8 @@ def _add_old_names(module: ModuleType) -> None:
 
 def _resolve_old_name(module: str, name: str) -> Any:
     if name not in RENAMED[module]:
+        if module in MOVED:
+            return getattr(import_module(MOVED[module]), name)
         raise AttributeError(f"module {module!r} has no attribute {name!r}")
     new_module, _colon, new_name = RENAMED[module][name].partition(":")
     return getattr(import_module(new_module), new_name) if new_name else import_module(new_module)

@@ -3,6 +3,15 @@
 A SQLite ledger records the lines already written, so that redelivered messages add no duplicates.
 """
 
-from log_manager.app import celery
+from typing import Any
 
-__all__ = ["celery"]  # for `celery -A log_manager.celery worker -Q logs`, run from the project root
+import comun  # noqa: F401 registers the old import paths
+
+
+def __getattr__(name: str) -> Any:
+    """Start the launcher only for `celery -A log_manager.celery worker`, not whenever a module is imported."""
+    if name != "celery":
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+    from log_manager.app import celery  # noqa: PLC0415
+
+    return celery

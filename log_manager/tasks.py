@@ -57,7 +57,7 @@ def claim_at_start(bus: Bus, directory: Path, store_url: str) -> None:
     signals.worker_init.connect(claim, weak=False)
 
 
-def register(bus: Bus, ledger: Ledger, outbox: Outbox, retention: Retention) -> None:
+def register(bus: Bus, ledger: Ledger, outbox: Outbox, retention: Retention | None = None) -> None:
     @bus.celery.task(name=Route.WRITE_LOG.task, bind=True, ignore_result=True)  # type: ignore[untyped-decorator]
     def write_log(task: Any, *args: object, **named: object) -> None:
         """Handle `(hop, batch)` from the suite's roles, or `(component, message, date)` from a user's component."""
@@ -75,5 +75,5 @@ def register(bus: Bus, ledger: Ledger, outbox: Outbox, retention: Retention) -> 
         if hop < Hop.RECEIVED:
             return
         insist(lambda: outbox.finish([check.id for check in checks]))
-        if time.monotonic() >= retention.next:
+        if retention and time.monotonic() >= retention.next:
             retention.step()

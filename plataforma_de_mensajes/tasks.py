@@ -6,7 +6,7 @@ from comun.messages import Check, Route
 from comun.messaging.bus import Bus
 
 
-def register(bus: Bus, portion: Callable[[], int | None]) -> None:
+def register(bus: Bus, portion: Callable[[], int | None] = lambda: None) -> None:
     """Register the platform's tasks. Each returns the checks to forward and a message for the worker's log.
 
     `portion` returns the maximum number of checks per message to the receptor, or None for no limit.

@@ -4,9 +4,10 @@ import hashlib
 import math
 import random
 from bisect import bisect_right
-from functools import lru_cache
+from collections.abc import Callable
+from functools import lru_cache, partial
 from statistics import NormalDist
-from typing import NamedTuple
+from typing import NamedTuple, overload
 
 from comun.config.receptor_model import Latency, Model
 from comun.messages import Status
@@ -15,12 +16,21 @@ _DAY = 86_400.0  # seconds
 _NORMAL = NormalDist()
 
 
-def bernoulli(availability: float, seed: int, check_id: str) -> Status:
-    """Return AVAILABLE with probability `availability` (0 to 1), independently for each id.
+AnswerModel = Callable[[str], Status]  # the answer for a check's id
+
+
+@overload
+def bernoulli(availability: float, seed: int) -> AnswerModel: ...
+@overload
+def bernoulli(availability: float, seed: int, check_id: str) -> Status: ...
+def bernoulli(availability: float, seed: int, check_id: str | None = None) -> Status | AnswerModel:
+    """Return AVAILABLE with probability `availability` (0 to 1) for an id, or without one, that function of the id.
 
     The result depends only on the seed and the id, so a redelivered check gets the same answer. The random number is 64
     bits of BLAKE2b keyed with the seed, read as a fraction of 2**64.
     """
+    if check_id is None:
+        return partial(bernoulli, availability, seed)
     return Status.AVAILABLE if _hash_id(seed, check_id) < int(availability * 2**64) else Status.UNAVAILABLE
 
 

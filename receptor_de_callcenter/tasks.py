@@ -14,12 +14,12 @@ from comun.config.settings import Settings
 from comun.errors import ConfigurationError
 from comun.i18n.language import _
 from comun.ids import key_of
-from comun.messages import Check, Route
+from comun.messages import Check, Route, Status
 from comun.messaging.bus import Bus
 from comun.store.probe_leases import ProbeLeases
 from comun.store.receptor_choice import Chosen
 from receptor_de_callcenter.asking import Answer, answer_for
-from receptor_de_callcenter.availability import bernoulli, simulate_response
+from receptor_de_callcenter.availability import AnswerModel, bernoulli, simulate_response
 from receptor_de_callcenter.background import Background, with_answer
 from receptor_de_callcenter.cause_log import CauseLog
 from receptor_de_callcenter.components import build_default_target
@@ -85,8 +85,11 @@ class Receptor:
         return ProbeQueue(target, build_probe(target, model), at_once=at_once, observe=CauseLog(target).observe)
 
 
-def register(bus: Bus, receptor: Receptor, named: NamedTargets | None = None) -> None:
+def register(bus: Bus, receptor: Receptor | AnswerModel, named: NamedTargets | None = None) -> None:
     """Register the receptor's task. Without `named`, a check of a named target is answered as unknown."""
+    if not isinstance(receptor, Receptor):
+        _register_model(bus, receptor)
+        return
     targets = NamedTargets((), bus.store, receptor.settings) if named is None else named
 
     def forward(answers: list[Check]) -> None:
@@ -118,6 +121,13 @@ def register(bus: Bus, receptor: Receptor, named: NamedTargets | None = None) ->
         elif checks:
             answers += map(with_answer, checks, receptor.causes([check[0] for check in checks]))
         return answers, _summarize_answers(answers) if answers else ""
+
+
+def _register_model(bus: Bus, model: AnswerModel) -> None:
+    @bus.task(Route.CALLCENTER_REQUEST)
+    def callcenter_request(checks: list[Check]) -> tuple[list[Check], str]:
+        answers = [with_answer(check, None if model(check.id) is Status.AVAILABLE else SIMULATED) for check in checks]
+        return answers, _summarize_answers(answers)
 
 
 def _summarize_answers(answers: Sequence[Check]) -> str:

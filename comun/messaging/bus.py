@@ -12,7 +12,6 @@ from celery.worker import state as worker_state
 from comun.clock import Clock
 from comun.config.settings import Settings
 from comun.messages import MAX_BATCH, Check, Hop, Role, Route, decode, encode, stamp
-from comun.messaging.celery_app import KEPT as KEPT  # noqa: PLC0414 a released name
 from comun.messaging.celery_app import SUITE_TASKS, SuiteCelery, keep_in_work
 from comun.messaging.delayed_hops import UnderWay
 from comun.messaging.envelope import task_headers, wrap
@@ -32,7 +31,9 @@ LATER = (Hop.REQUESTED, Hop.ANSWERED, Hop.RETURNED)  # larger batches report the
 class Bus:
     """A role's Celery application, store client and clock."""
 
-    def __init__(self, settings: Settings, role: Role, *, clock: Clock | None = None) -> None:
+    def __init__(self, settings: Settings, role: Role | str, *, clock: Clock | None = None) -> None:
+        """`role` is a `Role` or its id."""
+        role = {member.id: member for member in Role}[role] if isinstance(role, str) else role
         self.celery = SuiteCelery(settings, role.id)
         self.celery.set_default()  # for `shared_task` and signatures, in every thread
         self.store = self.celery.store

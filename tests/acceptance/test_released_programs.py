@@ -1,4 +1,4 @@
-"""Scripts, launchers and an exported fault file of release a53dd44 run unchanged on today's code."""
+"""Scripts, launchers and an exported fault file of earlier releases run unchanged on today's code."""
 
 import json
 import shutil
@@ -8,9 +8,11 @@ import pytest
 from comun.installation import ROOT
 from experimento.exits import Exit
 from tests.support.edited_project import copied
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.elsewhere
 PROGRAMS = ROOT / "tests" / "fixtures" / "a53dd44" / "programs"
+FIRST_PROGRAMS = ROOT / "tests" / "fixtures" / "789c1e5" / "programs"
 COPIES = ("test_monitor.py", "locustfile.py", "monitor/app.py", "plataforma_de_mensajes/app.py")
 
 
@@ -55,3 +57,17 @@ def test_the_released_fault_file_kills_the_platform_and_loses_nothing(project):
     assert {step["status"] for step in journal["run"]} == {"succeeded"}
     assert project.processes()["platform"].pid != before
     assert latest_accounting(project.folder / "runs" / "faults-platform-kill" / "latest")["lost"]["count"] == 0
+
+
+def test_the_launchers_of_the_first_release_carry_a_check_to_both_files(tmp_path, broker_url):
+    roles = {"monitor": "monitor", "plataforma_de_mensajes": "platform", "receptor_de_callcenter": "callcenter"}
+    with copied(tmp_path) as project:
+        project.env["BROKER_URL"] = broker_url
+        for role, queue in (roles | {"log_manager": "logs"}).items():
+            shutil.copy(FIRST_PROGRAMS / f"{role}.app.py.txt", project.folder / role / "app.py")
+            project.start(role, f"celery -A {role}.app.celery worker --pool=solo -Q {queue}")
+        project.start("api", f"flask run --port={project.port}", "monitor")
+        wait_until(lambda: project.get("/status?wait=20").status_code == 200, 90)
+        wait_until(lambda: "isponible" in project.read("call_center_status.txt"), 60)
+        assert project.get("/api/state").json()["checks"]
+        assert "suite_checks_total" in project.get("/metrics").text

@@ -7,7 +7,7 @@ import pytest
 
 from comun.ids import new_id
 from comun.messages import DEADLINE, Check, Status
-from monitor.counters.call_center import aggregate_batch
+from monitor.counters.batch import aggregate_batch
 from monitor.counters.latency import BINS, BUCKETS, find_bins, find_buckets
 from monitor.counters.time_buckets import (
     HOUR,

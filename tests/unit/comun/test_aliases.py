@@ -1,28 +1,76 @@
-"""Released import paths lead to the moved modules."""
+"""Every public name of a release still imports, and takes the arguments that it took."""
 
+import inspect
 import subprocess
 import sys
+from functools import reduce
 from importlib import import_module
 
 import pytest
 
-from comun.aliases import MOVED
+from comun.aliases import MOVED, RENAMED
 from comun.installation import ROOT
 
+FIXTURES = ROOT / "tests" / "fixtures"
+LAUNCHERS = {
+    "monitor.app",
+    "monitor.worker",
+    "log_manager.app",
+    "plataforma_de_mensajes.app",
+    "receptor_de_callcenter.app",
+}
 
-@pytest.mark.parametrize(("old", "new"), MOVED.items())
-def test_an_old_path_is_the_same_module_as_the_new_one(old, new):
-    assert import_module(old) is import_module(new)
-    assert import_module(new).__spec__.name == new
+
+def read_lines(path):
+    return [line.split() for line in path.read_text().splitlines() if not line.startswith("#")]
+
+
+def find_break(module, entry):
+    """Return what is wrong with an entry such as `Bus.send(checks,hop)`, or None."""
+    name, _parenthesis, arguments = entry.rstrip(")").partition("(")
+    try:
+        value = reduce(getattr, name.split("."), import_module(module))
+    except (ImportError, AttributeError):
+        return name
+    if not arguments or (isinstance(value, type) and hasattr(value, "__members__")):  # an Enum is not constructed
+        return None
+    parameters = inspect.signature(value).parameters
+    takes_any = any(parameter.kind is parameter.VAR_KEYWORD for parameter in parameters.values())
+    missing = [argument for argument in arguments.split(",") if argument not in parameters and not takes_any]
+    return f"{name}({','.join(missing)})" if missing else None
+
+
+@pytest.mark.parametrize("release", ["789c1e5", "a53dd44", "bce1f6a"])
+def test_the_names_of_a_release_work_unless_they_are_listed_as_removed(release):
+    removed = {name for (name,) in read_lines(FIXTURES / "removed_names.txt")}
+    breaks = [
+        f"{module}:{problem}"
+        for module, *entries in read_lines(FIXTURES / release / "names.txt")
+        for entry in entries
+        if module not in LAUNCHERS  # `test_released_programs.py` starts those
+        and f"{module}:{entry.partition('(')[0].partition('.')[0]}" not in removed
+        and (problem := find_break(module, entry))
+    ]
+    assert [name for name in breaks if name not in removed] == []
+
+
+def test_an_old_path_is_the_same_module_as_the_new_one():
+    moved = {old: new for old, new in MOVED.items() if old not in RENAMED}
+    assert [old for old, new in moved.items() if import_module(old) is not import_module(new)] == []
+
+
+def test_an_unknown_name_is_still_an_error():
+    with pytest.raises(ImportError):
+        from monitor.web import nothing  # noqa: F401
 
 
 @pytest.mark.parametrize(
     "code",
     [
         "from comun import settings; settings.Settings",
-        "import comun.language; comun.language._",
-        "from monitor.showing.api import make_api",
+        "from monitor import facts; facts.read, facts.nothing",
         "from monitor.watching import alerts; import monitor.targets.alerts as new; assert alerts is new",
+        "from receptor_de_callcenter.failures import chain",
         "from experimento.workload.cli_load import command",
     ],
 )

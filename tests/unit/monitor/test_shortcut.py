@@ -163,16 +163,16 @@ def edit_module(module, old, new, monkeypatch):
     edited = {}
     exec(compile(source.replace(old, new), module.__file__, "exec"), edited)  # noqa: S102 the project's own source
     monkeypatch.setattr(module, "flask", flask, raising=False)
-    for name in ("create_app", "protect", "door", "accepted"):
+    for name in ("create_app", "protect", "wrap_wsgi", "build_accepted_response"):
         if name in edited:
             monkeypatch.setattr(getattr(module, name), "__code__", edited[name].__code__)
 
 
 ACCEPT = "            check_id = await accept()\n"
-RETURN = 'return accepted(check_id, name or "")'
+RETURN = 'return build_accepted_response(check_id, name or "")'
 ROUTE, ADAPTER = '    @app.get("/status")\n', "    @partial(CheckView, intake)\n"
 AUTHENTICATE = 'flask.request.headers.get("X-Key") or flask.abort(401)'
-GUARD, MIDDLEWARE = "        if error := find_refusal(environ):\n", "        language = language_of(environ)\n"
+GUARD, MIDDLEWARE = "        if error := find_refusal(environ):\n", "        language = choose_language(environ)\n"
 
 
 @pytest.mark.parametrize(

@@ -13,8 +13,8 @@ from monitor.counters import named_layout
 from monitor.counters.time_buckets import Count, cover_range, list_chunks, sum_counters
 from monitor.targets.alerts import build_flip_alert, build_flip_event
 from monitor.targets.codec import decode_state, encode_state
+from monitor.targets.events import rebuild_incidents
 from monitor.targets.state import Flip, TargetState, Thresholds, apply_flip, apply_named_answers
-from monitor.targets.storage import rebuild_incidents
 from tests.support.hostile_store import BAD
 
 START = 1_795_000_000

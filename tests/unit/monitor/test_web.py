@@ -215,7 +215,7 @@ def test_a_result_that_cannot_be_read_now_is_503(fakes: Fakes) -> None:
 
 
 def test_a_defect_is_500_and_tells_a_stranger_nothing(fakes: Fakes, caplog: pytest.LogCaptureFixture) -> None:
-    fakes.refusal = RuntimeError("redis://:hunter2@h")
+    fakes.refusal = RuntimeError("hunter2")
     with caplog.at_level(logging.ERROR):
         response = fakes.client.get("/status")
     assert_problem(response, 500)

@@ -1,0 +1,68 @@
+"""Adapters for the launcher of version 1.0, whose calls have other arguments today. Only `aliases.txt` leads here."""
+
+from collections.abc import Callable, Sequence
+from typing import Any
+
+import redis
+from prometheus_client import CollectorRegistry
+
+from comun.config.settings import Settings
+from comun.messages import DEADLINE, Check
+from comun.messaging import queues
+from comun.store import Command
+from monitor.counters.call_center import CounterStore, count_ended
+from monitor.counters.time_buckets import Chunk
+from monitor.dashboard import api, metrics
+from monitor.dashboard.snapshot import Snapshot, make_empty_snapshot, read_snapshot
+from monitor.intake import Intake
+from monitor.middleware import Wsgi
+from monitor.observability.watcher import Watcher
+
+
+class Figures(CounterStore):
+    """The counters, which `Resender` used to take in place of a `Counting`."""
+
+    def resent(self, count: int) -> None:
+        self.count({}, {"resent": count})
+
+
+class _EndedCounter:
+    """A function that `Results` used to take in place of a `Counting`."""
+
+    def ended(self, checks: Sequence[Check], duplicates: int = 0) -> list[Command]:
+        return count_ended(checks, duplicates, DEADLINE)
+
+    __call__ = ended
+
+
+commands = _EndedCounter()
+
+
+def read_facts(client: redis.Redis, chunks: Sequence[Chunk], now: float) -> Snapshot:
+    return read_snapshot(client, queues.Lists(client), chunks, now)
+
+
+def build_watcher(settings: Settings, client: redis.Redis, *args: Any, **options: Any) -> Watcher:
+    """Return a `Watcher`, also without its `queues` argument."""
+    is_complete = "queues" in options or (args and not isinstance(args[0], CounterStore))
+    return Watcher(settings, client, *(args if is_complete else (queues.Lists(client), *args)), **options)
+
+
+def build_sources(*args: Any, client: object = None, **sources: Any) -> api.Sources:
+    return api.Sources(*args, **sources)
+
+
+def build_registry(read: Callable[..., Snapshot], target: float | None = None, *args: float) -> CollectorRegistry:
+    """Return the metrics. Without `target`, `read` takes only the time, so the error budget has no data."""
+    if target is not None:
+        return metrics.build_registry(read, target, *args)
+
+    def read_without_history(chunks: Sequence[Chunk], now: float) -> Snapshot:
+        return read(now)._replace(chunks=make_empty_snapshot(chunks).chunks)
+
+    return metrics.build_registry(read_without_history, Settings().monitor_target)
+
+
+def accepting(wsgi: Wsgi, intake: Intake) -> Wsgi:
+    """Return `wsgi` itself, whose view gives the same answer. `serving` has the shortcut now."""
+    return wsgi
