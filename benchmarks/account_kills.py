@@ -24,12 +24,12 @@ import redis
 
 from benchmarks.stand import Stand
 from comun.config.settings import ROOT
-from experimento.account.accounting import Account, Fate
 from experimento.account.brokers import snapshot as broker
-from experimento.account.collect import Asked, settled
-from experimento.account.journals import Journals
-from experimento.account.tasks import Stage
-from experimento.account.witnesses import by_command
+from experimento.account.collect import AccountQuery, wait_for_account
+from experimento.account.outcomes import Account, Outcome
+from experimento.account.witnesses.text import make_command_witness
+from experimento.journal.reader import Journals
+from experimento.journal.tasks import Stage
 from tests.support.rabbitmq import rabbitmq
 
 SHOP = ROOT / "examples" / "shop" / "shop.py"
@@ -41,9 +41,9 @@ SETUPS = (
 STILL = 3.0  # seconds without an event before the run counts as finished
 STARTED = 15.0  # seconds allowed for a worker to start, even on a busy machine
 LONGEST = 300.0
-DONE = (Fate.DONE, Fate.STARTED_TWICE)
+DONE = (Outcome.DONE, Outcome.STARTED_TWICE)
 # Includes INCOMPLETE: a thread can be killed after numbering an event but before writing it to the journal.
-NOT_DONE = (Fate.LOST, Fate.INCOMPLETE, Fate.FAILED, Fate.UNDER_WAY)
+NOT_DONE = (Outcome.LOST, Outcome.INCOMPLETE, Outcome.FAILED, Outcome.UNDER_WAY)
 
 
 class Result(NamedTuple):
@@ -123,8 +123,10 @@ def play(setup: str, *, orders: int, kills: int, seed: int) -> Result:
         _wait_until_still(shop.journal, url)
         journals = Journals((shop.journal,))
         witness = f"{sys.executable} {SHOP} shipped"
-        asked = Asked(url, witness=by_command(f"SHOP={shop.variables['SHOP']} {witness}"), accepted=accepted)
-        account = settled(journals, asked)
+        asked = AccountQuery(
+            url, witness=make_command_witness(f"SHOP={shop.variables['SHOP']} {witness}"), accepted=accepted
+        )
+        account = wait_for_account(journals, asked)
         shipped = Counter(shop.run("shipped").split())
         return Result(kills, account, dict(_disagreements(account, accepted, shipped, url)))
 
@@ -138,13 +140,13 @@ def _disagreements(
         yield "", f"{len(account.endings)} requests of {len(accepted)} orders"
     for order in accepted:
         fate, rows = account.endings[order].fate, shipped.get(order, 0)
-        expected: tuple[Fate, ...] = (Fate.EFFECT_TWICE,) if rows > 1 else DONE if rows else NOT_DONE
+        expected: tuple[Outcome, ...] = (Outcome.EFFECT_TWICE,) if rows > 1 else DONE if rows else NOT_DONE
         if rows == 1 and order in waiting:  # killed before the acknowledgement: a task of it will run again
-            expected = (*expected, Fate.UNDER_WAY)
+            expected = (*expected, Outcome.UNDER_WAY)
         if rows == 1 and order in account.contradictions:  # a pool's child was killed after its task had taken effect
             ending = account.endings[order]
-            expected = (Fate.FAILED,) if account.tasks[ending.task].why.startswith("WorkerLostError") else ()
-        if fate not in expected or (fate is Fate.LOST and order in waiting):
+            expected = (Outcome.FAILED,) if account.tasks[ending.task].why.startswith("WorkerLostError") else ()
+        if fate not in expected or (fate is Outcome.LOST and order in waiting):
             yield order, f"{fate.value} ({account.endings[order].cause.value}) with {rows} rows"
 
 
@@ -168,7 +170,7 @@ def _wait_until_still(journal: Path, url: str) -> None:
     began = since = time.monotonic()
     before = -1
     while time.monotonic() - since < STILL and time.monotonic() - began < LONGEST:
-        held = broker.read(url, ["celery"])
+        held = broker.read_snapshot(url, ["celery"])
         if (now := _size(journal)) != before or any(held.counts.values()) or Stage.QUEUED in held.ids.values():
             before, since = now, time.monotonic()
         time.sleep(0.2)
@@ -192,13 +194,13 @@ def main(setups: Sequence[str], runs: int, orders: int, kills: int) -> None:
         fates = Counter(ending.fate for result in found for ending in result.account.endings.values())
         wrong = {order: why for result in found for order, why in result.wrong.items()}
         order = (
-            Fate.DONE,
-            Fate.STARTED_TWICE,
-            Fate.FAILED,
-            Fate.LOST,
-            Fate.UNDER_WAY,
-            Fate.EFFECT_TWICE,
-            Fate.INCOMPLETE,
+            Outcome.DONE,
+            Outcome.STARTED_TWICE,
+            Outcome.FAILED,
+            Outcome.LOST,
+            Outcome.UNDER_WAY,
+            Outcome.EFFECT_TWICE,
+            Outcome.INCOMPLETE,
         )
         cells = [setup, runs, sum(result.kills for result in found), fates.total(), *(fates[fate] for fate in order)]
         print(f"| {' | '.join(map(str, cells))} | {len(wrong)} |", flush=True)

@@ -15,35 +15,35 @@ def successors(name: str, request: Any) -> Iterator[Successor]:
 
     Later steps are left out: each task records its own successors when it starts.
     """
-    for callback in _listed(request.callbacks):
-        yield from _last_published(Role.LINK, callback)
+    for callback in _as_list(request.callbacks):
+        yield from _find_last_published(Role.LINK, callback)
     if request.chain:
-        yield from _last_published(Role.CHAIN, request.chain[-1])  # stored in reverse order
+        yield from _find_last_published(Role.CHAIN, request.chain[-1])  # stored in reverse order
     if request.chord:
-        yield from _last_published(Role.CHORD, request.chord)
+        yield from _find_last_published(Role.CHORD, request.chord)
     if name == CHORD_UNLOCK:
-        yield from _last_published(Role.CHORD, request.args[1])
+        yield from _find_last_published(Role.CHORD, request.args[1])
 
 
 def chord_bodies(embedded: Mapping[str, Any]) -> Iterator[Successor]:
     """Yield the body of the chord that a message, or the chain that it starts, is a member of."""
     end = embedded["chain"][0].get("options") or {} if embedded.get("chain") else {}
     if body := embedded.get("chord") or end.get("chord"):
-        yield from _last_published(Role.CHORD, body)
+        yield from _find_last_published(Role.CHORD, body)
 
 
-def _last_published(role: Role, signature: _Signature) -> Iterator[Successor]:
+def _find_last_published(role: Role, signature: _Signature) -> Iterator[Successor]:
     """Yield the last message that applying a signature publishes; nothing for an empty group.
 
     The members of a group are published in order and an error stops the rest, so the last one stands for all.
     """
     kind, inner = signature.get("subtask_type"), signature.get("kwargs") or {}
     if kind == "chain":
-        candidates = _listed(inner["tasks"])
+        candidates = _as_list(inner["tasks"])
     elif kind == "group":
-        candidates = _listed(inner["tasks"])[::-1]
+        candidates = _as_list(inner["tasks"])[::-1]
     elif kind == "chord":
-        candidates = [*_listed(inner["header"])[::-1], inner["body"]]
+        candidates = [*_as_list(inner["header"])[::-1], inner["body"]]
     elif kind == "chunks":  # its tasks get their ids when they are published
         if inner["it"]:
             yield Successor(role, "", "celery.starmap")
@@ -52,10 +52,10 @@ def _last_published(role: Role, signature: _Signature) -> Iterator[Successor]:
         yield Successor(role, str((signature.get("options") or {}).get("task_id") or ""), signature["task"])
         return
     for candidate in candidates:
-        for successor in _last_published(role, candidate):
+        for successor in _find_last_published(role, candidate):
             yield successor
             return
 
 
-def _listed(signatures: Any) -> list[_Signature]:
+def _as_list(signatures: Any) -> list[_Signature]:
     return [signatures] if isinstance(signatures, Mapping) else list(signatures or ())

@@ -25,27 +25,29 @@ def describe(consumer: Any) -> dict[str, Any]:
     app, worker, connection = consumer.app, consumer.controller, consumer.connection
     transport, options = connection.transport.driver_type, connection.transport_options
     timeout = _VISIBILITY_TIMEOUTS.get(transport)
-    defaults = _task_settings(app.tasks["celery.backend_cleanup"], worker)  # a built-in task that overrides nothing
+    defaults = _read_task_settings(
+        app.tasks["celery.backend_cleanup"], worker
+    )  # a built-in task that overrides nothing
     return {
         "node": consumer.hostname,
         "versions": {"celery": celery.__version__, "kombu": kombu.__version__, "python": platform.python_version()},
         "transport": transport,
         "broker_url": without_secrets(app.conf.broker_read_url),
-        "broker_options": _key_options(options),
-        "visibility_timeout": timeout and _seconds(options.get("visibility_timeout", timeout)),
+        "broker_options": _select_key_options(options),
+        "visibility_timeout": timeout and _to_seconds(options.get("visibility_timeout", timeout)),
         "persistent_messages": app.conf.task_default_delivery_mode not in _TRANSIENT,
-        "pool": _module(consumer.pool),
+        "pool": _get_module_name(consumer.pool),
         "concurrency": worker.concurrency,
         "prefetch_multiplier": consumer.prefetch_multiplier,
-        "result_backend": "" if type(app.backend).__name__ == "DisabledBackend" else _module(app.backend),
+        "result_backend": "" if type(app.backend).__name__ == "DisabledBackend" else _get_module_name(app.backend),
         "result_backend_url": without_secrets(app.backend_cls or app.conf.result_backend),
-        "result_backend_options": _key_options(app.conf.result_backend_transport_options or {}),
-        "result_expires": _seconds(app.conf.result_expires),
-        "chord_expires": _seconds(getattr(app.backend, "chord_expires", app.conf.result_expires)),
+        "result_backend_options": _select_key_options(app.conf.result_backend_transport_options or {}),
+        "result_expires": _to_seconds(app.conf.result_expires),
+        "chord_expires": _to_seconds(getattr(app.backend, "chord_expires", app.conf.result_expires)),
         "accept_content": sorted(map(str, app.conf.accept_content or ())),
         "defaults": defaults,
         "tasks": {
-            name: {key: value for key, value in _task_settings(task, worker).items() if value != defaults[key]}
+            name: {key: value for key, value in _read_task_settings(task, worker).items() if value != defaults[key]}
             for name, task in app.tasks.items()
         },
     }
@@ -62,7 +64,7 @@ def consumed(consumer: Any) -> dict[str, list[str]]:
     }
 
 
-def _task_settings(task: Any, worker: Any) -> dict[str, Any]:
+def _read_task_settings(task: Any, worker: Any) -> dict[str, Any]:
     acks_on_error = task.acks_on_failure_or_timeout  # newer versions of Celery split it in two
     retries = getattr(task, "retry_on_worker_lost", None)  # None: this Celery does not have the setting
     return {
@@ -71,28 +73,28 @@ def _task_settings(task: Any, worker: Any) -> dict[str, Any]:
         "retry_on_worker_lost": None if retries is None else bool(retries),
         "acks_on_failure": bool(getattr(task, "acks_on_failure", acks_on_error)),
         "acks_on_timeout": bool(getattr(task, "acks_on_timeout", acks_on_error)),
-        "time_limit": _seconds(task.time_limit or worker.time_limit),
-        "soft_time_limit": _seconds(task.soft_time_limit or worker.soft_time_limit),
-        "expires": _seconds(task.expires),
+        "time_limit": _to_seconds(task.time_limit or worker.time_limit),
+        "soft_time_limit": _to_seconds(task.soft_time_limit or worker.soft_time_limit),
+        "expires": _to_seconds(task.expires),
         "ignore_result": bool(task.ignore_result),
         "serializer": str(task.serializer),
     }
 
 
-def _key_options(options: Mapping[str, Any]) -> dict[str, Any]:
+def _select_key_options(options: Mapping[str, Any]) -> dict[str, Any]:
     """Return the transport options that locate an application's keys. Others may hold passwords."""
-    known: dict[str, Any] = {name: str(options[name]) for name in _KEY_OPTIONS if options.get(name)}
+    selected: dict[str, Any] = {name: str(options[name]) for name in _KEY_OPTIONS if options.get(name)}
     if steps := options.get("priority_steps"):
-        known["priority_steps"] = [int(step) for step in steps]
-    return known
+        selected["priority_steps"] = [int(step) for step in steps]
+    return selected
 
 
-def _module(instance: object) -> str:
+def _get_module_name(instance: object) -> str:
     """Name a pool or a result backend by its module: `prefork`, `thread`, `redis`, `database`."""
     return type(instance).__module__.rpartition(".")[2]
 
 
-def _seconds(value: object) -> float | None:
+def _to_seconds(value: object) -> float | None:
     """Return a duration in seconds; None if it is unset, zero or not a duration."""
     if isinstance(value, timedelta):
         return value.total_seconds() or None

@@ -28,14 +28,14 @@ BROADCAST = "broadcast"
 ETA = "eta="  # followed by the time in ISO 8601
 
 
-class _Text(str, Enum):
+class _StrEnum(str, Enum):
     """`enum.StrEnum`, which Python 3.9 lacks."""
 
     def __str__(self) -> str:
         return str(self.value)
 
 
-class Kind(_Text):
+class Kind(_StrEnum):
     """The type of an event in the life of a message or a task run."""
 
     PUBLISHED = "published"  # the broker accepted the message; the detail is its queue
@@ -52,7 +52,7 @@ class Kind(_Text):
     WORKER = "worker"  # not a task: the name is this worker's node name, the detail a peer seen by gossip
 
 
-class Role(_Text):
+class Role(_StrEnum):
     """The link between a task and its successor."""
 
     CHAIN = "chain"  # the next step of its chain
@@ -106,14 +106,14 @@ def parse(line: str) -> Event:
     return Event._make(columns)
 
 
-def compose(process: str, number: int, time: int, *said: str) -> bytes:
+def compose(process: str, number: int, time: int, *fields: str) -> bytes:
     """Encode a line with its newline. `said` holds the columns from `kind` on; they are sanitised here."""
     try:
-        together = "".join(said)
-        plain = together.isprintable() and len(together) <= LONGEST
+        text = "".join(fields)
+        is_plain = text.isprintable() and len(text) <= LONGEST
     except TypeError:  # a producer other than Celery may send a numeric id
-        plain = False
-    columns = "\t".join(said if plain else map(column, said))
+        is_plain = False
+    columns = "\t".join(fields if is_plain else map(column, fields))
     return f"{VERSION}\t{process}\t{number}\t{time}\t{columns}\n".encode()
 
 

@@ -51,33 +51,37 @@ def belongs_to(headers: Mapping[str, Any], body: Any, id_from: str = "") -> str:
     The id is empty if the parent task is not running in this context, as when the worker's main process calls the
     errbacks of a killed task. Readers then find the request through the event's `parent`.
     """
-    if known := carried_by(headers) or current.get():  # a retry has the headers of the first message
-        return known
+    if existing_id := carried_by(headers) or current.get():  # a retry has the headers of the first message
+        return existing_id
     if headers.get("parent_id"):
         return ""
     if headers.get("task") == CHORD_UNLOCK:  # it belongs to its chord, whose body is its second argument
-        return _application_id(body, id_from if id_from == TRACE else "") or _last_task_id(
+        return _find_application_id(body, id_from if id_from == TRACE else "") or _find_last_task_id(
             str(headers["id"]), {"chord": body[0][1]}
         )
-    if named := _application_id(body, id_from):
-        return named
-    return str(body["id"]) if isinstance(body, dict) else _last_task_id(str(headers["id"]), body[2])  # protocol 1 or 2
+    if application_id := _find_application_id(body, id_from):
+        return application_id
+    return (
+        str(body["id"]) if isinstance(body, dict) else _find_last_task_id(str(headers["id"]), body[2])
+    )  # protocol 1 or 2
 
 
-def _last_task_id(task_id: str, options: Mapping[str, Any]) -> str:
+def _find_last_task_id(task_id: str, options: Mapping[str, Any]) -> str:
     """Return the id that Celery gives the producer of a first task: the id of the last task in its canvas.
 
     The members of a chord share its body, so they form one request.
     """
-    while after := options.get("chord") or next(iter(options.get("chain") or ()), None):  # chains are stored in reverse
-        while after["task"] == "celery.chord":
-            after = after["kwargs"]["body"]
-        options = after["options"]
+    while successor := options.get("chord") or next(
+        iter(options.get("chain") or ()), None
+    ):  # chains are stored in reverse
+        while successor["task"] == "celery.chord":
+            successor = successor["kwargs"]["body"]
+        options = successor["options"]
         task_id = str(options.get("task_id") or task_id)
     return task_id
 
 
-def _application_id(body: Any, id_from: str) -> str:
+def _find_application_id(body: Any, id_from: str) -> str:
     """Return the application's own request id, from an argument or the current trace; empty if there is none."""
     if id_from == TRACE:
         carrier: dict[str, str] = {}

@@ -23,7 +23,7 @@ _WARNING_INTERVAL = 60  # seconds between two warnings
 _log = logging.getLogger(__name__)
 
 
-class _Author(NamedTuple):
+class _Writer(NamedTuple):
     process: str
     numbers: count[int]
 
@@ -40,18 +40,18 @@ class Journal:
         self._descriptor = -1
         self._identity: os.stat_result | None = None  # identifies the file that the descriptor was opened on
         self._open_error: OSError | None = None  # the error that prevented opening a segment
-        self._torn = False  # the segment may end in a partial line
-        self._missing = 0  # events dropped since the last warning
+        self._is_torn = False  # the segment may end in a partial line
+        self._dropped_events = 0  # events dropped since the last warning
         self._quiet_until = 0.0
         self._checked_at = 0  # time of the last segment check, in microseconds
-        self._begin()
+        self._reset_writer()
         if hasattr(os, "register_at_fork"):  # not on Windows
             os.register_at_fork(after_in_child=self._after_fork)
 
-    def write(self, kind: Kind, *said: str) -> None:
+    def write(self, kind: Kind, *columns: str) -> None:
         """Write one event. `said` holds the columns of `Event` from `task` on."""
         now = time_ns() // 1000
-        process, numbers = self._author
+        process, numbers = self._writer
         number = next(numbers)
         is_open = self._descriptor >= 0 or self._open_error
         if not is_open or not number % LOOKED_AFTER or not 0 <= now - self._checked_at < _SECOND:
@@ -61,21 +61,21 @@ class Journal:
         if self._open_error:
             self._report_loss(self._open_error)
             return
-        line = compose(process, number, now, kind, *said)
-        if self._torn:
+        line = compose(process, number, now, kind, *columns)
+        if self._is_torn:
             line = b"\n" + line
         try:
-            self._torn = os.write(self._descriptor, line) < len(line)
+            self._is_torn = os.write(self._descriptor, line) < len(line)
         except OSError as exc:
-            self._torn = True  # on a full disk, another process may have left a partial line
+            self._is_torn = True  # on a full disk, another process may have left a partial line
             self._report_loss(exc)
         else:
-            if self._torn:
+            if self._is_torn:
                 self._report_loss(OSError(errno.ENOSPC, os.strerror(errno.ENOSPC)))
 
     def miss(self, reason: Exception) -> None:
         """Skip a sequence number for an event that could not be built, and report the loss."""
-        next(self._author.numbers)
+        next(self._writer.numbers)
         self._report_loss(reason)
 
     @property
@@ -86,7 +86,7 @@ class Journal:
     @property
     def process(self) -> str:
         """This process's name in the journal's lines."""
-        return self._author.process
+        return self._writer.process
 
     @property
     def segment(self) -> Path:
@@ -99,8 +99,10 @@ class Journal:
             with suppress(OSError, ValueError, NotImplementedError):
                 self._segments.record_length()
 
-    def _begin(self) -> None:
-        self._author = _Author(f"{os.getpid()}.{_start_time()}-{_namespace()}-{os.urandom(4).hex()}", count(1))
+    def _reset_writer(self) -> None:
+        self._writer = _Writer(
+            f"{os.getpid()}.{_read_start_time()}-{_read_namespace()}-{os.urandom(4).hex()}", count(1)
+        )
         self._checked_at = 0
         self._check_lock = RLock()  # reentrant: a signal handler may publish a task
 
@@ -113,12 +115,12 @@ class Journal:
         if self._stat_segment():
             os.close(self._descriptor)
         self._descriptor = -1
-        self._begin()
+        self._reset_writer()
 
     def _check_segment(self) -> None:
         """Switch to the newest segment if the current one is full, removed or replaced."""
-        held = self._stat_segment()
-        if held and self._segments.is_usable(self._path, held):
+        segment_stat = self._stat_segment()
+        if segment_stat and self._segments.is_usable(self._path, segment_stat):
             self._open_error = None
             return
         try:
@@ -127,7 +129,7 @@ class Journal:
             self._open_error = exc
             return
         self._identity, self._open_error = os.fstat(descriptor), None
-        if held:
+        if segment_stat:
             # Keep the descriptor's number: another thread may be about to write to it, and a closed number could be
             # reused for one of the application's files.
             os.dup2(descriptor, self._descriptor, inheritable=False)
@@ -145,25 +147,25 @@ class Journal:
 
     def _report_loss(self, reason: Exception) -> None:
         """Count a dropped event, and warn at most once a minute."""
-        self._missing += 1
+        self._dropped_events += 1
         now = monotonic()
         if now < self._quiet_until:
             return
         self._quiet_until = now + _WARNING_INTERVAL  # set first: a log handler may publish a task and re-enter here
-        missing, self._missing = self._missing, 0
-        _log.warning("events missing in the journal in %s: %d (%s)", self._segments.folder, missing, reason)
+        dropped_events, self._dropped_events = self._dropped_events, 0
+        _log.warning("events missing in the journal in %s: %d (%s)", self._segments.folder, dropped_events, reason)
         with suppress(OSError, NotImplementedError):  # if this fails, a later event still reveals the gap
             self._segments.mark_incomplete()
 
 
-def _start_time() -> str:
+def _read_start_time() -> str:
     """Return this process's start time in clock ticks since boot (proc(5), field 22); empty without /proc."""
     with suppress(OSError):
         return Path("/proc/self/stat").read_text("utf-8", errors="replace").rpartition(")")[2].split()[19]
     return ""
 
 
-def _namespace() -> str:
+def _read_namespace() -> str:
     """Return this process's PID namespace (pid_namespaces(7)); empty without /proc."""
     with suppress(OSError):
         return str(Path("/proc/self/ns/pid").stat().st_ino)

@@ -31,7 +31,7 @@ from celery_accounting.masking import mask_message
 from celery_accounting.worker_record import WorkerRecord
 
 LONGEST_TEXT = 200  # maximum characters of an exception message
-_SCANNED = 4_096  # characters searched for credentials: a long token may reach past the recorded ones
+_SCANNED_LENGTH = 4_096  # characters searched for credentials: a long token may reach past the recorded ones
 _DELAY = re.compile(r"^(?:[01]\.){28}")
 
 _log = logging.getLogger(__name__)
@@ -77,41 +77,45 @@ class Receivers:
             atexit.register(self._at_exit)
         self.journal, self.exception_texts, self.id_from, self.listening = journal, exception_texts, id_from, True
         for signal, receiver in (
-            (signals.before_task_publish, self._mark),
-            (signals.after_task_publish, self._published),
-            (signals.task_received, self._received),
-            (signals.task_prerun, self._started),
-            (signals.task_postrun, self._ended),
-            (signals.task_retry, self._retried),
-            (signals.task_failure, self._failed),
-            (signals.task_revoked, self._revoked),
-            (signals.task_unknown, self._unknown),
-            (signals.task_rejected, self._malformed),
-            (signals.worker_ready, self._ready),
-            (signals.heartbeat_sent, self._checkpoint),
-            (signals.worker_shutdown, self._checkpoint),
-            (signals.worker_shutdown, self._stopped),
+            (signals.before_task_publish, self._before_publish),
+            (signals.after_task_publish, self._after_publish),
+            (signals.task_received, self._on_received),
+            (signals.task_prerun, self._on_prerun),
+            (signals.task_postrun, self._on_postrun),
+            (signals.task_retry, self._on_retry),
+            (signals.task_failure, self._on_failure),
+            (signals.task_revoked, self._on_revoked),
+            (signals.task_unknown, self._on_unknown),
+            (signals.task_rejected, self._on_malformed),
+            (signals.worker_ready, self._on_worker_ready),
+            (signals.heartbeat_sent, self._write_checkpoint),
+            (signals.worker_shutdown, self._write_checkpoint),
+            (signals.worker_shutdown, self._on_worker_shutdown),
         ):
             signal.connect(receiver, weak=False)
 
     @_never_raises
-    def _mark(self, kwargs: _SignalArgs) -> None:
+    def _before_publish(self, kwargs: _SignalArgs) -> None:
         self._record_unsent()
         headers = kwargs["headers"]
         headers[HEADER] = belongs_to(headers, kwargs["body"], self.id_from)
         message = headers if "id" in headers else kwargs["body"]  # protocol 1
-        _publishing.set((os.getpid(), _message_columns(headers, message["id"], message["task"]), _destination(kwargs)))
+        _publishing.set(
+            (os.getpid(), _get_message_columns(headers, message["id"], message["task"]), _find_destination(kwargs))
+        )
 
     @_never_raises
-    def _published(self, kwargs: _SignalArgs) -> None:
+    def _after_publish(self, kwargs: _SignalArgs) -> None:
         headers = kwargs["headers"]
         message = headers if "id" in headers else kwargs["body"]  # protocol 1
-        columns, publication = _message_columns(headers, message["id"], message["task"]), _publishing.get()
+        columns, publication = _get_message_columns(headers, message["id"], message["task"]), _publishing.get()
         _publishing.set(None)
         if columns[0] == _running.get()[0][0]:
             _resent.set(True)
             columns = (columns[0], columns[1], columns[0], columns[3], columns[4])
-        self.journal.write(Kind.PUBLISHED, *columns, publication[2] if publication else _queue(kwargs["routing_key"]))
+        self.journal.write(
+            Kind.PUBLISHED, *columns, publication[2] if publication else _strip_delay_prefix(kwargs["routing_key"])
+        )
         if limit := message.get("expires"):
             self.journal.write(Kind.EXPIRES, *columns, limit)
         if self.id_from and message is headers:  # each member of a chord may be a request of its own
@@ -119,36 +123,36 @@ class Receivers:
                 self.journal.write(Kind.EXPECTS, *columns, str(successor))
 
     @_never_raises
-    def _received(self, kwargs: _SignalArgs) -> None:
+    def _on_received(self, kwargs: _SignalArgs) -> None:
         request = kwargs["request"]
-        queue = _queue(request.delivery_info["routing_key"])
+        queue = _strip_delay_prefix(request.delivery_info["routing_key"])
         self._update_record()  # first, so that a reconnection precedes the receipts that follow it
         self._write_message(Kind.RECEIVED, request.message.headers, request.id, request.type, queue)
 
     @_never_raises
-    def _started(self, kwargs: _SignalArgs) -> None:
+    def _on_prerun(self, kwargs: _SignalArgs) -> None:
         task, request = kwargs["task"], kwargs["task"].request
         if not request.is_eager:  # an eager call has no message to account for
-            columns = _columns(task, request)
+            columns = _get_task_columns(task, request)
             current.set(columns[1])
             _running.set((columns, sys.exc_info()[1]))
             _resent.set(False)
-            self.journal.write(Kind.STARTED, *columns, _attempt(task, request))
+            self.journal.write(Kind.STARTED, *columns, _describe_attempt(task, request))
             for successor in successors(task.name, request):
                 self.journal.write(Kind.EXPECTS, *columns, str(successor))
 
     @_never_raises
-    def _ended(self, kwargs: _SignalArgs) -> None:
+    def _on_postrun(self, kwargs: _SignalArgs) -> None:
         """Record outcomes that have no signal of their own, and success once the successors are published."""
-        columns, handled_before = _running.get()
+        columns, outer_exception = _running.get()
         if columns[0] != kwargs["task_id"]:
             return  # an eager call inside the running task
         current.set("")
         _running.set(_IDLE)
         self._record_unsent()
         state, active_exception = kwargs["state"], sys.exc_info()[1]
-        if active_exception is not handled_before:  # includes SystemExit and greenlet timeouts
-            self.journal.write(Kind.FAILED, *columns, self._in_words(active_exception))
+        if active_exception is not outer_exception:  # includes SystemExit and greenlet timeouts
+            self.journal.write(Kind.FAILED, *columns, self._format_exception(active_exception))
         elif state in {states.SUCCESS, states.IGNORED}:
             result = kwargs["retval"]
             was_replaced = isinstance(result, Ignore) and str(result) == "Replaced by new task"  # Celery's message
@@ -159,46 +163,46 @@ class Receivers:
             else:
                 self.journal.write(Kind.FINISHED, *columns, IGNORED if state == states.IGNORED else "")
         elif state == states.REJECTED:
-            self.journal.write(Kind.REJECTED, *columns, self._rejection(kwargs["task"], kwargs["retval"]))
+            self.journal.write(Kind.REJECTED, *columns, self._describe_rejection(kwargs["task"], kwargs["retval"]))
 
     @_never_raises
-    def _retried(self, kwargs: _SignalArgs) -> None:
+    def _on_retry(self, kwargs: _SignalArgs) -> None:
         task, request, reason = kwargs["sender"], kwargs["request"], kwargs.get("reason")
         if request.is_eager:
             return
-        columns = _columns(task, request)
+        columns = _get_task_columns(task, request)
         if reason:
-            self.journal.write(Kind.RETRIED, *columns, self._in_words(reason.exc or reason))
+            self.journal.write(Kind.RETRIED, *columns, self._format_exception(reason.exc or reason))
         else:  # the worker cancels running tasks when it loses the broker or shuts down
             self.journal.write(Kind.REJECTED, *columns, REQUEUED if task.acks_late else "cancelled")
 
     @_never_raises
-    def _failed(self, kwargs: _SignalArgs) -> None:
+    def _on_failure(self, kwargs: _SignalArgs) -> None:
         task, task_id, exception = kwargs["sender"], kwargs["task_id"], kwargs["exception"]
         if isinstance(exception, Reject) or task.request.is_eager:
-            return  # `_ended` records rejections, since it knows whether they are requeued
-        known = task.request.id == task_id  # false when the main process reports a lost pool child
-        columns = _columns(task, task.request) if known else (task_id, "", "", "", task.name)
-        self.journal.write(Kind.FAILED, *columns, self._in_words(exception))
+            return  # `_on_postrun` records rejections, since it knows whether they are requeued
+        is_current_task = task.request.id == task_id  # false when the main process reports a lost pool child
+        columns = _get_task_columns(task, task.request) if is_current_task else (task_id, "", "", "", task.name)
+        self.journal.write(Kind.FAILED, *columns, self._format_exception(exception))
 
     @_never_raises
-    def _revoked(self, kwargs: _SignalArgs) -> None:
+    def _on_revoked(self, kwargs: _SignalArgs) -> None:
         detail = "expired" if kwargs["expired"] else "terminated" if kwargs["terminated"] else "revoked"
-        self.journal.write(Kind.REVOKED, *_columns(kwargs["sender"], kwargs["request"]), detail)
+        self.journal.write(Kind.REVOKED, *_get_task_columns(kwargs["sender"], kwargs["request"]), detail)
 
     @_never_raises
-    def _unknown(self, kwargs: _SignalArgs) -> None:
+    def _on_unknown(self, kwargs: _SignalArgs) -> None:
         self._write_message(Kind.REJECTED, kwargs["message"].headers, kwargs["id"], kwargs["name"], "not registered")
 
     @_never_raises
-    def _malformed(self, kwargs: _SignalArgs) -> None:
+    def _on_malformed(self, kwargs: _SignalArgs) -> None:
         headers = kwargs["message"].headers or {}
         if "id" in headers:  # without an id it cannot be traced
-            detail = self._in_words(kwargs["exc"])
+            detail = self._format_exception(kwargs["exc"])
             self._write_message(Kind.REJECTED, headers, headers["id"], headers.get("task", ""), detail)
 
     @_never_raises
-    def _ready(self, kwargs: _SignalArgs) -> None:
+    def _on_worker_ready(self, kwargs: _SignalArgs) -> None:
         self._consumer = kwargs["sender"]
         self.journal.write(Kind.WORKER, "", "", "", "", self._consumer.hostname, "")
         try:
@@ -208,7 +212,7 @@ class Receivers:
         self._update_record()
 
     @_never_raises
-    def _stopped(self, _kwargs: _SignalArgs) -> None:
+    def _on_worker_shutdown(self, _kwargs: _SignalArgs) -> None:
         if self._record:
             self._record.close()
 
@@ -219,13 +223,13 @@ class Receivers:
                 self._record.update(consumed(self._consumer), connections)
 
     @_never_raises
-    def _checkpoint(self, _kwargs: _SignalArgs) -> None:
+    def _write_checkpoint(self, _kwargs: _SignalArgs) -> None:
         """Record the journal's length and the peers seen by gossip, so that readers detect missing data."""
         if cluster := getattr(getattr(self._consumer, "gossip", None), "state", None):
-            heard = frozenset((peer, self.journal.segment) for peer in cluster.workers)  # repeated per segment
-            for peer, _segment in heard - self._peers:
+            peers = frozenset((peer, self.journal.segment) for peer in cluster.workers)  # repeated per segment
+            for peer, _segment in peers - self._peers:
                 self.journal.write(Kind.WORKER, "", "", "", "", self._consumer.hostname, peer)
-            self._peers = heard
+            self._peers = peers
         self._update_record()
         self.journal.record_length()
 
@@ -243,19 +247,19 @@ class Receivers:
                 self.journal.write(Kind.UNSENT, *columns, queue)
 
     def _write_message(self, kind: Kind, headers: Mapping[str, Any], task_id: str, name: str, detail: str) -> None:
-        self.journal.write(kind, *_message_columns(headers, task_id, name), detail)
+        self.journal.write(kind, *_get_message_columns(headers, task_id, name), detail)
 
-    def _rejection(self, task: Any, reject: Reject) -> str:
+    def _describe_rejection(self, task: Any, reject: Reject) -> str:
         if reject.requeue:
             return REQUEUED if task.acks_late else "not requeued: acknowledged before"
-        return self._in_words(reject, reject.reason)
+        return self._format_exception(reject, reject.reason)
 
     @cached_property
     def _secrets(self) -> list[str]:
         """Read at the first failure, when the application has loaded its own `.env` file."""
         return settings.list_own_secrets()
 
-    def _in_words(self, exc: BaseException | None, reason: object = None) -> str:
+    def _format_exception(self, exc: BaseException | None, reason: object = None) -> str:
         """Format an exception as `Type: message`, without credentials. `reason` replaces the message."""
         if exc is None:
             return "unknown"
@@ -266,19 +270,19 @@ class Receivers:
             text = str(exc if reason is None else reason)
         except Exception:  # noqa: BLE001 - a custom __str__ may raise anything
             text = ""
-        return f"{kind}: {mask_message(text[:_SCANNED], self._secrets)}"[:LONGEST_TEXT] if text else kind
+        return f"{kind}: {mask_message(text[:_SCANNED_LENGTH], self._secrets)}"[:LONGEST_TEXT] if text else kind
 
 
 RECEIVERS = Receivers()
 """The process's single instance, so that repeated calls of `install` do not duplicate events."""
 
 
-def _columns(task: Any, request: Any) -> _Columns:
+def _get_task_columns(task: Any, request: Any) -> _Columns:
     request_id = carried_by(request.headers)
     return request.id, request_id, request.parent_id or "", request.root_id or "", task.name
 
 
-def _attempt(task: Any, request: Any) -> str:
+def _describe_attempt(task: Any, request: Any) -> str:
     """Return the detail of a `started` line."""
     attempt, delivery = f"attempt {(request.retries or 0) + 1}", request.delivery_info or {}
     if request.eta:
@@ -290,17 +294,17 @@ def _attempt(task: Any, request: Any) -> str:
     return f"{attempt} {REDELIVERED}" if delivery.get("redelivered") else attempt
 
 
-def _message_columns(headers: Mapping[str, Any], task_id: str, name: str) -> _Columns:
+def _get_message_columns(headers: Mapping[str, Any], task_id: str, name: str) -> _Columns:
     return task_id, carried_by(headers), headers.get("parent_id") or "", headers.get("root_id") or "", name
 
 
-def _destination(kwargs: _SignalArgs) -> str:
+def _find_destination(kwargs: _SignalArgs) -> str:
     """Return the queue of a message about to be published, which behind an exchange need not be its routing key."""
     exchange = getattr(kwargs["exchange"], "name", kwargs["exchange"])
-    bound = (queue.name for queue in kwargs["declare"] or () if exchange and queue.exchange.name == exchange)
-    return next(bound, None) or _queue(kwargs["routing_key"])
+    bound_queues = (queue.name for queue in kwargs["declare"] or () if exchange and queue.exchange.name == exchange)
+    return next(bound_queues, None) or _strip_delay_prefix(kwargs["routing_key"])
 
 
-def _queue(routing_key: str) -> str:
+def _strip_delay_prefix(routing_key: str) -> str:
     """Strip the prefix that Celery adds to a routing key for RabbitMQ's delayed delivery."""
     return _DELAY.sub("", routing_key) if routing_key[1:2] == "." else routing_key

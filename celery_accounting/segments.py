@@ -27,21 +27,21 @@ class Segments:
     def __init__(self, folder: Path, host: str, *, kept: int, size: int) -> None:
         self.folder = folder
         self._host = host.replace(os.sep, "_")
-        self._kept = kept
+        self._max_segments = kept
         self._size = size
 
     def open_newest(self) -> tuple[int, Path]:
         """Open the newest segment that has room, creating it if needed. Raises OSError."""
         self.folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-        number = max(self._numbers(), default=1)
+        number = max(self._list_numbers(), default=1)
         while True:
-            path = self._path(number)
+            path = self._get_path(number)
             descriptor = _open(path)
             if os.fstat(descriptor).st_size < self._size:
                 return descriptor, path
             os.close(descriptor)
             number += 1
-            self._remove_before(number - self._kept + 1)
+            self._remove_before(number - self._max_segments + 1)
 
     def is_usable(self, path: Path, held: os.stat_result) -> bool:
         """Return whether `path` is still the open file `held`, and has room."""
@@ -63,15 +63,17 @@ class Segments:
 
         Line numbers cannot show that the end of a file was cut off; this does.
         """
-        for number in sorted(self._numbers())[-2:]:
+        for number in sorted(self._list_numbers())[-2:]:
             self._record_length(number)
 
     def _record_length(self, number: int) -> None:
-        descriptor = _open(self._path(number).with_suffix(".length"), _FLAGS & ~(os.O_WRONLY | os.O_APPEND) | os.O_RDWR)
+        descriptor = _open(
+            self._get_path(number).with_suffix(".length"), _FLAGS & ~(os.O_WRONLY | os.O_APPEND) | os.O_RDWR
+        )
         try:
             # Read this before the size: another process may record a newer length in between.
             recorded = int(os.read(descriptor, _DIGITS) or 0)
-            size = self._path(number).stat().st_size
+            size = self._get_path(number).stat().st_size
             if size < recorded:
                 self.mark_incomplete()
             if size != recorded:
@@ -80,20 +82,20 @@ class Segments:
         finally:
             os.close(descriptor)
 
-    def _path(self, number: int) -> Path:
+    def _get_path(self, number: int) -> Path:
         return self.folder / f"{self._host}.{number}.tsv"
 
-    def _numbers(self) -> Iterator[int]:
+    def _list_numbers(self) -> Iterator[int]:
         for path in self.folder.iterdir():
             host, _, number = path.stem.rpartition(".")
             if host == self._host and number.isdecimal() and path.suffix == ".tsv":
                 yield int(number)
 
     def _remove_before(self, first: int) -> None:
-        for number in self._numbers():
+        for number in self._list_numbers():
             if number < first:
-                self._path(number).unlink(missing_ok=True)
-                self._path(number).with_suffix(".length").unlink(missing_ok=True)
+                self._get_path(number).unlink(missing_ok=True)
+                self._get_path(number).with_suffix(".length").unlink(missing_ok=True)
 
 
 def _open(path: Path, flags: int = _FLAGS) -> int:

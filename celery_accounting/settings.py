@@ -34,8 +34,8 @@ def load(
     return Settings(
         # Absolute, because a daemon changes its working directory.
         folder=Path(folder or os.environ.get("CELERY_ACCOUNTING_DIR") or "celery-accounting").absolute(),
-        segments=segments or _number("CELERY_ACCOUNTING_SEGMENTS", SEGMENTS),
-        segment_size=segment_size or _number("CELERY_ACCOUNTING_SEGMENT_SIZE", SEGMENT_SIZE),
+        segments=segments or _read_number("CELERY_ACCOUNTING_SEGMENTS", SEGMENTS),
+        segment_size=segment_size or _read_number("CELERY_ACCOUNTING_SEGMENT_SIZE", SEGMENT_SIZE),
         exception_texts=exceptions == "text",  # any other value omits messages, so a typo cannot leak secrets
         id_from=os.environ.get("CELERY_ACCOUNTING_ID", ""),
     )
@@ -46,7 +46,7 @@ def list_own_secrets() -> list[str]:
     return list_secrets(os.environ)
 
 
-def _number(variable: str, default: int) -> int:
+def _read_number(variable: str, default: int) -> int:
     text = os.environ.get(variable, "")
     if text.isdecimal() and int(text) > 1:
         return int(text)

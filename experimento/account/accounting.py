@@ -7,29 +7,27 @@ from itertools import groupby
 from math import inf
 
 from comun.i18n.language import _
-from experimento.account.endings import Account, Cause, Ending, Fate, Held, request_of
-from experimento.account.evidence import Doubt, Source, State
-from experimento.account.gaps import Damage, Gap, reads_other_queues
-from experimento.account.lazy import changed
-from experimento.account.rules import Rules
-from experimento.account.tasks import Stage, Task, settle
+from experimento.account.evidence import Doubt, EvidenceSource, TaskState
+from experimento.account.outcomes import Account, BrokerSnapshot, Ending, Outcome, Reason
+from experimento.account.rules import OutcomeRules
 from experimento.account.workflow import Workflow, is_poller
+from experimento.journal.gaps import Damage, Gap, reads_other_queues
+from experimento.journal.lazy import apply_change
+from experimento.journal.tasks import Stage, Task, determine_stage, resolve_request_id
 
-__all__ = ["Account", "Cause", "Ending", "Fate", "Held", "account", "confirmed", "request_of"]
-
-USUAL = 0.9  # fraction of a task's runs that must publish a successor for its absence to be reported
+USUAL_SHARE = 0.9  # fraction of a task's runs that must publish a successor for its absence to be reported
 _RIVAL_SHARE = 0.1  # fraction of a queue's messages above which scattered absences suggest another consumer
 
 
-def account(
+def build_account(
     tasks: Mapping[str, Task],
-    held: Held,
+    held: BrokerSnapshot,
     gaps: Sequence[Gap],
     *,
     lives: Callable[[Task], bool],
     effects: Mapping[str, int] | None = None,
     accepted: Collection[str] | None = None,
-    states: Mapping[str, State] | None = None,
+    states: Mapping[str, TaskState] | None = None,
     doubts: Sequence[Doubt] = (),
     counts_effects: bool = True,
 ) -> Account:
@@ -47,166 +45,183 @@ def account(
     # 1. Group tasks and effects by request.
     requests: dict[str, list[str]] = defaultdict(list)
     for task_id in tasks:
-        requests[request_of(task_id, tasks)].append(task_id)
+        requests[resolve_request_id(task_id, tasks)].append(task_id)
     effect_counts = Counter[str]()
     for name, times in (effects or {}).items():
-        effect_counts[request_of(name, tasks)] += times
-    asked = list(requests if accepted is None else dict.fromkeys(request_of(name, tasks) for name in accepted))
+        effect_counts[resolve_request_id(name, tasks)] += times
+    request_ids = list(
+        requests if accepted is None else dict.fromkeys(resolve_request_id(name, tasks) for name in accepted)
+    )
     doubts = [*held.doubts, *doubts]
-    is_explained = effects is not None or any(doubt.source is Source.JOURNAL for doubt in doubts)
-    if asked and not is_explained and not any(request in requests for request in asked):
-        doubts += _unknown_ids(asked, states or {}, held)
+    is_explained = effects is not None or any(doubt.source is EvidenceSource.JOURNAL for doubt in doubts)
+    if request_ids and not is_explained and not any(request in requests for request in request_ids):
+        doubts += _doubt_unknown_ids(request_ids, states or {}, held)
     # 2. Determine the stage of each task.
     workflow = Workflow(tasks)
     returned = workflow.returned()
     for task_id, task in tasks.items():
-        task.stage = settle(task_id, task, held.ids, returned, lives)
+        task.stage = determine_stage(task_id, task, held.ids, returned, lives)
         if states and task_id in states:
-            task.stage = _with_state(task, states[task_id], is_last=task.request in ("", task_id))
-    queues = _foreign_consumers(tasks, workflow, requests, effect_counts, states or {})
+            task.stage = _apply_backend_state(task, states[task_id], is_last=task.request in ("", task_id))
+    queues = _find_foreign_consumers(tasks, workflow, requests, effect_counts, states or {})
     if effects is None:
-        queues |= _scattered(tasks, lives)
-    queues |= _counted(tasks, held.counts)
+        queues |= _find_scattered_losses(tasks, lives)
+    queues |= _apply_queue_lengths(tasks, held.counts)
     # A message whose publisher keeps no journal is known only through its receiver, or as an accepted request.
-    own = [tasks[task_id] for request in asked for task_id in requests.get(request, ())]
-    are_all_known = all(task.published for task in own) if accepted is None else requests.keys() >= set(asked)
-    relevant = [gap for gap in gaps if not (are_all_known and reads_other_queues(gap, own))]
-    gaps = gaps if accepted is None else relevant
+    request_tasks = [tasks[task_id] for request in request_ids for task_id in requests.get(request, ())]
+    are_all_known = (
+        all(task.published for task in request_tasks) if accepted is None else requests.keys() >= set(request_ids)
+    )
+    relevant_gaps = [gap for gap in gaps if not (are_all_known and reads_other_queues(gap, request_tasks))]
+    gaps = gaps if accepted is None else relevant_gaps
     # 3. Determine the outcome of each request.
-    rules = Rules(
-        *(tasks, workflow, requests, held, relevant, queues),
+    rules = OutcomeRules(
+        *(tasks, workflow, requests, held, relevant_gaps, queues),
         effects=None if effects is None else effect_counts,
         counts_effects=counts_effects,
         states=states or {},
         doubts=doubts,
         are_accepted=accepted is not None,
     )
-    endings = {request: rules.ending(request) for request in asked}
+    endings = {request: rules.ending(request) for request in request_ids}
     # 4. A request is not lost while the broker holds any of its messages, even one of a finished task.
     for task_id, stage in held.ids.items():
-        request = request_of(task_id, tasks)
+        request = resolve_request_id(task_id, tasks)
         is_work = task_id not in tasks or not is_poller(tasks[task_id])
-        if is_work and request in endings and endings[request].fate in (Fate.LOST, Fate.INCOMPLETE):
-            endings[request] = Ending(Fate.UNDER_WAY, stage, task_id)
-    _excuse_waiting(endings, tasks, held)
+        if is_work and request in endings and endings[request].fate in (Outcome.LOST, Outcome.INCOMPLETE):
+            endings[request] = Ending(Outcome.UNDER_WAY, stage, task_id)
+    _withhold_losses_while_queued(endings, tasks, held)
     _locate_missing_effects(endings, tasks)
     if accepted is None:  # a gap may hide whole requests
-        is_partial = bool(gaps) or any(doubt.source is Source.JOURNAL for doubt in doubts)
+        is_partial = bool(gaps) or any(doubt.source is EvidenceSource.JOURNAL for doubt in doubts)
     else:  # a gap may hide a second run, unless a witness has counted the effects
-        unproved = (request for request in asked if not (counts_effects and effect_counts[request]))
-        is_partial = _has_later_gap([tasks[name] for request in unproved for name in requests.get(request, ())], gaps)
+        unproved_requests = (request for request in request_ids if not (counts_effects and effect_counts[request]))
+        is_partial = _has_later_gap(
+            [tasks[name] for request in unproved_requests for name in requests.get(request, ())], gaps
+        )
     strangers = sum(request not in requests for request, times in effect_counts.items() if times)
     return Account(endings, tasks, strangers, tuple(doubts), is_partial, tuple(gaps))
 
 
-def confirmed(account: Account, before: Collection[str]) -> Account:
+def confirm_losses(account: Account, before: Collection[str]) -> Account:
     """Keep LOST and INCOMPLETE only for the requests in `before`; the others were moving during the snapshot."""
-    doubtful = account.of(Fate.LOST, Fate.INCOMPLETE)
-    moving = {name: Ending(Fate.UNDER_WAY, Cause.MOVING, doubtful[name].task) for name in doubtful.keys() - before}
-    return replace(account, endings=changed(account.endings, lambda endings: {**endings, **moving}))
+    doubtful_endings = account.of(Outcome.LOST, Outcome.INCOMPLETE)
+    moving_endings = {
+        name: Ending(Outcome.UNDER_WAY, Reason.MOVING, doubtful_endings[name].task)
+        for name in doubtful_endings.keys() - before
+    }
+    return replace(account, endings=apply_change(account.endings, lambda endings: {**endings, **moving_endings}))
 
 
-def _unknown_ids(asked: Collection[str], states: Mapping[str, State], held: Held) -> list[Doubt]:
+def _doubt_unknown_ids(
+    request_ids: Collection[str], states: Mapping[str, TaskState], snapshot: BrokerSnapshot
+) -> list[Doubt]:
     """Doubt journals that contain none of the requests: the journals or the ids may be another application's."""
-    if all(request in states or request in held.ids for request in asked):
+    if all(request in states or request in snapshot.ids for request in request_ids):
         return []
     reason = _("ningún diario conoce ninguno de estos ids: comprueba la carpeta y con qué id se conoce cada petición")
-    return [Doubt(Source.JOURNAL, reason)]
+    return [Doubt(EvidenceSource.JOURNAL, reason)]
 
 
-def _with_state(task: Task, state: State, *, is_last: bool) -> Stage:
+def _apply_backend_state(task: Task, state: TaskState, *, is_last: bool) -> Stage:
     """Let the result backend supply the end of a task for which the journals have none."""
     if task.finished or not (task.stage.is_lost or task.stage in (Stage.IGNORED, Stage.UNSENT)):
         return task.stage
-    if state in (State.FAILED, State.REVOKED):
+    if state in (TaskState.FAILED, TaskState.REVOKED):
         return Stage.FAILED
     # Without its start, a task's successors are unknown.
-    return Stage.FINISHED if state is State.SUCCEEDED and (task.started or is_last) else task.stage
+    return Stage.FINISHED if state is TaskState.SUCCEEDED and (task.started or is_last) else task.stage
 
 
-def _foreign_consumers(
+def _find_foreign_consumers(
     tasks: Mapping[str, Task],
     workflow: Workflow,
     requests: Mapping[str, list[str]],
     effects: Mapping[str, int],
-    states: Mapping[str, State],
-) -> dict[str, Cause]:
+    states: Mapping[str, TaskState],
+) -> dict[str, Reason]:
     """Return the queues that have a consumer without a journal: no known worker reads them, or an unseen task ran."""
-    read = {task.queue for task in tasks.values() if task.received}
-    queues = {task.queue for task in tasks.values()} - read
+    consumed_queues = {task.queue for task in tasks.values() if task.received}
+    queues = {task.queue for task in tasks.values()} - consumed_queues
     for request, ids in requests.items():
-        if unseen := [task_id for task_id in ids if tasks[task_id].is_unseen and tasks[task_id].published]:
-            had_effect = effects.get(request, 0) > 0 and len(unseen) == len(ids)
+        if unseen_ids := [task_id for task_id in ids if tasks[task_id].is_unseen and tasks[task_id].published]:
+            had_effect = effects.get(request, 0) > 0 and len(unseen_ids) == len(ids)
             # Celery itself stores FAILURE for the end of a broken canvas, and REVOKED when a task is revoked.
             queues.update(
                 tasks[task_id].queue
-                for task_id in unseen
-                if had_effect or workflow.has_children(task_id) or states.get(task_id) not in (None, State.REVOKED)
+                for task_id in unseen_ids
+                if had_effect or workflow.has_children(task_id) or states.get(task_id) not in (None, TaskState.REVOKED)
             )
-    return dict.fromkeys(queues, Cause.NO_JOURNAL)
+    return dict.fromkeys(queues, Reason.NO_JOURNAL)
 
 
-def _scattered(tasks: Mapping[str, Task], lives: Callable[[Task], bool]) -> dict[str, Cause]:
+def _find_scattered_losses(tasks: Mapping[str, Task], is_process_alive: Callable[[Task], bool]) -> dict[str, Reason]:
     """Return the queues whose missing messages alternate with received ones, which suggests an unknown consumer.
 
     A killed worker loses one message during delivery, and a purge or a broker restart loses one contiguous range.
     """
-    suspects = leaking_queues(tasks)
+    suspects = find_leaking_queues(tasks)
     queues: dict[str, list[Task]] = defaultdict(list)
     for task in tasks.values():
         if task.queue in suspects:
             queues[task.queue].append(task)
-    doubted = {}
+    doubted_queues = {}
     for queue, messages in queues.items():
-        gone = [task.stage is Stage.HANDED_OVER for task in sorted(messages, key=lambda task: task.first)]
-        stretches = sum(is_gone for is_gone, _messages in groupby(gone))
+        missing_flags = [task.stage is Stage.HANDED_OVER for task in sorted(messages, key=lambda task: task.first)]
+        loss_runs = sum(is_missing for is_missing, _messages in groupby(missing_flags))
         workers = {task.receiver: task for task in messages if task.receiver}
-        ended = sum(not lives(replace(task, process=worker)) for worker, task in workers.items())
-        if stretches > ended + 1:
-            doubted[queue] = Cause.NO_JOURNAL
-    return doubted
+        dead_workers = sum(not is_process_alive(replace(task, process=worker)) for worker, task in workers.items())
+        if loss_runs > dead_workers + 1:
+            doubted_queues[queue] = Reason.NO_JOURNAL
+    return doubted_queues
 
 
-def leaking_queues(tasks: Mapping[str, Task]) -> set[str]:
+def find_leaking_queues(tasks: Mapping[str, Task]) -> set[str]:
     """Return the queues that miss so many messages that the order of all their tasks matters. Stages must be set."""
-    gone = Counter(task.queue for task in tasks.values() if task.stage is Stage.HANDED_OVER)
+    missing_counts = Counter(task.queue for task in tasks.values() if task.stage is Stage.HANDED_OVER)
     totals = Counter[str]()
-    for task in tasks.values() if gone else ():
+    for task in tasks.values() if missing_counts else ():
         totals[task.queue] += task.copies
-    return {queue for queue, messages in gone.items() if messages >= _RIVAL_SHARE * totals[queue]}
+    return {queue for queue, messages in missing_counts.items() if messages >= _RIVAL_SHARE * totals[queue]}
 
 
-def _counted(tasks: Mapping[str, Task], waiting: Mapping[str, int]) -> dict[str, Cause]:
+def _apply_queue_lengths(tasks: Mapping[str, Task], queue_lengths: Mapping[str, int]) -> dict[str, Reason]:
     """Use queue lengths to explain missing tasks, and return the queues where that is ambiguous.
 
     If a queue is long enough to hold all of its missing tasks, they are marked QUEUED.
     """
-    lost: dict[str, list[Task]] = defaultdict(list)
+    missing_by_queue: dict[str, list[Task]] = defaultdict(list)
     for task in tasks.values():
         if task.stage.is_lost:
-            lost[task.queue].append(task)
-    doubted = {}
-    for queue, gone in lost.items():
-        if waiting.get(queue, 0) >= len(gone):
-            for task in gone:
+            missing_by_queue[task.queue].append(task)
+    doubted_queues = {}
+    for queue, missing_tasks in missing_by_queue.items():
+        if queue_lengths.get(queue, 0) >= len(missing_tasks):
+            for task in missing_tasks:
                 task.stage = Stage.QUEUED
-        elif waiting.get(queue):
-            doubted[queue] = Cause.SOME_WAIT
-    return doubted
+        elif queue_lengths.get(queue):
+            doubted_queues[queue] = Reason.SOME_WAIT
+    return doubted_queues
 
 
-def _excuse_waiting(endings: dict[str, Ending], tasks: Mapping[str, Task], held: Held) -> None:
+def _withhold_losses_while_queued(
+    endings: dict[str, Ending], tasks: Mapping[str, Task], snapshot: BrokerSnapshot
+) -> None:
     """Withhold LOST from requests absent from the journals while the broker holds unexplained messages."""
-    known = Counter(task.queue for task in tasks.values() if task.stage is Stage.QUEUED)
-    spare = sum(max(0, messages - known[queue]) for queue, messages in held.counts.items())
-    unseen = [name for name, end in endings.items() if not end.task and end.fate in (Fate.LOST, Fate.INCOMPLETE)]
-    if spare >= len(unseen):
-        endings.update(dict.fromkeys(unseen, Ending(Fate.UNDER_WAY, Stage.QUEUED)))
-    elif spare:
-        endings.update(dict.fromkeys(unseen, Ending(Fate.INCOMPLETE, Cause.SOME_WAIT)))
-    elif any(task_id not in tasks and task_id not in endings for task_id in held.ids):
-        lost = [name for name in unseen if endings[name].fate is Fate.LOST]
-        endings.update(dict.fromkeys(lost, Ending(Fate.INCOMPLETE, Cause.OTHER_MESSAGES)))
+    queued_counts = Counter(task.queue for task in tasks.values() if task.stage is Stage.QUEUED)
+    unexplained_count = sum(max(0, messages - queued_counts[queue]) for queue, messages in snapshot.counts.items())
+    unrecorded_requests = [
+        name
+        for name, ending in endings.items()
+        if not ending.task and ending.fate in (Outcome.LOST, Outcome.INCOMPLETE)
+    ]
+    if unexplained_count >= len(unrecorded_requests):
+        endings.update(dict.fromkeys(unrecorded_requests, Ending(Outcome.UNDER_WAY, Stage.QUEUED)))
+    elif unexplained_count:
+        endings.update(dict.fromkeys(unrecorded_requests, Ending(Outcome.INCOMPLETE, Reason.SOME_WAIT)))
+    elif any(task_id not in tasks and task_id not in endings for task_id in snapshot.ids):
+        lost_requests = [name for name in unrecorded_requests if endings[name].fate is Outcome.LOST]
+        endings.update(dict.fromkeys(lost_requests, Ending(Outcome.INCOMPLETE, Reason.OTHER_MESSAGES)))
 
 
 def _has_later_gap(tasks: Collection[Task], gaps: Sequence[Gap]) -> bool:
@@ -217,34 +232,41 @@ def _has_later_gap(tasks: Collection[Task], gaps: Sequence[Gap]) -> bool:
 
 def _locate_missing_effects(endings: dict[str, Ending], tasks: Mapping[str, Task]) -> None:
     """For each request without an effect, record its last task and the usual successor that was not published."""
-    silent = {request for request, ending in endings.items() if ending.cause is Cause.NO_EFFECT}
-    if not silent:
+    effectless_requests = {request for request, ending in endings.items() if ending.cause is Reason.NO_EFFECT}
+    if not effectless_requests:
         return
-    sent: dict[str, set[str]] = defaultdict(set)  # task id → names of the tasks that it published
+    published_names: dict[str, set[str]] = defaultdict(set)  # task id → names of the tasks that it published
     for task in tasks.values():
-        sent[task.parent].add(task.name)
-    runs, followed = Counter[str](), Counter[tuple[str, str]]()
+        published_names[task.parent].add(task.name)
+    runs, successor_counts = Counter[str](), Counter[tuple[str, str]]()
     for task_id, task in tasks.items():
         runs[task.name] += task.copies
-        for name in sent.get(task_id, ()):
-            followed[task.name, name] += task.copies
-    usual = sorted(pair for pair, times in followed.items() if times >= USUAL * runs[pair[0]])
-    theirs = [task_id for task_id in tasks if request_of(task_id, tasks) in silent]
+        for name in published_names.get(task_id, ()):
+            successor_counts[task.name, name] += task.copies
+    usual_pairs = sorted(pair for pair, times in successor_counts.items() if times >= USUAL_SHARE * runs[pair[0]])
+    task_ids = [task_id for task_id in tasks if resolve_request_id(task_id, tasks) in effectless_requests]
     names: dict[str, set[str]] = defaultdict(set)  # request → task names; any chord member may publish the body
-    for task_id in theirs:
-        names[request_of(task_id, tasks)].add(tasks[task_id].name)
-    for task_id in sorted(theirs, key=lambda task_id: _depth(task_id, tasks)):  # the deepest last task wins
-        if not endings[request := request_of(task_id, tasks)].missing:
+    for task_id in task_ids:
+        names[resolve_request_id(task_id, tasks)].add(tasks[task_id].name)
+    for task_id in sorted(task_ids, key=lambda task_id: _measure_depth(task_id, tasks)):  # the deepest last task wins
+        if not endings[request := resolve_request_id(task_id, tasks)].missing:
             name = tasks[task_id].name
-            missing = next((after for before, after in usual if before == name and after not in names[request]), "")
-            if missing or task_id not in sent:
+            missing = next(
+                (
+                    successor
+                    for predecessor, successor in usual_pairs
+                    if predecessor == name and successor not in names[request]
+                ),
+                "",
+            )
+            if missing or task_id not in published_names:
                 endings[request] = replace(endings[request], task=task_id, missing=missing)
 
 
-def _depth(task_id: str, tasks: Mapping[str, Task]) -> int:
+def _measure_depth(task_id: str, tasks: Mapping[str, Task]) -> int:
     """Return the length of the parent chain, including the task itself."""
-    passed = set[str]()
-    while (task := tasks.get(task_id)) and task_id not in passed:
-        passed.add(task_id)
+    visited = set[str]()
+    while (task := tasks.get(task_id)) and task_id not in visited:
+        visited.add(task_id)
         task_id = task.parent
-    return len(passed)
+    return len(visited)

@@ -11,49 +11,49 @@ from typing import Any
 from comun.errors import ConfigurationError, StoreUnavailable
 from comun.i18n.language import _
 from comun.inputs.id_spelling import Spellings
-from experimento.account.accounting import Account, Fate, Held, account, confirmed, request_of
-from experimento.account.brokers import snapshot as broker
-from experimento.account.brokers.address import BrokerAddress, with_prefix
-from experimento.account.directory import Directory, spellings_of
-from experimento.account.effects import Ask, Together
-from experimento.account.evidence import Doubt, Source, State
-from experimento.account.folding.sampling import Answers, sampled
-from experimento.account.journals import Journals
-from experimento.account.lazy import loaded
-from experimento.account.pins import pinned
-from experimento.account.structure import Part, held_against
-from experimento.account.tasks import Task
-from experimento.account.witnesses.result_backend import Results
-from experimento.account.worker_records import is_running, liveness, read_workers
-from experimento.findings.worker import Worker
+from experimento.account.accounting import build_account, confirm_losses
+from experimento.account.brokers.address import BrokerAddress, add_key_prefix
+from experimento.account.brokers.snapshot import find_misplaced_tasks, find_unconsumed_queues, read_snapshot
+from experimento.account.directory import RequestDirectory, find_spellings
+from experimento.account.effects import CombinedWitness, WitnessReader
+from experimento.account.evidence import Doubt, EvidenceSource, TaskState
+from experimento.account.outcomes import Account, BrokerSnapshot, Outcome
+from experimento.account.sampling import Answers, judge_by_sample
+from experimento.account.structure import DeclaredTask, check_declared_tasks
+from experimento.account.witnesses.result_backend import ResultBackends
+from experimento.journal.lazy import get_loaded
+from experimento.journal.reader import Journals
+from experimento.journal.rotation import pin_segments
+from experimento.journal.tasks import Task, resolve_request_id
+from experimento.journal.workers import Worker, is_running, read_workers
 
-_PAUSE = 3.0  # seconds between polls: longer than a starved worker needs to record a message that it took
+_POLL_INTERVAL = 3.0  # seconds between polls: longer than a starved worker needs to record a message that it took
 
 
 @dataclass(frozen=True, slots=True)
-class Asked:
+class AccountQuery:
     """The sources and options for an account. Times are in seconds."""
 
     broker_url: str = ""  # empty: do not read a broker
     prefix: str = ""
-    witness: Ask | None = None
+    witness: WitnessReader | None = None
     accepted: Collection[str] | None = None
     longest: float = 600.0  # maximum task duration; used where process liveness cannot be checked
     wait: float = 0.0  # how long to wait for requests in progress
-    parts: Sequence[Part] = ()  # tasks expected in each request; empty: not checked
+    parts: Sequence[DeclaredTask] = ()  # tasks expected in each request; empty: not checked
     transport_options: Mapping[str, Any] = field(default_factory=dict)
     tls: Mapping[str, Any] | bool = False
     queues: Collection[str] = ()  # read even if no journal names them
-    results: Results | None = None
+    results: ResultBackends | None = None
 
     @property
     def broker(self) -> BrokerAddress:
-        return BrokerAddress(self.broker_url, with_prefix(self.transport_options, self.prefix), self.tls)
+        return BrokerAddress(self.broker_url, add_key_prefix(self.transport_options, self.prefix), self.tls)
 
 
-def settled(
+def wait_for_account(
     journals: Journals,
-    asked: Asked,
+    asked: AccountQuery,
     *,
     reading: Callable[[int], object] = lambda _read: None,
     waiting: Callable[[Account], object] = lambda _account: None,
@@ -68,55 +68,61 @@ def settled(
     early. Raises ConfigurationError and OSError. Raises StoreUnavailable if the broker or a witness is unreachable at
     the first poll or when the wait ends.
     """
-    with pinned(journals.folders):
-        return _poll(journals, asked, reading, waiting, is_stopped)
+    with pin_segments(journals.folders):
+        return _poll_until_stable(journals, asked, reading, waiting, is_stopped)
 
 
-def _poll(
+def _poll_until_stable(
     journals: Journals,
-    asked: Asked,
-    reading: Callable[[int], object],
-    waiting: Callable[[Account], object],
+    query: AccountQuery,
+    on_read: Callable[[int], object],
+    on_wait: Callable[[Account], object],
     is_stopped: Callable[[], bool],
 ) -> Account:
-    deadline = time.monotonic() + asked.wait
-    before: Mapping[str, str] | None = None  # doubtful request → its task
-    is_second = False  # whether the extra snapshot for missing times was taken
+    deadline = time.monotonic() + query.wait
+    previous_tasks: Mapping[str, str] | None = None  # doubtful request → its task
+    has_repeated = False  # whether the extra snapshot for missing times was taken
     while True:
         has_time = time.monotonic() < deadline  # before the snapshot: a slow witness must not use up the wait
         try:
-            current = look(journals, asked, reading)
+            account = take_account(journals, query, on_read)
         except (StoreUnavailable, ConfigurationError):
-            if before is None or time.monotonic() >= deadline or is_stopped():
+            if previous_tasks is None or time.monotonic() >= deadline or is_stopped():
                 raise  # a failure of the first poll suggests a wrong address
-            time.sleep(_PAUSE)
+            time.sleep(_POLL_INTERVAL)
             continue
-        doubtful = current.of(Fate.LOST, Fate.INCOMPLETE)
-        unseen = any(not ending.task for ending in doubtful.values())  # no journal has it, so it may still arrive
+        doubtful_endings = account.of(Outcome.LOST, Outcome.INCOMPLETE)
+        has_unrecorded = any(
+            not ending.task for ending in doubtful_endings.values()
+        )  # no journal has it, so it may still arrive
         # A request that is doubtful at another task than before has moved on.
-        stuck = {name for name, ending in doubtful.items() if before and before.get(name) == ending.task}
-        is_moving = len(stuck) < len(doubtful) or bool(current.of(Fate.UNDER_WAY))
-        pending = has_time and not is_stopped() and (unseen or is_moving)
-        if not pending and (before is not None or not doubtful):
-            if is_second or not _has_done_without_end(current, journals):
-                return confirmed(current, stuck)
-            is_second = True
+        stuck_requests = {
+            name
+            for name, ending in doubtful_endings.items()
+            if previous_tasks and previous_tasks.get(name) == ending.task
+        }
+        is_moving = len(stuck_requests) < len(doubtful_endings) or bool(account.of(Outcome.UNDER_WAY))
+        should_wait = has_time and not is_stopped() and (has_unrecorded or is_moving)
+        if not should_wait and (previous_tasks is not None or not doubtful_endings):
+            if has_repeated or not _has_done_without_end(account, journals):
+                return confirm_losses(account, stuck_requests)
+            has_repeated = True
             continue
-        before = {name: ending.task for name, ending in doubtful.items()}
-        waiting(current)
-        time.sleep(_PAUSE)
+        previous_tasks = {name: ending.task for name, ending in doubtful_endings.items()}
+        on_wait(account)
+        time.sleep(_POLL_INTERVAL)
 
 
-def _has_done_without_end(found: Account, journals: Journals) -> bool:
+def _has_done_without_end(account: Account, journals: Journals) -> bool:
     """Return whether a witness confirmed a request that ended after the journals were read, so it lacks times."""
-    done = loaded(found.of(Fate.DONE, Fate.STARTED_TWICE))
+    done = get_loaded(account.of(Outcome.DONE, Outcome.STARTED_TWICE))
     is_unseen = bool(journals.folders) and any(not ending.task for ending in done.values())
-    pending = (task_id for task_id, task in found.sample.items() if task.stage.is_pending)
-    return is_unseen or any(request_of(task_id, found.sample) in done for task_id in pending)
+    pending = (task_id for task_id, task in account.sample.items() if task.stage.is_pending)
+    return is_unseen or any(resolve_request_id(task_id, account.sample) in done for task_id in pending)
 
 
 @contextmanager
-def _without_collection() -> Iterator[None]:
+def _pause_garbage_collection() -> Iterator[None]:
     """Pause the garbage collector, which would scan all tasks again and again while they are being built."""
     was_enabled = gc.isenabled()
     gc.disable()
@@ -127,117 +133,151 @@ def _without_collection() -> Iterator[None]:
             gc.enable()
 
 
-@_without_collection()
-def look(journals: Journals, asked: Asked, reading: Callable[[int], object] = lambda _read: None) -> Account:
+@_pause_garbage_collection()
+def take_account(
+    journals: Journals, asked: AccountQuery, reading: Callable[[int], object] = lambda _read: None
+) -> Account:
     """Take one snapshot. Journals are read before and after the broker, since a worker may take a message between."""
     journals.read(reading)
     queues = {*asked.queues, *(task.queue for task in journals.sample.values() if task.queue)}
-    held = broker.read(asked.broker, queues) if asked.broker_url else Held()
+    snapshot = read_snapshot(asked.broker, queues) if asked.broker_url else BrokerSnapshot()
     journals.read(reading)
     workers = read_workers(journals.folders)
-    lives = _Liveness(asked.longest, workers)
-    answers, respelled, witness, doubts = _ask(journals, asked, held)
+    is_process_alive = _LivenessCheck(asked.longest, workers)
+    answers, respelled, witness, doubts = _query_witnesses(journals, asked, snapshot)
     gaps = journals.gaps()
 
-    def joined(held: Held) -> Account:
-        def judge(tasks: Mapping[str, Task], answers: Answers) -> Account:
-            result = account(
-                tasks, held, gaps, lives=lives, effects=answers.effects, accepted=answers.accepted,
+    def join_sources(snapshot: BrokerSnapshot) -> Account:
+        def judge_tasks(tasks: Mapping[str, Task], answers: Answers) -> Account:
+            account = build_account(
+                tasks, snapshot, gaps, lives=is_process_alive, effects=answers.effects, accepted=answers.accepted,
                 states=answers.states, doubts=doubts, counts_effects=witness is None or witness.counts,
             )  # fmt: skip
-            result = held_against(result, asked.parts, result.gaps)
-            return replace(result, respelled=respelled, workers=workers, broker=held.details, alive=liveness(result))
+            account = check_declared_tasks(account, asked.parts, account.gaps)
+            return replace(
+                account,
+                respelled=respelled,
+                workers=workers,
+                broker=snapshot.details,
+                alive=check_liveness(account),
+            )
 
         if journals.index is None:
-            return judge(journals.tasks, answers)
-        return sampled(journals.index, judge, answers, held=held, gaps=gaps, doubts=doubts)
+            return judge_tasks(journals.tasks, answers)
+        return judge_by_sample(journals.index, judge_tasks, answers, held=snapshot, gaps=gaps, doubts=doubts)
 
-    result = joined(held)
-    is_doubted = any(doubt.only is None for doubt in held.doubts)
-    doubt = None if is_doubted else _broker_doubt(result, asked, queues)
-    return joined(replace(held, doubts=(*held.doubts, doubt))) if doubt else result
+    account = join_sources(snapshot)
+    is_doubted = any(doubt.only is None for doubt in snapshot.doubts)
+    doubt = None if is_doubted else _find_broker_doubt(account, asked, queues)
+    return join_sources(replace(snapshot, doubts=(*snapshot.doubts, doubt))) if doubt else account
 
 
-def _ask(journals: Journals, asked: Asked, held: Held) -> tuple[Answers, dict[str, str], Together | None, list[Doubt]]:
+def _query_witnesses(
+    journals: Journals, query: AccountQuery, snapshot: BrokerSnapshot
+) -> tuple[Answers, dict[str, str], CombinedWitness | None, list[Doubt]]:
     """Return the answers of clients and witnesses, the respelled accepted ids, the witness and the doubts."""
-    directory = Directory(journals) if asked.witness or asked.results else None
-    if directory and asked.witness:
-        spelled = directory.spellings(held.ids)
+    directory = RequestDirectory(journals) if query.witness or query.results else None
+    if directory and query.witness:
+        spellings = directory.spellings(snapshot.ids)
     else:
-        spelled = spellings_of(asked.accepted, journals, held.ids) if asked.accepted else Spellings()
-    respelled = {name: own for name in asked.accepted or () if (own := spelled(name)) != name}
+        spellings = find_spellings(query.accepted, journals, snapshot.ids) if query.accepted else Spellings()
+    respelled = {name: spelling for name in query.accepted or () if (spelling := spellings(name)) != name}
     if respelled:
-        asked = replace(asked, accepted=[respelled.get(name, name) for name in asked.accepted or ()])
+        query = replace(query, accepted=[respelled.get(name, name) for name in query.accepted or ()])
     if directory is None:
-        return Answers(asked.accepted), respelled, None, []
+        return Answers(query.accepted), respelled, None, []
     # Query the witnesses last: every task that the journals show as finished has already had its effect.
-    witness, effects = _effects(directory, asked, spelled)
-    states, doubts = _states(directory, asked)
-    return Answers(asked.accepted, effects, states), respelled, witness, doubts + (witness.doubts if witness else [])
+    witness, effects = _query_effects(directory, query, spellings)
+    states, doubts = _query_states(directory, query)
+    return Answers(query.accepted, effects, states), respelled, witness, doubts + (witness.doubts if witness else [])
 
 
-def _effects(
-    directory: Directory, asked: Asked, spelled: Spellings
-) -> tuple[Together | None, Mapping[str, int] | None]:
-    if asked.witness is None:
+def _query_effects(
+    directory: RequestDirectory, query: AccountQuery, spellings: Spellings
+) -> tuple[CombinedWitness | None, Mapping[str, int] | None]:
+    if query.witness is None:
         return None, None
-    witness = asked.witness if isinstance(asked.witness, Together) else Together([("command", 1, asked.witness)])
-    witness.request_of, witness.journaled = lambda name: directory.request_of(spelled(name)), directory.began
-    return witness, witness(directory.began.keys() if asked.accepted is None else asked.accepted)
+    witness = (
+        query.witness
+        if isinstance(query.witness, CombinedWitness)
+        else CombinedWitness([("command", 1, query.witness)])
+    )
+    witness.request_of, witness.journaled = lambda name: directory.request_of(spellings(name)), directory.began
+    return witness, witness(directory.began.keys() if query.accepted is None else query.accepted)
 
 
-def _states(directory: Directory, asked: Asked) -> tuple[Mapping[str, State] | None, list[Doubt]]:
+def _query_states(
+    directory: RequestDirectory, query: AccountQuery
+) -> tuple[Mapping[str, TaskState] | None, list[Doubt]]:
     """Query the result backends for every task of the requests. Their doubts are informational only."""
-    if asked.results is None:
+    if query.results is None:
         return None, []
-    if asked.accepted is None:
+    if query.accepted is None:
         ids = set(directory.task_ids())
     else:
-        requests = set(map(directory.request_of, asked.accepted))
-        ids = {*asked.accepted, *(name for name in directory.task_ids() if directory.request_of(name) in requests)}
-    states = asked.results(ids, with_children=ids.isdisjoint(directory.task_ids()))
-    return states, [Doubt(Source.WITNESS, reason, only=()) for reason in asked.results.doubts]
+        requests = set(map(directory.request_of, query.accepted))
+        ids = {*query.accepted, *(name for name in directory.task_ids() if directory.request_of(name) in requests)}
+    states = query.results(ids, with_children=ids.isdisjoint(directory.task_ids()))
+    return states, [Doubt(EvidenceSource.WITNESS, reason, only=()) for reason in query.results.doubts]
 
 
-def _broker_doubt(found: Account, asked: Asked, queues: Collection[str]) -> Doubt | None:
+def _find_broker_doubt(account: Account, query: AccountQuery, queues: Collection[str]) -> Doubt | None:
     """Return a doubt if messages that appear lost may be waiting somewhere that was not read."""
-    lost = found.of(Fate.LOST)
-    if not lost:
+    lost_endings = account.of(Outcome.LOST)
+    if not lost_endings:
         return None
-    tasks = found.sample
-    gone = {task_id for task_id, task in tasks.items() if task.stage.is_lost and request_of(task_id, tasks) in lost}
-    if not asked.broker_url:
-        return Doubt(Source.BROKER, _("no se leyó ningún broker: sus mensajes pueden seguir en él")) if gone else None
-    gone.update(request for request, ending in lost.items() if not ending.task)
-    if gone and asked.broker.is_rabbitmq:
-        return broker.unconsumed(asked.broker, _consumed_now(tasks))
-    return broker.misplaced(asked.broker, queues, gone) if gone else None
+    tasks = account.sample
+    missing_ids = {
+        task_id
+        for task_id, task in tasks.items()
+        if task.stage.is_lost and resolve_request_id(task_id, tasks) in lost_endings
+    }
+    if not query.broker_url:
+        return (
+            Doubt(EvidenceSource.BROKER, _("no se leyó ningún broker: sus mensajes pueden seguir en él"))
+            if missing_ids
+            else None
+        )
+    missing_ids.update(request for request, ending in lost_endings.items() if not ending.task)
+    if missing_ids and query.broker.is_rabbitmq:
+        return find_unconsumed_queues(query.broker, _list_consumed_queues(tasks))
+    return find_misplaced_tasks(query.broker, queues, missing_ids) if missing_ids else None
 
 
-def _consumed_now(tasks: Mapping[str, Task]) -> set[str]:
+def check_liveness(account: Account) -> dict[str, bool | None]:
+    """Return whether the processes that received a task, or still have a run of it, are alive."""
+    hostname, tasks = socket.gethostname(), account.sample.values()
+    names = {task.receiver for task in tasks} | {runner for task in tasks for runner in task.runners}
+    processes = ((name, *name.partition("/")[::2]) for name in names if name)
+    return {name: is_running(process) if host == hostname else None for name, host, process in processes}
+
+
+def _list_consumed_queues(tasks: Mapping[str, Task]) -> set[str]:
     """Return the queues from which a live worker on this host has received."""
-    here = socket.gethostname()
+    hostname = socket.gethostname()
     workers = {(task.queue, *task.receiver.partition("/")[::2]) for task in tasks.values() if task.receiver}
-    return {queue for queue, host, process in workers if queue and host == here and is_running(process)}
+    return {queue for queue, host, process in workers if queue and host == hostname and is_running(process)}
 
 
-class _Liveness:
+class _LivenessCheck:
     """Cached check of whether a task's last process is alive. Falls back to the age of the task's last event."""
 
     def __init__(self, longest: float, workers: Sequence[Worker] = ()) -> None:
-        self._on_rabbitmq = {worker.key: worker for worker in workers if worker.is_alive and worker.transport == "amqp"}
-        self._here = socket.gethostname()
+        self._rabbitmq_workers = {
+            worker.key: worker for worker in workers if worker.is_alive and worker.transport == "amqp"
+        }
+        self._hostname = socket.gethostname()
         self._since = (time.time() - longest) * 1e6
-        self._known: dict[str, bool | None] = {}
+        self._cache: dict[str, bool | None] = {}
 
     def __call__(self, task: Task) -> bool:
         host, _slash, process = task.process.partition("/")
-        if task.process not in self._known:
-            self._known[task.process] = is_running(process) if host == self._here else None
-        known = self._known[task.process]
-        return task.at > self._since if known is None or (not known and self._is_still_held(task)) else known
+        if task.process not in self._cache:
+            self._cache[task.process] = is_running(process) if host == self._hostname else None
+        is_alive = self._cache[task.process]
+        return task.at > self._since if is_alive is None or (not is_alive and self._is_still_held(task)) else is_alive
 
     def _is_still_held(self, task: Task) -> bool:
         """Return whether a live worker has the unacknowledged message of its dead child. RabbitMQ does not list it."""
-        worker = self._on_rabbitmq.get(task.receiver)
+        worker = self._rabbitmq_workers.get(task.receiver)
         return worker is not None and task.is_open and not task.finished and worker.task(task.name).acks_late

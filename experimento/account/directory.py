@@ -5,36 +5,35 @@ from itertools import chain, compress
 from math import inf
 
 from comun.inputs.id_spelling import Spellings, similar_ids
-from experimento.account.endings import request_of
-from experimento.account.journals import Journals
-from experimento.account.tasks import Task
+from experimento.journal.reader import Journals
+from experimento.journal.tasks import Task, resolve_request_id
 
 
-class Directory:
+class RequestDirectory:
     """Every task and request in the journals as they are now. It holds the ids of hidden tasks, but not the tasks."""
 
     def __init__(self, journals: Journals) -> None:
         self._sample = journals.sample
         self._hidden: dict[str, str] = {}  # task → request, unless they have one id
-        self._task_named: list[str] = []  # those other tasks
+        self._request_named_tasks: list[str] = []  # those other tasks
         self.began: dict[str, float] = {}  # request → the time of its first line, in epoch seconds
         for task_id, task in self._sample.items():
-            request = request_of(task_id, self._sample)
+            request = resolve_request_id(task_id, self._sample)
             self.began[request] = min((task.first or task.at) / 1e6, self.began.get(request, inf))
         for task_id, request, time in journals.index.hidden_ids() if journals.index else ():
             self.began[request] = time / 1e6
             if task_id == request:
-                self._task_named.append(task_id)
+                self._request_named_tasks.append(task_id)
             else:
                 self._hidden[task_id] = request
 
     def request_of(self, name: str) -> str:
         """Return the request of a task; any other id is its own request."""
-        return request_of(name, self._sample) if name in self._sample else self._hidden.get(name, name)
+        return resolve_request_id(name, self._sample) if name in self._sample else self._hidden.get(name, name)
 
     def task_ids(self) -> Iterator[str]:
         """Yield the id of every task."""
-        return chain(self._sample, self._task_named, self._hidden)
+        return chain(self._sample, self._request_named_tasks, self._hidden)
 
     def spellings(self, others: Collection[str]) -> Spellings:
         """Return the spellings of the journals' ids, and else those of `others`."""
@@ -42,7 +41,7 @@ class Directory:
         return Spellings((), self._sample, self._hidden, dict.fromkeys(links), self.began, others)
 
 
-def spellings_of(names: Collection[str], journals: Journals, others: Collection[str]) -> Spellings:
+def find_spellings(names: Collection[str], journals: Journals, others: Collection[str]) -> Spellings:
     """Return the spellings that the journals, or else `others`, have for these names, without holding all their ids."""
     if journals.index is None:
         return Spellings(chain(journals.ids(), others))
@@ -50,18 +49,18 @@ def spellings_of(names: Collection[str], journals: Journals, others: Collection[
     return Spellings(similar_ids(unknown, chain(journals.ids(), others)))
 
 
-def resolve(
+def resolve_requests(
     journals: Journals, names: Collection[str], since: float = inf
 ) -> tuple[dict[str, str], Mapping[str, Task]]:
     """Return the request of each name, and some tasks.
 
     They include all tasks of those requests, and of any request with a line at `since` (microseconds) or later.
     """
-    spelled = spellings_of(names, journals, ())
-    own = {name: spelled(name) for name in names}
+    spellings = find_spellings(names, journals, ())
+    journal_ids = {name: spellings(name) for name in names}
     if index := journals.index:
-        located = index.locate(own.values())
-        index.replay(located["group"][index.is_hidden(located)])
+        mentions = index.locate(journal_ids.values())
+        index.replay(mentions["group"][index.is_hidden(mentions)])
         index.replay_since(since)
     tasks = journals.sample
-    return {name: request_of(known, tasks) for name, known in own.items()}, tasks
+    return {name: resolve_request_id(journal_id, tasks) for name, journal_id in journal_ids.items()}, tasks

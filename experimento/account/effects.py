@@ -11,11 +11,11 @@ from operator import ge, truediv
 from comun.i18n.language import _
 from comun.inputs.id_spelling import Spellings
 from comun.text import clean
-from experimento.account.evidence import Doubt, Source
+from experimento.account.evidence import Doubt, EvidenceSource
 
-Ask = Callable[[Collection[str]], Mapping[str, int]]
-_CONTROLS = 50  # control requests to query when a witness knows none of the requested ids
-_MARGIN = 60.0  # seconds by which the clocks of the application and of a witness may differ
+WitnessReader = Callable[[Collection[str]], Mapping[str, int]]
+_CONTROL_REQUESTS = 50  # control requests to query when a witness knows none of the requested ids
+_CLOCK_MARGIN = 60.0  # seconds by which the clocks of the application and of a witness may differ
 
 
 class Effects(dict[str, int]):
@@ -38,62 +38,69 @@ class Effects(dict[str, int]):
 
 
 @dataclass(slots=True)
-class Together:
+class CombinedWitness:
     """Combine several witnesses. All must confirm a request's effect, and any one can prove a duplicate.
 
     A missing effect counts only if that witness knows some other request, which confirms the source and the id format.
     """
 
-    witnesses: Sequence[tuple[str, int, Ask]]  # name, effects expected per request, query function
+    witnesses: Sequence[tuple[str, int, WitnessReader]]  # name, effects expected per request, query function
     lacking: dict[str, str] = field(default_factory=dict)  # request → the witness that lacks its effect
     request_of: Callable[[str], str] = str  # maps a witness's id to its request
     journaled: Mapping[str, float] = field(default_factory=dict)  # request → when it began, epoch seconds
     started: float = 0.0  # earliest start of a request absent from `journaled`, epoch seconds
     doubts: list[Doubt] = field(default_factory=list)  # from the latest call
     counts: bool = True  # whether any witness would show a second effect
-    _spelled: Spellings = field(default_factory=Spellings, init=False)
+    _spellings: Spellings = field(default_factory=Spellings, init=False)
 
     def __call__(self, ids: Collection[str]) -> Mapping[str, int]:
         """Query every witness and return the combined effect count of each request."""
-        self._spelled = Spellings((), self.journaled, dict.fromkeys(name for name in ids if name not in self.journaled))
-        asked = {self._request(name) for name in ids}
-        answers = [(name, times, self._answer(ask, ids, asked)) for name, times, ask in self.witnesses]
+        self._spellings = Spellings(
+            (), self.journaled, dict.fromkeys(name for name in ids if name not in self.journaled)
+        )
+        queried_requests = {self._resolve_request(name) for name in ids}
+        answers = [
+            (name, effect_count, self._query_witness(read_effects, ids, queried_requests))
+            for name, effect_count, read_effects in self.witnesses
+        ]
         self.counts = any(answer.counts for _name, _times, answer in answers)
         self.lacking = {}
         effects = Counter[str]()
-        doubted: dict[tuple[str, str], set[str]] = defaultdict(set)
-        strangers = {request for _name, _times, answer in answers for request in answer if request not in asked}
-        for request in chain(asked, strangers):
-            found = [(answer.get(request, 0), times) for _name, times, answer in answers]
-            if all(starmap(ge, found)):
-                effects[request] = ceil(max(starmap(truediv, found)))
+        doubted_requests: dict[tuple[str, str], set[str]] = defaultdict(set)
+        strangers = {
+            request for _name, _times, answer in answers for request in answer if request not in queried_requests
+        }
+        for request in chain(queried_requests, strangers):
+            count_pairs = [(answer.get(request, 0), effect_count) for _name, effect_count, answer in answers]
+            if all(starmap(ge, count_pairs)):
+                effects[request] = ceil(max(starmap(truediv, count_pairs)))
                 continue
-            silent = [
-                (name, self._doubt(answer, request))
-                for name, times, answer in answers
-                if answer.get(request, 0) < times
+            lacking_witnesses = [
+                (name, self._explain_absence(answer, request))
+                for name, effect_count, answer in answers
+                if answer.get(request, 0) < effect_count
             ]
-            name, doubt = min(silent, key=lambda pair: bool(pair[1]))  # one reliable witness proves the loss
+            name, doubt = min(lacking_witnesses, key=lambda pair: bool(pair[1]))  # one reliable witness proves the loss
             self.lacking[request] = name
-            if doubt and request in asked:
-                doubted[name, doubt].add(request)
+            if doubt and request in queried_requests:
+                doubted_requests[name, doubt].add(request)
         self.doubts = [
-            Doubt(Source.WITNESS, _("testigo «{name}»: {why}", name=clean(name), why=why), requests)
-            for (name, why), requests in sorted(doubted.items())
+            Doubt(EvidenceSource.WITNESS, _("testigo «{name}»: {why}", name=clean(name), why=reason), requests)
+            for (name, reason), requests in sorted(doubted_requests.items())
         ]
         return effects
 
-    def _request(self, name: str) -> str:
-        return self.request_of(self._spelled(name))
+    def _resolve_request(self, name: str) -> str:
+        return self.request_of(self._spellings(name))
 
-    def _answer(self, ask: Ask, ids: Collection[str], asked: set[str]) -> Effects:
-        answer = self._by_request(ask(ids))
-        if answer.doubt or any(answer.get(request) for request in chain(asked, self.journaled)):
+    def _query_witness(self, read_effects: WitnessReader, ids: Collection[str], queried_requests: set[str]) -> Effects:
+        answer = self._group_by_request(read_effects(ids))
+        if answer.doubt or any(answer.get(request) for request in chain(queried_requests, self.journaled)):
             return answer
-        controls = nlargest(_CONTROLS, self.journaled.keys() - asked, key=self.journaled.__getitem__)
-        if controls and any(map(self._by_request(ask(controls)).get, controls)):
+        controls = nlargest(_CONTROL_REQUESTS, self.journaled.keys() - queried_requests, key=self.journaled.__getitem__)
+        if controls and any(map(self._group_by_request(read_effects(controls)).get, controls)):
             return answer
-        if stranger := next((name for name, times in answer.items() if times), None):
+        if stranger := next((name for name, effect_count in answer.items() if effect_count), None):
             answer.doubt = _(
                 "no conoce ninguna de las peticiones, solo otros ids como «{id}»; revise la fuente y la forma del id",
                 id=clean(stranger, 64),
@@ -102,18 +109,18 @@ class Together:
             answer.doubt = answer.hint or _("no conoce ninguna de las peticiones; no consta que sea la fuente correcta")
         return answer
 
-    def _by_request(self, seen: Mapping[str, int]) -> Effects:
-        limits = seen if isinstance(seen, Effects) else Effects()
+    def _group_by_request(self, effects: Mapping[str, int]) -> Effects:
+        limits = effects if isinstance(effects, Effects) else Effects()
         answer = Effects(doubt=limits.doubt, counts=limits.counts, complete_since=limits.complete_since)
         answer.hint = limits.hint
-        answer.unanswered = {self._request(name): why for name, why in limits.unanswered.items()}
-        for name, times in seen.items():
-            request = self._request(name)
-            answer[request] = answer.get(request, 0) + times
+        answer.unanswered = {self._resolve_request(name): reason for name, reason in limits.unanswered.items()}
+        for name, effect_count in effects.items():
+            request = self._resolve_request(name)
+            answer[request] = answer.get(request, 0) + effect_count
         return answer
 
-    def _doubt(self, answer: Effects, request: str) -> str:
+    def _explain_absence(self, answer: Effects, request: str) -> str:
         """Return why the absence of a request from this answer is inconclusive; empty if it is conclusive."""
-        since, why = answer.complete_since
-        is_older = since and self.journaled.get(request, self.started) - _MARGIN < since
-        return answer.unanswered.get(request) or answer.doubt or (why if is_older else "")
+        since, reason = answer.complete_since
+        is_older = since and self.journaled.get(request, self.started) - _CLOCK_MARGIN < since
+        return answer.unanswered.get(request) or answer.doubt or (reason if is_older else "")

@@ -6,14 +6,14 @@ from dataclasses import replace
 from itertools import accumulate
 from typing import NamedTuple
 
-from experimento.account.accounting import Account, Cause, Ending, Fate, request_of
-from experimento.account.journals import Gap
-from experimento.account.tasks import Stage, Task
+from experimento.account.outcomes import Account, Ending, Outcome, Reason
+from experimento.journal.gaps import Gap
+from experimento.journal.tasks import Stage, Task, resolve_request_id
 
-_SUCCESSFUL = (Fate.DONE, Fate.STARTED_TWICE)
+_SUCCESSFUL = (Outcome.DONE, Outcome.STARTED_TWICE)
 
 
-class Part(NamedTuple):
+class DeclaredTask(NamedTuple):
     """A task name, and the number of times that it must run in each request."""
 
     task: str
@@ -21,17 +21,17 @@ class Part(NamedTuple):
     optional: bool = False
 
 
-def held_against(account: Account, parts: Sequence[Part], gaps: Sequence[Gap] = ()) -> Account:
+def check_declared_tasks(account: Account, parts: Sequence[DeclaredTask], gaps: Sequence[Gap] = ()) -> Account:
     """Reclassify successful requests: LOST if a required part is missing, EFFECT_TWICE if one ran too often.
 
     A part counts as present if its successor was seen, or if the request had its effect although the worker died while
     running that part. A missing part gives INCOMPLETE instead if the journals lack lines or the start of the request,
-    or if the part may be misnamed or belong to another workflow (see `_misfits`).
+    or if the part may be misnamed or belong to another workflow (see `_find_misfits`).
     """
-    return _reclassified(account, parts, gaps) if parts else account
+    return _reclassify_requests(account, parts, gaps) if parts else account
 
 
-def _reclassified(account: Account, parts: Sequence[Part], gaps: Sequence[Gap]) -> Account:
+def _reclassify_requests(account: Account, parts: Sequence[DeclaredTask], gaps: Sequence[Gap]) -> Account:
     completed: dict[str, Counter[str]] = defaultdict(Counter)
     interrupted: dict[str, Counter[str]] = defaultdict(
         Counter
@@ -40,7 +40,7 @@ def _reclassified(account: Account, parts: Sequence[Part], gaps: Sequence[Gap]) 
     first: dict[str, Task] = {}
     pending, failed = {}, {}
     for task_id, task in account.tasks.items():
-        request = request_of(task_id, account.tasks)
+        request = resolve_request_id(task_id, account.tasks)
         if not task.parent:
             first[request] = task
         if task.finished or task.ignored or task.stage is Stage.FINISHED:
@@ -49,34 +49,36 @@ def _reclassified(account: Account, parts: Sequence[Part], gaps: Sequence[Gap]) 
         elif task.stage is Stage.BROKEN_OFF:
             interrupted[request][task.name] += 1
         elif task.stage.is_pending:
-            pending[request] = Ending(Fate.UNDER_WAY, task.stage, task_id)
+            pending[request] = Ending(Outcome.UNDER_WAY, task.stage, task_id)
         elif task.stage is Stage.FAILED:
-            failed[request, task.name] = Ending(Fate.FAILED, task.stage, task_id)
-    misfits = _misfits(account.tasks, parts)
+            failed[request, task.name] = Ending(Outcome.FAILED, task.stage, task_id)
+    misfits = _find_misfits(account.tasks, parts)
     reclassified = {}
     for request, ending in account.of(*_SUCCESSFUL).items():
-        before = ending.task
+        previous_task = ending.task
         for part in parts:
             times = completed[request][part.task]
             if times > part.times:
                 reclassified[request] = Ending(
-                    Fate.EFFECT_TWICE, Cause.TOO_MANY, example_ids[request, part.task], part.task
+                    Outcome.EFFECT_TWICE, Reason.TOO_MANY, example_ids[request, part.task], part.task
                 )
             elif times + interrupted[request][part.task] < part.times and not (part.optional and not times):
                 start = first.get(request)
                 is_known = start is not None and not any(gap.may_hide(start) for gap in gaps)
-                missing = Ending(Fate.LOST if is_known else Fate.INCOMPLETE, Cause.TOO_FEW, before, part.task)
+                missing = Ending(
+                    Outcome.LOST if is_known else Outcome.INCOMPLETE, Reason.TOO_FEW, previous_task, part.task
+                )
                 if is_known and (request, part.task) in misfits:
-                    missing = replace(missing, fate=Fate.INCOMPLETE, cause=Cause.HOP_UNSEEN)
+                    missing = replace(missing, fate=Outcome.INCOMPLETE, cause=Reason.HOP_UNSEEN)
                 reclassified[request] = pending.get(request) or failed.get((request, part.task)) or missing
             else:
-                before = example_ids.get((request, part.task), before)
+                previous_task = example_ids.get((request, part.task), previous_task)
                 continue
             break
     return replace(account, endings={**account.endings, **reclassified})
 
 
-def _misfits(tasks: Mapping[str, Task], parts: Sequence[Part]) -> set[tuple[str, str]]:
+def _find_misfits(tasks: Mapping[str, Task], parts: Sequence[DeclaredTask]) -> set[tuple[str, str]]:
     """Return the (request, part) pairs where the declaration may not apply.
 
     The request has an undeclared task, and no request with the same first task has that part.
@@ -84,38 +86,40 @@ def _misfits(tasks: Mapping[str, Task], parts: Sequence[Part]) -> set[tuple[str,
     names: dict[str, set[str]] = defaultdict(set)
     starts: dict[str, set[str]] = defaultdict(set)
     for task_id, task in tasks.items():
-        request = request_of(task_id, tasks)
+        request = resolve_request_id(task_id, tasks)
         names[request].add(task.name)
         if not task.parent:
             starts[request].add(task.name)
-    seen = {(start, name) for request, own in starts.items() for start in own for name in names[request]}
-    listed = {part.task for part in parts}
+    observed_pairs = {
+        (start, name) for request, first_names in starts.items() for start in first_names for name in names[request]
+    }
+    declared_names = {part.task for part in parts}
     return {
         (request, part)
-        for request, own in starts.items()
-        if not names[request] <= listed
-        for part in listed
-        if all((start, part) not in seen for start in own)
+        for request, first_names in starts.items()
+        if not names[request] <= declared_names
+        for part in declared_names
+        if all((start, part) not in observed_pairs for start in first_names)
     }
 
 
-def ended(account: Account, tasks: Sequence[str]) -> Mapping[str, tuple[int, ...]]:
+def collect_end_times(account: Account, tasks: Sequence[str]) -> Mapping[str, tuple[int, ...]]:
     """Return, per request, when each of these tasks and all earlier ones had finished, in microseconds.
 
     Among parallel tasks, only the last to finish adds time. Requests without any known end are omitted, and those
     outside the account may be.
     """
-    places = {name: place for place, name in enumerate(tasks)}
+    columns = {name: column for column, name in enumerate(tasks)}
     times: dict[str, list[int]] = defaultdict(lambda: [0] * len(tasks))
-    own = account.own_tasks
-    for task_id, task in own.items():
-        if task.ended and task.name in places:
-            row = times[request_of(task_id, own)]
-            row[places[task.name]] = max(row[places[task.name]], task.ended)
-    return {request: _filled(row) for request, row in times.items()}
+    own_tasks = account.own_tasks
+    for task_id, task in own_tasks.items():
+        if task.ended and task.name in columns:
+            row = times[resolve_request_id(task_id, own_tasks)]
+            row[columns[task.name]] = max(row[columns[task.name]], task.ended)
+    return {request: _fill_missing_times(row) for request, row in times.items()}
 
 
-def _filled(row: list[int]) -> tuple[int, ...]:
+def _fill_missing_times(row: list[int]) -> tuple[int, ...]:
     """Make the times non-decreasing. A task that did not run takes the previous time, or the first known one."""
     first = next(time for time in row if time)
-    return tuple(accumulate((time or first * (place == 0) for place, time in enumerate(row)), max))
+    return tuple(accumulate((time or first * (column == 0) for column, time in enumerate(row)), max))

@@ -5,7 +5,7 @@ from collections import defaultdict
 from collections.abc import Mapping
 
 from celery_accounting.event import CHORD_UNLOCK, Role, Successor
-from experimento.account.tasks import Task
+from experimento.journal.tasks import Task
 
 _UUID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 
@@ -51,11 +51,11 @@ class Workflow:
 
     def follows_a_repeat(self, task_id: str) -> bool:
         """Return whether an ancestor was interrupted and run again, so that it may have sent a partial canvas."""
-        passed = {task_id}
-        while (task_id := self._tasks[task_id].parent) in self._tasks and task_id not in passed:
+        visited = {task_id}
+        while (task_id := self._tasks[task_id].parent) in self._tasks and task_id not in visited:
             if self._tasks[task_id].started > self._tasks[task_id].finished and self._tasks[task_id].repeated:
                 return True
-            passed.add(task_id)
+            visited.add(task_id)
         return False
 
     def has_namesake(self, task_id: str, siblings: list[str]) -> bool:
@@ -73,18 +73,18 @@ class Workflow:
     def _has_returned(self, task_id: str) -> bool:
         task = self._tasks[task_id]
         if task.replaced:  # no task reuses the id if the replacement ends in a group
-            waits = task.resent or task.started > task.replaced or self._is_awaited(task_id)
-            return task.has_canvas and self.has_children(task_id) and not waits
+            is_waiting = task.resent or task.started > task.replaced or self._is_awaited(task_id)
+            return task.has_canvas and self.has_children(task_id) and not is_waiting
         if not task.has_canvas:  # older journals cannot distinguish a successor from a task published mid-run
             return self.has_children(task_id)
         return bool(task.successors) and not self.unsent(task_id)
 
     def _is_awaited(self, task_id: str) -> bool:
         """Return whether a task in the replacement canvas is expected to publish this id again."""
-        pending, passed = list(self._children.get(task_id, ())), {task_id}
+        pending, visited = list(self._children.get(task_id, ())), {task_id}
         while pending:
-            if (descendant := pending.pop()) not in passed:
-                passed.add(descendant)
+            if (descendant := pending.pop()) not in visited:
+                visited.add(descendant)
                 if any(successor.task == task_id for successor in self._tasks[descendant].successors):
                     return True
                 pending += self._children.get(descendant, ())
@@ -94,12 +94,12 @@ class Workflow:
         if successor.task in self._tasks:
             return True
         if successor.role is not Role.CHORD or not successor.task:
-            return self._has_child(self._senders(task_id, successor), successor)
+            return self._has_child(self._list_senders(task_id, successor), successor)
         if successor not in self._sent:
             self._sent[successor] = self._has_child(self._members[successor], successor)
         return self._sent[successor]
 
-    def _senders(self, task_id: str, successor: Successor) -> list[str]:
+    def _list_senders(self, task_id: str, successor: Successor) -> list[str]:
         if successor.role is not Role.CHORD:
             return [task_id]
         request = self._tasks[task_id].request

@@ -18,38 +18,36 @@ from comun.files import in_words
 from comun.i18n.figures import count
 from comun.i18n.language import _
 from comun.text import clean
-from experimento.account import json_report, render
-from experimento.account.accounting import Account
-from experimento.account.collect import Asked, settled
-from experimento.account.diagram import mermaid
-from experimento.account.gaps import Damage
-from experimento.account.hops import Path as Way
-from experimento.account.hops import path_of
-from experimento.account.html import as_page
-from experimento.account.journals import Journals
-from experimento.account.segments import find_load_folders
-from experimento.account.witnesses import Together, by_command
-from experimento.account.witnesses.result_backend import Results
+from experimento.account.collect import AccountQuery, wait_for_account
+from experimento.account.effects import CombinedWitness
+from experimento.account.graph import TaskGraph, build_task_graph, render_mermaid
+from experimento.account.outcomes import Account
+from experimento.account.witnesses.result_backend import ResultBackends
+from experimento.account.witnesses.text import make_command_witness
 from experimento.cli.options import system as system_options
 from experimento.cli.options.ids import IdLines, IdsFile
 from experimento.cli.options.quantities import Seconds
 from experimento.exits import Exit
+from experimento.journal.gaps import Damage
+from experimento.journal.reader import Journals
+from experimento.journal.segments import find_load_folders
 from experimento.output.terminal import make_screen
 from experimento.progress import Bar, make_console
+from experimento.reports import account as render
 from experimento.reports.formats import write_report
 from experimento.runs import records
 from experimento.system import sources
-from experimento.system.application import Evidence
+from experimento.system.application import ApplicationEvidence
 from experimento.system.reading import System
 from experimento.system.schema import Witness
 
 JOURNALS = Path("celery-accounting")  # default journal directory of celery_accounting
-FORMS: dict[str, Callable[[Account, Way], str]] = {  # renderers by file extension
-    ".html": as_page,
-    ".json": lambda account, way: "".join(json_report.pieces(account, way)),
-    ".md": render.as_markdown,
-    ".mmd": lambda _account, way: mermaid(way),
-    ".xml": lambda account, _way: render.as_junit(account, datetime.now(UTC)),
+RENDERERS: dict[str, Callable[[Account, TaskGraph], str]] = {  # renderers by file extension
+    ".html": render.render_page,
+    ".json": lambda account, graph: "".join(render.stream_json(account, graph)),
+    ".md": render.render_markdown,
+    ".mmd": lambda _account, graph: render_mermaid(graph),
+    ".xml": lambda account, _way: render.render_junit(account, datetime.now(UTC)),
 }
 
 
@@ -124,7 +122,7 @@ FORMS: dict[str, Callable[[Account, Way], str]] = {  # renderers by file extensi
     type=click.Path(dir_okay=False, path_type=Path),
     callback=lambda _ctx, _param, paths: _check_extensions(paths),
     help=_(
-        "Guarda también el informe en este archivo; la extensión elige el formato: {forms}.", forms=", ".join(FORMS)
+        "Guarda también el informe en este archivo; la extensión elige el formato: {forms}.", forms=", ".join(RENDERERS)
     ),
 )
 @click.option("--runs", type=click.Path(path_type=Path), default=records.RUNS, envvar="RUNS_DIR", hidden=True)
@@ -144,48 +142,54 @@ def command(
     runs: Path = records.RUNS,
 ) -> Exit:
     """Account for the application's requests and print the report."""
-    extra_witnesses = [("--witness", 1, by_command(witness))] if witness else []
+    extra_witnesses = [("--witness", 1, make_command_witness(witness))] if witness else []
     if described:
-        evidence = Evidence(described, Settings.load(), extra=extra_witnesses)
-        journals, asked = evidence.question(None, wait)
+        evidence = ApplicationEvidence(described, Settings.load(), extra=extra_witnesses)
+        journals, query = evidence.question(None, wait)
         # The command line overrides the file. BROKER_URL does not, because the file can refer to that variable itself.
         journals = Journals(folders or journals.folders, journals.ignore)
-        if _is_typed("url") or (journals.folders and described.tables.app is None):
-            asked = replace(asked, broker_url=url)
-        if _is_typed("longest"):
-            asked = replace(asked, longest=longest)
+        if _was_given("url") or (journals.folders and described.tables.app is None):
+            query = replace(query, broker_url=url)
+        if _was_given("longest"):
+            query = replace(query, longest=longest)
     else:
         journals = Journals(folders or (JOURNALS,))
-        asked = Asked(url, "", Together(extra_witnesses) if extra_witnesses else None, None, longest, wait)
-    asked = _with_broker_options(asked, prefix, transport_options or {})
+        query = AccountQuery(
+            url, "", CombinedWitness(extra_witnesses) if extra_witnesses else None, None, longest, wait
+        )
+    query = _apply_broker_options(query, prefix, transport_options or {})
     if result_backend:
-        backend = sources.backend_of(Witness(result_backend=result_backend, times=1), Path.cwd())
-        backends = asked.results.backends if asked.results else []
-        asked = replace(asked, results=Results([*backends, ("--result-backend", backend)]))
+        backend = sources.make_backend_reader(Witness(result_backend=result_backend, times=1), Path.cwd())
+        backends = query.results.backends if query.results else []
+        query = replace(query, results=ResultBackends([*backends, ("--result-backend", backend)]))
     try:
         if journals.folders:
             journals.check()
             journals = Journals((*journals.folders, *find_load_folders(journals.folders)), journals.ignore)
-        elif ids is None or not (asked.witness or asked.results):
+        elif ids is None or not (query.witness or query.results):
             raise ConfigurationError(_("el archivo no tiene [app]: hacen falta diarios, o bien --ids y un testigo"))
         if isinstance(ids, IdLines):
-            ids = ids.ids(lambda: _known_ids(journals))
+            ids = ids.ids(lambda: _read_known_ids(journals))
         if described and ids is not None:
             ids = list(evidence.known_as(ids, wait).values())
-        account = _account(journals, replace(asked, accepted=ids))
-        if ids is None and (sent := _find_recorded_requests(account, runs)):
+        account = _wait_with_progress(journals, replace(query, accepted=ids))
+        if ids is None and (recorded_requests := _find_recorded_requests(account, runs)):
             explained = {gap.name for gap in account.gaps}
-            account = _account(journals, replace(asked, accepted=list(dict.fromkeys([*account.endings, *sent]))))
+            account = _wait_with_progress(
+                journals, replace(query, accepted=list(dict.fromkeys([*account.endings, *recorded_requests])))
+            )
             gaps = (gap for gap in account.gaps if gap.damage is not Damage.PUBLISHER or gap.name not in explained)
             account = replace(account, gaps=tuple(gaps))
     except OSError as exc:
         raise SuiteError(in_words(exc)) from exc
-    request_path = path_of(account)
-    _show(account, request_path, journals, make_screen())
+    task_graph = build_task_graph(account)
+    _print_account(account, task_graph, journals, make_screen())
     for path in outs:
-        form = json_report.pieces if path.suffix == ".json" else FORMS[path.suffix]  # it may list millions of requests
-        write_report(path, form(account, request_path))
-    return render.exit_of(account)
+        renderer = (
+            render.stream_json if path.suffix == ".json" else RENDERERS[path.suffix]
+        )  # it may list millions of requests
+        write_report(path, renderer(account, task_graph))
+    return render.choose_exit_code(account)
 
 
 def _find_recorded_requests(account: Account, runs: Path) -> list[str]:
@@ -211,58 +215,65 @@ def _find_recorded_requests(account: Account, runs: Path) -> list[str]:
     return [record.id for record in requests if record.id and record.outcome is records.Outcome.ACCEPTED]
 
 
-def _known_ids(journals: Journals) -> Iterator[str]:
+def _read_known_ids(journals: Journals) -> Iterator[str]:
     journals.read()
     return journals.ids()
 
 
-def _is_typed(name: str) -> bool:
+def _was_given(name: str) -> bool:
     context = click.get_current_context(silent=True)
     return context is not None and context.get_parameter_source(name) is ParameterSource.COMMANDLINE
 
 
-def _with_broker_options(asked: Asked, prefix: str, options: dict[str, Any]) -> Asked:
+def _apply_broker_options(query: AccountQuery, prefix: str, options: dict[str, Any]) -> AccountQuery:
     """Apply `--prefix` and `--transport-options`. Raises ConfigurationError where they would have no effect."""
-    if (prefix or options) and not asked.broker_url:
+    if (prefix or options) and not query.broker_url:
         raise ConfigurationError(_("--prefix y --transport-options necesitan un broker (--broker)"))
-    if prefix and asked.broker.is_rabbitmq:
+    if prefix and query.broker.is_rabbitmq:
         raise ConfigurationError(_("--prefix solo vale para Redis; en RabbitMQ el vhost va en la dirección"))
-    prefix = prefix or ("" if _is_typed("prefix") else options.get("global_keyprefix", asked.prefix))
-    return replace(asked, prefix=prefix, transport_options={**asked.transport_options, **options})
+    prefix = prefix or ("" if _was_given("prefix") else options.get("global_keyprefix", query.prefix))
+    return replace(query, prefix=prefix, transport_options={**query.transport_options, **options})
 
 
-def _account(journals: Journals, asked: Asked) -> Account:
-    read = 0
+def _wait_with_progress(journals: Journals, query: AccountQuery) -> Account:
+    bytes_read = 0
     with Bar(make_console(), _("Leyendo los diarios"), journals.size()) as bar:
 
-        def reading(length: int) -> None:
-            nonlocal read
-            read += length
-            bar.update(read, _("{n} eventos", n=count(journals.events)))
+        def show_progress(length: int) -> None:
+            nonlocal bytes_read
+            bytes_read += length
+            bar.update(bytes_read, _("{n} eventos", n=count(journals.events)))
 
-        return settled(journals, asked, reading=reading, waiting=lambda found: bar.update(read, render.counted(found)))
+        return wait_for_account(
+            journals,
+            query,
+            reading=show_progress,
+            waiting=lambda account: bar.update(bytes_read, render.format_totals(account)),
+        )
 
 
 def _check_extensions(paths: tuple[Path, ...]) -> tuple[Path, ...]:
     """Reject output files with an unknown extension before any journal is read."""
     for path in paths:
-        if path.suffix not in FORMS:
-            raise click.BadParameter(_("«{path}» debe terminar en {forms}.", path=path, forms=", ".join(FORMS)))
+        if path.suffix not in RENDERERS:
+            raise click.BadParameter(_("«{path}» debe terminar en {forms}.", path=path, forms=", ".join(RENDERERS)))
     return paths
 
 
-def _show(found: Account, way: Way, journals: Journals, screen: Console) -> None:
-    screen.print(render.table(way))
+def _print_account(account: Account, graph: TaskGraph, journals: Journals, screen: Console) -> None:
+    screen.print(render.build_hop_table(graph))
     screen.print()
-    for fate, places in render.troubles(found):
-        for text, ids in places:
-            listed = ", ".join(clean(request_id, 64) for request_id in ids[: render.SHOWN])
-            more = f", … (+{count(len(ids) - render.SHOWN)})" if len(ids) > render.SHOWN else ""
-            screen.print(Text.assemble((render.said(fate, len(ids)), "bold"), f" · {text}"), soft_wrap=True)
-            screen.print(Text(f"  {listed}{more}"), soft_wrap=True)
-    for line in render.diagnosis_lines(found):
+    for outcome, groups in render.group_problems(account):
+        for text, ids in groups:
+            id_text = ", ".join(clean(request_id, 64) for request_id in ids[: render.MAX_LISTED_IDS])
+            more = f", … (+{count(len(ids) - render.MAX_LISTED_IDS)})" if len(ids) > render.MAX_LISTED_IDS else ""
+            screen.print(
+                Text.assemble((render.format_outcome_count(outcome, len(ids)), "bold"), f" · {text}"), soft_wrap=True
+            )
+            screen.print(Text(f"  {id_text}{more}"), soft_wrap=True)
+    for line in render.format_finding_lines(account):
         screen.print(Text(line), soft_wrap=True)
-    for note in render.notes(found, unreadable=journals.unreadable):
+    for note in render.list_notes(account, unreadable=journals.unreadable):
         screen.print(Text(_("Nota: {note}", note=note)), soft_wrap=True)
-    screen.print(Text(render.headline(found), "bold"), soft_wrap=True)
-    screen.print(Text(render.counted(found), "bold"), soft_wrap=True)
+    screen.print(Text(render.format_headline(account), "bold"), soft_wrap=True)
+    screen.print(Text(render.format_totals(account), "bold"), soft_wrap=True)

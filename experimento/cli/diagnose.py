@@ -12,20 +12,21 @@ from comun.config.durations import spoken
 from comun.config.settings import Settings
 from comun.i18n.figures import count
 from comun.i18n.language import _
+from experimento.causes.model import Fact, Trial
 from experimento.cli.options import common as common_options
 from experimento.cli.options import system as system_options
 from experimento.cli.options.load import typed
 from experimento.cli.options.quantities import Rate, Seconds
-from experimento.diagnosis import history, proving, render
-from experimento.diagnosis.inspection import inspect, workers_of
-from experimento.diagnosis.model import Proof, Report, Trial
-from experimento.diagnosis.verdicts import exit_of
+from experimento.diagnosis import history, render
+from experimento.diagnosis.inspection import inspect_settings, read_current_workers
+from experimento.diagnosis.model import DiagnosisReport, choose_exit_code
 from experimento.exits import Exit
+from experimento.faults import proof as proving
 from experimento.faults.experiment import Load
+from experimento.faults.proof import Proof
 from experimento.faults.runner import interruptible, play
 from experimento.faults.sandbox import Sandbox, alone
 from experimento.faults.target import Scope
-from experimento.findings.finding import Fact
 from experimento.output.terminal import make_screen, shown_path
 from experimento.runs import records
 from experimento.supervision import fault_history, rollback
@@ -51,7 +52,7 @@ from experimento.system.reading import System
 @click.option(
     "--rate",
     type=Rate(),
-    default=f"{proving.RATE:g}/s",
+    default=f"{proving.DEFAULT_RATE:g}/s",
     show_default=True,
     help=_("Con --prove: peticiones por segundo."),
 )
@@ -82,29 +83,29 @@ def command(
         raise click.UsageError(_("Hace falta --experiment con el archivo de su aplicación; «init --curl» lo escribe."))
     for name in () if prove else typed(ctx, ("rate", "seconds")):
         raise click.UsageError(_("--{option} requiere --prove.", option=name))
-    workers = workers_of(described)
-    report = replace(inspect(described, workers), is_proved=prove)
-    earlier = history.read(before) if before else history.earlier(out, report)
+    workers = read_current_workers(described)
+    report = replace(inspect_settings(described, workers), is_proved=prove)
+    earlier = history.read_report(before) if before else history.find_earlier_report(out, report)
     folder = records.make_folder(out.resolve(), _("diagnostico"), datetime.now().astimezone(), is_run=False)
     if not prove:
-        _show(report, earlier, folder)
-        return exit_of(report)
-    causes = {risk.diagnosis for each in (report, earlier or report) for risk in each.risks}
-    steps = proving.plan(described, workers, causes)
+        _save_and_print(report, earlier, folder)
+        return choose_exit_code(report)
+    causes = {risk.diagnosis for diagnosis in (report, earlier or report) for risk in diagnosis.risks}
+    steps = proving.plan_proof(described, workers, causes)
     if not any(step.trial in (Trial.WORKER_KILL, Trial.CHILD_KILL) for step in steps):
         report = replace(report, notes=(*report.notes, Fact("no_worker_process")))
-    seconds, settle = seconds or proving.seconds_for(rate), proving.settle_for(described, workers)
-    _announce(steps, rate, seconds, settle)
-    before_faults, is_interrupted = set(proving.restarted(described, steps)), False
-    were_running = proving.running(described)
+    seconds, settle = seconds or proving.choose_load_duration(rate), proving.choose_settle_time(described, workers)
+    _announce_plan(steps, rate, seconds, settle)
+    initial_processes, is_interrupted = set(proving.list_restarted_processes(described, steps)), False
+    initially_running = proving.list_running_processes(described)
     try:
-        for proof in _run(described, steps, proving.load_of(rate, seconds, settle), folder):
+        for proof in _run_proof(described, steps, proving.make_load(rate, seconds, settle), folder):
             report = replace(report, proofs=(*report.proofs, proof))
     except KeyboardInterrupt:  # the fault is already undone; the finished ones are worth keeping
         report, is_interrupted = replace(report, notes=(*report.notes, Fact("interrupted"))), True
     click.echo()
-    _show(report, earlier, folder)
-    for name, pid in sorted(set(proving.restarted(described, steps)) - before_faults):
+    _save_and_print(report, earlier, folder)
+    for name, pid in sorted(set(proving.list_restarted_processes(described, steps)) - initial_processes):
         click.echo(
             _(
                 "«{name}» se ejecuta ahora en segundo plano, con el PID {pid}. Deténgalo con «kill {pid}» antes de "
@@ -113,12 +114,12 @@ def command(
                 pid=pid,
             )
         )
-    for name in sorted(were_running - proving.running(described)):
+    for name in sorted(initially_running - proving.list_running_processes(described)):
         click.echo(_("«{name}» ya no está en marcha: revise su registro y arránquelo de nuevo.", name=name))
-    return Exit.INTERRUPTED if is_interrupted else exit_of(report)
+    return Exit.INTERRUPTED if is_interrupted else choose_exit_code(report)
 
 
-def _announce(steps: Sequence[proving.Step], rate: float, seconds: float, settle: float) -> None:
+def _announce_plan(steps: Sequence[proving.ProofStep], rate: float, seconds: float, settle: float) -> None:
     click.echo(
         _(
             "Se ejecutarán: {faults}. Cada uno lleva unas {n} peticiones en {seconds}, y hasta {settle} de espera.",
@@ -130,26 +131,26 @@ def _announce(steps: Sequence[proving.Step], rate: float, seconds: float, settle
     )
 
 
-def _run(system: System, steps: Sequence[proving.Step], load: Load, folder: Path) -> Iterator[Proof]:
+def _run_proof(system: System, steps: Sequence[proving.ProofStep], load: Load, folder: Path) -> Iterator[Proof]:
     settings = Settings.load()
     settings = replace(settings, var_dir=settings.var_dir.resolve())  # child processes start in another folder
-    own = fault_history.create(settings.var_dir, system.file)
-    for message in rollback.replay(own, experiments=False):
+    history_folder = fault_history.create(settings.var_dir, system.file)
+    for message in rollback.replay(history_folder, experiments=False):
         click.echo(message)
-    with interruptible(), alone(own):
-        sandbox = Sandbox(own, settings, variables=Scope(settings, system.file.resolve()).environment)
+    with interruptible(), alone(history_folder):
+        sandbox = Sandbox(history_folder, settings, variables=Scope(settings, system.file.resolve()).environment)
         for trial, fault in steps:
             title = _("carga sin ningún fallo") if trial is Trial.BASELINE else fault.title
             click.echo(_("{name}: {title}…", name=fault.name, title=title))
-            proof = proving.proof_of(trial, play(fault, load, sandbox, folder / fault.name), folder)
-            click.echo(f"  {render.proof_line(proof)}")
+            proof = proving.summarize_proof(trial, play(fault, load, sandbox, folder / fault.name), folder)
+            click.echo(f"  {render.format_proof(proof)}")
             yield proof
 
 
-def _show(report: Report, earlier: Report | None, folder: Path) -> None:
-    history.write(folder, report)
-    files.replace(folder / history.PAGE, render.as_page(report, earlier))
+def _save_and_print(report: DiagnosisReport, earlier: DiagnosisReport | None, folder: Path) -> None:
+    history.write_report(folder, report)
+    files.replace(folder / history.PAGE, render.render_page(report, earlier))
     render.print_text(make_screen(), report, earlier)
-    if not report.is_proved and exit_of(report) is Exit.NOT_MET:
+    if not report.is_proved and choose_exit_code(report) is Exit.NOT_MET:
         click.echo(_("\nAñada --prove para demostrarlos con fallos reales."))
     click.echo(_("Informe: {path}", path=shown_path(folder / history.PAGE)))

@@ -22,7 +22,7 @@ from experimento.cli.options.suite import logs_dir_option
 from experimento.exits import Exit
 from experimento.output.terminal import make_screen
 from experimento.reconciliation import one_check
-from experimento.reconciliation.one_check import Recorded
+from experimento.reconciliation.one_check import RecordedCheck
 from experimento.supervision.running import Running, find
 
 
@@ -48,17 +48,17 @@ def command(text: str, logs_dir: Path | None, as_json: bool) -> Exit:
         raise click.UsageError(str(exc)) from exc
     suite = find(Settings.load())
     logs_dir = logs_dir or suite.logs_dir
-    check = one_check.read(logs_dir, check_id)
+    check = one_check.read_check(logs_dir, check_id)
     if check is None:
-        raise SuiteError(_why_missing(suite, logs_dir, check_id))
+        raise SuiteError(_explain_missing_check(suite, logs_dir, check_id))
     if as_json:
-        click.echo(json.dumps(_as_json(check_id, check), indent=1))
+        click.echo(json.dumps(_build_document(check_id, check), indent=1))
     else:
-        _show(check_id, check)
+        _print_check(check_id, check)
     return Exit.MET
 
 
-def _why_missing(suite: Running, logs_dir: Path, check_id: str) -> str:
+def _explain_missing_check(suite: Running, logs_dir: Path, check_id: str) -> str:
     with suppress(ConfigurationError, StoreUnavailable):
         if suite.pid is not None and Outbox(store.connect(suite.store)).holds(check_id):
             return _("La consulta {id} está en curso, y el log manager aún no ha anotado ningún salto.", id=check_id)
@@ -70,7 +70,7 @@ def _why_missing(suite: Running, logs_dir: Path, check_id: str) -> str:
     )
 
 
-def _show(check_id: str, check: Recorded) -> None:
+def _print_check(check_id: str, check: RecordedCheck) -> None:
     facts = {_("Consulta"): check_id, _("Destino"): clean(check.target), _("Resultado"): _(check.status.text)}
     if check.cause:
         facts[_("Causa")] = check.cause.describe()
@@ -80,8 +80,8 @@ def _show(check_id: str, check: Recorded) -> None:
     table.columns[2].justify = "right"
     for step in check.steps:
         elapsed = f"{decimal((step.at - check.steps[0].at) / 1e3, 3)} ms"
-        place = f"{clean(step.file)}:{step.number}" if step.file else "—"
-        table.add_row(f"{step.hop:d}", _(step.hop.component), elapsed, place)
+        location = f"{clean(step.file)}:{step.number}" if step.file else "—"
+        table.add_row(f"{step.hop:d}", _(step.hop.component), elapsed, location)
     make_screen().print(table)
     for step in check.steps:
         click.echo(step.line)  # not through rich, which would wrap it
@@ -89,7 +89,7 @@ def _show(check_id: str, check: Recorded) -> None:
         click.echo(_("Las líneas con «—» ya no están en {name}; se reconstruyen del libro de registro.", name=LOGS))
 
 
-def _as_json(check_id: str, check: Recorded) -> dict[str, Any]:
+def _build_document(check_id: str, check: RecordedCheck) -> dict[str, Any]:
     """Return the fields of `GET /status/<id>`, and the place of each line."""
     epoch = datetime.fromtimestamp(0, UTC)
     return {

@@ -18,12 +18,17 @@ from experimento.cli.options.ids import IdsFile
 from experimento.cli.options.suite import logs_dir_option
 from experimento.exits import Exit
 from experimento.output.terminal import make_screen
-from experimento.reconciliation.findings import END_TITLES, FINDING_TITLES, Kind, Report
+from experimento.reconciliation.findings import END_TITLES, FINDING_TITLES, DiscrepancyKind, ReconciliationReport
 from experimento.reconciliation.verify import reconcile_suite
 from experimento.supervision.running import explained, find
 
-SHOWN = 10  # findings of each kind in the table
-COLOURS = {Kind.LOST: "red", Kind.DUPLICATED: "magenta", Kind.UNEXPECTED: "yellow", Kind.ALTERED: "cyan"}
+MAX_SAMPLES = 10  # findings of each kind in the table
+COLOURS = {
+    DiscrepancyKind.LOST: "red",
+    DiscrepancyKind.DUPLICATED: "magenta",
+    DiscrepancyKind.UNEXPECTED: "yellow",
+    DiscrepancyKind.ALTERED: "cyan",
+}
 
 
 @click.command(
@@ -60,14 +65,14 @@ def command(ids: list[str] | None, logs_dir: Path | None, as_json: bool) -> Exit
     if as_json:
         click.echo(json.dumps(report.as_dict(), indent=1))  # ASCII only: it quotes lines from files
     else:
-        _show(report, make_screen())
+        _print_report(report, make_screen())
     return Exit.MET if report.clean else Exit.BROKEN
 
 
-def _show(report: Report, console: Console) -> None:
-    console.print(_accounts(report))
+def _print_report(report: ReconciliationReport, console: Console) -> None:
+    console.print(_tabulate_counts(report))
     if report.findings:
-        console.print(_samples(report))
+        console.print(_tabulate_samples(report))
     for note in report.notes:
         console.print(Text(_("Nota: {note}", note=clean(note))))
     if report.clean:
@@ -84,13 +89,13 @@ def _show(report: Report, console: Console) -> None:
         console.print(Text.from_markup(_("[bold red]No cuadra:[/] {counts}.", counts=report.told())))
 
 
-def _accounts(report: Report) -> Table:
+def _tabulate_counts(report: ReconciliationReport) -> Table:
     title = _("Conciliación") if report.accepted is None else _("Conciliación de las consultas indicadas")
     table = Table("", _("Cuenta"), title=title, title_justify="left")
     table.columns[1].justify = "right"
     for attribute, name in END_TITLES.items():
         if attribute != "cut" or report.cut:
-            table.add_row(name, count(getattr(report, attribute)))
+            table.add_row(_(name), count(getattr(report, attribute)))
     table.add_section()
     table.add_row(_("Consultas"), count(report.checks), style="bold", end_section=True)
     for name, lines in report.lines.items():
@@ -101,7 +106,7 @@ def _accounts(report: Report) -> Table:
     return table
 
 
-def _samples(report: Report) -> Table:
+def _tabulate_samples(report: ReconciliationReport) -> Table:
     table = Table(
         *(_("Hallazgo"), _("Testigo"), _("Salto"), _("Consulta"), _("Detalle")),
         title=_("Hallazgos"),
@@ -109,9 +114,9 @@ def _samples(report: Report) -> Table:
     )
     table.columns[3].overflow = "fold"  # a truncated id is useless
     for kind, style in COLOURS.items():
-        title = FINDING_TITLES[kind.value]
+        title = _(FINDING_TITLES[kind.value])
         findings = [finding for finding in report.findings if finding.kind is kind]
-        for finding in findings[:SHOWN]:
+        for finding in findings[:MAX_SAMPLES]:
             others = len(finding.ids) - 1
             more = (
                 ngettext("y {n} candidata más", "y {n} candidatas más", others, n=count(others)) if others > 0 else ""
@@ -121,7 +126,7 @@ def _samples(report: Report) -> Table:
             name = f"{finding.ids[0]}\n{more}".rstrip() if finding.ids else "—"
             detail = Text(clean(finding.detail))
             table.add_row(Text(f"{title}{times}", style), finding.witness.value, hop, name, detail)
-        rest = report.counts[kind] - sum(finding.count for finding in findings[:SHOWN])
+        rest = report.counts[kind] - sum(finding.count for finding in findings[:MAX_SAMPLES])
         if rest > 0:
             table.add_row(Text(title, style), "", "", "", _("… y {rest} más", rest=count(rest)))
     return table

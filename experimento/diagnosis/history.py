@@ -11,50 +11,49 @@ from comun.errors import ConfigurationError
 from comun.formats import check_version
 from comun.i18n.language import _
 from comun.inputs.text_reader import UnreadableText, read_text
-from experimento.diagnosis.model import VERSION, Report
-from experimento.diagnosis.verdicts import verdicts_of
+from experimento.diagnosis.model import VERSION, DiagnosisReport, judge_risks
 
 DOCUMENT, PAGE = "diagnosis.json", "diagnosis.html"
-_REPORT = TypeAdapter(Report)
+_REPORT = TypeAdapter(DiagnosisReport)
 
 
-def write(folder: Path, report: Report) -> None:
+def write_report(folder: Path, report: DiagnosisReport) -> None:
     """Raises OSError."""
     files.replace(folder / DOCUMENT, _REPORT.dump_json(report, indent=1).decode() + "\n")
 
 
-def read(folder: Path) -> Report:
+def read_report(folder: Path) -> DiagnosisReport:
     """Read the diagnosis in a folder. Raises ConfigurationError."""
     path = folder / DOCUMENT
     try:
         document = json.loads(read_text(path))
         check_version(path, document["version"], VERSION)
         report = _REPORT.validate_python(document)
-        verdicts_of(report)  # reads the stored findings
+        judge_risks(report)  # reads the stored findings
     except (OSError, UnreadableText, ValueError, LookupError, TypeError, AttributeError, RecursionError) as exc:
         raise ConfigurationError(_("{path}: no es un diagnóstico legible", path=path)) from exc
     return report
 
 
-def earlier(out: Path, report: Report) -> Report | None:
+def find_earlier_report(out: Path, report: DiagnosisReport) -> DiagnosisReport | None:
     """Return the last diagnosis of the same file before its settings changed, one with faults if there is one.
 
     If the settings never changed, a proved diagnosis is compared with the previous proved one: the code may differ.
     An interrupted proof never hides a finished one.
     """
-    stored = sorted(_of_file(out, report.file), key=lambda other: other.time, reverse=True)
-    changed = next((other.settings for other in stored if other.settings != report.settings), None)
-    if changed is None:
-        candidates = [other for other in stored if report.is_proved and other.is_proved]
+    reports = sorted(_read_reports_of_file(out, report.file), key=lambda other: other.time, reverse=True)
+    previous_settings = next((other.settings for other in reports if other.settings != report.settings), None)
+    if previous_settings is None:
+        candidates = [other for other in reports if report.is_proved and other.is_proved]
     else:
-        candidates = [other for other in stored if other.settings == changed]
+        candidates = [other for other in reports if other.settings == previous_settings]
     return max(candidates, key=lambda other: (other.is_proved, not other.is_interrupted), default=None)
 
 
-def _of_file(out: Path, file: str) -> Iterator[Report]:
+def _read_reports_of_file(out: Path, file: str) -> Iterator[DiagnosisReport]:
     for path in out.glob(f"*/{DOCUMENT}"):
         try:
-            report = read(path.parent)
+            report = read_report(path.parent)
         except ConfigurationError:
             continue  # damaged, or from a newer release: `--before` would say so
         if report.file == file:

@@ -1,26 +1,37 @@
-"""Read an application's worker records and its broker's persistence. Nothing is sent, changed or signalled."""
+"""Derive an application's risks from its workers' settings and its broker's persistence. Nothing is changed."""
 
 import time
-from collections.abc import Sequence
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
 
 from comun.errors import ConfigurationError, StoreUnavailable
 from comun.i18n.language import _
 from experimento.account.brokers import snapshot
-from experimento.account.worker_records import read_workers
-from experimento.diagnosis.model import Report
-from experimento.diagnosis.risks import Expected, risks_of, settings_of
-from experimento.findings.finding import Fact
-from experimento.findings.worker import Worker, current, versions
+from experimento.causes.catalogue import Diagnosis, choose_remedy
+from experimento.causes.model import Deployment, Expected, Fact
+from experimento.diagnosis.model import DiagnosisReport, Risk
+from experimento.journal.workers import Worker, collect_versions, read_workers, select_current_workers
 from experimento.system.reading import System
 
+_TASK_SETTINGS = {
+    "acks_late": "task_acks_late",
+    "reject_on_worker_lost": "task_reject_on_worker_lost",
+    "retry_on_worker_lost": "task_retry_on_worker_lost",
+    "time_limit": "task_time_limit",
+    "soft_time_limit": "task_soft_time_limit",
+    "expires": "expires",
+    "serializer": "task_serializer",
+}
 
-def workers_of(system: System) -> list[Worker]:
+
+def read_current_workers(system: System) -> list[Worker]:
     """Return the running workers, or else the last recorded ones. Raises ConfigurationError without any record."""
     if system.tables.app is None:
         raise ConfigurationError(
             _("{file}: falta la tabla [app], que dice dónde están los diarios de la aplicación", file=system.file)
         )
-    if workers := current(read_workers(system.journals)):
+    if workers := select_current_workers(read_workers(system.journals)):
         return workers
     raise ConfigurationError(
         _(
@@ -31,29 +42,29 @@ def workers_of(system: System) -> list[Worker]:
     )
 
 
-def inspect(system: System, workers: Sequence[Worker]) -> Report:
+def inspect_settings(system: System, workers: Sequence[Worker]) -> DiagnosisReport:
     """Return the diagnosis that the settings alone allow."""
     notes = [Fact("no_worker")] if all(worker.is_alive is False for worker in workers) else []
     append_only = None
     try:
-        append_only = snapshot.read(system.broker, ()).details.append_only
+        append_only = snapshot.read_snapshot(system.broker, ()).details.append_only
     except (ConfigurationError, StoreUnavailable) as exc:
         notes.append(Fact("broker_unread", {"why": str(exc)}))
     else:
         if system.broker.is_redis and append_only is None:
             notes.append(Fact("persistence_unknown"))
-    return Report(
+    return DiagnosisReport(
         name=system.tables.name,
         file=str(system.file.resolve()),
         time=time.time(),
-        versions=versions(workers),
-        settings=settings_of(workers, append_only=append_only),
-        risks=tuple(risks_of(workers, _expected(system), append_only=append_only)),
+        versions=collect_versions(workers),
+        settings=collect_settings(workers, append_only=append_only),
+        risks=tuple(predict_risks(workers, _read_expectations(system), append_only=append_only)),
         notes=tuple(notes),
     )
 
 
-def _expected(system: System) -> Expected:
+def _read_expectations(system: System) -> Expected:
     app, put = system.tables.app, system.tables.put
     tasks = [put.task, *(hop.task for hop in system.tables.hop)]
     return Expected(
@@ -62,3 +73,55 @@ def _expected(system: System) -> Expected:
         tasks=list(dict.fromkeys(filter(None, tasks))),
         queues=[put.queue] if put.task else [],
     )
+
+
+def predict_risks(workers: Sequence[Worker], expected: Expected, *, append_only: bool | None) -> list[Risk]:
+    """Return the risks before the trade-offs, each once with all its tasks. `append_only` is None if unknown."""
+    deployment = Deployment(workers, expected, append_only)
+    risks: dict[tuple[object, ...], Risk] = {}
+    tasks: dict[tuple[object, ...], set[str]] = defaultdict(set)
+    for diagnosis in Diagnosis:
+        for predict in diagnosis.cause.predictors:
+            for fact, worker, task, is_tradeoff in predict(deployment):
+                remedy = choose_remedy(diagnosis, worker, task)
+                key = (diagnosis, remedy, is_tradeoff, fact.code, *fact.values.items())
+                risks.setdefault(key, Risk(diagnosis, remedy, fact, (), is_tradeoff))
+                tasks[key].update([task] if task else [])
+    merged = [
+        replace(risk, tasks=tuple(sorted(tasks[key], key=lambda name: (name not in expected.tasks, name))))
+        for key, risk in risks.items()
+    ]
+    return sorted(merged, key=lambda risk: risk.is_tradeoff)
+
+
+def collect_settings(workers: Sequence[Worker], *, append_only: bool | None) -> dict[str, str]:
+    """Return the settings behind the risks. Values that differ between workers are joined with slashes."""
+    values: dict[str, set[str]] = defaultdict(set)
+    for worker in workers:
+        for name, value in _list_worker_settings(worker):
+            values[name].add(f"{value:g}" if isinstance(value, float) else str(value))
+    if append_only is not None:
+        values["appendonly"].add("yes" if append_only else "no")
+    return {name: " / ".join(sorted(spellings)) for name, spellings in values.items()}
+
+
+def _list_worker_settings(worker: Worker) -> Iterator[tuple[str, object]]:
+    for option, name in _TASK_SETTINGS.items():
+        if (default := getattr(worker.defaults, option)) is not None:
+            yield name, default
+        for task, task_settings in worker.own_tasks.items():
+            if getattr(task_settings, option) != default:
+                yield f"{task}: {option}", getattr(task_settings, option)
+    if worker.visibility_timeout is not None:
+        yield "visibility_timeout", worker.visibility_timeout
+    if worker.result_backend:
+        yield "result_expires", worker.result_expires
+        if worker.chord_expires != worker.result_expires:
+            yield "result_chord_expires", worker.chord_expires
+    if worker.transport == "amqp":
+        yield "task_default_delivery_mode", "persistent" if worker.persistent_messages else "transient"
+    yield "accept_content", ", ".join(sorted(worker.accept_content))
+    yield "worker_pool", worker.pool
+    yield "worker_concurrency", worker.concurrency
+    yield "worker_prefetch_multiplier", worker.prefetch_multiplier
+    yield "task_queues", ", ".join(sorted(worker.queues))

@@ -1,24 +1,16 @@
-"""The result of `diagnose`, as stored in `diagnosis.json`. It holds codes and values; durations are in seconds."""
+"""The result of `diagnose`, as stored in `diagnosis.json`, and the verdict on each risk. Durations are in seconds."""
 
-from collections.abc import Mapping
-from dataclasses import dataclass, field
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
 from enum import Enum
-from typing import Any
 
-from experimento.findings.catalogue import Diagnosis
-from experimento.findings.finding import Fact, Finding, from_documents
-from experimento.findings.remedies import Remedy
+from experimento.causes.catalogue import Diagnosis, Remedy
+from experimento.causes.findings import OUTCOMES, Finding
+from experimento.causes.model import Fact
+from experimento.exits import Exit
+from experimento.faults.proof import Proof
 
 VERSION = 1
-
-
-class Trial(Enum):
-    """The kinds of fault that `--prove` injects, in order: the least invasive first."""
-
-    BASELINE = "baseline"  # load without a fault
-    CHILD_KILL = "child_kill"  # the pool child that runs a task
-    WORKER_KILL = "worker_kill"  # a busy worker with its pool
-    BROKER_KILL = "broker_kill"
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,33 +19,13 @@ class Risk:
 
     diagnosis: Diagnosis
     remedy: Remedy
-    fact: Fact  # the setting that implies it; `wording.SETTINGS` has the sentence of each code
+    fact: Fact  # the setting that implies it; its cause has the sentence of each code
     tasks: tuple[str, ...] = ()  # empty if it concerns no task in particular
     is_tradeoff: bool = False  # every choice of this setting has a cost; it counts only if a fault demonstrates it
 
 
 @dataclass(frozen=True, slots=True)
-class Proof:
-    """One fault and the fate of the requests that were sent meanwhile."""
-
-    trial: Trial
-    fault: str  # its name, as `faults run` takes it
-    error: str = ""  # why it could not be injected
-    report: str = ""  # the run's report, relative to the diagnosis folder
-    counts: Mapping[str, int] = field(default_factory=dict)  # by each of COUNTS
-    is_partial: bool = False  # a source of evidence was incomplete
-    diagnoses: tuple[Mapping[str, Any], ...] = ()  # as the run stores them
-
-    @property
-    def findings(self) -> list[Finding]:
-        return from_documents(self.diagnoses)
-
-
-COUNTS = ("accepted", "done", "failed", "lost", "duplicated", "pending", "unknown")
-
-
-@dataclass(frozen=True, slots=True)
-class Report:
+class DiagnosisReport:
     """One run of `diagnose`."""
 
     name: str
@@ -62,7 +34,7 @@ class Report:
     versions: Mapping[str, str]
     settings: Mapping[str, str]  # as Celery or Redis names and spells them
     risks: tuple[Risk, ...]
-    notes: tuple[Fact, ...] = ()  # limits of the evidence; `wording.NOTES` has the sentences
+    notes: tuple[Fact, ...] = ()  # limits of the evidence; `render.NOTES` has the sentences
     proofs: tuple[Proof, ...] = ()
     is_proved: bool = False  # made with `--prove`
     version: int = VERSION
@@ -70,3 +42,83 @@ class Report:
     @property
     def is_interrupted(self) -> bool:
         return any(note.code == "interrupted" for note in self.notes)
+
+
+class RiskState(Enum):
+    """The evidence for a risk."""
+
+    DEMONSTRATED = "demonstrated"  # a fault produced a finding with this cause
+    UNDECIDED = "undecided"  # its fault ran, but the fate or cause of some requests is unknown
+    UNTRIED = "untried"  # `--prove` could not inject its fault
+    PREDICTED = "predicted"  # `--prove` was not used
+    NOT_SEEN = "not_seen"  # its fault ran, and every request is accounted for
+
+
+@dataclass(frozen=True, slots=True)
+class RiskVerdict:
+    """A risk with its evidence. `risk` is None for a finding that no setting predicted."""
+
+    diagnosis: Diagnosis
+    state: RiskState
+    risk: Risk | None = None
+    findings: Sequence[tuple[Proof, Finding]] = ()
+
+    @property
+    def counts(self) -> bool:
+        """Whether it calls for a change. A trade-off does only once it is demonstrated."""
+        if self.risk is None:  # requests of unknown fate are missing evidence, not harm
+            return any(finding.outcome != "incomplete" for _proof, finding in self.findings)
+        return self.state is RiskState.DEMONSTRATED or not self.risk.is_tradeoff
+
+
+def judge_risks(report: DiagnosisReport) -> list[RiskVerdict]:
+    """Return a verdict for each risk and for each unpredicted cause, the demonstrated ones first."""
+    unmatched = [(proof, finding) for proof in report.proofs for finding in proof.findings]
+    unmatched.sort(key=lambda pair: OUTCOMES.index(pair[1].outcome))
+    verdicts = []
+    for risk in report.risks:
+        matches = [pair for pair in unmatched if _demonstrates(pair[1], risk)]
+        unmatched = [pair for pair in unmatched if pair not in matches]
+        state = judge_untriggered_cause(report, risk.diagnosis) if report.is_proved else RiskState.PREDICTED
+        verdicts.append(RiskVerdict(risk.diagnosis, RiskState.DEMONSTRATED if matches else state, risk, matches))
+    verdicts += _judge_unpredicted(unmatched)
+    return sorted(verdicts, key=lambda verdict: (not verdict.counts, list(RiskState).index(verdict.state)))
+
+
+def choose_exit_code(report: DiagnosisReport) -> Exit:
+    """Return NOT_MET while a risk remains. MET after `--prove` also needs every fault to have been decided."""
+    verdicts = judge_risks(report)
+    if any(verdict.counts for verdict in verdicts):
+        return Exit.NOT_MET
+    is_undecided = any(proof.error or _is_undecided(proof) for proof in report.proofs)
+    return Exit.INCONCLUSIVE if is_undecided or report.notes else Exit.MET
+
+
+def _demonstrates(finding: Finding, risk: Risk) -> bool:
+    return finding.diagnosis is risk.diagnosis and (not risk.tasks or finding.task in risk.tasks)
+
+
+def judge_untriggered_cause(report: DiagnosisReport, diagnosis: Diagnosis) -> RiskState:
+    """Return the state of a cause for which no fault produced a finding."""
+    proofs = [proof for proof in report.proofs if proof.trial is diagnosis.cause.trial and not proof.error]
+    if not proofs:
+        return RiskState.UNTRIED
+    return RiskState.UNDECIDED if any(_is_undecided(proof, diagnosis) for proof in proofs) else RiskState.NOT_SEEN
+
+
+def _is_undecided(proof: Proof, diagnosis: Diagnosis | None = None) -> bool:
+    """Return whether a fault left requests unexplained, that might be due to `diagnosis` if it is given."""
+    findings = proof.findings
+    explained = sum(finding.count for finding in findings if finding.outcome == "under_way")
+    if proof.is_partial or proof.counts.get("unknown") or not proof.counts.get("accepted"):
+        return True
+    return proof.counts.get("pending", 0) > explained or any(
+        finding.diagnosis is Diagnosis.UNDECIDED and (diagnosis is None or diagnosis in finding.candidates)
+        for finding in findings
+    )
+
+
+def _judge_unpredicted(findings: Sequence[tuple[Proof, Finding]]) -> Iterator[RiskVerdict]:
+    for diagnosis in dict.fromkeys(finding.diagnosis for _proof, finding in findings):
+        state = RiskState.UNDECIDED if diagnosis is Diagnosis.UNDECIDED else RiskState.DEMONSTRATED
+        yield RiskVerdict(diagnosis, state, None, [pair for pair in findings if pair[1].diagnosis is diagnosis])

@@ -1,6 +1,6 @@
 """Render a diagnosis, and its comparison with an earlier one, for the terminal and as an HTML page."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from datetime import datetime
 from typing import Any, NamedTuple
 
@@ -8,25 +8,60 @@ from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
-from comun.i18n.figures import count
-from comun.i18n.language import _
+from comun.config.durations import spoken
+from comun.i18n.figures import count, figure
+from comun.i18n.language import N_, _, ngettext
 from comun.text import clean
-from experimento.diagnosis import wording
-from experimento.diagnosis.model import COUNTS, Proof, Report
-from experimento.diagnosis.verdicts import State, Verdict, exit_of, tested_state, verdicts_of
+from experimento.causes.catalogue import SETTINGS, Diagnosis
+from experimento.causes.findings import format_count, format_evidence, format_versions
+from experimento.causes.model import Fact, Trial
+from experimento.diagnosis.model import (
+    DiagnosisReport,
+    Risk,
+    RiskState,
+    RiskVerdict,
+    choose_exit_code,
+    judge_risks,
+    judge_untriggered_cause,
+)
 from experimento.exits import Exit
-from experimento.findings.catalogue import Diagnosis
-from experimento.findings.render import describe, versions_text
+from experimento.faults.proof import COUNTS, Proof
 from experimento.reports.html import make_environment
 
 _ABSENT = "—"
 _PAGE_STATES = {Exit.MET: "met", Exit.NOT_MET: "not_met", Exit.INCONCLUSIVE: "inconclusive"}
+NOTES = {
+    "no_worker": N_("No hay ningún trabajador en marcha: estos son los últimos ajustes registrados."),
+    "broker_unread": N_("No se pudo leer el broker, así que no se conoce su persistencia: {why}"),
+    "persistence_unknown": N_("Redis no dice si tiene persistencia: hace falta permiso para INFO."),
+    "no_worker_process": N_(
+        "Ningún `[[process]]` del archivo es un trabajador en marcha, así que no se ha matado ninguno."
+    ),
+    "interrupted": N_("La prueba se interrumpió antes de terminar."),
+}
+STATES = {
+    RiskState.DEMONSTRATED: N_("Demostrado"),
+    RiskState.UNDECIDED: N_("Sin decidir"),
+    RiskState.UNTRIED: N_("Sin probar"),
+    RiskState.PREDICTED: N_("Riesgo"),
+    RiskState.NOT_SEEN: N_("No visto"),
+}
+COLUMNS = {
+    "accepted": N_("Aceptadas"),
+    "done": N_("Hechas"),
+    "failed": N_("Fallidas"),
+    "lost": N_("Perdidas"),
+    "duplicated": N_("Duplicadas"),
+    "pending": N_("En curso"),
+    "unknown": N_("Sin saberse"),
+}
+_MAX_NAMED_TASKS = 5  # tasks named per risk
 
 
-class Entry(NamedTuple):
+class VerdictText(NamedTuple):
     """A verdict in words. `rows` holds labels and texts."""
 
-    state: State
+    state: RiskState
     label: str
     title: str
     rows: list[tuple[str, str]]
@@ -40,105 +75,106 @@ class Grid(NamedTuple):
     rows: Sequence[Sequence[str]]
 
 
-def print_text(screen: Console, report: Report, before: Report | None) -> None:
-    screen.print(Text(f"{clean(report.name)}: {wording.headline(report)}", style="bold"))
-    screen.print(versions_text(report.versions))
-    for note in _notes(report):
+def print_text(screen: Console, report: DiagnosisReport, before: DiagnosisReport | None) -> None:
+    screen.print(Text(f"{clean(report.name)}: {format_headline(report)}", style="bold"))
+    screen.print(format_versions(report.versions))
+    for note in _list_notes(report):
         screen.print(_("Nota: {note}", note=note))
-    advised: list[tuple[str, str]] = []
-    for entry in _entries(report):
+    previous_advice: list[tuple[str, str]] = []
+    for entry in _describe_risks(report):
         rows, advice = entry.rows[:-2], entry.rows[-2:]  # the last remedy and its price
-        rows += [(_("Remedio"), _("El mismo que el anterior."))] if advice == advised else advice
-        advised = advice
-        colour = "red" if entry.state is State.DEMONSTRATED else "yellow"
+        rows += [(_("Remedio"), _("El mismo que el anterior."))] if advice == previous_advice else advice
+        previous_advice = advice
+        colour = "red" if entry.state is RiskState.DEMONSTRATED else "yellow"
         screen.print(Text.assemble("\n", (entry.label, f"bold {colour}"), " · ", (entry.title, "bold")))
         for label, text in rows:
             screen.print(f"  {label}: {text}", soft_wrap=True)
-    if tradeoffs := _tradeoffs(report):
+    if tradeoffs := _describe_tradeoffs(report):
         screen.print(Text(f"\n{_('Límites de estos ajustes')}", style="bold"))
         for entry in tradeoffs:
             screen.print(f"  - {entry.rows[0][1]}", soft_wrap=True)
     if before:
-        screen.print(Text(f"\n{_('Antes y después')} · {_compared_with(before)}", style="bold"))
-    for grid in _comparison(before, report) if before else ():
+        screen.print(Text(f"\n{_('Antes y después')} · {_format_compared_with(before)}", style="bold"))
+    for grid in _tabulate_changes(before, report) if before else ():
         screen.print(_table(grid))
-    if not before and (grid := _faults(report)).rows:
+    if not before and (grid := _tabulate_faults(report)).rows:
         screen.print()
         screen.print(_table(grid))
 
 
-def as_page(report: Report, before: Report | None) -> str:
+def render_page(report: DiagnosisReport, before: DiagnosisReport | None) -> str:
     """Return the self-contained HTML page."""
     values: dict[str, Any] = {
         "name": report.name,
-        "headline": wording.headline(report),
-        "state": _PAGE_STATES[exit_of(report)],
-        "made": _moment(report),
-        "versions": versions_text(report.versions),
-        "notes": _notes(report),
-        "entries": _entries(report),
-        "tradeoffs": _tradeoffs(report),
-        "compared_with": _compared_with(before) if before else "",
-        "comparison": _comparison(before, report) if before else [],
-        "faults": _faults(report),
+        "headline": format_headline(report),
+        "state": _PAGE_STATES[choose_exit_code(report)],
+        "made": _format_time(report),
+        "versions": format_versions(report.versions),
+        "notes": _list_notes(report),
+        "entries": _describe_risks(report),
+        "tradeoffs": _describe_tradeoffs(report),
+        "compared_with": _format_compared_with(before) if before else "",
+        "comparison": _tabulate_changes(before, report) if before else [],
+        "faults": _tabulate_faults(report),
         "reports": {proof.fault: proof.report for proof in report.proofs if proof.report},
         "settings": Grid((_("Ajuste"), _("Valor")), list(report.settings.items())),
     }
     return make_environment().get_template("diagnosis.html").render(values)
 
 
-def proof_line(proof: Proof) -> str:
+def format_proof(proof: Proof) -> str:
     """Summarise one fault in a line."""
     if proof.error:
         return _("no se pudo hacer: {why}", why=clean(proof.error, 500))
     return ", ".join(
-        f"{_(wording.COLUMNS[name]).lower()}: {count(number)}"
+        f"{_(COLUMNS[name]).lower()}: {count(number)}"
         for name in COUNTS
         if (number := proof.counts.get(name, 0)) or name == "accepted"
     )
 
 
-def _notes(report: Report) -> list[str]:
-    errors = [f"`{proof.fault}`: {proof_line(proof)}" for proof in report.proofs if proof.error]
-    return [*(wording.sentence(note, wording.NOTES) for note in report.notes), *errors]
+def _list_notes(report: DiagnosisReport) -> list[str]:
+    errors = [f"`{proof.fault}`: {format_proof(proof)}" for proof in report.proofs if proof.error]
+    return [*(format_setting(note, NOTES) for note in report.notes), *errors]
 
 
-def _entries(report: Report) -> list[Entry]:
-    return [_entry(report, verdict) for verdict in verdicts_of(report) if verdict.counts or not verdict.risk]
+def _describe_risks(report: DiagnosisReport) -> list[VerdictText]:
+    return [_describe_verdict(report, verdict) for verdict in judge_risks(report) if verdict.counts or not verdict.risk]
 
 
-def _tradeoffs(report: Report) -> list[Entry]:
-    return [_entry(report, verdict) for verdict in verdicts_of(report) if verdict.risk and not verdict.counts]
+def _describe_tradeoffs(report: DiagnosisReport) -> list[VerdictText]:
+    return [
+        _describe_verdict(report, verdict) for verdict in judge_risks(report) if verdict.risk and not verdict.counts
+    ]
 
 
-def _entry(report: Report, verdict: Verdict) -> Entry:
+def _describe_verdict(report: DiagnosisReport, verdict: RiskVerdict) -> VerdictText:
     risk = verdict.risk
-    rows = [(_("Causa"), wording.explanation(risk))] if risk else []
+    rows = [(_("Causa"), explain_risk(risk))] if risk else []
     if risk and risk.tasks:
-        rows.append((_("Tareas expuestas"), wording.task_names(risk.tasks)))
+        rows.append((_("Tareas expuestas"), format_task_names(risk.tasks)))
     for proof, finding in verdict.findings:
-        text = describe(finding)["text"]
-        outcome = text["headline"].removesuffix(finding.diagnosis.title).rstrip(" :·")  # the entry has that title
-        if f"`{finding.task}`" in text["evidence"]:
-            outcome = outcome.partition(" · ")[0]
-        rows.append((_("Prueba"), f"`{proof.fault}`: {outcome}. {text['evidence']}".strip()))
-    if risk and (outcome := wording.outcome_of_test(report, risk, verdict.state)):
+        outcome = format_count(finding)
+        if finding.task and not any(finding.task in fact.values.values() for fact in finding.evidence):
+            outcome += f" · `{clean(finding.task, 200)}`"
+        rows.append((_("Prueba"), f"`{proof.fault}`: {outcome}. {format_evidence(finding)}".strip()))
+    if risk and (outcome := explain_test_outcome(report, risk, verdict.state)):
         rows.append((_("Prueba"), outcome))
     remedies = [finding.remedy for _proof, finding in verdict.findings] or ([risk.remedy] if risk else [])
     for remedy in dict.fromkeys(remedies):
         rows += [(_("Remedio"), remedy.text), (_("Precio"), remedy.price)]
-    return Entry(verdict.state, _(wording.STATES[verdict.state]), verdict.diagnosis.title, rows, verdict.diagnosis.link)
+    return VerdictText(verdict.state, _(STATES[verdict.state]), verdict.diagnosis.title, rows, verdict.diagnosis.link)
 
 
-def _faults(report: Report) -> Grid:
+def _tabulate_faults(report: DiagnosisReport) -> Grid:
     """Return one row per fault that ran. Columns without any request are left out, except the losses."""
-    ran = [proof for proof in report.proofs if not proof.error]
-    names = [name for name in COUNTS if name == "lost" or any(proof.counts.get(name) for proof in ran)]
-    rows = [(proof.fault, *(count(proof.counts.get(name, 0)) for name in names)) for proof in ran]
-    return Grid((_("Fallo"), *(_(wording.COLUMNS[name]) for name in names)), rows)
+    completed_proofs = [proof for proof in report.proofs if not proof.error]
+    names = [name for name in COUNTS if name == "lost" or any(proof.counts.get(name) for proof in completed_proofs)]
+    rows = [(proof.fault, *(count(proof.counts.get(name, 0)) for name in names)) for proof in completed_proofs]
+    return Grid((_("Fallo"), *(_(COLUMNS[name]) for name in names)), rows)
 
 
-def _comparison(before: Report, after: Report) -> list[Grid]:
+def _tabulate_changes(before: DiagnosisReport, after: DiagnosisReport) -> list[Grid]:
     """Return the changed settings, the state of each risk, and the effect of each fault, before and after."""
     sides = (_("Antes"), _("Después"))
     settings = [
@@ -146,33 +182,33 @@ def _comparison(before: Report, after: Report) -> list[Grid]:
         for name in {**before.settings, **after.settings}
         if len(set(values := [report.settings.get(name, _ABSENT) for report in (before, after)])) > 1
     ]
-    counted = [verdict for report in (before, after) for verdict in verdicts_of(report) if verdict.counts]
-    predicted = {verdict.diagnosis for verdict in counted if verdict.risk and not verdict.risk.is_tradeoff}
+    relevant_verdicts = [verdict for report in (before, after) for verdict in judge_risks(report) if verdict.counts]
+    predicted = {verdict.diagnosis for verdict in relevant_verdicts if verdict.risk and not verdict.risk.is_tradeoff}
     risks = [
-        (cause.title, *(_state_in(report, cause, was_predicted=cause in predicted) for report in (before, after)))
-        for cause in dict.fromkeys(verdict.diagnosis for verdict in counted)
+        (cause.title, *(_format_state(report, cause, was_predicted=cause in predicted) for report in (before, after)))
+        for cause in dict.fromkeys(verdict.diagnosis for verdict in relevant_verdicts)
     ]
-    lines = [{proof.fault: proof_line(proof) for proof in report.proofs} for report in (before, after)]
+    lines = [{proof.fault: format_proof(proof) for proof in report.proofs} for report in (before, after)]
     faults = [(fault, *(side.get(fault, _ABSENT) for side in lines)) for fault in lines[1] | lines[0]]
     tables = ((_("Ajuste"), settings), (_("Riesgo"), risks), (_("Fallo"), faults))
     return [Grid((title, *sides), rows) for title, rows in tables if rows]
 
 
-def _state_in(report: Report, cause: Diagnosis, *, was_predicted: bool) -> str:
+def _format_state(report: DiagnosisReport, cause: Diagnosis, *, was_predicted: bool) -> str:
     """Return the worst state of a cause. The settings rule it out only if it `was_predicted` from settings."""
-    verdicts = [verdict for verdict in verdicts_of(report) if verdict.diagnosis is cause]
-    if counted := [verdict for verdict in verdicts if verdict.counts]:
-        return _(wording.STATES[counted[0].state])
+    verdicts = [verdict for verdict in judge_risks(report) if verdict.diagnosis is cause]
+    if relevant_verdicts := [verdict for verdict in verdicts if verdict.counts]:
+        return _(STATES[relevant_verdicts[0].state])
     if was_predicted and (verdicts or not report.notes):
         return _("Solo un límite") if verdicts else _("Sin riesgo")
-    return _(wording.STATES[tested_state(report, cause)])
+    return _(STATES[judge_untriggered_cause(report, cause)])
 
 
-def _compared_with(before: Report) -> str:
-    return _("comparado con el diagnóstico del {time}", time=_moment(before))
+def _format_compared_with(before: DiagnosisReport) -> str:
+    return _("comparado con el diagnóstico del {time}", time=_format_time(before))
 
 
-def _moment(report: Report) -> str:
+def _format_time(report: DiagnosisReport) -> str:
     return f"{datetime.fromtimestamp(report.time).astimezone():%Y-%m-%d %H:%M:%S}"
 
 
@@ -181,3 +217,55 @@ def _table(grid: Grid) -> Table:
     for row in grid.rows:
         table.add_row(*map(clean, row))
     return table
+
+
+def format_headline(report: DiagnosisReport) -> str:
+    verdicts = [verdict for verdict in judge_risks(report) if verdict.counts]
+    if choose_exit_code(report) is Exit.INCONCLUSIVE:
+        return _("Ningún riesgo encontrado, pero falta evidencia")
+    if not verdicts:
+        return _("Ningún riesgo, y ningún fallo causó daño") if report.is_proved else _("Ningún riesgo en los ajustes")
+    risks = ngettext("{n} riesgo", "{n} riesgos", len(verdicts), n=count(len(verdicts)))
+    if not report.is_proved:
+        return risks
+    demonstrated = sum(verdict.state is RiskState.DEMONSTRATED for verdict in verdicts)
+    return ngettext(
+        "{risks}, {n} demostrado", "{risks}, {n} demostrados", demonstrated, risks=risks, n=count(demonstrated)
+    )
+
+
+def explain_risk(risk: Risk) -> str:
+    return format_setting(risk.fact, SETTINGS)
+
+
+def format_setting(fact: Fact, sentences: Mapping[str, str]) -> str:
+    """Return a fact's sentence, or its code if only a later release knows it. Numbers are durations in seconds."""
+    values = {
+        name: clean(value, 300) if isinstance(value, str) else spoken(value) if value >= 60 else f"{figure(value)} s"
+        for name, value in fact.values.items()
+    }
+    return _(sentences[fact.code], **values) if fact.code in sentences else clean(fact.code)
+
+
+def format_task_names(tasks: Sequence[str]) -> str:
+    names = ", ".join(f"`{clean(name, 200)}`" for name in tasks[:_MAX_NAMED_TASKS])
+    return (
+        f"{names} {_('y {n} más', n=count(len(tasks) - _MAX_NAMED_TASKS))}" if len(tasks) > _MAX_NAMED_TASKS else names
+    )
+
+
+def explain_test_outcome(report: DiagnosisReport, risk: Risk, state: RiskState) -> str:
+    """Explain a state other than demonstrated; empty if nothing was tried."""
+    trial = risk.diagnosis.cause.trial
+    faults = ", ".join(f"`{proof.fault}`" for proof in report.proofs if proof.trial is trial)
+    if state is RiskState.NOT_SEEN:
+        return _("No apareció con {faults}. Los ajustes siguen permitiéndolo.", faults=faults)
+    if state is RiskState.UNDECIDED:
+        return _("Tras {faults} quedaron peticiones sin terminar o sin explicar.", faults=faults)
+    if state is not RiskState.UNTRIED:
+        return ""
+    if faults or report.is_interrupted:  # the file may well have the process
+        return _("No se pudo inyectar {faults}.", faults=faults) if faults else _(NOTES["interrupted"])
+    if trial is Trial.BROKER_KILL:
+        return _("Para probarlo, añada al archivo un `[[process]]` llamado `broker`. El broker perderá sus datos.")
+    return _("Para probarlo, añada al archivo un `[[process]]` por cada trabajador.")

@@ -4,27 +4,25 @@ A kill at a random moment misses short tasks, and then proves nothing about them
 """
 
 import time
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable
 from contextlib import AbstractContextManager, suppress
 from pathlib import Path
 from typing import NamedTuple, Protocol
 
 import psutil
 
-from celery_accounting.event import Event, Kind, parse
-from comun import files
+from celery_accounting.event import Event, Kind
 from comun.errors import SuiteError
 from comun.i18n.language import _
-from experimento.account.worker_records import read_workers
 from experimento.faults.catalogue import Fault
+from experimento.journal.tail import JournalTail
+from experimento.journal.workers import read_workers
 from experimento.supervision import rollback
 from experimento.system import processes
 from experimento.system.reading import System
 
-PATIENCE = 20.0  # seconds to wait for a running task, and then for a reserved message
-_STALL = (
-    1.5  # seconds that the pool stays suspended before the kill, while the main process acknowledges and prefetches
-)
+BUSY_TIMEOUT = 20.0  # seconds to wait for a running task, and then for a reserved message
+_STALL = 1.5  # seconds that the pool stays suspended before the kill, while the main process acknowledges and reserves
 _DECAY = 4.0  # seconds over which the run time asked of a task in the main process falls from _STALL to zero
 _POLL = 0.0005  # seconds; a trivial task runs for about a millisecond
 _RELIST = 0.5  # seconds between listings of the segments
@@ -32,7 +30,7 @@ _RECENT = 1_000_000  # bytes read from the end of a segment, to find tasks that 
 _ENDS = (Kind.FINISHED, Kind.FAILED, Kind.RETRIED, Kind.REJECTED, Kind.REVOKED)
 
 
-class Requests(NamedTuple):
+class LoadRequests(NamedTuple):
     """The requests of one load. The loss of any other task would not appear in that load's account."""
 
     since: int = 0  # microseconds since the epoch; a request with an earlier event is a backlog
@@ -47,7 +45,7 @@ class _Target(Protocol):
     def signalling(self, name: str) -> AbstractContextManager[None]: ...
 
 
-def busy_faults(system: System | None) -> dict[str, Fault]:
+def list_busy_faults(system: System | None) -> dict[str, Fault]:
     """Return the two faults of each process of an application. They work only on a Celery worker with a journal."""
     faults = []
     for name in (process.name for process in system.tables.process) if system and system.tables.app else ():
@@ -58,33 +56,33 @@ def busy_faults(system: System | None) -> dict[str, Fault]:
     return {fault.name: fault for fault in faults}
 
 
-def tree(system: System, name: str) -> list[int]:
+def list_process_tree(system: System, name: str) -> list[int]:
     """Return the PIDs of a process of the experiment file and of its descendants. Raises SuiteError."""
     process = next(process for process in system.tables.process if process.name == name)
     return processes.find(process.model_copy(update={"part": "group"}), system.folder)
 
 
-def kill_busy(target: _Target, system: System, name: str, victim: str) -> list[int]:
+def kill_busy_process(target: _Target, system: System, name: str, victim: str) -> list[int]:
     """Kill a whole "worker" or its busy "child", and return the killed PIDs. Raises SuiteError."""
-    pids = tree(system, name)
-    workers = [worker for worker in read_workers(system.journals) if pid_of(worker.process, pids)]
-    mains = {pid_of(worker.process, pids) for worker in workers}
-    pool = [child.pid for pid in mains for child in psutil.Process(pid).children()] if mains else pids[1:]
+    pids = list_process_tree(system, name)
+    workers = [worker for worker in read_workers(system.journals) if match_pid(worker.process, pids)]
+    main_pids = {match_pid(worker.process, pids) for worker in workers}
+    pool = [child.pid for pid in main_pids for child in psutil.Process(pid).children()] if main_pids else pids[1:]
     names = {system.tables.put.task, *(hop.task for hop in system.tables.hop)}
-    tasks = RunningTasks(system.journals, Requests(target.load_began, {name for name in names if name}))
+    tasks = RunningTasks(system.journals, LoadRequests(target.load_began, {name for name in names if name}))
     target.undone_by(*map(rollback.resume, pids))
     with target.signalling(name):
-        busy = suspend_busy(name, pool if victim == "child" else pids, tasks, mains=mains)
+        busy_pid = suspend_busy_process(name, pool if victim == "child" else pids, tasks, mains=main_pids)
     for pid in pool if victim == "worker" else ():
         with suppress(psutil.NoSuchProcess):
             psutil.Process(pid).suspend()
     # A suspended main process (solo and thread pools) is killed at once. Redis would answer its pending BRPOP
     # meanwhile, and that message would be lost to the suspension rather than to the kill.
-    if busy in pool:
+    if busy_pid in pool:
         time.sleep(_STALL)
-    if victim == "worker" and busy in pool:  # a main process that is still awake can reserve messages
+    if victim == "worker" and busy_pid in pool:  # a main process that is still awake can reserve messages
         _wait_for_reservation(pids, tasks)
-    victims = [busy] if victim == "child" else list(dict.fromkeys((*pids, busy)))
+    victims = [busy_pid] if victim == "child" else list(dict.fromkeys((*pids, busy_pid)))
     if victim == "worker":
         target.started_again(name)
     for pid in victims:  # the main process first, so that it cannot react to the death of its pool
@@ -95,80 +93,56 @@ def kill_busy(target: _Target, system: System, name: str, victim: str) -> list[i
 
 def _wait_for_reservation(pids: Collection[int], tasks: "RunningTasks") -> None:
     """Wait until one of these processes holds a message that has not started. At a low rate this takes a while."""
-    end = time.monotonic() + PATIENCE
-    while time.monotonic() < end and not any(pid_of(holder, pids) for holder in tasks.holders()):
+    deadline = time.monotonic() + BUSY_TIMEOUT
+    while time.monotonic() < deadline and not any(match_pid(holder, pids) for holder in tasks.holders()):
         time.sleep(0.1)
 
 
 class RunningTasks:
     """Follows the ends of the journals, and tracks the unfinished tasks of a load that a worker has."""
 
-    def __init__(self, folders: Iterable[Path], requests: Requests) -> None:
-        self._folders, self._requests = list(folders), requests
-        self._earlier: set[str] = set()  # ids of the requests that began before the load
-        self._named: set[str] = set()  # ids of the requests that have one of the load's tasks
-        self._offsets: dict[Path, int] = {}
-        self._last: dict[str, Event] = {}  # task id → its last receipt or start
-        self._listed_at = -_RELIST
+    def __init__(self, folders: Iterable[Path], requests: LoadRequests) -> None:
+        self._tail, self._requests = JournalTail(folders, backlog=_RECENT, relist=_RELIST), requests
+        self._backlog: set[str] = set()  # ids of the requests that began before the load
+        self._load_requests: set[str] = set()  # ids of the requests that have one of the load's tasks
+        self._last_events: dict[str, Event] = {}  # task id → its last receipt or start
 
     def runners(self) -> dict[str, float]:
         """Read the new lines, and return each busy process's name and the seconds that its oldest task has run."""
-        events = sorted(self._unfinished(Kind.STARTED), key=lambda event: -int(event.time))
+        events = sorted(self._read_unfinished(Kind.STARTED), key=lambda event: -int(event.time))
         return {event.process: max(0.0, time.time() - int(event.time) / 1e6) for event in events}
 
     def holders(self) -> set[str]:
         """Read the new lines, and return the names of the processes with a message that has not started."""
-        return {event.process for event in self._unfinished(Kind.RECEIVED)}
+        return {event.process for event in self._read_unfinished(Kind.RECEIVED)}
 
-    def _unfinished(self, kind: Kind) -> list[Event]:
-        if time.monotonic() - self._listed_at >= _RELIST:
-            self._list_segments()
-        for event in sorted(self._new_events(), key=lambda event: int(event.time)):
+    def _read_unfinished(self, kind: Kind) -> list[Event]:
+        for event in sorted((entry.event for entry in self._tail.read()), key=lambda event: int(event.time)):
             if int(event.time) < self._requests.since:
-                self._earlier.add(event.request or event.task)
+                self._backlog.add(event.request or event.task)
             elif not self._requests.tasks or event.name in self._requests.tasks:
-                self._named.add(event.request or event.task)
+                self._load_requests.add(event.request or event.task)
             if event.kind in (Kind.RECEIVED, Kind.STARTED) and not event.name.startswith("celery."):
-                self._last[event.task] = event
+                self._last_events[event.task] = event
             elif event.kind in _ENDS:
-                self._last.pop(event.task, None)
-        return [event for event in self._last.values() if event.kind == kind and self._is_of_load(event)]
+                self._last_events.pop(event.task, None)
+        return [event for event in self._last_events.values() if event.kind == kind and self._is_of_load(event)]
 
     def _is_of_load(self, event: Event) -> bool:
         request = event.request or event.task
-        return request in self._named and request not in self._earlier
-
-    def _list_segments(self) -> None:
-        self._listed_at = time.monotonic()
-        for path in (path for folder in self._folders for path in folder.rglob("*.tsv")):
-            with suppress(OSError):  # rotated away
-                self._offsets.setdefault(path, max(0, path.stat().st_size - _RECENT))
-
-    def _new_events(self) -> Iterator[Event]:
-        for path, offset in self._offsets.items():
-            with suppress(OSError):
-                if path.stat().st_size <= offset:
-                    continue
-                with files.open_bytes(path, "rb") as segment:
-                    segment.seek(offset)
-                    lines, newline, _partial = segment.read().rpartition(b"\n")
-                self._offsets[path] += len(lines + newline)
-                for line in lines.decode(errors="replace").split("\n"):
-                    with suppress(ValueError):  # the account reports unreadable lines
-                        if (event := parse(line)).time.isdecimal():
-                            yield event
+        return request in self._load_requests and request not in self._backlog
 
 
-def pid_of(process: str, pids: Iterable[int]) -> int | None:
+def match_pid(process: str, pids: Iterable[int]) -> int | None:
     """Return which of these PIDs is the process that a journal calls `PID.START_TIME-…`, also inside a container."""
     own_pid, _dot, token = process.partition(".")
     for pid in pids:
-        if rollback.born(pid) in ("", token.partition("-")[0]) and str(_innermost_pid(pid)) == own_pid:
+        if rollback.born(pid) in ("", token.partition("-")[0]) and str(_read_innermost_pid(pid)) == own_pid:
             return pid
     return None
 
 
-def _innermost_pid(pid: int) -> int:
+def _read_innermost_pid(pid: int) -> int:
     """Return the PID that a process has in its own PID namespace (proc(5), NSpid)."""
     with suppress(OSError):
         for line in Path(f"/proc/{pid}/status").read_text("utf-8", errors="replace").splitlines():
@@ -177,27 +151,29 @@ def _innermost_pid(pid: int) -> int:
     return pid
 
 
-def suspend_busy(name: str, pids: Collection[int], tasks: RunningTasks, *, mains: Collection[int | None] = ()) -> int:
+def suspend_busy_process(
+    name: str, pids: Collection[int], tasks: RunningTasks, *, mains: Collection[int | None] = ()
+) -> int:
     """Suspend one of these processes in the middle of a task, and return its PID.
 
     One of the `mains` cannot acknowledge while it is suspended, so its task is first given time to run.
     The caller must have written an undo record that resumes them. Raises SuiteError, or psutil's errors.
     """
-    end = time.monotonic() + PATIENCE
+    deadline = time.monotonic() + BUSY_TIMEOUT
     handles = {pid: psutil.Process(pid) for pid in pids}
-    known: dict[str, int | None] = {}
+    runner_pids: dict[str, int | None] = {}
     first_seen = 0.0
-    while time.monotonic() < end:
+    while time.monotonic() < deadline:
         for runner, seconds in tasks.runners().items():
-            if runner not in known:
-                known[runner] = pid_of(runner, pids)
-            if (pid := known[runner]) is None:
+            if runner not in runner_pids:
+                runner_pids[runner] = match_pid(runner, pids)
+            if (pid := runner_pids[runner]) is None:
                 continue
             first_seen = first_seen or time.monotonic()
             if pid in mains and seconds < _STALL * (1 - (time.monotonic() - first_seen) / _DECAY):
                 continue
             handles[pid].suspend()
-            while handles[pid].status() != psutil.STATUS_STOPPED and time.monotonic() < end:
+            while handles[pid].status() != psutil.STATUS_STOPPED and time.monotonic() < deadline:
                 time.sleep(_POLL)
             if runner in tasks.runners():  # the task may have ended before the signal arrived
                 return pid
@@ -208,6 +184,6 @@ def suspend_busy(name: str, pids: Collection[int], tasks: RunningTasks, *, mains
             "«{name}» no estuvo ejecutando ninguna tarea en {seconds:g} s: o la petición no llega a ese trabajador, "
             "o sus tareas son demasiado breves (suba --rate).",
             name=name,
-            seconds=PATIENCE,
+            seconds=BUSY_TIMEOUT,
         )
     )

@@ -4,8 +4,7 @@ from collections import Counter
 
 from comun.i18n.language import text_of
 from comun.messages import Hop, Status
-from experimento.findings.finding import from_documents
-from experimento.findings.render import describe
+from experimento.causes.findings import describe_finding, from_documents
 from experimento.judgement.models import Accounting, FindingSample, FindingSummary, Requests, TrailSample
 from experimento.judgement.refusals import group_reasons
 from experimento.runs.latency import PERCENTILES
@@ -39,7 +38,7 @@ def account_for_checks(run: Run) -> Accounting | None:
         return None
     counts = {name: int(reconciliation.get(name) or 0) for name in ENDS}
     accepted = int(reconciliation.get("accepted") or 0)
-    findings = {name: _findings(run, reconciliation.get(name) or {}) for name in FINDINGS}
+    findings = {name: _summarize_findings(run, reconciliation.get(name) or {}) for name in FINDINGS}
     balanced = accepted == sum(counts.values())
     findings["lost"]["count"] = max(findings["lost"]["count"], counts["lost_checks"])
     clean = balanced and not any(finding["count"] for finding in findings.values())
@@ -64,31 +63,31 @@ def account_for_checks(run: Run) -> Accounting | None:
         "complete": not (unknown or partial or counts["in_flight"]),
     }
     if "diagnoses" in reconciliation:
-        accounting["diagnoses"] = [describe(finding) for finding in from_documents(reconciliation["diagnoses"])]
+        accounting["diagnoses"] = [describe_finding(finding) for finding in from_documents(reconciliation["diagnoses"])]
     return accounting
 
 
-def _findings(run: Run, finding: Finding) -> FindingSummary:
+def _summarize_findings(run: Run, finding: Finding) -> FindingSummary:
     samples = finding.get("samples") or []
     return {
         "count": int(finding.get("count") or 0),
-        "samples": [_sample(run, sample) for sample in samples[:_SAMPLES]],
+        "samples": [_summarize_sample(run, sample) for sample in samples[:_SAMPLES]],
     }
 
 
-def _sample(run: Run, sample: Sample) -> FindingSample:
+def _summarize_sample(run: Run, sample: Sample) -> FindingSample:
     check_id = sample.get("id")
     hop = int(sample.get("hop") or 0)
     return {
         "id": check_id,
-        "hop": _hop(run, hop),
+        "hop": _name_hop(run, hop),
         "detail": retold(text_of(sample.get("detail") or ""), _WRITTEN),
         "witness": str(sample.get("witness") or ""),
-        "trail": _times(run, check_id),
+        "trail": _get_trail_times(run, check_id),
     }
 
 
-def _hop(run: Run, number: int) -> str | None:
+def _name_hop(run: Run, number: int) -> str | None:
     """Return the name of a hop, numbered from 1, or None if it is unknown."""
     names = dict(enumerate(run.hops, 1)) | ({} if "hops" in run.plan else {int(Hop.ABANDONED): "abandoned"})
     return names.get(number)
@@ -101,13 +100,17 @@ def sample_trails(run: Run, stuck: int = 5) -> list[TrailSample]:
     slowest completed check.
     """
     requests = run.counted
-    traced = [(record, trail) for record in requests if (trail := run.trails.get(record.id or ""))]
-    completed = [(times[-1] - record.intended, record, trail) for record, trail in traced if (times := trail.complete)]
+    traced_requests = [(record, trail) for record in requests if (trail := run.trails.get(record.id or ""))]
+    completed = [
+        (times[-1] - record.intended, record, trail) for record, trail in traced_requests if (times := trail.complete)
+    ]
     completed.sort(key=lambda item: item[0])
     positions = {rank: max(0, -(-len(requests) * share // 1000) - 1) for rank, share in _RANKS.items()}
     positions["max"] = max(0, len(completed) - 1)
-    chosen = [(rank, *completed[position][1:]) for rank, position in positions.items() if position < len(completed)]
-    incomplete = [(None, record, trail) for record, trail in traced if None in trail.times and any(trail.times)]
+    examples = [(rank, *completed[position][1:]) for rank, position in positions.items() if position < len(completed)]
+    incomplete = [
+        (None, record, trail) for record, trail in traced_requests if None in trail.times and any(trail.times)
+    ]
     return [
         {
             "id": record.id,
@@ -116,10 +119,10 @@ def sample_trails(run: Run, stuck: int = 5) -> list[TrailSample]:
             "intended": record.intended,
             "trail": list(trail.times),
         }
-        for rank, record, trail in (*chosen, *incomplete[:stuck])
+        for rank, record, trail in (*examples, *incomplete[:stuck])
     ]
 
 
-def _times(run: Run, check_id: str | None) -> list[int | None]:
+def _get_trail_times(run: Run, check_id: str | None) -> list[int | None]:
     trail = run.trails.get(check_id or "")
     return list(trail.times) if trail else []

@@ -24,7 +24,7 @@ class Region(NamedTuple):
     d: int
 
 
-def differences(expected: Statuses, seen: Statuses, limit: int = LIMIT) -> list[Region]:
+def find_differences(expected: Statuses, seen: Statuses, limit: int = LIMIT) -> list[Region]:
     """Return the regions in which the sequences differ.
 
     One alignment places each edit as late as possible, another as early as possible. Items that both match to the same
@@ -34,12 +34,12 @@ def differences(expected: Statuses, seen: Statuses, limit: int = LIMIT) -> list[
     if len(expected) == len(seen):
         # With equal lengths, prefer substitutions unless insertions and deletions need fewer edits.
         altered = np.flatnonzero(expected != seen)
-        if len(altered) <= limit and _match(expected, seen, len(altered) - 1) is None:
+        if len(altered) <= limit and _align(expected, seen, len(altered) - 1) is None:
             return [Region(i, i + 1, i, i + 1) for i in altered.tolist()]
-    late = _match(expected, seen, limit)
-    mirrored = _match(expected[::-1], seen[::-1], limit)
+    late = _align(expected, seen, limit)
+    mirrored = _align(expected[::-1], seen[::-1], limit)
     if late is None or mirrored is None:
-        return [_middle(expected, seen)]
+        return [_find_differing_middle(expected, seen)]
     # Aligning the reversed sequences places edits as early as possible. Convert its indices back.
     early = np.where(mirrored < 0, -1, len(seen) - 1 - mirrored)[::-1]
     certain = np.flatnonzero((late >= 0) & (late == early))
@@ -50,68 +50,72 @@ def differences(expected: Statuses, seen: Statuses, limit: int = LIMIT) -> list[
     return [Region(int(x[i]) + 1, int(x[i + 1]), int(y[i]) + 1, int(y[i + 1])) for i in gaps]
 
 
-def _match(expected: Statuses, seen: Statuses, limit: int) -> Integers | None:
-    """Return each expected item's index in `seen`, or -1; None if more than `limit` edits are needed.
+def _align(expected: Statuses, actual: Statuses, limit: int) -> Integers | None:
+    """Return each expected item's index in `actual`, or -1; None if more than `limit` edits are needed.
 
-    `reach[e][k]` is the number of `expected` items consumed with e edits when `seen` is k items ahead. Unreachable
+    `reach[e][k]` is the number of `expected` items consumed with e edits when `actual` is k items ahead. Unreachable
     diagonals have no entry. Each edit is placed as late as possible.
     """
-    goal = len(seen) - len(expected)
+    final_diagonal = len(actual) - len(expected)
     reach: list[dict[int, int]] = []
     for edits in range(limit + 1):
         row: dict[int, int] = {}
-        for ahead in range(-edits, edits + 1):
-            start = _start(reach, edits, ahead)
+        for diagonal in range(-edits, edits + 1):
+            start = _find_furthest_start(reach, edits, diagonal)
             # Only the furthest point of a diagonal can be on a shortest path, so skip the equal items that follow.
             # Points outside either sequence are unreachable.
-            if 0 <= start <= len(expected) and 0 <= start + ahead <= len(seen):
-                row[ahead] = start + _common(expected[start:], seen[start + ahead :])
+            if 0 <= start <= len(expected) and 0 <= start + diagonal <= len(actual):
+                row[diagonal] = start + _measure_common_prefix(expected[start:], actual[start + diagonal :])
         reach.append(row)
-        if row.get(goal, -1) == len(expected):
-            return _walk_back(reach, goal, len(expected))
+        if row.get(final_diagonal, -1) == len(expected):
+            return _trace_back(reach, final_diagonal, len(expected))
     return None
 
 
-def _start(reach: list[dict[int, int]], edits: int, ahead: int) -> int:
+def _find_furthest_start(reach: list[dict[int, int]], edits: int, diagonal: int) -> int:
     """Return the furthest position in `expected` after one more substitution, insertion or deletion."""
     if edits == 0:
         return 0
-    before = reach[edits - 1]
-    return max(before.get(ahead, -2) + 1, before.get(ahead - 1, -1), before.get(ahead + 1, -2) + 1)
+    previous_row = reach[edits - 1]
+    return max(
+        previous_row.get(diagonal, -2) + 1, previous_row.get(diagonal - 1, -1), previous_row.get(diagonal + 1, -2) + 1
+    )
 
 
-def _walk_back(reach: list[dict[int, int]], ahead: int, size: int) -> Integers:
+def _trace_back(reach: list[dict[int, int]], diagonal: int, size: int) -> Integers:
     # Backtrack: record the matches after each edit, then undo that edit. On a tie, prefer a substitution.
     partners = np.full(size, -1, dtype=np.int64)
     for edits in range(len(reach) - 1, -1, -1):
-        start, end = _start(reach, edits, ahead), reach[edits][ahead]
-        partners[start:end] = np.arange(start + ahead, end + ahead)
+        start, end = _find_furthest_start(reach, edits, diagonal), reach[edits][diagonal]
+        partners[start:end] = np.arange(start + diagonal, end + diagonal)
         if edits:
-            before = reach[edits - 1]
-            if before.get(ahead, -2) + 1 != start:
-                ahead += -1 if before.get(ahead - 1, -1) == start else 1
+            previous_row = reach[edits - 1]
+            if previous_row.get(diagonal, -2) + 1 != start:
+                diagonal += -1 if previous_row.get(diagonal - 1, -1) == start else 1
     return partners
 
 
-def _common(one: Statuses, other: Statuses) -> int:
+def _measure_common_prefix(left: Statuses, right: Statuses) -> int:
     """Return the length of the common prefix, comparing chunks of growing size."""
     # Most prefixes are short, so avoid comparing up to a million remaining items on every call.
-    size, done, piece = min(len(one), len(other)), 0, 32
-    while done < size:
-        different = one[done : done + piece][: size - done] != other[done : done + piece][: size - done]
+    size, offset, chunk_size = min(len(left), len(right)), 0, 32
+    while offset < size:
+        different = (
+            left[offset : offset + chunk_size][: size - offset] != right[offset : offset + chunk_size][: size - offset]
+        )
         first = int(different.argmax())
         if different[first]:
-            return done + first
-        done += len(different)
-        piece *= 4
+            return offset + first
+        offset += len(different)
+        chunk_size *= 4
     return size
 
 
-def _middle(expected: Statuses, seen: Statuses) -> Region:
+def _find_differing_middle(expected: Statuses, actual: Statuses) -> Region:
     """Return everything between the common prefix and the common suffix as one region."""
-    start = _common(expected, seen)
-    end = _common(expected[::-1], seen[::-1])
-    size = min(len(expected), len(seen))
+    start = _measure_common_prefix(expected, actual)
+    end = _measure_common_prefix(expected[::-1], actual[::-1])
+    size = min(len(expected), len(actual))
     if start + end > size:  # prefix and suffix overlap: the edit may be anywhere in the overlap
         start, end = size - end, size - start
-    return Region(start, len(expected) - end, start, len(seen) - end)
+    return Region(start, len(expected) - end, start, len(actual) - end)

@@ -7,37 +7,37 @@ from typing import Any
 
 from comun import ledger_format
 from comun.i18n.figures import count
-from comun.i18n.language import _
+from comun.i18n.language import N_, _
 from comun.messages import Hop, Status
 from experimento.reconciliation.id_columns import Integers
 
-KEPT = 100  # samples kept per kind and source; all findings are counted
-CANDIDATES_KEPT = 500  # maximum ids listed in one finding
+MAX_SAMPLES = 100  # samples kept per kind and source; all findings are counted
+MAX_CANDIDATES = 500  # maximum ids listed in one finding
 
 END_TITLES = {
-    "available": _(Status.AVAILABLE.text),
-    "unavailable": _(Status.UNAVAILABLE.text),
-    "unanswered": _(Status.UNANSWERED.text),
-    "in_flight": _(Status.IN_FLIGHT.text),
-    "lost_checks": _("Sin rastro"),
-    "cut": _("Recortadas del libro de registro"),
+    "available": Status.AVAILABLE.text,
+    "unavailable": Status.UNAVAILABLE.text,
+    "unanswered": Status.UNANSWERED.text,
+    "in_flight": Status.IN_FLIGHT.text,
+    "lost_checks": N_("Sin rastro"),
+    "cut": N_("Recortadas del libro de registro"),
 }
 FINDING_TITLES = {
-    "lost": _("Perdido"),
-    "duplicated": _("Duplicado"),
-    "unexpected": _("Inesperado"),
-    "altered": _("Alterado"),
+    "lost": N_("Perdido"),
+    "duplicated": N_("Duplicado"),
+    "unexpected": N_("Inesperado"),
+    "altered": N_("Alterado"),
 }
-_COUNTED = {  # count label for each kind
-    "lost": _("perdidos: {n}"),
-    "duplicated": _("duplicados: {n}"),
-    "unexpected": _("inesperados: {n}"),
-    "altered": _("alterados: {n}"),
+_COUNT_LABELS = {  # count label for each kind
+    "lost": N_("perdidos: {n}"),
+    "duplicated": N_("duplicados: {n}"),
+    "unexpected": N_("inesperados: {n}"),
+    "altered": N_("alterados: {n}"),
 }
 _PUBLISHED = ("clean", "accepted", "checks", *END_TITLES, "leaving", "archived")  # fields in `Report.as_dict`
 
 
-class Kind(Enum):
+class DiscrepancyKind(Enum):
     """The type of a discrepancy."""
 
     LOST = "lost"  # an expected record is missing
@@ -46,7 +46,7 @@ class Kind(Enum):
     ALTERED = "altered"  # the record has the wrong content
 
 
-class Witness(Enum):
+class DiscrepancySource(Enum):
     """The source in which a discrepancy was found."""
 
     OUTBOX = "outbox"
@@ -56,11 +56,11 @@ class Witness(Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class Finding:
+class Discrepancy:
     """A discrepancy in `count` records. `ids` lists the checks that may own them, and is empty if none is known."""
 
-    kind: Kind
-    witness: Witness
+    kind: DiscrepancyKind
+    witness: DiscrepancySource
     hop: Hop | None  # the affected hop or, for a lost check, its last known hop
     ids: tuple[str, ...]
     detail: str
@@ -78,34 +78,36 @@ class Finding:
         return {**sample, "candidates": list(self.ids)} if len(self.ids) > 1 else sample
 
 
-class Findings:
+class DiscrepancyCollector:
     """Collects findings: counts all, keeps the first KEPT of each kind and witness."""
 
     def __init__(self) -> None:
-        self.counts = dict.fromkeys(Kind, 0)
-        self.kept: list[Finding] = []
-        self._room: dict[tuple[Kind, Witness], int] = {}
+        self.counts = dict.fromkeys(DiscrepancyKind, 0)
+        self.kept: list[Discrepancy] = []
+        self._free_slots: dict[tuple[DiscrepancyKind, DiscrepancySource], int] = {}
 
-    def add(self, finding: Finding) -> None:
+    def add(self, finding: Discrepancy) -> None:
         self.counts[finding.kind] += finding.count
         if self.room(finding.kind, finding.witness):
-            self._room[finding.kind, finding.witness] = self.room(finding.kind, finding.witness) - 1
+            self._free_slots[finding.kind, finding.witness] = self.room(finding.kind, finding.witness) - 1
             self.kept.append(finding)
 
-    def add_each(self, kind: Kind, witness: Witness, counts: Integers, make: Callable[[int], Finding]) -> None:
+    def add_each(
+        self, kind: DiscrepancyKind, witness: DiscrepancySource, counts: Integers, make: Callable[[int], Discrepancy]
+    ) -> None:
         """Add one finding per entry of `counts`. `make(index)` is called only for the samples that are kept."""
         room = self.room(kind, witness)
         for index in range(min(room, len(counts))):
             self.add(make(index))
         self.counts[kind] += int(counts[room:].sum())
 
-    def room(self, kind: Kind, witness: Witness) -> int:
+    def room(self, kind: DiscrepancyKind, witness: DiscrepancySource) -> int:
         """Return how many more samples of this kind will be kept."""
-        return self._room.get((kind, witness), KEPT)
+        return self._free_slots.get((kind, witness), MAX_SAMPLES)
 
 
 @dataclass(frozen=True, slots=True)
-class Report:
+class ReconciliationReport:
     """The result of a reconciliation.
 
     checks = available + unavailable + unanswered + in_flight + lost_checks + cut; with a list of ids, `accepted`
@@ -122,8 +124,8 @@ class Report:
     leaving: int  # finished in the ledger but still in the outbox; transient on a running suite
     archived: int  # lines in files that were rotated or deleted since: not compared
     lines: Mapping[str, int]
-    counts: Mapping[Kind, int]
-    findings: tuple[Finding, ...]
+    counts: Mapping[DiscrepancyKind, int]
+    findings: tuple[Discrepancy, ...]
     notes: tuple[str, ...] = field(default=())
     cut: int = 0  # trimmed from the ledger; with a list of ids, too old to distinguish from lost checks
 
@@ -133,7 +135,7 @@ class Report:
 
     def told(self) -> str:
         """Format the number of discrepancies of each kind."""
-        return ", ".join(_COUNTED[kind.value].format(n=count(n)) for kind, n in self.counts.items() if n)
+        return ", ".join(_(_COUNT_LABELS[kind.value], n=count(n)) for kind, n in self.counts.items() if n)
 
     def as_dict(self, samples: int = 20) -> dict[str, Any]:
         """Return the machine-readable report, with at most `samples` samples of each kind."""
@@ -142,7 +144,7 @@ class Report:
                 "count": self.counts[kind],
                 "samples": [finding.as_dict() for finding in self.findings if finding.kind is kind][:samples],
             }
-            for kind in Kind
+            for kind in DiscrepancyKind
         }
         figures = {name: getattr(self, name) for name in _PUBLISHED}
         return {**figures, **kinds, "lines": dict(self.lines), "notes": list(self.notes)}

@@ -17,18 +17,30 @@ from comun.i18n.figures import count
 from comun.i18n.language import _, ngettext
 from comun.ids import from_bytes, requested_at
 from comun.ledger_format import ANSWERS, LEDGER, LOGS, MARK, VERSION, Committed, has_ours, has_rotated
-from experimento.reconciliation.evidence import NO_LINE, Cut, Evidence, Rows
-from experimento.reconciliation.generations import Generations
-from experimento.reconciliation.id_columns import Ids, Integers
-from experimento.reconciliation.log_lines import Bytes, Lines, Statuses, parse, parse_answers, wall_times
-from experimento.reconciliation.text_file import FOREIGN_BYTES, FOREIGN_LINES, TextFile, too_foreign
+from experimento.reconciliation.evidence import NO_LINE, LedgerRows, SuiteSnapshot, TrimmedTotals
+from experimento.reconciliation.id_columns import IdColumns, Integers
+from experimento.reconciliation.log_lines import (
+    Bytes,
+    LogLines,
+    Statuses,
+    parse_answers,
+    parse_log_lines,
+    to_wall_times,
+)
+from experimento.reconciliation.text_file import (
+    FOREIGN_BYTES,
+    FOREIGN_LINES,
+    Generations,
+    TextFile,
+    make_foreign_text_error,
+)
 from experimento.runs.trails import LedgerUnreadable, open_ledger
 
 _MARKS = f"SELECT name, {MARK} FROM files"  # noqa: S608 constants
 _GENERATIONS = "SELECT name, generation FROM files ORDER BY name"
 
 
-def _columns(version: int) -> str:
+def _build_columns_query(version: int) -> str:
     generations = "logs, answers" if version else "0, 0"
     return (
         f"SELECT hops, archived, ifnull(status, 3), ifnull(line, -1), {generations}, ifnull(t2, 0), ifnull(t3, 0), "  # noqa: S608
@@ -36,46 +48,58 @@ def _columns(version: int) -> str:
     )
 
 
-def look(directory: Path, pending: Ids) -> Evidence:
+def take_snapshot(directory: Path, pending: IdColumns) -> SuiteSnapshot:
     """Take a consistent snapshot. `pending` is the outbox, read beforehand. Raises LedgerUnreadable.
 
     Each text file is opened before the ledger is read, and then read up to its committed length. A file that disagrees
     with the ledger was rotated meanwhile, copied or edited, so the snapshot is retried until the disagreement
     disappears or stops changing.
     """
-    result = _look_once(directory, pending, None)
-    while not isinstance(result, Evidence):
-        result = _look_once(directory, pending, result)
+    result = _try_snapshot(directory, pending, None)
+    while not isinstance(result, SuiteSnapshot):
+        result = _try_snapshot(directory, pending, result)
     return result
 
 
-def _look_once(directory: Path, pending: Ids, known: list[object] | None) -> Evidence | list[object]:
-    """Return a snapshot, or the list of anomalies if it differs from the previous attempt's (`known`)."""
+def _try_snapshot(
+    directory: Path, pending: IdColumns, previous_anomalies: list[object] | None
+) -> SuiteSnapshot | list[object]:
+    """Return a snapshot, or the list of anomalies if it differs from the previous attempt's (`previous_anomalies`)."""
     with ExitStack() as stack:
         logs = TextFile(directory / LOGS, stack)
         answers = TextFile(directory / ANSWERS, stack)
         with open_ledger(directory) as db:
-            version = _version(db, directory)
+            version = _read_version(db, directory)
             marks = {name: Committed(*mark) for name, *mark in db.execute(_MARKS)}
             anomalies: list[object] = [file.hold_against(marks.get(file.name, Committed())) for file in (logs, answers)]
-            if any(anomalies) and anomalies != known:
+            if any(anomalies) and anomalies != previous_anomalies:
                 return anomalies
             generations = dict(db.execute(_GENERATIONS)) if version else {}
             all_logs, all_answers = (
                 Generations(directory, file, db, generations.get(file.name, 0)) for file in (logs, answers)
             )
-            rows, row_generations = _rows(db, version)
+            rows, row_generations = _read_rows(db, version)
             earlier = db.execute("SELECT generation, id, hops FROM earlier").fetchall() if has_rotated(db) else []
-            cut = _cut(db) if version >= 2 else Cut()
-            walls, zone_note = _zone(db) if version >= 2 else (wall_times, "")
+            cut = _read_trimmed_totals(db) if version >= 2 else TrimmedTotals()
+            walls, zone_note = _read_time_zone(db) if version >= 2 else (to_wall_times, "")
             plain = db.execute(f"SELECT task_id, line, archived, {'logs' if version else 0} FROM plain").fetchall()  # noqa: S608 constants
-        events = _events(all_logs.pieces(), [line for _id, line, *_rest in plain], directory / LOGS)
-        statuses = _answers(all_answers.pieces())
-        expected = [(task, line) for task, line, archived, where in plain if not archived and where in all_logs.offsets]
-        notes = (*all_logs.notes, *all_answers.notes, _aside_note(directory), _cut_note(cut), zone_note)
-        evidence = Evidence(
+        events = _parse_events(all_logs.pieces(), [line for _id, line, *_rest in plain], directory / LOGS)
+        statuses = _parse_answer_pieces(all_answers.pieces())
+        expected = [
+            (task, line)
+            for task, line, archived, generation in plain
+            if not archived and generation in all_logs.offsets
+        ]
+        notes = (
+            *all_logs.notes,
+            *all_answers.notes,
+            _describe_set_aside_files(directory),
+            _describe_trimming(cut),
+            zone_note,
+        )
+        evidence = SuiteSnapshot(
             pending=pending,
-            rows=_located(rows, row_generations, earlier, all_logs.offsets, all_answers.offsets),
+            rows=_locate_lines(rows, row_generations, earlier, all_logs.offsets, all_answers.offsets),
             plain=expected,
             plain_archived=len(plain) - len(expected),
             answers_written=all_answers.written,
@@ -91,11 +115,11 @@ def _look_once(directory: Path, pending: Ids, known: list[object] | None) -> Evi
         # If a file was truncated in place (copytruncate) during the snapshot, its missing lines are not lost, so retry.
         # If the log manager has written to it since, the ledger shows a new generation.
         with open_ledger(directory) as db:
-            moved = version and _has_moved(db, generations)
-        return ["emptied"] if moved or logs.has_shrunk() or answers.has_shrunk() else evidence
+            has_moved = version and _has_moved(db, generations)
+        return ["emptied"] if has_moved or logs.has_shrunk() or answers.has_shrunk() else evidence
 
 
-def _version(db: sqlite3.Connection, directory: Path) -> int:
+def _read_version(db: sqlite3.Connection, directory: Path) -> int:
     """Return the ledger's format version. Raises LedgerUnreadable for a newer one."""
     (version,) = db.execute("PRAGMA user_version").fetchone()
     if version > VERSION:
@@ -124,12 +148,12 @@ def _has_moved(db: sqlite3.Connection, generations: dict[str, int]) -> bool:
     )
 
 
-def _cut(db: sqlite3.Connection) -> Cut:
+def _read_trimmed_totals(db: sqlite3.Connection) -> TrimmedTotals:
     up_to, *counts = db.execute("SELECT up_to, unavailable, available, unanswered FROM cut").fetchone()
-    return Cut(from_bytes(up_to) if up_to else "", *counts)
+    return TrimmedTotals(from_bytes(up_to) if up_to else "", *counts)
 
 
-def _aside_note(directory: Path) -> str:
+def _describe_set_aside_files(directory: Path) -> str:
     """Return a note on set-aside files with check lines, which a ledger restored from a backup does not know."""
     names = []
     for name in (LOGS, ANSWERS):
@@ -145,7 +169,7 @@ def _aside_note(directory: Path) -> str:
     )
 
 
-def _cut_note(cut: Cut) -> str:
+def _describe_trimming(cut: TrimmedTotals) -> str:
     if not cut.up_to:
         return ""
     last = f"{datetime.fromtimestamp(requested_at(cut.up_to) / 1e6).astimezone():%Y-%m-%d %H:%M:%S}"
@@ -164,7 +188,7 @@ def _cut_note(cut: Cut) -> str:
     )
 
 
-def _zone(db: sqlite3.Connection) -> tuple[Callable[[Integers], Integers], str]:
+def _read_time_zone(db: sqlite3.Connection) -> tuple[Callable[[Integers], Integers], str]:
     """Return the conversion from timestamps to the times in `logs.txt`, and a note if its time zone is not ours.
 
     Recorded UTC offsets always take precedence: the local zone may match at the recorded instants and differ between
@@ -172,40 +196,40 @@ def _zone(db: sqlite3.Connection) -> tuple[Callable[[Integers], Integers], str]:
     """
     zones = db.execute("SELECT since, utc_offset FROM zones ORDER BY since").fetchall()
     if not zones:
-        return wall_times, ""
+        return to_wall_times, ""
     starts, offsets = np.array(zones, np.int64).T * 1_000_000
 
-    is_here = all(time.localtime(since).tm_gmtoff == offset for since, offset in zones)
+    is_local_zone = all(time.localtime(since).tm_gmtoff == offset for since, offset in zones)
 
-    def walls(times: Integers) -> Integers:
-        places = np.searchsorted(starts, times, side="right") - 1
-        noted = wall_times(times + offsets[np.maximum(places, 0)], time.gmtime)
+    def convert_times(times: Integers) -> Integers:
+        zone_indexes = np.searchsorted(starts, times, side="right") - 1
+        recorded_walls = to_wall_times(times + offsets[np.maximum(zone_indexes, 0)], time.gmtime)
         # Lines before the first recorded offset use the local zone, if all recorded offsets match it.
-        return np.where(places < 0, wall_times(times), noted) if is_here else noted
+        return np.where(zone_indexes < 0, to_wall_times(times), recorded_walls) if is_local_zone else recorded_walls
 
-    if is_here:
-        return walls, ""
+    if is_local_zone:
+        return convert_times, ""
     hours = ", ".join(dict.fromkeys(f"UTC{offset / 3600:+g}" for _, offset in zones))
     note = _("logs.txt se escribió con otra hora local que la de aquí ({hours}) y se compara con aquella.", hours=hours)
-    return walls, note
+    return convert_times, note
 
 
-def _rows(db: sqlite3.Connection, version: int) -> tuple[Rows, tuple[Integers, Integers]]:
+def _read_rows(db: sqlite3.Connection, version: int) -> tuple[LedgerRows, tuple[Integers, Integers]]:
     """Read the checks table into columns. Also return each row's generation in both text files."""
-    ids = Ids.from_raw(b"".join(map(operator.itemgetter(0), db.execute("SELECT id FROM checks ORDER BY id"))))
-    values = itertools.chain.from_iterable(db.execute(_columns(version)))
+    ids = IdColumns.from_raw(b"".join(map(operator.itemgetter(0), db.execute("SELECT id FROM checks ORDER BY id"))))
+    values = itertools.chain.from_iterable(db.execute(_build_columns_query(version)))
     table = np.fromiter(values, dtype=np.int64, count=11 * len(ids)).reshape(-1, 11)
     hops, archived, status, line, logs, answers, *times = (np.ascontiguousarray(column) for column in table.T)
-    return Rows(ids, hops, archived, status, (ids.requested, *times), line), (logs, answers)
+    return LedgerRows(ids, hops, archived, status, (ids.requested, *times), line), (logs, answers)
 
 
-def _located(
-    rows: Rows,
+def _locate_lines(
+    rows: LedgerRows,
     generations: tuple[Integers, Integers],
     earlier: list[tuple[int, bytes, int]],
     logs: dict[int, int],
     answers: dict[int, int],
-) -> Rows:
+) -> LedgerRows:
     """Archive the lines of the generations that were not read, and number the answers across those that were.
 
     `logs` and `answers` are `Generations.offsets`; `earlier` is the ledger's table of that name.
@@ -215,7 +239,7 @@ def _located(
     for generation, group in itertools.groupby(sorted(earlier), operator.itemgetter(0)):
         if generation in logs:
             _generations, ids, hops = zip(*group, strict=True)
-            positions = rows.ids.positions(Ids.from_raw(b"".join(ids)))
+            positions = rows.ids.positions(IdColumns.from_raw(b"".join(ids)))
             archived[positions[positions >= 0]] &= ~np.array(hops)[positions >= 0]
     read, offsets = np.array([(-1, 0), *answers.items()], dtype=np.int64).T
     index = np.searchsorted(read, in_answers, side="right") - 1
@@ -223,20 +247,20 @@ def _located(
     return replace(rows, archived=archived, line=line)
 
 
-def _events(pieces: Iterable[Bytes], plain: list[str], path: Path) -> Lines:
+def _parse_events(pieces: Iterable[Bytes], plain: list[str], path: Path) -> LogLines:
     """Parse `logs.txt`, numbering lines from 0; refuse it if too much is neither a check's line nor in `plain`."""
-    parts: list[Lines] = []
+    parts: list[LogLines] = []
     first, lines, size = 0, FOREIGN_LINES + len(plain), FOREIGN_BYTES + sum(len(line.encode()) for line in plain)
     for data in pieces:
-        part = parse(data, first)
+        part = parse_log_lines(data, first)
         parts.append(part)
         first += part.count
         lines -= len(part.others)
         size -= sum(len(text) for _number, text in part.others)
         if lines < 0 or size < 0:
-            raise too_foreign(path)
-    return Lines.join(parts)
+            raise make_foreign_text_error(path)
+    return LogLines.join(parts)
 
 
-def _answers(pieces: Iterable[Bytes]) -> Statuses:
+def _parse_answer_pieces(pieces: Iterable[Bytes]) -> Statuses:
     return np.concatenate([np.empty(0, dtype=np.int8), *map(parse_answers, pieces)])

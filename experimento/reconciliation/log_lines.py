@@ -40,7 +40,7 @@ TEMPLATES = tuple(
 
 
 @dataclass(frozen=True, slots=True, eq=False)
-class Lines:
+class LogLines:
     """A parsed part of `logs.txt`: wall times and line numbers per template, and the full text of other lines."""
 
     walls: tuple[Integers, ...]
@@ -49,8 +49,8 @@ class Lines:
     count: int
 
     @classmethod
-    def join(cls, parts: "list[Lines]") -> "Lines":
-        parts = parts or [parse(np.empty(0, dtype=np.uint8), 1)]
+    def join(cls, parts: "list[LogLines]") -> "LogLines":
+        parts = parts or [parse_log_lines(np.empty(0, dtype=np.uint8), 1)]
         return cls(
             tuple(np.concatenate(columns) for columns in zip(*(part.walls for part in parts), strict=True)),
             tuple(np.concatenate(columns) for columns in zip(*(part.numbers for part in parts), strict=True)),
@@ -59,84 +59,84 @@ class Lines:
         )
 
 
-def parse(data: Bytes, first: int) -> Lines:
+def parse_log_lines(data: Bytes, first: int) -> LogLines:
     """Parse newline-terminated lines, numbering them from `first`.
 
     Lines of equal length are copied into a matrix, so that each comparison is a single NumPy call.
     """
-    starts, lengths = _bounds(data)
-    taken = np.zeros(len(starts), dtype=bool)
+    starts, lengths = _find_line_bounds(data)
+    is_parsed = np.zeros(len(starts), dtype=bool)
     walls, numbers = [], []
     for template in TEMPLATES:
         length = len(_FRAME) + len(template.tail)
         lines = np.flatnonzero(lengths == length)
-        table = _side_by_side(data, starts[lines], length)
-        good = (table[:, len(_FRAME) :] == template.tail).all(axis=1)
-        if not good.all():
-            lines, table = lines[good], table[good]
-        wall, good = _walls_of(table)
-        lines = lines[good]
-        taken[lines] = True
-        walls.append(wall[good])
+        table = _stack_lines(data, starts[lines], length)
+        is_valid = (table[:, len(_FRAME) :] == template.tail).all(axis=1)
+        if not is_valid.all():
+            lines, table = lines[is_valid], table[is_valid]
+        wall, is_valid = _parse_wall_times(table)
+        lines = lines[is_valid]
+        is_parsed[lines] = True
+        walls.append(wall[is_valid])
         numbers.append(lines + first)
-    rest = np.flatnonzero(~taken)
+    rest = np.flatnonzero(~is_parsed)
     others = [(int(n) + first, data[starts[n] : starts[n] + lengths[n]].tobytes()) for n in rest]
-    return Lines(tuple(walls), tuple(numbers), others, len(starts))
+    return LogLines(tuple(walls), tuple(numbers), others, len(starts))
 
 
 def parse_answers(data: Bytes) -> Statuses:
     """Parse complete lines of `call_center_status.txt` into statuses, with UNKNOWN for any other text."""
-    starts, lengths = _bounds(data)
+    starts, lengths = _find_line_bounds(data)
     statuses = np.full(len(starts), UNKNOWN, dtype=np.int8)
     for status in (Status.UNAVAILABLE, Status.AVAILABLE):
         text = np.frombuffer(status.text.encode(), dtype=np.uint8)
         lines = np.flatnonzero(lengths == len(text))
-        statuses[lines[(_side_by_side(data, starts[lines], len(text)) == text).all(axis=1)]] = status
+        statuses[lines[(_stack_lines(data, starts[lines], len(text)) == text).all(axis=1)]] = status
     return statuses
 
 
-def wall_of_text(line: bytes) -> int:
-    """Return the timestamp at the start of a line, in the format of `wall_times`, or -1."""
+def parse_wall_time(line: bytes) -> int:
+    """Return the timestamp at the start of a line, in the format of `to_wall_times`, or -1."""
     match = _TIME(line)
     return int(b"".join(match.groups())) if match else -1
 
 
-def wall_times(times: Integers, localtime: Callable[[float], time.struct_time] = time.localtime) -> Integers:
+def to_wall_times(times: Integers, localtime: Callable[[float], time.struct_time] = time.localtime) -> Integers:
     """Convert epoch microseconds to local wall times as integers YYMMDDHHMMSSffffff; -1 if out of range.
 
     Comparing wall times avoids the ambiguity of the hour that repeats when daylight saving time ends. `localtime` is
     called once per distinct quarter of an hour.
     """
-    sane = (times >= EARLIEST) & (times < LATEST)
-    quarters, rest = np.divmod(np.where(sane, times, EARLIEST), QUARTER)
+    is_in_range = (times >= EARLIEST) & (times < LATEST)
+    quarters, rest = np.divmod(np.where(is_in_range, times, EARLIEST), QUARTER)
     heads = np.flatnonzero(np.diff(quarters, prepend=-1))
-    known: dict[int, int] = {}
+    quarter_walls: dict[int, int] = {}
     for quarter in quarters[heads].tolist():
-        if quarter not in known:
-            known[quarter] = int(time.strftime("%y%m%d%H%M", localtime(quarter * 900))) * 100_000_000
-    starts = np.array([known[quarter] for quarter in quarters[heads].tolist()], dtype=np.int64)
+        if quarter not in quarter_walls:
+            quarter_walls[quarter] = int(time.strftime("%y%m%d%H%M", localtime(quarter * 900))) * 100_000_000
+    starts = np.array([quarter_walls[quarter] for quarter in quarters[heads].tolist()], dtype=np.int64)
     minutes, micros = np.divmod(rest, 60_000_000)
     wall = np.repeat(starts, np.diff(heads, append=len(times))) + minutes * 100_000_000 + micros
-    return np.where(sane, wall, -1)
+    return np.where(is_in_range, wall, -1)
 
 
-def _bounds(data: Bytes) -> tuple[Integers, Integers]:
+def _find_line_bounds(data: Bytes) -> tuple[Integers, Integers]:
     """Return the offset of each line and its length in bytes, without the newline."""
     ends = np.flatnonzero(data == ord("\n"))
     starts = np.concatenate((np.zeros(1, dtype=np.int64), ends[:-1] + 1))[: len(ends)]
     return starts, ends - starts
 
 
-def _side_by_side(data: Bytes, starts: Integers, length: int) -> Bytes:
+def _stack_lines(data: Bytes, starts: Integers, length: int) -> Bytes:
     if not len(starts):
         return np.empty((0, length), dtype=np.uint8)
     # View each offset of the buffer as an item of `length` bytes, so that indexing copies whole lines.
-    places = np.ndarray((len(data) - length + 1,), dtype=f"V{length}", buffer=data, strides=(1,))
-    return places[starts].view(np.uint8).reshape(len(starts), length)
+    windows = np.ndarray((len(data) - length + 1,), dtype=f"V{length}", buffer=data, strides=(1,))
+    return windows[starts].view(np.uint8).reshape(len(starts), length)
 
 
-def _walls_of(table: Bytes) -> tuple[Integers, NDArray[np.bool_]]:
+def _parse_wall_times(table: Bytes) -> tuple[Integers, NDArray[np.bool_]]:
     digits = table[:, _DIGITS] - np.uint8(ord("0"))
-    good = (table[:, _FIXED] == _FRAME[_FIXED]).all(axis=1) & (digits < 10).all(axis=1)
+    is_valid = (table[:, _FIXED] == _FRAME[_FIXED]).all(axis=1) & (digits < 10).all(axis=1)
     numbers = (digits @ _WEIGHTS).astype(np.int64)
-    return numbers[:, 0] * 10_000_000_000 + numbers[:, 1], good
+    return numbers[:, 0] * 10_000_000_000 + numbers[:, 1], is_valid

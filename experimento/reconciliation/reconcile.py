@@ -5,12 +5,17 @@ import numpy as np
 from comun.i18n.figures import count
 from comun.i18n.language import _, ngettext
 from comun.messages import Hop, Status
-from experimento.reconciliation.evidence import NO_LINE, Evidence, Rows
-from experimento.reconciliation.findings import Finding, Findings, Kind, Report, Witness
-from experimento.reconciliation.id_columns import Ids, Integers
+from experimento.reconciliation.evidence import NO_LINE, LedgerRows, Mask, Scope, SuiteSnapshot
+from experimento.reconciliation.findings import (
+    Discrepancy,
+    DiscrepancyCollector,
+    DiscrepancyKind,
+    DiscrepancySource,
+    ReconciliationReport,
+)
+from experimento.reconciliation.id_columns import IdColumns, Integers
 from experimento.reconciliation.reconcile_answers import compare_answers
 from experimento.reconciliation.reconcile_events import compare_events
-from experimento.reconciliation.scope import Mask, Scope
 
 # Required and forbidden hop bits for each status. A row with any other status counts as altered.
 _REQUIRED = {Status.UNAVAILABLE: 0b011111, Status.AVAILABLE: 0b011111, Status.UNANSWERED: 0b100001, Status.IN_FLIGHT: 0}
@@ -22,7 +27,7 @@ _FORBIDDEN = {
 }
 
 
-def reconcile(evidence: Evidence, wanted: Ids | None = None) -> Report:
+def reconcile(evidence: SuiteSnapshot, wanted: IdColumns | None = None) -> ReconciliationReport:
     """Reconcile all known checks, or only the `wanted` ids, each of which must appear in some source.
 
     1. Each id has exactly one outcome. An id that is neither finished nor in the outbox is lost.
@@ -30,7 +35,7 @@ def reconcile(evidence: Evidence, wanted: Ids | None = None) -> Report:
     3. Each ledger event has its line in `logs.txt`, and each line has its event.
     4. The ledger's answers match the lines of `call_center_status.txt`, in order.
     """
-    scope, findings, rows = Scope(evidence, wanted), Findings(), evidence.rows
+    scope, findings, rows = Scope(evidence, wanted), DiscrepancyCollector(), evidence.rows
     pending = np.zeros(len(rows.ids), dtype=bool)
     positions = rows.ids.positions(evidence.pending)
     pending[positions[positions >= 0]] = True
@@ -40,14 +45,14 @@ def reconcile(evidence: Evidence, wanted: Ids | None = None) -> Report:
     unknown = scope.outside.subset(~waiting)
     was_cut = np.array([unknown.text(index) <= evidence.cut.up_to for index in range(len(unknown))], dtype=bool)
     vanished, cut = unknown.subset(~was_cut), int(was_cut.sum())
-    _lost_checks(rows, np.flatnonzero(lost), vanished, findings)
+    _report_lost_checks(rows, np.flatnonzero(lost), vanished, findings)
     _check_rows(rows, scope.rows, findings)
     compare_events(evidence, scope, findings)
     compare_answers(evidence, scope, findings)
-    lines = {Witness.LOGS: evidence.logs.count if evidence.logs is not None else 0}
-    lines[Witness.ANSWERS] = len(evidence.answers) if evidence.answers is not None else 0
+    lines = {DiscrepancySource.LOGS: evidence.logs.count if evidence.logs is not None else 0}
+    lines[DiscrepancySource.ANSWERS] = len(evidence.answers) if evidence.answers is not None else 0
     by_status = {status: int((scope.rows & (rows.status == status)).sum()) for status in Status}
-    return Report(
+    return ReconciliationReport(
         accepted=None if wanted is None else len(wanted),
         checks=int(scope.rows.sum()) + len(scope.outside) + (evidence.cut.total if wanted is None else 0),
         available=by_status[Status.AVAILABLE],
@@ -57,15 +62,18 @@ def reconcile(evidence: Evidence, wanted: Ids | None = None) -> Report:
         lost_checks=int(lost.sum()) + len(vanished),
         cut=evidence.cut.total if wanted is None else cut,
         leaving=int((scope.rows & ended & pending).sum()),
-        archived=_archived(evidence),
+        archived=_count_archived_lines(evidence),
         lines={witness.value: number for witness, number in lines.items()},
         counts=findings.counts,
         findings=tuple(findings.kept),
-        notes=(*evidence.notes, *_named_note(int((scope.rows & rows.ids.named).sum() + scope.outside.named.sum()))),
+        notes=(
+            *evidence.notes,
+            *_describe_named_checks(int((scope.rows & rows.ids.named).sum() + scope.outside.named.sum())),
+        ),
     )
 
 
-def _named_note(named: int) -> list[str]:
+def _describe_named_checks(named: int) -> list[str]:
     """Return a note that explains why the answers file has fewer lines than there are answers."""
     text = ngettext(
         "{n} consulta es de un destino con nombre: está en logs.txt, pero no en call_center_status.txt.",
@@ -76,8 +84,8 @@ def _named_note(named: int) -> list[str]:
     return [text] if named else []
 
 
-def _lost_checks(rows: Rows, lost: Integers, vanished: Ids, findings: Findings) -> None:
-    def ends(index: int) -> Finding:
+def _report_lost_checks(rows: LedgerRows, lost: Integers, vanished: IdColumns, findings: DiscrepancyCollector) -> None:
+    def describe_broken_trail(index: int) -> Discrepancy:
         row = int(lost[index])
         hop = Hop(max((int(rows.hops[row]) & 0b111111).bit_length(), 1))
         detail = _(
@@ -85,31 +93,35 @@ def _lost_checks(rows: Rows, lost: Integers, vanished: Ids, findings: Findings) 
             hop=hop,
             component=_(hop.component),
         )
-        return Finding(Kind.LOST, Witness.LEDGER, hop, (rows.ids.text(row),), detail)
+        return Discrepancy(DiscrepancyKind.LOST, DiscrepancySource.LEDGER, hop, (rows.ids.text(row),), detail)
 
-    def never_began(index: int) -> Finding:
+    def describe_untraced(index: int) -> Discrepancy:
         detail = _("aceptada, pero ni el outbox ni el libro de registro la conocen")
-        return Finding(Kind.LOST, Witness.OUTBOX, None, (vanished.text(index),), detail)
+        return Discrepancy(DiscrepancyKind.LOST, DiscrepancySource.OUTBOX, None, (vanished.text(index),), detail)
 
-    findings.add_each(Kind.LOST, Witness.LEDGER, np.ones(len(lost), dtype=np.int64), ends)
-    findings.add_each(Kind.LOST, Witness.OUTBOX, np.ones(len(vanished), dtype=np.int64), never_began)
+    findings.add_each(
+        DiscrepancyKind.LOST, DiscrepancySource.LEDGER, np.ones(len(lost), dtype=np.int64), describe_broken_trail
+    )
+    findings.add_each(
+        DiscrepancyKind.LOST, DiscrepancySource.OUTBOX, np.ones(len(vanished), dtype=np.int64), describe_untraced
+    )
 
 
-def _check_rows(rows: Rows, chosen: Mask, findings: Findings) -> None:
-    wrong = np.where(np.isin(rows.status, list(Status)), 0, 0b010000)
+def _check_rows(rows: LedgerRows, in_scope: Mask, findings: DiscrepancyCollector) -> None:
+    wrong_bits = np.where(np.isin(rows.status, list(Status)), 0, 0b010000)
     for status in Status:
         bits = (_REQUIRED[status] & ~rows.hops) | (_FORBIDDEN[status] & rows.hops)
-        wrong |= np.where(rows.status == status, bits, 0)
+        wrong_bits |= np.where(rows.status == status, bits, 0)
     for hop in list(Hop)[1:]:  # the time of hop 1 is in the id
         has_time = (rows.times[hop - 1] != 0).astype(np.int64)
-        wrong |= (rows.hops >> (hop - 1) & 1 ^ has_time) << (hop - 1)
-    wrong |= np.where(~_has_answer_line(rows) & (rows.line != NO_LINE), 0b010000, 0)
-    wrong |= rows.archived & ~rows.hops
-    inconsistent = np.flatnonzero(chosen & (wrong != 0))
+        wrong_bits |= (rows.hops >> (hop - 1) & 1 ^ has_time) << (hop - 1)
+    wrong_bits |= np.where(~_mask_answered_checks(rows) & (rows.line != NO_LINE), 0b010000, 0)
+    wrong_bits |= rows.archived & ~rows.hops
+    inconsistent = np.flatnonzero(in_scope & (wrong_bits != 0))
 
-    def make(index: int) -> Finding:
+    def describe_row(index: int) -> Discrepancy:
         row = int(inconsistent[index])
-        bits = int(wrong[row]) & 0b111111
+        bits = int(wrong_bits[row]) & 0b111111
         hop = Hop((bits & -bits).bit_length()) if bits else None
         detail = _(
             "la fila se contradice: estado {status}, saltos {hops:06b}, línea {line}",
@@ -117,21 +129,23 @@ def _check_rows(rows: Rows, chosen: Mask, findings: Findings) -> None:
             hops=rows.hops[row],
             line=rows.line[row],
         )
-        return Finding(Kind.ALTERED, Witness.LEDGER, hop, (rows.ids.text(row),), detail)
+        return Discrepancy(DiscrepancyKind.ALTERED, DiscrepancySource.LEDGER, hop, (rows.ids.text(row),), detail)
 
-    findings.add_each(Kind.ALTERED, Witness.LEDGER, np.ones(len(inconsistent), dtype=np.int64), make)
+    findings.add_each(
+        DiscrepancyKind.ALTERED, DiscrepancySource.LEDGER, np.ones(len(inconsistent), dtype=np.int64), describe_row
+    )
 
 
-def _has_answer_line(rows: Rows) -> Mask:
+def _mask_answered_checks(rows: LedgerRows) -> Mask:
     """Return a mask of the checks that wrote to `call_center_status.txt`: the call center's answered ones."""
     return np.isin(rows.status, (Status.AVAILABLE, Status.UNAVAILABLE)) & ~rows.ids.named
 
 
-def _archived(evidence: Evidence) -> int:
+def _count_archived_lines(evidence: SuiteSnapshot) -> int:
     """Count the lines that the present files are not expected to hold."""
     rows = evidence.rows
-    gone = rows.hops if evidence.logs is None else rows.archived
+    archived_hops = rows.hops if evidence.logs is None else rows.archived
     plain = evidence.plain_archived + (len(evidence.plain) if evidence.logs is None else 0)
-    answered = _has_answer_line(rows)
+    answered = _mask_answered_checks(rows)
     answers = answered if evidence.answers is None else answered & (rows.line == NO_LINE)
-    return int(np.bitwise_count(gone).sum()) + plain + int(answers.sum())
+    return int(np.bitwise_count(archived_hops).sum()) + plain + int(answers.sum())

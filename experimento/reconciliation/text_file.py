@@ -1,7 +1,9 @@
-"""Read one of the log manager's text files while it is being written, separating committed from foreign bytes."""
+"""Read the log manager's text files across their rotations, separating committed from foreign bytes."""
 
 import os
+import sqlite3
 import tempfile
+from bisect import bisect_right
 from collections.abc import Iterator
 from contextlib import ExitStack, suppress
 from pathlib import Path
@@ -13,18 +15,18 @@ from comun import files
 from comun.i18n.figures import count
 from comun.i18n.language import _, ngettext
 from comun.inputs.text_reader import LINE_LIMIT, MIB, UnreadableText
-from comun.ledger_format import Committed, ends_a_line, is_on_its_way
+from comun.ledger_format import Committed, ends_a_line, has_rotated, is_on_its_way, rotated_name
 from comun.resaved import converted, has_checks, is_blank, is_resaved, relocated
 from experimento.reconciliation.log_lines import Bytes
 from experimento.runs.trails import LedgerUnreadable
 
-PIECE = 4 << 20  # bytes per read: bounds memory use and suits the CPU cache
+READ_SIZE = 4 << 20  # bytes per read: bounds memory use and suits the CPU cache
 # Foreign text is held in memory to be reported, so a file with more than this is refused.
 FOREIGN_BYTES, FOREIGN_LINES = 256 * MIB, 1_000_000
-_WIDEST = 8  # maximum growth of one byte when re-saved: LF to CRLF in UTF-32
+_MAX_GROWTH = 8  # maximum growth of one byte when re-saved: LF to CRLF in UTF-32
 
 
-def too_foreign(name: object) -> LedgerUnreadable:
+def make_foreign_text_error(name: object) -> LedgerUnreadable:
     """Return the error for a file beyond FOREIGN_BYTES or FOREIGN_LINES."""
     return LedgerUnreadable(
         _(
@@ -43,7 +45,7 @@ class TextFile:
     def __init__(self, path: Path, stack: ExitStack, kind: str = "") -> None:
         """For a rotated file, `kind` is its original name."""
         self._path, self._kind, self._stack = path, kind or path.name, stack
-        self.name, self._side = path.name, path.with_name(f"{path.name}.block")
+        self.name, self._block_path = path.name, path.with_name(f"{path.name}.block")
         try:
             self._file: BinaryIO | None = stack.enter_context(files.open_bytes(path, "rb"))
         except FileNotFoundError:
@@ -51,7 +53,7 @@ class TextFile:
         except OSError as exc:
             raise LedgerUnreadable(_("No se puede leer {what}.", what=files.in_words(exc))) from exc
         self._original = self._file  # `_file` becomes a converted copy if an editor saved it in another format
-        self.mark, self._size, self._foreign, self._is_another = Committed(), 0, 0, False
+        self.mark, self._size, self._foreign, self._is_replaced = Committed(), 0, 0, False
         self._is_resaved = False
         self.count = 0  # lines that `lines` has yielded
         self.is_gone = False  # rotated or deleted without the log manager noticing yet
@@ -63,18 +65,18 @@ class TextFile:
         """
         self.mark = mark
         if self._file is None:
-            self._is_another = mark.length > 0
+            self._is_replaced = mark.length > 0
             self.is_gone = mark.lines > 0
-            return ("away",) if self._is_another else ()
+            return ("away",) if self._is_replaced else ()
         stat = os.fstat(self._file.fileno())
         self._size = stat.st_size
-        self._is_another = files.identity(stat) != (mark.device, mark.inode) and mark != Committed()
+        self._is_replaced = files.identity(stat) != (mark.device, mark.inode) and mark != Committed()
         self._is_resaved = is_resaved(self._file, mark)
-        is_as_left = not self._is_another and not self._is_resaved and ends_a_line(self._file, mark.length)
-        self.is_gone = mark.lines > 0 and not is_as_left and not has_checks(self._file, self._kind)
-        self._foreign = self._foreign_bytes(self._size)
-        is_odd = self._is_another or self._foreign or self._size < mark.length
-        return (files.identity(stat), self._size, mark) if is_odd else ()
+        is_unchanged = not self._is_replaced and not self._is_resaved and ends_a_line(self._file, mark.length)
+        self.is_gone = mark.lines > 0 and not is_unchanged and not has_checks(self._file, self._kind)
+        self._foreign = self._count_foreign_bytes(self._size)
+        is_anomalous = self._is_replaced or self._foreign or self._size < mark.length
+        return (files.identity(stat), self._size, mark) if is_anomalous else ()
 
     def prepare(self) -> None:
         """Undo a re-save, in a temporary copy, and locate the committed lines. Call it before reading lines."""
@@ -82,17 +84,17 @@ class TextFile:
             return
         size = self._size
         if self._is_resaved:
-            if size > _WIDEST * self.mark.length + FOREIGN_BYTES:
-                raise too_foreign(self._path)
-            self._file = self._converted(self._file, min(size, self.mark.length + self._foreign))
+            if size > _MAX_GROWTH * self.mark.length + FOREIGN_BYTES:
+                raise make_foreign_text_error(self._path)
+            self._file = self._convert_to_copy(self._file, min(size, self.mark.length + self._foreign))
             size = self._file.tell()
         mark = self.mark
         if self._is_resaved or size < mark.length or self._foreign:
             self.mark = relocated(self._file, mark)
         if self._is_resaved or self.mark != mark:
-            self._foreign = self._foreign_bytes(size)
+            self._foreign = self._count_foreign_bytes(size)
         if self._foreign > FOREIGN_BYTES:
-            raise too_foreign(self._path)
+            raise make_foreign_text_error(self._path)
 
     def has_shrunk(self) -> bool:
         """Return whether the file was truncated since `hold_against`."""
@@ -121,18 +123,18 @@ class TextFile:
 
     def first_number(self) -> int:
         """Return the one-based number of the first line that the log manager wrote."""
-        return 1 + sum(int((data == ord("\n")).sum()) for data in self._pieces(0, self.mark.base))
+        return 1 + sum(int((data == ord("\n")).sum()) for data in self._read_pieces(0, self.mark.base))
 
     def lines(self) -> Iterator[Bytes]:
         """Yield chunks of complete lines: committed and foreign text, but not a batch that awaits its commit."""
         rest = b""
-        for piece in self._pieces(self.mark.base, self.mark.length + self._foreign):
+        for piece in self._read_pieces(self.mark.base, self.mark.length + self._foreign):
             data = rest + piece.tobytes()
             cut = data.rfind(b"\n") + 1
             rest = data[cut:]
             self.count += data.count(b"\n")
             if self.count > self.mark.lines + FOREIGN_LINES:
-                raise too_foreign(self._path)
+                raise make_foreign_text_error(self._path)
             if len(rest) > LINE_LIMIT:
                 too_long = _("{name} tiene una línea de más de {size} MiB.", name=self._path, size=LINE_LIMIT // MIB)
                 raise LedgerUnreadable(too_long)
@@ -141,38 +143,89 @@ class TextFile:
             self.count += 1
             yield np.frombuffer(rest + b"\n", dtype=np.uint8)
 
-    def _pieces(self, start: int, end: int) -> Iterator[Bytes]:
+    def _read_pieces(self, start: int, end: int) -> Iterator[Bytes]:
         if self._file is not None:
             self._file.seek(start)
-            while (left := end - self._file.tell()) > 0 and (data := self._file.read(min(left, PIECE))):
+            while (remaining := end - self._file.tell()) > 0 and (data := self._file.read(min(remaining, READ_SIZE))):
                 yield np.frombuffer(data, dtype=np.uint8)
 
-    def _converted(self, file: BinaryIO, size: int) -> BinaryIO:
+    def _convert_to_copy(self, file: BinaryIO, size: int) -> BinaryIO:
         try:
             copy = self._stack.enter_context(tempfile.TemporaryFile())  # noqa: SIM115 the stack closes it
-            room = self.mark.length + FOREIGN_BYTES
+            free_bytes = self.mark.length + FOREIGN_BYTES
             for data in converted(file, self._path, size):
-                room -= copy.write(data)
-                if room < 0:
-                    raise too_foreign(self._path)
+                free_bytes -= copy.write(data)
+                if free_bytes < 0:
+                    raise make_foreign_text_error(self._path)
             copy.flush()
         except UnreadableText as exc:
             raise LedgerUnreadable(_("No se puede leer {what}.", what=exc)) from exc
         except OSError as exc:
-            what = f"{self._path}: {files.in_words(exc)}"
-            raise LedgerUnreadable(_("No se puede leer {what}.", what=what)) from exc
+            reason = f"{self._path}: {files.in_words(exc)}"
+            raise LedgerUnreadable(_("No se puede leer {what}.", what=reason)) from exc
         return copy
 
-    def _foreign_bytes(self, size: int) -> int:
+    def _count_foreign_bytes(self, size: int) -> int:
         """Count the bytes after the committed length, unless they are the uncommitted batch or only line endings."""
         extra = size - self.mark.length
         if extra <= 0 or self._file is None:
             return 0
-        kept = b""
+        pending_block = b""
         with suppress(OSError):
-            kept = files.read_bytes(self._side)
-        if extra > len(kept) + MIB or not ends_a_line(self._file, self.mark.length):
+            pending_block = files.read_bytes(self._block_path)
+        if extra > len(pending_block) + MIB or not ends_a_line(self._file, self.mark.length):
             return extra
         self._file.seek(self.mark.length)
         tail = self._file.read(extra)
-        return 0 if is_blank(tail) or is_on_its_way(tail, self.mark.length, kept) else extra
+        return 0 if is_blank(tail) or is_on_its_way(tail, self.mark.length, pending_block) else extra
+
+
+class Generations:
+    """The lines of a text file across its rotations.
+
+    Call `present.hold_against` with the mark from `db` first. The attributes are complete once `pieces` is exhausted.
+    """
+
+    def __init__(self, directory: Path, present: TextFile, db: sqlite3.Connection, generation: int) -> None:
+        self._directory, self._present, self._generation = directory, present, generation
+        query = "SELECT generation, number, base, length, lines FROM rotated WHERE name = ? AND compared ORDER BY 1"
+        self._rotated = db.execute(query, (present.name,)).fetchall() if has_rotated(db) else []
+        self.offsets: dict[int, int] = {}  # generation that was read → committed lines in those before it
+        self.written = 0  # committed lines in all of them
+        self.notes: list[str] = []
+        self._starts: list[int] = []  # index of each file's first line in the sequence
+        self._origins: list[tuple[str, int]] = []  # its name (empty for the present file), and that line's number
+        self._count = 0
+
+    def pieces(self) -> Iterator[Bytes]:
+        """Yield whole lines. A rotated file that was deleted is skipped: its lines count as archived."""
+        for generation, number, *extent in self._rotated:
+            # During a rotation the current generation is already registered, and may have either name.
+            if generation == self._generation and not self._present.is_gone:
+                continue
+            with ExitStack() as stack:
+                file = TextFile(self._directory / rotated_name(self._present.name, number), stack, self._present.name)
+                file.hold_against(Committed(0, 0, *extent))
+                if not file.is_gone:
+                    yield from self._read_generation(file, generation, file.name)
+        if not self._present.is_gone:
+            yield from self._read_generation(self._present, self._generation, "")
+        elif self._generation not in self.offsets:
+            self.notes.append(self._present.note)
+
+    def place(self, index: int) -> str:
+        """Return the line number that an editor shows for a line of the sequence, with the name of a rotated file."""
+        file = max(bisect_right(self._starts, index) - 1, 0)
+        name, first = self._origins[file]
+        number = first + index - self._starts[file]
+        return f"{number} ({name})" if name else str(number)
+
+    def _read_generation(self, file: TextFile, generation: int, name: str) -> Iterator[Bytes]:
+        file.prepare()
+        self.offsets[generation] = self.written
+        self.written += file.mark.lines
+        self._starts.append(self._count)
+        self._origins.append((name, file.first_number()))
+        yield from file.lines()
+        self._count += file.count
+        self.notes.append(file.note)

@@ -10,16 +10,16 @@ import numpy as np
 from comun import store
 from comun.messages import Status
 from comun.store.outbox import Outbox
-from experimento.reconciliation.evidence import Evidence
-from experimento.reconciliation.findings import Report
-from experimento.reconciliation.id_columns import Ids
-from experimento.reconciliation.ledger_files import look
+from experimento.reconciliation.evidence import SuiteSnapshot
+from experimento.reconciliation.findings import ReconciliationReport
+from experimento.reconciliation.id_columns import IdColumns
+from experimento.reconciliation.ledger_files import take_snapshot
 from experimento.reconciliation.reconcile import reconcile
 from experimento.runs import trails
 from experimento.supervision.running import Running
 
 
-def reconcile_suite(suite: Running, ids: Iterable[str] | None = None) -> Report:
+def reconcile_suite(suite: Running, ids: Iterable[str] | None = None) -> ReconciliationReport:
     """Reconcile all checks of a suite, or only the accepted `ids`.
 
     Raises StoreUnavailable, LedgerUnreadable, or MalformedMessage for an invalid id.
@@ -35,27 +35,27 @@ def reconcile_run(suite: Running, ids: Iterable[str]) -> dict[str, Any]:
 
 def reconcile_directory(
     logs_dir: Path, read_outbox: Callable[[], Iterable[str]], ids: Iterable[str] | None = None
-) -> Report:
+) -> ReconciliationReport:
     """Reconcile a directory with the outbox that `read_outbox` returns. The suite may be running.
 
     The outbox is read before the ledger, because a check leaves the outbox only after the ledger records its end.
     """
-    wanted = None if ids is None else Ids.from_texts(ids)
-    evidence = look(logs_dir, Ids.from_texts(read_outbox()))
-    return reconcile(_with_newcomers(evidence, logs_dir, read_outbox), wanted)
+    wanted = None if ids is None else IdColumns.from_texts(ids)
+    evidence = take_snapshot(logs_dir, IdColumns.from_texts(read_outbox()))
+    return reconcile(_add_new_checks(evidence, logs_dir, read_outbox), wanted)
 
 
-def _with_newcomers(evidence: Evidence, logs_dir: Path, read_outbox: Callable[[], Iterable[str]]) -> Evidence:
+def _add_new_checks(evidence: SuiteSnapshot, logs_dir: Path, read_outbox: Callable[[], Iterable[str]]) -> SuiteSnapshot:
     """Add to `pending` the checks accepted between reading the outbox and reading the ledger.
 
     They are unfinished in the ledger and would look lost. Each is either in the outbox now or has finished since.
     """
-    unended = evidence.rows.ids.subset(evidence.rows.status == Status.IN_FLIGHT)
-    suspects = unended.subset(~evidence.pending.holds(unended))
+    unfinished = evidence.rows.ids.subset(evidence.rows.status == Status.IN_FLIGHT)
+    suspects = unfinished.subset(~evidence.pending.holds(unfinished))
     if not len(suspects):
         return evidence
-    waiting = Ids.from_texts(read_outbox()).holds(suspects)
+    waiting = IdColumns.from_texts(read_outbox()).holds(suspects)
     texts = [suspects.text(index) for index in range(len(suspects))]
     ended = {check_id for check_id, trail in trails.from_ledger(logs_dir, texts).items() if trail.status is not None}
-    alive = waiting | np.array([text in ended for text in texts])
-    return replace(evidence, pending=evidence.pending.joined(suspects.subset(alive)))
+    is_accounted_for = waiting | np.array([text in ended for text in texts])
+    return replace(evidence, pending=evidence.pending.joined(suspects.subset(is_accounted_for)))

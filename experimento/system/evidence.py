@@ -29,8 +29,8 @@ class Evidence(Protocol):
         """Return the source of events and the events between `start` and `end` (microseconds)."""
 
 
-def evidence_of(system: System, settings: Settings) -> Evidence:
+def make_evidence(system: System, settings: Settings) -> Evidence:
     """Return the evidence for a system: the suite's ledger, or the journals and witnesses in its file."""
     if system.is_suite:
         return Ledger(system.tables.put.url, settings)
-    return application.Evidence(system, settings)
+    return application.ApplicationEvidence(system, settings)

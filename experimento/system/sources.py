@@ -9,8 +9,11 @@ from comun.errors import ConfigurationError
 from comun.http.conditions import json_matches
 from comun.i18n.language import _
 from experimento.account.brokers.address import BrokerAddress
-from experimento.account.witnesses import Ask, by_command, by_file, by_redis, by_sql, by_url, result_backend
-from experimento.account.witnesses.url import AT_ONCE, TIMEOUT
+from experimento.account.effects import WitnessReader
+from experimento.account.witnesses import result_backend
+from experimento.account.witnesses.databases import make_redis_witness, make_sql_witness
+from experimento.account.witnesses.text import make_command_witness, make_file_witness
+from experimento.account.witnesses.url import CONCURRENCY, TIMEOUT, make_url_witness
 from experimento.system.http_tables import HttpRequest
 from experimento.system.schema import Witness
 from experimento.system.session import Session
@@ -21,16 +24,18 @@ def reads_states(witness: Witness) -> bool:
     return bool(witness.result_backend or (witness.redis and witness.key.endswith(result_backend.KEY)))
 
 
-def backend_of(witness: Witness, folder: Path) -> result_backend.Backend:
+def make_backend_reader(witness: Witness, folder: Path) -> result_backend.BackendReader:
     """Return the reader of a result backend. Raises ConfigurationError for a kind that cannot be read."""
     url = witness.result_backend or witness.redis
     address = BrokerAddress(url, witness.transport_options, witness.ssl).within(folder)
     if address.is_redis:
-        return result_backend.in_redis(address, witness.key)
+        return result_backend.make_redis_reader(address, witness.key)
     if url.startswith(("db+", "database+")):
-        return result_backend.in_database(database_of(url.partition("+")[2], folder), witness.table)
+        return result_backend.make_database_reader(resolve_database_url(url.partition("+")[2], folder), witness.table)
     if url.startswith("file://"):
-        return result_backend.in_folder(folder / unquote(url.removeprefix("file://").removeprefix("localhost")))
+        return result_backend.make_folder_reader(
+            folder / unquote(url.removeprefix("file://").removeprefix("localhost"))
+        )
     raise ConfigurationError(
         _(
             "de este backend de resultados no se sabe leer; se conocen redis://…, rediss://…, sentinel://…, file://… y "
@@ -39,26 +44,26 @@ def backend_of(witness: Witness, folder: Path) -> result_backend.Backend:
     )
 
 
-def effects_of(witness: Witness, folder: Path, session: Session | None = None) -> Ask:
+def make_effects_reader(witness: Witness, folder: Path, session: Session | None = None) -> WitnessReader:
     """Return the reader of a witness that lists effects. A `url` witness uses the `session`."""
     if witness.command:
-        return by_command(witness.command, folder)
+        return make_command_witness(witness.command, folder)
     if witness.file:
-        return by_file(folder / witness.file, witness.line)
+        return make_file_witness(folder / witness.file, witness.line)
     if witness.sql:
-        return by_sql(database_of(witness.database, folder), witness.sql)
+        return make_sql_witness(resolve_database_url(witness.database, folder), witness.sql)
     if witness.redis:
-        return by_redis(
+        return make_redis_witness(
             BrokerAddress(witness.redis, witness.transport_options, witness.ssl).within(folder), witness.key
         )
     if witness.ledger:
         raise ConfigurationError(_("el libro de registro de la suite lo concilia: python -m experimento verify"))
     table = HttpRequest(**witness.model_dump(include={"url", "headers", "token", "cookies", "insecure"}))
-    get_all = partial((session or Session()).fetch_all, table=table, timeout=TIMEOUT, at_once=AT_ONCE)
-    return by_url(witness.url, lambda body: json_matches(witness.where, body), get_all=get_all)
+    get_all = partial((session or Session()).fetch_all, table=table, timeout=TIMEOUT, at_once=CONCURRENCY)
+    return make_url_witness(witness.url, lambda body: json_matches(witness.where, body), get_all=get_all)
 
 
-def database_of(address: str, folder: Path) -> str:
+def resolve_database_url(address: str, folder: Path) -> str:
     """Return a database URL. An SQLite path is resolved against `folder` and opened read-only.
 
     Raises ConfigurationError if that file is missing.

@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from celery_accounting.event import Kind
-from experimento.system.journal_tail import Tail
+from experimento.journal.tail import JournalTail
 
 GRACE = 2.0  # seconds to wait for a service that publishes after it has answered
 _POLL = 0.02  # seconds
@@ -21,7 +21,7 @@ class Publications:
     """The requests that begin with one task, in the order in which the journals show them."""
 
     def __init__(self, folders: Iterable[Path], task: str) -> None:
-        self._tail, self._task = Tail(folders), task
+        self._tail, self._task = JournalTail(folders), task
         self._seen = set[str]()
         self._unclaimed: list[tuple[int, str]] = []  # (position, request id), sorted
 

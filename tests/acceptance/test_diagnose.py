@@ -11,12 +11,12 @@ from contextlib import suppress
 import pytest
 from click.testing import CliRunner
 
-from experimento.account.worker_records import read_workers
+from experimento.causes.catalogue import Diagnosis
 from experimento.cli import diagnose as diagnose_cli
 from experimento.diagnosis import history
-from experimento.diagnosis.verdicts import State, verdicts_of
+from experimento.diagnosis.model import RiskState, judge_risks
 from experimento.exits import Exit
-from experimento.findings.catalogue import Diagnosis
+from experimento.journal.workers import read_workers
 from tests.support.flawed import APP, flawed
 from tests.support.waiting import wait_until
 
@@ -67,12 +67,12 @@ def diagnose(app, *options):
     argv = [sys.executable, "-m", "experimento", "diagnose", "--experiment", "experiment.toml", *options]
     environment = app.environment(VAR_DIR=str(app.folder / "var"), RUNS_DIR=str(app.folder / "runs"))
     done = subprocess.run(argv, cwd=app.folder, env=environment, capture_output=True, text=True, check=False)
-    stored = [history.read(path.parent) for path in app.folder.glob(f"runs/*/{history.DOCUMENT}")]
+    stored = [history.read_report(path.parent) for path in app.folder.glob(f"runs/*/{history.DOCUMENT}")]
     return done, max(stored, key=lambda report: report.time, default=None)
 
 
 def states(report):
-    return {verdict.diagnosis: verdict.state for verdict in verdicts_of(report) if verdict.counts}
+    return {verdict.diagnosis: verdict.state for verdict in judge_risks(report) if verdict.counts}
 
 
 def test_without_prove_the_risks_are_listed_and_the_application_is_left_alone(app):
@@ -80,7 +80,7 @@ def test_without_prove_the_risks_are_listed_and_the_application_is_left_alone(ap
     done, report = diagnose(app)
     assert done.returncode == Exit.NOT_MET, done.stderr
     assert states(report) == dict.fromkeys(
-        (Diagnosis.EARLY_ACK, Diagnosis.KILLED_CHILD, Diagnosis.HELD), State.PREDICTED
+        (Diagnosis.EARLY_ACK, Diagnosis.KILLED_CHILD, Diagnosis.HELD), RiskState.PREDICTED
     )
     assert "Active `task_acks_late` y `task_reject_on_worker_lost`" in done.stdout
     assert [worker.is_alive for worker in read_workers([app.journal])] == [True]
@@ -108,8 +108,8 @@ def test_the_losses_are_demonstrated_and_the_advised_change_removes_them(app):
     deploy(app, settle=20)
     done, before = diagnose(app, "--prove", "--seconds", "10")
     assert done.returncode == Exit.NOT_MET, done.stdout + done.stderr
-    assert states(before)[Diagnosis.EARLY_ACK] is State.DEMONSTRATED, done.stdout
-    assert states(before)[Diagnosis.KILLED_CHILD] is State.DEMONSTRATED, done.stdout
+    assert states(before)[Diagnosis.EARLY_ACK] is RiskState.DEMONSTRATED, done.stdout
+    assert states(before)[Diagnosis.KILLED_CHILD] is RiskState.DEMONSTRATED, done.stdout
 
     assert f"«kill {(app.folder / 'worker.pid').read_text().strip()}»" in done.stdout
     wait_until(lambda: any(worker.is_alive for worker in read_workers([app.journal])), 60)

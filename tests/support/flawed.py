@@ -10,9 +10,9 @@ from contextlib import contextmanager, suppress
 
 import redis
 
-from experimento.account.collect import Asked, look
-from experimento.account.journals import Journals
-from experimento.account.worker_records import read_workers
+from experimento.account.collect import AccountQuery, take_account
+from experimento.journal.reader import Journals
+from experimento.journal.workers import read_workers
 from experimento.supervision.broker import find_binary
 from tests.support import accounted
 from tests.support.waiting import free_port, is_gone, wait_until
@@ -112,7 +112,7 @@ class Flawed:
 
     def account(self, accepted=None):
         """Return one snapshot of the account, without a witness."""
-        return look(Journals((self.journal,)), Asked(self.url, accepted=accepted))
+        return take_account(Journals((self.journal,)), AccountQuery(self.url, accepted=accepted))
 
     def close(self):
         for worker in self._workers:

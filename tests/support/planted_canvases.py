@@ -9,32 +9,32 @@ from collections import Counter, defaultdict
 from dataclasses import dataclass, field
 
 from celery_accounting.event import Role, Successor, compose
-from experimento.account.accounting import Fate
-from experimento.account.evidence import State
-from experimento.account.tasks import Stage
+from experimento.account.evidence import TaskState
+from experimento.account.outcomes import Outcome
+from experimento.journal.tasks import Stage
 
 WORKERS = ("north", "south")
 PLANTS = {  # what happens to one task of a request → the outcome of the request
-    "nothing": Fate.DONE,
-    "retry": Fate.DONE,
-    "retry without throw": Fate.DONE,
-    "requeue": Fate.DONE,
-    "replace": Fate.DONE,
-    "killed and redelivered": Fate.STARTED_TWICE,
-    "redelivered": Fate.EFFECT_TWICE,
-    "fail": Fate.FAILED,
-    "retries exhausted": Fate.FAILED,
-    "revoked": Fate.FAILED,
-    "unregistered": Fate.FAILED,
-    "queued": Fate.UNDER_WAY,
-    "lost in the hand-over": Fate.LOST,
-    "dropped": Fate.LOST,
-    "killed": Fate.LOST,
-    "killed after a subtask": Fate.LOST,
-    "retry unsent": Fate.LOST,
-    "retry lost": Fate.LOST,
-    "successor unsent": Fate.LOST,
-    "ignore": Fate.LOST,
+    "nothing": Outcome.DONE,
+    "retry": Outcome.DONE,
+    "retry without throw": Outcome.DONE,
+    "requeue": Outcome.DONE,
+    "replace": Outcome.DONE,
+    "killed and redelivered": Outcome.STARTED_TWICE,
+    "redelivered": Outcome.EFFECT_TWICE,
+    "fail": Outcome.FAILED,
+    "retries exhausted": Outcome.FAILED,
+    "revoked": Outcome.FAILED,
+    "unregistered": Outcome.FAILED,
+    "queued": Outcome.UNDER_WAY,
+    "lost in the hand-over": Outcome.LOST,
+    "dropped": Outcome.LOST,
+    "killed": Outcome.LOST,
+    "killed after a subtask": Outcome.LOST,
+    "retry unsent": Outcome.LOST,
+    "retry lost": Outcome.LOST,
+    "successor unsent": Outcome.LOST,
+    "ignore": Outcome.LOST,
 }
 _NEED_A_SUCCESSOR = ("successor unsent", "ignore")
 
@@ -139,7 +139,7 @@ class World:
             self._tell((main[0], self._id()[:8]), "received", node, parent, "celery")
         elif plant in ("revoked", "unregistered"):
             self._tell(main, "revoked" if plant == "revoked" else "rejected", node, parent, plant)
-            self.states[node.id] = State.REVOKED if plant == "revoked" else State.FAILED
+            self.states[node.id] = TaskState.REVOKED if plant == "revoked" else TaskState.FAILED
         elif plant != "lost in the hand-over" and (child := self._attempts(node, parent)):
             self._end(node, parent, child)
 
@@ -168,7 +168,7 @@ class World:
     def _end(self, node, parent, child):
         if node.plant in ("fail", "retries exhausted"):
             self._tell(child, "failed", node, parent, "ValueError")
-            self.states[node.id] = State.FAILED
+            self.states[node.id] = TaskState.FAILED
             return
         ready = []
         for successor in node.after if node.plant not in _NEED_A_SUCCESSOR else ():
@@ -178,7 +178,7 @@ class World:
                 ready.append(successor)
         self._tell(child, "finished", node, parent, "ignored" if node.plant == "ignore" else "")
         if node.plant != "ignore":
-            self.states[node.id] = State.SUCCEEDED
+            self.states[node.id] = TaskState.SUCCEEDED
         if node.id == self._request:
             self.effects[node.id] += 1
         for successor in ready:

@@ -14,9 +14,9 @@ import numpy as np
 from comun.ids import new_id, requested_at, to_bytes
 from comun.ledger_format import ANSWERS, LEDGER, LOGS, event_lines
 from comun.messages import Hop, Status
-from experimento.reconciliation.evidence import Evidence, Rows
-from experimento.reconciliation.id_columns import Ids
-from experimento.reconciliation.log_lines import parse, parse_answers
+from experimento.reconciliation.evidence import LedgerRows, SuiteSnapshot
+from experimento.reconciliation.id_columns import IdColumns
+from experimento.reconciliation.log_lines import parse_answers, parse_log_lines
 
 START = 1_795_000_000_000_000  # microseconds since the epoch
 SCHEMA_0 = """
@@ -122,10 +122,10 @@ class World:
         self.plain = {task: (line, 1) for task, (line, _) in self.plain.items()}
         self.logs, self.answers, self.written = [], [], 0
 
-    def evidence(self) -> Evidence:
+    def evidence(self) -> SuiteSnapshot:
         """Return what the witnesses say, without touching a disk."""
         rows = sorted(self.rows.values(), key=lambda row: row.id)
-        ids = Ids.from_raw(b"".join(to_bytes(row.id) for row in rows))
+        ids = IdColumns.from_raw(b"".join(to_bytes(row.id) for row in rows))
         columns = [
             [row.hops for row in rows],
             [row.archived for row in rows],
@@ -135,13 +135,13 @@ class World:
         ]
         hops, archived, status, line, *times = (np.array(column, dtype=np.int64) for column in columns)
         logs, answers = (np.frombuffer(text.encode(), dtype=np.uint8) for text in self.texts())
-        return Evidence(
-            pending=Ids.from_texts(self.outbox),
-            rows=Rows(ids, hops, archived, status, (ids.requested, *times), line),
+        return SuiteSnapshot(
+            pending=IdColumns.from_texts(self.outbox),
+            rows=LedgerRows(ids, hops, archived, status, (ids.requested, *times), line),
             plain=[(task, text) for task, (text, old) in self.plain.items() if not old],
             plain_archived=sum(old for _, old in self.plain.values()),
             answers_written=self.written,
-            logs=parse(logs, 1),
+            logs=parse_log_lines(logs, 1),
             answers=parse_answers(answers),
         )
 

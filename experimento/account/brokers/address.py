@@ -59,10 +59,14 @@ class BrokerAddress:
         urls = [url.strip() for url in self.url.split(";") if url.strip()]
         try:
             if not (self.is_redis or self.is_rabbitmq):
-                return [self._connection([url], dict(self.options), self.tls, timeout) for url in urls]
+                return [self._build_connection([url], dict(self.options), self.tls, timeout) for url in urls]
             if self.url.startswith("sentinel://"):
-                return [self._translated([single for url in urls for single in _one_per_host(url)], timeout)]
-            return [self._translated([url], timeout) for url in urls]
+                return [
+                    self._build_from_urls(
+                        [host_url for url in urls for host_url in _split_sentinel_hosts(url)], timeout
+                    )
+                ]
+            return [self._build_from_urls([url], timeout) for url in urls]
         except (ValueError, TypeError, LookupError, ImportError):
             raise ConfigurationError(
                 _(
@@ -71,32 +75,32 @@ class BrokerAddress:
                 )
             ) from None
 
-    def _translated(self, urls: list[str], timeout: float) -> Connection:
+    def _build_from_urls(self, urls: list[str], timeout: float) -> Connection:
         """Build a connection, splitting the URL query into kombu parameters, transport options and TLS settings."""
         options = dict(self.options)
         tls = dict(self.tls) if isinstance(self.tls, Mapping) else {}
-        cleaned = []
+        kombu_urls = []
         for url in urls:
             scheme, _slashes, rest = url.partition("://")
             location, _mark, query = rest.partition("?")
             if "@" in query.partition("=")[0] or "#" in location:
                 raise ValueError("unencoded password")
-            kept = {}
+            kombu_query = {}
             for name, value in parse_qsl(query):
                 if name.startswith("ssl_"):
                     tls[name] = value
                 elif name in ("sentinel_username", "sentinel_password"):  # the suite's own syntax
                     options["sentinel_kwargs"] = {name.partition("_")[2]: value, **options.get("sentinel_kwargs", {})}
                 elif name in _KOMBU_QUERY or (self.is_redis and name in _REDIS_PY_QUERY):
-                    kept[_REDIS_PY_QUERY.get(name, name)] = value
+                    kombu_query[_REDIS_PY_QUERY.get(name, name)] = value
                 elif name in ("primary", *SentinelChannel.from_transport_options) and name not in _IGNORED_QUERY:
-                    options.setdefault("master_name" if name == "primary" else name, _option(name, value))
+                    options.setdefault("master_name" if name == "primary" else name, _parse_option(name, value))
                 elif name not in _IGNORED_QUERY:
                     raise ConfigurationError(_("la dirección del broker tiene una opción que kombu no conoce"))
             scheme = _ALIASES.get(scheme.lower(), scheme.lower())
-            if scheme in ("redis", "rediss") and "virtual_host" in kept:  # kombu takes it from the path alone
-                location = f"{location.partition('/')[0]}/{kept.pop('virtual_host')}"
-            cleaned.append(f"{scheme}://{location}" + (f"?{urlencode(kept)}" if kept else ""))
+            if scheme in ("redis", "rediss") and "virtual_host" in kombu_query:  # kombu takes it from the path alone
+                location = f"{location.partition('/')[0]}/{kombu_query.pop('virtual_host')}"
+            kombu_urls.append(f"{scheme}://{location}" + (f"?{urlencode(kombu_query)}" if kombu_query else ""))
         timeouts = ("socket_timeout", "socket_connect_timeout") if self.is_redis else ("read_timeout", "write_timeout")
         options |= dict.fromkeys(timeouts, timeout)
         if self.url.startswith("sentinel://"):
@@ -105,41 +109,41 @@ class BrokerAddress:
             options["sentinel_kwargs"].setdefault("retry", None)
         if self.is_redis and self.tls is True and not tls:
             tls["ssl_cert_reqs"] = ssl.CERT_NONE  # as kombu does for rediss:// without options
-        return self._connection(cleaned, options, dict(self._tls(tls)) or self.tls is True, timeout)
+        return self._build_connection(kombu_urls, options, dict(self._convert_tls(tls)) or self.tls is True, timeout)
 
-    def _tls(self, settings: Mapping[str, Any]) -> Iterator[tuple[str, Any]]:
+    def _convert_tls(self, settings: Mapping[str, Any]) -> Iterator[tuple[str, Any]]:
         """Yield TLS settings under the transport's names, converting text values to Python constants."""
-        for name, given in settings.items():
-            bare, value = name.removeprefix("ssl_"), given
-            if bare == "cert_reqs" and isinstance(given, str):
+        for name, raw_value in settings.items():
+            bare_name, value = name.removeprefix("ssl_"), raw_value
+            if bare_name == "cert_reqs" and isinstance(raw_value, str):
                 try:
-                    value = parse_ssl_cert_reqs(given.removeprefix("ssl."))
+                    value = parse_ssl_cert_reqs(raw_value.removeprefix("ssl."))
                 except KeyError:
                     message = _("{name} debe ser CERT_REQUIRED, CERT_OPTIONAL o CERT_NONE", name=name)
                     raise ConfigurationError(message) from None
-            elif bare == "check_hostname" and isinstance(given, str):
-                value = given.lower() != "false"
-            yield f"ssl_{bare}" if self.is_redis else name if bare == "version" else bare, value
+            elif bare_name == "check_hostname" and isinstance(raw_value, str):
+                value = raw_value.lower() != "false"
+            yield f"ssl_{bare_name}" if self.is_redis else name if bare_name == "version" else bare_name, value
 
     @staticmethod
-    def _connection(urls: list[str], options: dict[str, Any], tls: Any, timeout: float) -> Connection:
+    def _build_connection(urls: list[str], options: dict[str, Any], tls: Any, timeout: float) -> Connection:
         return Connection(  # type: ignore[no-untyped-call]
             ";".join(urls), transport_options=options, ssl=tls, connect_timeout=timeout
         )
 
 
-def with_prefix(options: Mapping[str, Any], prefix: str) -> dict[str, Any]:
+def add_key_prefix(options: Mapping[str, Any], prefix: str) -> dict[str, Any]:
     """Return transport options with this `global_keyprefix`, unless it is empty."""
     return {**options, "global_keyprefix": prefix} if prefix else dict(options)
 
 
-def _one_per_host(url: str) -> list[str]:
+def _split_sentinel_hosts(url: str) -> list[str]:
     """Expand the suite's `sentinel://one,two/0` syntax into one URL per host, as kombu expects."""
     match = re.fullmatch(r"(sentinel://(?:[^/?#]*@)?)([^/?#]*)(.*)", url)
     return [f"{match[1]}{host}{match[3]}" for host in match[2].split(",")] if match else [url]
 
 
-def _option(name: str, text: str) -> Any:
+def _parse_option(name: str, text: str) -> Any:
     """Parse a transport option from a URL query: names and prefixes as text, everything else as JSON."""
     is_text = name in ("primary", "sep", "queue_order_strategy") or name.endswith(("_name", "_key", "keyprefix"))
     return text if is_text else json.loads(text)

@@ -8,9 +8,9 @@ from typing import Any
 
 import redis
 
-MARK = "_kombu.binding."
+BINDING_PREFIX = "_kombu.binding."
 SEPARATORS = ("\x06\x16", ":")  # kombu's default, and the one in Celery's documentation
-_NO_TASKS = ("pidbox", "celeryev")  # exchanges of remote control and of events
+_CONTROL_EXCHANGES = ("pidbox", "celeryev")  # exchanges of remote control and of events
 _SCAN_STEP = 10_000  # keys for each SCAN call: a few milliseconds of the server's time
 _DATABASES = 16  # Redis's default, assumed where INFO is not allowed
 
@@ -29,31 +29,31 @@ class Bindings:
 
     def add(self, member: str, queues: Collection[str], separators: Iterable[str]) -> None:
         """Add one binding: routing key, pattern and queue, joined by the application's separator."""
-        for separator in (*separators, *_guessed_separators(member, queues)):
-            named = next((queue for queue in queues if member.endswith(separator + queue)), None)
-            if member.count(separator) == 2 or (named and member.count(separator) > 2):
-                self.queues.add(named or member.rpartition(separator)[2])
+        for separator in (*separators, *_guess_separators(member, queues)):
+            known_queue = next((queue for queue in queues if member.endswith(separator + queue)), None)
+            if member.count(separator) == 2 or (known_queue and member.count(separator) > 2):
+                self.queues.add(known_queue or member.rpartition(separator)[2])
                 self.routing_keys.add(member.partition(separator)[0])
                 self.separators.add(separator)
                 return
 
 
-def by_prefix(client: Any, queues: Collection[str], prefix: str, separator: str) -> dict[str, Bindings]:
+def read_bindings(client: Any, queues: Collection[str], prefix: str, separator: str) -> dict[str, Bindings]:
     """Return a database's bindings by key prefix. Without SCAN permission, only those of `queues` under `prefix`."""
-    keys = {f"{prefix}{MARK}{queue}" for queue in (*queues, "celery")}
+    keys = {f"{prefix}{BINDING_PREFIX}{queue}" for queue in (*queues, "celery")}
     with suppress(redis.ResponseError):
-        keys.update(map(text, client.scan_iter(match=f"*{MARK}*", count=_SCAN_STEP)))
-    declared: dict[str, Bindings] = defaultdict(Bindings)
+        keys.update(map(decode_reply, client.scan_iter(match=f"*{BINDING_PREFIX}*", count=_SCAN_STEP)))
+    bindings: dict[str, Bindings] = defaultdict(Bindings)
     for key in sorted(keys):
-        own_prefix, _mark, exchange = key.partition(MARK)
-        if not exchange.endswith(_NO_TASKS):
+        own_prefix, _mark, exchange = key.partition(BINDING_PREFIX)
+        if not exchange.endswith(_CONTROL_EXCHANGES):
             with suppress(redis.ResponseError):  # another user's key, or not a set
                 for member in client.smembers(key):
-                    declared[own_prefix].add(text(member), queues, (separator, *SEPARATORS))
-    return dict(declared)
+                    bindings[own_prefix].add(decode_reply(member), queues, (separator, *SEPARATORS))
+    return dict(bindings)
 
 
-def other_databases(client: Any) -> Iterator[tuple[int, Any]]:
+def open_other_databases(client: Any) -> Iterator[tuple[int, Any]]:
     """Yield the number and a client of each other database of the server that has keys."""
     pool = client.connection_pool
     try:
@@ -67,12 +67,12 @@ def other_databases(client: Any) -> Iterator[tuple[int, Any]]:
                 yield number, redis.Redis(connection_pool=other)
 
 
-def text(raw: bytes) -> str:
+def decode_reply(raw: bytes) -> str:
     """Decode a reply, escaping invalid bytes."""
     return raw.decode(errors="backslashreplace")
 
 
-def _guessed_separators(member: str, queues: Collection[str]) -> Iterator[str]:
+def _guess_separators(member: str, queues: Collection[str]) -> Iterator[str]:
     """Yield candidate separators before a known queue name: doubled text (empty pattern), or the text after `$`."""
     for queue in queues:
         if member.endswith(queue):

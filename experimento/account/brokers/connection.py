@@ -24,7 +24,7 @@ CLIENT_ERRORS = (redis.RedisError, AMQPError, KombuError, OSError)
 
 
 @contextmanager
-def translated() -> Iterator[None]:
+def translate_errors() -> Iterator[None]:
     """Translate client errors, whose messages may contain the URL, to StoreUnavailable or ConfigurationError."""
     try:
         with store.translated():
@@ -45,7 +45,7 @@ def translated() -> Iterator[None]:
         raise StoreUnavailable(_("el broker no responde: {why}", why=why)) from exc
 
 
-def opened(address: BrokerAddress, timeout: float = TIMEOUT) -> Iterator[Connection]:
+def open_connections(address: BrokerAddress, timeout: float = TIMEOUT) -> Iterator[Connection]:
     """Yield an open connection to each server of the failover list that answers; the caller closes it.
 
     Raises ConfigurationError, or StoreUnavailable if no server answers.
@@ -68,7 +68,7 @@ def opened(address: BrokerAddress, timeout: float = TIMEOUT) -> Iterator[Connect
 
 def _open(connection: Connection) -> None:
     try:
-        with translated():
+        with translate_errors():
             connection.ensure_connection(max_retries=0, reraise_as_library_errors=False)  # type: ignore[no-untyped-call]
     except (ValueError, TypeError, ImportError, AttributeError) as exc:  # kombu checks most settings only now
         why = clean(str(exc), 200) if "://" not in str(exc) else type(exc).__name__
@@ -82,30 +82,30 @@ def close(connection: Connection) -> None:
 
 
 @contextmanager
-def connected(address: BrokerAddress, timeout: float = TIMEOUT) -> Iterator[Connection]:
+def connect(address: BrokerAddress, timeout: float = TIMEOUT) -> Iterator[Connection]:
     """Connect to the first server that answers, as the application does. Raises as `opened` does."""
-    connection = next(opened(address, timeout))
+    connection = next(open_connections(address, timeout))
     try:
-        with translated():
+        with translate_errors():
             yield connection
     finally:
         close(connection)
 
 
-def redis_channel(connection: Connection) -> Any:
+def get_redis_channel(connection: Connection) -> Any:
     """Return the channel of a Redis connection; its attributes are the effective transport options."""
     return connection.default_channel
 
 
-def redis_client(connection: Connection) -> Any:
+def make_redis_client(connection: Connection) -> Any:
     """Return a client of a connection's Redis that adds no key prefix and returns bytes."""
-    return redis.Redis(connection_pool=redis_channel(connection).pool)
+    return redis.Redis(connection_pool=get_redis_channel(connection).pool)
 
 
-def direct_url(address: BrokerAddress) -> str:
+def resolve_direct_url(address: BrokerAddress) -> str:
     """Return a `comun.store` address of the Redis server that the application uses now. Raises as `opened` does."""
-    with connected(address) as connection:
-        pool = redis_channel(connection).pool
+    with connect(address) as connection:
+        pool = get_redis_channel(connection).pool
         server, settings = pool.get_connection(), pool.connection_kwargs
         user, password = (quote(settings.get(name) or "", safe="") for name in ("username", "password"))
         login = f"{user}:{password}@" if user or password else ""

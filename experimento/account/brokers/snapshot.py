@@ -4,6 +4,8 @@ import json
 import time
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
+from dataclasses import replace
+from datetime import UTC, datetime
 from typing import Any, NamedTuple
 
 import redis
@@ -14,14 +16,19 @@ from kombu.transport.native_delayed_delivery import MAX_LEVEL, level_name
 from comun.errors import ConfigurationError
 from comun.i18n.language import _
 from comun.text import clean
-from experimento.account.accounting import Held
-from experimento.account.broker_details import Details
-from experimento.account.brokers import bindings, redis_details
-from experimento.account.brokers.address import RABBITMQ, REDIS, BrokerAddress, with_prefix
+from experimento.account.brokers import bindings
+from experimento.account.brokers.address import RABBITMQ, REDIS, BrokerAddress, add_key_prefix
 from experimento.account.brokers.bindings import Bindings
-from experimento.account.brokers.connection import close, opened, redis_channel, redis_client, translated
-from experimento.account.evidence import Doubt, Source
-from experimento.account.tasks import Stage
+from experimento.account.brokers.connection import (
+    close,
+    get_redis_channel,
+    make_redis_client,
+    open_connections,
+    translate_errors,
+)
+from experimento.account.evidence import BrokerDetails, Doubt, EvidenceSource
+from experimento.account.outcomes import BrokerSnapshot
+from experimento.journal.tasks import Stage
 
 _PRIORITIES = range(1, 10)  # kombu keeps a list for each priority step but 0
 _SLICE = 20_000  # messages per read: more would block the application for a tenth of a second
@@ -36,20 +43,20 @@ class _Location(NamedTuple):
     bound: Bindings
 
 
-class _Queue(NamedTuple):
+class _QueueState(NamedTuple):
     """The state of a RabbitMQ queue."""
 
     messages: int | None  # None: there is no such queue
     consumers: int
 
 
-def read(url: str | BrokerAddress, queues: Collection[str], prefix: str = "") -> Held:
+def read_snapshot(url: str | BrokerAddress, queues: Collection[str], prefix: str = "") -> BrokerSnapshot:
     """Return the messages in these queues. On Redis, include unacknowledged messages and other declared queues.
 
     `prefix` is the `global_keyprefix`. The result includes a doubt if one of the queues is not declared there. Raises
     StoreUnavailable, or ConfigurationError for an invalid address or an unsupported broker.
     """
-    address = _address(url, prefix)
+    address = _make_address(url, prefix)
     if address.is_redis:
         return _read_redis(address, queues)
     if address.is_rabbitmq:
@@ -58,96 +65,111 @@ def read(url: str | BrokerAddress, queues: Collection[str], prefix: str = "") ->
     raise ConfigurationError(_("de este broker no se sabe leer; se conocen {kinds}", kinds=kinds))
 
 
-def misplaced(address: BrokerAddress, queues: Collection[str], ids: Collection[str]) -> Doubt | None:
+def find_misplaced_tasks(address: BrokerAddress, queues: Collection[str], ids: Collection[str]) -> Doubt | None:
     """Search the other prefixes and databases of a Redis for tasks that seem lost.
 
     Bindings alone can mislead: another application on the same server may use the same queue names.
     """
     if not address.is_redis:
         return None
-    for connection in _servers(address):
-        with translated():
-            for place in _neighbours(connection, queues):
+    for connection in _connect_to_servers(address):
+        with translate_errors():
+            for location in _find_other_locations(connection, queues):
                 with suppress(redis.ResponseError):  # keys of another user
-                    if not _messages(connection, place, queues).keys().isdisjoint(ids):
-                        return Doubt(Source.BROKER, _elsewhere(_own_location(connection, queues), place))
+                    if not _read_stages(connection, location, queues).keys().isdisjoint(ids):
+                        return Doubt(
+                            EvidenceSource.BROKER,
+                            _describe_difference(_read_own_location(connection, queues), location),
+                        )
     return None
 
 
-def unconsumed(address: BrokerAddress, queues: Collection[str]) -> Doubt | None:
+def find_unconsumed_queues(address: BrokerAddress, queues: Collection[str]) -> Doubt | None:
     """Return a doubt if RabbitMQ shows no consumer on queues from which a live worker has received."""
-    idle = set(queues)
-    for connection in _servers(address) if idle else ():
+    idle_queues = set(queues)
+    for connection in _connect_to_servers(address) if idle_queues else ():
         vhost = connection.virtual_host
-        with translated():
-            idle = {queue for queue in idle if not _state(connection, queue).consumers}
-    return Doubt(Source.BROKER, _no_consumer(vhost, idle), frozenset(idle)) if idle else None
+        with translate_errors():
+            idle_queues = {queue for queue in idle_queues if not _read_queue_state(connection, queue).consumers}
+    return (
+        Doubt(EvidenceSource.BROKER, _describe_missing_consumer(vhost, idle_queues), frozenset(idle_queues))
+        if idle_queues
+        else None
+    )
 
 
-def _address(url: str | BrokerAddress, prefix: str) -> BrokerAddress:
+def _make_address(url: str | BrokerAddress, prefix: str) -> BrokerAddress:
     address = BrokerAddress(url) if isinstance(url, str) else url
-    return BrokerAddress(address.url, with_prefix(address.options, prefix), address.tls)
+    return BrokerAddress(address.url, add_key_prefix(address.options, prefix), address.tls)
 
 
-def _servers(address: BrokerAddress) -> Iterator[Connection]:
+def _connect_to_servers(address: BrokerAddress) -> Iterator[Connection]:
     """Yield every server that answers: after a failover, messages may wait on any of them."""
-    for connection in opened(address):
+    for connection in open_connections(address):
         try:
             yield connection
         finally:
             close(connection)
 
 
-def _read_redis(address: BrokerAddress, queues: Collection[str]) -> Held:
+def _read_redis(address: BrokerAddress, queues: Collection[str]) -> BrokerSnapshot:
     ids: dict[str, Stage] = {}
     undeclared, is_used, hint = set(queues), False, ""
-    details = Details()
-    for connection in _servers(address):
-        with translated():
-            place = _own_location(connection, queues)
-            ids |= _messages(connection, place, queues)
+    details = BrokerDetails()
+    for connection in _connect_to_servers(address):
+        with translate_errors():
+            location = _read_own_location(connection, queues)
+            ids |= _read_stages(connection, location, queues)
             if not details.transport:  # of the server that the application tries first
-                details = redis_details.read(place.client, redis_channel(connection), {*queues, *place.bound.queues})
-            undeclared = {queue for queue in undeclared if not place.bound.has(queue)}
-            is_used |= any(map(place.bound.has, queues or place.bound.queues))
+                details = read_details(
+                    location.client, get_redis_channel(connection), {*queues, *location.bound.queues}
+                )
+            undeclared = {queue for queue in undeclared if not location.bound.has(queue)}
+            is_used |= any(map(location.bound.has, queues or location.bound.queues))
             if not is_used and not hint:
-                hint = _likeliest(place, _neighbours(connection, queues))
+                hint = _suggest_location(location, _find_other_locations(connection, queues))
     if is_used and not undeclared:
-        return Held(ids=ids, details=details)
+        return BrokerSnapshot(ids=ids, details=details)
     reason = _(
         "el broker no tiene ninguna clave _kombu.binding.* de {queues}: revise el servidor, el número de la base de "
         "datos y el prefijo (global_keyprefix), o si se vació",
-        queues=_named(undeclared or ["celery"]),
+        queues=_format_queues(undeclared or ["celery"]),
     )
-    doubt = Doubt(Source.BROKER, reason, frozenset(undeclared)) if is_used else Doubt(Source.BROKER, hint or reason)
-    return Held(ids=ids, doubts=(doubt,), details=details)
+    doubt = (
+        Doubt(EvidenceSource.BROKER, reason, frozenset(undeclared))
+        if is_used
+        else Doubt(EvidenceSource.BROKER, hint or reason)
+    )
+    return BrokerSnapshot(ids=ids, doubts=(doubt,), details=details)
 
 
-def _own_location(connection: Connection, queues: Collection[str]) -> _Location:
-    channel, client = redis_channel(connection), redis_client(connection)
+def _read_own_location(connection: Connection, queues: Collection[str]) -> _Location:
+    channel, client = get_redis_channel(connection), make_redis_client(connection)
     prefix = channel.global_keyprefix
-    bound = bindings.by_prefix(client, queues, prefix, channel.sep).get(prefix, Bindings())
-    return _Location(client, int(channel.pool.connection_kwargs.get("db", 0)), prefix, bound)
+    declared = bindings.read_bindings(client, queues, prefix, channel.sep).get(prefix, Bindings())
+    return _Location(client, int(channel.pool.connection_kwargs.get("db", 0)), prefix, declared)
 
 
-def _neighbours(connection: Connection, queues: Collection[str]) -> Iterator[_Location]:
+def _find_other_locations(connection: Connection, queues: Collection[str]) -> Iterator[_Location]:
     """Yield the server's other databases and prefixes in which one of these queues is declared."""
-    channel, client = redis_channel(connection), redis_client(connection)
+    channel, client = get_redis_channel(connection), make_redis_client(connection)
     own = int(channel.pool.connection_kwargs.get("db", 0)), channel.global_keyprefix
-    for databases in ([(own[0], client)], bindings.other_databases(client)):
+    for databases in ([(own[0], client)], bindings.open_other_databases(client)):
         for number, reader in databases:
-            for prefix, bound in bindings.by_prefix(reader, queues, own[1], channel.sep).items():
-                if (number, prefix) != own and any(map(bound.has, queues or bound.queues)):
-                    yield _Location(reader, number, prefix, bound)
+            for prefix, declared in bindings.read_bindings(reader, queues, own[1], channel.sep).items():
+                if (number, prefix) != own and any(map(declared.has, queues or declared.queues)):
+                    yield _Location(reader, number, prefix, declared)
 
 
-def _likeliest(own: _Location, others: Iterator[_Location]) -> str:
+def _suggest_location(own: _Location, others: Iterator[_Location]) -> str:
     """Return a hint naming the location that differs from the configured one in the fewest settings."""
-    other = min(others, key=lambda place: (place.database != own.database) + (place.prefix != own.prefix), default=None)
-    return _elsewhere(own, other) if other else ""
+    other = min(
+        others, key=lambda location: (location.database != own.database) + (location.prefix != own.prefix), default=None
+    )
+    return _describe_difference(own, other) if other else ""
 
 
-def _elsewhere(own: _Location, other: _Location) -> str:
+def _describe_difference(own: _Location, other: _Location) -> str:
     """Name the setting that is probably wrong."""
     differences = []
     if other.database != own.database:
@@ -161,32 +183,32 @@ def _elsewhere(own: _Location, other: _Location) -> str:
     return _("las colas de la aplicación parecen estar {where}", where=", ".join(differences))
 
 
-def _messages(connection: Connection, place: _Location, queues: Collection[str]) -> dict[str, Stage]:
+def _read_stages(connection: Connection, location: _Location, queues: Collection[str]) -> dict[str, Stage]:
     """Return the stage of each task id in the broker.
 
     Queues are read in slices, each in one transaction with the unacknowledged messages.
     """
-    channel = redis_channel(connection)
-    separators = {channel.sep, *bindings.SEPARATORS, *place.bound.separators}
+    channel = get_redis_channel(connection)
+    separators = {channel.sep, *bindings.SEPARATORS, *location.bound.separators}
     steps = {*_PRIORITIES, *channel.priority_steps}
     levels = ("", *(f"{separator}{step}" for separator in separators for step in steps))
-    lists = [f"{place.prefix}{queue}{level}" for queue in {*queues, *place.bound.queues} for level in levels]
+    lists = [f"{location.prefix}{queue}{level}" for queue in {*queues, *location.bound.queues} for level in levels]
     stages: dict[str, Stage] = {}
     start = 0
     while lists or not start:
-        pipe = place.client.pipeline()
+        pipe = location.client.pipeline()
         for name in lists:
             pipe.lrange(name, start, start + _SLICE - 1)
-        pipe.hvals(f"{place.prefix}{channel.unacked_key}")
-        *waiting, taken = map(_entries, pipe.execute(raise_on_error=False))
-        stages |= dict.fromkeys(_tasks(taken), Stage.TAKEN)
-        stages |= {task: Stage.QUEUED for messages in waiting for task in _tasks(messages)}
+        pipe.hvals(f"{location.prefix}{channel.unacked_key}")
+        *waiting, unacknowledged = map(_unwrap_reply, pipe.execute(raise_on_error=False))
+        stages |= dict.fromkeys(_parse_task_ids(unacknowledged), Stage.TAKEN)
+        stages |= {task: Stage.QUEUED for messages in waiting for task in _parse_task_ids(messages)}
         lists = [name for name, messages in zip(lists, waiting, strict=True) if len(messages) == _SLICE]
         start += _SLICE
     return stages
 
 
-def _entries(reply: list[bytes] | Exception) -> list[bytes]:
+def _unwrap_reply(reply: list[bytes] | Exception) -> list[bytes]:
     """Return a reply's messages. A guessed name such as `orders:1` may be a key of another type."""
     if not isinstance(reply, Exception):
         return reply
@@ -195,7 +217,7 @@ def _entries(reply: list[bytes] | Exception) -> list[bytes]:
     raise reply
 
 
-def _tasks(messages: Iterable[str | bytes]) -> Iterable[str]:
+def _parse_task_ids(messages: Iterable[str | bytes]) -> Iterable[str]:
     """Yield the task id of each message, skipping messages that are not Celery tasks."""
     for text in messages:
         try:
@@ -207,63 +229,110 @@ def _tasks(messages: Iterable[str | bytes]) -> Iterable[str]:
             continue
 
 
-def _read_rabbitmq(address: BrokerAddress, queues: Collection[str]) -> Held:
+def _read_rabbitmq(address: BrokerAddress, queues: Collection[str]) -> BrokerSnapshot:
     """Count the waiting messages. Reading one would count as a delivery, which could get it dropped.
 
     Countdown messages for quorum queues wait in Celery's delay queues. Their destination is unknown, so they are added
     to the count of every queue.
     """
-    counts, undeclared, idle = dict.fromkeys(queues, 0), set(queues), set[str]()
+    counts, undeclared, idle_queues = dict.fromkeys(queues, 0), set(queues), set[str]()
     lengths: dict[str, int] = {}
-    consumed: dict[str, int] = {}
-    for connection in _servers(address):
+    consumer_counts: dict[str, int] = {}
+    for connection in _connect_to_servers(address):
         delayed, vhost = 0, connection.virtual_host
-        with translated():
+        with translate_errors():
             for level in range(MAX_LEVEL, -1, -1):  # in the order that messages move, so none is missed
-                if (waiting := count(connection, level_name(level))) is None:
+                if (waiting := count_messages(connection, level_name(level))) is None:
                     break  # no delay queues exist
                 delayed += waiting
             for queue in queues:
-                waiting, consumers = _state(connection, queue)
+                waiting, consumers = _read_queue_state(connection, queue)
                 if waiting is not None:
                     undeclared.discard(queue)
-                    lengths[queue], consumed[queue] = waiting, max(consumers, consumed.get(queue, 0))
+                    lengths[queue], consumer_counts[queue] = waiting, max(consumers, consumer_counts.get(queue, 0))
                 if waiting and not consumers:
-                    idle.add(queue)
+                    idle_queues.add(queue)
                 counts[queue] = max(counts[queue], delayed + (waiting or 0))  # cluster nodes report the same count
-    doubts = [Doubt(Source.BROKER, _no_consumer(vhost, idle), only=())] if idle else []  # it only explains the wait
+    doubts = (
+        [Doubt(EvidenceSource.BROKER, _describe_missing_consumer(vhost, idle_queues), only=())] if idle_queues else []
+    )  # it only explains the wait
     if undeclared:
         reason = _(
             "el vhost «{vhost}» del broker no tiene la cola {queues}: revise el servidor y el vhost, o si se borró",
             vhost=clean(vhost),
-            queues=_named(undeclared),
+            queues=_format_queues(undeclared),
         )
-        doubts.append(Doubt(Source.BROKER, reason, None if undeclared == set(queues) else frozenset(undeclared)))
-    details = Details("amqp", time.time(), waiting=lengths, consumers=consumed)
-    return Held(counts=counts, dropped=details.time, doubts=tuple(doubts), details=details)
+        doubts.append(
+            Doubt(EvidenceSource.BROKER, reason, None if undeclared == set(queues) else frozenset(undeclared))
+        )
+    details = BrokerDetails("amqp", time.time(), waiting=lengths, consumers=consumer_counts)
+    return BrokerSnapshot(counts=counts, dropped=details.time, doubts=tuple(doubts), details=details)
 
 
-def _no_consumer(vhost: str, queues: Iterable[str]) -> str:
+def _describe_missing_consumer(vhost: str, queues: Iterable[str]) -> str:
     return _(
         "ningún trabajador consume {queues} en el vhost «{vhost}»: revise el servidor, el vhost y el nombre de la cola",
-        queues=_named(queues),
+        queues=_format_queues(queues),
         vhost=clean(vhost),
     )
 
 
-def _named(queues: Iterable[str]) -> str:
+def _format_queues(queues: Iterable[str]) -> str:
     return ", ".join(f"«{clean(queue)}»" for queue in sorted(queues))
 
 
-def count(connection: Connection, queue: str) -> int | None:
+def count_messages(connection: Connection, queue: str) -> int | None:
     """Return how many messages wait in a RabbitMQ queue, None if there is no such queue."""
-    return _state(connection, queue).messages
+    return _read_queue_state(connection, queue).messages
 
 
-def _state(connection: Connection, queue: str) -> _Queue:
+def _read_queue_state(connection: Connection, queue: str) -> _QueueState:
     try:
         with connection.channel() as channel:  # type: ignore[no-untyped-call]
             declared = channel.queue_declare(queue, passive=True)
     except NotFound:
-        return _Queue(None, 0)
-    return _Queue(int(declared.message_count), int(declared.consumer_count))
+        return _QueueState(None, 0)
+    return _QueueState(int(declared.message_count), int(declared.consumer_count))
+
+
+def read_details(client: Any, channel: Any, queues: Collection[str]) -> BrokerDetails:
+    """Return the server's start and persistence, the queues' lengths, and the times of unacknowledged messages."""
+    details = BrokerDetails("redis", time.time())
+    with suppress(redis.ResponseError, KeyError):
+        info = client.info()
+        # The uptime is the difference of two whole seconds, so the server's fraction of a second is added back.
+        uptime = info["uptime_in_seconds"] + info.get("server_time_usec", 0) % 1_000_000 / 1e6
+        details = replace(details, started=time.time() - uptime, evicted=info.get("evicted_keys"))
+        details = replace(details, append_only=bool(info["aof_enabled"]))
+    with suppress(redis.ResponseError):
+        details = replace(details, waiting={queue: _measure_queue(client, channel, queue) for queue in queues})
+    with suppress(redis.ResponseError):
+        deliveries = list(_read_deliveries(client, channel))
+        taken = {task_id: delivered_at for task_id, delivered_at, _eta in deliveries}
+        details = replace(details, taken=taken, etas={task_id: eta for task_id, _delivered, eta in deliveries if eta})
+    return details
+
+
+def _measure_queue(client: Any, channel: Any, queue: str) -> int:
+    pipe = client.pipeline(transaction=False)
+    for step in {0, *channel.priority_steps}:
+        pipe.llen(f"{channel.global_keyprefix}{queue}{f'{channel.sep}{step}' if step else ''}")
+    return sum(length for length in pipe.execute(raise_on_error=False) if isinstance(length, int))
+
+
+def _read_deliveries(client: Any, channel: Any) -> Iterator[tuple[str, float, float | None]]:
+    """Yield the task id, delivery time and ETA of each unacknowledged message."""
+    prefix = channel.global_keyprefix
+    times = dict(client.zscan_iter(f"{prefix}{channel.unacked_index_key}", count=1_000))
+    for tag, text in client.hscan_iter(f"{prefix}{channel.unacked_key}", count=1_000) if times else ():
+        with suppress(ValueError, LookupError, TypeError, AttributeError):  # not a Celery task
+            message = json.loads(text)[0]
+            headers = message["headers"]
+            yield str(headers.get("id") or message["properties"]["correlation_id"]), times[tag], _parse_eta(headers)
+
+
+def _parse_eta(headers: dict[str, Any]) -> float | None:
+    if not headers.get("eta"):
+        return None
+    eta = datetime.fromisoformat(headers["eta"])
+    return (eta if eta.tzinfo else eta.replace(tzinfo=UTC)).timestamp()

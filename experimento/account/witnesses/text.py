@@ -22,23 +22,23 @@ from comun.i18n.language import _
 from comun.inputs.id_reader import AmbiguousIds, read_ids
 from comun.inputs.text_reader import ENTRY_LIMIT, UnreadableText, decode_line, list_lines, stream_lines
 from comun.text import clean
-from experimento.account.effects import Ask, Effects
+from experimento.account.effects import Effects, WitnessReader
 
 ANY_LIST = r"(\S+)"  # the default of `line`: the file is a list of ids in any form
-_PATIENCE = 60.0  # seconds for the whole output
+_TIMEOUT = 60.0  # seconds for the whole output
 _ERRORS_KEPT = 4_096  # minimum bytes kept from the end of stderr
 
 
-def by_command(command: str, folder: Path | None = None, patience: float = _PATIENCE) -> Ask:
+def make_command_witness(command: str, folder: Path | None = None, patience: float = _TIMEOUT) -> WitnessReader:
     """Return a witness that runs a shell command and reads ids from its output. The command gets no input.
 
     The witness raises StoreUnavailable after `patience` seconds, and ConfigurationError if the command fails.
     """
-    return lambda ids: _listed(_output(command, folder, patience), _("la salida del testigo"), ids)
+    return lambda ids: _count_listed_ids(_run_command(command, folder, patience), _("la salida del testigo"), ids)
 
 
-def _output(command: str, folder: Path | None, patience: float) -> list[str]:
-    end = time.monotonic() + patience
+def _run_command(command: str, folder: Path | None, timeout: float) -> list[str]:
+    end = time.monotonic() + timeout
     process = subprocess.Popen(  # noqa: S602 the user's own command
         command, shell=True, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE, cwd=folder,
         env=users_environment(),
@@ -46,12 +46,12 @@ def _output(command: str, folder: Path | None, patience: float) -> list[str]:
     output = _read_in_thread(process.stdout, lambda stream: list_lines(stream, _("la salida del testigo")))
     errors = _read_in_thread(process.stderr, _last_line)
     try:
-        lines = output.result(patience)
+        lines = output.result(timeout)
         if code := process.wait(max(0.0, end - time.monotonic())):
             why = clean(errors.result(max(0.0, end - time.monotonic()))[0])
             raise ConfigurationError(_("el testigo terminó con {code}: {why}", code=code, why=why or "—"))
     except (TimeoutError, subprocess.TimeoutExpired):
-        raise StoreUnavailable(_("El testigo no contestó en {n} s.", n=round(patience))) from None
+        raise StoreUnavailable(_("El testigo no contestó en {n} s.", n=round(timeout))) from None
     finally:
         _kill(process)
     return lines
@@ -91,7 +91,7 @@ def _kill(process: subprocess.Popen[bytes]) -> None:
         process.wait()
 
 
-def by_file(path: Path, line: str = ANY_LIST) -> Ask:
+def make_file_witness(path: Path, line: str = ANY_LIST) -> WitnessReader:
     """Return a witness that reads a list of ids, or a log in which each match of `line` is one effect.
 
     The pattern's first group is the id. A missing file only yields a doubt, because the first effect may still create
@@ -99,24 +99,24 @@ def by_file(path: Path, line: str = ANY_LIST) -> Ask:
     """
     pattern = re.compile(line)
 
-    def ask(ids: Collection[str]) -> Mapping[str, int]:
+    def read_effects(ids: Collection[str]) -> Mapping[str, int]:
         try:
             with files.open_bytes(path.resolve(), "rb") as stream:
                 if line == ANY_LIST:
-                    effects = _listed(list_lines(stream, path), path, ids, first_word=True)
+                    effects = _count_listed_ids(list_lines(stream, path), path, ids, first_word=True)
                 else:
-                    effects = _matched(stream_lines(stream, path, None, allow_nul=True), path, pattern)
+                    effects = _count_matches(stream_lines(stream, path, None, allow_nul=True), path, pattern)
         except FileNotFoundError:
             return Effects(doubt=_("el archivo {path} no existe", path=path))
         except OSError as exc:
             raise ConfigurationError(files.in_words(exc)) from exc
-        effects.complete_since = _last_rotation(path), _("el archivo {path} se rotó", path=path)
+        effects.complete_since = _find_last_rotation(path), _("el archivo {path} se rotó", path=path)
         return effects
 
-    return ask
+    return read_effects
 
 
-def _listed(lines: Sequence[str], name: object, ids: Collection[str], *, first_word: bool = False) -> Effects:
+def _count_listed_ids(lines: Sequence[str], name: object, ids: Collection[str], *, first_word: bool = False) -> Effects:
     try:
         return Effects(Counter(read_ids(lines, name, lambda: ids, witness=True, first_word=first_word)))
     except AmbiguousIds as exc:
@@ -125,7 +125,7 @@ def _listed(lines: Sequence[str], name: object, ids: Collection[str], *, first_w
         return Effects(doubt=exc.cause)  # a later effect may still identify the column
 
 
-def _matched(lines: Iterable[str], path: Path, pattern: re.Pattern[str]) -> Effects:
+def _count_matches(lines: Iterable[str], path: Path, pattern: re.Pattern[str]) -> Effects:
     effects, group = Effects(), min(pattern.groups, 1)
     for match in filter(None, map(pattern.search, lines)):
         if name := match[group]:
@@ -135,7 +135,7 @@ def _matched(lines: Iterable[str], path: Path, pattern: re.Pattern[str]) -> Effe
     return effects
 
 
-def _last_rotation(path: Path) -> float:
+def _find_last_rotation(path: Path) -> float:
     """Return when the newest rotated copy (`log.1`, `log-20260101.gz`) was written, 0 without any."""
     times = [0.0]
     for copy in path.parent.glob(f"{glob.escape(path.name)}[.-][0-9]*"):

@@ -13,13 +13,13 @@ from comun.errors import StoreUnavailable
 from comun.http.conditions import MISSING, parse_json
 from comun.i18n.language import _
 from comun.inputs.id_spelling import TEXT_FORMS, Form, as_uuid, canonical
-from experimento.account.effects import Ask, Effects
+from experimento.account.effects import Effects, WitnessReader
 
 if TYPE_CHECKING:
     from comun.http.client import Response
 
 TIMEOUT = 60.0  # seconds for one answer
-AT_ONCE = 32  # concurrent requests
+CONCURRENCY = 32  # concurrent requests
 _PROBES = 20  # ids sampled to find out whether a UUID spelling is in use
 _DOT_SEGMENTS = ("", ".", "..")  # servers treat these as path segments even when escaped
 _NOT_YET = (HTTPStatus.NOT_FOUND, HTTPStatus.ACCEPTED, HTTPStatus.NO_CONTENT)  # clear answers without an effect
@@ -28,76 +28,86 @@ _DENIED = (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN)
 _HTML = re.compile(rb"\s*<(?:!doctype html|html|head|body|form)", re.IGNORECASE)
 
 
-def by_url(
+def make_url_witness(
     url: str,
     is_there: Callable[[bytes], bool],
     headers: Mapping[str, str] | None = None,
     get_all: "Callable[[Sequence[str]], list[Response]] | None" = None,
-) -> Ask:
+) -> WitnessReader:
     """Return a witness that fetches `url` for each id. A 200 response whose body passes `is_there` confirms it.
 
     An ambiguous response, such as 401, 503 or a login page, leaves that request unknown. `get_all` replaces the plain
     GET requests with `headers`.
     """
     confirmed = set[str]()  # effects are permanent, so confirmed ids are not fetched again
-    in_use = set[Form]()  # spellings of UUIDs in which the witness has confirmed a request
+    used_forms = set[Form]()  # spellings of UUIDs in which the witness has confirmed a request
 
     def fetch(ids: Collection[str]) -> "dict[str, Response]":
         from comun.http.client import HttpError, fetch_all  # noqa: PLC0415 aiohttp takes a tenth of a second
 
         urls = [url.replace("{id}", quote(request, safe="")) for request in ids]
         try:
-            responses = (get_all or partial(fetch_all, headers=headers or {}, timeout=TIMEOUT, at_once=AT_ONCE))(urls)
+            responses = (get_all or partial(fetch_all, headers=headers or {}, timeout=TIMEOUT, at_once=CONCURRENCY))(
+                urls
+            )
         except TimeoutError:
             raise StoreUnavailable(_("El testigo no contestó en {n} s.", n=round(TIMEOUT))) from None
         except HttpError as exc:
             raise StoreUnavailable(_("El testigo no contesta: {why}.", why=exc)) from None
         return dict(zip(ids, responses, strict=True))
 
-    def says_yes(response: "Response") -> bool:
+    def confirms_effect(response: "Response") -> bool:
         is_readable = response.status == HTTPStatus.OK and not response.unread and not response.diverted
         return is_readable and is_there(response.body)
 
-    def respell(responses: "dict[str, Response]") -> None:
+    def retry_other_spellings(responses: "dict[str, Response]") -> None:
         """Retry the unconfirmed UUIDs in other spellings, and keep the responses for the spellings in use."""
-        missing = [request for request, response in responses.items() if as_uuid(request) and not says_yes(response)]
+        missing = [
+            request for request, response in responses.items() if as_uuid(request) and not confirms_effect(response)
+        ]
         for form in TEXT_FORMS:
             names = {name: request for request in missing if (name := form(canonical(request))) != request}
             answers = {}
-            if names and form not in in_use:
+            if names and form not in used_forms:
                 answers = fetch(list(names)[:: ceil(len(names) / _PROBES)])
                 # A catch-all route may answer 200 for any id, so check a random one too.
-                if any(map(says_yes, answers.values())) and not any(map(says_yes, fetch([form(_new_id())]).values())):
-                    in_use.add(form)
-            if names and form in in_use:
+                if any(map(confirms_effect, answers.values())) and not any(
+                    map(confirms_effect, fetch([form(_make_random_id())]).values())
+                ):
+                    used_forms.add(form)
+            if names and form in used_forms:
                 for name, response in (answers | fetch(names.keys() - answers.keys())).items():
-                    if says_yes(response) or _ambiguity(response) or responses[names[name]].status in _MALFORMED:
+                    if (
+                        confirms_effect(response)
+                        or _explain_ambiguity(response)
+                        or responses[names[name]].status in _MALFORMED
+                    ):
                         responses[names[name]] = response
-                missing = [request for request in missing if not says_yes(responses[request])]
+                missing = [request for request in missing if not confirms_effect(responses[request])]
 
-    def ask(ids: Collection[str]) -> Mapping[str, int]:
-        unaskable = set(ids).intersection(_DOT_SEGMENTS) if "/{id}" in url.partition("?")[0] else set()
-        responses = fetch([request for request in ids if request not in confirmed and request not in unaskable])
-        respell(responses)
-        positive = {request for request, response in responses.items() if says_yes(response)}
-        unanswered = {request: _ambiguity(responses[request]) for request in responses.keys() - positive}
+    def read_effects(ids: Collection[str]) -> Mapping[str, int]:
+        unsendable_ids = set(ids).intersection(_DOT_SEGMENTS) if "/{id}" in url.partition("?")[0] else set()
+        responses = fetch([request for request in ids if request not in confirmed and request not in unsendable_ids])
+        retry_other_spellings(responses)
+        confirmed_now = {request for request, response in responses.items() if confirms_effect(response)}
+        unanswered = {request: _explain_ambiguity(responses[request]) for request in responses.keys() - confirmed_now}
         # A login page or a single-page application answers 200 to every id, even to one that no request has.
-        pages = {request for request in positive if _is_page(responses[request])}
-        if pages and all(map(says_yes, fetch([_new_id()]).values())):
+        pages = {request for request in confirmed_now if _is_page(responses[request])}
+        if pages and all(map(confirms_effect, fetch([_make_random_id()]).values())):
             why = _("responde 200 con una página HTML a cualquier id; ¿es una página de inicio de sesión?")
             unanswered |= dict.fromkeys(pages, why)
-            positive -= pages
-        unanswered |= dict.fromkeys(unaskable, _("ese id no se puede escribir en la ruta de una URL"))
-        confirmed.update(positive)
+            confirmed_now -= pages
+        unanswered |= dict.fromkeys(unsendable_ids, _("ese id no se puede escribir en la ruta de una URL"))
+        confirmed.update(confirmed_now)
         effects = Effects({request: int(request in confirmed) for request in ids}, counts=False)
         effects.unanswered = {request: why for request, why in unanswered.items() if why}
         effects.hint = _("no confirma ninguna de las peticiones; revise «url» y «where»")
         return effects
 
-    return ask
+    return read_effects
 
 
-def _new_id() -> str:
+def _make_random_id() -> str:
     return str(uuid.uuid4())
 
 
@@ -107,7 +117,7 @@ def _is_page(response: "Response") -> bool:
     return "html" in response.headers.get("Content-Type", "") or bool(_HTML.match(response.body))
 
 
-def _ambiguity(response: "Response") -> str:
+def _explain_ambiguity(response: "Response") -> str:
     """Return why a non-confirming response is ambiguous; empty if it clearly denies the effect."""
     if response.diverted or HTTPStatus.MULTIPLE_CHOICES <= response.status < HTTPStatus.BAD_REQUEST:
         return _("redirige a otra página, quizá de inicio de sesión; revise «url», «token» y «headers»")

@@ -27,7 +27,7 @@ def origin():
 def record(exc):
     receivers = Receivers()
     receivers.exception_texts = True
-    return receivers._in_words(exc)
+    return receivers._format_exception(exc)
 
 
 @pytest.mark.parametrize("is_listening", [True, False])

@@ -15,8 +15,7 @@ from celery_accounting.event import Kind
 from celery_accounting.journal import Journal
 from celery_accounting.worker_record import WorkerRecord
 from comun.formats import NewerFormat
-from experimento.account.worker_records import read_workers
-from experimento.findings.worker import current
+from experimento.journal.workers import read_workers, select_current_workers
 
 EMPTY = {"node": "w@test", "defaults": {}, "tasks": {}}
 
@@ -99,7 +98,7 @@ def test_a_worker_that_cannot_be_checked_has_ended_once_its_container_restarts(t
         recorded(tmp_path, "1.2-1-b", started=2)
         recorded(tmp_path, "7.2-1-c", started=3)  # a second worker with the default node name
     first, *others = read_workers([tmp_path])
-    assert (first.was_killed, current([first, *others])) == (True, others)
+    assert (first.was_killed, select_current_workers([first, *others])) == (True, others)
 
 
 def test_only_the_newest_records_are_kept(tmp_path, monkeypatch):

@@ -6,12 +6,12 @@ from pathlib import Path
 import pytest
 
 from benchmarks.account_kills import play
-from experimento.account.accounting import Account, Cause, Ending, Fate
 from experimento.account.brokers import snapshot as broker
-from experimento.account.collect import Asked, settled
-from experimento.account.journals import Journals
-from experimento.account.tasks import Stage
-from experimento.account.witnesses import by_command
+from experimento.account.collect import AccountQuery, wait_for_account
+from experimento.account.outcomes import Account, Ending, Outcome, Reason
+from experimento.account.witnesses.text import make_command_witness
+from experimento.journal.reader import Journals
+from experimento.journal.tasks import Stage
 from experimento.supervision import broker as embedded
 from tests.support.accounted import environment, produce, worker
 from tests.support.broker_process import BrokerProcess
@@ -65,9 +65,9 @@ def redis_process(tmp_path: Path) -> Iterator[BrokerProcess]:
 
 
 def looked(folder: Path, url: str, accepted: list[str] | None = None) -> Account:
-    asked = Asked(url, witness=by_command(f"cat {folder}/shipped.txt"), accepted=accepted)
+    asked = AccountQuery(url, witness=make_command_witness(f"cat {folder}/shipped.txt"), accepted=accepted)
     journals = Journals((folder / "journal",))
-    return settled(journals, asked)
+    return wait_for_account(journals, asked)
 
 
 def test_each_planted_defect_is_found_by_its_id_and_placed(redis_process: BrokerProcess, tmp_path: Path) -> None:
@@ -81,13 +81,13 @@ def test_each_planted_defect_is_found_by_its_id_and_placed(redis_process: Broker
         wait_until(lambda: len(_lines(tmp_path / "shipped.txt")) == len(good) + 2, timeout=60)
         found = looked(tmp_path, url)
     assert found.endings.keys() == {"drained", *good, *DEFECTS}
-    bad = {order: _named(ending, found) for order, ending in found.endings.items() if ending.fate is not Fate.DONE}
+    bad = {order: _named(ending, found) for order, ending in found.endings.items() if ending.fate is not Outcome.DONE}
     assert bad == {
-        "drained": (Fate.LOST, Stage.HANDED_OVER, "defects.take", ""),
-        "forgotten": (Fate.LOST, Cause.NO_EFFECT, "defects.take", "defects.ship"),
-        "misdirected": (Fate.UNDER_WAY, Stage.QUEUED, "defects.ship", ""),
-        "repeated": (Fate.EFFECT_TWICE, Cause.EFFECTS, "defects.take", ""),
-        "swallowed": (Fate.LOST, Cause.NO_EFFECT, "defects.ship", ""),
+        "drained": (Outcome.LOST, Stage.HANDED_OVER, "defects.take", ""),
+        "forgotten": (Outcome.LOST, Reason.NO_EFFECT, "defects.take", "defects.ship"),
+        "misdirected": (Outcome.UNDER_WAY, Stage.QUEUED, "defects.ship", ""),
+        "repeated": (Outcome.EFFECT_TWICE, Reason.EFFECTS, "defects.take", ""),
+        "swallowed": (Outcome.LOST, Reason.NO_EFFECT, "defects.ship", ""),
     }
 
 
@@ -95,7 +95,7 @@ def _lines(path: Path) -> list[str]:
     return path.read_text().splitlines() if path.exists() else []
 
 
-def _named(ending: Ending, account: Account) -> tuple[Fate, Stage | Cause, str, str]:
+def _named(ending: Ending, account: Account) -> tuple[Outcome, Stage | Reason, str, str]:
     return ending.fate, ending.cause, account.tasks[ending.task].name, ending.missing
 
 
@@ -111,9 +111,9 @@ def test_looks_at_a_sound_application_invent_nothing(redis_process: BrokerProces
         for _ in range(20):
             found = looked(tmp_path, url)
             assert found.endings.keys() == set(orders)
-            assert found.of(Fate.DONE, Fate.UNDER_WAY) == found.endings
+            assert found.of(Outcome.DONE, Outcome.UNDER_WAY) == found.endings
         wait_until(lambda: len(_lines(tmp_path / "shipped.txt")) == len(orders), timeout=100)
-        assert len(looked(tmp_path, url).of(Fate.DONE)) == len(orders)
+        assert len(looked(tmp_path, url).of(Outcome.DONE)) == len(orders)
 
 
 @pytest.mark.parametrize("setup", ["redis early prefork", "redis late threads"])
@@ -135,7 +135,7 @@ def test_reading_the_broker_changes_nothing_in_it(
     client.hset("unacked", "tag", '[{"headers": {"id": "taken"}}, "", "celery"]')
     client.lpush("celery", "no message", "[]", "7", '{"headers": null}')
     before = {key: client.dump(key) for key in client.scan_iter()}
-    found = dict(broker.read(redis_process.broker.tcp_url, ["celery"]).ids)
+    found = dict(broker.read_snapshot(redis_process.broker.tcp_url, ["celery"]).ids)
     assert found.pop("taken") is Stage.TAKEN
     assert list(found.values()) == [Stage.QUEUED] * 7
     assert {key: client.dump(key) for key in client.scan_iter()} == before
@@ -149,9 +149,9 @@ def test_what_a_rabbitmq_keeps_until_its_countdown_ends_is_under_way(rabbitmq_ur
         produce("from defects import *\nput(['now'])", variables, tmp_path)
         wait_until(lambda: _lines(tmp_path / "shipped") == ["now"], timeout=60)
         later = produce("from defects import *\ntake.apply_async(['later'], countdown=600).id", variables, tmp_path)
-        found = settled(Journals((tmp_path / "journal",)), Asked(rabbitmq_url))
-    assert found.endings[later].fate is Fate.UNDER_WAY
-    assert found.endings["now"].fate is Fate.DONE
+        found = wait_for_account(Journals((tmp_path / "journal",)), AccountQuery(rabbitmq_url))
+    assert found.endings[later].fate is Outcome.UNDER_WAY
+    assert found.endings["now"].fate is Outcome.DONE
 
 
 def test_what_a_rabbitmq_dropped_because_it_had_expired_is_not_called_lost(rabbitmq_url: str, tmp_path: Path) -> None:
@@ -161,12 +161,15 @@ def test_what_a_rabbitmq_dropped_because_it_had_expired_is_not_called_lost(rabbi
         produce("from defects import *\nput(['now'])", variables, tmp_path)
         wait_until(lambda: _lines(tmp_path / "shipped") == ["now"], timeout=60)
     late = produce("from defects import *\ntake.apply_async(['late'], expires=0.1).id", variables, tmp_path)
-    wait_until(lambda: not any(broker.read(rabbitmq_url, ["celery"]).counts.values()), timeout=10)
-    assert settled(Journals((tmp_path / "journal",)), Asked(rabbitmq_url)).endings[late].cause is Cause.EXPIRED
+    wait_until(lambda: not any(broker.read_snapshot(rabbitmq_url, ["celery"]).counts.values()), timeout=10)
+    assert (
+        wait_for_account(Journals((tmp_path / "journal",)), AccountQuery(rabbitmq_url)).endings[late].cause
+        is Reason.EXPIRED
+    )
 
 
 def test_a_rabbitmq_only_counts(rabbitmq_url: str, tmp_path: Path) -> None:
     variables = environment(tmp_path, CELERY_BROKER_URL=rabbitmq_url)
     produce("import celery\nfor _ in range(3): celery.current_app.send_task('do')\nNone", variables, tmp_path)
     for _ in range(5):  # a message that was looked at five times would be gone from a queue with a delivery limit
-        assert broker.read(rabbitmq_url, ["celery", "none"]).counts == {"celery": 3, "none": 0}
+        assert broker.read_snapshot(rabbitmq_url, ["celery", "none"]).counts == {"celery": 3, "none": 0}

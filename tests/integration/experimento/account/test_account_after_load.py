@@ -10,9 +10,9 @@ import pytest
 from celery_accounting.event import compose
 from comun.errors import ConfigurationError
 from comun.installation import ROOT
-from experimento.account.journals import Journals
-from experimento.account.segments import LOAD_FOLDER
 from experimento.exits import Exit
+from experimento.journal.reader import Journals
+from experimento.journal.segments import LOAD_FOLDER
 from experimento.runs import records
 from experimento.supervision import broker as embedded
 from experimento.system.reading import read

@@ -6,14 +6,14 @@ from contextlib import suppress
 
 import pytest
 
-from experimento.account import render
-from experimento.account.accounting import Cause, Fate
-from experimento.account.collect import Asked, look
-from experimento.account.gaps import Damage
-from experimento.account.journals import Journals
-from experimento.account.tasks import Stage
-from experimento.account.witnesses import by_command
+from experimento.account.collect import AccountQuery, take_account
+from experimento.account.outcomes import Outcome, Reason
+from experimento.account.witnesses.text import make_command_witness
 from experimento.exits import Exit
+from experimento.journal.gaps import Damage
+from experimento.journal.reader import Journals
+from experimento.journal.tasks import Stage
+from experimento.reports import account as render
 from experimento.supervision import broker as embedded
 from tests.support.accounted import environment, events, produce, worker
 from tests.support.broker_process import BrokerProcess
@@ -21,12 +21,12 @@ from tests.support.waiting import free_port, wait_until
 
 pytestmark = pytest.mark.elsewhere
 APP = "tests.support.canvas_app"
-DONE, FAILED = (Fate.DONE, Stage.FINISHED), (Fate.FAILED, Stage.FAILED)
+DONE, FAILED = (Outcome.DONE, Stage.FINISHED), (Outcome.FAILED, Stage.FAILED)
 EARLY_ENDS = {
     "chain": DONE,
     "chain with a failed link": FAILED,
-    "chain with Ignore": (Fate.LOST, Cause.IGNORED),
-    "chain cleared by a task": (Fate.LOST, Cause.SUCCESSOR_UNSENT),
+    "chain with Ignore": (Outcome.LOST, Reason.IGNORED),
+    "chain cleared by a task": (Outcome.LOST, Reason.SUCCESSOR_UNSENT),
     "chain with a revoked link": FAILED,
     "chain with an expired link": FAILED,
     "chain with an unregistered link": FAILED,
@@ -34,31 +34,31 @@ EARLY_ENDS = {
     "chord": DONE,
     "chord with a failed member": FAILED,
     "chord with a rejected member": FAILED,
-    "chord with Ignore": (Fate.LOST, Cause.IGNORED),
+    "chord with Ignore": (Outcome.LOST, Reason.IGNORED),
     "link": DONE,
-    "link after Ignore": (Fate.LOST, Cause.IGNORED),
+    "link after Ignore": (Outcome.LOST, Reason.IGNORED),
     "link_error": FAILED,
     "unused link_error": DONE,
-    "Ignore": (Fate.INCOMPLETE, Cause.IGNORED),
+    "Ignore": (Outcome.INCOMPLETE, Reason.IGNORED),
     "Reject": FAILED,
     "Reject with requeue": DONE,
     "retry": DONE,
     "retry without throw": DONE,
     "retries exhausted": FAILED,
-    "retry never published": (Fate.LOST, Cause.RETRY_UNSENT),
+    "retry never published": (Outcome.LOST, Reason.RETRY_UNSENT),
     "retry that cannot be published": FAILED,
-    "swallowed failed publication": (Fate.LOST, Cause.PUBLICATION_FAILED),
-    "failed publication": (Fate.FAILED, Cause.PUBLICATION_FAILED),
+    "swallowed failed publication": (Outcome.LOST, Reason.PUBLICATION_FAILED),
+    "failed publication": (Outcome.FAILED, Reason.PUBLICATION_FAILED),
     "replace by a task": DONE,
     "replace by a group": DONE,
     "replace by a chain": DONE,
     "replace by a failing chain": FAILED,
-    "replace by a chain with Ignore": (Fate.LOST, Cause.IGNORED),
+    "replace by a chain with Ignore": (Outcome.LOST, Reason.IGNORED),
     "soft time limit": FAILED,
     "hard time limit": FAILED,
     "lost pool child": FAILED,
     "terminated": FAILED,
-    "one id published twice": (Fate.EFFECT_TWICE, Cause.REPUBLISHED),
+    "one id published twice": (Outcome.EFFECT_TWICE, Reason.REPUBLISHED),
     "one id that succeeds and fails": FAILED,
 }
 
@@ -79,7 +79,7 @@ class Site:
         return produce(f"from {APP} import *\n{code}", self.variables, self.folder)
 
     def account(self, **asked):
-        return look(Journals((self.folder / "journal",)), Asked(self.url, **asked))
+        return take_account(Journals((self.folder / "journal",)), AccountQuery(self.url, **asked))
 
     def lines(self, kind, folder="journal"):
         return [event for event in events(self.folder / folder) if event.kind == kind]
@@ -106,7 +106,7 @@ def test_every_early_end_has_its_outcome(site):
         site.produce(f"early_ends({str(site.folder)!r})")
         site.assert_outcomes(EARLY_ENDS)
     account = site.account()
-    assert render.notes(account) == []
+    assert render.list_notes(account) == []
     assert account.tasks[account.endings["retries exhausted"].task].why == "MaxRetriesExceededError"  # no arguments
 
 
@@ -116,11 +116,14 @@ def test_a_chord_whose_header_outlives_its_results_is_not_done(site):
         site.produce("ok.delay().get(timeout=60)")
         quick = site.produce("[chord([ok.si(), ok.si()], body.si()).delay().id for _ in range(3)]")
         slow = site.produce("chord([ok.si(), sleep.si(4)], body.si()).delay().id")
-        expected = {**dict.fromkeys(quick, DONE), slow: (Fate.LOST, Cause.BODY_UNSENT)}
+        expected = {**dict.fromkeys(quick, DONE), slow: (Outcome.LOST, Reason.BODY_UNSENT)}
         site.assert_outcomes(expected, accepted=[*quick, slow])
     account = site.account(accepted=[*quick, slow])
-    assert (render.counted(account), render.exit_of(account)) == ("Peticiones: 4 = 3 hechas + 1 perdida", Exit.BROKEN)
-    assert render.places(account, Fate.LOST)[0][0].endswith("su cuerpo «body» nunca se envió")
+    assert (render.format_totals(account), render.choose_exit_code(account)) == (
+        "Peticiones: 4 = 3 hechas + 1 perdida",
+        Exit.BROKEN,
+    )
+    assert render.group_by_reason(account, Outcome.LOST)[0][0].endswith("su cuerpo «body» nunca se envió")
 
 
 def test_chord_unlock_belongs_to_its_chord_and_hides_no_loss(site):
@@ -130,14 +133,14 @@ def test_chord_unlock_belongs_to_its_chord_and_hides_no_loss(site):
     site.client.lrem("celery", 1, header)
     good, bad = site.produce("[chord([ok.si(), member.si()], body.si()).delay().id for member in (ok, fail)]")
     with site.worker():
-        site.assert_outcomes({lost: (Fate.LOST, Stage.HANDED_OVER), good: DONE, bad: FAILED})
+        site.assert_outcomes({lost: (Outcome.LOST, Stage.HANDED_OVER), good: DONE, bad: FAILED})
 
 
 @pytest.mark.parametrize("pool", ["prefork", "threads"])
 def test_random_canvases_that_succeed_are_done(pool, site):
     with site.worker("-P", pool, "-c", "4"):
         site.assert_outcomes(dict.fromkeys(site.produce("random_canvases(range(60))"), DONE))
-    assert render.exit_of(site.account()) is Exit.MET
+    assert render.choose_exit_code(site.account()) is Exit.MET
 
 
 def test_a_countdown_beyond_the_visibility_timeout_is_duplicated_by_redelivery(site):
@@ -145,10 +148,10 @@ def test_a_countdown_beyond_the_visibility_timeout_is_duplicated_by_redelivery(s
     with site.worker("-P", "threads"):
         site.produce("ok.delay().get(timeout=60)")
         ids = site.produce("outlive_visibility_timeout()")
-        expected = dict.fromkeys(ids, (Fate.EFFECT_TWICE, Cause.REDELIVERED))
+        expected = dict.fromkeys(ids, (Outcome.EFFECT_TWICE, Reason.REDELIVERED))
         site.assert_outcomes(expected, accepted=ids)
-        site.assert_outcomes(expected, accepted=ids, witness=by_command(f"cat {site.folder}/effects"))
-    assert render.exit_of(site.account()) is Exit.BROKEN
+        site.assert_outcomes(expected, accepted=ids, witness=make_command_witness(f"cat {site.folder}/effects"))
+    assert render.choose_exit_code(site.account()) is Exit.BROKEN
 
 
 def test_a_rotated_journal_gives_no_all_clear(site):
@@ -159,7 +162,10 @@ def test_a_rotated_journal_gives_no_all_clear(site):
         wait_until(lambda: not site.client.llen("celery") and not site.client.hlen("unacked"), timeout=120)
     account = site.account()
     assert 0 < len(account.endings) < 600
-    assert (render.exit_of(account), render.headline(account)) == (Exit.INCONCLUSIVE, "Aún no se sabe todo")
+    assert (render.choose_exit_code(account), render.format_headline(account)) == (
+        Exit.INCONCLUSIVE,
+        "Aún no se sabe todo",
+    )
 
 
 def test_a_missing_workers_journal_is_named_and_proves_no_loss(site):
@@ -171,11 +177,11 @@ def test_a_missing_workers_journal_is_named_and_proves_no_loss(site):
     south = len(site.lines("finished", "elsewhere"))
     assert south > 0
     assert Counter(end.fate for end in account.endings.values()) == Counter(
-        {Fate.DONE: 30 - south, Fate.INCOMPLETE: south}
+        {Outcome.DONE: 30 - south, Outcome.INCOMPLETE: south}
     )
-    assert "celery@south" in " ".join(render.notes(account))
-    whole = look(Journals((site.folder / "journal", site.folder / "elsewhere")), Asked(site.url))
-    assert render.exit_of(whole) is Exit.MET
+    assert "celery@south" in " ".join(render.list_notes(account))
+    whole = take_account(Journals((site.folder / "journal", site.folder / "elsewhere")), AccountQuery(site.url))
+    assert render.choose_exit_code(whole) is Exit.MET
 
 
 def test_a_broadcast_that_every_worker_runs_is_no_duplicate(site, rabbitmq_url):
@@ -191,9 +197,12 @@ def test_a_broadcast_that_every_worker_runs_is_no_duplicate(site, rabbitmq_url):
 def test_a_journal_truncated_between_two_lines_is_noticed(site):
     with site.worker("-P", "solo"):
         site.produce("ok.delay().get(timeout=60)")
-    assert render.exit_of(site.account()) is Exit.MET
+    assert render.choose_exit_code(site.account()) is Exit.MET
     (path,) = (site.folder / "journal").glob("*.tsv")
     content = path.read_bytes()
     path.write_bytes(content[: content.rindex(b"\n", 0, content.index(b"\tfinished\t")) + 1])
     account = site.account()
-    assert ([gap.damage for gap in account.gaps], render.exit_of(account)) == ([Damage.TRUNCATED], Exit.INCONCLUSIVE)
+    assert ([gap.damage for gap in account.gaps], render.choose_exit_code(account)) == (
+        [Damage.TRUNCATED],
+        Exit.INCONCLUSIVE,
+    )

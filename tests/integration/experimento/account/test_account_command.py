@@ -10,11 +10,11 @@ from click.testing import CliRunner, Result
 
 from celery_accounting.event import compose
 from comun.errors import StoreUnavailable
-from experimento.account.collect import Asked, settled
-from experimento.account.journals import Journals
-from experimento.account.witnesses import by_command
+from experimento.account.collect import AccountQuery, wait_for_account
+from experimento.account.witnesses.text import make_command_witness
 from experimento.cli.account import command
 from experimento.exits import Exit
+from experimento.journal.reader import Journals
 from tests.support.evidence import declare
 
 pytestmark = pytest.mark.usefixtures("_declared")
@@ -98,7 +98,9 @@ def test_each_mistake_is_a_sentence(words: list[str], sentence: str, journal: Pa
 
 def test_a_witness_that_does_not_answer_is_not_waited_for(journal: Path, broker_url: str) -> None:
     with pytest.raises(StoreUnavailable, match="El testigo no contestó en 1 s"):
-        settled(Journals((journal,)), Asked(broker_url, witness=by_command("sleep 60", patience=0.6)))
+        wait_for_account(
+            Journals((journal,)), AccountQuery(broker_url, witness=make_command_witness("sleep 60", patience=0.6))
+        )
 
 
 def test_a_journal_that_is_not_whole_is_told_and_loses_nothing(journal: Path, broker_url: str) -> None:

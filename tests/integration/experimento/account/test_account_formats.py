@@ -20,7 +20,7 @@ GOOD = {"good": DONE}
 
 @pytest.fixture(autouse=True)
 def no_pause(monkeypatch):
-    monkeypatch.setattr(collect, "_PAUSE", 0.01)
+    monkeypatch.setattr(collect, "_POLL_INTERVAL", 0.01)
 
 
 def rotate(path):

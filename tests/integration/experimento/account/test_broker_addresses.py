@@ -13,10 +13,10 @@ from comun.errors import ConfigurationError, StoreUnavailable
 from experimento.account import collect
 from experimento.account.brokers import snapshot as broker
 from experimento.account.brokers.address import BrokerAddress
-from experimento.account.brokers.connection import direct_url
-from experimento.account.tasks import Stage
+from experimento.account.brokers.connection import resolve_direct_url
 from experimento.cli import init
 from experimento.exits import Exit
+from experimento.journal.tasks import Stage
 from experimento.runs.records import Outcome
 from experimento.system.reading import read
 from experimento.workload.client import ask_once
@@ -36,7 +36,7 @@ LOGIN = f":{quote(PASSWORD, safe='')}@"
 
 @pytest.fixture(autouse=True)
 def _short_pause(monkeypatch):
-    monkeypatch.setattr(collect, "_PAUSE", 0.01)
+    monkeypatch.setattr(collect, "_POLL_INTERVAL", 0.01)
 
 
 @pytest.fixture(scope="module")
@@ -98,9 +98,9 @@ def test_every_redis_form_is_published_to_read_and_resolved_for_faults(url, sett
     system = put_task(tmp_path, app)
     record, _body = ask_once(system)
     assert record.outcome is Outcome.ACCEPTED, record.reason
-    held = broker.read(system.broker, ["celery"])
+    held = broker.read_snapshot(system.broker, ["celery"])
     assert (held.ids, held.doubts) == ({record.id: Stage.QUEUED}, ())
-    assert store.command(direct_url(system.broker), "LLEN", "shop:celery") == 1
+    assert store.command(resolve_direct_url(system.broker), "LLEN", "shop:celery") == 1
 
 
 @pytest.mark.parametrize(
@@ -119,7 +119,7 @@ def test_every_redis_form_is_published_to_read_and_resolved_for_faults(url, sett
 )
 def test_a_bad_address_names_its_cause_and_no_password(url, error, cause, servers):
     with pytest.raises(error, match=cause) as caught:
-        broker.read(url.format(**servers), ["celery"])
+        broker.read_snapshot(url.format(**servers), ["celery"])
     assert not any(secret in str(caught.value) for secret in ("hidden", PASSWORD, LOGIN))
 
 
@@ -161,14 +161,14 @@ def test_publishing_to_a_wrong_place_does_not_make_it_look_right(server, tmp_pat
     declare(server, global_keyprefix="shop:")
     system = put_task(tmp_path, f"broker = '{server}'")
     assert ask_once(system)[0].outcome is Outcome.ACCEPTED
-    assert "«shop:»" in broker.read(system.broker, ["celery"]).doubts[0].reason
+    assert "«shop:»" in broker.read_snapshot(system.broker, ["celery"]).doubts[0].reason
 
 
 @pytest.mark.parametrize("separator", ["|", "__", ":", "-"])
 def test_the_priority_separator_is_learned_from_the_bindings(separator, server):
     send(server, "urgent", priority=5, sep=separator, priority_steps=list(range(10)))
     store.command(server, "SET", "celery:1", "the application's own key")
-    held = broker.read(server, ["celery"])
+    held = broker.read_snapshot(server, ["celery"])
     assert (held.ids, held.doubts) == ({"urgent": Stage.QUEUED}, ())
 
 
@@ -183,7 +183,7 @@ def test_transport_options_name_the_hash_of_unacknowledged_messages(server, tmp_
 def test_every_server_of_a_failover_list_is_read(server, tmp_path):
     send(server, "on the second")
     with redis_server(tmp_path) as port:
-        held = broker.read(f"redis://127.0.0.1:{port};{server}", ["celery"])
+        held = broker.read_snapshot(f"redis://127.0.0.1:{port};{server}", ["celery"])
     assert (held.ids, held.doubts) == ({"on the second": Stage.QUEUED}, ())
 
 
@@ -242,7 +242,7 @@ def test_a_task_is_published_to_a_queue_of_any_type(queue, arguments, rabbit, tm
     if arguments:
         declare_queue(rabbit, queue, **arguments)
     assert [record.outcome for record in put_ten(tmp_path, rabbit, queue)] == [Outcome.ACCEPTED] * 10
-    wait_until(lambda: broker.read(rabbit, [queue]).counts == {queue: 10}, timeout=30)
+    wait_until(lambda: broker.read_snapshot(rabbit, [queue]).counts == {queue: 10}, timeout=30)
 
 
 @pytest.mark.elsewhere
@@ -265,10 +265,10 @@ def test_every_amqp_form_is_read(rabbit, tmp_path):
             BrokerAddress(f"{secure}?ssl_cert_reqs=CERT_NONE"),
             BrokerAddress(secure, tls={"cert_reqs": "CERT_REQUIRED", "ca_certs": str(certificate)}),
         ):
-            held = broker.read(address, ["forms"])
+            held = broker.read_snapshot(address, ["forms"])
             assert (held.counts, held.doubts) == ({"forms": 0}, ())
         with pytest.raises(StoreUnavailable, match="fallo de TLS"):
-            broker.read(secure, ["forms"])
+            broker.read_snapshot(secure, ["forms"])
 
 
 @pytest.mark.elsewhere
@@ -278,9 +278,9 @@ def test_a_wrong_vhost_or_password_is_named_and_loses_nothing(rabbit, tmp_path):
     assert (code, fates) == (Exit.INCONCLUSIVE, {"done": 1, "incomplete": 1})
     assert "el vhost «/» del broker no tiene la cola «celery»" in output
     with pytest.raises(ConfigurationError, match="el vhost no existe"):
-        broker.read(f"{rabbit[:-1]}other", ["celery"])
+        broker.read_snapshot(f"{rabbit[:-1]}other", ["celery"])
     with pytest.raises(ConfigurationError, match="contraseña"):
-        broker.read(rabbit.replace(":guest", ":wrong"), ["celery"])
+        broker.read_snapshot(rabbit.replace(":guest", ":wrong"), ["celery"])
     with pytest.raises(ConfigurationError, match="--prefix solo vale para Redis"):
         run_account(tmp_path, journal, "--broker", rabbit, "--prefix", "shop:")
 
@@ -316,12 +316,12 @@ def test_a_task_for_a_deleted_queue_is_not_accepted_and_a_closed_connection_is_r
     producer.connection.connection.sock.shutdown(socket.SHUT_RDWR)
     publisher.publish(publisher.acquire(), "shop.pay", "fourth", [], {})
     publisher.close()
-    assert broker.read(rabbit, ["deleted"]).counts == {"deleted": 2}
+    assert broker.read_snapshot(rabbit, ["deleted"]).counts == {"deleted": 2}
 
 
 def test_of_several_applications_the_one_with_the_given_prefix_is_named(server):
     declare(f"{server}/1")
     declare(f"{server}/2", global_keyprefix="shop:")
     address = BrokerAddress(f"{server}/5", {"global_keyprefix": "shop:"})
-    (doubt,) = broker.read(address, ["celery"]).doubts
+    (doubt,) = broker.read_snapshot(address, ["celery"]).doubts
     assert doubt.reason.endswith("en la base de datos 2, no en la 5")

@@ -6,11 +6,9 @@ import time
 
 import pytest
 
-from experimento.account.diagnosis import diagnose
-from experimento.account.endings import Fate
-from experimento.findings.catalogue import Diagnosis
-from experimento.findings.remedies import Remedy
-from experimento.findings.render import describe
+from experimento.account.outcomes import Outcome
+from experimento.causes.catalogue import Diagnosis, Remedy
+from experimento.causes.findings import describe_finding, diagnose
 from tests.support.flawed import flawed
 from tests.support.rabbitmq import rabbitmq
 from tests.support.waiting import wait_until
@@ -37,7 +35,7 @@ def only_finding(app, diagnosis, remedy, outcome=None, count=1):
         wait_until(is_diagnosed, 20, step=0.2)
     except AssertionError:
         pytest.fail(f"{seen}\n{app.account().endings}")
-    assert all(describe(seen[0])["text"].values())
+    assert all(describe_finding(seen[0])["text"].values())
     return seen[0]
 
 
@@ -47,7 +45,7 @@ def codes(finding):
 
 def assert_sound(app, ids):
     """Wait until these requests are done, and check that they have no finding."""
-    wait_until(lambda: app.account(ids).count(Fate.DONE, Fate.STARTED_TWICE) == len(ids), 30, step=0.2)
+    wait_until(lambda: app.account(ids).count(Outcome.DONE, Outcome.STARTED_TWICE) == len(ids), 30, step=0.2)
     assert diagnose(app.account(ids)) == []
 
 
@@ -69,8 +67,8 @@ def test_a_sound_application_has_no_finding_at_work_or_after_it(tmp_path):
         )
         wait_until(lambda: sum(event.name == "work" for event in app.events("started")) >= 2, 30)
         # A single snapshot may miss a message that a worker is taking.
-        busy = wait_until(lambda: not (now := app.account()).count(Fate.LOST, Fate.INCOMPLETE) and now, 30)
-        assert busy.count(Fate.UNDER_WAY) >= 12
+        busy = wait_until(lambda: not (now := app.account()).count(Outcome.LOST, Outcome.INCOMPLETE) and now, 30)
+        assert busy.count(Outcome.UNDER_WAY) >= 12
         assert diagnose(busy) == []
         app.open_gate()
         assert_sound(app, ids)
@@ -321,7 +319,7 @@ def test_on_rabbitmq(tmp_path):
             app.wait_for("started")
             worker.send_signal(signal.SIGSTOP)
             app.kill_child()
-            assert app.account().count(Fate.UNDER_WAY) == 1
+            assert app.account().count(Outcome.UNDER_WAY) == 1
 
         with flawed(tmp_path / "transient", server.url, task_default_delivery_mode="transient") as app:
             app.start_worker("-c", "1", "--prefetch-multiplier", "1")

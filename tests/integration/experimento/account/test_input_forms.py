@@ -17,11 +17,14 @@ from celery_accounting.event import compose
 from comun import store
 from comun.errors import ConfigurationError
 from experimento.account import collect
-from experimento.account.journals import Journals
-from experimento.account.witnesses import Together, by_command, by_file, by_redis, by_sql, by_url
-from experimento.account.witnesses.result_backend import Results, in_folder
+from experimento.account.effects import CombinedWitness
+from experimento.account.witnesses.databases import make_redis_witness, make_sql_witness
+from experimento.account.witnesses.result_backend import ResultBackends, make_folder_reader
+from experimento.account.witnesses.text import make_command_witness, make_file_witness
+from experimento.account.witnesses.url import make_url_witness
 from experimento.cli.account import command
 from experimento.exits import Exit
+from experimento.journal.reader import Journals
 from tests.support.stub import Handler, serving
 
 IDS = [str(uuid.UUID(int=random.Random(seed).getrandbits(128), version=4)) for seed in range(3)]
@@ -48,7 +51,7 @@ LISTS = {
 
 @pytest.fixture(autouse=True)
 def _no_pause(monkeypatch):
-    monkeypatch.setattr(collect, "_PAUSE", 0.01)
+    monkeypatch.setattr(collect, "_POLL_INTERVAL", 0.01)
 
 
 def journal(ids, name="do"):
@@ -73,7 +76,7 @@ def account(folder, *words, journaled=IDS, witness=""):
 
 
 def effects(ask, ids):
-    return dict(Together([("witness", 1, ask)])(ids))
+    return dict(CombinedWitness([("witness", 1, ask)])(ids))
 
 
 @pytest.mark.parametrize("form", LISTS)
@@ -104,7 +107,9 @@ def test_two_columns_of_known_ids_are_refused(tmp_path):
         account(tmp_path, "--ids", str(path))
     with pytest.raises(ConfigurationError, match="la salida del testigo: no se sabe cuál de las columnas 1"):
         account(tmp_path, "--witness", f"cat {path}")
-    assert "cuál de las columnas" in by_file(path)([LOST]).doubt  # no loss, and a later effect may show the column
+    assert (
+        "cuál de las columnas" in make_file_witness(path)([LOST]).doubt
+    )  # no loss, and a later effect may show the column
 
 
 @pytest.mark.parametrize("column", ["id", "id COLLATE NOCASE"])
@@ -116,7 +121,7 @@ def test_sql_finds_a_uuid_in_any_spelling_and_counts_each_row_once(tmp_path, spe
         rows = [*map(STORED[spelling], [*many, many[0]]), many[1].upper(), None]
         database.executemany("INSERT INTO shipped VALUES (?)", zip(rows))
     for query in ("SELECT id FROM shipped WHERE id IN :ids", "SELECT id FROM shipped"):
-        found = effects(by_sql(f"sqlite:///{tmp_path}/shop", query), [*many, LOST])
+        found = effects(make_sql_witness(f"sqlite:///{tmp_path}/shop", query), [*many, LOST])
         assert found == {**dict.fromkeys(many, 1), many[0]: 2, many[1]: 2}
 
 
@@ -125,7 +130,7 @@ def test_an_id_is_a_parameter_and_never_sql(tmp_path):
     with closing(sqlite3.connect(tmp_path / "shop")) as database, database:
         database.execute("CREATE TABLE shipped (id)")
         database.executemany("INSERT INTO shipped VALUES (?)", [("other",), (odd[0],)])
-    assert by_sql(f"sqlite:///{tmp_path}/shop", "SELECT id FROM shipped WHERE id IN :ids")(odd) == {odd[0]: 1}
+    assert make_sql_witness(f"sqlite:///{tmp_path}/shop", "SELECT id FROM shipped WHERE id IN :ids")(odd) == {odd[0]: 1}
 
 
 def test_redis_finds_a_uuid_in_any_spelling(broker_url):
@@ -135,13 +140,13 @@ def test_redis_finds_a_uuid_in_any_spelling(broker_url):
         client.mset({f"{name}:".encode() + value: "" for value in stored})
         client.rpush(name, *stored)
         for key in (f"{name}:{{id}}", name):
-            assert effects(by_redis(broker_url, key), [*IDS, LOST]) == dict.fromkeys(IDS, 1), key
+            assert effects(make_redis_witness(broker_url, key), [*IDS, LOST]) == dict.fromkeys(IDS, 1), key
 
 
 def test_a_result_backend_finds_a_uuid_in_any_spelling(tmp_path):
     (tmp_path / f"celery-task-meta-{IDS[0]}").write_text('{"status": "SUCCESS"}')
     asked = [IDS[0].upper(), LOST]
-    assert list(Results([("files", in_folder(tmp_path))])(asked, with_children=True)) == asked[:1]
+    assert list(ResultBackends([("files", make_folder_reader(tmp_path))])(asked, with_children=True)) == asked[:1]
 
 
 def orders(known, otherwise=lambda _name: 404):
@@ -159,13 +164,16 @@ def test_a_url_finds_a_uuid_in_any_spelling(spelling):
     many = [str(uuid.UUID(int=number * 7**40, version=4)) for number in range(1, 45)]
     spell = SPELLINGS[spelling]
     with orders(set(map(spell, many)), lambda name: 404 if len(name) == len(spell(LOST)) else 422) as server:
-        answer = by_url(server.url.replace("/status", "/orders/{id}"), bool)([*many, LOST])
+        answer = make_url_witness(server.url.replace("/status", "/orders/{id}"), bool)([*many, LOST])
     assert (answer, answer.unanswered) == ({**dict.fromkeys(many, 1), LOST: 0}, {})
 
 
 def test_a_catch_all_route_confirms_no_other_spelling():
     with orders({IDS[0]}, lambda name: 404 if len(name) == 36 else 200) as server:
-        assert by_url(server.url.replace("/status", "/orders/{id}"), bool)([IDS[0], LOST]) == {IDS[0]: 1, LOST: 0}
+        assert make_url_witness(server.url.replace("/status", "/orders/{id}"), bool)([IDS[0], LOST]) == {
+            IDS[0]: 1,
+            LOST: 0,
+        }
 
 
 @pytest.mark.parametrize("path", ["/orders/{id}", "/orders?id={id}"])
@@ -173,34 +181,34 @@ def test_an_id_is_encoded_in_a_url(path):
     known = ["base", "a b+c", "año/1", "50%25", "x&y=1"]
     lost = ["base#2", "base?x", "base&x=1", "base/", "x/../base", "bas%65", ".."]
     with orders(known) as server:
-        answer = by_url(server.url.replace("/status", path), bool)(known + lost)
+        answer = make_url_witness(server.url.replace("/status", path), bool)(known + lost)
     assert [name for name, times in answer.items() if times] == known
 
 
 def test_a_command_never_receives_an_id(tmp_path):
-    assert by_command("echo {id}", tmp_path)(["$(touch made)"]) == {"{id}": 1}
+    assert make_command_witness("echo {id}", tmp_path)(["$(touch made)"]) == {"{id}": 1}
     assert list(tmp_path.iterdir()) == []
 
 
 def test_a_command_with_an_endless_line_is_stopped():
     endless = shlex.join([sys.executable, "-c", "while True: print('x' * 65_536, end='')"])
     with pytest.raises(ConfigurationError, match="la salida del testigo: la línea 1 supera el límite de 16 MiB"):
-        by_command(endless)(IDS)
+        make_command_witness(endless)(IDS)
 
 
 def test_a_huge_witness_file_is_refused_by_name(tmp_path):
     with (path := tmp_path / "huge").open("wb") as file:
         file.truncate(3 << 30)  # sparse
     with pytest.raises(ConfigurationError, match="huge: supera el límite de 256 MiB"):
-        by_file(path)(IDS)
+        make_file_witness(path)(IDS)
     with pytest.raises(ConfigurationError, match="huge: la línea 1 supera el límite de 16 MiB"):
-        by_file(path, r"sent (\S+)")(IDS)
+        make_file_witness(path, r"sent (\S+)")(IDS)
 
 
 def test_a_log_may_be_a_link_in_any_encoding_with_null_bytes(tmp_path):
     (tmp_path / "today").write_bytes(bytes(300) + "enviado año-1\r\n".encode("cp1252") + "enviado año-1\n".encode())
     (tmp_path / "log").symlink_to("today")
-    assert by_file(tmp_path / "log", r"enviado (\S+)$")([]) == {"año-1": 2}
+    assert make_file_witness(tmp_path / "log", r"enviado (\S+)$")([]) == {"año-1": 2}
 
 
 @pytest.mark.parametrize("ending", ["\n", "\r\n", "\r"])

@@ -18,16 +18,16 @@ from comun.config.settings import Settings
 from comun.errors import ConfigurationError
 from comun.installation import install_command
 from experimento.account import collect
-from experimento.account.accounting import Account, Ending, Fate
-from experimento.account.evidence import State
-from experimento.account.journals import Journals
-from experimento.account.tasks import Stage
-from experimento.account.witnesses import by_sql
-from experimento.account.witnesses.result_backend import Results, in_folder
+from experimento.account.evidence import TaskState
+from experimento.account.outcomes import Account, Ending, Outcome
+from experimento.account.witnesses.databases import make_sql_witness
+from experimento.account.witnesses.result_backend import ResultBackends, make_folder_reader
 from experimento.cli import check
 from experimento.exits import Exit
+from experimento.journal.reader import Journals
+from experimento.journal.tasks import Stage
 from experimento.runs import records, run_folder
-from experimento.system.application import Evidence
+from experimento.system.application import ApplicationEvidence
 from experimento.system.reading import read
 from experimento.workload.load import Closed
 from experimento.workload.run import Order, Run
@@ -59,7 +59,7 @@ def server(port):
 @pytest.fixture
 def accounted(server, tmp_path, monkeypatch):
     """Account, with one witness, for the requests `a` and `b/1`, which the journal shows as finished."""
-    monkeypatch.setattr(collect, "_PAUSE", 0.01)
+    monkeypatch.setattr(collect, "_POLL_INTERVAL", 0.01)
     write_journal(tmp_path, **{"a": DONE, "b/1": DONE})
 
     def run(witness, *words, cause=""):
@@ -120,7 +120,7 @@ def test_a_missing_database_is_named_and_not_created(accounted, tmp_path):
 def test_a_missing_sql_driver_is_named_with_its_install_command(scheme, module, package, monkeypatch):
     monkeypatch.setitem(sys.modules, module, None)
     with pytest.raises(ConfigurationError) as caught:
-        by_sql(f"{scheme}://ana:hidden@127.0.0.1:1/shop", "SELECT 1")(["a"])
+        make_sql_witness(f"{scheme}://ana:hidden@127.0.0.1:1/shop", "SELECT 1")(["a"])
     assert install_command(package) in str(caught.value)
 
 
@@ -189,7 +189,7 @@ def test_a_url_witness_says_yes_no_or_nothing(way, more, expected, cause, accoun
 
 
 def test_check_names_the_cause_of_a_silent_witness(tmp_path, monkeypatch):
-    monkeypatch.setattr(collect, "_PAUSE", 0.01)
+    monkeypatch.setattr(collect, "_POLL_INTERVAL", 0.01)
     with serving(handler=Orders) as web:
         file = write_experiment(tmp_path, f"[[witness]]\nurl = '{web.url.replace('/status', '/private/{id}')}'")
         output = CliRunner().invoke(check.command, [str(file), "--wait", "0"]).output
@@ -201,7 +201,7 @@ def test_check_names_the_cause_of_a_silent_witness(tmp_path, monkeypatch):
     ("witness", "cause"), [("file = 'missing'", "missing no existe"), ("command = 'exit 5'", "terminó con 5")]
 )
 def test_a_load_with_an_unreadable_witness_is_inconclusive(witness, cause, tmp_path, monkeypatch):
-    monkeypatch.setattr(collect, "_PAUSE", 0.01)
+    monkeypatch.setattr(collect, "_POLL_INTERVAL", 0.01)
     done = load(tmp_path, f"[[witness]]\n{witness}")
     reconciliation = records.DECODER.decode((done.folder / run_folder.RECONCILIATION).read_text())
     assert (done.exit, reconciliation["cut"], reconciliation["lost"]["count"]) == (Exit.INCONCLUSIVE, 3, 0)
@@ -209,7 +209,7 @@ def test_a_load_with_an_unreadable_witness_is_inconclusive(witness, cause, tmp_p
 
 
 def test_tasks_put_under_a_forgotten_prefix_are_unknown_and_no_outage(server, tmp_path, monkeypatch):
-    monkeypatch.setattr(collect, "_PAUSE", 0.01)
+    monkeypatch.setattr(collect, "_POLL_INTERVAL", 0.01)
     declare(f"{server}/1", global_keyprefix="shop:")
     write_journal(tmp_path, earlier=DONE)
     text = f"[put]\ntask = 'shop.pay'\n[app]\nbroker = '{server}/1'\n[require]\ndeadline = '1ms'"
@@ -219,9 +219,11 @@ def test_tasks_put_under_a_forgotten_prefix_are_unknown_and_no_outage(server, tm
 
 
 def test_a_run_says_why_requests_are_unknown(server, tmp_path, monkeypatch):
-    monkeypatch.setattr(collect, "_PAUSE", 0.01)
+    monkeypatch.setattr(collect, "_POLL_INTERVAL", 0.01)
     write_journal(tmp_path, good=DONE, waits=DONE[:1])
-    evidence = Evidence(read(write_experiment(tmp_path, f"[app]\nbroker = '{server}/1'"), {}.get), Settings())
+    evidence = ApplicationEvidence(
+        read(write_experiment(tmp_path, f"[app]\nbroker = '{server}/1'"), {}.get), Settings()
+    )
     evidence.gather(tmp_path, ["good", "waits"], longest=0, console=Console(quiet=True))
     cause, requests = records.DECODER.decode((tmp_path / run_folder.RECONCILIATION).read_text())["notes"]
     assert "en la base de datos 0, no en la 1" in cause
@@ -231,13 +233,13 @@ def test_a_run_says_why_requests_are_unknown(server, tmp_path, monkeypatch):
 @pytest.mark.parametrize("doubtful_tasks", [[None, "ship"], ["charge", "ship"]], ids=["once", "at two tasks"])
 def test_a_request_that_is_caught_between_two_processes_is_polled_again(doubtful_tasks, monkeypatch):
     endings = [
-        Ending(Fate.LOST, Stage.HANDED_OVER, task) if task else Ending(Fate.UNDER_WAY, Stage.RUNNING, "charge")
+        Ending(Outcome.LOST, Stage.HANDED_OVER, task) if task else Ending(Outcome.UNDER_WAY, Stage.RUNNING, "charge")
         for task in doubtful_tasks
     ]
-    snapshots = iter(Account({"a": ending}, {}, 0) for ending in [*endings, Ending(Fate.DONE, task="ship")])
-    monkeypatch.setattr(collect, "_PAUSE", 0.01)
-    monkeypatch.setattr(collect, "look", lambda *_arguments: next(snapshots))
-    assert collect.settled(Journals(()), collect.Asked(wait=300)).endings["a"].fate is Fate.DONE
+    snapshots = iter(Account({"a": ending}, {}, 0) for ending in [*endings, Ending(Outcome.DONE, task="ship")])
+    monkeypatch.setattr(collect, "_POLL_INTERVAL", 0.01)
+    monkeypatch.setattr(collect, "take_account", lambda *_arguments: next(snapshots))
+    assert collect.wait_for_account(Journals(()), collect.AccountQuery(wait=300)).endings["a"].fate is Outcome.DONE
 
 
 @pytest.mark.parametrize("seen_before", [DONE[:3], ()], ids=["running", "not journaled yet"])
@@ -247,14 +249,14 @@ def test_a_request_that_ends_while_a_slow_witness_answers_has_its_times(seen_bef
             journal.write_bytes(whole)
             self.answer(200, {})
 
-    monkeypatch.setattr(collect, "_PAUSE", 0.01)
+    monkeypatch.setattr(collect, "_POLL_INTERVAL", 0.01)
     monkeypatch.setattr(collect, "is_running", lambda _process: True)
     journal = write_journal(tmp_path, old=DONE, a=DONE) / "host.1.tsv"
     whole = journal.read_bytes()
     journal.write_bytes(b"".join(whole.splitlines(keepends=True)[: len(DONE) + len(seen_before)]))
     with serving(handler=Slow) as web:
         text = f"[app]\nbroker = '{server}'\n[[witness]]\nurl = '{web.url}/{{id}}'"
-        evidence = Evidence(read(write_experiment(tmp_path, text), {}.get), Settings())
+        evidence = ApplicationEvidence(read(write_experiment(tmp_path, text), {}.get), Settings())
         assert evidence.account(["a"], 30).tasks["a"].ended > 0
 
 
@@ -287,7 +289,7 @@ def test_journals_that_know_none_of_the_ids_prove_no_loss(accounted, tmp_path):
 
 def test_an_id_whose_name_is_written_later_is_waited_for(tmp_path):
     query = "known_as = { sql = 'SELECT * FROM names', database = 'sqlite:///names' }"
-    evidence = Evidence(read(write_experiment(tmp_path, f"[request]\n{query}"), {}.get), Settings())
+    evidence = ApplicationEvidence(read(write_experiment(tmp_path, f"[request]\n{query}"), {}.get), Settings())
     with closing(sqlite3.connect(tmp_path / "names", isolation_level=None)) as database:
         database.execute("CREATE TABLE names AS SELECT 1 AS own, NULL AS theirs")
         assert evidence.known_as(["1"]) == {"1": "1"}
@@ -315,7 +317,7 @@ def backend(url, **options):
     ],
 )
 def test_a_result_backend_gives_each_tasks_state(url, options, server, tmp_path, monkeypatch):
-    monkeypatch.setattr(collect, "_PAUSE", 0.01)
+    monkeypatch.setattr(collect, "_POLL_INTERVAL", 0.01)
     url = url.format(server=server, folder=tmp_path)
     results = backend(url, **options)
     results.mark_as_done("good", 1)
@@ -348,7 +350,7 @@ def test_a_pickled_result_is_not_loaded(accounted, server):
 
 
 @pytest.mark.parametrize(
-    ("last", "state"), [("SUCCESS", State.SUCCEEDED), ("FAILURE", State.FAILED), (None, State.UNFINISHED)]
+    ("last", "state"), [("SUCCESS", TaskState.SUCCEEDED), ("FAILURE", TaskState.FAILED), (None, TaskState.UNFINISHED)]
 )
 def test_without_journals_a_result_counts_with_the_tasks_that_it_sent(last, state, tmp_path):
     app = Celery(set_as_current=False)
@@ -356,7 +358,7 @@ def test_without_journals_a_result_counts_with_the_tasks_that_it_sent(last, stat
     stored = {"first": ("SUCCESS", [app.AsyncResult("next").as_tuple()]), "next": ("SUCCESS", [group])}
     for name, (status, children) in (stored | ({"last": (last, [])} if last else {})).items():
         (tmp_path / f"celery-task-meta-{name}").write_text(json.dumps({"status": status, "children": children}))
-    assert Results([("files", in_folder(tmp_path))])(["first"], with_children=True) == {"first": state}
+    assert ResultBackends([("files", make_folder_reader(tmp_path))])(["first"], with_children=True) == {"first": state}
 
 
 RAISING = """

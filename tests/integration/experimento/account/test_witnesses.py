@@ -17,13 +17,16 @@ from comun import store
 from comun.config.settings import Settings
 from comun.errors import ConfigurationError, StoreUnavailable
 from experimento.account import collect
-from experimento.account.accounting import Fate
-from experimento.account.collect import Asked, settled
-from experimento.account.journals import Journals
-from experimento.account.witnesses import Ask, Together, by_command, by_file, by_redis, by_sql, by_url
+from experimento.account.collect import AccountQuery, wait_for_account
+from experimento.account.effects import CombinedWitness, WitnessReader
+from experimento.account.outcomes import Outcome
+from experimento.account.witnesses.databases import make_redis_witness, make_sql_witness
+from experimento.account.witnesses.text import make_command_witness, make_file_witness
+from experimento.account.witnesses.url import make_url_witness
+from experimento.journal.reader import Journals
 from experimento.runs import records
-from experimento.runs.records import Outcome, Record
-from experimento.system.application import Evidence
+from experimento.runs.records import Record
+from experimento.system.application import ApplicationEvidence
 from experimento.system.reading import System, read
 from experimento.workload.client import ask_once
 from experimento.workload.load import Closed, Generator
@@ -36,12 +39,15 @@ IDS = ("1", "2", "3")
 
 def test_a_file_has_a_line_for_each_effect(tmp_path: Path) -> None:
     mails = tmp_path / "mails.txt"
-    ask = by_file(mails, r"^Subject: Order (\S+)")
+    ask = make_file_witness(mails, r"^Subject: Order (\S+)")
     assert ask(IDS) == {}  # nobody has written it yet
     mails.write_text("From a\nSubject: Order 1\n\nSubject: Order 2\nNo Subject: Order 3\nSubject: Order 1\n")
     assert ask(IDS) == {"1": 2, "2": 1}
     mails.write_bytes(b"order=1 sent\r\norder=2 sent, as order=2 was paid\r\norder=3 kept\r\n")
-    assert by_file(mails, r"order=(\d+).* (?:sent|paid)$")(IDS) == {"1": 1, "2": 1}  # on Windows; a line is one effect
+    assert make_file_witness(mails, r"order=(\d+).* (?:sent|paid)$")(IDS) == {
+        "1": 1,
+        "2": 1,
+    }  # on Windows; a line is one effect
 
 
 def test_a_database_is_asked_for_the_requests_of_a_load_or_for_all(tmp_path: Path) -> None:
@@ -50,8 +56,11 @@ def test_a_database_is_asked_for_the_requests_of_a_load_or_for_all(tmp_path: Pat
         database.execute("CREATE TABLE shipped (id)")
         database.executemany("INSERT INTO shipped VALUES (?)", [("old",), ("1",), *((each,) for each in many)])
     address = f"sqlite:///{path}"
-    assert by_sql(address, "SELECT id FROM shipped WHERE id IN :ids")(many) == {**dict.fromkeys(many, 1), "1": 2}
-    assert by_sql(address, "SELECT id FROM shipped")(IDS)["old"] == 1
+    assert make_sql_witness(address, "SELECT id FROM shipped WHERE id IN :ids")(many) == {
+        **dict.fromkeys(many, 1),
+        "1": 2,
+    }
+    assert make_sql_witness(address, "SELECT id FROM shipped")(IDS)["old"] == 1
 
 
 @pytest.mark.parametrize("options", ["", "?timeout=5"])
@@ -61,7 +70,7 @@ def test_a_database_lies_beside_the_file_whatever_its_folder_is_called(options: 
     with closing(sqlite3.connect(folder / "shop.sqlite3")) as database, database:
         database.execute("CREATE TABLE shipped AS SELECT 1 AS id")
     witness = f"[[witness]]\nsql = 'SELECT id FROM shipped'\ndatabase = 'sqlite:///shop.sqlite3{options}'"  # noqa: S608 - of a file
-    evidence = Evidence(described(folder, f"[put]\ncommand = 'echo {{id}}'\n{witness}"), Settings())
+    evidence = ApplicationEvidence(described(folder, f"[put]\ncommand = 'echo {{id}}'\n{witness}"), Settings())
     assert list(evidence.silent("1")) == [("sql", "")]
     assert [path.name for path in tmp_path.iterdir()] == [folder.name]
 
@@ -69,7 +78,7 @@ def test_a_database_lies_beside_the_file_whatever_its_folder_is_called(options: 
 @pytest.mark.parametrize("address", ["postgresql://ana:hidden@127.0.0.1:1/shop", "sqlite:////none/hidden", "hidden"])
 def test_a_database_that_does_not_answer_is_said_without_its_address(address: str) -> None:
     with pytest.raises(ConfigurationError, match="la base de datos del testigo no contesta") as caught:
-        by_sql(address, "SELECT 1")(IDS)
+        make_sql_witness(address, "SELECT 1")(IDS)
     assert "hidden" not in str(caught.value)
 
 
@@ -81,13 +90,13 @@ def test_a_redis_has_a_key_for_each_effect_or_all_ids_in_one(broker_url: str) ->
     client.zadd("sorted", {"2": 1_790_000_000})
     client.xadd("stream", {"id": "3"})
     found: Mapping[str, Mapping[str, int]] = {
-        key: {each: times for each, times in by_redis(broker_url, key)(IDS).items() if times}
+        key: {each: times for each, times in make_redis_witness(broker_url, key)(IDS).items() if times}
         for key in ("done:{id}", "list", "set", "sorted", "stream", "none")
     }
     assert found.pop("done:{id}") == {"1": 1}
     assert found == {"list": {"1": 2, "2": 1}, "set": {"1": 1}, "sorted": {"2": 1}, "stream": {"3": 1}, "none": {}}
     with pytest.raises(ConfigurationError, match="«done:1» del testigo no es una lista"):  # else all would be lost
-        by_redis(broker_url, "done:1")(IDS)
+        make_redis_witness(broker_url, "done:1")(IDS)
 
 
 class Orders(Handler):
@@ -101,38 +110,42 @@ class Orders(Handler):
 def test_an_address_is_asked_for_each_request() -> None:
     with serving(handler=Orders) as server:
         url = server.url.replace("/status", "/orders/{id}")
-        assert by_url(url, lambda body: json.loads(body)["state"] == "shipped")(IDS) == {"1": 1, "2": 0, "3": 0}
+        assert make_url_witness(url, lambda body: json.loads(body)["state"] == "shipped")(IDS) == {
+            "1": 1,
+            "2": 0,
+            "3": 0,
+        }
     with pytest.raises(StoreUnavailable, match="El testigo no contesta"):
-        by_url(url, bool)(IDS)
+        make_url_witness(url, bool)(IDS)
 
 
 def test_a_request_had_its_effect_if_every_witness_knows_it(tmp_path: Path) -> None:
-    def saying(**known: int) -> Ask:
+    def saying(**known: int) -> WitnessReader:
         return lambda _ids: {name.removeprefix("n"): times for name, times in known.items()}
 
     rows, mails = saying(n1=1, n2=1, n3=2, n4=1, n5=1), saying(n1=2, n3=2, n4=3, n5=1)
-    together = Together([("rows", 1, rows), ("mails", 2, mails)])
+    together = CombinedWitness([("rows", 1, rows), ("mails", 2, mails)])
     assert together([*IDS, "6"]) == {"1": 1, "3": 2, "4": 2}  # two rows; and three mails, where there should be two
     assert together.lacking == {"2": "mails", "5": "mails", "6": "rows"}  # the fifth has one mail of two
-    assert Together([("command", 1, by_command("cat ids", tmp_path.parent))]).lacking == {}
+    assert CombinedWitness([("command", 1, make_command_witness("cat ids", tmp_path.parent))]).lacking == {}
 
 
 def test_witnesses_may_name_a_request_by_any_of_its_tasks() -> None:
     witnesses = [("rows", 1, lambda _ids: {"1": 1}), ("mails", 1, lambda _ids: {"task of 1": 1})]
-    together = Together(witnesses, request_of=lambda each: each.removeprefix("task of "))
+    together = CombinedWitness(witnesses, request_of=lambda each: each.removeprefix("task of "))
     assert together(["1"]) == {"1": 1}
     assert together.lacking == {}
 
 
 def test_an_effect_that_comes_late_is_waited_for(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(collect, "_PAUSE", 0.01)
+    monkeypatch.setattr(collect, "_POLL_INTERVAL", 0.01)
     looks = iter(range(10))
-    asked = Asked(witness=lambda ids: dict.fromkeys(ids, int(next(looks) > 5)), accepted=["1"], wait=30)
-    assert settled(Journals(()), asked).endings["1"].fate is Fate.DONE
+    asked = AccountQuery(witness=lambda ids: dict.fromkeys(ids, int(next(looks) > 5)), accepted=["1"], wait=30)
+    assert wait_for_account(Journals(()), asked).endings["1"].fate is Outcome.DONE
 
 
 def test_a_witness_that_comes_back_is_waited_for(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(collect, "_PAUSE", 0.01)
+    monkeypatch.setattr(collect, "_POLL_INTERVAL", 0.01)
     looks, away = iter(range(10)), (1, 2)
 
     def ask(ids: Collection[str]) -> Mapping[str, int]:
@@ -140,15 +153,18 @@ def test_a_witness_that_comes_back_is_waited_for(monkeypatch: pytest.MonkeyPatch
             raise StoreUnavailable("away")
         return dict.fromkeys(ids, int(number > 3))
 
-    assert settled(Journals(()), Asked(witness=ask, accepted=["1"], wait=30)).endings["1"].fate is Fate.DONE
+    assert (
+        wait_for_account(Journals(()), AccountQuery(witness=ask, accepted=["1"], wait=30)).endings["1"].fate
+        is Outcome.DONE
+    )
     looks, away = iter(range(10)), (0,)
     with pytest.raises(StoreUnavailable, match="away"):
-        settled(Journals(()), Asked(witness=ask, accepted=["1"], wait=30))
+        wait_for_account(Journals(()), AccountQuery(witness=ask, accepted=["1"], wait=30))
 
 
 def test_a_run_says_which_witness_does_not_know_a_request(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The application answers with the id of the last task."""
-    monkeypatch.setattr(collect, "_PAUSE", 0.01)
+    monkeypatch.setattr(collect, "_POLL_INTERVAL", 0.01)
     (tmp_path / "journal").mkdir()
     lines = [
         compose("7.a", number, number, kind, task, "first", "", "first", "do", "")
@@ -160,7 +176,9 @@ def test_a_run_says_which_witness_does_not_know_a_request(tmp_path: Path, monkey
     (tmp_path / "mails").write_text("other\n")
     witnesses = "".join(f"[[witness]]\nname = '{name}'\nfile = '{name}'\n" for name in ("rows", "mails"))
     text = f"[put]\ncommand = 'echo {{id}}'\n[app]\nbroker = ''\njournals = 'journal'\n{witnesses}"
-    Evidence(described(tmp_path, text), Settings()).gather(tmp_path, ["last"], longest=0, console=Console(quiet=True))
+    ApplicationEvidence(described(tmp_path, text), Settings()).gather(
+        tmp_path, ["last"], longest=0, console=Console(quiet=True)
+    )
     lost = records.DECODER.decode((tmp_path / "reconciliation.json").read_text())["lost"]
     assert [(sample["id"], sample["witness"]) for sample in lost["samples"]] == [("last", "mails")]
 
@@ -179,7 +197,7 @@ def test_a_load_that_is_broken_off_leaves_none_of_its_programs(tmp_path: Path) -
 
 def test_without_any_journal_no_request_is_called_lost(tmp_path: Path) -> None:
     """Whoever forgot to start the application with them, or named another folder, would hear of lost data."""
-    evidence = Evidence(described(tmp_path, "[put]\ncommand = 'echo {id}'\n[app]\nbroker = ''"), Settings())
+    evidence = ApplicationEvidence(described(tmp_path, "[put]\ncommand = 'echo {id}'\n[app]\nbroker = ''"), Settings())
     with pytest.raises(ConfigurationError, match="no hay ningún diario"):
         evidence.gather(tmp_path, ["1"], longest=0, console=Console(quiet=True))
 
@@ -199,24 +217,24 @@ def load(system: System) -> list[Record]:
 def test_a_program_makes_each_request_with_an_id_of_ours(tmp_path: Path) -> None:
     system = described(tmp_path, '[put]\ncommand = "echo {id} >> made"')
     made = load(system)
-    assert {record.outcome for record in made} == {Outcome.ACCEPTED}
+    assert {record.outcome for record in made} == {records.Outcome.ACCEPTED}
     assert sorted(str(record.id) for record in made) == sorted((tmp_path / "made").read_text().split())
     record, _said = ask_once(described(tmp_path, '[put]\ncommand = "echo {id}; exit 3"'))
-    assert (record.outcome, record.code) == (Outcome.REFUSED, 3)
+    assert (record.outcome, record.code) == (records.Outcome.REFUSED, 3)
     record, _said = ask_once(described(tmp_path, '[put]\ncommand = "sleep 60 # {id}"'), timeout=0.2)
-    assert record.outcome is Outcome.UNKNOWN
+    assert record.outcome is records.Outcome.UNKNOWN
 
 
 def test_a_task_is_a_message_whose_id_and_request_are_the_same(tmp_path: Path, broker_url: str) -> None:
     put = f'[app]\nbroker = "{broker_url}"\n[put]\ntask = "shop.place"\nargs = ["{{id}}"]\nqueue = "orders"'
     made = load(described(tmp_path, put))
-    assert {(record.outcome, record.code) for record in made} == {(Outcome.ACCEPTED, None)}
+    assert {(record.outcome, record.code) for record in made} == {(records.Outcome.ACCEPTED, None)}
     sent = [json.loads(each)["headers"] for each in store.connect(broker_url).lrange("orders", 0, -1)]  # type: ignore[union-attr]
     ids = {record.id for record in made}
     assert {each["id"] for each in sent} == {each["accounting_request"] for each in sent} == ids
     assert len(ids) == 12
     nobody = described(tmp_path, put.replace(broker_url, f"redis://127.0.0.1:{free_port()}/0"))
-    assert ask_once(nobody)[0].outcome is Outcome.FAILED
+    assert ask_once(nobody)[0].outcome is records.Outcome.FAILED
 
 
 class Silent(Handler):

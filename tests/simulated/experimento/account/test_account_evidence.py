@@ -4,11 +4,12 @@ import random
 
 import pytest
 
-from experimento.account import render
-from experimento.account.accounting import Fate, Held, account
-from experimento.account.evidence import Doubt, Source
-from experimento.account.journals import Journals
+from experimento.account.accounting import build_account
+from experimento.account.evidence import Doubt, EvidenceSource
+from experimento.account.outcomes import BrokerSnapshot, Outcome
 from experimento.exits import Exit
+from experimento.journal.reader import Journals
+from experimento.reports import account
 from tests.support.planted_canvases import PLANTS, World
 
 SEEDS = range(120)
@@ -32,7 +33,7 @@ def run(seed, folder):
 def sources(world):
     """Choose the witnesses, and whether the accepted ids are known."""
     return {
-        "held": Held(dict(world.held)),
+        "held": BrokerSnapshot(dict(world.held)),
         "effects": world.chance.choice([None, dict(world.effects)]),
         "states": world.chance.choice([None, None, dict(world.states)]),
         "accepted": world.chance.choice([None, list(world.planted)]),
@@ -43,7 +44,7 @@ def sources(world):
 def account_for(folder, given):
     journals = Journals((folder,))
     journals.read()
-    return account(journals.tasks, gaps=journals.gaps(), lives=lambda _task: False, **given)
+    return build_account(journals.tasks, gaps=journals.gaps(), lives=lambda _task: False, **given)
 
 
 def any_segment(chance, folder):
@@ -87,12 +88,12 @@ def remove_host(chance, folder, _given):
 
 
 def read_wrong_broker(_chance, _folder, given):
-    given["held"] = Held(doubts=[Doubt(Source.BROKER, "no bindings")])
+    given["held"] = BrokerSnapshot(doubts=[Doubt(EvidenceSource.BROKER, "no bindings")])
 
 
 def lose_witness(_chance, _folder, given):
     given["effects"] = {}
-    given["doubts"].append(Doubt(Source.WITNESS, "no such file"))
+    given["doubts"].append(Doubt(EvidenceSource.WITNESS, "no such file"))
 
 
 def expire_results(chance, _folder, given):
@@ -112,7 +113,7 @@ def test_with_whole_evidence_every_planted_outcome_is_found(tmp_path):
         result = account_for(tmp_path / str(seed), sources(world))
         fates = {request: (plant, result.endings[request].fate) for request, plant in world.planted.items()}
         assert fates == {request: (plant, PLANTS[plant]) for request, plant in world.planted.items()}, seed
-        assert (len(result.endings), render.notes(result)) == (len(fates), []), seed
+        assert (len(result.endings), account.list_notes(result)) == (len(fates), []), seed
         seen.update(world.planted.values())
     assert seen == set(PLANTS)
 
@@ -129,17 +130,17 @@ def test_with_damaged_evidence_the_account_is_right_or_unknown(damage, tmp_path)
         result = account_for(folder, given)
         for request, ending in result.endings.items():
             if request not in world.planted:  # a corrupt id
-                assert "X" in request and render.exit_of(result) is not Exit.MET, seed
+                assert "X" in request and account.choose_exit_code(result) is not Exit.MET, seed
                 continue
             plant = world.planted[request]
-            allowed = {Fate.INCOMPLETE, PLANTS[plant]}
+            allowed = {Outcome.INCOMPLETE, PLANTS[plant]}
             if plant in ("killed and redelivered", "redelivered"):
-                allowed.add(Fate.DONE)  # it did finish; if a whole run is missing, the exit code has to say so
+                allowed.add(Outcome.DONE)  # it did finish; if a whole run is missing, the exit code has to say so
             if ending.fate not in allowed:
                 wrong.append((seed, plant, ending.fate.value, ending.cause.value))
         is_clean = all(
-            PLANTS[plant] in (Fate.DONE, Fate.STARTED_TWICE, Fate.FAILED) for plant in world.planted.values()
+            PLANTS[plant] in (Outcome.DONE, Outcome.STARTED_TWICE, Outcome.FAILED) for plant in world.planted.values()
         )
-        if render.exit_of(result) is (Exit.BROKEN if is_clean else Exit.MET):
-            wrong.append((seed, render.headline(result)))
+        if account.choose_exit_code(result) is (Exit.BROKEN if is_clean else Exit.MET):
+            wrong.append((seed, account.format_headline(result)))
     assert wrong == []

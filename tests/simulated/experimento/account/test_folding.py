@@ -14,19 +14,20 @@ import pytest
 
 from benchmarks.account_journals import Application
 from comun.errors import SuiteError
-from experimento.account import collect, json_report, render, segments
-from experimento.account.collect import Asked, look
-from experimento.account.diagram import mermaid
-from experimento.account.directory import resolve
-from experimento.account.endings import Fate, Held
-from experimento.account.evidence import State
-from experimento.account.folding import index, storage
-from experimento.account.gaps import Damage
-from experimento.account.hops import path_of
-from experimento.account.journals import Journals
-from experimento.account.structure import Part, ended
-from experimento.account.tasks import Stage
-from experimento.account.witnesses.result_backend import Result, Results
+from experimento.account import collect
+from experimento.account.collect import AccountQuery, take_account
+from experimento.account.directory import resolve_requests
+from experimento.account.evidence import TaskState
+from experimento.account.graph import build_task_graph, render_mermaid
+from experimento.account.outcomes import BrokerSnapshot, Outcome
+from experimento.account.structure import DeclaredTask, collect_end_times
+from experimento.account.witnesses.result_backend import ResultBackends, StoredResult
+from experimento.journal import segments
+from experimento.journal.folding import index, storage
+from experimento.journal.gaps import Damage
+from experimento.journal.reader import Journals
+from experimento.journal.tasks import Stage
+from experimento.reports import account as render
 from tests.simulated.experimento.account import test_account_evidence as evidence
 from tests.support.planted_canvases import World
 
@@ -190,7 +191,7 @@ def disturb_witnesses(chance, _folder, given):
         if given["effects"] is not None:
             given["effects"][name] = chance.choice([0, 0, 2])
         if given["states"]:
-            given["states"][chance.choice(list(given["states"]))] = chance.choice(list(State))
+            given["states"][chance.choice(list(given["states"]))] = chance.choice(list(TaskState))
     given["held"] = replace(given["held"], ids={**given["held"].ids, name: chance.choice([Stage.QUEUED, Stage.TAKEN])})
 
 
@@ -215,29 +216,31 @@ def question(chance, given):
     accepted = given["accepted"]
     if accepted and chance.random() < 0.5:  # some requests, one that is in no journal, and the ids of other tasks
         accepted = [*chance.sample(accepted, 25), str(uuid.UUID(int=1)), *chance.sample(given["tasks"], 5)]
-    backend = ("backend", lambda ids: {name: Result(states[name]) for name in ids if name in states})
-    return Asked(
+    backend = ("backend", lambda ids: {name: StoredResult(states[name]) for name in ids if name in states})
+    return AccountQuery(
         "redis://broker",
         witness=None if effects is None else lambda _ids: effects,
         accepted=accepted,
-        results=None if states is None else Results([backend]),
-        parts=chance.choice([(), (), [Part(name, chance.randint(1, 2), chance.random() < 0.8) for name in NAMES]]),
+        results=None if states is None else ResultBackends([backend]),
+        parts=chance.choice(
+            [(), (), [DeclaredTask(name, chance.randint(1, 2), chance.random() < 0.8) for name in NAMES]]
+        ),
         longest=chance.choice([600, 1e10]),
     )
 
 
 def summary(account, reader):
     """Return everything that the terminal and the reports show."""
-    path = path_of(account)
+    path = build_task_graph(account)
     # A sample knows that a publisher's journal is missing, but not the exact period, which nothing uses.
     gaps = [gap.name if gap.damage is Damage.PUBLISHER else gap for gap in account.gaps]
     return {
-        "fates": {fate: account.count(fate) for fate in Fate},
-        "not done": list(account.of(*set(Fate) - {Fate.DONE}).items()),
-        "troubles": render.troubles(account),
-        "json": "".join(json_report.pieces(account, path)),
-        "markdown": render.as_markdown(account, path),
-        "graph": (path, mermaid(path)),
+        "fates": {fate: account.count(fate) for fate in Outcome},
+        "not done": list(account.of(*set(Outcome) - {Outcome.DONE}).items()),
+        "troubles": render.group_problems(account),
+        "json": "".join(render.stream_json(account, path)),
+        "markdown": render.render_markdown(account, path),
+        "graph": (path, render_mermaid(path)),
         "gaps": sorted(map(repr, gaps)),
         "sizes": (len(account.endings), len(account.tasks), len(reader.tasks), reader.events, reader.unreadable),
         "rest": (account.is_partial, account.strangers, account.doubts, account.respelled),
@@ -246,8 +249,8 @@ def summary(account, reader):
 
 def run_details(account, reader, accepted):
     """Return what a load and a fault read about their own requests."""
-    requests, tasks = resolve(reader, accepted, since := 1_700_000_300_000_000)
-    times = ended(account, NAMES)
+    requests, tasks = resolve_requests(reader, accepted, since := 1_700_000_300_000_000)
+    times = collect_end_times(account, NAMES)
     return [
         [(request, account.endings[request], times.get(request)) for request in map(account.request, accepted)],
         requests,
@@ -256,8 +259,8 @@ def run_details(account, reader, accepted):
 
 
 def details(account, reader):
-    document = render.as_document(account, path_of(account))
-    assert "".join(json_report.pieces(account, path_of(account))) == json.dumps(document, indent=1)
+    document = render.build_document(account, build_task_graph(account))
+    assert "".join(render.stream_json(account, build_task_graph(account))) == json.dumps(document, indent=1)
     return [document, list(document["endings"]), *account.tasks.items(), set(reader.ids())]
 
 
@@ -265,10 +268,10 @@ def details(account, reader):
 def broker(monkeypatch):
     """Make small journals span several blocks and batches, and return the contents of a stub broker."""
     contents = {}
-    monkeypatch.setattr(segments, "_BLOCK", 8_000)
+    monkeypatch.setattr(segments, "_BLOCK_SIZE", 8_000)
     monkeypatch.setattr(storage, "BATCH", 400)
-    monkeypatch.setattr(collect.broker, "read", lambda _address, _queues: contents["held"])
-    monkeypatch.setattr(collect.broker, "misplaced", lambda *_arguments: None)
+    monkeypatch.setattr(collect, "read_snapshot", lambda _address, _queues: contents["held"])
+    monkeypatch.setattr(collect, "find_misplaced_tasks", lambda *_arguments: None)
     return contents
 
 
@@ -285,20 +288,22 @@ def test_a_folded_account_equals_the_plain_one(change, broker, tmp_path, monkeyp
         given = evidence.sources(world) | {"requests": list(world.planted), "tasks": list(world.states)}
         for each in (change, *chance.sample(CHANGES[2:], chance.choice([0, 0, 1, 2]))):
             each(chance, folder, given)
-        broker["held"] = chance.choice([given["held"], given["held"], Held(counts={"celery": chance.randrange(6)})])
+        broker["held"] = chance.choice(
+            [given["held"], given["held"], BrokerSnapshot(counts={"celery": chance.randrange(6)})]
+        )
         asked, ignore = question(chance, given), chance.choice([(), (), (), ["notify"], ["resize"]])
         readers = [Journals((folder,), ignore, folded_from=size) for size in (inf, 0)]
         if chance.random() < 0.5:  # poll while the journals grow
             contents = {path: path.read_bytes() for path in readers[0].files()}
             for path, content in contents.items():
                 path.write_bytes(content[: chance.randrange(len(content) + 1) if content.isascii() else None])
-            early = [summary(look(reader, asked), reader) for reader in readers]
+            early = [summary(take_account(reader, asked), reader) for reader in readers]
             assert early[1] == early[0], seed
             for path, content in contents.items():
                 path.write_bytes(content)
         with monkeypatch.context() as patch:
-            patch.setattr(index.Index, "everything", refuse_to_unfold)
-            plain, folded = (look(reader, asked) for reader in readers)
+            patch.setattr(index.RequestIndex, "everything", refuse_to_unfold)
+            plain, folded = (take_account(reader, asked) for reader in readers)
             assert summary(folded, readers[1]) == summary(plain, readers[0]), seed
             if asked.accepted:
                 expected = run_details(plain, readers[0], asked.accepted)
@@ -316,9 +321,9 @@ def synthetic(folder, **shares):
 def test_only_failed_requests_and_a_few_others_are_in_memory(tmp_path):
     application, reader = synthetic(tmp_path, failing=0.05, retrying=0.05)
     effects = dict.fromkeys((tmp_path / "effects.txt").read_text().split(), 1)
-    account = look(reader, Asked(witness=lambda _ids: effects))
+    account = take_account(reader, AccountQuery(witness=lambda _ids: effects))
     assert (len(account.tasks), len(account.endings)) == (application.tasks, application.requests)
-    assert (account.count(Fate.DONE), account.count(Fate.FAILED)) == (len(effects), application.failed)
+    assert (account.count(Outcome.DONE), account.count(Outcome.FAILED)) == (len(effects), application.failed)
     assert len(account.sample) < application.tasks / 3
 
 

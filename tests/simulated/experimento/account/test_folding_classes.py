@@ -6,10 +6,10 @@ from math import inf
 import pytest
 
 from celery_accounting.event import compose
-from experimento.account.collect import Asked, look
-from experimento.account.endings import Cause, Fate
-from experimento.account.hops import path_of
-from experimento.account.journals import Journals
+from experimento.account.collect import AccountQuery, take_account
+from experimento.account.graph import build_task_graph
+from experimento.account.outcomes import Outcome, Reason
+from experimento.journal.reader import Journals
 
 MINUTE = 60_000_000
 
@@ -33,11 +33,13 @@ class Script:
         """Return the folded account, after comparing it with the plain one."""
         for host, lines in self.lines.items():
             (self.folder / f"{host}.1.tsv").write_bytes(b"".join(lines))
-        plain, folded = (look(Journals((self.folder,), folded_from=size), Asked(longest=1e10)) for size in (inf, 0))
-        for fate in Fate:
+        plain, folded = (
+            take_account(Journals((self.folder,), folded_from=size), AccountQuery(longest=1e10)) for size in (inf, 0)
+        )
+        for fate in Outcome:
             assert folded.count(fate) == plain.count(fate), fate
-        assert folded.of(Fate.LOST, Fate.INCOMPLETE) == plain.of(Fate.LOST, Fate.INCOMPLETE)
-        assert path_of(folded) == path_of(plain)
+        assert folded.of(Outcome.LOST, Outcome.INCOMPLETE) == plain.of(Outcome.LOST, Outcome.INCOMPLETE)
+        assert build_task_graph(folded) == build_task_graph(plain)
         return folded
 
 
@@ -54,21 +56,23 @@ def test_a_gap_minutes_earlier_affects_only_the_requests_of_other_hosts(script):
     for number in range(20):
         script.run(f"task-{number}", host="south" if number % 2 else "north")
     account = script.account()
-    assert (account.count(Fate.DONE), account.count(Fate.INCOMPLETE)) == (10, 12)
+    assert (account.count(Outcome.DONE), account.count(Outcome.INCOMPLETE)) == (10, 12)
 
 
 def test_missing_messages_between_finished_ones_still_suggest_another_consumer(script, monkeypatch):
-    monkeypatch.setattr("experimento.account.collect._broker_doubt", lambda *_arguments: None)
+    monkeypatch.setattr("experimento.account.collect._find_broker_doubt", lambda *_arguments: None)
     for number in range(40):
         script.run(f"task-{number}", arrives=number % 5 != 2)
-    assert Counter(ending.cause for ending in script.account().of(Fate.INCOMPLETE).values()) == {Cause.NO_JOURNAL: 8}
+    assert Counter(ending.cause for ending in script.account().of(Outcome.INCOMPLETE).values()) == {
+        Reason.NO_JOURNAL: 8
+    }
 
 
 def test_a_task_id_in_two_requests_is_noticed(script):
     for number in range(20):
         script.run("shared" if number in (7, 9) else f"task-{number}", f"order-{number}")
         script.now += MINUTE
-    assert script.account().count(Fate.EFFECT_TWICE) == 1
+    assert script.account().count(Outcome.EFFECT_TWICE) == 1
 
 
 def test_requests_with_the_same_tasks_and_other_parents_keep_their_edges(script):
@@ -78,5 +82,5 @@ def test_requests_with_the_same_tasks_and_other_parents_keep_their_edges(script)
         script.run(f"b-{number}", request, request, "b")
         script.run(f"c-{number}", request, request if number % 4 else f"b-{number}", "c")
     account = script.account()
-    assert path_of(account).edges == {("a", "b"): 20, ("a", "c"): 15, ("b", "c"): 5}
+    assert build_task_graph(account).edges == {("a", "b"): 20, ("a", "c"): 15, ("b", "c"): 5}
     assert len(account.sample) < 20

@@ -7,9 +7,9 @@ import pytest
 
 from comun.ids import new_id
 from comun.messages import Hop, Status
-from experimento.reconciliation.evidence import Cut
-from experimento.reconciliation.findings import KEPT, Kind, Witness
-from experimento.reconciliation.id_columns import Ids
+from experimento.reconciliation.evidence import TrimmedTotals
+from experimento.reconciliation.findings import MAX_SAMPLES, DiscrepancyKind, DiscrepancySource
+from experimento.reconciliation.id_columns import IdColumns
 from experimento.reconciliation.reconcile import reconcile
 from tests.support.reports import SEEDS, counted, judged, named, past
 from tests.support.witnesses import START, Event, World, event_line
@@ -58,10 +58,10 @@ def test_the_lines_of_files_that_are_gone_are_archived_and_not_lost(seed: int) -
 def test_of_what_left_the_ledger_only_what_is_newer_than_all_that_was_cut_is_lost() -> None:
     world = past(1)
     older, last, newer = (new_id(START + n, n) for n in range(3))
-    evidence = replace(world.evidence(), cut=Cut(up_to=last, unavailable=1, available=2, unanswered=4))
+    evidence = replace(world.evidence(), cut=TrimmedTotals(up_to=last, unavailable=1, available=2, unanswered=4))
     whole = reconcile(evidence)
     assert (whole.clean, whole.cut, whole.checks) == (True, 7, len(world.ids) + 7)
-    asked = reconcile(evidence, Ids.from_texts([older, last, newer]))
+    asked = reconcile(evidence, IdColumns.from_texts([older, last, newer]))
     assert (asked.cut, asked.lost_checks, asked.checks) == (2, 1, 3)
     assert [finding.ids for finding in asked.findings] == [(newer,)]
 
@@ -75,7 +75,7 @@ def test_each_line_dropped_from_the_log_is_lost_at_its_hop(seed: int) -> None:
     dropped = [world.logs.pop(world.rng.randrange(len(world.logs))) for _ in range(world.rng.randint(1, 5))]
     report = judged(world)
     counted(report, lost=len(dropped))
-    assert all(named(report, Kind.LOST, Witness.LOGS, event.hop, event.owner) for event in dropped)
+    assert all(named(report, DiscrepancyKind.LOST, DiscrepancySource.LOGS, event.hop, event.owner) for event in dropped)
 
 
 @pytest.mark.parametrize("seed", SEEDS)
@@ -86,7 +86,9 @@ def test_each_line_repeated_in_the_log_is_duplicated(seed: int) -> None:
         world.logs.insert(world.rng.randrange(len(world.logs) + 1), event)
     report = judged(world)
     counted(report, duplicated=len(repeated))
-    assert all(named(report, Kind.DUPLICATED, Witness.LOGS, event.hop, event.owner) for event in repeated)
+    assert all(
+        named(report, DiscrepancyKind.DUPLICATED, DiscrepancySource.LOGS, event.hop, event.owner) for event in repeated
+    )
 
 
 def test_a_line_of_another_component_that_reads_like_one_of_ours_is_told_by_its_task() -> None:
@@ -134,7 +136,9 @@ def test_each_line_that_keeps_its_time_but_says_something_else_is_altered(
         world.logs[world.logs.index(event)] = event._replace(text=change(event.text))
     report = judged(world)
     counted(report, **{"altered": len(changed)} if changed else {})
-    assert all(named(report, Kind.ALTERED, Witness.LOGS, event.hop, event.owner) for event in changed)
+    assert all(
+        named(report, DiscrepancyKind.ALTERED, DiscrepancySource.LOGS, event.hop, event.owner) for event in changed
+    )
 
 
 @pytest.mark.parametrize("seed", SEEDS)
@@ -154,7 +158,7 @@ def test_each_line_with_another_time_is_lost_and_unexpected(seed: int, time: str
         world.logs[world.logs.index(event)] = event._replace(text=text)
     report = judged(world)
     counted(report, lost=len(changed), unexpected=len(changed))
-    assert all(named(report, Kind.LOST, Witness.LOGS, event.hop, event.owner) for event in changed)
+    assert all(named(report, DiscrepancyKind.LOST, DiscrepancySource.LOGS, event.hop, event.owner) for event in changed)
 
 
 @pytest.mark.parametrize("seed", SEEDS)
@@ -183,7 +187,9 @@ def test_each_answer_dropped_is_lost_among_the_equal_ones_beside_it(seed: int) -
     dropped = [world.answers.pop(world.rng.randrange(len(world.answers))) for _ in range(world.rng.randint(1, 5))]
     report = judged(world)
     counted(report, lost=len(dropped))
-    assert all(named(report, Kind.LOST, Witness.ANSWERS, Hop.RECEIVED, owner) for owner, _ in dropped)
+    assert all(
+        named(report, DiscrepancyKind.LOST, DiscrepancySource.ANSWERS, Hop.RECEIVED, owner) for owner, _ in dropped
+    )
     candidates = {owner for finding in report.findings for owner in finding.ids}
     texts = {text for _, text in dropped}
     assert {Status(world.rows[owner].status or 0).text for owner in candidates} == texts
@@ -196,7 +202,10 @@ def test_each_answer_repeated_is_duplicated(seed: int) -> None:
     world.answers = [answer for one in world.answers for answer in [one] * (1 + (one in repeated))]
     report = judged(world)
     counted(report, duplicated=len(repeated))
-    assert all(named(report, Kind.DUPLICATED, Witness.ANSWERS, Hop.RECEIVED, owner) for owner, _ in repeated)
+    assert all(
+        named(report, DiscrepancyKind.DUPLICATED, DiscrepancySource.ANSWERS, Hop.RECEIVED, owner)
+        for owner, _ in repeated
+    )
 
 
 @pytest.mark.parametrize("seed", SEEDS)
@@ -217,7 +226,7 @@ def test_each_answer_of_a_file_that_was_rewritten_is_named_with_its_line() -> No
     world.answers = [(owner, other_answer(text)) for owner, text in world.answers]
     report = judged(world)
     counted(report, altered=len(world.answers))
-    assert [finding.ids for finding in report.findings] == [(owner,) for owner, _ in world.answers[:KEPT]]
+    assert [finding.ids for finding in report.findings] == [(owner,) for owner, _ in world.answers[:MAX_SAMPLES]]
     assert all(f"línea {number}: " in finding.detail for number, finding in enumerate(report.findings, 1))
 
 

@@ -8,83 +8,96 @@ import pytest
 from celery_accounting.canvas import successors
 from celery_accounting.event import Role, Successor
 from celery_accounting.receivers import Receivers
-from experimento.account import render
-from experimento.account.accounting import Cause, Fate, Held, account
-from experimento.account.evidence import Doubt, Source, State
-from experimento.account.tasks import Stage
+from experimento.account.accounting import build_account
+from experimento.account.evidence import Doubt, EvidenceSource, TaskState
+from experimento.account.outcomes import BrokerSnapshot, Outcome, Reason
 from experimento.exits import Exit
+from experimento.journal.tasks import Stage
+from experimento.reports import account
 from tests.unit.experimento.account.test_account import ALIVE, WHOLE, made, on
 
 RUN, FAILS, KILLED = "received started finished", "published received started failed", "published received started"
-WRONG_BROKER = Held(doubts=[Doubt(Source.BROKER, "no bindings")])
-NO_WITNESS = {"effects": {}, "doubts": [Doubt(Source.WITNESS, "401")]}
+WRONG_BROKER = BrokerSnapshot(doubts=[Doubt(EvidenceSource.BROKER, "no bindings")])
+NO_WITNESS = {"effects": {}, "doubts": [Doubt(EvidenceSource.WITNESS, "401")]}
 
 
 def account_of(*events, held=None, **sources):
-    return account(made(*events), held or Held(), (), lives=lambda task: ALIVE in task.process, **sources)
+    return build_account(
+        made(*events), held or BrokerSnapshot(), (), lives=lambda task: ALIVE in task.process, **sources
+    )
 
 
 @pytest.mark.parametrize(
     ("text", "sources", "fate", "cause", "code"),
     [
         # Contradictions.
-        (f"a: {FAILS}", {"effects": {"a": 1}}, Fate.FAILED, Cause.CONTRADICTED, 3),
-        (f"a: {FAILS}", {"states": {"a": State.SUCCEEDED}}, Fate.FAILED, Cause.CONTRADICTED, 3),
-        ("a: published received revoked", {"effects": {"a": 1}}, Fate.FAILED, Cause.CONTRADICTED, 3),
-        (f"a: {WHOLE}", {"states": {"a": State.FAILED}}, Fate.FAILED, Cause.CONTRADICTED, 3),
-        (f"a: {WHOLE}, b: published", {"effects": {"a": 1}}, Fate.INCOMPLETE, Cause.UNSEEN_RUN, 2),
+        (f"a: {FAILS}", {"effects": {"a": 1}}, Outcome.FAILED, Reason.CONTRADICTED, 3),
+        (f"a: {FAILS}", {"states": {"a": TaskState.SUCCEEDED}}, Outcome.FAILED, Reason.CONTRADICTED, 3),
+        ("a: published received revoked", {"effects": {"a": 1}}, Outcome.FAILED, Reason.CONTRADICTED, 3),
+        (f"a: {WHOLE}", {"states": {"a": TaskState.FAILED}}, Outcome.FAILED, Reason.CONTRADICTED, 3),
+        (f"a: {WHOLE}, b: published", {"effects": {"a": 1}}, Outcome.INCOMPLETE, Reason.UNSEEN_RUN, 2),
         # An effect does not end a workflow that goes on.
         (
             f"a: {WHOLE}, b: published",
-            {"effects": {"a": 1}, "held": Held({"b": Stage.QUEUED})},
-            Fate.UNDER_WAY,
+            {"effects": {"a": 1}, "held": BrokerSnapshot({"b": Stage.QUEUED})},
+            Outcome.UNDER_WAY,
             Stage.QUEUED,
             2,
         ),
         # The result backend agrees, or supplies an end; a missing result may have expired.
-        (f"a: {FAILS}", {"states": {"a": State.FAILED}}, Fate.FAILED, Stage.FAILED, 0),
-        (f"a: {KILLED}", {"states": {"a": State.FAILED}}, Fate.FAILED, Cause.BACKEND_FAILED, 0),
-        (f"a: {KILLED}", {"states": {"a": State.SUCCEEDED}}, Fate.DONE, Stage.FINISHED, 0),
-        (f"a: {KILLED}", {"states": {"a": State.UNFINISHED}}, Fate.LOST, Stage.BROKEN_OFF, 3),
-        (f"a: {WHOLE}", {"states": {}}, Fate.DONE, Stage.FINISHED, 0),
+        (f"a: {FAILS}", {"states": {"a": TaskState.FAILED}}, Outcome.FAILED, Stage.FAILED, 0),
+        (f"a: {KILLED}", {"states": {"a": TaskState.FAILED}}, Outcome.FAILED, Reason.BACKEND_FAILED, 0),
+        (f"a: {KILLED}", {"states": {"a": TaskState.SUCCEEDED}}, Outcome.DONE, Stage.FINISHED, 0),
+        (f"a: {KILLED}", {"states": {"a": TaskState.UNFINISHED}}, Outcome.LOST, Stage.BROKEN_OFF, 3),
+        (f"a: {WHOLE}", {"states": {}}, Outcome.DONE, Stage.FINISHED, 0),
         # A source in doubt proves no loss, and takes nothing from what the others prove.
-        (f"a: {WHOLE}, b: published", {"held": WRONG_BROKER}, Fate.INCOMPLETE, Cause.BROKER_DOUBTED, 2),
-        (f"a: {WHOLE}", {"held": WRONG_BROKER, "effects": {}}, Fate.LOST, Cause.NO_EFFECT, 3),
-        (f"a: {WHOLE}", NO_WITNESS, Fate.INCOMPLETE, Cause.WITNESS_DOUBTED, 2),
-        (f"a: {FAILS}", NO_WITNESS, Fate.FAILED, Stage.FAILED, 0),
+        (f"a: {WHOLE}, b: published", {"held": WRONG_BROKER}, Outcome.INCOMPLETE, Reason.BROKER_DOUBTED, 2),
+        (f"a: {WHOLE}", {"held": WRONG_BROKER, "effects": {}}, Outcome.LOST, Reason.NO_EFFECT, 3),
+        (f"a: {WHOLE}", NO_WITNESS, Outcome.INCOMPLETE, Reason.WITNESS_DOUBTED, 2),
+        (f"a: {FAILS}", NO_WITNESS, Outcome.FAILED, Stage.FAILED, 0),
         # One message that runs twice: only a witness that counts can show that the task is idempotent.
-        (f"a: {WHOLE} {RUN}", {}, Fate.EFFECT_TWICE, Cause.REDELIVERED, 3),
-        (f"a: {WHOLE} {RUN}", {"effects": {"a": 2}}, Fate.EFFECT_TWICE, Cause.REDELIVERED, 3),
-        (f"a: {WHOLE} {RUN}", {"effects": {"a": 1}, "counts_effects": False}, Fate.EFFECT_TWICE, Cause.REDELIVERED, 3),
-        (f"a: {WHOLE} {RUN}", {"effects": {"a": 1}}, Fate.STARTED_TWICE, Cause.REDELIVERED, 0),
-        (f"a: {WHOLE} {RUN}, b: {WHOLE} {WHOLE}", {}, Fate.EFFECT_TWICE, Cause.REDELIVERED, 3),
-        (f"a: {WHOLE} received", {"held": Held({"a": Stage.TAKEN})}, Fate.UNDER_WAY, Stage.TAKEN, 2),
+        (f"a: {WHOLE} {RUN}", {}, Outcome.EFFECT_TWICE, Reason.REDELIVERED, 3),
+        (f"a: {WHOLE} {RUN}", {"effects": {"a": 2}}, Outcome.EFFECT_TWICE, Reason.REDELIVERED, 3),
+        (
+            f"a: {WHOLE} {RUN}",
+            {"effects": {"a": 1}, "counts_effects": False},
+            Outcome.EFFECT_TWICE,
+            Reason.REDELIVERED,
+            3,
+        ),
+        (f"a: {WHOLE} {RUN}", {"effects": {"a": 1}}, Outcome.STARTED_TWICE, Reason.REDELIVERED, 0),
+        (f"a: {WHOLE} {RUN}, b: {WHOLE} {WHOLE}", {}, Outcome.EFFECT_TWICE, Reason.REDELIVERED, 3),
+        (f"a: {WHOLE} received", {"held": BrokerSnapshot({"a": Stage.TAKEN})}, Outcome.UNDER_WAY, Stage.TAKEN, 2),
         # Two publications of one id need two ends.
-        (f"a: {WHOLE} {WHOLE}", {}, Fate.EFFECT_TWICE, Cause.REPUBLISHED, 3),
-        (f"a: {WHOLE} {FAILS}", {}, Fate.FAILED, Stage.FAILED, 0),
-        (f"a: {WHOLE} published", {}, Fate.LOST, Stage.HANDED_OVER, 3),
-        (f"a: {WHOLE} {KILLED}", {}, Fate.LOST, Stage.BROKEN_OFF, 3),
-        (f"a: {WHOLE} published", {"held": Held({"a": Stage.QUEUED})}, Fate.UNDER_WAY, Stage.QUEUED, 2),
+        (f"a: {WHOLE} {WHOLE}", {}, Outcome.EFFECT_TWICE, Reason.REPUBLISHED, 3),
+        (f"a: {WHOLE} {FAILS}", {}, Outcome.FAILED, Stage.FAILED, 0),
+        (f"a: {WHOLE} published", {}, Outcome.LOST, Stage.HANDED_OVER, 3),
+        (f"a: {WHOLE} {KILLED}", {}, Outcome.LOST, Stage.BROKEN_OFF, 3),
+        (f"a: {WHOLE} published", {"held": BrokerSnapshot({"a": Stage.QUEUED})}, Outcome.UNDER_WAY, Stage.QUEUED, 2),
         # A retry is no duplicate, even if its worker was killed right after publishing it.
-        (f"a: {KILLED} published retried {RUN}", {}, Fate.DONE, Stage.FINISHED, 0),
-        (f"a: {KILLED} published {RUN}", {"effects": {"a": 1}}, Fate.DONE, Stage.FINISHED, 0),
+        (f"a: {KILLED} published retried {RUN}", {}, Outcome.DONE, Stage.FINISHED, 0),
+        (f"a: {KILLED} published {RUN}", {"effects": {"a": 1}}, Outcome.DONE, Stage.FINISHED, 0),
     ],
 )
 def test_the_sources_decide_together(text, sources, fate, cause, code):
     result = account_of(*on(text), **sources)
-    assert (result.endings["a"].fate, result.endings["a"].cause, render.exit_of(result)) == (fate, cause, code)
+    assert (result.endings["a"].fate, result.endings["a"].cause, account.choose_exit_code(result)) == (
+        fate,
+        cause,
+        code,
+    )
 
 
 @pytest.mark.parametrize(
     ("sources", "fate"),
     [
-        ({"states": {"x": State.SUCCEEDED}}, Fate.DONE),
-        ({"states": {"x": State.REVOKED}}, Fate.FAILED),
-        ({"states": {"x": State.UNFINISHED}}, Fate.UNDER_WAY),
-        ({"held": Held(counts={"queue": 1})}, Fate.UNDER_WAY),
-        ({"held": Held({"first task of x": Stage.QUEUED})}, Fate.INCOMPLETE),
-        ({"held": WRONG_BROKER}, Fate.INCOMPLETE),
-        ({}, Fate.LOST),
+        ({"states": {"x": TaskState.SUCCEEDED}}, Outcome.DONE),
+        ({"states": {"x": TaskState.REVOKED}}, Outcome.FAILED),
+        ({"states": {"x": TaskState.UNFINISHED}}, Outcome.UNDER_WAY),
+        ({"held": BrokerSnapshot(counts={"queue": 1})}, Outcome.UNDER_WAY),
+        ({"held": BrokerSnapshot({"first task of x": Stage.QUEUED})}, Outcome.INCOMPLETE),
+        ({"held": WRONG_BROKER}, Outcome.INCOMPLETE),
+        ({}, Outcome.LOST),
     ],
 )
 def test_an_accepted_request_without_a_journal_is_lost_only_if_no_source_can_have_it(sources, fate):
@@ -94,10 +107,10 @@ def test_an_accepted_request_without_a_journal_is_lost_only_if_no_source_can_hav
 @pytest.mark.parametrize("attempt", ["attempt 1", ""])
 def test_a_publication_that_a_thread_pool_records_after_the_start_is_no_retry(attempt):
     events = [*on(f"a: {KILLED}, b: received"), *on("b: started", detail=attempt), *on("b: published finished")]
-    assert account_of(*events, *on("a: finished")).endings["a"].fate is Fate.DONE
+    assert account_of(*events, *on("a: finished")).endings["a"].fate is Outcome.DONE
 
 
-@pytest.mark.parametrize(("effects", "fate"), [({"a": 1}, Fate.STARTED_TWICE), (None, Fate.INCOMPLETE)])
+@pytest.mark.parametrize(("effects", "fate"), [({"a": 1}, Outcome.STARTED_TWICE), (None, Outcome.INCOMPLETE)])
 def test_half_a_chord_from_an_interrupted_run_is_no_loss_once_that_task_has_run_again(effects, fate):
     body = str(Successor(Role.CHORD, "abandoned", "do_body"))
     events = [*on(f"a: {KILLED} {RUN}, b: {WHOLE}"), *on("b: expects", detail=body)]
@@ -106,11 +119,11 @@ def test_half_a_chord_from_an_interrupted_run_is_no_loss_once_that_task_has_run_
 
 def test_journals_that_know_none_of_the_ids_prove_no_loss():
     result = account_of(*on(f"a: {WHOLE}"), accepted=["x", "y"])
-    assert render.exit_of(result) is Exit.INCONCLUSIVE
-    assert "ninguno de estos ids" in render.notes(result)[0]
+    assert account.choose_exit_code(result) is Exit.INCONCLUSIVE
+    assert "ninguno de estos ids" in account.list_notes(result)[0]
 
 
-@pytest.mark.parametrize(("pattern", "fate"), [("+-+-+-+-", Fate.INCOMPLETE), ("++----++", Fate.LOST)])
+@pytest.mark.parametrize(("pattern", "fate"), [("+-+-+-+-", Outcome.INCOMPLETE), ("++----++", Outcome.LOST)])
 def test_missing_messages_that_alternate_with_received_ones_point_to_another_consumer(pattern, fate):
     events = [
         event
@@ -127,7 +140,7 @@ def test_an_older_journal_without_the_last_task_of_a_request_is_not_done():
         *on(f"{whole}: {WHOLE}", request=whole, parent="first"),
         *on(f"header: {WHOLE}", request=short),
     )
-    assert (result.endings[whole].fate, result.endings[short].cause) == (Fate.DONE, Cause.END_UNSEEN)
+    assert (result.endings[whole].fate, result.endings[short].cause) == (Outcome.DONE, Reason.END_UNSEEN)
 
 
 def test_a_successor_is_recorded_by_id_and_name_without_its_arguments():
@@ -147,4 +160,4 @@ def test_a_successor_is_recorded_by_id_and_name_without_its_arguments():
 def test_credentials_in_the_text_of_an_exception_are_not_recorded():
     receivers = Receivers()
     receivers.exception_texts = True
-    assert receivers._in_words(OSError("no amqp://ana:p@ss@host/")) == "OSError: no amqp://***@host/"
+    assert receivers._format_exception(OSError("no amqp://ana:p@ss@host/")) == "OSError: no amqp://***@host/"

@@ -9,28 +9,33 @@ import pytest
 
 from celery_accounting.event import Event, Role, Successor
 from comun.installation import ROOT
-from experimento.account import render
-from experimento.account.accounting import Held, account
-from experimento.account.broker_details import Details
-from experimento.account.diagnosis import diagnose
-from experimento.account.hops import path_of
-from experimento.account.html import as_page
-from experimento.account.tasks import Stage, Task
-from experimento.findings.catalogue import Diagnosis, remedy_for
-from experimento.findings.facts import sentence
-from experimento.findings.finding import Fact, from_documents, to_document
-from experimento.findings.remedies import Remedy
-from experimento.findings.render import describe, markdown_lines
-from experimento.findings.similar import pattern
-from experimento.findings.worker import TaskSettings, Worker
+from experimento.account.accounting import build_account
+from experimento.account.evidence import BrokerDetails
+from experimento.account.graph import build_task_graph
+from experimento.account.outcomes import BrokerSnapshot
+from experimento.causes.catalogue import Diagnosis, Remedy, choose_remedy
+from experimento.causes.findings import (
+    describe_finding,
+    diagnose,
+    format_fact,
+    format_findings_markdown,
+    from_documents,
+    generalize_error,
+    to_document,
+)
+from experimento.causes.model import Fact
+from experimento.journal.tasks import Stage, Task
+from experimento.journal.workers import TaskSettings, Worker
+from experimento.reports import account
+from experimento.reports.account import render_page
 
 T0 = 1_700_000_000
 EARLY = TaskSettings()
 LATE = TaskSettings(acks_late=True)
 SAFE = TaskSettings(acks_late=True, reject_on_worker_lost=True)
-REDIS = Details("redis", T0 + 100, started=T0 - 1_000, append_only=False, evicted=0)
+REDIS = BrokerDetails("redis", T0 + 100, started=T0 - 1_000, append_only=False, evicted=0)
 RESTARTED = replace(REDIS, started=T0 + 50)
-RABBITMQ = Details("amqp", T0 + 100)
+RABBITMQ = BrokerDetails("amqp", T0 + 100)
 MAIN, CHILD, OTHER = "1.1", "2.2", "3.3"
 
 
@@ -73,14 +78,14 @@ def accounted(tasks, workers, broker=REDIS, *, held=None, alive=(), **more):
     """Account for the tasks, beside one that finished. Processes are dead unless they are workers or in `alive`."""
     tasks = {"done": task("done", received(), started(), finished()), **tasks}
     living = {f"vm/{process}" for process in alive} | {each.key for each in workers if each.is_alive}
-    result = account(tasks, Held(ids=held or {}), [], lives=lambda each: each.process in living, **more)
+    result = build_account(tasks, BrokerSnapshot(ids=held or {}), [], lives=lambda each: each.process in living, **more)
     processes = {step.process for each in tasks.values() for step in each.steps}
     return replace(result, workers=workers, broker=broker, alive={name: name in living for name in processes})
 
 
 def only(steps, workers, broker=REDIS, **more):
     (finding,) = diagnose(accounted({"a": task("a", *steps)}, workers, broker, **more))
-    assert all(map(sentence, finding.evidence))
+    assert all(map(format_fact, finding.evidence))
     return finding
 
 
@@ -100,7 +105,7 @@ def codes(finding):
     ],
 )
 def test_a_remedy_never_advises_a_setting_that_is_on(own, defaults, remedy):
-    assert remedy_for(Diagnosis.KILLED_CHILD, worker(own, defaults=defaults), "work") is remedy
+    assert choose_remedy(Diagnosis.KILLED_CHILD, worker(own, defaults=defaults), "work") is remedy
 
 
 def test_an_interrupted_run_is_blamed_on_the_process_that_died():
@@ -112,7 +117,7 @@ def test_an_interrupted_run_is_blamed_on_the_process_that_died():
 def test_without_recorded_settings_a_loss_is_undecided_and_says_so():
     finding = only([received(), started()], [])
     assert (finding.diagnosis, finding.candidates[0]) == (Diagnosis.UNDECIDED, Diagnosis.EARLY_ACK)
-    assert "No se registraron los ajustes" in describe(finding)["text"]["evidence"]
+    assert "No se registraron los ajustes" in describe_finding(finding)["text"]["evidence"]
 
 
 def test_a_late_acknowledged_run_that_vanished_is_the_brokers_loss():
@@ -140,7 +145,7 @@ def test_a_late_acknowledged_run_that_vanished_is_the_brokers_loss():
         # INFO is not allowed.
         (
             [worker(alive=False)],
-            Details("redis"),
+            BrokerDetails("redis"),
             Diagnosis.UNDECIDED,
             (Diagnosis.POP_GAP, Diagnosis.BROKER_RESTART, Diagnosis.REMOVED),
         ),
@@ -285,9 +290,9 @@ def test_an_unregistered_task_names_the_registered_one_that_was_meant():
 def test_errors_are_equal_if_they_differ_only_in_addresses_ids_or_numbers(one, other, is_equal):
     tasks = {why: task(why, received(), started(), failed(why)) for why in (one, other)}
     result = accounted(tasks, [worker()])
-    assert (pattern(one) == pattern(other)) is is_equal
+    assert (generalize_error(one) == generalize_error(other)) is is_equal
     assert [finding.count for finding in diagnose(result)] == ([2] if is_equal else [1, 1])
-    assert len(render.troubles(result)[0][1]) == (1 if is_equal else 2)
+    assert len(account.group_problems(result)[0][1]) == (1 if is_equal else 2)
 
 
 def test_a_finding_is_stored_as_codes_and_later_codes_are_tolerated():
@@ -295,7 +300,7 @@ def test_a_finding_is_stored_as_codes_and_later_codes_are_tolerated():
     document = json.loads(json.dumps(to_document(finding)))
     assert from_documents([document]) == [finding]
     (later,) = from_documents([document | {"diagnosis": "new", "evidence": [{"code": "new", "values": {}}]}])
-    assert (later.diagnosis, describe(later)["text"]["evidence"]) == (Diagnosis.UNDECIDED, "")
+    assert (later.diagnosis, describe_finding(later)["text"]["evidence"]) == (Diagnosis.UNDECIDED, "")
 
 
 def test_the_shorter_visibility_timeout_can_be_pasted():
@@ -316,13 +321,13 @@ def test_the_manual_lists_every_diagnosis(page):
 def test_every_format_shows_the_cause_the_remedy_the_price_and_the_versions():
     holder = worker(EARLY, alive=False, versions={"celery": "5.3.6"})
     result = accounted({"a": task("a", received(), started())}, [holder])
-    path = path_of(result)
+    path = build_task_graph(result)
     reports = [
-        "\n".join(render.diagnosis_lines(result)),
-        render.as_markdown(result, path).replace("&#46;", "."),
-        json.dumps(render.as_document(result, path), ensure_ascii=False),
-        "".join(ET.fromstring(render.as_junit(result, datetime.fromtimestamp(T0, UTC))).itertext()),  # noqa: S314
-        as_page(result, path),
+        "\n".join(account.format_finding_lines(result)),
+        account.render_markdown(result, path).replace("&#46;", "."),
+        json.dumps(account.build_document(result, path), ensure_ascii=False),
+        "".join(ET.fromstring(account.render_junit(result, datetime.fromtimestamp(T0, UTC))).itertext()),  # noqa: S314
+        render_page(result, path),
     ]
     for report in reports:
         for text in ("se confirmó antes de ejecutarse", "task_reject_on_worker_lost", "idempotente", "5.3.6"):
@@ -331,7 +336,10 @@ def test_every_format_shows_the_cause_the_remedy_the_price_and_the_versions():
 
 def test_an_error_text_forms_no_markup():
     result = accounted({"a": task("a", received(), started(), failed("E: `<b>` `[x](y)` ` <i>"))}, [worker()])
-    for report in ("\n".join(markdown_lines(render.findings(result))), as_page(result, path_of(result))):
+    for report in (
+        "\n".join(format_findings_markdown(account.describe_findings(result))),
+        render_page(result, build_task_graph(result)),
+    ):
         assert "<i>" not in report
         assert "`<b>" not in report
-    assert "[x](y)" not in "".join(markdown_lines(render.findings(result)))
+    assert "[x](y)" not in "".join(format_findings_markdown(account.describe_findings(result)))

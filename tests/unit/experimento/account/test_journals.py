@@ -10,9 +10,10 @@ import pytest
 
 from celery_accounting.event import Kind, compose
 from celery_accounting.journal import Journal
-from experimento.account.collect import Asked, look
-from experimento.account.journals import Gap, Journals
-from experimento.account.tasks import Stage, Task
+from experimento.account.collect import AccountQuery, take_account
+from experimento.journal.gaps import Gap
+from experimento.journal.reader import Journals
+from experimento.journal.tasks import Stage, Task
 
 
 def line(number: int, process: str = "7.a", task: str = "t", kind: str = "published") -> bytes:
@@ -130,9 +131,9 @@ def test_a_process_that_lives_has_its_task_whatever_its_clock_is_set_to(
     (path,) = tmp_path.iterdir()
     now = time.time()
     monkeypatch.setattr(time, "time", lambda: now + 3_600)
-    assert look(Journals((tmp_path,)), Asked()).tasks["t"].stage is Stage.RUNNING
+    assert take_account(Journals((tmp_path,)), AccountQuery()).tasks["t"].stage is Stage.RUNNING
     path.write_text(path.read_text().replace(f"{os.getpid()}.", f"{os.getpid()}.1"))  # an earlier one had its number
-    assert look(Journals((tmp_path,)), Asked()).tasks["t"].stage is Stage.BROKEN_OFF
+    assert take_account(Journals((tmp_path,)), AccountQuery()).tasks["t"].stage is Stage.BROKEN_OFF
 
 
 def test_a_process_of_a_container_with_this_hosts_name_may_live_whatever_number_it_has(tmp_path: Path) -> None:
@@ -142,7 +143,7 @@ def test_a_process_of_a_container_with_this_hosts_name_may_live_whatever_number_
     ours = f"-{Path('/proc/self/ns/pid').stat().st_ino}-"
     for namespace, stage in ((ours, Stage.BROKEN_OFF), ("-1-", Stage.RUNNING), ("-", Stage.BROKEN_OFF)):
         path.write_text(ended.replace(ours, namespace))  # the last as the version before wrote it
-        assert look(Journals((tmp_path,)), Asked()).tasks["t"].stage is stage
+        assert take_account(Journals((tmp_path,)), AccountQuery()).tasks["t"].stage is stage
 
 
 def test_a_host_that_could_not_write_hides_what_was_lost_until_then(tmp_path: Path) -> None:

@@ -3,10 +3,11 @@
 import pytest
 
 from celery_accounting.event import compose
-from experimento.account.accounting import Fate, Held, account
-from experimento.account.journals import Journals
-from experimento.account.render import exit_of, notes
+from experimento.account.accounting import build_account
+from experimento.account.outcomes import BrokerSnapshot, Outcome
 from experimento.exits import Exit
+from experimento.journal.reader import Journals
+from experimento.reports.account import choose_exit_code, list_notes
 
 RUN = ("published", "received", "started", "finished")
 DETAILS = {"published": "celery", "received": "celery", "started": "attempt 1", "finished": ""}
@@ -21,18 +22,18 @@ def accounted(folder, runs, *, heard_after=0, with_ids=True):
     journals = Journals((folder,))
     journals.read()
     ids = [f"t{n}" for n in range(len(runs))] if with_ids else None
-    return account(journals.tasks, Held(), journals.gaps(), lives=lambda _task: False, accepted=ids)
+    return build_account(journals.tasks, BrokerSnapshot(), journals.gaps(), lives=lambda _task: False, accepted=ids)
 
 
 def test_a_worker_that_took_none_of_many_messages_does_not_prevent_met(tmp_path):
     found = accounted(tmp_path, [RUN] * 20)
-    assert (exit_of(found), notes(found)) == (Exit.MET, [])
+    assert (choose_exit_code(found), list_notes(found)) == (Exit.MET, [])
 
 
 @pytest.mark.parametrize("with_ids", [True, False])
 def test_it_does_not_hide_a_loss(tmp_path, with_ids):
     found = accounted(tmp_path, [*[RUN] * 20, RUN[:3]], with_ids=with_ids)
-    assert list(found.of(Fate.LOST)) == ["t20"]
+    assert list(found.of(Outcome.LOST)) == ["t20"]
 
 
 @pytest.mark.parametrize(
@@ -47,5 +48,5 @@ def test_it_does_not_hide_a_loss(tmp_path, with_ids):
 )
 def test_otherwise_its_journal_is_missing_evidence(tmp_path, runs, options):
     found = accounted(tmp_path, runs, **options)
-    assert exit_of(found) is Exit.INCONCLUSIVE
-    assert any("mail@host" in note for note in notes(found))
+    assert choose_exit_code(found) is Exit.INCONCLUSIVE
+    assert any("mail@host" in note for note in list_notes(found))

@@ -7,12 +7,14 @@ from dataclasses import replace
 import pytest
 
 from comun.errors import ConfigurationError
-from experimento.diagnosis import history, render, wording
-from experimento.diagnosis.model import Proof, Report, Risk, Trial
-from experimento.diagnosis.verdicts import State, exit_of, verdicts_of
+from experimento.causes.catalogue import SETTINGS, Diagnosis
+from experimento.causes.findings import Finding, to_document
+from experimento.causes.model import Fact, Trial
+from experimento.diagnosis import history, render
+from experimento.diagnosis import render as wording
+from experimento.diagnosis.model import DiagnosisReport, Risk, RiskState, choose_exit_code, judge_risks
 from experimento.exits import Exit
-from experimento.findings.catalogue import Diagnosis
-from experimento.findings.finding import Fact, Finding, to_document
+from experimento.faults.proof import Proof
 from experimento.output.terminal import literal_console
 
 EARLY = Risk(Diagnosis.EARLY_ACK, Diagnosis.EARLY_ACK.remedy, Fact("early_ack"), ("work",))
@@ -30,7 +32,7 @@ def kill(*diagnoses, **counts):
 
 def report(risks=(EARLY,), *proofs, late="False", time=1.0):
     settings = {"task_acks_late": late, "worker_pool": "prefork"}
-    return Report("app", "/app.toml", time, {"celery": "5.3.4"}, settings, risks, (), proofs, bool(proofs))
+    return DiagnosisReport("app", "/app.toml", time, {"celery": "5.3.4"}, settings, risks, (), proofs, bool(proofs))
 
 
 def text_of(after, before=None):
@@ -42,22 +44,22 @@ def text_of(after, before=None):
 @pytest.mark.parametrize(
     ("proofs", "state"),
     [
-        ((), State.PREDICTED),
-        ((kill(finding(Diagnosis.EARLY_ACK)),), State.DEMONSTRATED),
-        ((kill(),), State.NOT_SEEN),
+        ((), RiskState.PREDICTED),
+        ((kill(finding(Diagnosis.EARLY_ACK)),), RiskState.DEMONSTRATED),
+        ((kill(),), RiskState.NOT_SEEN),
         # "Not seen" needs every request to be accounted for.
-        ((kill(unknown=1),), State.UNDECIDED),
-        ((kill(pending=3),), State.UNDECIDED),
-        ((kill(accepted=0),), State.UNDECIDED),
-        ((replace(kill(), is_partial=True),), State.UNDECIDED),
-        ((kill(finding(Diagnosis.UNDECIDED, candidates=(Diagnosis.EARLY_ACK,))),), State.UNDECIDED),
+        ((kill(unknown=1),), RiskState.UNDECIDED),
+        ((kill(pending=3),), RiskState.UNDECIDED),
+        ((kill(accepted=0),), RiskState.UNDECIDED),
+        ((replace(kill(), is_partial=True),), RiskState.UNDECIDED),
+        ((kill(finding(Diagnosis.UNDECIDED, candidates=(Diagnosis.EARLY_ACK,))),), RiskState.UNDECIDED),
         # It also needs the right fault.
-        ((Proof(Trial.BASELINE, "nothing", counts={"accepted": 30}),), State.UNTRIED),
-        ((Proof(Trial.WORKER_KILL, "w-kill-busy", error="not running"),), State.UNTRIED),
+        ((Proof(Trial.BASELINE, "nothing", counts={"accepted": 30}),), RiskState.UNTRIED),
+        ((Proof(Trial.WORKER_KILL, "w-kill-busy", error="not running"),), RiskState.UNTRIED),
     ],
 )
 def test_the_state_of_a_risk(proofs, state):
-    (verdict,) = (verdict for verdict in verdicts_of(report((EARLY,), *proofs)) if verdict.risk)
+    (verdict,) = (verdict for verdict in judge_risks(report((EARLY,), *proofs)) if verdict.risk)
     assert verdict.state is state
 
 
@@ -77,14 +79,14 @@ def test_the_state_of_a_risk(proofs, state):
     ],
 )
 def test_the_exit_code(diagnosis, code):
-    assert exit_of(diagnosis) is code
+    assert choose_exit_code(diagnosis) is code
 
 
 def test_a_finding_about_another_task_does_not_demonstrate_a_risk():
-    verdicts = verdicts_of(report((EARLY,), kill(finding(Diagnosis.EARLY_ACK, "mail"))))
+    verdicts = judge_risks(report((EARLY,), kill(finding(Diagnosis.EARLY_ACK, "mail"))))
     assert [(verdict.risk, verdict.state) for verdict in verdicts] == [
-        (None, State.DEMONSTRATED),
-        (EARLY, State.NOT_SEEN),
+        (None, RiskState.DEMONSTRATED),
+        (EARLY, RiskState.NOT_SEEN),
     ]
 
 
@@ -117,39 +119,39 @@ def test_settings_alone_do_not_clear_a_cause_that_only_a_fault_showed():
 
 
 def test_a_task_name_is_text_on_the_page():
-    page = render.as_page(report((replace(EARLY, tasks=("<img src=x>",)),)), None)
+    page = render.render_page(report((replace(EARLY, tasks=("<img src=x>",)),)), None)
     assert "<img" not in page
     assert "&lt;img src=x&gt;" in page
 
 
 def test_a_fact_of_a_later_release_is_shown_as_its_code():
-    assert wording.sentence(Fact("new", {"seconds": 1}), wording.SETTINGS) == "new"
+    assert wording.format_setting(Fact("new", {"seconds": 1}), SETTINGS) == "new"
 
 
 def store(out, *reports):
     for number, each in enumerate(reports):
         (out / str(number)).mkdir()
-        history.write(out / str(number), each)
+        history.write_report(out / str(number), each)
 
 
 def test_a_stored_diagnosis_reads_back_whole(tmp_path):
     stored = report((EARLY, GAP), kill(finding(Diagnosis.EARLY_ACK)))
     store(tmp_path, stored)
-    assert history.read(tmp_path / "0") == stored
+    assert history.read_report(tmp_path / "0") == stored
 
 
 def test_the_earlier_diagnosis_is_the_proved_one_before_the_change(tmp_path):
     proved = report((EARLY,), kill(), time=1)
     other_file = replace(report((EARLY,), kill(), time=4), file="/other.toml")
     store(tmp_path, proved, report(time=2), report((), late="True", time=3), other_file)
-    assert history.earlier(tmp_path, report((), kill(), late="True", time=5)) == proved
+    assert history.find_earlier_report(tmp_path, report((), kill(), late="True", time=5)) == proved
 
 
 def test_unchanged_settings_are_compared_only_between_proofs(tmp_path):
     proved = report((EARLY,), kill())
     store(tmp_path, proved)
-    assert history.earlier(tmp_path, report(time=2)) is None
-    assert history.earlier(tmp_path, report((EARLY,), kill(), time=2)) == proved
+    assert history.find_earlier_report(tmp_path, report(time=2)) is None
+    assert history.find_earlier_report(tmp_path, report((EARLY,), kill(), time=2)) == proved
 
 
 @pytest.mark.parametrize(
@@ -158,9 +160,9 @@ def test_unchanged_settings_are_compared_only_between_proofs(tmp_path):
 def test_an_unreadable_diagnosis_is_skipped_unless_it_is_asked_for(tmp_path, text, why):
     (tmp_path / "0").mkdir()
     (tmp_path / "0" / history.DOCUMENT).write_text(text)
-    assert history.earlier(tmp_path, report()) is None
+    assert history.find_earlier_report(tmp_path, report()) is None
     with pytest.raises(ConfigurationError, match=why):
-        history.read(tmp_path / "0")
+        history.read_report(tmp_path / "0")
 
 
 def interrupted(time=2.0):
@@ -176,5 +178,5 @@ def test_an_interrupted_proof_does_not_ask_for_a_process_that_the_file_has():
 def test_an_interrupted_proof_does_not_hide_a_finished_one(tmp_path, late):
     for name, stored in {"finished": report((EARLY,), kill()), "interrupted": interrupted()}.items():
         (tmp_path / name).mkdir()
-        history.write(tmp_path / name, stored)
-    assert history.earlier(tmp_path, report((), kill(), late=late, time=3.0)).time == 1.0
+        history.write_report(tmp_path / name, stored)
+    assert history.find_earlier_report(tmp_path, report((), kill(), late=late, time=3.0)).time == 1.0

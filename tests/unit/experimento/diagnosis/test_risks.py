@@ -4,10 +4,10 @@ from dataclasses import replace
 
 import pytest
 
-from experimento.diagnosis.risks import Expected, risks_of, settings_of
-from experimento.findings.catalogue import Diagnosis
-from experimento.findings.remedies import Remedy
-from experimento.findings.worker import TaskSettings, Worker
+from experimento.causes.catalogue import Diagnosis, Remedy
+from experimento.causes.model import Expected
+from experimento.diagnosis.inspection import collect_settings, predict_risks
+from experimento.journal.workers import TaskSettings, Worker
 
 LATE = TaskSettings(acks_late=True, reject_on_worker_lost=True)
 EXPECTED = Expected(deadline=30, tasks=["work"], queues=["celery"])
@@ -29,7 +29,9 @@ def worker(task=LATE, **settings):
 
 
 def causes(*workers, expected=EXPECTED, append_only=True):
-    return [risk.diagnosis for risk in risks_of(workers, expected, append_only=append_only) if not risk.is_tradeoff]
+    return [
+        risk.diagnosis for risk in predict_risks(workers, expected, append_only=append_only) if not risk.is_tradeoff
+    ]
 
 
 @pytest.mark.parametrize(
@@ -80,11 +82,11 @@ def test_one_worker_may_serve_what_another_lacks():
 
 def test_a_task_that_overrides_the_application_is_named_alone():
     mixed = worker(tasks={"work": LATE, "mail": replace(LATE, acks_late=False)})
-    risk = risks_of([mixed, mixed], EXPECTED, append_only=True)[0]
+    risk = predict_risks([mixed, mixed], EXPECTED, append_only=True)[0]
     assert (risk.diagnosis, risk.tasks, risk.remedy) == (Diagnosis.EARLY_ACK, ("mail",), Remedy.TASK_LATE_ACK)
-    assert settings_of([mixed], append_only=None)["mail: acks_late"] == "False"
+    assert collect_settings([mixed], append_only=None)["mail: acks_late"] == "False"
 
 
 def test_settings_that_differ_between_workers_are_all_shown():
-    settings = settings_of([worker(), worker(visibility_timeout=3600.0)], append_only=False)
+    settings = collect_settings([worker(), worker(visibility_timeout=3600.0)], append_only=False)
     assert (settings["visibility_timeout"], settings["appendonly"]) == ("3600 / 60", "no")

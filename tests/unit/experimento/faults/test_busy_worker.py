@@ -11,8 +11,8 @@ import pytest
 
 from celery_accounting.event import compose
 from experimento.faults import busy_worker
-from experimento.faults.busy_worker import Requests, RunningTasks
-from experimento.findings.worker import Worker
+from experimento.faults.busy_worker import LoadRequests, RunningTasks
+from experimento.journal.workers import Worker
 from experimento.supervision import rollback
 from experimento.system.reading import read
 
@@ -38,9 +38,9 @@ def test_a_backlog_and_a_periodic_task_are_not_victims(tmp_path):
         (160, "idle", "received", "periodic2", "tick"),
         (170, "holder", "received", "c", "work"),
     )
-    tasks = RunningTasks([tmp_path], Requests(since=100, tasks={"work"}))
+    tasks = RunningTasks([tmp_path], LoadRequests(since=100, tasks={"work"}))
     assert (set(tasks.runners()), tasks.holders()) == ({"first", "successor"}, {"holder"})
-    assert set(RunningTasks([tmp_path], Requests(since=100)).runners()) == {"beat", "first", "successor"}
+    assert set(RunningTasks([tmp_path], LoadRequests(since=100)).runners()) == {"beat", "first", "successor"}
 
 
 @pytest.fixture
@@ -57,7 +57,7 @@ def test_a_main_process_gets_time_to_acknowledge_and_is_not_left_suspended_befor
     (pid, process), started, suspensions = sleeper, time.time(), []
     journal(tmp_path, (int(started * 1e6), process, "started", "a", "work"))
     (tmp_path / "e.toml").write_text('name = "a"\napp.journals = "."\nput.task = "work"')
-    monkeypatch.setattr(busy_worker, "tree", lambda *_arguments: [pid])
+    monkeypatch.setattr(busy_worker, "list_process_tree", lambda *_arguments: [pid])
     monkeypatch.setattr(busy_worker, "read_workers", lambda _folders: [Worker("host", process, pool="solo")])
     monkeypatch.setattr(
         psutil.Process, "suspend", lambda self: (suspensions.append(time.time()), self.send_signal(signal.SIGSTOP))
@@ -67,6 +67,6 @@ def test_a_main_process_gets_time_to_acknowledge_and_is_not_left_suspended_befor
         busy_worker, "time", Mock(wraps=time, sleep=lambda seconds: (pauses.append(seconds), time.sleep(seconds)))
     )
     target = MagicMock(load_began=0)
-    assert busy_worker.kill_busy(target, read(tmp_path / "e.toml", {}.get), "worker", "worker") == [pid]
+    assert busy_worker.kill_busy_process(target, read(tmp_path / "e.toml", {}.get), "worker", "worker") == [pid]
     assert suspensions[0] > started + 1  # a lower bound, which a slow machine cannot break
     assert max(pauses, default=0) < 0.1  # only polls

@@ -1,7 +1,7 @@
 import numpy as np
 import pytest
 
-from experimento.reconciliation.alignment import Region, differences
+from experimento.reconciliation.alignment import Region, find_differences
 from experimento.reconciliation.log_lines import Statuses
 
 
@@ -26,9 +26,9 @@ def statuses(text: str) -> Statuses:
     ],
 )
 def test_the_regions_that_differ_are_found(expected: str, seen: str, regions: list[Region]) -> None:
-    assert differences(statuses(expected), statuses(seen)) == regions
+    assert find_differences(statuses(expected), statuses(seen)) == regions
 
 
 def test_beyond_the_limit_all_between_the_ends_that_agree_is_one_region() -> None:
     expected, seen = statuses("11" + "01" * 20 + "0111"), statuses("11" + "00" * 20 + "0111")
-    assert differences(expected, seen, limit=5) == [Region(3, 42, 3, 42)]
+    assert find_differences(expected, seen, limit=5) == [Region(3, 42, 3, 42)]

@@ -1,0 +1,101 @@
+"""The table of all causes. Every other list of causes, remedies and sentences derives from it."""
+
+from enum import Enum
+
+from comun.i18n.language import _
+from experimento.causes import (
+    acknowledgement,
+    chord_body,
+    crash_loop,
+    discarded,
+    duplicates,
+    held,
+    model,
+    no_consumer,
+    redelivery,
+    task_error,
+    time_limit,
+    unsent,
+    vanished,
+)
+from experimento.journal.workers import Worker
+
+_CELERY_DOCS = "https://docs.celeryq.dev/en/stable/"
+
+
+class Diagnosis(Enum):
+    """The cause of a finding, in the order of reports. A member's value is the code of its `cause`."""
+
+    cause: model.Cause
+
+    EARLY_ACK = acknowledgement.EARLY_ACK
+    KILLED_CHILD = acknowledgement.KILLED_CHILD
+    HELD = held.HELD
+    ETA_BEYOND_TIMEOUT = redelivery.ETA_BEYOND_TIMEOUT
+    RUN_BEYOND_TIMEOUT = redelivery.RUN_BEYOND_TIMEOUT
+    CRASH_LOOP = crash_loop.CRASH_LOOP
+    CHORD_BODY_UNSENT = chord_body.CHORD_BODY_UNSENT
+    NO_CONSUMER = no_consumer.NO_CONSUMER
+    UNREGISTERED = discarded.UNREGISTERED
+    REFUSED_SERIALIZER = discarded.REFUSED_SERIALIZER
+    EXPIRED = discarded.EXPIRED
+    TIME_LIMIT = time_limit.TIME_LIMIT
+    BROKER_RESTART = vanished.BROKER_RESTART
+    POP_GAP = vanished.POP_GAP
+    EVICTED = vanished.EVICTED
+    REMOVED = vanished.REMOVED  # only a candidate: a purge leaves no trace
+    NOT_IDEMPOTENT = duplicates.NOT_IDEMPOTENT
+    PUBLISHED_TWICE = duplicates.PUBLISHED_TWICE
+    TASK_ERROR = task_error.TASK_ERROR
+    REVOKED = discarded.REVOKED
+    STEP_UNSENT = unsent.STEP_UNSENT
+    NOT_PUBLISHED = unsent.NOT_PUBLISHED
+    NO_EFFECT = unsent.NO_EFFECT
+    UNDECIDED = model.UNDECIDED  # the finding lists the candidates
+
+    def __new__(cls, cause: model.Cause) -> "Diagnosis":
+        member = object.__new__(cls)
+        member._value_, member.cause = cause.code, cause
+        return member
+
+    @property
+    def title(self) -> str:
+        """The translated name of the cause, in lower case."""
+        return _(self.cause.title)
+
+    @property
+    def link(self) -> str:
+        """The address of the documentation of the cause; empty if there is none."""
+        return self.cause.page and _CELERY_DOCS + self.cause.page
+
+    @property
+    def remedy(self) -> "Remedy":
+        """The remedy for Celery's default settings on Redis. `choose_remedy` adapts it to a worker."""
+        return choose_remedy(self, None)
+
+
+DIAGNOSES = {diagnosis.cause.code: diagnosis for diagnosis in Diagnosis}
+FACTS = {code: text for diagnosis in Diagnosis for code, text in diagnosis.cause.evidence.items()}
+SETTINGS = {code: text for diagnosis in Diagnosis for code, text in diagnosis.cause.settings.items()}
+_ADVICE = {advice.code: advice for diagnosis in Diagnosis for advice in diagnosis.cause.remedies}
+
+
+class Remedy(Enum):
+    """The stored form of an `Advice`: its code is the value, and in capitals the name."""
+
+    vars().update({code.upper(): code for code in _ADVICE})
+
+    @property
+    def text(self) -> str:
+        """The translated advice."""
+        return _(_ADVICE[self.value].text, example=held.EXAMPLE)
+
+    @property
+    def price(self) -> str:
+        """The translated cost of following the advice."""
+        return _(_ADVICE[self.value].price)
+
+
+def choose_remedy(diagnosis: Diagnosis, worker: Worker | None, task: str = "") -> Remedy:
+    """Return the remedy that fits a worker's broker and its settings for a task. It names no setting that is on."""
+    return Remedy(diagnosis.cause.choose_remedy(worker, task).code)

@@ -1,0 +1,251 @@
+"""Explain the requests of an account that did not simply finish. A finding is stored as codes and values."""
+
+import re
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from functools import lru_cache
+from typing import Any
+
+from comun.config.durations import spoken
+from comun.i18n.figures import count, figure
+from comun.i18n.language import N_, _
+from comun.text import clean, markdown
+from experimento.account.outcomes import Account, Ending, Outcome
+from experimento.causes.catalogue import DIAGNOSES, FACTS, Diagnosis, Remedy
+from experimento.causes.model import GATHER_EVIDENCE, Case, Context, Fact
+
+SAMPLES = 20  # request ids stored per finding
+OUTCOME_TITLES = {  # singular and plural, the worst outcome first
+    "lost": (N_("{n} perdida"), N_("{n} perdidas")),
+    "effect_twice": (N_("{n} con efecto repetido"), N_("{n} con efecto repetido")),
+    "incomplete": (N_("{n} sin saberse"), N_("{n} sin saberse")),
+    "under_way": (N_("{n} en curso"), N_("{n} en curso")),
+    "failed": (N_("{n} fallida"), N_("{n} fallidas")),
+    "started_twice": (N_("{n} hecha y empezada de nuevo"), N_("{n} hechas y empezadas de nuevo")),
+}
+OUTCOMES = tuple(OUTCOME_TITLES)
+_NAMES = {"celery": "Celery", "python": "Python"}
+_LONGEST = 2_000  # characters of a line
+_TIMES = ("at", "until")  # names of values in epoch seconds
+_DURATIONS = ("seconds", "limit")  # in seconds
+_VARIABLE = re.compile(
+    r"""
+    \w+://[^\s'"]+              # a URL
+    | [\w.+-]+@[\w.-]+          # an email address or a node name
+    | (?<=host=['"])[^'"]+      # a host, as urllib3 quotes it
+    | (?<![\w/])/[\w./~%+-]+    # a path
+    | [\w.:-]*\d[\w.:-]*        # a number, an id, an IP address, or a host with its port
+    | \b[0-9a-f]{8,}\b          # a hexadecimal id that happens to have no digit
+    """,
+    re.VERBOSE,
+)
+_TRUNCATED = 200  # the length at which journals cut a message
+_COMPARED = 80  # characters of a truncated message's pattern: longer ids move the cut to the left
+_RULES = sorted((rule for diagnosis in Diagnosis for rule in diagnosis.cause.rules), key=lambda rule: rule[0])
+_UNRECORDED_RULES = [rule for diagnosis in Diagnosis for rule in diagnosis.cause.unrecorded_rules]
+_REMEDY_CODES = {remedy.value for remedy in Remedy}
+
+FindingDescription = Mapping[str, Any]
+"""A stored finding with its translated `text`, as `describe_finding` returns it."""
+
+
+@dataclass(frozen=True, slots=True)
+class Finding:
+    """The requests that had one outcome at one task, for one cause."""
+
+    diagnosis: Diagnosis
+    outcome: str  # one of OUTCOMES, which are values of the account's `Outcome`
+    count: int
+    remedy: Remedy
+    task: str = ""  # its name; empty if no journal has the requests
+    queue: str = ""
+    evidence: tuple[Fact, ...] = ()  # of one of the requests
+    candidates: tuple[Diagnosis, ...] = ()  # the possible causes of an UNDECIDED finding
+    requests: tuple[str, ...] = ()  # all ids; at most SAMPLES once stored
+
+
+def diagnose(account: Account) -> list[Finding]:
+    """Return the findings of an account, the worst outcome first and then the largest.
+
+    A request that is making progress has none, nor has one that ran again after a kill and had a single effect. One
+    whose outcome is unknown has none unless the evidence suggests a cause; the account's notes say what is missing.
+    """
+    endings = account.of(*map(Outcome, OUTCOMES))
+    context = Context(account, endings)
+    groups: dict[tuple[object, ...], dict[str, Case]] = defaultdict(dict)
+    for request, ending in endings.items():
+        if case := _apply_rules(context, ending):
+            task = account.tasks.get(ending.task)
+            location = (task.name, task.queue) if task else ("", "")
+            cause = (case.cause, case.remedy.code, case.candidates, generalize_error(case.error))
+            groups[ending.fate, *location, *cause][request] = case
+    findings = [_merge_cases(account, cases) for cases in groups.values()]
+    return sorted(findings, key=lambda finding: (OUTCOMES.index(finding.outcome), -finding.count, finding.task))
+
+
+def _apply_rules(context: Context, ending: Ending) -> Case | None:
+    if (task := context.account.tasks.get(ending.task)) is None:
+        return next(filter(None, (rule(context, ending) for rule in _UNRECORDED_RULES)), None)
+    return next(filter(None, (rule(context, ending, task) for _rank, rule in _RULES)), None)
+
+
+def _merge_cases(account: Account, cases: dict[str, Case]) -> Finding:
+    request, case = max(cases.items(), key=lambda item: item[1].weight)
+    ending = account.endings[request]
+    task = account.tasks.get(ending.task)
+    errors = len({other.error for other in cases.values()})
+    return Finding(
+        DIAGNOSES[case.cause.code],
+        ending.fate.value,
+        len(cases),
+        Remedy(case.remedy.code),
+        task.name if task else "",
+        task.queue if task else "",
+        (*case.evidence, Fact.of("similar_errors", n=errors)) if errors > 1 else case.evidence,
+        tuple(DIAGNOSES[cause.code] for cause in case.candidates),
+        tuple(cases),
+    )
+
+
+@lru_cache(maxsize=1024)
+def generalize_error(error: str) -> str:
+    """Return `Type: message` with each variable part of the message replaced by `#`."""
+    kind, separator, text = error.partition(": ")
+    masked = _VARIABLE.sub("#", text)
+    return kind + separator + (masked[:_COMPARED] if len(error) >= _TRUNCATED else masked)
+
+
+def to_document(finding: Finding) -> dict[str, Any]:
+    """Return a finding as JSON, without any translated text."""
+    return {
+        "diagnosis": finding.diagnosis.value,
+        "outcome": finding.outcome,
+        "count": finding.count,
+        "remedy": finding.remedy.value,
+        "task": finding.task,
+        "queue": finding.queue,
+        "evidence": [{"code": fact.code, "values": dict(fact.values)} for fact in finding.evidence],
+        "candidates": [candidate.value for candidate in finding.candidates],
+        "requests": list(finding.requests[:SAMPLES]),
+    }
+
+
+def from_documents(documents: Iterable[Mapping[str, Any]] | None) -> list[Finding]:
+    """Read stored findings. A cause or remedy that only a later release knows is read as undecided."""
+    return [
+        Finding(
+            DIAGNOSES.get(document["diagnosis"], Diagnosis.UNDECIDED),
+            document["outcome"],
+            document["count"],
+            Remedy(document["remedy"] if document["remedy"] in _REMEDY_CODES else GATHER_EVIDENCE.code),
+            document.get("task", ""),
+            document.get("queue", ""),
+            tuple(Fact(fact["code"], fact["values"]) for fact in document.get("evidence", ())),
+            tuple(DIAGNOSES[code] for code in document.get("candidates", ()) if code in DIAGNOSES),
+            tuple(document.get("requests", ())),
+        )
+        for document in documents or ()
+    ]
+
+
+def format_fact(fact: Fact) -> str:
+    """Return the translated sentence; empty for a fact that this release does not know or that lacks a value."""
+    with suppress(KeyError, TypeError, ValueError, OverflowError, OSError):
+        return _(FACTS[fact.code], **{name: _format_value(name, value) for name, value in fact.values.items()})
+    return ""
+
+
+def _format_value(name: str, value: str | float) -> str:
+    if isinstance(value, str):
+        return clean(value, 300)
+    if name in _TIMES:
+        return f"{datetime.fromtimestamp(value, UTC):%Y-%m-%d %H:%M:%S} UTC"
+    if name in _DURATIONS:
+        return spoken(value) if value >= 60 else f"{figure(round(value, 1))} s"
+    return count(value)
+
+
+def format_count(finding: Finding) -> str:
+    """Format the number of a finding's requests with their outcome."""
+    titles = OUTCOME_TITLES.get(finding.outcome)
+    return _(titles[finding.count != 1], n=count(finding.count)) if titles else count(finding.count)
+
+
+def format_evidence(finding: Finding) -> str:
+    """Join the sentences of a finding's evidence and candidates."""
+    sentences = [text for fact in finding.evidence if (text := format_fact(fact))]
+    if finding.candidates:
+        names = "; ".join(candidate.title for candidate in finding.candidates)
+        sentences.append(_("Causas posibles: {names}.", names=names))
+    return " ".join(sentences)
+
+
+def describe_finding(finding: Finding) -> dict[str, Any]:
+    """Return a finding's codes and values, with `link` and the translated `text`."""
+    subject = f"`{clean(finding.task, 200)}`: " if finding.task else ""
+    return {
+        **to_document(finding),
+        "link": finding.diagnosis.link,
+        "text": {
+            "headline": f"{format_count(finding)} · {subject}{finding.diagnosis.title}",
+            "evidence": format_evidence(finding),
+            "remedy": finding.remedy.text,
+            "price": finding.remedy.price,
+        },
+    }
+
+
+def list_details(finding: FindingDescription) -> list[tuple[str, str]]:
+    """Return the labels and texts that follow a finding's headline. Backticks in the texts enclose code."""
+    text = finding["text"]
+    rows = [
+        (_("Evidencia"), text["evidence"]),
+        (_("Remedio"), text["remedy"]),
+        (_("Precio"), text["price"]),
+    ]
+    return [row for row in rows if row[1]]
+
+
+def format_findings(findings: Iterable[FindingDescription]) -> Iterator[str]:
+    """Yield plain text: each headline, followed by indented details."""
+    for finding in findings:
+        yield finding["text"]["headline"]
+        yield from (f"  {label}: {text}" for label, text in list_details(finding))
+        if finding["link"]:
+            yield f"  {finding['link']}"
+
+
+def format_findings_markdown(findings: Iterable[FindingDescription]) -> Iterator[str]:
+    """Yield a nested Markdown list."""
+    for finding in findings:
+        link = f" ([Celery]({finding['link']}))" if finding["link"] else ""
+        yield f"- **{_escape_markdown(finding['text']['headline'])}**{link}"
+        yield from (f"  - {label}: {_escape_markdown(text)}" for label, text in list_details(finding))
+
+
+def format_versions(numbers: Mapping[str, str | None]) -> str:
+    """Format versions by package name."""
+    known = [f"{_NAMES.get(name, clean(name, 40))} {clean(number, 80)}" for name, number in numbers.items() if number]
+    return ", ".join(known) or _(
+        "no se registraron los ajustes ni las versiones de los trabajadores (hace falta celery_accounting 1.4 o "
+        "posterior)"
+    )
+
+
+def _escape_markdown(text: str) -> str:
+    """Escape everything but code spans that hold a plain name. The application's texts may have backticks too."""
+    parts = text.split("`")
+    is_code = [index % 2 == 1 and index < len(parts) - 1 and _is_name(part) for index, part in enumerate(parts)]
+    return "".join(f"`{part}`" if code else markdown(part, _LONGEST) for part, code in zip(parts, is_code, strict=True))
+
+
+def _is_name(text: str) -> bool:
+    return bool(text.strip()) and all(letter.isalnum() or letter in "_.-=' {}:\"" for letter in text)
+
+
+def get_run_findings(summary: Mapping[str, Any]) -> list[FindingDescription]:
+    """Return the findings in a run's summary. Only runs on a Celery application with journals have any."""
+    return list((summary.get("accounting") or {}).get("diagnoses", ()))

@@ -1,0 +1,303 @@
+"""The definition of a cause, and the inputs and results of its rules. Backticks in texts enclose code."""
+
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from enum import Enum, IntEnum, auto
+from functools import cached_property
+from math import inf
+from typing import NamedTuple
+
+from celery_accounting.event import Role, Successor
+from comun.i18n.language import N_
+from experimento.account.outcomes import Account, Ending, Outcome
+from experimento.journal.gaps import Damage
+from experimento.journal.tasks import Stage, Task, resolve_request_id
+from experimento.journal.workers import TaskSettings, Worker
+
+SECOND = 1_000_000  # a journal's times are in microseconds
+LONG_HOLD = 300.0  # seconds; a shorter timeout is a trade-off against duplicates rather than a risk
+MIN_VISIBLE_SHARE = 0.5  # of a timeout that the journals must show, since a receipt is recorded after the delivery
+_REPLAYED = 50_000  # requests above which the account's sample stands for their tasks
+
+
+@dataclass(frozen=True, slots=True)
+class Fact:
+    """One piece of evidence. Its cause has the sentence of each code."""
+
+    code: str
+    values: Mapping[str, str | float] = field(default_factory=dict)
+
+    @classmethod
+    def of(cls, code: str, **values: str | float) -> "Fact":
+        return cls(code, values)
+
+    @classmethod
+    def of_worker(cls, code: str, worker: Worker) -> "Fact":
+        return cls.of(code, node=worker.node, pid=str(worker.pid))
+
+    @classmethod
+    def of_deliveries(cls, task: Task) -> "Fact":
+        return cls.of("deliveries", n=task.received, runs=task.started)
+
+
+class Trial(Enum):
+    """The kinds of fault that `--prove` injects, in order: the least invasive first."""
+
+    BASELINE = "baseline"  # load without a fault
+    CHILD_KILL = "child_kill"  # the pool child that runs a task
+    WORKER_KILL = "worker_kill"  # a busy worker with its pool
+    BROKER_KILL = "broker_kill"
+
+
+class Rank(IntEnum):
+    """The order in which rules are tried. The first that applies decides, and the catalogue's order breaks ties."""
+
+    TIMEOUT_LOOP = auto()  # loops come first: at a snapshot their task may look queued, held or lost
+    CRASH_LOOP = auto()
+    REDELIVERY = auto()
+    SPECIFIC = auto()  # evidence that takes precedence over a usual rule's
+    USUAL = auto()
+    FALLBACK = auto()  # it applies to every request with some outcome
+
+
+class Advice(NamedTuple):
+    """A change to an application or its broker, and its cost. Run folders store the code."""
+
+    code: str
+    text: str
+    price: str
+
+
+class Case(NamedTuple):
+    """The diagnosis of one request."""
+
+    cause: "Cause"
+    remedy: Advice
+    evidence: tuple[Fact, ...]
+    candidates: "tuple[Cause, ...]" = ()
+    error: str = ""  # cases with different errors are different findings
+    weight: float = 0.0  # a finding shows the evidence of its case with the highest weight
+
+    @classmethod
+    def undecided(cls, candidates: "tuple[Cause, ...]", *evidence: Fact) -> "Case":
+        """Return a case whose evidence fits several causes, or does not prove its only one."""
+        return cls(UNDECIDED, GATHER_EVIDENCE, evidence, candidates)
+
+
+class Prediction(NamedTuple):
+    """A setting that allows a cause."""
+
+    fact: Fact
+    worker: Worker | None = None
+    task: str = ""  # empty if it concerns no task in particular
+    is_tradeoff: bool = False  # every choice of this setting has a cost
+
+
+@dataclass(frozen=True, slots=True)
+class Expected:
+    """The experiment file's description of the application. Durations are in seconds."""
+
+    deadline: float  # within which a request must finish
+    longest: float | None = None  # run time of the longest task, if the file states it
+    tasks: Sequence[str] = ()  # that each request publishes
+    queues: Sequence[str] = ()  # that the load publishes to
+
+
+class Deployment(NamedTuple):
+    """Everything that is known about an application before any request is sent."""
+
+    workers: Sequence[Worker]
+    expected: Expected
+    append_only: bool | None  # of Redis; None if unknown
+
+    def list_tasks(self) -> Iterator[tuple[Worker, str, TaskSettings]]:
+        """Yield each of the application's tasks in each worker, with its name and settings."""
+        return ((worker, *task) for worker in self.workers for task in worker.own_tasks.items())
+
+
+Rule = Callable[["Context", Ending, Task], Case | None]
+UnrecordedRule = Callable[["Context", Ending], Case | None]
+Predictor = Callable[[Deployment], Iterable[Prediction]]
+Adviser = Callable[[Worker, str], Advice]
+
+
+@dataclass(eq=False)
+class Cause:
+    """One cause with its untranslated texts. Its decorators register its rules, all of which are optional."""
+
+    code: str  # stored in run folders
+    title: str  # in lower case
+    page: str  # in Celery's documentation
+    remedies: Sequence[Advice]  # the first suits Celery's default settings on Redis
+    trial: Trial = Trial.BASELINE  # the fault that would show it
+    evidence: Mapping[str, str] = field(default_factory=dict)  # the sentence of each fact of its cases
+    settings: Mapping[str, str] = field(default_factory=dict)  # the sentence of each fact of its predictions
+    rules: list[tuple[Rank, Rule]] = field(default_factory=list, init=False)
+    unrecorded_rules: list[UnrecordedRule] = field(default_factory=list, init=False)
+    predictors: list[Predictor] = field(default_factory=list, init=False)
+    adviser: Adviser | None = field(default=None, init=False)
+
+    def detects(self, rank: Rank = Rank.USUAL) -> Callable[[Rule], Rule]:
+        """Register a rule for a request that did not simply finish. It gets the task that decided the outcome."""
+
+        def register(rule: Rule) -> Rule:
+            self.rules.append((rank, rule))
+            return rule
+
+        return register
+
+    def detects_unrecorded(self, rule: UnrecordedRule) -> UnrecordedRule:
+        """Register a rule for a request that no journal has."""
+        self.unrecorded_rules.append(rule)
+        return rule
+
+    def predicts(self, predictor: Predictor) -> Predictor:
+        """Register a function that finds the settings that allow this cause."""
+        self.predictors.append(predictor)
+        return predictor
+
+    def advises(self, adviser: Adviser) -> Adviser:
+        """Register the function that picks a remedy for a worker and a task name. It names no setting that is on."""
+        self.adviser = adviser
+        return adviser
+
+    def choose_remedy(self, worker: Worker | None, task: str = "") -> Advice:
+        """Return the remedy that fits a worker's broker and its settings for a task."""
+        return self.adviser(worker, task) if self.adviser and worker else self.remedies[0]
+
+    def blame(self, *evidence: Fact, remedy: Advice | None = None, error: str = "", weight: float = 0.0) -> Case:
+        """Return a case of this cause, by default with its first remedy."""
+        return Case(self, remedy or self.remedies[0], evidence, (), error, weight)
+
+    def blame_worker(self, worker: Worker | None, task: Task, *evidence: Fact) -> Case:
+        """Return a case with the remedy that fits the worker. Without its settings, the evidence says so."""
+        return Case(self, self.choose_remedy(worker, task.name), evidence if worker else (*evidence, NO_SETTINGS))
+
+
+NO_SETTINGS = Fact("no_settings")
+MAY_RUN_TWICE = N_("La tarea puede entonces ejecutarse dos veces, así que debe ser idempotente.")
+GATHER_EVIDENCE = Advice(
+    "gather_evidence",
+    N_("Consiga la evidencia que falta y repita la prueba antes de cambiar un ajuste."),
+    N_("Hace falta otra ejecución."),
+)
+UNDECIDED = Cause(
+    "undecided",
+    N_("la evidencia no decide la causa"),
+    "",
+    [GATHER_EVIDENCE],
+    evidence={
+        "no_settings": N_(
+            "No se registraron los ajustes del trabajador: hace falta celery_accounting 1.4 o posterior."
+        ),
+        "error": N_("El trabajador registró «{error}»."),
+        "similar_errors": N_("Hay {n} textos de error que solo difieren en direcciones, ids o números."),
+        "deliveries": N_("Entregas: {n}; ejecuciones: {runs}."),
+    },
+)
+
+
+class Context:
+    """An account with the indexes that the rules need. `endings` are the requests that did not simply finish."""
+
+    def __init__(self, account: Account, endings: Mapping[str, Ending]) -> None:
+        self.account, self.broker, self.workers = account, account.broker, account.workers
+        self._endings = endings
+        self._by_key = {worker.key: worker for worker in account.workers}
+
+    def worker(self, process: str) -> Worker | None:
+        """Return the settings of a worker's main process."""
+        return self._by_key.get(process)
+
+    def worker_of(self, task: Task) -> Worker | None:
+        """Return the worker that received a task last, or that discarded it on arrival."""
+        return self.worker(task.receiver or task.process)
+
+    def is_alive(self, process: str) -> bool | None:
+        """Return whether a process was running at the snapshot; None if that cannot be checked."""
+        worker = self.worker(process)
+        return worker.is_alive if worker else self.account.alive.get(process)
+
+    def ended_before(self, worker: Worker, time: float) -> bool:
+        """Return whether a worker is known to have ended before a time, in epoch seconds."""
+        end = worker.stopped or self._replacement_times.get(worker.key)
+        return worker.is_alive is False and end is not None and end < time
+
+    @cached_property
+    def _replacement_times(self) -> dict[str, float]:
+        """The start of the next worker with the same role, by worker."""
+        next_starts: dict[object, float] = {}
+        starts = {}
+        for worker in reversed(self.workers):
+            if start := next_starts.get(worker.role):
+                starts[worker.key] = start
+            next_starts[worker.role] = worker.started
+        return starts
+
+    @cached_property
+    def running(self) -> list[Worker]:
+        """The workers that are not known to have ended."""
+        return [worker for worker in self.workers if worker.is_alive is not False]
+
+    @cached_property
+    def visibility_timeout(self) -> float | None:
+        """The shortest of the running workers: any of them restores an overdue message."""
+        timeouts = (worker.visibility_timeout for worker in self.running or self.workers[-1:])
+        return min(filter(None, timeouts), default=None)
+
+    @cached_property
+    def lacks_a_worker(self) -> bool:
+        """Whether gossip revealed a worker whose journal is missing."""
+        return any(gap.damage is Damage.WORKER for gap in self.account.gaps)
+
+    @cached_property
+    def unrecorded_queues(self) -> set[str]:
+        """The queues of the workers that have a journal and no recorded settings, unless they have ended."""
+        receivers = {(task.queue, task.receiver) for task in self.account.sample.values() if task.receiver}
+        return {queue for queue, name in receivers if not self.worker(name) and self.is_alive(name) is not False}
+
+    @cached_property
+    def has_publishers(self) -> bool:
+        """Whether the requests' publishers keep a journal."""
+        first_tasks = [task for task in self._own_tasks if not task.parent]
+        return bool(first_tasks) and all(task.published or task.unsent for task in first_tasks)
+
+    @cached_property
+    def began(self) -> float:
+        """The time of the requests' first event, in epoch seconds; infinity without any."""
+        return min((task.first / SECOND for task in self._own_tasks), default=inf)
+
+    @cached_property
+    def _own_tasks(self) -> list[Task]:
+        """The tasks of the account's requests. The journals may also hold earlier runs."""
+        if len(self.account.endings) > _REPLAYED:
+            return list(self.account.sample.values())
+        tasks = self.account.own_tasks
+        return [task for task_id, task in tasks.items() if resolve_request_id(task_id, tasks) in self.account.endings]
+
+    @cached_property
+    def members(self) -> dict[Successor, list[Task]]:
+        """The known tasks of each chord's header, by its body."""
+        members = defaultdict(list)
+        for task in self.account.sample.values():
+            for successor in task.successors:
+                if successor.role is Role.CHORD:
+                    members[successor].append(task)
+        return members
+
+    @cached_property
+    def undelivered(self) -> dict[str, list[float]]:
+        """The publication times of the lost messages that reached no worker, by queue; 0 and "" if unknown."""
+        times = defaultdict(list)
+        for ending in self._endings.values():
+            task = self.account.tasks.get(ending.task)
+            if ending.fate is Outcome.LOST and (task is None or ending.cause is Stage.HANDED_OVER):
+                times[task.queue if task else ""].append(task.at / SECOND if task else 0.0)
+        return {queue: sorted(queue_times) for queue, queue_times in times.items()}
+
+    @cached_property
+    def dropped(self) -> Counter[str]:
+        """The number of lost messages that each worker received and did not start."""
+        dropped = (ending for ending in self._endings.values() if ending.cause is Stage.DROPPED)
+        return Counter(self.account.tasks[ending.task].receiver for ending in dropped)

@@ -1,0 +1,82 @@
+"""A run is stopped at its time limit."""
+
+from collections.abc import Iterator
+from itertools import pairwise
+
+from comun.i18n.language import N_
+from experimento.account.outcomes import Ending
+from experimento.causes.model import (
+    MIN_VISIBLE_SHARE,
+    SECOND,
+    Advice,
+    Case,
+    Cause,
+    Context,
+    Deployment,
+    Fact,
+    Prediction,
+    Rank,
+)
+from experimento.journal.tasks import Task
+
+_SETTINGS_BY_ERROR = {"TimeLimitExceeded": "time_limit", "SoftTimeLimitExceeded": "soft_time_limit"}
+
+TIME_LIMIT = Cause(
+    "time_limit",
+    N_("límite de tiempo superado"),
+    "userguide/workers.html#worker-time-limits",
+    [
+        Advice(
+            "longer_time_limit",
+            N_(
+                "Suba el límite de tiempo (`time_limit` o `soft_time_limit`) por encima de la ejecución más larga, o "
+                "divida la tarea."
+            ),
+            N_("Una tarea bloqueada ocupa su proceso durante más tiempo."),
+        )
+    ],
+    evidence={
+        "limit": N_("Su `{setting}` es de {limit}."),
+        "requeued_on_timeout": N_(
+            "Vuelve a la cola cada vez que lo supera, porque no se confirma en ese caso; ejecuciones: {runs}."
+        ),
+    },
+    settings={"time_limit": N_("Una ejecución de más de {seconds} se interrumpe.")},
+)
+
+
+@TIME_LIMIT.predicts
+def _predict(deployment: Deployment) -> Iterator[Prediction]:
+    longest = deployment.expected.longest
+    for worker, name, task in deployment.list_tasks():
+        if limit := min(filter(None, (task.time_limit, task.soft_time_limit)), default=None):
+            yield Prediction(Fact.of("time_limit", seconds=limit), worker, name, longest is None or limit >= longest)
+
+
+@TIME_LIMIT.detects()
+def _detect_failure(context: Context, ending: Ending, task: Task) -> Case | None:
+    worker, error_type = context.worker_of(task), task.error_type
+    is_greenlet = error_type == "Timeout" and worker and worker.pool == "gevent" and worker.task(task.name).time_limit
+    setting = "time_limit" if is_greenlet else _SETTINGS_BY_ERROR.get(error_type)
+    if not setting or not ending.is_failure_of(task):
+        return None
+    limit = getattr(worker.task(task.name), setting) if worker else None
+    limits = [Fact.of("limit", setting=setting, limit=limit)] if limit else []
+    return TIME_LIMIT.blame(*limits, Fact.of("error", error=task.why))
+
+
+@TIME_LIMIT.detects(Rank.TIMEOUT_LOOP)
+def _detect_loop(context: Context, _ending: Ending, task: Task) -> Case | None:
+    """Diagnose a task whose every run lasted until the hard limit. Older versions of Celery record no error for it."""
+    if not task.is_looping or (worker := context.worker_of(task)) is None:
+        return None
+    settings = worker.task(task.name)
+    if not settings.acks_late or settings.acks_on_timeout or (limit := settings.time_limit) is None:
+        return None
+    if len({step.process for step in task.steps if step.kind == "received"}) > 1 and not task.failed:
+        return None  # its worker died
+    starts = [step.time for step in task.steps if step.kind == "started"]
+    if any(later - earlier < MIN_VISIBLE_SHARE * limit * SECOND for earlier, later in pairwise(starts)):
+        return None
+    requeues = Fact.of("requeued_on_timeout", runs=task.started)
+    return TIME_LIMIT.blame(Fact.of("limit", setting="time_limit", limit=limit), requeues)

@@ -1,0 +1,143 @@
+"""Choose the faults that would show an application's risks, and run them with the fault runner."""
+
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from comun import files
+from comun.errors import SuiteError
+from comun.inputs.quantities import spelled
+from experimento.account.outcomes import Outcome, load_counts
+from experimento.causes.catalogue import Diagnosis
+from experimento.causes.findings import Finding, from_documents, to_document
+from experimento.causes.model import Trial
+from experimento.faults.busy_worker import list_busy_faults, list_process_tree, match_pid
+from experimento.faults.catalogue import NOTHING, Fault
+from experimento.faults.experiment import Load
+from experimento.faults.runner import Played
+from experimento.faults.target import faults_for, is_there
+from experimento.journal.workers import Worker
+from experimento.system.reading import System
+
+DEFAULT_RATE = 2.0  # requests per second, unless the file has a rate
+_DURATION_LIMITS = (15.0, 120.0)  # limits of the default load per fault
+_REQUESTS = 8  # per fault, within those limits
+_MAX_AWAITED_TIMEOUT = 120.0  # the longest visibility timeout that is waited out, in seconds
+_RESTORE_INTERVAL = 110.0  # kombu looks for overdue messages every 100 s
+
+
+@dataclass(frozen=True, slots=True)
+class Proof:
+    """One fault and the outcome of the requests that were sent meanwhile."""
+
+    trial: Trial
+    fault: str  # its name, as `faults run` takes it
+    error: str = ""  # why it could not be injected
+    report: str = ""  # the run's report, relative to the diagnosis folder
+    counts: Mapping[str, int] = field(default_factory=dict)  # by each of COUNTS
+    is_partial: bool = False  # a source of evidence was incomplete
+    diagnoses: tuple[Mapping[str, Any], ...] = ()  # as the run stores them
+
+    @property
+    def findings(self) -> list[Finding]:
+        return from_documents(self.diagnoses)
+
+
+COUNTS = ("accepted", "done", "failed", "lost", "duplicated", "pending", "unknown")
+
+
+class ProofStep(NamedTuple):
+    trial: Trial
+    fault: Fault
+
+
+def plan_proof(system: System, workers: Sequence[Worker], causes: Collection[Diagnosis]) -> list[ProofStep]:
+    """Return the faults to run. Workers are killed whatever their settings, since a sound one must survive it too.
+
+    The broker is killed only if the file has a process named `broker`, and its restart is among the `causes`.
+    """
+    faults = faults_for(system) | list_busy_faults(system)
+    steps = [ProofStep(Trial.BASELINE, faults[NOTHING])]
+    for name, pools in _find_worker_processes(system, workers):
+        if "prefork" in pools:
+            steps.append(ProofStep(Trial.CHILD_KILL, faults[f"{name}-kill-child"]))
+        if any(process.name == name and process.part != "child" for process in system.tables.process):
+            steps.append(ProofStep(Trial.WORKER_KILL, faults[f"{name}-kill-busy"]))
+    if Diagnosis.BROKER_RESTART in causes and "broker-kill" in faults:
+        steps.append(ProofStep(Trial.BROKER_KILL, faults["broker-kill"]))
+    return sorted(steps, key=lambda step: list(Trial).index(step.trial))
+
+
+def _find_worker_processes(system: System, workers: Sequence[Worker]) -> Iterator[tuple[str, set[str]]]:
+    """Yield the name and the pools of each `[[process]]` that is a worker or has one among its descendants."""
+    covered: set[str] = set()
+    for process in sorted(system.tables.process, key=lambda process: process.part == "child"):
+        with suppress(SuiteError):  # not running: the steady-state check reports it
+            pids = list_process_tree(system, process.name)
+            if process_workers := [
+                worker for worker in workers if worker.key not in covered and match_pid(worker.process, pids)
+            ]:
+                covered.update(worker.key for worker in process_workers)
+                yield process.name, {worker.pool for worker in process_workers}
+
+
+def choose_load_duration(rate: float) -> float:
+    """Return the default duration of each fault's load."""
+    return float(min(max(_DURATION_LIMITS[0], round(_REQUESTS / rate)), _DURATION_LIMITS[1]))
+
+
+def list_restarted_processes(system: System, steps: Sequence[ProofStep]) -> Iterator[tuple[str, int]]:
+    """Yield the name and PID of each killed process that now runs from its `start` command."""
+    killed = {step.fault.arguments["process"] for step in steps if step.trial in (Trial.WORKER_KILL, Trial.BROKER_KILL)}
+    for process in system.tables.process:
+        if process.name in killed and process.start:
+            with suppress(SuiteError):
+                yield process.name, list_process_tree(system, process.name)[0]
+
+
+def list_running_processes(system: System) -> set[str]:
+    """Return the names of the processes that run and are not suspended."""
+    return {process.name for process in system.tables.process if is_there(process, system.folder)}
+
+
+def choose_settle_time(system: System, workers: Sequence[Worker]) -> float:
+    """Return the seconds to wait for pending requests: long enough for a short visibility timeout to return them."""
+    if system.tables.load.settle is not None:
+        return system.tables.load.settle
+    timeout = max((worker.visibility_timeout or 0.0 for worker in workers), default=0.0)
+    return system.tables.require.deadline + (
+        timeout + _RESTORE_INTERVAL if 0 < timeout <= _MAX_AWAITED_TIMEOUT else 0.0
+    )
+
+
+def make_load(rate: float, seconds: float, settle: float) -> Load:
+    options = ("--rate", f"{spelled(rate)}/s", "--duration", f"{spelled(seconds)}s", "--settle", f"{spelled(settle)}s")
+    return Load(seconds=seconds, options=options, rate=rate)
+
+
+def summarize_proof(trial: Trial, played: Played, folder: Path) -> Proof:
+    """Summarise a fault's run. `folder` is that of the diagnosis."""
+    if played.run is None or played.result is None:
+        return Proof(trial, played.fault.name, error="; ".join(played.failed))
+    accounting = played.result.summary["accounting"]
+    run_folder = Path(files.read_text(folder / played.fault.name / "folder"))
+    outcomes, duplicates = load_counts(accounting), accounting["duplicated"]["count"]
+    counts = {
+        "accepted": accounting["accepted"],
+        "done": outcomes[Outcome.DONE] - duplicates,
+        "failed": outcomes[Outcome.FAILED],
+        "lost": outcomes[Outcome.LOST],
+        "duplicated": duplicates,
+        "pending": outcomes[Outcome.UNDER_WAY],
+        "unknown": accounting["unknown"],
+    }
+    return Proof(
+        trial,
+        played.fault.name,
+        report=(run_folder / "report.html").relative_to(folder).as_posix(),
+        counts=counts,
+        is_partial=accounting["partial"],
+        diagnoses=tuple(to_document(finding) for finding in from_documents(accounting.get("diagnoses"))),
+    )

@@ -1,1 +1,0 @@
-"""Findings about a Celery application: their causes, evidence and remedies."""

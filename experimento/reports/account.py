@@ -1,0 +1,442 @@
+"""Render an account as terminal text, Markdown, HTML, JSON and JUnit XML."""
+
+import json
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
+from datetime import datetime
+from functools import lru_cache
+from typing import Any
+from xml.etree import ElementTree as ET
+
+from rich import box
+from rich.table import Table
+
+from comun.i18n.figures import count
+from comun.i18n.language import N_, _, joined, ngettext
+from comun.text import clean, markdown
+from experimento.account.graph import BOX_HEIGHT, BOX_WIDTH, Hop, TaskGraph, lay_out_graph
+from experimento.account.outcomes import Account, Ending, Outcome, Reason
+from experimento.causes import findings as finding_texts
+from experimento.causes.findings import diagnose, generalize_error
+from experimento.exits import Exit
+from experimento.journal.gaps import Damage, Gap
+from experimento.journal.lazy import get_loaded
+from experimento.journal.tasks import Stage, Task
+from experimento.journal.workers import collect_versions, select_current_workers
+from experimento.output.junit import serialise_suite
+from experimento.reports.html import make_environment
+
+MAX_LISTED_IDS = 10  # ids listed per cause
+OUTCOME_LABELS = {  # singular and plural labels, worst outcome first
+    **{Outcome(outcome): titles for outcome, titles in finding_texts.OUTCOME_TITLES.items()},
+    Outcome.DONE: (N_("{n} hecha"), N_("{n} hechas")),
+}
+_GAP_NOTES = {
+    Damage.CORRUPT: N_("los diarios de {names} tienen líneas ilegibles o que no concuerdan entre sí"),
+    Damage.TRUNCATED: N_("el diario de {names} está truncado o le falta un archivo"),
+    Damage.PARENT: N_("falta el diario del trabajador que publicó {names}"),
+    Damage.PUBLISHER: N_("falta la publicación de {names} en los diarios: ¿están los de todas las máquinas?"),
+    Damage.WORKER: N_("falta el diario del trabajador {names}: lo que pudo tomar no se da por perdido"),
+}
+VERDICTS = {Exit.MET: "met", Exit.BROKEN: "broken", Exit.INCONCLUSIVE: "inconclusive"}
+_REASONS: Mapping[Stage | Reason, str] = {
+    Stage.QUEUED: N_("espera en la cola «{queue}»"),
+    Stage.TAKEN: N_("la tomó un trabajador; si ese ya no vive, el broker la entregará otra vez"),
+    Stage.RUNNING: N_("la tiene {process}"),
+    Stage.HANDED_OVER: N_(
+        "salió de la cola «{queue}» y no llegó a ningún trabajador: se perdió en la entrega del broker"
+    ),
+    Stage.DROPPED: N_("{process} terminó con ella en la mano, antes de empezarla"),
+    Stage.BROKEN_OFF: N_("{process} terminó mientras la hacía; si tuvo efecto, solo lo sabe un testigo"),
+    Stage.FAILED: N_("falló: {why}"),
+    Reason.NEVER_SENT: N_("se aceptó, y ningún diario la conoce"),
+    Reason.NO_EFFECT: N_("terminó bien, y el testigo no la conoce"),
+    Reason.NO_JOURNAL: N_("salió de la cola «{queue}», de la que toma alguien que no lleva diario"),
+    Reason.REPEATED: N_("se empezó otra vez sin que nadie lo pidiera: su mensaje llegó más de una vez"),
+    Reason.EFFECTS: N_("el testigo tiene más de un efecto suyo"),
+    Reason.TOO_FEW: N_("terminó bien sin todas las «{missing}» que le corresponden"),
+    Reason.HOP_UNSEEN: N_(
+        "ninguna petición que empieza igual tiene «{missing}»: revise el nombre en [[hop]], o ponga en «ignore» las "
+        "tareas de otros flujos"
+    ),
+    Reason.TOO_MANY: N_("tiene más «{missing}» de las que le corresponden"),
+    Reason.MOVING: N_("pasaba de un proceso a otro mientras se miraba"),
+    Reason.EXPIRED: N_(
+        "su plazo venció sin que nadie la tomara, o se perdió antes: este broker descarta las vencidas sin decirlo"
+    ),
+    Reason.SOME_WAIT: N_("o espera en la cola «{queue}», o se perdió: este broker solo dice cuántas esperan"),
+    Reason.BROKER_DOUBTED: N_("no se encontró, pero no consta que se haya leído el broker de la aplicación"),
+    Reason.WITNESS_DOUBTED: N_("no se encontró su efecto, pero el testigo no se pudo leer bien"),
+    Reason.CONTRADICTED: N_("las fuentes se contradicen: una dice que falló ({why}) y otra que terminó bien"),
+    Reason.REDELIVERED: N_("duplicada por reentrega: el broker entregó un mismo mensaje más de una vez"),
+    Reason.REPUBLISHED: N_("duplicada al publicarla: un mismo id de tarea se publicó y se ejecutó más de una vez"),
+    Reason.BODY_UNSENT: N_("la cabecera del chord terminó, pero su cuerpo «{missing}» nunca se envió"),
+    Reason.SUCCESSOR_UNSENT: N_("terminó bien, pero la siguiente tarea, «{missing}», nunca se envió"),
+    Reason.RETRY_UNSENT: N_("pidió un reintento que nunca se envió"),
+    Reason.REPLACEMENT_UNSENT: N_("se reemplazó, y la última tarea del reemplazo nunca se envió"),
+    Reason.PUBLICATION_FAILED: N_("falló su publicación en la cola «{queue}»"),
+    Reason.IGNORED: N_("terminó con Ignore y sin resultado; si hizo su trabajo, solo lo sabe un testigo"),
+    Reason.HEADER_UNKNOWN: N_(
+        "el cuerpo «{missing}» del chord no se ha enviado, y depende de tareas de otras peticiones"
+    ),
+    Reason.END_UNSEEN: N_("ninguna tarea tiene el id de la petición, y este diario antiguo no dice qué debía seguir"),
+    Reason.MISSING_LINES: N_("sus tareas conocidas terminaron, pero a los diarios les falta una parte de ese momento"),
+    Reason.UNSEEN_RUN: N_("el testigo tiene el efecto, pero ningún diario dice que esta tarea se ejecutara"),
+    Reason.OTHER_MESSAGES: N_("ningún diario la conoce, y tampoco a algunos mensajes del broker, que pueden ser suyos"),
+    Reason.BACKEND_FAILED: N_("el backend de resultados dice que falló o se revocó"),
+    Reason.BACKEND_UNFINISHED: N_("el backend de resultados dice que no ha terminado"),
+}
+_REASONS_WITH_SUCCESSOR: Mapping[Stage | Reason, str] = {  # when the task that should have followed is known
+    Reason.NO_EFFECT: N_("terminó bien, pero no envió «{missing}», que es lo que sigue"),
+    Reason.IGNORED: N_("terminó con Ignore, así que «{missing}» nunca se envió"),
+}
+_MAX_PAGE_IDS = 200  # ids listed per cause; account.json has them all
+_CACHED_ENTRIES = 20_000  # encoded entries to remember
+
+
+def format_outcome_count(fate: Outcome, n: int) -> str:
+    """Format the number of requests with one outcome."""
+    return _(OUTCOME_LABELS[fate][n != 1], n=count(n))
+
+
+def format_totals(account: Account) -> str:
+    """Return one line that breaks the total number of requests down by outcome."""
+    numbers = {outcome: len(account.of(outcome)) for outcome in OUTCOME_LABELS}
+    parts = [
+        format_outcome_count(outcome, n) for outcome, n in reversed(numbers.items()) if n or outcome is Outcome.DONE
+    ]
+    return _("Peticiones: {n} = {parts}", n=count(len(account.endings)), parts=" + ".join(parts))
+
+
+def format_headline(account: Account) -> str:
+    """Return a short summary of the worst outcome."""
+    if n := len(account.of(Outcome.LOST)):
+        return ngettext("Se perdió {n} petición", "Se perdieron {n} peticiones", n, n=count(n))
+    if n := len(account.of(Outcome.EFFECT_TWICE)):
+        return ngettext("{n} petición tuvo efecto dos veces", "{n} peticiones tuvieron efecto dos veces", n, n=count(n))
+    if n := len(account.contradictions):
+        return ngettext(
+            "Las fuentes se contradicen en {n} petición", "Las fuentes se contradicen en {n} peticiones", n, n=count(n)
+        )
+    if choose_exit_code(account) is Exit.INCONCLUSIVE:
+        return _("Aún no se sabe todo")
+    if n := len(account.of(Outcome.FAILED)):
+        return ngettext(
+            "No se perdió nada, pero falló {n} petición",
+            "No se perdió nada, pero fallaron {n} peticiones",
+            n,
+            n=count(n),
+        )
+    return _("No se perdió nada")
+
+
+def list_notes(account: Account, gaps: Sequence[Gap] = (), unreadable: int = 0) -> list[str]:
+    """Return the caveats of an account: doubts, journal gaps, and requests known only to the witness."""
+    gaps = gaps or account.gaps
+    caveats = list(dict.fromkeys(clean(doubt.reason, 500) for doubt in account.doubts))
+    if not account.endings:
+        caveats.append(_("no hay ninguna petición de la que dar cuenta"))
+    if account.is_partial:
+        caveats.append(_("los diarios no están completos: puede haber peticiones o ejecuciones que no aparecen aquí"))
+    for damage, text in _GAP_NOTES.items():
+        if names := sorted({gap.name or gap.host for gap in gaps if gap.damage is damage}):
+            caveats.append(_(text, names=clean(", ".join(names), 200)))
+    gaps = [gap for gap in gaps if gap.damage is Damage.LINES]
+    if lines := sum(gap.last - gap.first + 1 for gap in gaps if gap.first):
+        hosts = ", ".join(sorted({gap.host for gap in gaps}))
+        caveats.append(
+            ngettext(
+                "falta {n} línea en los diarios de {hosts}: lo que pudiera decir no se da por perdido",
+                "faltan {n} líneas en los diarios de {hosts}: lo que pudieran decir no se da por perdido",
+                lines,
+                n=count(lines),
+                hosts=clean(hosts),
+            )
+        )
+    if rotated_hosts := sorted({gap.host for gap in gaps if gap.made_way}):
+        caveats.append(
+            _(
+                "en {hosts} lo más antiguo del diario ya dejó sitio a lo nuevo: lo que dijera no se da por perdido",
+                hosts=clean(", ".join(rotated_hosts)),
+            )
+        )
+    if unwritable_hosts := sorted({gap.host for gap in gaps if not gap.first and not gap.made_way}):
+        caveats.append(
+            _(
+                "en {hosts} hubo un momento en que no se pudo escribir el diario (disco lleno o sin permiso), o está "
+                "cortado",
+                hosts=clean(", ".join(unwritable_hosts)),
+            )
+        )
+    if unreadable:
+        caveats.append(
+            ngettext(
+                "{n} línea de los diarios no se entiende",
+                "{n} líneas de los diarios no se entienden",
+                unreadable,
+                n=count(unreadable),
+            )
+        )
+    if account.strangers:
+        caveats.append(
+            ngettext(
+                "el testigo conoce {n} petición que no está en los diarios",
+                "el testigo conoce {n} peticiones que no están en los diarios",
+                account.strangers,
+                n=count(account.strangers),
+            )
+        )
+    return caveats
+
+
+def choose_exit_code(account: Account) -> Exit:
+    """Return the exit code: BROKEN for a loss, duplicate or contradiction, else MET if every outcome is known."""
+    if account.of(Outcome.LOST, Outcome.EFFECT_TWICE) or account.contradictions:
+        return Exit.BROKEN
+    is_open = account.is_partial or not account.endings or account.of(Outcome.UNDER_WAY, Outcome.INCOMPLETE)
+    return Exit.INCONCLUSIVE if is_open else Exit.MET
+
+
+def group_by_reason(account: Account, *fates: Outcome) -> list[tuple[str, list[str]]]:
+    """Group the ids of requests with these outcomes by the description of their cause, largest group first.
+
+    Errors that differ only in addresses, ids or numbers form one group, which has the text of the first.
+    """
+    by_cause: dict[str, list[str]] = defaultdict(list)
+    first_errors: dict[tuple[str, str], str] = {}
+    texts: dict[tuple[object, ...], str] = {}  # a large account has the same few sentences many times
+    for request, ending in account.of(*fates).items():
+        task = account.tasks.get(ending.task)
+        error = task and task.why and first_errors.setdefault((task.name, generalize_error(task.why)), task.why)
+        task_key = task and (task.name, task.queue, task.process.partition("/")[0], task.publications, task.finished)
+        if (key := (ending.fate, ending.cause, ending.missing, error, task_key)) not in texts:
+            texts[key] = describe_ending(ending, task and replace(task, why=error or ""))
+        by_cause[texts[key]].append(request)
+    return sorted(by_cause.items(), key=lambda group: -len(group[1]))
+
+
+def group_problems(account: Account) -> list[tuple[Outcome, list[tuple[str, list[str]]]]]:
+    """Return the groups from `places` for each outcome other than DONE, worst first."""
+    return [
+        (outcome, groups)
+        for outcome in OUTCOME_LABELS
+        if outcome is not Outcome.DONE and (groups := group_by_reason(account, outcome))
+    ]
+
+
+def describe_findings(account: Account) -> list[dict[str, Any]]:
+    """Return the account's findings with their translated texts."""
+    return [finding_texts.describe_finding(finding) for finding in diagnose(account)]
+
+
+def format_application(account: Account) -> str:
+    """Return a line with the versions of the application's workers."""
+    return _(
+        "Aplicación: {versions}",
+        versions=finding_texts.format_versions(collect_versions(select_current_workers(account.workers))),
+    )
+
+
+def format_finding_lines(account: Account) -> list[str]:
+    """Return the findings and the application's versions for a terminal."""
+    lines = list(finding_texts.format_findings(describe_findings(account)))
+    heading = ["", _("Causas y remedios") + ":"]
+    return [*([*heading, *lines, ""] if lines else []), format_application(account)]
+
+
+def list_hop_columns() -> tuple[str, ...]:
+    """Return the column headers of the hop table."""
+    return (
+        *(_("Tarea"), _("Cola"), _("Enviadas"), _("Empezadas"), _("Terminadas"), _("Fallidas")),
+        *(_("Pendientes"), _("Perdidas")),
+    )
+
+
+def format_hop_row(hop: Hop) -> tuple[str, ...]:
+    """Return a hop's cells: name, queues, messages, runs, tasks by outcome, and requests lost there."""
+    pending = sum(times for stage, times in hop.stages.items() if stage.is_pending)
+    ends = hop.stages[Stage.FINISHED], hop.stages[Stage.FAILED], pending, hop.vanished.total()
+    queues = ", ".join(sorted(hop.queues))
+    return clean(hop.name), clean(queues), *(count(n) for n in (hop.published, hop.started, *ends))
+
+
+def build_hop_table(path: TaskGraph) -> Table:
+    """Return the hop table for a terminal."""
+    shown = Table(box=box.SIMPLE_HEAD, pad_edge=False, show_edge=False)
+    for place, title in enumerate(list_hop_columns()):
+        shown.add_column(title, justify="left" if place < 2 else "right")
+    for hop in path.hops:
+        shown.add_row(*format_hop_row(hop))
+    return shown
+
+
+def render_markdown(account: Account, path: TaskGraph) -> str:
+    """Return the account as Markdown, for a pull request or a CI summary."""
+    rows = [
+        list_hop_columns(),
+        ["---", "---", *["---:"] * 6],
+        *([markdown(cell) for cell in format_hop_row(hop)] for hop in path.hops),
+    ]
+    lines = [f"### {markdown(format_headline(account))}", "", f"**{markdown(format_totals(account))}**", ""]
+    lines += [*(f"| {' | '.join(cells)} |" for cells in rows), ""]
+    for text, ids in (group for _outcome, groups in group_problems(account) for group in groups):
+        id_text = ", ".join(markdown(request, 64) for request in ids[:MAX_LISTED_IDS])
+        lines.append(f"- **{count(len(ids))}** {markdown(text)}: {id_text}")
+    lines += [f"- {markdown(_('Nota: {note}', note=note), 600)}" for note in list_notes(account)]
+    lines.append(f"- {markdown(format_application(account))}")
+    if descriptions := describe_findings(account):
+        lines += ["", f"#### {_('Causas y remedios')}", "", *finding_texts.format_findings_markdown(descriptions)]
+    return "\n".join([*lines, ""])
+
+
+def build_document(account: Account, path: TaskGraph) -> dict[str, Any]:
+    """Return the machine-readable account, with the outcome of every request by id."""
+    endings = {name: build_entry(ending, account.tasks.get(ending.task)) for name, ending in account.endings.items()}
+    return {**build_overview(account, path), "endings": endings}
+
+
+def build_overview(account: Account, path: TaskGraph) -> dict[str, Any]:
+    """Return the machine-readable account without its list of requests."""
+    return {
+        "version": 1,
+        "verdict": VERDICTS[choose_exit_code(account)],
+        "exit_code": int(choose_exit_code(account)),
+        "headline": format_headline(account),
+        "partial": account.is_partial,
+        "contradictions": len(account.contradictions),
+        "notes": list_notes(account),
+        "requests": len(account.endings),
+        "fates": {outcome.value: len(account.of(outcome)) for outcome in Outcome},
+        "strangers": account.strangers,
+        "versions": collect_versions(select_current_workers(account.workers)),
+        "findings": describe_findings(account),
+        "tasks": [
+            {
+                "name": hop.name,
+                "queues": sorted(hop.queues),
+                "published": hop.published,
+                "started": hop.started,
+                **{stage.value.replace(" ", "_"): hop.stages[stage] for stage in Stage},
+            }
+            for hop in path.hops
+        ],
+    }
+
+
+def build_entry(ending: Ending, task: Task | None) -> dict[str, Any]:
+    """Return the machine-readable outcome of one request."""
+    missing = {"missing": ending.missing} if ending.missing else {}
+    return {"fate": ending.fate.value, "cause": ending.cause.value, **missing, **_build_task_fields(task)}
+
+
+def _build_task_fields(task: Task | None) -> dict[str, Any]:
+    if task is None:
+        return {}
+    fields: dict[str, Any] = {"task": task.name, "queue": task.queue, "process": task.process, "why": task.why}
+    if max(task.published, task.received, task.started) > 1:
+        fields["runs"] = {
+            **{name: getattr(task, name) for name in ("published", "received", "started", "finished", "requeued")},
+            "continued": task.continued,
+            "failed": max(0, min(task.failed + task.rejected, task.started - task.finished - task.continued)),
+        }
+    return fields
+
+
+def render_junit(account: Account, made: datetime) -> str:
+    """Return JUnit XML with one test case per invariant. The results agree with the exit code."""
+    suite = ET.Element("testsuite", name="account", timestamp=f"{made:%Y-%m-%dT%H:%M:%S}", time="0")
+    unknown = group_by_reason(account, Outcome.UNDER_WAY, Outcome.INCOMPLETE)
+    if account.is_partial or not account.endings:
+        unknown.append(("; ".join(list_notes(account)), []))
+    descriptions, contradicted = describe_findings(account), replace(account, endings=account.contradictions)
+    for name, element, groups, outcomes in (
+        (_("nada se perdió"), "error", group_by_reason(account, Outcome.LOST), ["lost"]),
+        (_("nada tuvo efecto dos veces"), "error", group_by_reason(account, Outcome.EFFECT_TWICE), ["effect_twice"]),
+        (_("se conocen todos los resultados"), "skipped", unknown, ["under_way", "incomplete"]),
+        (_("las fuentes concuerdan"), "error", group_by_reason(contradicted, Outcome.FAILED), []),
+    ):
+        case = ET.SubElement(suite, "testcase", classname="experimento.account", name=name)
+        if groups:
+            requests = sum(len(ids) for _text, ids in groups)
+            result = ET.SubElement(
+                case, element, message=f"{count(requests)}: {groups[0][0]}" if requests else groups[0][0]
+            )
+            lines = (
+                f"{text}: {', '.join(clean(request, 64) for request in ids[:MAX_LISTED_IDS])}"
+                for text, ids in groups
+                if ids
+            )
+            causes = finding_texts.format_findings(
+                finding for finding in descriptions if finding["outcome"] in outcomes
+            )
+            result.text = "\n".join([*lines, *causes, *list_notes(account)])
+        elif unknown and name == _("nada se perdió"):  # no loss was found, which is no proof that there is none
+            ET.SubElement(case, "skipped", message=_("Aún no se sabe todo"))
+    ET.SubElement(suite, "system-out").text = "\n".join(
+        [format_application(account), *finding_texts.format_findings(descriptions)]
+    )
+    return serialise_suite(suite)
+
+
+def describe_ending(ending: Ending, task: Task | None) -> str:
+    """Return a sentence that names the task at which a request ended, and the cause."""
+    text = (_REASONS_WITH_SUCCESSOR.get(ending.cause) if ending.missing else None) or _REASONS.get(ending.cause, "")
+    if task is None:  # its publisher keeps no journal
+        text = N_("espera en una cola") if ending.cause is Stage.QUEUED else text
+        return _(text, missing=clean(ending.missing), why="FAILURE", queue="?") if text else ""
+    process = _("un proceso de {host}", host=clean(task.process.partition("/")[0]))
+    error = clean(task.why, 200) or "FAILURE"
+    sentence = _(text, queue=clean(task.queue), process=process, why=error, missing=clean(ending.missing))
+    if task.publications > 1 and task.finished and ending.fate is not Outcome.STARTED_TWICE:
+        counts_text = _(
+            "(publicaciones: {n}; terminadas: {ends})", n=count(task.publications), ends=count(task.finished)
+        )
+        sentence = joined(sentence, " ", counts_text)
+    return joined(f"{clean(task.name)}: ", sentence) if text else clean(task.name)
+
+
+def render_page(account: Account, way: TaskGraph) -> str:
+    """Return the HTML report."""
+    return (
+        make_environment()
+        .get_template("account.html")
+        .render(
+            name="account",
+            headline=format_headline(account),
+            state=VERDICTS[choose_exit_code(account)],
+            counted=format_totals(account),
+            notes=list_notes(account),
+            findings=describe_findings(account),
+            application=format_application(account),
+            picture=lay_out_graph(way),
+            wide=BOX_WIDTH,
+            high=BOX_HEIGHT,
+            titles=list_hop_columns(),
+            rows=[format_hop_row(hop) for hop in way.hops],
+            troubles=[
+                (format_outcome_count(outcome, sum(len(ids) for _text, ids in groups)), groups)
+                for outcome, groups in group_problems(account)
+            ],
+            named=_MAX_PAGE_IDS,
+        )
+    )
+
+
+def stream_json(account: Account, path: TaskGraph) -> Iterator[str]:
+    """Yield the text of `json.dumps(render.as_document(account, path), indent=1)`."""
+    endings = get_loaded(account.endings)
+
+    @lru_cache(_CACHED_ENTRIES)
+    def encode_entry(model: str, process: str | None, why: str) -> str:
+        entry = build_entry(endings[model], account.sample.get(endings[model].task))
+        if process is not None:
+            entry |= {"process": process, "why": why}
+        return json.dumps(entry, indent=1).replace("\n", "\n  ")
+
+    yield json.dumps({**build_overview(account, path), "endings": {}}, indent=1).removesuffix("}\n}")
+    separator = ""
+    for request, model, process, why in account.likenesses():
+        yield f"{separator}\n  {json.dumps(request)}: {encode_entry(model, process, why)}"
+        separator = ","
+    yield "\n }\n}" if separator else "}\n}"
