@@ -8,7 +8,7 @@ import pytest
 from comun.installation import ROOT
 from experimento.exits import Exit
 from tests.support.edited_project import copied
-from tests.support.waiting import wait_until
+from tests.support.waiting import free_port, wait_until
 
 pytestmark = pytest.mark.elsewhere
 PROGRAMS = ROOT / "tests" / "fixtures" / "a53dd44" / "programs"
@@ -59,10 +59,12 @@ def test_the_released_fault_file_kills_the_platform_and_loses_nothing(project):
     assert latest_accounting(project.folder / "runs" / "faults-platform-kill" / "latest")["lost"]["count"] == 0
 
 
-def test_the_launchers_of_the_first_release_carry_a_check_to_both_files(tmp_path, broker_url):
+def test_the_launchers_of_the_first_release_carry_a_check_to_both_files(tmp_path):
     roles = {"monitor": "monitor", "plataforma_de_mensajes": "platform", "receptor_de_callcenter": "callcenter"}
     with copied(tmp_path) as project:
-        project.env["BROKER_URL"] = broker_url
+        port = free_port()
+        project.start("broker", f"python -m experimento broker --port {port}")
+        project.env["BROKER_URL"] = f"redis://127.0.0.1:{port}/0"
         for role, queue in (roles | {"log_manager": "logs"}).items():
             shutil.copy(FIRST_PROGRAMS / f"{role}.app.py.txt", project.folder / role / "app.py")
             project.start(role, f"celery -A {role}.app.celery worker --pool=solo -Q {queue}")

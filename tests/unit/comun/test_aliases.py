@@ -3,6 +3,7 @@
 import inspect
 import subprocess
 import sys
+from enum import EnumType
 from functools import reduce
 from importlib import import_module
 
@@ -30,9 +31,12 @@ def find_break(module, entry):
     name, _parenthesis, arguments = entry.rstrip(")").partition("(")
     try:
         value = reduce(getattr, name.split("."), import_module(module))
-    except (ImportError, AttributeError):
+    except ImportError:
         return name
-    if not arguments or (isinstance(value, type) and hasattr(value, "__members__")):  # an Enum is not constructed
+    except AttributeError:  # a property of an Enum exists only on its members
+        owner, _dot, member = name.rpartition(".")
+        return None if owner and member in vars(getattr(import_module(module), owner, object)) else name
+    if not arguments or isinstance(value, property | EnumType):  # neither is called with arguments
         return None
     parameters = inspect.signature(value).parameters
     takes_any = any(parameter.kind is parameter.VAR_KEYWORD for parameter in parameters.values())
