@@ -5,9 +5,7 @@ from dataclasses import asdict
 from typing import Any
 
 import numpy as np
-from rich import box
-from rich.table import Table
-from rich.text import Text
+import rich.table
 
 from comun.i18n.figures import count, percent
 from comun.i18n.language import N_, _, ngettext
@@ -15,6 +13,12 @@ from experimento.capacity.scalability import LEAST, Scalability, fit
 from experimento.capacity.search import TOLERANCE, Capacity, End, Probe
 from experimento.exits import Exit
 from experimento.judgement.wording import HEADLINES, latency, stage_title
+from experimento.output import terminal
+from experimento.output.document import (
+    Styled,
+    Table,
+    Text,
+)
 from experimento.reports.html import make_environment
 from experimento.reports.text import EXIT_COLOURS
 from experimento.reports.text import headline as run_headline
@@ -40,7 +44,7 @@ def spoken_load(by: str, load: int) -> str:
 
 def outcome(done: Done) -> str:
     """Return a probe's verdict as a short label."""
-    return run_headline(done.summary) if done.exit is Exit.BROKEN else HEADLINES.get(done.exit, _("Interrumpida"))
+    return run_headline(done.summary) if done.exit is Exit.BROKEN else _(HEADLINES.get(done.exit, N_("Interrumpida")))
 
 
 def conclusion(found: Capacity, by: str, done: Sequence[Done] = ()) -> list[str]:
@@ -81,13 +85,13 @@ def conclusion(found: Capacity, by: str, done: Sequence[Done] = ()) -> list[str]
     return lines
 
 
-def table(done: Sequence[Done], found: Capacity) -> Table:
+def table(done: Sequence[Done], found: Capacity) -> rich.table.Table:
     """Return one row per probe, sorted by load."""
-    shown = Table(*_titles(), box=box.SIMPLE_HEAD, pad_edge=False, show_edge=False)
+    rows: list[list[Text]] = []
     for probe, run in sorted(zip(found.probes, done, strict=True), key=lambda pair: pair[0].load):
         load, verdict, *figures = _cells(probe, run)
-        shown.add_row(load, Text(verdict, EXIT_COLOURS.get(run.exit, "")), *figures)
-    return shown
+        rows.append([load, Styled(verdict, colour=EXIT_COLOURS.get(run.exit, "")), *figures])
+    return terminal.to_rich_table(Table(_titles(), rows), boxed=False)
 
 
 def _titles() -> tuple[str, ...]:

@@ -26,7 +26,7 @@ class Aspect(StrEnum):
     @property
     def differs(self) -> str:
         """The sentence that reports a difference in this aspect."""
-        return _DIFFERS[self]
+        return _(_DIFFERS[self])
 
 
 _NAMES = {
@@ -36,31 +36,30 @@ _NAMES = {
     Aspect.MACHINE: N_("máquina"),
 }
 _DIFFERS = {
-    Aspect.LOAD: _("No llevaron la misma carga"),
-    Aspect.SETTINGS: _("No se hicieron con los mismos ajustes"),
-    Aspect.CODE: _("No se hicieron con el mismo código"),
-    Aspect.MACHINE: _("No se hicieron en la misma máquina"),
+    Aspect.LOAD: N_("No llevaron la misma carga"),
+    Aspect.SETTINGS: N_("No se hicieron con los mismos ajustes"),
+    Aspect.CODE: N_("No se hicieron con el mismo código"),
+    Aspect.MACHINE: N_("No se hicieron en la misma máquina"),
 }
 _LOAD = {  # plan keys that define the load, with their labels
-    "experiment": _("sistema"),
-    "request": _("petición"),
-    "model": _("modelo"),
-    "threads": _("hilos"),
-    "pause": _("pausa (s)"),
-    "lockstep": _("en ráfagas"),
-    "rate": _("ritmo (por s)"),
-    "arrivals": _("llegadas"),
-    "shape": _("perfil"),
-    "maintenance": _("mantenimiento (s)"),
-    "timeout": _("espera máxima (s)"),
-    "deadline": _("plazo (s)"),
-    "reconciled": _("conciliada"),
+    "experiment": N_("sistema"),
+    "request": N_("petición"),
+    "model": N_("modelo"),
+    "threads": N_("hilos"),
+    "pause": N_("pausa (s)"),
+    "lockstep": N_("en ráfagas"),
+    "rate": N_("ritmo (por s)"),
+    "arrivals": N_("llegadas"),
+    "shape": N_("perfil"),
+    "maintenance": N_("mantenimiento (s)"),
+    "timeout": N_("espera máxima (s)"),
+    "deadline": N_("plazo (s)"),
+    "reconciled": N_("conciliada"),
 }
 _WORDS = {
-    **{"None": "—", "True": _("sí"), "False": _("no"), "closed": _("cerrado"), "open": _("abierto")},
-    **{"constant": _("a ritmo constante"), "poisson": _("de Poisson")},
+    **{"None": "—", "True": N_("sí"), "False": N_("no"), "closed": N_("cerrado"), "open": N_("abierto")},
+    **{"constant": N_("a ritmo constante"), "poisson": N_("de Poisson")},
 }
-_ABSENT = {Aspect.SETTINGS: _("por omisión")}  # label for a setting left at its default
 _LOCATION_SETTINGS = {  # settings that locate a suite without changing its behaviour
     *("VAR_DIR", "LOGS_DIR", "RUNS_DIR", "BROKER_PORT"),
     *("MONITOR_HOST", "MONITOR_HOSTS", "MONITOR_PORT", "MONITOR_TOKEN"),
@@ -72,8 +71,9 @@ def differences(runs: Sequence[Run]) -> dict[Aspect, list[str]]:
 
     A value that a run did not record is not a difference; `untold` reports those.
     """
+    absent = {Aspect.SETTINGS: _("por omisión")}  # label for a setting left at its default
     by_aspect = {
-        aspect: _differing([_recorded(run, aspect) for run in runs], _ABSENT.get(aspect, "")) for aspect in Aspect
+        aspect: _differing([_recorded(run, aspect) for run in runs], absent.get(aspect, "")) for aspect in Aspect
     }
     return {aspect: values for aspect, values in by_aspect.items() if values}
 
@@ -96,7 +96,7 @@ def _is_complete(told: Mapping[str, str] | None) -> bool:
 def _load(run: Run, _made_with: Provenance) -> dict[str, str] | None:
     # A plan without a deadline uses the default one.
     plan = {**run.plan, "deadline": run.deadline, "reconciled": run.reconciled}
-    return {name: _in_words(plan.get(key)) for key, name in _LOAD.items()}
+    return {_(name): _in_words(plan.get(key)) for key, name in _LOAD.items()}
 
 
 def _settings(_run: Run, made_with: Provenance) -> dict[str, str] | None:
@@ -150,4 +150,4 @@ def _in_words(value: object) -> str:
         return ", ".join(" - ".join(map(number, window)) for window in value)
     if isinstance(value, int | float) and not isinstance(value, bool):
         return number(value)
-    return _WORDS.get(str(value), str(value))
+    return _(_WORDS[str(value)]) if str(value) in _WORDS else str(value)

@@ -7,12 +7,22 @@ from math import isfinite
 
 from comun.i18n.figures import count, percent
 from comun.i18n.language import N_, _
-from comun.text import clean, markdown
+from comun.text import clean
 from experimento.comparison.history import Stretch, latest
 from experimento.comparison.repetition import Key
-from experimento.comparison.report import SIGNS, aligned, finite, points, title, value
+from experimento.comparison.report import SIGNS, finite, label_figure, points, value
 from experimento.comparison.two_runs import Change
 from experimento.judgement.wording import stage_title
+from experimento.output import markup_renderers, terminal
+from experimento.output.document import (
+    Document,
+    Heading,
+    Paragraph,
+    Styled,
+    Table,
+    Untrusted,
+    to_plain,
+)
 from experimento.output.terminal import Paint, plain
 from experimento.reports.provenance import commit
 from experimento.runs.latency import END_TO_END, GET
@@ -30,17 +40,16 @@ _CHANGES = {Change.WORSE: N_("{figure} es {amount} peor"), Change.BETTER: N_("{f
 def render_text(runs: Sequence[Run], found: Sequence[Stretch], paint: Paint = plain) -> str:
     """Return the table of stretches and one sentence per change, with the last sentence coloured."""
     *earlier, last = _sentences(runs, found)
-    lines = [*aligned(list(_table(runs, found)), (0, 1)), "", _scope(runs), *earlier, paint(last, _colour(found))]
-    return "\n".join(lines) + "\n"
+    titles, *rows = _table(runs, found)
+    sentences = Paragraph([_scope(runs), *earlier, Styled(last, colour=_colour(found))])
+    return terminal.render([Table(titles, rows, "<<>"), sentences], paint)
 
 
-def render_markdown(runs: Sequence[Run], found: Sequence[Stretch]) -> str:
+def build_document(runs: Sequence[Run], found: Sequence[Stretch]) -> Document:
     """Return the history as a pull request comment, headed by the latest change."""
-    *earlier, last = _sentences(runs, found)
-    titles, *rows = ([markdown(cell) for cell in row] for row in _table(runs, found))
-    table = [titles, ["---", "---", *["---:"] * (len(titles) - 2)], *rows]
-    lines = [f"## {markdown(last)}", "", *(f"| {' | '.join(row)} |" for row in table), ""]
-    return "\n".join([*lines, *(f"{markdown(sentence)}  " for sentence in earlier), _scope(runs)]) + "\n"
+    *earlier, last = map(Untrusted, _sentences(runs, found))
+    titles, *rows = ([Untrusted(cell) for cell in row] for row in _table(runs, found))
+    return [Heading(last), Table(titles, rows, "<<>"), Paragraph([*earlier, _scope(runs)])]
 
 
 def render_json(runs: Sequence[Run], found: Sequence[Stretch]) -> str:
@@ -64,12 +73,18 @@ def render_json(runs: Sequence[Run], found: Sequence[Stretch]) -> str:
     return json.dumps({**document, "text": render_text(runs, found)}, indent=1) + "\n"
 
 
-FORMATS: dict[str, Callable[..., str]] = {"text": render_text, "markdown": render_markdown, "json": render_json}
+FORMATS: dict[str, Callable[..., str]] = {"text": render_text, **markup_renderers(build_document), "json": render_json}
+render_markdown = FORMATS["markdown"]
 
 
 def _table(runs: Sequence[Run], found: Sequence[Stretch]) -> Iterator[Sequence[str]]:
     keys, request = list(found[0].means), runs[-1].plan.get("request") or ""
-    yield _("Desde la ejecución"), _("Commit"), _("Ejecuciones"), *(title(key, request) for key in keys)
+    yield (
+        _("Desde la ejecución"),
+        _("Commit"),
+        _("Ejecuciones"),
+        *(to_plain(label_figure(key, request)) for key in keys),
+    )
     for stretch in found:
         run, signs = runs[stretch.first], {key: f"{SIGNS[change]} " for key, change in stretch.changes.items()}
         figures = (signs.get(key, "") + value(key, stretch.means[key]) for key in keys)

@@ -3,10 +3,11 @@
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
+from functools import cache
 from typing import Any
 
 from comun.i18n.figures import count
-from comun.i18n.language import _
+from comun.i18n.language import N_, _, current
 from experimento.judgement.masking import NOTHING as NOTHING  # noqa: PLC0414 - re-exported
 
 PROCESSES = ("api", "monitor", "platform", "callcenter", "logs")
@@ -14,9 +15,9 @@ LASTS = 5.0  # default duration of a fault, in seconds
 WORKER, BROKER = 5.0, 10.0  # recovery limits in seconds
 
 # Reasons why availability may fall below 99 % during a fault. The accounting must still be exact.
-_NO_API = _("no queda ningún proceso de la API que atienda")
-_BUDGET = _("dura tanto como el plazo que la API tiene para aceptar")
-_REFUSES = _("la API rechaza las peticiones que superan su capacidad")
+_NO_API = N_("no queda ningún proceso de la API que atienda")
+_BUDGET = N_("dura tanto como el plazo que la API tiene para aceptar")
+_REFUSES = N_("la API rechaza las peticiones que superan su capacidad")
 _OF_ANY = ("nothing", "kill", "pause", "restart", "drop_connections", "freeze_writes", "configure")
 
 
@@ -63,8 +64,8 @@ def _of_processes(names: Iterable[str] = PROCESSES) -> Iterator[Fault]:
         who = _("un proceso de la API") if name == "api" else _("«{name}»", name=name)
         yield Fault(f"{name}-kill", _("kill -9 a {who}", who=who), "kill", {"process": name}, 0)
         yield Fault(f"{name}-pause", _("{who} en pausa 5 s (SIGSTOP)", who=who), "pause", {"process": name},
-                    excuse=_BUDGET if name == "api" else "")  # fmt: skip
-        excuse = _NO_API if name == "api" else ""
+                    excuse=_(_BUDGET) if name == "api" else "")  # fmt: skip
+        excuse = _(_NO_API) if name == "api" else ""
         title = _("reinicio ordenado de «{name}»", name=name)
         yield Fault(f"{name}-restart", title, "restart", {"process": name}, 0, excuse=excuse)
 
@@ -75,12 +76,12 @@ def _of_the_broker() -> Iterator[Fault]:
 
     yield fault("kill", _("kill -9 al broker"), "kill", 0, process="broker")
     yield fault("restart", _("reinicio ordenado del broker"), "restart", 0, process="broker")
-    yield fault("pause", _("el broker en pausa 5 s (SIGSTOP)"), "pause", excuse=_BUDGET, process="broker")
+    yield fault("pause", _("el broker en pausa 5 s (SIGSTOP)"), "pause", excuse=_(_BUDGET), process="broker")
     yield fault("drop", _("todas las conexiones con el broker cortadas"), "drop_connections", 0)
-    yield fault("freeze", _("escrituras del broker congeladas 5 s"), "freeze_writes", excuse=_BUDGET)
-    yield fault("refuse", _("el broker rechaza escribir 5 s (NOREPLICAS)"), "configure", excuse=_BUDGET,
+    yield fault("freeze", _("escrituras del broker congeladas 5 s"), "freeze_writes", excuse=_(_BUDGET))
+    yield fault("refuse", _("el broker rechaza escribir 5 s (NOREPLICAS)"), "configure", excuse=_(_BUDGET),
                 option="min-replicas-to-write", value="1")  # fmt: skip
-    yield fault("memory", _("el broker sin memoria 5 s (OOM)"), "configure", excuse=_BUDGET,
+    yield fault("memory", _("el broker sin memoria 5 s (OOM)"), "configure", excuse=_(_BUDGET),
                 option="maxmemory", value="1")  # fmt: skip
 
 
@@ -89,14 +90,14 @@ def _of_the_link() -> Iterator[Fault]:
         return Fault(f"link-{name}", title, "bend_link", mode, lasts, Place.LINKED, BROKER, excuse)
 
     yield fault("latency", _("20 ms más en cada sentido entre la suite y el broker, 5 s"), mode="latency", delay=0.02)
-    yield fault("reset", _("cada conexión con el broker cortada con RST, 5 s"), _BUDGET, mode="reset")
+    yield fault("reset", _("cada conexión con el broker cortada con RST, 5 s"), _(_BUDGET), mode="reset")
     yield fault(
-        "blackhole", _("se descarta todo el tráfico entre la suite y el broker, 5 s"), _BUDGET, mode="blackhole"
+        "blackhole", _("se descarta todo el tráfico entre la suite y el broker, 5 s"), _(_BUDGET), mode="blackhole"
     )
     yield fault("half-open", _("conexiones con el broker a medio abrir"), lasts=0, mode="half-open")
     yield fault("cut", _("cada conexión con el broker cortada tras 64 KiB, 5 s"), mode="cut", after=65_536)
     yield Fault("hosts-cut", _("partición de red de 5 s entre la suite y el broker, en dos máquinas"), "cut_cable",
-                place=Place.HOSTS, recovers=BROKER, excuse=_BUDGET)  # fmt: skip
+                place=Place.HOSTS, recovers=BROKER, excuse=_(_BUDGET))  # fmt: skip
 
 
 def _of_the_receptor() -> Iterator[Fault]:
@@ -126,7 +127,7 @@ def _of_clients() -> Iterator[Fault]:
         _("{rate} peticiones/s más, 5 s", rate=count(1_500)),
         "overload",
         {"rate": 1_500},
-        excuse=_REFUSES,
+        excuse=_(_REFUSES),
     )
     yield Fault("api-connections", _("500 conexiones abiertas e inactivas, 5 s"), "hold_connections",
                 {"count": 500})  # fmt: skip
@@ -142,7 +143,25 @@ def _table() -> Iterator[Fault]:
     yield from _of_the_link()
 
 
-FAULTS: Mapping[str, Fault] = {fault.name: fault for fault in _table()}
+@cache
+def _index_faults(_language: str) -> dict[str, Fault]:
+    return {fault.name: fault for fault in _table()}
+
+
+class _Catalogue(Mapping[str, Fault]):
+    """The suite's faults by name. They are built on first use, because their titles are translated."""
+
+    def __getitem__(self, name: str) -> Fault:
+        return _index_faults(current())[name]
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(_index_faults(current()))
+
+    def __len__(self) -> int:
+        return len(_index_faults(current()))
+
+
+FAULTS: Mapping[str, Fault] = _Catalogue()
 
 
 def command_fault(name: str, component: str, lasts: float, recovers: float) -> Fault:

@@ -4,8 +4,8 @@ from collections.abc import Iterator, Sequence
 from typing import Any, cast
 
 from comun.i18n.figures import THIN, count, decimal, percent
-from comun.i18n.language import _
-from comun.text import clean, markdown
+from comun.i18n.language import N_, _
+from comun.text import clean
 from experimento.exits import Exit
 from experimento.faults.experiment import Load
 from experimento.faults.outcome import Phase, Result, is_unobserved
@@ -15,11 +15,20 @@ from experimento.findings import render as finding_texts
 from experimento.judgement.models import Summary
 from experimento.judgement.requirements import MASKED
 from experimento.judgement.wording import HEADLINES, duration, number
+from experimento.output import markdown
+from experimento.output.document import (
+    Block,
+    Bullets,
+    Heading,
+    Table,
+    Text,
+    Untrusted,
+)
 from experimento.output.terminal import Paint, plain
 from experimento.reports.detection import detection_rows, with_interval
 from experimento.reports.html import make_environment
 from experimento.reports.plots import detection_plot
-from experimento.reports.text import headline, marked_line, requirement_line
+from experimento.reports.text import finding_items, headline, marked_line, requirement_line
 from experimento.stats.verdict import Verdict
 
 _OF_CLIENTS = (4, 7, 8)  # the columns of accepted requests, checks unknown to the client, and the longest wait
@@ -31,11 +40,11 @@ STATES = {  # the name of each exit code in JSON and HTML, the most serious firs
     Exit.MET: "met",
 }
 SHORTFALLS = {
-    "accounting": _("{headline} (perdidas: {lost}, duplicadas: {duplicated})"),
-    "held": _("{held} siguen sin respuesta"),
-    "service": _("el servicio baja de {share}"),
-    "recovery": _("tarda en recuperarse"),
-    "steady": _("al final no está como antes"),
+    "accounting": N_("{headline} (perdidas: {lost}, duplicadas: {duplicated})"),
+    "held": N_("{held} siguen sin respuesta"),
+    "service": N_("el servicio baja de {share}"),
+    "recovery": N_("tarda en recuperarse"),
+    "steady": N_("al final no está como antes"),
 }
 
 
@@ -163,7 +172,7 @@ def _loss_headline(played: Played) -> str:
     """Name what is wrong with the accounting: a measured loss or duplicate, or evidence that does not add up."""
     summary = _summary(played)
     is_judged = summary.get("exit") == Exit.BROKEN
-    return (headline(summary) if is_judged else HEADLINES[Exit.BROKEN]).lower()
+    return (headline(summary) if is_judged else _(HEADLINES[Exit.BROKEN])).lower()
 
 
 def _was_injected(played: Played) -> bool:
@@ -179,20 +188,17 @@ def exit_code(all_played: Sequence[Played]) -> Exit:
 
 def as_markdown(all_played: Sequence[Played]) -> str:
     ranks = _detection_columns(all_played)
-    rows = [titles(ranks), ["---"] * len(titles(ranks)), *(_markdown_row(played, ranks) for played in all_played)]
-    lines = [f"| {' | '.join(cells)} |" for cells in rows]
+    # The verdict, in the last column, quotes error messages. A fault's name has only characters that are safe.
+    rows: list[list[Text]] = [
+        [*cells, Untrusted(last, len(last))] for *cells, last in (row(played, ranks) for played in all_played)
+    ]
+    document: list[Block] = [Table(titles(ranks), rows)]
     for played in filter(details, all_played):
-        lines += ["", f"### {played.fault.name}", "", *(f"- {markdown(text, len(text))}" for text in details(played))]
+        document += [Heading(played.fault.name, 3), Bullets([Untrusted(text, len(text)) for text in details(played)])]
     for played in filter(diagnoses, all_played):
-        heading = f"### {_('Causas y remedios')}: {played.fault.name}"
-        lines += ["", heading, "", *finding_texts.markdown_lines(diagnoses(played))]
-    return "".join(f"{line}\n" for line in lines)
-
-
-def _markdown_row(played: Played, ranks: Sequence[str]) -> list[str]:
-    """Escape the verdict, which quotes error messages. A fault's name has only characters that are safe."""
-    *cells, last = row(played, ranks)
-    return [*cells, markdown(last, len(last))]
+        heading = Heading(f"{_('Causas y remedios')}: {played.fault.name}", 3)
+        document += [heading, Bullets(finding_items(diagnoses(played)))]
+    return markdown.render(document)
 
 
 def as_document(played: Played) -> dict[str, Any]:

@@ -10,7 +10,7 @@ from numpy.typing import NDArray
 
 from comun.config.durations import spoken
 from comun.i18n.figures import count, percent
-from comun.i18n.language import _, ngettext
+from comun.i18n.language import N_, _, ngettext
 from experimento.judgement.client_limits import excuse_client
 from experimento.judgement.detection_verdicts import judge_detection
 from experimento.judgement.items import COMPLIES, make_item
@@ -32,8 +32,8 @@ from experimento.stats.verdict import Judgement, Verdict, compare_with_target, j
 
 Item = RequirementResult
 
-_UNRECONCILED = _("la ejecución no se pudo conciliar: no se sabe cómo terminó cada consulta")
-_UNTIMED = _("se sabe que las peticiones terminaron, pero no cuándo")
+_UNRECONCILED = N_("la ejecución no se pudo conciliar: no se sabe cómo terminó cada consulta")
+_UNTIMED = N_("se sabe que las peticiones terminaron, pero no cuándo")
 _END = 2**63  # microseconds; later than any intended time
 
 
@@ -92,7 +92,7 @@ def _judge_requests(
     if run.missing_records:
         items = [_unproven(item, _("faltan registros de peticiones")) for item in items]
     elif run.expects_reconciliation and not run.reconciled:
-        items = [item if item["subject"] == GET else _unproven(item, _UNRECONCILED) for item in items]
+        items = [item if item["subject"] == GET else _unproven(item, _(_UNRECONCILED)) for item in items]
     return items
 
 
@@ -130,9 +130,9 @@ def _judge_one(run: Run, measures: Measures, requirement: Requirement, against: 
     if requirement.needs_fault:
         return _judge_masked(run, measures, requirement, against)
     if not run.reconciled and requirement.subject not in ("service", GET):
-        return make_item(requirement, Verdict.INCONCLUSIVE, _UNRECONCILED)
+        return make_item(requirement, Verdict.INCONCLUSIVE, _(_UNRECONCILED))
     if requirement.kind is Kind.TIME and requirement.subject != GET and not run.timed_hops:
-        return make_item(requirement, Verdict.INCONCLUSIVE, _UNTIMED)
+        return make_item(requirement, Verdict.INCONCLUSIVE, _(_UNTIMED))
     if requirement.kind is Kind.TIME:
         item = _per_request(_judge_latency(requirement, measures, against), run.plan)
         return _with_time_claim(item, measures.clock, _within(requirement, measures), run.plan, against.pace)
@@ -207,7 +207,7 @@ def _per_request(item: Item, plan: Plan) -> Item:
 
 def _judge_count(requirement: Requirement, accounting: Accounting | None) -> Item:
     if accounting is None:
-        return make_item(requirement, Verdict.INCONCLUSIVE, _UNRECONCILED)
+        return make_item(requirement, Verdict.INCONCLUSIVE, _(_UNRECONCILED))
     name = requirement.subject
     counts: Mapping[str, Any] = accounting
     observed = counts[name]["count"] if name in FINDINGS else counts[name]
@@ -234,7 +234,7 @@ def _judge_latency(requirement: Requirement, measures: Measures, against: Agains
     if not unknown.any():
         return item
     if unknown.all():
-        return make_item(requirement, Verdict.INCONCLUSIVE, _UNTIMED)
+        return make_item(requirement, Verdict.INCONCLUSIVE, _(_UNTIMED))
     times = measures.stages[requirement.subject]
     if item["verdict"] != Verdict.MET:
         best = replace(measures, stages={requirement.subject: np.where(unknown, 0.0, times)})

@@ -12,7 +12,6 @@ from experimento.runs.records import Outcome, Record
 
 SHOWN = 10  # reasons
 _NUMBER = re.compile(r"\d+(?:[.,]\d+)*")
-_NO_REASON = _("sin motivo anotado")
 
 
 def group_reasons(records: Iterable[Record], shown: int = SHOWN) -> Reasons:
@@ -20,20 +19,21 @@ def group_reasons(records: Iterable[Record], shown: int = SHOWN) -> Reasons:
 
     Reasons that differ only in their numbers are merged, with `…` for each number. The status code is kept.
     """
+    no_reason = _("sin motivo anotado")
     counts = Counter(
-        (record.code, record.reason or _NO_REASON) for record in records if record.outcome is not Outcome.ACCEPTED
+        (record.code, record.reason or no_reason) for record in records if record.outcome is not Outcome.ACCEPTED
     )
     groups: dict[tuple[int | None, str], Counter[str]] = {}
     for (code, reason), count in counts.items():
         groups.setdefault((code, _without_numbers(code, reason)), Counter())[reason] += count
     ranked = [
-        (next(iter(texts)) if len(texts) == 1 else pattern, texts.total()) for (_, pattern), texts in groups.items()
+        (next(iter(texts)) if len(texts) == 1 else pattern, texts.total()) for (_code, pattern), texts in groups.items()
     ]
     ranked.sort(key=lambda group: -group[1])
     rest = ranked[shown:]
     return {
         "reasons": [{"reason": clean(retold(reason)), "count": count} for reason, count in ranked[:shown]],
-        "more_reasons": {"reasons": len(rest), "count": sum(count for _, count in rest)},
+        "more_reasons": {"reasons": len(rest), "count": sum(count for _reason, count in rest)},
     }
 
 

@@ -1,7 +1,7 @@
 """Translated titles and phrases shared by all report formats."""
 
 from comun.i18n.figures import count, decimal, percent
-from comun.i18n.language import _, ngettext
+from comun.i18n.language import N_, _, ngettext
 from comun.messages import Hop
 from experimento.exits import Exit
 from experimento.judgement.models import Downtime, MoreReasons, RequirementResult, Summary, TimeAvailability
@@ -15,63 +15,69 @@ from experimento.stats.verdict import Verdict
 
 STAGE_TITLES = {
     GET: "GET /status",
-    Hop.REQUESTED.name.lower(): _("Hasta encolada en el monitor"),
-    Hop.RELAYED.name.lower(): _("Hasta reenviada por la plataforma"),
-    Hop.ANSWERED.name.lower(): _("Hasta respondida por el receptor"),
-    Hop.RETURNED.name.lower(): _("Hasta devuelta por la plataforma"),
-    Hop.RECEIVED.name.lower(): _("Hasta recibida en el monitor"),
-    END_TO_END: _("De extremo a extremo"),
+    Hop.REQUESTED.name.lower(): N_("Hasta encolada en el monitor"),
+    Hop.RELAYED.name.lower(): N_("Hasta reenviada por la plataforma"),
+    Hop.ANSWERED.name.lower(): N_("Hasta respondida por el receptor"),
+    Hop.RETURNED.name.lower(): N_("Hasta devuelta por la plataforma"),
+    Hop.RECEIVED.name.lower(): N_("Hasta recibida en el monitor"),
+    END_TO_END: N_("De extremo a extremo"),
 }
 
 STAGE_NAMES = {  # short labels
     GET: "GET",
-    Hop.REQUESTED.name.lower(): _("encolar"),
-    Hop.RELAYED.name.lower(): _("reenviar"),
-    Hop.ANSWERED.name.lower(): _("responder"),
-    Hop.RETURNED.name.lower(): _("devolver"),
-    Hop.RECEIVED.name.lower(): _("recibir"),
-    END_TO_END: _("total"),
+    Hop.REQUESTED.name.lower(): N_("encolar"),
+    Hop.RELAYED.name.lower(): N_("reenviar"),
+    Hop.ANSWERED.name.lower(): N_("responder"),
+    Hop.RETURNED.name.lower(): N_("devolver"),
+    Hop.RECEIVED.name.lower(): N_("recibir"),
+    END_TO_END: N_("total"),
 }
 OUTCOME_TITLES = {
-    Outcome.ACCEPTED.value: _("Aceptadas"),
-    Outcome.REFUSED.value: _("Rechazadas por el servicio"),
-    Outcome.FAILED.value: _("Sin conexión"),
-    Outcome.UNKNOWN.value: _("Sin respuesta a tiempo"),
+    Outcome.ACCEPTED.value: N_("Aceptadas"),
+    Outcome.REFUSED.value: N_("Rechazadas por el servicio"),
+    Outcome.FAILED.value: N_("Sin conexión"),
+    Outcome.UNKNOWN.value: N_("Sin respuesta a tiempo"),
 }
 _ENDS = {  # titles for systems other than the suite
-    "available": _("terminadas"),
-    "unanswered": _("fallidas"),
-    "in_flight": _("en curso"),
-    "lost_checks": _("perdidas"),
-    "cut": _("sin saberse"),
+    "available": N_("terminadas"),
+    "unanswered": N_("fallidas"),
+    "in_flight": N_("en curso"),
+    "lost_checks": N_("perdidas"),
+    "cut": N_("sin saberse"),
 }
 HEADLINES = {
-    Exit.MET: _("Cumple"),
-    Exit.NOT_MET: _("No cumple"),
-    Exit.INCONCLUSIVE: _("No concluyente"),
-    Exit.BROKEN: _("La contabilidad no cuadra"),
+    Exit.MET: N_("Cumple"),
+    Exit.NOT_MET: N_("No cumple"),
+    Exit.INCONCLUSIVE: N_("No concluyente"),
+    Exit.BROKEN: N_("La contabilidad no cuadra"),
 }
 
-CLOSED = _(
+CLOSED = N_(
     "modelo cerrado: todo se cuenta por petición de estos usuarios, que no preguntan mientras esperan, y un corte pesa "
-    "menos así que en el tiempo. «El {share} del tiempo» se juzga con llegadas abiertas (--rate)",
-    share=percent(0.99),
+    "menos así que en el tiempo. «El {share} del tiempo» se juzga con llegadas abiertas (--rate)"
 )
-BY_TIME = _("un corte dura hasta la siguiente petición servida; sin intervalo de confianza")
-NEW_LOOK = _(
+BY_TIME = N_("un corte dura hasta la siguiente petición servida; sin intervalo de confianza")
+NEW_LOOK = N_(
     "no repita la ejecución hasta que cumpla: en diez intentos de {n} peticiones, un servicio justo en el límite "
-    "consigue algún «cumple» el {often} de las veces; en uno solo, el {once}",
-    n=count(1_000),
-    often=percent(0.1),
-    once=percent(0.01),
+    "consigue algún «cumple» el {often} de las veces; en uno solo, el {once}"
 )
+
+
+def explain_closed_model() -> str:
+    """Explain that a closed load counts by request, which understates outages."""
+    return _(CLOSED, share=percent(0.99))
+
+
+def warn_against_reruns() -> str:
+    """Explain that repeating a run until it passes raises the chance of a false "met"."""
+    return _(NEW_LOOK, n=count(1_000), often=percent(0.1), once=percent(0.01))
 
 
 def stage_title(stage: str, request: str = "") -> str:
     """Return the title of a latency stage. `request` describes the request to a system other than the suite."""
     if request and stage != END_TO_END:
         return request if stage == GET else _("Hasta «{hop}»", hop=stage)
-    return STAGE_TITLES.get(stage) or _("Hasta «{hop}»", hop=stage)
+    return _(STAGE_TITLES[stage]) if stage in STAGE_TITLES else _("Hasta «{hop}»", hop=stage)
 
 
 def stage_titles(summary: Summary) -> dict[str, str]:
@@ -83,7 +89,7 @@ def stage_titles(summary: Summary) -> dict[str, str]:
 def ends(summary: Summary) -> dict[str, str]:
     """Return the title of each final state of an accepted request."""
     if "experiment" in summary["run"]["plan"]:
-        return _ENDS
+        return {name: _(title) for name, title in _ENDS.items()}
     return {name: _(END_TITLES[name]) for name in ENDS}
 
 

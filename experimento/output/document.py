@@ -70,6 +70,7 @@ class Table:
     titles: Sequence[Text]
     rows: Sequence[Sequence[Text]]
     align: str = "<"  # `<`, `>` or `^` for each column; the last one repeats
+    widths: Sequence[int] = ()  # fixed terminal widths, including the gaps; empty: fit the content
 
     @property
     def alignments(self) -> str:

@@ -48,7 +48,7 @@ def _render_items(items: Iterable[Text | Item], indent: str = "") -> Iterator[st
 
 
 def _render_row(cells: Iterable[Text]) -> str:
-    return "|" + "".join(f" {cell} |" if cell else " |" for cell in map(_render_text, cells))
+    return "|" + "".join(" |" if cell == "" else f" {_render_text(cell)} |" for cell in cells)
 
 
 def _render_text(text: Text) -> str:

@@ -126,6 +126,7 @@ def _render_block(block: Block, paint: Paint) -> Iterable[str]:
 
 def _align_columns(table: Table) -> Iterator[str]:
     rows = [[to_plain(cell) for cell in row] for row in (table.titles, *table.rows)]
-    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
+    widths = table.widths or [max(map(len, column)) for column in zip(*rows, strict=True)]
     specs = [f"{alignment}{width or ''}" for alignment, width in zip(table.alignments, widths, strict=True)]
-    return ("  ".join(map(format, row, specs)).rstrip() for row in rows)
+    gap = "" if table.widths else "  "
+    return (gap.join(map(format, row, specs)).rstrip() for row in rows)

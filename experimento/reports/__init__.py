@@ -1,1 +1,1 @@
-"""Render a run's summary as a report. To add a format, write a module here and register it in `formats`."""
+"""Build the reports of a run from its summary. `formats` lists them, and `experimento.output` renders them."""

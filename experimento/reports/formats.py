@@ -10,7 +10,7 @@ from comun.reasons import reason
 from experimento.judgement.models import Summary
 from experimento.reports.html import render_html
 from experimento.reports.junit import render_junit
-from experimento.reports.text import render_csv, render_markdown, render_text
+from experimento.reports.text import MARKUP_RENDERERS, render_csv, render_text
 
 SUMMARY = "summary.json"
 
@@ -23,7 +23,7 @@ def render_json(summary: Summary) -> str:
 FORMATS: dict[str, Callable[[Summary], str]] = {
     "text": render_text,
     "html": render_html,
-    "markdown": render_markdown,
+    **MARKUP_RENDERERS,
     "junit": render_junit,
     "csv": render_csv,
     "json": render_json,

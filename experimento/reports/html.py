@@ -94,31 +94,30 @@ def render_html(summary: Summary) -> str:
     """Render the summary as an HTML page."""
     environment = make_environment()
     environment.globals.update(
-        between=wording.between, by_time=wording.BY_TIME, outages=wording.outages, mean_times=wording.mean_times,
-        verdict_by_time=wording.verdict_by_time, too_few=wording.too_few, new_look=wording.NEW_LOOK,
-        more_reasons=wording.more_reasons,
-        get=GET, end_to_end=END_TO_END, outcomes=wording.OUTCOME_TITLES,
+        between=wording.between, by_time=_(wording.BY_TIME), outages=wording.outages, mean_times=wording.mean_times,
+        verdict_by_time=wording.verdict_by_time, too_few=wording.too_few,
+        new_look=wording.warn_against_reruns(), more_reasons=wording.more_reasons,
+        get=GET, end_to_end=END_TO_END,
+        outcomes={name: _(title) for name, title in wording.OUTCOME_TITLES.items()},
         findings={name: _(FINDING_TITLES[name]) for name in FINDINGS}, ranks=list(PERCENTILES),
         verdict_of=wording.verdict_of, target_title=detection.target_title, undetected=detection.undetected,
         reliability_lines=detection.reliability_lines, unobserved_note=detection.unobserved_note,
     )  # fmt: skip
     target, reported = required_service(summary), summary["reported"]
     stages = wording.stage_titles(summary)
+    names = {} if summary["run"]["plan"].get("request") else wording.STAGE_NAMES
     hops = [stage for stage in stages if stage not in (GET, END_TO_END)]
     return environment.get_template("report.html").render(
         summary,
         headline=headline(summary),
         gaps=gaps_of(summary),
         stages=stages,
-        stage_names={
-            stage: stage if summary["run"]["plan"].get("request") else wording.STAGE_NAMES.get(stage, stage)
-            for stage in stages
-        },
+        stage_names={stage: _(names[stage]) if stage in names else stage for stage in stages},
         hops={hop: number % _COLOURS + 1 for number, hop in enumerate(hops)},
         ends=wording.ends(summary),
         state=_STATES[Exit(summary["exit"])],
         load=_load(summary["run"]),
-        closed=wording.CLOSED if is_closed(summary["run"]["plan"]) else None,
+        closed=wording.explain_closed_model() if is_closed(summary["run"]["plan"]) else None,
         target=target,
         error_budget=error_budget(summary),
         service_floor=_floor(summary["service"], target),
@@ -174,7 +173,7 @@ def _moment(microseconds: int) -> str:
 def _load(run: RunInfo) -> str:
     plan = run["plan"]
     model, users, per_user, rate = plan.get("model"), plan.get("threads"), plan.get("requests"), plan.get("rate")
-    parts = [MODELS[model]] if model in MODELS else []
+    parts = [_(MODELS[model])] if model in MODELS else []
     if users is not None and per_user is not None:
         threads = ngettext("{n} hilo", "{n} hilos", users, n=count(users))
         requests = ngettext("{n} petición", "{n} peticiones", per_user, n=count(per_user))

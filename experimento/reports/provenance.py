@@ -4,24 +4,24 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from comun.i18n.figures import THIN, count, decimal
-from comun.i18n.language import _, ngettext
+from comun.i18n.language import N_, _, ngettext
 from experimento.findings.render import versions_text as application_versions
 from experimento.judgement.models import RunInfo
 from experimento.judgement.wording import number
 from experimento.runs.models import ClockInfo, Machine, Provenance
 
-UNKNOWN = _("no se sabe: la ejecución es de una versión anterior, o no lo anotó quien puso la carga")
-MODELS = {"closed": _("modelo cerrado"), "open": _("modelo abierto"), "locust": _("modelo de Locust")}
-_ARRIVALS = {"constant": _("llegadas a ritmo constante"), "poisson": _("llegadas de Poisson")}
+UNKNOWN = N_("no se sabe: la ejecución es de una versión anterior, o no lo anotó quien puso la carga")
+MODELS = {"closed": N_("modelo cerrado"), "open": N_("modelo abierto"), "locust": N_("modelo de Locust")}
+_ARRIVALS = {"constant": N_("llegadas a ritmo constante"), "poisson": N_("llegadas de Poisson")}
 _LOAD: dict[str, Callable[[Any], str]] = {
-    "model": lambda value: MODELS.get(value, str(value)),
+    "model": lambda value: _(MODELS[value]) if value in MODELS else str(value),
     "threads": lambda value: ngettext("{n} hilo", "{n} hilos", value, n=count(value)),
     "requests": lambda value: ngettext("{n} petición cada uno", "{n} peticiones cada uno", value, n=count(value)),
     "pause": lambda value: _("pausa de {n}\u202fs", n=number(value)),
     "lockstep": lambda value: _("en ráfagas") if value else _("sin ráfagas"),
     "rate": lambda value: _("{n} peticiones/s", n=number(value)),
     "duration": lambda value: _("durante {n}\u202fs", n=number(value)),
-    "arrivals": lambda value: _ARRIVALS.get(value, str(value)),
+    "arrivals": lambda value: _(_ARRIVALS[value]) if value in _ARRIVALS else str(value),
     "shape": lambda value: _("según {shape}", shape=value),
     "seed": lambda value: _("semilla {n}", n=value),
     "timeout": lambda value: _("espera máxima de {n}\u202fs", n=number(value)),
@@ -33,7 +33,7 @@ def rows(run: RunInfo) -> list[tuple[str, str]]:
     """Return the provenance as (title, text) rows. The changed settings come last."""
     made_with, load = run["made_with"], [(_("Carga"), _load(run["plan"]))]
     if not made_with:
-        return [*load, (_("Máquina, código y ajustes"), UNKNOWN)]
+        return [*load, (_("Máquina, código y ajustes"), _(UNKNOWN))]
     versions = [f"{name} {number}" for name, number in made_with.get("versions", {}).items() if number]
     versions_text = ", ".join(versions)
     application = made_with.get("application")

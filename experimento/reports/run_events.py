@@ -6,7 +6,7 @@ from itertools import groupby
 from typing import Any, NamedTuple
 
 from comun.i18n.figures import count
-from comun.i18n.language import _, ngettext
+from comun.i18n.language import N_, _, ngettext
 from experimento.judgement.models import EventEntry, OutageEntry, Summary
 from experimento.judgement.wording import OUTCOME_TITLES, duration
 from experimento.runs.events import Kind, how_it_ended
@@ -14,22 +14,22 @@ from experimento.runs.legacy_messages import retold
 from experimento.runs.records import Outcome
 
 SHOWN = 10  # maximum timestamps listed per line
-UNKNOWN = _("de los procesos de la suite no se sabe nada: ni su supervisor ni su monitor lo dicen desde aquí")
-OTHERS = _("de los procesos de este sistema no se sabe nada; de lo que se le hizo a propósito, sí, y no fue nada")
-NONE = _("nada: ningún proceso terminó y el broker contestó siempre")
-_NONE_NOTED = _("nada que el monitor anotara; sin supervisor, de cada proceso no se sabe más")
+UNKNOWN = N_("de los procesos de la suite no se sabe nada: ni su supervisor ni su monitor lo dicen desde aquí")
+OTHERS = N_("de los procesos de este sistema no se sabe nada; de lo que se le hizo a propósito, sí, y no fue nada")
+NONE = N_("nada: ningún proceso terminó y el broker contestó siempre")
+_NONE_NOTED = N_("nada que el monitor anotara; sin supervisor, de cada proceso no se sabe más")
 
 _WORDS = {
-    Kind.ENDED: _("«{name}» terminó {times}{how}"),
-    Kind.STOPPED: _("«{name}» se detuvo como se pidió {times}{how}"),
-    Kind.KILLED: _("el supervisor mató a «{name}» {times}, porque no avanzaba o no terminaba"),
-    Kind.GIVEN_UP: _("se abandonó «{name}» {times}, porque terminaba una y otra vez"),
-    Kind.STARTED: _("«{name}» arrancó {times}"),
-    Kind.READY: _("«{name}» volvió a estar listo {times}"),
-    Kind.LOST: _("el broker dejó de contestar {times}"),
-    Kind.BACK: _("el broker volvió a contestar {times}"),
-    Kind.INJECTED: _("el experimento hizo el fallo «{name}» {times}"),
-    Kind.UNDONE: _("el experimento deshizo el fallo «{name}» {times}"),
+    Kind.ENDED: N_("«{name}» terminó {times}{how}"),
+    Kind.STOPPED: N_("«{name}» se detuvo como se pidió {times}{how}"),
+    Kind.KILLED: N_("el supervisor mató a «{name}» {times}, porque no avanzaba o no terminaba"),
+    Kind.GIVEN_UP: N_("se abandonó «{name}» {times}, porque terminaba una y otra vez"),
+    Kind.STARTED: N_("«{name}» arrancó {times}"),
+    Kind.READY: N_("«{name}» volvió a estar listo {times}"),
+    Kind.LOST: N_("el broker dejó de contestar {times}"),
+    Kind.BACK: N_("el broker volvió a contestar {times}"),
+    Kind.INJECTED: N_("el experimento hizo el fallo «{name}» {times}"),
+    Kind.UNDONE: N_("el experimento deshizo el fallo «{name}» {times}"),
     Kind.NOTED: "{detail} ({times})",
 }
 _ORDER = tuple(_WORDS)
@@ -57,17 +57,9 @@ def tell(summary: Summary) -> list[Fault]:
     events, source = summary["events"]["list"], summary["events"]["source"]
     lines = [_fault(list(group)) for _, group in groupby(sorted(events, key=_kind), key=_kind)]
     if not lines and "incidents" not in summary:
-        lines = [
-            Fault(
-                OTHERS
-                if "experiment" in summary["run"]["plan"]
-                else UNKNOWN
-                if source is None
-                else NONE
-                if source == "supervisor"
-                else _NONE_NOTED
-            )
-        ]
+        text = {None: UNKNOWN, "supervisor": NONE}.get(source, _NONE_NOTED)
+        text = OTHERS if "experiment" in summary["run"]["plan"] else text
+        lines = [Fault(_(text))]
     return [*lines, *_outages(summary)]
 
 
@@ -85,7 +77,9 @@ def _fault(events: Sequence[EventEntry]) -> Fault:
     first = events[0]
     times = ngettext("una vez", "{n} veces", len(events), n=count(len(events)))
     how = "" if first["code"] is None else f" ({how_it_ended(first['code'])})"
-    text = _WORDS[Kind(first["kind"])].format(name=retold(first["name"]), times=times, how=how, detail=first["detail"])
+    text = _(_WORDS[Kind(first["kind"])]).format(
+        name=retold(first["name"]), times=times, how=how, detail=first["detail"]
+    )
     return Fault(text, [event["at"] for event in events[:SHOWN]], more=max(0, len(events) - SHOWN))
 
 
@@ -98,7 +92,7 @@ def _outages(summary: Summary) -> Iterator[Fault]:
     # The list excludes requests of maintenance windows, so it is the better source if it is complete.
     sources: Sequence[Mapping[str, Any]] = stretches if len(stretches) == number else [summary["requests"]]
     hit = {
-        title: sum(source[name] for source in sources)
+        _(title): sum(source[name] for source in sources)
         for name, title in OUTCOME_TITLES.items()
         if name != Outcome.ACCEPTED
     }

@@ -2,18 +2,33 @@
 
 import csv
 import io
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import partial
 from typing import Any
 
 from comun.i18n.figures import count, percent
 from comun.i18n.language import _
-from comun.text import csv_cell, markdown
+from comun.text import csv_cell
 from experimento.exits import Exit
 from experimento.findings import render as finding_texts
 from experimento.judgement import wording
 from experimento.judgement.judging import is_closed
 from experimento.judgement.models import Downtime, RequirementResult, Share, Summary
 from experimento.judgement.requirements import OF_MONITOR
+from experimento.output import markup_renderers, terminal
+from experimento.output.document import (
+    Block,
+    Bullets,
+    Document,
+    Heading,
+    Item,
+    Paragraph,
+    Styled,
+    Table,
+    Text,
+    Untrusted,
+    interpolate,
+)
 from experimento.output.terminal import Paint, plain
 from experimento.reconciliation.findings import FINDING_TITLES
 from experimento.reports.detection import csv_sections, detection_rows, incident_lines
@@ -28,7 +43,6 @@ _COLOURS = {Verdict.MET: "green", Verdict.NOT_MET: "red", Verdict.INCONCLUSIVE: 
 EXIT_COLOURS = {Exit.MET: "green", Exit.NOT_MET: "red", Exit.INCONCLUSIVE: "yellow", Exit.BROKEN: "red"}
 _RANKS = ("p50", "p90", "p99", "max")
 _NO_INTERVAL = "too few independent requests"  # a CSV value; the CSV is always in English
-_MISSING = _("sin respuesta")  # column title for the share of unanswered requests
 
 
 def render_text(summary: Summary, paint: Paint = plain) -> str:
@@ -36,54 +50,69 @@ def render_text(summary: Summary, paint: Paint = plain) -> str:
 
     `paint` colours the verdicts.
     """
-    titles = wording.stage_titles(summary)
-    lines = [*_accounting_lines(summary), *_share_lines(summary), ""]
-    lines.append(_("Latencia").ljust(36) + "".join(f"{rank:>11}" for rank in _RANKS) + f"{_MISSING:>16}")
-    for stage, row in _latencies(summary):
-        cells = "".join(f"{wording.latency(row[rank]):>11}" for rank in _RANKS)
-        lines.append(f"  {titles[stage]:<34}{cells}{percent(row['unanswered']):>16}")
-    lines += ["", _("Qué ocurrió entretanto:"), *(f"  {sentence}" for sentence in _happened(summary))]
-    if figures := detection_rows(summary):
-        lines += ["", *(f"{title}: {text}" for title, text in figures)]
-    if reasons := _reasons(summary):
-        lines += ["", _("Por qué no se aceptaron:"), *(f"  {reason}" for reason in reasons)]
-    if diagnoses := finding_texts.of_summary(summary):
-        lines += ["", _("Causas y remedios") + ":", *(f"  {line}" for line in finding_texts.lines(diagnoses))]
-    *others, last = [f"{title}: {text}" for title, text in rows(summary["run"])]
-    lines += ["", ". ".join(others), last, ""]
-    lines += [_("Aviso: {warning}", warning=warning) for warning in _warnings(summary)]
-    painted = paint(headline(summary), EXIT_COLOURS[Exit(summary["exit"])])
-    lines.append(_("Veredicto: {verdict}", verdict=painted))
-    lines += [f"  {requirement_line(item, paint)} ({item['reason']})" for item in summary["requirements"]]
-    lines += [f"  {marked_line(Verdict.INCONCLUSIVE, gap, paint)}" for gap in gaps_of(summary)]
-    return "\n".join(lines) + "\n"
-
-
-def render_markdown(summary: Summary) -> str:
-    """Render the summary as Markdown, for example for a pull request."""
-    lines = [f"## {headline(summary)} · {markdown(summary['name'])}", ""]
-    titles = (_("Requisito"), _("Veredicto"), _("Por qué"))
-    lines += [f"| | {' | '.join(titles)} |", "| --- | --- | --- | --- |"]
-    for item in summary["requirements"]:
-        verdict = Verdict(item["verdict"])
-        lines.append(f"| {_SIGNS[verdict]} | `{item['text']}` | **{wording.verdict_of(item)}** | {_reason(item)} |")
-    lines += [
-        f"| {_SIGNS[Verdict.INCONCLUSIVE]} | | **{Verdict.INCONCLUSIVE.text}** | {gap} |" for gap in gaps_of(summary)
+    sections = {
+        _("Qué ocurrió entretanto:"): _happened(summary),
+        "": [f"{title}: {text}" for title, text in detection_rows(summary)],
+        _("Por qué no se aceptaron:"): _reasons(summary),
+        _("Causas y remedios") + ":": list(finding_texts.lines(finding_texts.of_summary(summary))),
+    }
+    latencies = _build_latency_table(summary, "  {}".format, widths=(36, 11, 11, 11, 11, 16))
+    document: list[Block] = [Paragraph([*_accounting_lines(summary), *_share_lines(summary)]), latencies]
+    for title, lines in sections.items():
+        document += [Heading(title), Bullets(lines)] if title and lines else [Paragraph(lines)]
+    *provenance, settings = [f"{title}: {text}" for title, text in rows(summary["run"])]
+    verdict = Styled(headline(summary), colour=EXIT_COLOURS[Exit(summary["exit"])])
+    results = [f"{requirement_line(item, paint)} ({item['reason']})" for item in summary["requirements"]]
+    results += [marked_line(Verdict.INCONCLUSIVE, gap, paint) for gap in gaps_of(summary)]
+    warnings = [_("Aviso: {warning}", warning=warning) for warning in _warnings(summary)]
+    document += [
+        Paragraph([". ".join(provenance), settings]),
+        Paragraph(
+            [*warnings, interpolate(_("Veredicto: {verdict}"), verdict=verdict), *(f"  {line}" for line in results)]
+        ),
     ]
-    lines += ["", *(f"- {line}" for line in (*_accounting_lines(summary), *_share_lines(summary)))]
-    lines += [f"- {markdown(sentence, LONGEST)}" for sentence in _happened(summary)]
-    lines += [f"- {title}: {markdown(text, LONGEST)}" for title, text in detection_rows(summary)]
-    lines += [f"- {markdown(reason, LONGEST)}" for reason in _reasons(summary)]
-    lines += [_("- **Aviso:** {warning}", warning=markdown(warning, LONGEST)) for warning in _warnings(summary)]
-    lines += finding_texts.markdown_lines(finding_texts.of_summary(summary))
-    columns = (_("Latencia"), *_RANKS, _MISSING)
-    lines += ["", f"| {' | '.join(columns)} |", "| --- |" + " ---: |" * (len(_RANKS) + 1)]
-    stages = wording.stage_titles(summary)
-    for stage, row in _latencies(summary):
-        cells = " | ".join(wording.latency(row[rank]) for rank in _RANKS)
-        lines.append(f"| {markdown(stages[stage])} | {cells} | {percent(row['unanswered'])} |")
-    lines += ["", *(f"- {title}: {markdown(text, LONGEST)}" for title, text in rows(summary["run"]))]
-    return "\n".join(lines) + "\n"
+    return terminal.render(document, paint)
+
+
+def build_document(summary: Summary) -> Document:
+    """Return the summary for markup formats, for example for a pull request: the verdict comes first."""
+    quote = partial(Untrusted, limit=LONGEST)
+    verdicts: list[list[Text]] = [
+        [
+            _SIGNS[Verdict(item["verdict"])],
+            Styled(item["text"], code=True),
+            Styled(wording.verdict_of(item), bold=True),
+            quote(item["reason"]) if item["subject"] in OF_MONITOR else item["reason"],  # it may quote the monitor
+        ]
+        for item in summary["requirements"]
+    ]
+    inconclusive = Styled(Verdict.INCONCLUSIVE.text, bold=True)
+    verdicts += [[_SIGNS[Verdict.INCONCLUSIVE], "", inconclusive, gap] for gap in gaps_of(summary)]
+    figures: list[Text | Item] = [
+        *_accounting_lines(summary),
+        *_share_lines(summary),
+        *map(quote, _happened(summary)),
+        *((title, ": ", quote(text)) for title, text in detection_rows(summary)),
+        *map(quote, _reasons(summary)),
+        *((Styled(_("Aviso:"), bold=True), " ", quote(warning)) for warning in _warnings(summary)),
+        *finding_items(finding_texts.of_summary(summary)),
+    ]
+    return [
+        Heading([headline(summary), " · ", Untrusted(summary["name"])]),
+        Table(("", _("Requisito"), _("Veredicto"), _("Por qué")), verdicts),
+        Bullets(figures),
+        _build_latency_table(summary, Untrusted),
+        Bullets([[title, ": ", quote(text)] for title, text in rows(summary["run"])]),
+    ]
+
+
+def finding_items(findings: Iterable[finding_texts.Described]) -> list[Text]:
+    """Return a list item for each finding."""
+    return ["\n".join(finding_texts.markdown_lines([finding])).removeprefix("- ") for finding in findings]
+
+
+MARKUP_RENDERERS = markup_renderers(build_document)
+render_markdown = MARKUP_RENDERERS["markdown"]
 
 
 def render_csv(summary: Summary) -> str:
@@ -139,7 +168,7 @@ def headline(summary: Summary) -> str:
     """Return the run's result in a few words. Losses, duplicates and broken accounting come before the verdict."""
     accounting = summary["accounting"]
     if summary["exit"] != Exit.BROKEN or accounting is None or is_contradictory(summary):
-        return wording.HEADLINES[Exit(summary["exit"])]
+        return _(wording.HEADLINES[Exit(summary["exit"])])
     if not accounting["duplicated"]["count"]:
         return _("Hay peticiones perdidas")
     return _("Hay peticiones perdidas y duplicadas") if accounting["lost"]["count"] else _("Hay peticiones duplicadas")
@@ -187,11 +216,6 @@ def _happened(summary: Summary) -> list[str]:
     return [*(fault.sentence for fault in tell(summary)), *incident_lines(summary)]
 
 
-def _reason(item: RequirementResult) -> str:
-    """Return a verdict's reason for Markdown. One about a monitor may quote the monitor's output."""
-    return markdown(item["reason"], LONGEST) if item["subject"] in OF_MONITOR else item["reason"]
-
-
 def _rows(section: str, subject: str, figures: Mapping[str, Any]) -> Iterable[tuple[str, str, str, Any]]:
     return ((section, csv_cell(subject), name, value) for name, value in figures.items() if value is not None)
 
@@ -214,7 +238,7 @@ def error_budget(summary: Summary) -> str | None:
 def _accounting_lines(summary: Summary) -> list[str]:
     requests: Mapping[str, Any] = summary["requests"]  # both are indexed by the keys of the title tables
     accounting: Mapping[str, Any] | None = summary["accounting"]
-    parts = [f"{title.lower()} {count(requests[name])}" for name, title in wording.OUTCOME_TITLES.items()]
+    parts = [f"{_(title).lower()} {count(requests[name])}" for name, title in wording.OUTCOME_TITLES.items()]
     lines = [_("Peticiones: {total} = {parts}", total=count(requests["intended"]), parts=" + ".join(parts))]
     if is_answers_only(summary):
         return lines
@@ -267,7 +291,7 @@ def _share_lines(summary: Summary) -> list[str]:
 
 def _time_lines(share: str, downtime: Downtime) -> Iterable[str]:
     if (proven := downtime["proven"]) is None:
-        yield _("Disponibilidad del servicio por tiempo: {share} ({how})", share=share, how=wording.BY_TIME)
+        yield _("Disponibilidad del servicio por tiempo: {share} ({how})", share=share, how=_(wording.BY_TIME))
         return
     share += f" [{percent(proven['low'])}; {percent(proven['high'])}]"
     how = wording.outages(downtime)
@@ -284,8 +308,15 @@ def _share(share: Share) -> str:
     return f"{percent(share['ratio'])} [{percent(share['low'])}; {percent(share['high'])}]"
 
 
-def _latencies(summary: Summary) -> Iterable[tuple[str, Mapping[str, Any]]]:
-    return ((stage, row) for stage, row in summary["latency"].items() if row["unanswered"] is not None)
+def _build_latency_table(summary: Summary, style_title: Callable[[str], Text], widths: Sequence[int] = ()) -> Table:
+    titles = wording.stage_titles(summary)
+    latencies: Mapping[str, Mapping[str, Any]] = summary["latency"]
+    cells = [
+        [style_title(titles[stage]), *(wording.latency(row[rank]) for rank in _RANKS), percent(row["unanswered"])]
+        for stage, row in latencies.items()
+        if row["unanswered"] is not None
+    ]
+    return Table((_("Latencia"), *_RANKS, _("sin respuesta")), cells, "<>", widths)
 
 
 def _warnings(summary: Summary) -> list[str]:
@@ -294,9 +325,9 @@ def _warnings(summary: Summary) -> list[str]:
     if reported is not None and reported["fits"] is False:
         warnings.append(_("lo que informa el receptor no encaja con su configuración: revise el instrumento"))
     if is_closed(summary["run"]["plan"]):
-        warnings.append(wording.CLOSED)
+        warnings.append(wording.explain_closed_model())
     if summary["run"]["interrupted"]:
         warnings.append(_("la ejecución no ha llegado a su final: se juzga lo que se hizo"))
     if summary["verdict"] != Verdict.MET:
-        warnings.append(wording.NEW_LOOK)
+        warnings.append(wording.warn_against_reruns())
     return warnings

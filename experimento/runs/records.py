@@ -20,7 +20,7 @@ from experimento.runs.validation import WrongShape, validate
 T = TypeVar("T")
 
 NAME = run_names.NAME  # valid run names: no paths, markup or hidden folders
-NAME_RULE = _(
+NAME_RULE = N_(
     "un nombre tiene de 1 a 64 letras, cifras, puntos, guiones o guiones bajos, y no empieza por punto ni guion"
 )
 RUNS = Path("runs")  # default parent of the run folders
@@ -138,7 +138,7 @@ def make_folder(out: Path, name: str, now: datetime, *, is_run: bool = True) -> 
     name. Raises ConfigurationError if the name is invalid or the folder cannot be created.
     """
     if (valid := run_names.normalized(name)) is None:
-        raise ConfigurationError(_("«{name}»: {rule}", name=clean(name, 64), rule=NAME_RULE))
+        raise ConfigurationError(_("«{name}»: {rule}", name=clean(name, 64), rule=_(NAME_RULE)))
     stem = f"{now:%Y%m%d-%H%M%S}-{valid}"
     number = 1
     while True:

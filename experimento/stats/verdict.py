@@ -8,7 +8,7 @@ from math import ceil
 
 import numpy as np
 
-from comun.i18n.language import _
+from comun.i18n.language import N_, _
 from experimento.stats.intervals import (
     ALPHA,
     LEAST_WORTH,
@@ -40,13 +40,13 @@ class Verdict(StrEnum):
 
     @property
     def text(self) -> str:
-        return _TEXT[self]
+        return _(_TEXT[self])
 
 
 _TEXT = {
-    Verdict.MET: _("cumple"),
-    Verdict.NOT_MET: _("no cumple"),
-    Verdict.INCONCLUSIVE: _("no concluyente"),
+    Verdict.MET: N_("cumple"),
+    Verdict.NOT_MET: N_("no cumple"),
+    Verdict.INCONCLUSIVE: N_("no concluyente"),
 }
 
 

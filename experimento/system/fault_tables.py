@@ -39,7 +39,7 @@ class CommandFault(Table):
     @model_validator(mode="after")
     def _is_complete(self) -> Self:
         if not NAME.fullmatch(self.name):
-            raise ValueError(_("«{name}»: {rule}", name=self.name, rule=NAME_RULE))
+            raise ValueError(_("«{name}»: {rule}", name=self.name, rule=_(NAME_RULE)))
         for key in ("inject", "undo"):
             if not getattr(self, key):
                 raise ValueError(_("«{key}» no puede estar vacío", key=key))

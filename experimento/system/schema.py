@@ -270,7 +270,7 @@ class Process(Table):
         if self.cwd and not self.command:
             raise ValueError(_("«{one}» necesita «{other}»", one="cwd", other="command"))
         if not NAME.fullmatch(self.name):
-            raise ValueError(_("«{name}»: {rule}", name=self.name, rule=NAME_RULE))
+            raise ValueError(_("«{name}»: {rule}", name=self.name, rule=_(NAME_RULE)))
         return self
 
 
@@ -312,7 +312,7 @@ class Experiment(Table):
 
     def _errors(self) -> Iterator[str]:
         if not NAME.fullmatch(self.name):
-            yield _("«{name}»: {rule}", name=self.name, rule=NAME_RULE)
+            yield _("«{name}»: {rule}", name=self.name, rule=_(NAME_RULE))
         if self.request.id is None and not self.put.sends_id and (self.app or self.witness):
             yield _(
                 "nada lleva el id de la petición: o se toma de la respuesta ([request.id]), o va «{mark}» en [put]",

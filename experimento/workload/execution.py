@@ -9,7 +9,7 @@ from rich.console import Console
 from comun import files
 from comun.clock import Clock
 from comun.i18n.figures import count, percent
-from comun.i18n.language import _, ngettext
+from comun.i18n.language import N_, _, ngettext
 from experimento.interrupt import Interrupt
 from experimento.judgement.wording import duration
 from experimento.progress import Bar
@@ -22,7 +22,7 @@ from experimento.workload.load import LATE, Closed, Fared, Generator, Open
 Show = Callable[[list[Record], Bar], None]  # callback for each batch of new records
 _MIN_DENIALS = 5  # minimum requests before a load is stopped because access is denied
 _OPEN_CONCURRENCY = 100  # assumed concurrency of an open load, for that decision
-STOPPING = _("terminan las que están en curso (un segundo Ctrl-C lo corta de inmediato)")
+STOPPING = N_("terminan las que están en curso (un segundo Ctrl-C lo corta de inmediato)")
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,7 +84,7 @@ def attack(
             shut = len(completed) >= max(_MIN_DENIALS, users) and are_refusals(codes)
             if interrupt.asked or decided or shut or (stop_file is not None and stop_file.exists()):
                 generator.stop()
-            bar.update(live.made, STOPPING if interrupt.asked else live.text())
+            bar.update(live.made, _(STOPPING) if interrupt.asked else live.text())
 
         fared = generator.run(collect)
     return Attack(completed, fared, started, clock.now(), interrupt.asked, decided, shut)

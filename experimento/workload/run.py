@@ -16,7 +16,7 @@ from comun.clock import Clock
 from comun.config.settings import Settings
 from comun.errors import ConfigurationError, StoreUnavailable
 from comun.i18n.figures import count, percent
-from comun.i18n.language import _, joined
+from comun.i18n.language import N_, _, joined
 from experimento.account.pins import pinned
 from experimento.exits import Exit
 from experimento.judgement.models import Summary
@@ -42,7 +42,7 @@ from experimento.workload.execution import Attack, Show, attack, warnings
 from experimento.workload.load import Closed, Generator, Open
 from experimento.workload.reachability import check_reachable
 
-SHUT = _("la carga se detuvo antes de tiempo porque al principio todas las respuestas fueron 401 o 403")
+SHUT = N_("la carga se detuvo antes de tiempo porque al principio todas las respuestas fueron 401 o 403")
 
 
 @dataclass(frozen=True, slots=True)
@@ -268,7 +268,7 @@ def _plan(order: Order, done: Attack) -> dict[str, Any]:
         "ended": done.ended,
         "interrupted": done.interrupted,
         "generator": asdict(done.fared),
-        "warnings": [*warnings(done.fared, order.model), *([SHUT] if done.shut else []), *_maintenance(order)],
+        "warnings": [*warnings(done.fared, order.model), *([_(SHUT)] if done.shut else []), *_maintenance(order)],
     }
 
 

@@ -23,7 +23,7 @@ class Name(click.ParamType[str]):
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
         name = run_names.normalized(str(value))
         if name is None:
-            self.fail(_("«{name}»: {rule}.", name=value, rule=NAME_RULE))
+            self.fail(_("«{name}»: {rule}.", name=value, rule=_(NAME_RULE)))
         return name
 
 
