@@ -11,9 +11,9 @@ from comun.errors import ConfigurationError, StoreUnavailable
 from comun.i18n.language import _
 from comun.secrets import MASK
 from experimento.account.brokers.address import RABBITMQ, REDIS, BrokerAddress
-from experimento.account.brokers.connection import connected
-from experimento.account.evidence import State
-from experimento.account.witnesses.result_backend import Results
+from experimento.account.brokers.connection import connect
+from experimento.account.evidence import TaskState
+from experimento.account.witnesses.result_backend import ResultBackends
 from experimento.discovery.machine import Local, relative
 from experimento.system import env_file, sources
 from experimento.system.schema import Witness
@@ -61,7 +61,7 @@ def reachable(candidates: Sequence[str], options: Mapping[str, Any]) -> tuple[st
     why = ""
     for url in candidates:
         try:
-            with connected(BrokerAddress(url, options), _TIMEOUT):
+            with connect(BrokerAddress(url, options), _TIMEOUT):
                 return url, ""
         except (ConfigurationError, StoreUnavailable) as exc:
             why = why or str(exc)
@@ -76,8 +76,8 @@ def storing(
     for url in candidates:
         try:
             witness = Witness(result_backend=url, transport_options=dict(options))
-            results = Results([("result_backend", sources.backend_of(witness, folder))])
-            if set(results(tasks).values()) == {State.SUCCEEDED}:
+            results = ResultBackends([("result_backend", sources.make_backend_reader(witness, folder))])
+            if set(results(tasks).values()) == {TaskState.SUCCEEDED}:
                 return url, ""
             why = why or _("no guarda en JSON el resultado de estas tareas (ignore_result, result_serializer)")
         except (ConfigurationError, StoreUnavailable, ValueError) as exc:

@@ -14,12 +14,11 @@ from comun.installation import accounting_install_command
 from comun.messages import DEADLINE
 from comun.secrets import mask_url
 from comun.text import clean
-from experimento.account.worker_records import is_running, read_workers
 from experimento.discovery import addresses, restart, toml_text
 from experimento.discovery.machine import Local, relative
 from experimento.discovery.trace import Trace
 from experimento.discovery.vault import Vault, holds_secret
-from experimento.findings.worker import Worker, current
+from experimento.journal.workers import Worker, is_running, read_workers, select_current_workers
 from experimento.runs.latency import END_TO_END, GET
 from experimento.system.schema import hop_name
 
@@ -44,7 +43,7 @@ class Draft:
         self, trace: Trace, folders: Sequence[Path], given: Sequence[Path], broker: str, options: Mapping[str, Any]
     ) -> None:
         """Add the tables for a request's `trace` in the watched `folders`. The other arguments are the user's."""
-        by_folder = {folder: current(read_workers([folder])) for folder in folders}
+        by_folder = {folder: select_current_workers(read_workers([folder])) for folder in folders}
         workers = _serving(trace, by_folder)
         brokers = {_broker_key(worker) for worker in workers if worker.broker_url}
         peers = [

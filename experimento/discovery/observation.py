@@ -11,7 +11,7 @@ from comun.config.settings import is_loopback
 from comun.http.client import Response
 from experimento.discovery import machine, request_id
 from experimento.discovery.trace import Trace
-from experimento.system.journal_tail import Entry, Tail
+from experimento.journal.tail import JournalEntry, JournalTail
 from experimento.workload.publications import GRACE
 
 _POLL = 0.05  # seconds
@@ -45,8 +45,8 @@ class Observer:
         folders = self._own | {folder for worker in workers for folder in worker.journals()}
         # A folder is read with its subfolders.
         self.folders = sorted(folder for folder in folders if not folders.intersection(folder.parents))
-        self._tail = Tail(self.folders)
-        self._entries: list[Entry] = []
+        self._tail = JournalTail(self.folders)
+        self._entries: list[JournalEntry] = []
 
     @property
     def own_folders(self) -> list[Path]:
@@ -103,5 +103,5 @@ class Observer:
         by_server = [entry.event for entry in first if entry.event.process.partition(".")[0] in pids]
         return by_server or [entry.event for entry in first if self._is_own(entry)]
 
-    def _is_own(self, entry: Entry) -> bool:
+    def _is_own(self, entry: JournalEntry) -> bool:
         return any(folder.is_relative_to(entry.folder) for folder in self._own)

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from celery_accounting.event import CHORD_UNLOCK, REQUEUED, Event, Kind
-from experimento.system.journal_tail import Entry
+from experimento.journal.tail import JournalEntry
 
 _FAILURES = (Kind.FAILED, Kind.REJECTED, Kind.REVOKED)
 
@@ -15,10 +15,10 @@ _FAILURES = (Kind.FAILED, Kind.REJECTED, Kind.REVOKED)
 class Trace:
     """The events of one request, in the order in which they were read."""
 
-    entries: Sequence[Entry]
+    entries: Sequence[JournalEntry]
 
     @classmethod
-    def of(cls, name: str, entries: Sequence[Entry]) -> "Trace":
+    def of(cls, name: str, entries: Sequence[JournalEntry]) -> "Trace":
         """Select the events of the request that has this id, or a task with this id."""
         events = [entry.event for entry in entries if entry.event.task]
         requests = {name, *(event.request for event in events if event.task == name)} - {""}

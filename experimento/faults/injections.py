@@ -21,7 +21,7 @@ from comun.i18n.language import _
 from comun.installation import WORK_DIR, python_command
 from comun.signals import ending_with
 from comun.store import receptor_choice
-from experimento.faults.busy_worker import kill_busy
+from experimento.faults.busy_worker import kill_busy_process
 from experimento.faults.proxy import taken
 from experimento.faults.sandbox import CABLE, CLOCK, CONTROL, SLOW, is_in_time
 from experimento.faults.target import Target
@@ -59,7 +59,11 @@ def _nothing(_target: Target) -> None:
 
 
 def _kill(target: Target, process: str, busy: str = "") -> None:
-    pids = kill_busy(target, target.system, process, busy) if busy and target.system else _kill_now(target, process)
+    pids = (
+        kill_busy_process(target, target.system, process, busy)
+        if busy and target.system
+        else _kill_now(target, process)
+    )
     if not is_in_time(lambda: all(rollback.born(pid) is None for pid in pids), QUIET):
         raise SuiteError(_("«{name}» no termina.", name=process))
 

@@ -6,12 +6,12 @@ from typing import Any, cast
 from comun.i18n.figures import THIN, count, decimal, percent
 from comun.i18n.language import N_, _
 from comun.text import clean
+from experimento.causes import findings as finding_texts
 from experimento.exits import Exit
 from experimento.faults.experiment import Load
 from experimento.faults.outcome import Phase, Result, is_unobserved
 from experimento.faults.runner import Played
 from experimento.faults.timeline import timeline
-from experimento.findings import render as finding_texts
 from experimento.judgement.models import Summary
 from experimento.judgement.requirements import MASKED
 from experimento.judgement.wording import HEADLINES, duration, number
@@ -129,9 +129,9 @@ def _marked_lines(played: Played, paint: Paint = plain) -> list[tuple[str, str]]
     return [(overall.value, marked_line(overall, verdict(played), paint)), *lines]
 
 
-def diagnoses(played: Played) -> list[finding_texts.Described]:
+def diagnoses(played: Played) -> list[finding_texts.FindingDescription]:
     """Return the causes and remedies of the requests that did not simply finish."""
-    return finding_texts.of_summary(played.result.summary) if played.result else []
+    return finding_texts.get_run_findings(played.result.summary) if played.result else []
 
 
 def verdict(played: Played) -> str:

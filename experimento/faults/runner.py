@@ -21,17 +21,18 @@ from comun.errors import SuiteError
 from comun.i18n.figures import count
 from comun.i18n.language import _
 from comun.installation import python_command
-from experimento.account.pins import pinned
 from experimento.exits import Exit
 from experimento.faults import events
 from experimento.faults.catalogue import Fault
 from experimento.faults.detection import expected_end
 from experimento.faults.experiment import Load, experiment, failed, is_steady_after, moments, process_back
 from experimento.faults.injections import BURST
-from experimento.faults.journal_times import ended_at, events_since, replacement_ready
+from experimento.faults.journal_times import find_end_times, find_replacement_time
 from experimento.faults.outcome import Result, exit_of, result, shortfalls
 from experimento.faults.sandbox import Sandbox, start
 from experimento.faults.target import STOCK, Scope
+from experimento.journal.reader import read_deliveries
+from experimento.journal.rotation import pin_segments
 from experimento.judgement.detection import number_of
 from experimento.progress import Bar, make_console
 from experimento.runs import detection, records, run_folder, trails
@@ -39,7 +40,7 @@ from experimento.runs.records import Outcome
 from experimento.runs.run_folder import Run
 from experimento.supervision import rollback
 from experimento.supervision.running import find
-from experimento.system.application import Evidence
+from experimento.system.application import ApplicationEvidence
 from experimento.system.reading import read
 from experimento.system.suite import variables
 from experimento.workload.load import Watch
@@ -89,7 +90,7 @@ def interruptible() -> Iterator[None]:
 def play(fault: Fault, load: Load, sandbox: Sandbox, folder: Path) -> Played:
     """Run one fault's experiment and write its files to `folder`. On interruption, the fault is undone first."""
     system = Scope.of_file(sandbox.settings, sandbox.variables.get("EXPERIMENT")).system
-    with pinned(system.journals if system else (), for_run=True):  # they are read again after the load has exited
+    with pin_segments(system.journals if system else (), for_run=True):  # they are read again after the load has exited
         return _play(fault, load, sandbox, folder)
 
 
@@ -163,13 +164,13 @@ def measure_fault(
     # The load has read the same sources, and its summary reports one that cannot be read.
     with suppress(SuiteError, OSError):
         if scope.system or scope.file == STOCK:
-            evidence = Evidence(scope.system or read(STOCK, variables(scope.settings)), scope.settings)
+            evidence = ApplicationEvidence(scope.system or read(STOCK, variables(scope.settings)), scope.settings)
             journals, _asked = evidence.question(None, 0)
             if back:
                 sent = {record.id: record.intended for record in run.records if record.id}
-                back = max(back, replacement_ready(events_since(journals, start), sent, *times))
+                back = max(back, find_replacement_time(read_deliveries(journals, start), sent, *times))
             journals.read()
-            ended = ended_at(evidence, journals, list(accepted))
+            ended = find_end_times(evidence, journals, list(accepted))
             unknown = evidence.unknown(accepted, start, end)
         elif run.reconciled:
             unknown = _unknown(accepted, scope.settings, start, end)

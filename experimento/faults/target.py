@@ -13,9 +13,9 @@ from comun import store
 from comun.config.settings import Settings, users_environment, variable
 from comun.errors import SuiteError
 from comun.i18n.language import _
-from experimento.account.brokers.connection import direct_url
+from experimento.account.brokers.connection import resolve_direct_url
 from experimento.faults import commands
-from experimento.faults.busy_worker import busy_faults
+from experimento.faults.busy_worker import list_busy_faults
 from experimento.faults.catalogue import FAULTS, Fault, command_fault, faults_of
 from experimento.faults.sandbox import READY, is_in_time
 from experimento.supervision import fault_history, rollback
@@ -74,7 +74,7 @@ class Scope:
 
     def fault(self, name: str) -> Fault:
         """Return one of its faults. Raises SuiteError."""
-        if (fault := (busy_faults(self.system) | faults_for(self.system)).get(name)) is None:
+        if (fault := (list_busy_faults(self.system) | faults_for(self.system)).get(name)) is None:
             raise SuiteError(_("No hay ningún fallo «{name}»: véase «faults list».", name=name))
         return fault
 
@@ -205,7 +205,7 @@ class Described(Target):
     @cached_property
     def broker_url(self) -> str:
         """The Redis server that the application uses now. It connects; raises SuiteError."""
-        return direct_url(self._broker)
+        return resolve_direct_url(self._broker)
 
     def is_running(self, name: str) -> bool:
         return is_there(self._processes[name], self._folder)

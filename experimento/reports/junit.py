@@ -3,7 +3,7 @@
 from datetime import UTC, datetime
 
 from comun.i18n.language import _
-from experimento.findings import render as finding_texts
+from experimento.causes import findings as finding_texts
 from experimento.judgement.models import RequirementResult, Summary
 from experimento.judgement.wording import verdict_of
 from experimento.output import junit
@@ -23,7 +23,7 @@ def render_junit(summary: Summary) -> str:
     """
     seconds, started = summary["run"]["seconds"], datetime.fromtimestamp(summary["run"]["started"] / 1e6, UTC)
     cases = [_judge_requirement(requirement)._replace(seconds=seconds) for requirement in summary["requirements"]]
-    diagnoses = "\n".join(finding_texts.lines(finding_texts.of_summary(summary)))
+    diagnoses = "\n".join(finding_texts.format_findings(finding_texts.get_run_findings(summary)))
     cases.append(_judge_accounting(summary)._replace(output=diagnoses))
     return junit.render(summary["name"], "experimento.disponibilidad", cases, started, seconds=seconds)
 

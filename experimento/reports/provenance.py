@@ -5,7 +5,7 @@ from typing import Any
 
 from comun.i18n.figures import THIN, count, decimal
 from comun.i18n.language import N_, _, ngettext
-from experimento.findings.render import versions_text as application_versions
+from experimento.causes.findings import format_versions
 from experimento.judgement.models import RunInfo
 from experimento.judgement.wording import number
 from experimento.runs.models import ClockInfo, Machine, Provenance
@@ -49,7 +49,7 @@ def rows(run: RunInfo) -> list[tuple[str, str]]:
         (_("Máquina"), _machine(made_with.get("machine", {}))),
         (_("Reloj"), clock(made_with.get("clock", {}))),
         (_("Código"), commit(made_with)),
-        *([] if application is None else [(_("Aplicación"), application_versions(application))]),
+        *([] if application is None else [(_("Aplicación"), format_versions(application))]),
         (_("Versiones"), versions_text),
         *([] if "experiment" in run["plan"] else [(_("Ajustes cambiados"), _settings(made_with))]),
     ]

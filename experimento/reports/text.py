@@ -9,8 +9,8 @@ from typing import Any
 from comun.i18n.figures import count, percent
 from comun.i18n.language import _
 from comun.text import csv_cell
+from experimento.causes import findings as finding_texts
 from experimento.exits import Exit
-from experimento.findings import render as finding_texts
 from experimento.judgement import wording
 from experimento.judgement.judging import is_closed
 from experimento.judgement.models import Downtime, RequirementResult, Share, Summary
@@ -54,7 +54,7 @@ def render_text(summary: Summary, paint: Paint = plain) -> str:
         _("Qué ocurrió entretanto:"): _happened(summary),
         "": [f"{title}: {text}" for title, text in detection_rows(summary)],
         _("Por qué no se aceptaron:"): _reasons(summary),
-        _("Causas y remedios") + ":": list(finding_texts.lines(finding_texts.of_summary(summary))),
+        _("Causas y remedios") + ":": list(finding_texts.format_findings(finding_texts.get_run_findings(summary))),
     }
     latencies = _build_latency_table(summary, "  {}".format, widths=(36, 11, 11, 11, 11, 16))
     document: list[Block] = [Paragraph([*_accounting_lines(summary), *_share_lines(summary)]), latencies]
@@ -95,7 +95,7 @@ def build_document(summary: Summary) -> Document:
         *((title, ": ", quote(text)) for title, text in detection_rows(summary)),
         *map(quote, _reasons(summary)),
         *((Styled(_("Aviso:"), bold=True), " ", quote(warning)) for warning in _warnings(summary)),
-        *finding_items(finding_texts.of_summary(summary)),
+        *finding_items(finding_texts.get_run_findings(summary)),
     ]
     return [
         Heading([headline(summary), " · ", Untrusted(summary["name"])]),
@@ -106,9 +106,9 @@ def build_document(summary: Summary) -> Document:
     ]
 
 
-def finding_items(findings: Iterable[finding_texts.Described]) -> list[Text]:
+def finding_items(findings: Iterable[finding_texts.FindingDescription]) -> list[Text]:
     """Return a list item for each finding."""
-    return ["\n".join(finding_texts.markdown_lines([finding])).removeprefix("- ") for finding in findings]
+    return ["\n".join(finding_texts.format_findings_markdown([finding])).removeprefix("- ") for finding in findings]
 
 
 MARKUP_RENDERERS = markup_renderers(build_document)

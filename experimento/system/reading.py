@@ -15,8 +15,8 @@ from comun.inputs.typed_file import TypedFile
 from comun.inputs.variables import Lookup
 from comun.secrets import mask
 from comun.text import clean
-from experimento.account.brokers.address import BrokerAddress, with_prefix
-from experimento.account.structure import Part
+from experimento.account.brokers.address import BrokerAddress, add_key_prefix
+from experimento.account.structure import DeclaredTask
 from experimento.system import env_file, expansion, shell
 from experimento.system.schema import DEFAULT_BROKER, Experiment
 
@@ -60,16 +60,16 @@ class System:
         """The application's broker with its settings; the URL is empty without `[app]`."""
         if (app := self.tables.app) is None:
             return BrokerAddress("")
-        return BrokerAddress(app.broker, with_prefix(app.transport_options, app.prefix), app.ssl).within(self.folder)
+        return BrokerAddress(app.broker, add_key_prefix(app.transport_options, app.prefix), app.ssl).within(self.folder)
 
     @property
     def hops(self) -> list[str]:
         return [hop.title for hop in self.tables.hop]
 
     @property
-    def parts(self) -> list[Part]:
+    def parts(self) -> list[DeclaredTask]:
         """The tasks that each request is expected to run."""
-        return [Part(hop.task, hop.times, hop.optional) for hop in self.tables.hop]
+        return [DeclaredTask(hop.task, hop.times, hop.optional) for hop in self.tables.hop]
 
     @property
     def is_suite(self) -> bool:

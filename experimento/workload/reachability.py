@@ -57,10 +57,10 @@ def _check_connection(system: System, timeout: float) -> None:
 
 
 def _check_broker(system: System, timeout: float) -> None:
-    from experimento.account.brokers.connection import connected  # noqa: PLC0415 kombu is slow to import
+    from experimento.account.brokers.connection import connect  # noqa: PLC0415 kombu is slow to import
 
     try:
-        with connected(system.broker, timeout):
+        with connect(system.broker, timeout):
             pass
     except StoreUnavailable as exc:
         raise Unreachable(str(exc)) from exc

@@ -17,8 +17,8 @@ from comun.config.settings import Settings
 from comun.errors import ConfigurationError, StoreUnavailable
 from comun.i18n.figures import count, percent
 from comun.i18n.language import N_, _, joined
-from experimento.account.pins import pinned
 from experimento.exits import Exit
+from experimento.journal.rotation import pin_segments
 from experimento.judgement.models import Summary
 from experimento.judgement.requirements import Kind, Requirement
 from experimento.judgement.wording import number
@@ -33,7 +33,7 @@ from experimento.runs.trails import LedgerUnreadable
 from experimento.stats.outage import Outage, requests_of
 from experimento.stats.sequential import in_order, outage_of
 from experimento.stats.verdict import requests_needed
-from experimento.system.evidence import Evidence, evidence_of
+from experimento.system.evidence import Evidence, make_evidence
 from experimento.system.monitor_api import MonitorApi
 from experimento.system.reading import System
 from experimento.system.suite import Elsewhere, Ledger
@@ -88,12 +88,12 @@ class Run:
 
     def carry_out(self, folder: Path, show: Show | None = None) -> Done:
         """Generate the load, reconcile and judge. Results go to `folder` as they appear, so they survive a crash."""
-        with pinned(self._order.system.journals, for_run=True):
+        with pin_segments(self._order.system.journals, for_run=True):
             return self._carry_out(folder, show)
 
     def _carry_out(self, folder: Path, show: Show | None) -> Done:
         order = self._order
-        evidence = evidence_of(order.system, self._settings)
+        evidence = make_evidence(order.system, self._settings)
         # This provisional plan remains if the process is killed or Ctrl-C is pressed twice. It describes the run and
         # marks its last requests as missing.
         provisional = {**_initial_plan(order), **evidence.told(), "interrupted": True, "abandoned": True}

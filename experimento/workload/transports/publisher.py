@@ -22,8 +22,8 @@ from comun.errors import SuiteError
 from comun.i18n.language import _
 from experimento.account.brokers import snapshot as broker
 from experimento.account.brokers.address import BrokerAddress
-from experimento.account.brokers.connection import CLIENT_ERRORS, close, opened, translated
-from experimento.account.segments import LOAD_FOLDER, find
+from experimento.account.brokers.connection import CLIENT_ERRORS, close, open_connections, translate_errors
+from experimento.journal.segments import LOAD_FOLDER, find_segments
 
 _TIMEOUT = 30.0  # seconds to wait for the broker; a blocked thread would keep the program from exiting
 
@@ -56,9 +56,9 @@ class Publisher:
             while not self._is_open(producer := self._idle.get_nowait()):
                 close(producer.connection)
             return producer
-        connection = next(opened(self._address, _TIMEOUT))
+        connection = next(open_connections(self._address, _TIMEOUT))
         try:
-            with translated():
+            with translate_errors():
                 self._declare_if_missing(connection)
                 returned = _returned if self._address.is_rabbitmq else None
                 return Producer(connection.default_channel, auto_declare=False, on_return=returned)  # type: ignore[no-untyped-call]
@@ -73,7 +73,7 @@ class Publisher:
         message = self._amqp.create_task_message(task_id, name, args, kwargs, root_id=task_id)
         outcome = Kind.UNSENT
         try:
-            with translated():
+            with translate_errors():
                 self._amqp.send_task_message(
                     producer, name, message, queue=self._queue, headers={HEADER: task_id}, declare=[], retry=False,
                     mandatory=self._address.is_rabbitmq, confirm_timeout=_TIMEOUT,
@@ -104,7 +104,7 @@ class Publisher:
         """
         if self._address.is_redis:
             return
-        if not self._address.is_rabbitmq or broker.count(connection, self._queue) is None:
+        if not self._address.is_rabbitmq or broker.count_messages(connection, self._queue) is None:
             self._amqp.queues[self._queue](connection.default_channel).declare()
 
     def _is_open(self, producer: Producer) -> bool:
@@ -142,7 +142,7 @@ def _remove_if_unused(folder: Path) -> None:
     Workers without a journal may have taken the messages, which would look lost once they keep one.
     """
     with suppress(OSError):
-        if not find([folder]):
+        if not find_segments([folder]):
             shutil.rmtree(folder / LOAD_FOLDER)
             folder.rmdir()
 

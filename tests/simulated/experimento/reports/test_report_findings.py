@@ -5,9 +5,9 @@ from dataclasses import replace
 
 import pytest
 
-from experimento.findings.catalogue import Diagnosis
-from experimento.findings.finding import Fact, Finding, to_document
-from experimento.findings.remedies import Remedy
+from experimento.causes.catalogue import Diagnosis, Remedy
+from experimento.causes.findings import Finding, to_document
+from experimento.causes.model import Fact
 from experimento.judgement.requirements import parse
 from experimento.judgement.summary import summarize
 from experimento.reports import formats

@@ -16,7 +16,7 @@ from experimento.discovery import machine, restart
 from experimento.discovery.draft import Draft
 from experimento.discovery.trace import Trace
 from experimento.discovery.vault import Vault
-from experimento.system.journal_tail import Entry
+from experimento.journal.tail import JournalEntry
 
 
 def drafted(folder, host, pid, names=("a.work",)):
@@ -25,7 +25,7 @@ def drafted(folder, host, pid, names=("a.work",)):
     record = {"version": 1, "host": host, "process": process, "node": "w@h", "defaults": {}, "tasks": {}}
     (folder / f"{host}.{process}.worker.json").write_text(json.dumps(record))
     entries = [
-        Entry(folder, host, Event("1", process, "1", str(step), kind, name, "request", "", "", name, "celery"))
+        JournalEntry(folder, host, Event("1", process, "1", str(step), kind, name, "request", "", "", name, "celery"))
         for name in names
         for step, kind in enumerate(("received", "started", "finished"))
     ]

@@ -20,7 +20,7 @@ from experimento.exits import Exit
 from experimento.faults import report as table
 from experimento.faults.actions import end, inject
 from experimento.faults.catalogue import FAULTS, faults_of
-from experimento.faults.journal_times import replacement_ready
+from experimento.faults.journal_times import find_replacement_time
 from experimento.faults.outcome import result
 from experimento.faults.runner import Played
 from experimento.reports.judge_folder import judge
@@ -226,7 +226,7 @@ def received(process: str, second: float, task: str, queue: str = "celery") -> E
 )
 def test_the_journals_show_when_a_replacement_worker_was_ready(later: list[Event], ready: int) -> None:
     sent = {"waiting": 8 * SECOND, "fresh": 20 * SECOND}
-    assert replacement_ready([received("old", 6, "a"), *later], sent, 7 * SECOND, 7 * SECOND) == ready * SECOND
+    assert find_replacement_time([received("old", 6, "a"), *later], sent, 7 * SECOND, 7 * SECOND) == ready * SECOND
 
 
 def test_the_judge_corrects_a_clock_that_a_fault_has_set(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

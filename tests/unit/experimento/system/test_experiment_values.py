@@ -10,7 +10,7 @@ from urllib.parse import parse_qs, unquote, urlsplit
 import pytest
 
 from comun.errors import ConfigurationError
-from experimento.account.witnesses import rows
+from experimento.account.witnesses.databases import query_rows
 from experimento.system.reading import read
 from experimento.system.scaffold import Operation, written
 from experimento.system.schema import Experiment
@@ -222,7 +222,7 @@ def test_a_variable_does_not_break_a_body(load):
 def test_a_variable_does_not_break_sql_or_a_regular_expression(load):
     text = "[[witness]]\nsql = \"SELECT '${S}'\"\ndatabase = 'sqlite://'\n[[process]]\nname = 'a'\ncommand = 'run ${S}'"
     tables = load(LEAST + text, S=f"{VALUE} :name").tables
-    assert rows("sqlite://", tables.witness[0].sql, ()) == [(f"{VALUE} :name",)]
+    assert query_rows("sqlite://", tables.witness[0].sql, ()) == [(f"{VALUE} :name",)]
     assert re.fullmatch(tables.process[0].command, f"run {VALUE} :name")
 
 
