@@ -22,66 +22,67 @@ import click
 
 from comun.config.settings import shut_out_others
 from comun.errors import AccessDenied, ConfigurationError, SuiteError
-from comun.i18n.language import LANGUAGES, OPTION, _
+from comun.i18n.language import LANGUAGES, N_, OPTION, _
 from comun.log_lines import keep_clean
 from comun.reasons import reason
 from comun.text import clean_lines
+from experimento.cli import localized
 from experimento.exits import Exit
 
 log = logging.getLogger(__name__)
 COMMANDS = {  # name: (module, help); the module has a click command called `command`
-    "up": ("experimento.cli.up", _("Arranca toda la suite: broker, trabajadores y API.")),
-    "status": ("experimento.cli.status", _("Muestra los procesos de la suite que está en marcha.")),
-    "restart": ("experimento.cli.restart", _("Reinicia un proceso de la suite que está en marcha.")),
+    "up": ("experimento.cli.up", N_("Arranca toda la suite: broker, trabajadores y API.")),
+    "status": ("experimento.cli.status", N_("Muestra los procesos de la suite que está en marcha.")),
+    "restart": ("experimento.cli.restart", N_("Reinicia un proceso de la suite que está en marcha.")),
     "receptor": (
         "experimento.cli.receptor",
-        _("Muestra el receptor activo o lo cambia por uno simulado."),
+        N_("Muestra el receptor activo o lo cambia por uno simulado."),
     ),
-    "test-alert": ("experimento.cli.send_alert", _("Envía una alerta de prueba a los canales configurados.")),
+    "test-alert": ("experimento.cli.send_alert", N_("Envía una alerta de prueba a los canales configurados.")),
     "broker": (
         "experimento.cli.broker",
-        _("Arranca solo el broker embebido, para el arranque en seis terminales."),
+        N_("Arranca solo el broker embebido, para el arranque en seis terminales."),
     ),
-    "plan": ("experimento.cli.plan", _("Calcula cuántas peticiones hacen falta para demostrar un requisito.")),
+    "plan": ("experimento.cli.plan", N_("Calcula cuántas peticiones hacen falta para demostrar un requisito.")),
     "init": (
         "experimento.cli.init",
-        _("Genera el archivo de experimento de una aplicación en marcha."),
+        N_("Genera el archivo de experimento de una aplicación en marcha."),
     ),
-    "check": ("experimento.cli.check", _("Valida un archivo de experimento con una sola petición.")),
+    "check": ("experimento.cli.check", N_("Valida un archivo de experimento con una sola petición.")),
     "diagnose": (
         "experimento.cli.diagnose",
-        _("Lista los riesgos de los ajustes de Celery, y los demuestra con fallos."),
+        N_("Lista los riesgos de los ajustes de Celery, y los demuestra con fallos."),
     ),
-    "load": ("experimento.cli.load", _("Ejecuta una prueba de carga y emite un veredicto.")),
-    "report": ("experimento.cli.report", _("Vuelve a juzgar una ejecución ya hecha.")),
-    "compare": ("experimento.cli.compare", _("Compara dos ejecuciones.")),
+    "load": ("experimento.cli.load", N_("Ejecuta una prueba de carga y emite un veredicto.")),
+    "report": ("experimento.cli.report", N_("Vuelve a juzgar una ejecución ya hecha.")),
+    "compare": ("experimento.cli.compare", N_("Compara dos ejecuciones.")),
     "capacity": (
         "experimento.cli.capacity",
-        _("Busca la mayor carga con la que aún se cumplen los requisitos."),
+        N_("Busca la mayor carga con la que aún se cumplen los requisitos."),
     ),
-    "faults": ("experimento.cli.faults", _("Inyecta fallos bajo carga e informa de sus efectos.")),
+    "faults": ("experimento.cli.faults", N_("Inyecta fallos bajo carga e informa de sus efectos.")),
     "account": (
         "experimento.cli.account",
-        _("Informa del resultado de cada petición de una aplicación de Celery."),
+        N_("Informa del resultado de cada petición de una aplicación de Celery."),
     ),
-    "verify": ("experimento.cli.verify", _("Concilia outbox, libro de registro y archivos.")),
-    "trail": ("experimento.cli.trail", _("Muestra el recorrido de una consulta y sus líneas de logs.txt.")),
+    "verify": ("experimento.cli.verify", N_("Concilia outbox, libro de registro y archivos.")),
+    "trail": ("experimento.cli.trail", N_("Muestra el recorrido de una consulta y sus líneas de logs.txt.")),
     "dead-letters": (
         "experimento.cli.dead_letters",
-        _("Muestra, reenvía o descarta los mensajes inválidos."),
+        N_("Muestra, reenvía o descarta los mensajes inválidos."),
     ),
 }
-OPTIONS = _("[OPCIONES]")  # placeholder in the usage line
+OPTIONS = _(localized.OPTIONS)  # for scripts with a plain click command; the language was chosen above
 # Declared for `--help` only: `language.start` removes a valid `--lang` from the arguments before click parses them.
-lang = click.option(
+lang = localized.option(
     OPTION,
     type=click.Choice(LANGUAGES),
     expose_value=False,
-    help=_("Idioma, español o inglés; por omisión, el del entorno (LANG)."),
+    help=N_("Idioma, español o inglés; por omisión, el del entorno (LANG)."),
 )
 
 
-class Commands(click.Group):
+class Commands(localized.Group):
     """A click group that imports each command's module on first use, because scipy is slow to import."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:
@@ -91,7 +92,7 @@ class Commands(click.Group):
         if cmd_name not in COMMANDS:
             return None
         command: click.Command = importlib.import_module(COMMANDS[cmd_name][0]).command
-        command.options_metavar = OPTIONS
+        command.options_metavar = localized.OPTIONS
         if all(OPTION not in param.opts for param in command.params):
             lang_option = click.Option([OPTION], type=click.Choice(LANGUAGES), expose_value=False, hidden=True)
             command.params.append(lang_option)  # only an unsupported language reaches click, which rejects it
@@ -100,15 +101,14 @@ class Commands(click.Group):
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """List the commands from the table without importing them."""
         with formatter.section(_("Órdenes")):
-            formatter.write_dl([(name, text) for name, (__, text) in COMMANDS.items()])
+            formatter.write_dl([(name, _(text)) for name, (__, text) in COMMANDS.items()])
 
 
-@click.group(
+@localized.group(
     cls=Commands,
     context_settings={"help_option_names": ["-h", "--help"]},
-    options_metavar=OPTIONS,
-    subcommand_metavar=_("ORDEN [ARGUMENTOS]..."),
-    help=_("""Experimento de disponibilidad: arrancar, cargar, romper, conciliar y juzgar.
+    subcommand_metavar=N_("ORDEN [ARGUMENTOS]..."),
+    help=N_("""Experimento de disponibilidad: arrancar, cargar, romper, conciliar y juzgar.
 
     \b
     Ejemplos:

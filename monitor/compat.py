@@ -16,7 +16,7 @@ from monitor.dashboard import api, metrics
 from monitor.dashboard.snapshot import Snapshot, make_empty_snapshot, read_snapshot
 from monitor.intake import Intake
 from monitor.middleware import Wsgi
-from monitor.observability.watcher import Watcher
+from monitor.observability import watcher
 
 
 class Figures(CounterStore):
@@ -42,10 +42,12 @@ def read_facts(client: redis.Redis, chunks: Sequence[Chunk], now: float) -> Snap
     return read_snapshot(client, queues.Lists(client), chunks, now)
 
 
-def build_watcher(settings: Settings, client: redis.Redis, *args: Any, **options: Any) -> Watcher:
-    """Return a `Watcher`, also without its `queues` argument."""
-    is_complete = "queues" in options or (args and not isinstance(args[0], CounterStore))
-    return Watcher(settings, client, *(args if is_complete else (queues.Lists(client), *args)), **options)
+class Watcher(watcher.Watcher):
+    """A `Watcher` that also works without its `queues` argument."""
+
+    def __init__(self, settings: Settings, client: redis.Redis, *args: Any, **options: Any) -> None:
+        is_complete = "queues" in options or (args and not isinstance(args[0], CounterStore))
+        super().__init__(settings, client, *(args if is_complete else (queues.Lists(client), *args)), **options)
 
 
 def build_sources(*args: Any, client: object = None, **sources: Any) -> api.Sources:

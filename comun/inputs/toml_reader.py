@@ -69,10 +69,10 @@ def _guess_cause(line: str, error: str) -> str:
     return _("; un valor con unidad o con coma va entre comillas") if _UNQUOTED.search(line) else ""
 
 
-def find_line(text: str, key_path: KeyPath) -> int:
+def find_line(text: str, place: KeyPath) -> int:
     """Return the line number of a key, or else of its innermost enclosing table, or else 1."""
-    names = [step for step in key_path if isinstance(step, str)]
-    item = next((step for step in key_path if isinstance(step, int)), 0)  # index in an array of tables
+    names = [step for step in place if isinstance(step, str)]
+    item = next((step for step in place if isinstance(step, int)), 0)  # index in an array of tables
     best, line, table, seen = 0, 1, list[str](), Counter[str]()
     for number, content in enumerate(text.split("\n"), 1):
         if head := _HEAD.match(content):

@@ -31,6 +31,8 @@ LATER = (Hop.REQUESTED, Hop.ANSWERED, Hop.RETURNED)  # larger batches report the
 class Bus:
     """A role's Celery application, store client and clock."""
 
+    insist = staticmethod(insist)
+
     def __init__(self, settings: Settings, role: Role | str, *, clock: Clock | None = None) -> None:
         """`role` is a `Role` or its id."""
         role = {member.id: member for member in Role}[role] if isinstance(role, str) else role

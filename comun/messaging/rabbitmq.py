@@ -24,7 +24,7 @@ from kombu.transport import TRANSPORT_ALIASES, pyamqp
 from kombu.utils.json import dumps, loads
 
 from comun.errors import MalformedMessage, StoreUnavailable
-from comun.i18n.language import _
+from comun.i18n.language import N_, _
 from comun.messages import QUEUES
 from comun.messaging import remote_control
 from comun.messaging.envelope import ENTRY_KEPT, Payload, refused, unwrap
@@ -42,7 +42,7 @@ _ERRORS = (
     *amqp.Connection.recoverable_connection_errors,
     *(amqp.ConnectionError, amqp.ChannelError, amqp.exceptions.MessageNacked),
 )
-_FULL = _("RabbitMQ no acepta mensajes por ahora: le falta memoria o disco")
+_FULL = N_("RabbitMQ no acepta mensajes por ahora: le falta memoria o disco")
 _KEEPALIVE = {"TCP_KEEPIDLE": 5, "TCP_KEEPINTVL": 2, "TCP_KEEPCNT": 3}  # detects a dead server after 11 s
 _OPTIONS = {
     "confirm_publish": True,
@@ -181,7 +181,7 @@ class Exchanged(Queues):
         except TimeoutError:
             if not was_full:
                 raise  # no alarm explains the silence; a new connection may reach another node
-            raise StoreUnavailable(_FULL) from None
+            raise StoreUnavailable(_(_FULL)) from None
 
     def _note(self, *reason: str) -> None:
         self._is_full = bool(reason)
@@ -212,7 +212,7 @@ class Exchanged(Queues):
             self._lock, self._connection, self._pid = threading.Lock(), None, os.getpid()
         lock = self._lock
         if not lock.acquire(timeout=self._patience):  # another thread is waiting for an alarm to clear
-            raise StoreUnavailable(_FULL)
+            raise StoreUnavailable(_(_FULL))
         try:
             if self._connection is None:
                 self._note()

@@ -3,10 +3,9 @@
 from dataclasses import replace
 from pathlib import Path
 
-import click
-
 from comun.config.settings import Settings
-from comun.i18n.language import _
+from comun.i18n.language import N_, _
+from experimento.cli import localized
 from experimento.cli.options.quantities import Count
 from experimento.cli.options.suite import targets_option
 from experimento.exits import Exit
@@ -19,14 +18,14 @@ from experimento.supervision.running import url_of
 from experimento.supervision.startup_checks import claim, require_posix, settled
 
 
-@click.command(
-    help=_("Arranca solo el broker embebido y muestra su BROKER_URL para otras terminales. Ctrl-C lo detiene.")
+@localized.command(
+    help=N_("Arranca solo el broker embebido y muestra su BROKER_URL para otras terminales. Ctrl-C lo detiene.")
 )
-@click.option(
+@localized.option(
     "--port",
     type=Count(1, 65_535),
-    metavar=_("PUERTO"),
-    help=_("Escuchar también en este puerto TCP (BROKER_PORT); por omisión, solo en un socket Unix."),
+    metavar=N_("PUERTO"),
+    help=N_("Escuchar también en este puerto TCP (BROKER_PORT); por omisión, solo en un socket Unix."),
 )
 @targets_option
 def command(port: int | None, targets_file: Path | None = None) -> Exit:

@@ -11,10 +11,11 @@ from comun import files
 from comun.config.durations import spoken
 from comun.config.settings import Settings
 from comun.i18n.figures import count
-from comun.i18n.language import _
+from comun.i18n.language import N_, _
 from experimento.capacity.probing import Prober, Stopped
 from experimento.capacity.report import conclusion, document, page, scalability, spoken_load, table
 from experimento.capacity.search import MAX_PROBES, Capacity, search
+from experimento.cli import localized
 from experimento.cli.options import common as common_options
 from experimento.cli.options import load as load_options
 from experimento.cli.options import system as system_options
@@ -41,8 +42,8 @@ _AFTERWARDS = 2.0  # estimated seconds to drain, reconcile and judge a probe
 _ANSWER = 0.01  # assumed minimum response time in seconds; avoids dividing by a zero pause
 
 
-@click.command(
-    help=_("""Busca la mayor carga con la que los requisitos aún quedan demostrados.
+@localized.command(
+    help=N_("""Busca la mayor carga con la que los requisitos aún quedan demostrados.
 
     Tras un calentamiento, una bisección probabilística acota el límite en un 10\u202f% y repite la prueba para
     confirmarlo. Si se acaban las pruebas, da un intervalo. Si una carga que cumplía deja de cumplir, avisa de que el
@@ -55,19 +56,21 @@ _ANSWER = 0.01  # assumed minimum response time in seconds; avoids dividing by a
       python -m experimento capacity --by rate --start 100 --highest 3000
     """)
 )
-@click.option(
+@localized.option(
     "--by",
     type=Choice(["threads", "rate"]),
-    help=_("Unidad de la carga: hilos o peticiones por segundo. Por omisión, hilos, salvo que el archivo dé un ritmo."),
+    help=N_(
+        "Unidad de la carga: hilos o peticiones por segundo. Por omisión, hilos, salvo que el archivo dé un ritmo."
+    ),
 )
-@common_options.number("--start", type=Count(1, 100_000), default=25, help=_("Carga inicial."))
-@common_options.number("--highest", type=Count(1, 100_000), default=5_000, help=_("Carga máxima que se prueba."))
-@click.option(
+@common_options.number("--start", type=Count(1, 100_000), default=25, help=N_("Carga inicial."))
+@common_options.number("--highest", type=Count(1, 100_000), default=5_000, help=N_("Carga máxima que se prueba."))
+@localized.option(
     "--duration",
     type=Seconds(1, 3_600),
     default="10s",
     show_default=True,
-    help=_("Duración mínima de cada prueba."),
+    help=N_("Duración mínima de cada prueba."),
 )
 @common_options.pause
 @common_options.lockstep
@@ -79,7 +82,7 @@ _ANSWER = 0.01  # assumed minimum response time in seconds; avoids dividing by a
 @common_options.settle
 @require
 @outage
-@common_options.number("--probes", type=Count(1, 40), default=MAX_PROBES, help=_("Número máximo de pruebas."))
+@common_options.number("--probes", type=Count(1, 40), default=MAX_PROBES, help=N_("Número máximo de pruebas."))
 @common_options.out
 def command(
     *,

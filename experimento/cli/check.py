@@ -12,13 +12,14 @@ from comun.config.durations import spoken
 from comun.config.settings import Settings
 from comun.errors import ConfigurationError, StoreUnavailable, SuiteError
 from comun.i18n.figures import count
-from comun.i18n.language import _
+from comun.i18n.language import N_, _
 from comun.installation import accounting_install_command
 from comun.text import clean
 from experimento.account import render
 from experimento.account.accounting import Account, Fate, request_of
 from experimento.account.evidence import Source
 from experimento.account.structure import ended
+from experimento.cli import localized
 from experimento.cli.options.quantities import Seconds
 from experimento.exits import Exit
 from experimento.judgement.wording import duration
@@ -37,8 +38,8 @@ _CONNECT_TIMEOUT = 5.0  # connection timeout in seconds
 Said = tuple[bool, str]  # (passed, message)
 
 
-@click.command(
-    help=_("""Valida un archivo de experimento: envía una petición, la sigue hasta el final y señala lo que no coincide.
+@localized.command(
+    help=N_("""Valida un archivo de experimento: envía una petición, la sigue hasta el final y señala lo que no coincide.
 
     \b
     Ejemplos:
@@ -48,13 +49,13 @@ Said = tuple[bool, str]  # (passed, message)
     Termina con 0 si todo coincide, 1 si algo no, 64 si el archivo es inválido y 69 si el sistema no responde.
     """)
 )
-@click.argument("file", metavar=_("ARCHIVO"), type=click.Path(path_type=Path))
-@click.option(
+@localized.argument("file", metavar=N_("ARCHIVO"), type=click.Path(path_type=Path))
+@localized.option(
     "--wait",
     type=Seconds(0, 3_600),
     default="30s",
     show_default=True,
-    help=_("Espera máxima a que el sistema atienda, y otra vez a que la petición termine."),
+    help=N_("Espera máxima a que el sistema atienda, y otra vez a que la petición termine."),
 )
 def command(file: Path, wait: float) -> Exit:
     """Print one line per check, marked as passed or failed."""

@@ -6,8 +6,9 @@ from pathlib import Path
 import click
 
 from comun.errors import AccessDenied
-from comun.i18n.language import LANGUAGES, _, speaking
+from comun.i18n.language import LANGUAGES, N_, _, speaking
 from comun.text import clean
+from experimento.cli import localized
 from experimento.cli.options.quantities import Choice
 from experimento.cli.options.requirements import form, written
 from experimento.comparison import comparability, history_report
@@ -41,7 +42,7 @@ class _Aspects(Choice):
         return super().convert(value, param, ctx)
 
 
-class _Sides(click.Command):
+class _Sides(localized.Command):
     """A command that records how many arguments follow `--`, because click drops the separator."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
@@ -50,9 +51,9 @@ class _Sides(click.Command):
         return super().parse_args(ctx, args)
 
 
-@click.command(
+@localized.command(
     cls=_Sides,
-    help=_("""Compara dos ejecuciones, A y B, o varias por lado: disponibilidad y cada percentil, por salto.
+    help=N_("""Compara dos ejecuciones, A y B, o varias por lado: disponibilidad y cada percentil, por salto.
 
     Con una ejecución por lado, señala las diferencias que el muestreo no explica, pero no las califica de peores,
     porque se desconoce la variación entre ejecuciones. Con tres o más por lado, o dos carpetas que las contengan, cada
@@ -82,16 +83,16 @@ class _Sides(click.Command):
     --changed, o si una carpeta tiene menos de ocho ejecuciones comparables.
     """),
 )
-@click.argument("runs", metavar="A... [--] B...", type=click.Path(path_type=Path), nargs=-1, required=True)
+@localized.argument("runs", metavar="A... [--] B...", type=click.Path(path_type=Path), nargs=-1, required=True)
 @form(type=Choice(list(comparison_report.FORMATS)))
-@click.option(
+@localized.option(
     "--changed",
     multiple=True,
     type=_Aspects([aspect.text for aspect in Aspect]),
-    help=_("Aspecto cambiado adrede entre A y B: se informa, pero no impide comparar. Se puede repetir."),
+    help=N_("Aspecto cambiado adrede entre A y B: se informa, pero no impide comparar. Se puede repetir."),
 )
-@click.option(
-    "--anyway", is_flag=True, help=_("Compara aunque difiera cualquier aspecto; las diferencias se informan.")
+@localized.option(
+    "--anyway", is_flag=True, help=N_("Compara aunque difiera cualquier aspecto; las diferencias se informan.")
 )
 @written
 @click.pass_context

@@ -12,7 +12,7 @@ from rich.text import Text
 from comun import store
 from comun.config.settings import Settings
 from comun.i18n.figures import count
-from comun.i18n.language import _, ngettext
+from comun.i18n.language import N_, _, ngettext
 from comun.messages import QUEUES
 from comun.messaging import queues
 from comun.messaging.dead_letters import DeadLetters, exported, is_cut
@@ -20,6 +20,7 @@ from comun.messaging.queues import Queues
 from comun.store import entries
 from comun.store.requirements import check_format
 from comun.text import clean
+from experimento.cli import localized
 from experimento.exits import Exit
 from experimento.output.terminal import make_screen
 from experimento.runs.legacy_messages import retold_reason
@@ -28,8 +29,8 @@ from experimento.supervision.running import explained, find
 Letter = dict[str, Any]
 
 
-@click.command(
-    help=_("""Muestra los mensajes inválidos que se apartaron, con su motivo; los reenvía o los descarta.
+@localized.command(
+    help=N_("""Muestra los mensajes inválidos que se apartaron, con su motivo; los reenvía o los descarta.
 
     Un mensaje reenviado que vuelva a fallar aparece aquí de nuevo.
 
@@ -41,10 +42,10 @@ Letter = dict[str, Any]
       python -m experimento dead-letters --drop --yes
     """)
 )
-@click.option("--replay", "replaying", is_flag=True, help=_("Devuelve cada mensaje a su cola, sin cambios."))
-@click.option("--drop", "dropping", is_flag=True, help=_("Elimina los mensajes."))
-@click.option("--yes", is_flag=True, help=_("No pide confirmación. Sin terminal nunca se pide."))
-@click.option("--json", "as_json", is_flag=True, help=_("Escribe la lista como JSON, con los cuerpos en base64."))
+@localized.option("--replay", "replaying", is_flag=True, help=N_("Devuelve cada mensaje a su cola, sin cambios."))
+@localized.option("--drop", "dropping", is_flag=True, help=N_("Elimina los mensajes."))
+@localized.option("--yes", is_flag=True, help=N_("No pide confirmación. Sin terminal nunca se pide."))
+@localized.option("--json", "as_json", is_flag=True, help=N_("Escribe la lista como JSON, con los cuerpos en base64."))
 def command(replaying: bool, dropping: bool, yes: bool, as_json: bool) -> Exit:
     if replaying + dropping + as_json > 1:
         raise click.UsageError(_("Elija una sola opción: --replay, --drop o --json."))

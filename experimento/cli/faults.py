@@ -20,9 +20,10 @@ from comun.config.durations import spoken
 from comun.config.settings import Settings
 from comun.i18n import language
 from comun.i18n.figures import count, decimal
-from comun.i18n.language import _
+from comun.i18n.language import N_, _
 from comun.installation import shell_join
 from comun.secrets import mask
+from experimento.cli import localized
 from experimento.cli.options import common as common_options
 from experimento.cli.options import detection as detection_options
 from experimento.cli.options import system as system_options
@@ -50,16 +51,16 @@ from experimento.system.reading import System
 
 _LONG = 60  # a load longer than this many seconds has its duration announced
 PLACES = {
-    Place.PLAIN: _("como la arranca «up»"),
-    Place.LINKED: _("un proxy entre la suite y su broker"),
-    Place.PRELOADED: _("fallos simulados de reloj y de disco"),
-    Place.HOSTS: _("dos máquinas"),
+    Place.PLAIN: N_("como la arranca «up»"),
+    Place.LINKED: N_("un proxy entre la suite y su broker"),
+    Place.PRELOADED: N_("fallos simulados de reloj y de disco"),
+    Place.HOSTS: N_("dos máquinas"),
 }
 
 
-@click.group(
-    subcommand_metavar=_("ORDEN [ARGUMENTOS]..."),
-    help=_("""Inyecta fallos bajo carga y mide la disponibilidad, las pérdidas y la recuperación.
+@localized.group(
+    subcommand_metavar=N_("ORDEN [ARGUMENTOS]..."),
+    help=N_("""Inyecta fallos bajo carga y mide la disponibilidad, las pérdidas y la recuperación.
 
     Cada fallo es un experimento de Chaos Toolkit. Por omisión se ejecuta en una suite temporal.
 
@@ -83,14 +84,14 @@ def _load_options(function: Callable[..., Any]) -> Callable[..., Any]:
         "necesaria para evaluar los requisitos, con un mínimo de {least}\u202fs.",
         least=decimal(Load().seconds, 0),
     )
-    seconds = click.option("--seconds", type=Seconds(10, 3_600), help=help_text)
+    seconds = localized.option("--seconds", type=Seconds(10, 3_600), help=help_text)
     defaults = {"pause": decimal(Load().pause, 2), "stock": decimal(STOCK_PAUSE, 0), "other": decimal(OTHER_PAUSE, 0)}
     help_text = _(
         "Pausa media entre dos peticiones de un hilo; por omisión, {pause}\u202fs, con --stock {stock}\u202fs y con "
         "otro sistema {other}\u202fs.",
         **defaults,
     )
-    pause = click.option("--pause", type=Seconds(0, 3_600), help=help_text)
+    pause = localized.option("--pause", type=Seconds(0, 3_600), help=help_text)
     for decorator in (
         click.pass_context,
         common_options.out,
@@ -103,14 +104,14 @@ def _load_options(function: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def _stock_options(function: Callable[..., Any]) -> Callable[..., Any]:
-    late = click.option("--acks-late", "late", is_flag=True,
+    late = localized.option("--acks-late", "late", is_flag=True,
                         help=_("Con --stock: confirmar cada tarea después de ejecutarla."))  # fmt: skip
     help_text = _("Usar el sistema de referencia: Celery estándar, sin outbox, libro de registro ni reenvío.")
-    stock = click.option("--stock", is_flag=True, help=help_text)
+    stock = localized.option("--stock", is_flag=True, help=help_text)
     return stock(late(function))
 
 
-@command.command("list", options_metavar=_("[OPCIONES]"), help=_("Lista los fallos disponibles y sus requisitos."))
+@command.command("list", help=N_("Lista los fallos disponibles y sus requisitos."))
 @system_options.experiment
 def list_command(described: System | None) -> Exit:
     if (described := _other(described)) is not None:
@@ -121,14 +122,14 @@ def list_command(described: System | None) -> Exit:
         return Exit.MET
     listing = Table(_("Fallo"), _("Qué se hace"), _("Suite"), _("Aquí"))
     for fault in FAULTS.values():
-        listing.add_row(fault.name, fault.title, PLACES[fault.place], places.missing(fault.place) or _("sí"))
+        listing.add_row(fault.name, fault.title, _(PLACES[fault.place]), places.missing(fault.place) or _("sí"))
     make_screen().print(listing)
     return Exit.MET
 
 
-@command.command("show", options_metavar=_("[OPCIONES]"),
-                 help=_("Exporta el experimento de un fallo para «chaos run» (Chaos Toolkit)."))  # fmt: skip
-@click.argument("name", metavar=_("NOMBRE"))
+@command.command("show",
+                 help=N_("Exporta el experimento de un fallo para «chaos run» (Chaos Toolkit)."))  # fmt: skip
+@localized.argument("name", metavar=N_("NOMBRE"))
 @_load_options
 def show_command(ctx: click.Context, *, name: str, described: System | None, out: Path, **_load: Any) -> Exit:
     system = _other(described)
@@ -140,14 +141,14 @@ def show_command(ctx: click.Context, *, name: str, described: System | None, out
     return Exit.MET
 
 
-@command.command("run", options_metavar=_("[OPCIONES]"), help=_("""Inyecta uno o varios fallos y guarda el informe.
+@command.command("run", help=N_("""Inyecta uno o varios fallos y guarda el informe.
 
     La carga y los requisitos son los de «load», con sus opciones y su archivo; además, el sistema debe recuperarse.
     Códigos de salida: 0 si todo cumple, 1 si algo no cumple, 2 si no es concluyente, 3 si hay pérdidas, duplicados o
     un descuadre, 69 si un fallo no se pudo inyectar y 130 si se interrumpe (el fallo se deshace antes de salir).
     """), epilog=METRICS)  # fmt: skip
-@click.argument("names", metavar=_("NOMBRE..."), nargs=-1, required=True)
-@click.option("--here", is_flag=True, help=_("Usar la suite en marcha; el fallo aparece en su panel."))
+@localized.argument("names", metavar=N_("NOMBRE..."), nargs=-1, required=True)
+@localized.option("--here", is_flag=True, help=N_("Usar la suite en marcha; el fallo aparece en su panel."))
 @_stock_options
 @_load_options
 def run_command(
@@ -179,8 +180,8 @@ def run_command(
     return _run_faults(*plan_load(ctx, chosen, None, stock=stock), out, here=here, program=program)
 
 
-@command.command("suite", options_metavar=_("[OPCIONES]"),
-                 help=_("Inyecta todos los fallos que admite esta máquina (unos 20 minutos)."))  # fmt: skip
+@command.command("suite",
+                 help=N_("Inyecta todos los fallos que admite esta máquina (unos 20 minutos)."))  # fmt: skip
 @_stock_options
 @_load_options
 def suite_command(

@@ -21,13 +21,14 @@ from comun import files
 from comun.config.settings import Settings, variable
 from comun.errors import ConfigurationError, StoreUnavailable, SuiteError
 from comun.http.client import HttpError, fetch
-from comun.i18n.language import _
+from comun.i18n.language import N_, _
 from comun.inputs import text_reader
 from comun.installation import accounting_install_command
 from comun.secrets import mask_url
 from experimento.account.brokers import snapshot as brokers
 from experimento.account.brokers.address import BrokerAddress, with_prefix
 from experimento.account.brokers.connection import connected
+from experimento.cli import localized
 from experimento.cli.options import system as system_options
 from experimento.cli.options.quantities import Seconds
 from experimento.discovery.from_curl import Order, Report, discover
@@ -41,8 +42,8 @@ _TIMEOUT = 5.0  # seconds to wait for the application or its broker
 _JOURNALS = "celery-accounting"
 
 
-@click.command(
-    help=_("""Genera el archivo de experimento de una aplicación en marcha.
+@localized.command(
+    help=N_("""Genera el archivo de experimento de una aplicación en marcha.
 
     Con --curl, envía esa petición una vez y la sigue por los diarios: halla su id, sus tareas, el broker, los
     trabajadores y cómo reiniciarlos. Los secretos van a un archivo .env aparte. Con una URL no envía ninguna petición:
@@ -56,46 +57,46 @@ _JOURNALS = "celery-accounting"
       python -m experimento init http://127.0.0.1:8000 --broker redis://localhost:6379/0 --out tienda/experiment.toml
     """)
 )
-@click.argument("url", required=False)
-@click.option(
+@localized.argument("url", required=False)
+@localized.option(
     "--curl",
     "curls",
     multiple=True,
-    metavar=_("COMANDO"),
-    help=_(
+    metavar=N_("COMANDO"),
+    help=N_(
         "La petición, como la copia un navegador o Postman; «@ARCHIVO» la lee de un archivo y «-» de la entrada "
         "estándar. Si hay varias, las primeras son pasos previos, como el inicio de sesión."
     ),
 )
-@click.option(
+@localized.option(
     "--journals",
     multiple=True,
     type=click.Path(exists=True, file_okay=False, path_type=Path),
-    metavar=_("CARPETA"),
-    help=_("Con --curl: una carpeta de diarios que no se encuentra sola, como el volumen de un contenedor."),
+    metavar=N_("CARPETA"),
+    help=N_("Con --curl: una carpeta de diarios que no se encuentra sola, como el volumen de un contenedor."),
 )
-@click.option(
+@localized.option(
     "--wait",
     type=Seconds(0, 3_600),
     default="60s",
     show_default=True,
-    help=_("Con --curl: espera máxima a que terminen las tareas de la petición."),
+    help=N_("Con --curl: espera máxima a que terminen las tareas de la petición."),
 )
-@click.option(
+@localized.option(
     "--broker",
     metavar="URL",
-    help=_("URL del broker de la aplicación; por omisión, la de sus trabajadores con --curl, y si no BROKER_URL."),
+    help=N_("URL del broker de la aplicación; por omisión, la de sus trabajadores con --curl, y si no BROKER_URL."),
 )
 @system_options.prefix
 @system_options.transport_options
-@click.option(
+@localized.option(
     "--out",
     type=click.Path(dir_okay=False, path_type=Path),
     default="experiment.toml",
     show_default=True,
-    help=_("Archivo de salida; no debe existir."),
+    help=N_("Archivo de salida; no debe existir."),
 )
-@click.option("--force", is_flag=True, help=_("Reemplaza el archivo de salida y su archivo .env si existen."))
+@localized.option("--force", is_flag=True, help=N_("Reemplaza el archivo de salida y su archivo .env si existen."))
 def command(
     url: str | None,
     broker: str | None,

@@ -6,7 +6,8 @@ from typing import Any
 import click
 
 from comun.config.settings import Settings
-from comun.i18n.language import _
+from comun.i18n.language import N_
+from experimento.cli import localized
 from experimento.cli.options import common as common_options
 from experimento.cli.options import system as system_options
 from experimento.cli.options.load import chosen_way, load_options, model_of
@@ -20,8 +21,8 @@ from experimento.system.reading import System
 from experimento.workload.run import Order, run_and_tell
 
 
-@click.command(
-    help=_("""Pone carga sobre el monitor, concilia cada consulta y emite un veredicto.
+@localized.command(
+    help=N_("""Pone carga sobre el monitor, concilia cada consulta y emite un veredicto.
 
     \b
     Ejemplos:
@@ -40,21 +41,22 @@ from experimento.workload.run import Order, run_and_tell
 )
 @load_options()
 @common_options.url
-@click.option(
-    "--until-decided", is_flag=True, help=_("Termina en cuanto el requisito sobre el servicio está decidido.")
+@localized.option(
+    "--until-decided", is_flag=True, help=N_("Termina en cuanto el requisito sobre el servicio está decidido.")
 )
-@click.option(
+@localized.option(
     "--name",
     type=common_options.Name(),
-    default=_("carga"),
+    cls=localized.OptionWithTextDefault,
+    default=N_("carga"),
     show_default=True,
-    help=_("Nombre de la ejecución; forma parte del nombre de su carpeta."),
+    help=N_("Nombre de la ejecución; forma parte del nombre de su carpeta."),
 )
 @common_options.out
-@click.option("--folder-in", "told", type=click.Path(path_type=Path), hidden=True)  # lets the panel find the run
-@click.option("--clock-step", type=Seconds(60, 86_400), hidden=True)  # passed by `faults` for a clock jump
-@click.option("--with-fault", is_flag=True, hidden=True)  # passed by `faults`: its requirements are allowed
-@click.option("--until-stopped", is_flag=True, hidden=True)  # passed by `faults` for a repeated fault
+@localized.option("--folder-in", "told", type=click.Path(path_type=Path), hidden=True)  # lets the panel find the run
+@localized.option("--clock-step", type=Seconds(60, 86_400), hidden=True)  # passed by `faults` for a clock jump
+@localized.option("--with-fault", is_flag=True, hidden=True)  # passed by `faults`: its requirements are allowed
+@localized.option("--until-stopped", is_flag=True, hidden=True)  # passed by `faults` for a repeated fault
 @click.pass_context
 def command(
     ctx: click.Context,

@@ -12,7 +12,8 @@ from rich.table import Table
 from comun.config.durations import spoken
 from comun.errors import ConfigurationError
 from comun.i18n.figures import count, figure, percent
-from comun.i18n.language import _, ngettext
+from comun.i18n.language import N_, _, ngettext
+from experimento.cli import localized
 from experimento.cli.options import common as common_options
 from experimento.cli.options import system as option
 from experimento.cli.options.quantities import Choice, Count, Rate
@@ -34,7 +35,7 @@ _DIGITS = 5  # enough to tell 99.995 % from 99.99 % and 100 %
 class Share(click.ParamType[float]):
     """A proportion written as in a requirement: `99%` or `0.99`."""
 
-    name = _("porcentaje")
+    name: Any = localized.Translated(N_("porcentaje"))
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> float:
         try:
@@ -43,8 +44,8 @@ class Share(click.ParamType[float]):
             self.fail(_("«{value}» debe ser un porcentaje mayor que 0 y menor que 100, como 99%.", value=value))
 
 
-@click.command(
-    help=_("""Calcula cuántas peticiones hacen falta para demostrar un requisito, o qué demuestra un número dado.
+@localized.command(
+    help=N_("""Calcula cuántas peticiones hacen falta para demostrar un requisito, o qué demuestra un número dado.
 
     \b
     Ejemplos:
@@ -58,34 +59,34 @@ class Share(click.ParamType[float]):
     """)
 )
 @option.experiment
-@click.option("--target", type=Share(), default="99%", show_default=True, help=_("Disponibilidad exigida."))
-@click.option(
-    "--expected", type=Share(), help=_("Disponibilidad real esperada; por omisión, un nueve más que la exigida.")
+@localized.option("--target", type=Share(), default="99%", show_default=True, help=N_("Disponibilidad exigida."))
+@localized.option(
+    "--expected", type=Share(), help=N_("Disponibilidad real esperada; por omisión, un nueve más que la exigida.")
 )
-@click.option(
+@localized.option(
     "--power",
     type=Share(),
     default="80%",
     show_default=True,
-    help=_("Potencia: probabilidad de obtener «cumple» con la disponibilidad esperada."),
+    help=N_("Potencia: probabilidad de obtener «cumple» con la disponibilidad esperada."),
 )
-@click.option(
-    "--confidence", type=Share(), default="95%", show_default=True, help=_("Nivel de confianza del veredicto.")
+@localized.option(
+    "--confidence", type=Share(), default="95%", show_default=True, help=N_("Nivel de confianza del veredicto.")
 )
 @outage
-@click.option(
+@localized.option(
     "--requests",
     type=Count(1, 10**9),
     metavar="N",
-    help=_("Muestra los requisitos que se pueden demostrar con N peticiones."),
+    help=N_("Muestra los requisitos que se pueden demostrar con N peticiones."),
 )
-@click.option("--rate", type=Rate(), help=_("Peticiones que llegan por segundo, como 200/s."))
-@click.option(
+@localized.option("--rate", type=Rate(), help=N_("Peticiones que llegan por segundo, como 200/s."))
+@localized.option(
     "--arrivals",
     type=Choice([kind.value for kind in Arrivals]),
     default=Arrivals.CONSTANT.value,
     show_default=True,
-    help=_("Con --rate: a ritmo constante, o como usuarios independientes (Poisson)."),
+    help=N_("Con --rate: a ritmo constante, o como usuarios independientes (Poisson)."),
 )
 @common_options.threads(default=100)
 @common_options.pause

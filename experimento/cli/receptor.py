@@ -10,10 +10,11 @@ from comun.config.receptor_model import Model, parse
 from comun.config.settings import Settings
 from comun.errors import SuiteError
 from comun.i18n.figures import percent
-from comun.i18n.language import _
+from comun.i18n.language import N_, _
 from comun.inputs.quantities import AmbiguousQuantity
 from comun.store import receptor_choice
 from comun.text import clean
+from experimento.cli import localized
 from experimento.exits import Exit
 from experimento.supervision import running
 
@@ -21,10 +22,10 @@ _NOTICE_TIMEOUT = 2.0  # seconds to wait for a receptor to notice a change
 SHOWN = 200  # maximum characters of a model read from the store
 
 
-@click.group(
+@localized.group(
     invoke_without_command=True,
-    subcommand_metavar=_("[set [MODELO]]"),
-    help=_("""Muestra el receptor activo. «set» lo cambia por uno simulado con la suite en marcha.
+    subcommand_metavar=N_("[set [MODELO]]"),
+    help=N_("""Muestra el receptor activo. «set» lo cambia por uno simulado con la suite en marcha.
 
     \b
     Ejemplos:
@@ -41,8 +42,7 @@ def command(ctx: click.Context) -> Exit | None:
 
 @command.command(
     "set",
-    options_metavar=_("[OPCIONES]"),
-    help=_("""Activa un receptor simulado. Sin MODELO, restaura el configurado (RECEPTOR_MODEL).
+    help=N_("""Activa un receptor simulado. Sin MODELO, restaura el configurado (RECEPTOR_MODEL).
 
     \b
     Modelos:
@@ -55,7 +55,7 @@ def command(ctx: click.Context) -> Exit | None:
       malformed=1%                     respuestas mal formadas
     """),
 )
-@click.argument("model", metavar=_("[MODELO]"), required=False)
+@localized.argument("model", metavar=N_("[MODELO]"), required=False)
 def set_command(model: str | None) -> Exit:
     chosen, settings = None if model is None else _simulated(model), Settings.load()
     suite = running.find(settings)

@@ -4,7 +4,8 @@ from pathlib import Path
 
 import click
 
-from comun.i18n.language import _
+from comun.i18n.language import N_, _
+from experimento.cli import localized
 from experimento.cli.options.quantities import Choice
 from experimento.cli.options.requirements import METRICS, form, outage, require, requirements, written
 from experimento.exits import Exit
@@ -18,8 +19,8 @@ from experimento.runs.records import RUNS
 from experimento.stats.outage import Outage
 
 
-@click.command(
-    help=_("""Vuelve a juzgar una ejecución ya hecha, también con otros requisitos; por omisión, runs/latest.
+@localized.command(
+    help=N_("""Vuelve a juzgar una ejecución ya hecha, también con otros requisitos; por omisión, runs/latest.
 
     Une todos los records*.jsonl de su carpeta y renueva en ella summary.json y report.html. No necesita que la suite
     esté en marcha.
@@ -37,8 +38,8 @@ from experimento.stats.outage import Outage
     """),
     epilog=METRICS,
 )
-@click.argument("run", type=click.Path(path_type=Path), required=False)
-@click.option("--runs", type=click.Path(path_type=Path), default=RUNS, envvar="RUNS_DIR", hidden=True)
+@localized.argument("run", type=click.Path(path_type=Path), required=False)
+@localized.option("--runs", type=click.Path(path_type=Path), default=RUNS, envvar="RUNS_DIR", hidden=True)
 @require
 @outage
 @form(type=Choice(list(formats.FORMATS)))

@@ -7,7 +7,8 @@ import click
 
 from comun.config.settings import Settings
 from comun.i18n.figures import decimal
-from comun.i18n.language import _
+from comun.i18n.language import N_, _
+from experimento.cli import localized
 from experimento.cli.status import supervised_or_fail
 from experimento.exits import Exit
 from experimento.supervision.restart import LONGEST, POLITE, send_signal, wait_for_another
@@ -15,13 +16,13 @@ from experimento.supervision.restart import LONGEST, POLITE, send_signal, wait_f
 __all__ = ["LONGEST", "POLITE", "command", "wait_for_another"]
 
 
-@click.command(
-    help=_("""Reinicia un proceso de la suite que está en marcha: lo termina en orden y espera a que vuelva.
+@localized.command(
+    help=N_("""Reinicia un proceso de la suite que está en marcha: lo termina en orden y espera a que vuelva.
 
     El proceso nuevo carga el código tal como está ahora. Si no arranca, se muestra el error y la suite sigue.
     """)
 )
-@click.argument("name", metavar=_("NOMBRE"))
+@localized.argument("name", metavar=N_("NOMBRE"))
 def command(name: str) -> Exit:
     settings = Settings.load()
     running = supervised_or_fail(settings)

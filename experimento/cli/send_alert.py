@@ -7,12 +7,13 @@ import click
 from comun.alerts.channels import FAILURES, channels, describe
 from comun.config.settings import Settings
 from comun.errors import ConfigurationError
-from comun.i18n.language import _
+from comun.i18n.language import N_, _
+from experimento.cli import localized
 from experimento.exits import Exit
 
 
-@click.command(
-    help=_("""Envía una alerta de prueba a cada canal de ALERT_URLS, ALERT_WEBHOOK y ALERT_COMMAND.
+@localized.command(
+    help=N_("""Envía una alerta de prueba a cada canal de ALERT_URLS, ALERT_WEBHOOK y ALERT_COMMAND.
 
     Lee esas variables de esta terminal y no necesita que la suite esté en marcha. Hace un solo intento por canal, y
     termina con el código 69 si alguno falla.

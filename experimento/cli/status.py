@@ -6,7 +6,8 @@ import click
 
 from comun.config.settings import Settings
 from comun.errors import SuiteError
-from comun.i18n.language import _
+from comun.i18n.language import N_, _
+from experimento.cli import localized
 from experimento.exits import Exit
 from experimento.output.terminal import make_screen
 from experimento.supervision import external_workers, storage
@@ -14,8 +15,8 @@ from experimento.supervision.running import Running, find, supervised
 from experimento.supervision.table import processes_table
 
 
-@click.command(
-    help=_("""Muestra los procesos de la suite que está en marcha.
+@localized.command(
+    help=N_("""Muestra los procesos de la suite que está en marcha.
 
     Incluye los procesos arrancados a mano que usan el broker de la suite o el de BROKER_URL. Termina con el código 69
     si algún proceso figura como «abandonado», es decir, si falla una y otra vez.

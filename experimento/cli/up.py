@@ -14,10 +14,11 @@ from comun.config.settings import Settings, is_configured
 from comun.config.targets import NO_TARGETS
 from comun.errors import ConfigurationError, StoreUnavailable
 from comun.i18n.figures import count, decimal
-from comun.i18n.language import _, ngettext
+from comun.i18n.language import N_, _, ngettext
 from comun.installation import WORK_DIR
 from comun.messages import Role
 from comun.store import requirements as store_requirements
+from experimento.cli import localized
 from experimento.cli.options.quantities import Choice, Count
 from experimento.cli.options.suite import targets_option
 from experimento.exits import Exit
@@ -35,8 +36,8 @@ from experimento.supervision.supervisor import Watcher
 __all__ = ["LOG_DIRECTORY", "command", "supervise", "welcome"]
 
 
-@click.command(
-    help=_("""Arranca toda la suite: broker, trabajadores y API. Ctrl-C la detiene en orden.
+@localized.command(
+    help=N_("""Arranca toda la suite: broker, trabajadores y API. Ctrl-C la detiene en orden.
 
     La salida de cada proceso se guarda en VAR_DIR/logs; --verbose la muestra también aquí. Para repartir la suite entre
     varias máquinas o contenedores, indique las partes que deben arrancar: api, platform, callcenter, monitor o logs. En
@@ -51,27 +52,31 @@ __all__ = ["LOG_DIRECTORY", "command", "supervise", "welcome"]
       BROKER_URL=redis://10.0.0.5:6379/0 python -m experimento up platform callcenter
     """)
 )
-@click.argument("parts", metavar=_("[PARTE]..."), nargs=-1, type=Choice([role.id for role in Role]))
-@click.option("--port", type=Count(1, 65_535), metavar=_("PUERTO"), help=_("Puerto de la API (MONITOR_PORT, 5000)."))
-@click.option("--host", metavar=_("DIRECCIÓN"), help=_("Dirección en la que escucha la API (MONITOR_HOST, 127.0.0.1)."))
-@click.option(
+@localized.argument("parts", metavar=N_("[PARTE]..."), nargs=-1, type=Choice([role.id for role in Role]))
+@localized.option(
+    "--port", type=Count(1, 65_535), metavar=N_("PUERTO"), help=N_("Puerto de la API (MONITOR_PORT, 5000).")
+)
+@localized.option(
+    "--host", metavar=N_("DIRECCIÓN"), help=N_("Dirección en la que escucha la API (MONITOR_HOST, 127.0.0.1).")
+)
+@localized.option(
     "--callcenter",
     "receptors",
     type=Count(1, 64),
     metavar="N",
     default=1,
-    help=_("Número de procesos receptores en paralelo."),
+    help=N_("Número de procesos receptores en paralelo."),
 )
 @targets_option
-@click.option(
+@localized.option(
     "--services",
     "services_file",
     type=click.Path(path_type=Path),
-    metavar=_("ARCHIVO"),
-    help=_("Supervisar también los trabajadores y servicios propios que declara este archivo TOML."),
+    metavar=N_("ARCHIVO"),
+    help=N_("Supervisar también los trabajadores y servicios propios que declara este archivo TOML."),
 )
-@click.option("--reload", is_flag=True, help=_("Reiniciar los procesos al guardar un archivo de código."))
-@click.option("-v", "--verbose", is_flag=True, help=_("Mostrar la salida de todos los procesos."))
+@localized.option("--reload", is_flag=True, help=N_("Reiniciar los procesos al guardar un archivo de código."))
+@localized.option("-v", "--verbose", is_flag=True, help=N_("Mostrar la salida de todos los procesos."))
 def command(
     parts: tuple[str, ...],
     port: int | None,

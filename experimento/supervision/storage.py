@@ -6,11 +6,11 @@ from contextlib import suppress
 from pathlib import Path
 
 from comun.i18n.figures import decimal
-from comun.i18n.language import _
+from comun.i18n.language import N_, _
 from experimento.output.terminal import shown_path
 
 LARGE = 30_000_000  # warning threshold in bytes; about 17,000 checks
-ADVICE = _(
+ADVICE = N_(
     "Es casi todo el registro del broker, que se compacta solo a partir de 64 MB; lo que queda entonces lo acotan "
     "MONITOR_RESULTS_KEPT y MONITOR_MAX_IN_FLIGHT. El libro de registro está en LOGS_DIR y lo acota LEDGER_KEPT. Con "
     "la suite detenida, borrar {directory} empieza de cero."
@@ -26,7 +26,7 @@ def told(directory: Path, size: int) -> str:
     """Return a message with the directory's size, followed by advice if it is large."""
     shown = shown_path(directory)
     message = _("{directory} ocupa {size}.", directory=shown, size=megabytes(size))
-    return message if size < LARGE else f"{message} {ADVICE.format(directory=shown)}"
+    return message if size < LARGE else f"{message} {_(ADVICE, directory=shown)}"
 
 
 def megabytes(size: int) -> str:

@@ -11,15 +11,15 @@ from rich.text import Text
 
 from comun.config.durations import spoken
 from comun.i18n.figures import decimal
-from comun.i18n.language import _
+from comun.i18n.language import N_, _
 from experimento.output.terminal import literal_console
 from experimento.supervision.running import Process
 
 STATES = {  # state: label and style
-    "starting": (_("arrancando"), "yellow"),
-    "ready": (_("listo"), "green"),
-    "stopped": (_("detenido"), "dim"),
-    "given up": (_("abandonado"), "bold red"),
+    "starting": (N_("arrancando"), "yellow"),
+    "ready": (N_("listo"), "green"),
+    "stopped": (N_("detenido"), "dim"),
+    "given up": (N_("abandonado"), "bold red"),
 }
 WIDE = 48  # minimum terminal width for the restarts column
 
@@ -55,7 +55,8 @@ def _live_table(processes: Mapping[str, Process], now: float, columns: int) -> T
 
 
 def _state(process: Process) -> Text:
-    return Text(*STATES[process.state])
+    label, style = STATES[process.state]
+    return Text(_(label), style)
 
 
 def frame(picture: Picture, now: float, columns: int, rows: int) -> list[bytes]:

@@ -1,6 +1,8 @@
 """Rules about the source that import-linter cannot express; the import rules are in .importlinter."""
 
 import ast
+import os
+import subprocess
 import sys
 from collections.abc import Iterator
 from configparser import ConfigParser
@@ -169,6 +171,17 @@ def test_nothing_happens_at_import_but_in_launchers(modules: list[Module]) -> No
         if name in DOES_SOMETHING
     }
     assert doing == set()
+
+
+def test_no_text_is_translated_at_import(modules: list[Module]) -> None:
+    """It would stay in the language of that moment. The entry point chooses the language before anything else."""
+    translating = {module.name for module in modules if {"_", "ngettext"} & set(calls_at_import(module.tree))}
+    assert translating == {"experimento.__main__"}
+
+
+def test_a_module_of_a_role_imports_whatever_the_settings() -> None:
+    code = "import log_manager.lines, monitor.results, plataforma_de_mensajes.tasks, receptor_de_callcenter.tasks"
+    subprocess.run([sys.executable, "-c", code], cwd=ROOT, env={**os.environ, "RECEPTOR_SEED": "abc"}, check=True)
 
 
 def test_nobody_imports_a_launcher(modules: list[Module]) -> None:

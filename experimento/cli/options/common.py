@@ -8,8 +8,9 @@ import click
 
 from comun import run_names
 from comun.errors import ConfigurationError
-from comun.i18n.language import _
+from comun.i18n.language import N_, _
 from comun.inputs import quantities
+from experimento.cli import localized
 from experimento.cli.options.quantities import Count, Seconds
 from experimento.runs.records import NAME_RULE, RUNS
 from experimento.workload.arrivals import LONGEST, LONGEST_PART, Window
@@ -18,7 +19,7 @@ from experimento.workload.arrivals import LONGEST, LONGEST_PART, Window
 class Name(click.ParamType[str]):
     """A run name that is safe to use in a folder name."""
 
-    name = _("nombre")
+    name: Any = localized.Translated(N_("nombre"))
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
         name = run_names.normalized(str(value))
@@ -27,47 +28,47 @@ class Name(click.ParamType[str]):
         return name
 
 
-number = partial(click.option, metavar="N", show_default=True)
+number = partial(localized.option, metavar="N", show_default=True)
 
 
 # Each command sets its own default for these two.
-threads = partial(number, "--threads", type=Count(1, 10_000), help=_("Número de hilos simultáneos."))
-each = partial(number, "--requests", type=Count(1, 10**6), help=_("Peticiones de cada hilo."))
-pause = click.option(
+threads = partial(number, "--threads", type=Count(1, 10_000), help=N_("Número de hilos simultáneos."))
+each = partial(number, "--requests", type=Count(1, 10**6), help=N_("Peticiones de cada hilo."))
+pause = localized.option(
     "--pause",
     type=Seconds(0, 3_600),
     default="1s",
     show_default=True,
-    help=_("Pausa media entre dos peticiones de un hilo."),
+    help=N_("Pausa media entre dos peticiones de un hilo."),
 )
-lockstep = click.option(
+lockstep = localized.option(
     "--lockstep",
     is_flag=True,
-    help=_(
+    help=N_(
         "Usa pausas constantes: todos los hilos piden a la vez, en ráfagas. Por omisión, cada pausa varía ±50\u202f%."
     ),
 )
-url = click.option(
+url = localized.option(
     "--url",
     metavar="URL",
-    help=_("URL de destino; por omisión, la de la suite que está en marcha en este equipo."),
+    help=N_("URL de destino; por omisión, la de la suite que está en marcha en este equipo."),
 )
-timeout = click.option(
-    "--timeout", type=Seconds(0.1, 300), default="10s", show_default=True, help=_("Espera máxima de una petición.")
+timeout = localized.option(
+    "--timeout", type=Seconds(0.1, 300), default="10s", show_default=True, help=N_("Espera máxima de una petición.")
 )
-settle = click.option(
+settle = localized.option(
     "--settle",
     type=Seconds(0, 3_600),
-    help=_("Espera máxima a las peticiones en curso tras la carga; por omisión, 60s o CHECK_DEADLINE si es mayor."),
+    help=N_("Espera máxima a las peticiones en curso tras la carga; por omisión, 60s o CHECK_DEADLINE si es mayor."),
 )
-out = click.option(
+out = localized.option(
     "--out",
     type=click.Path(path_type=Path),
-    metavar=_("CARPETA"),
+    metavar=N_("CARPETA"),
     default=RUNS,
     envvar="RUNS_DIR",
     show_default=True,
-    help=_("Carpeta en la que se guardan las ejecuciones."),
+    help=N_("Carpeta en la que se guardan las ejecuciones."),
 )
 
 

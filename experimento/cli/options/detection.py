@@ -6,7 +6,7 @@ from functools import partial
 import click
 
 from comun.i18n.figures import count
-from comun.i18n.language import _
+from comun.i18n.language import N_, _
 from experimento.cli.options import common as common_options
 from experimento.cli.options.quantities import Count
 from experimento.faults.detection import missing_monitor
@@ -27,11 +27,11 @@ repeat = partial(
     "--repeat",
     type=Count(1, MOST_REPETITIONS),
     default=None,
-    help=_(
+    help=N_(
         "Repite el fallo en fases aleatorias y mide la detección del monitor. Con un requisito de detección, por "
-        "omisión son las repeticiones que pueden demostrarlo, al menos {least}.",
-        least=LEAST_REPETITIONS,
+        "omisión son las repeticiones que pueden demostrarlo, al menos {least}."
     ),
+    values={"least": LEAST_REPETITIONS},
 )
 
 

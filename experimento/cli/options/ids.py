@@ -6,11 +6,12 @@ from typing import Any
 import click
 
 from comun.files import in_words
-from comun.i18n.language import _
+from comun.i18n.language import N_, _
 from comun.inputs.id_reader import read_ids
 from comun.inputs.id_spelling import canonical
 from comun.inputs.text_reader import UnreadableText, list_lines
 from comun.text import clean
+from experimento.cli import localized
 
 
 class IdLines(list[str]):
@@ -39,7 +40,7 @@ class IdLines(list[str]):
 class IdsFile(click.ParamType[list[str]]):
     """A file of ids, converted to a list of unique ids with canonical UUIDs, or to `IdLines` if `deferred`."""
 
-    name = _("ARCHIVO")
+    name: Any = localized.Translated(N_("ARCHIVO"))
 
     def __init__(self, *, deferred: bool = False) -> None:
         self._deferred = deferred

@@ -6,8 +6,9 @@ from typing import Any, TypeVar
 import click
 from click.core import ParameterSource
 
-from comun.i18n.language import _
+from comun.i18n.language import N_, _
 from comun.messages import LATEST
+from experimento.cli import localized
 from experimento.cli.options import common as common_options
 from experimento.cli.options import system as system_options
 from experimento.cli.options.quantities import Choice, Count, Rate, Seconds
@@ -21,16 +22,16 @@ _CLOSED, _OPEN = ("threads", "requests", "pause", "lockstep"), ("duration", "arr
 _IGNORED = {"": _OPEN, "shape": ("duration",), "replay": _OPEN}  # arrival option → the options it would ignore
 WAYS = ("rate", "shape", "replay")  # the options that schedule arrivals
 
-arrivals = click.option(
+arrivals = localized.option(
     "--arrivals",
     type=Choice([kind.value for kind in Arrivals]),
     default=Arrivals.CONSTANT.value,
     show_default=True,
-    help=_("Con --rate: a ritmo constante, o como usuarios independientes (Poisson)."),
+    help=N_("Con --rate: a ritmo constante, o como usuarios independientes (Poisson)."),
 )
 # The upper limit is the largest integer that a run can store.
 seed = common_options.number(
-    "--seed", type=Count(0, LATEST - 1), default=0, help=_("Semilla de las pausas o de las llegadas.")
+    "--seed", type=Count(0, LATEST - 1), default=0, help=N_("Semilla de las pausas o de las llegadas.")
 )
 
 
@@ -43,19 +44,21 @@ def load_options(
         common_options.each(default=requests),
         pause,
         common_options.lockstep,
-        click.option("--rate", type=Rate(), help=_("Modelo abierto: peticiones que llegan por segundo, como 200/s.")),
-        click.option(
+        localized.option(
+            "--rate", type=Rate(), help=_("Modelo abierto: peticiones que llegan por segundo, como 200/s.")
+        ),
+        localized.option(
             "--shape",
             metavar=_("PERFIL"),
             help=_("Ritmos y duraciones, separados por comas: «50/s 30s» es un tramo y «10/s..200/s 30s», una rampa."),
         ),
-        click.option(
+        localized.option(
             "--replay",
             type=click.Path(exists=True),
             metavar=_("ARCHIVO"),
             help=_("Repite las llegadas de la carpeta de una ejecución o de un archivo (segundos, uno por línea)."),
         ),
-        click.option(
+        localized.option(
             "--duration",
             type=Seconds(0.1, 86_400),
             default=duration,
@@ -69,7 +72,7 @@ def load_options(
         common_options.settle,
         require,
         outage,
-        click.option(
+        localized.option(
             "--maintenance",
             multiple=True,
             metavar=_("DE-A"),

@@ -7,8 +7,9 @@ from typing import Any, TypeVar
 import click
 
 from comun.i18n.figures import THIN, count, decimal
-from comun.i18n.language import _
+from comun.i18n.language import N_, _
 from comun.inputs import quantities
+from experimento.cli import localized
 from experimento.limits import FASTEST, SLOWEST
 
 T = TypeVar("T")
@@ -17,7 +18,7 @@ T = TypeVar("T")
 class Seconds(click.ParamType[float]):
     """A duration such as `30s`, `500ms`, `2min` or `30`, converted to seconds."""
 
-    name = _("tiempo")
+    name: Any = localized.Translated(N_("tiempo"))
 
     def __init__(self, low: float, high: float) -> None:
         self._low, self._high = low, high
@@ -42,7 +43,7 @@ class Seconds(click.ParamType[float]):
 class Rate(click.ParamType[float]):
     """A rate such as `200/s`, `600/min` or `200`, converted to requests per second."""
 
-    name = _("ritmo")
+    name: Any = localized.Translated(N_("ritmo"))
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> float:
         if isinstance(value, float):

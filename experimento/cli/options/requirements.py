@@ -7,12 +7,13 @@ from pathlib import Path
 import click
 from click.core import ParameterSource
 
-from comun.i18n.language import _
+from comun.i18n.language import N_, _
+from experimento.cli import localized
 from experimento.judgement.requirements import Kind, Requirement, parse
 from experimento.runs.latency import HOPS
 from experimento.stats.outage import parse as parse_outage
 
-METRICS = _("""\b
+METRICS = N_("""\b
     Medidas de --require:
       service>=99%        peticiones servidas a tiempo
       reported>=99%       respuestas del receptor que dicen «Disponible :)»
@@ -30,28 +31,28 @@ METRICS = _("""\b
       false_alarms==0     alarmas sin fallo; también false_alarms<6/h
     """)
 
-require = click.option(
+require = localized.option(
     "--require",
     "texts",
     multiple=True,
-    metavar=_("REQUISITO"),
-    help=_("Requisito, como 'service>=99%', 'reported>=99%', 'p99<500ms' o 'lost==0'; se puede repetir."),
+    metavar=N_("REQUISITO"),
+    help=N_("Requisito, como 'service>=99%', 'reported>=99%', 'p99<500ms' o 'lost==0'; se puede repetir."),
 )
 
-outage = click.option(
+outage = localized.option(
     "--outage",
     callback=lambda ctx, param, value: None if value is None else parse_outage(value),
-    metavar=_("CORTE"),
-    help=_("Corte más largo que el veredicto debe tener en cuenta, en peticiones (20) o en tiempo (5s)."),
+    metavar=N_("CORTE"),
+    help=N_("Corte más largo que el veredicto debe tener en cuenta, en peticiones (20) o en tiempo (5s)."),
 )
 
 form = partial(
-    click.option, "--format", "form", default="text", show_default=True, help=_("Formato de salida.")
+    localized.option, "--format", "form", default="text", show_default=True, help=N_("Formato de salida.")
 )  # each command supplies its own choices
-written = click.option(
+written = localized.option(
     "--out",
     type=click.Path(dir_okay=False, path_type=Path),
-    help=_("Archivo de salida; por omisión, la salida estándar."),
+    help=N_("Archivo de salida; por omisión, la salida estándar."),
 )
 
 

@@ -8,7 +8,8 @@ from typing import Any
 import click
 
 from comun.config.settings import Settings
-from comun.i18n.language import _
+from comun.i18n.language import N_, _
+from experimento.cli import localized
 from experimento.system.reading import System, read
 from experimento.system.suite import own, variables
 
@@ -22,15 +23,15 @@ def _read(ctx: click.Context, _param: click.Parameter, path: Path | None) -> Sys
     return system
 
 
-experiment = click.option(
+experiment = localized.option(
     "--experiment",
     "described",
     type=click.Path(path_type=Path, dir_okay=False),
     envvar="EXPERIMENT",
-    metavar=_("ARCHIVO"),
+    metavar=N_("ARCHIVO"),
     is_eager=True,
     callback=_read,
-    help=_("Archivo que describe otro sistema (docs/es/your-own-system.md); por omisión, la propia suite."),
+    help=N_("Archivo que describe otro sistema (docs/es/your-own-system.md); por omisión, la propia suite."),
 )
 
 
@@ -41,17 +42,17 @@ def _json_object(_ctx: click.Context, _param: click.Parameter, text: str | None)
     raise click.BadParameter(_("se espera un objeto JSON, como {example}", example='{"master_name": "main"}'))
 
 
-prefix = click.option(
+prefix = localized.option(
     "--prefix",
     default="",
-    metavar=_("TEXTO"),
-    help=_("Prefijo de las claves de la aplicación en Redis (global_keyprefix)."),
+    metavar=N_("TEXTO"),
+    help=N_("Prefijo de las claves de la aplicación en Redis (global_keyprefix)."),
 )
-transport_options = click.option(
+transport_options = localized.option(
     "--transport-options",
     metavar="JSON",
     callback=_json_object,
-    help=_("Las broker_transport_options de la aplicación, como objeto JSON."),
+    help=N_("Las broker_transport_options de la aplicación, como objeto JSON."),
 )
 
 

@@ -33,9 +33,9 @@ def find_break(module, entry):
         value = reduce(getattr, name.split("."), import_module(module))
     except ImportError:
         return name
-    except AttributeError:  # a property of an Enum exists only on its members
-        owner, _dot, member = name.rpartition(".")
-        return None if owner and member in vars(getattr(import_module(module), owner, object)) else name
+    except AttributeError:  # an Enum may have it only on its members
+        owner = getattr(import_module(module), name.partition(".")[0], None)
+        return None if isinstance(owner, EnumType) and hasattr(next(iter(owner)), name.partition(".")[2]) else name
     if not arguments or isinstance(value, property | EnumType):  # neither is called with arguments
         return None
     parameters = inspect.signature(value).parameters
