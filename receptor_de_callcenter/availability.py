@@ -5,7 +5,7 @@ import math
 import random
 from bisect import bisect_right
 from collections.abc import Callable
-from functools import lru_cache, partial
+from functools import lru_cache
 from statistics import NormalDist
 from typing import NamedTuple, overload
 
@@ -30,7 +30,7 @@ def bernoulli(availability: float, seed: int, check_id: str | None = None) -> St
     bits of BLAKE2b keyed with the seed, read as a fraction of 2**64.
     """
     if check_id is None:
-        return partial(bernoulli, availability, seed)
+        return lambda later_id: bernoulli(availability, seed, later_id)
     return Status.AVAILABLE if _hash_id(seed, check_id) < int(availability * 2**64) else Status.UNAVAILABLE
 
 

@@ -47,7 +47,7 @@ Said = tuple[bool, str]  # (passed, message)
       python -m experimento check examples/store/experiment.toml --wait 1min
 
     Termina con 0 si todo coincide, 1 si algo no, 64 si el archivo es inválido y 69 si el sistema no responde.
-    """)
+    """)  # noqa: E501 the line is part of a translated text
 )
 @localized.argument("file", metavar=N_("ARCHIVO"), type=click.Path(path_type=Path))
 @localized.option(
