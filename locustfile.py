@@ -37,18 +37,18 @@ from comun.clock import Clock
 from comun.config.settings import Settings
 from comun.errors import AccessDenied
 from experimento.exits import Exit
-from experimento.output.terminal import painter
+from experimento.output.terminal import make_painter
 from experimento.progress import make_console
 from experimento.reports.text import render_text
 from experimento.runs import records
-from experimento.runs.records import RUNS, Outcome, Record
+from experimento.runs.records import RUNS, Record, RequestOutcome
 from experimento.supervision.descriptors import sockets_allowed
 from experimento.system.answers import Answer, read_answer
 from experimento.system.evidence import evidence_of
 from experimento.system.reading import System
-from experimento.system.suite import own
-from experimento.workload.client import read_error
-from experimento.workload.run import conclude, patience
+from experimento.system.suite import load_suite_system
+from experimento.workload.client import classify_error
+from experimento.workload.run import conclude_run, get_settle_timeout
 
 TIMEOUT = 10.0  # seconds
 
@@ -75,7 +75,7 @@ class Recorder:
     def add(self, record: Record) -> None:
         """Append one record to the file."""
         if self._file is not None:
-            records.write(self._file, [record])
+            records.write_records(self._file, [record])
 
     def end(self, host: str, users: int) -> dict[str, Any]:
         """Wait for the outstanding requests, close the file and return the run's metadata."""
@@ -124,12 +124,12 @@ class Client(FastHttpUser):
         url = recorder.system.tables.put.url  # not Locust's host plus a path: the host may end in a slash
         with self.client.get(url, name="/status", headers=headers, catch_response=True, allow_redirects=False) as got:
             outcome, check_id, code, reached, reason = read(got)
-            got.success() if outcome is Outcome.ACCEPTED else got.failure(reason)
+            got.success() if outcome is RequestOutcome.ACCEPTED else got.failure(reason)
         sent = intended if reached else None
         recorder.add(Record(check_id, intended, sent, recorder.clock.now(), outcome, code, reason))
 
 
-def read(got: Any) -> tuple[Outcome, str | None, int | None, bool, str | None]:
+def read(got: Any) -> tuple[RequestOutcome, str | None, int | None, bool, str | None]:
     """Return a response's outcome, check id, HTTP status, whether it may have reached the service, and failure reason.
 
     A connect timeout cannot be distinguished from a read timeout here, so after either the check may exist.
@@ -141,7 +141,7 @@ def read(got: Any) -> tuple[Outcome, str | None, int | None, bool, str | None]:
         outcome, check_id, reason = read_answer(answer, recorder.system.tables.request)
         return outcome, check_id, got.status_code, True, reason
     reached = not isinstance(error, ConnectionRefusedError | socket.gaierror)
-    outcome, reason = read_error(error, TIMEOUT, reached=reached)
+    outcome, reason = classify_error(error, TIMEOUT, reached=reached)
     return outcome, None, None, reached, reason
 
 
@@ -169,7 +169,7 @@ def start(environment: Environment, **__: Any) -> None:
     if not options.run_folder:
         options.run_folder = str(records.make_folder(RUNS, "locust", datetime.now().astimezone()).resolve())
     recorder.start(Path(options.run_folder), writes=not isinstance(environment.runner, MasterRunner))
-    recorder.system = own(Settings.load(), environment.host or "")
+    recorder.system = load_suite_system(Settings.load(), environment.host or "")
     token = recorder.system.tables.put.token
     recorder.headers = {"Authorization": f"Bearer {token}"} if token else {}
 
@@ -187,13 +187,13 @@ def stop(environment: Environment, **__: Any) -> None:
     options.run_folder = ""  # the next test started from the web UI gets a new folder
     try:
         settings = Settings.load()
-        evidence = evidence_of(own(settings, environment.host), settings)
-        summary = conclude(folder, plan, evidence, make_console(), longest=patience(settings))
+        evidence = evidence_of(load_suite_system(settings, environment.host), settings)
+        summary = conclude_run(folder, plan, evidence, make_console(), longest=get_settle_timeout(settings))
     except AccessDenied as exc:
         click.echo(str(exc), err=True)
         environment.process_exit_code = int(Exit.DENIED)
         return
-    click.echo(render_text(summary, painter()))
+    click.echo(render_text(summary, make_painter()))
     click.echo(_("Informe: {path}", path=folder / "report.html"))
     environment.process_exit_code = int(Exit(summary["exit"]))
 

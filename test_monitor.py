@@ -24,22 +24,22 @@ from experimento.cli.options import common as common_options
 from experimento.cli.options import system as system_options
 from experimento.cli.options.requirements import outage, requirements
 from experimento.exits import Exit
-from experimento.progress import Bar
-from experimento.runs.records import Outcome, Record
-from experimento.stats.outage import Outage
+from experimento.progress import ProgressBar
+from experimento.runs.records import Record, RequestOutcome
+from experimento.stats.outage import DeclaredOutage
 from experimento.system.reading import System
-from experimento.workload.load import Closed
-from experimento.workload.run import Order, run_and_tell
+from experimento.workload.load import ClosedModel
+from experimento.workload.run import RunSpec, run_and_report
 
 threads_count = 100
 thread_requests = 10
 
 EXPECTED = 99  # per cent
 WITHOUT_CODE = {
-    Outcome.ACCEPTED: "aceptada",
-    Outcome.REFUSED: "rechazada",
-    Outcome.FAILED: "sin conexión",
-    Outcome.UNKNOWN: "sin respuesta",
+    RequestOutcome.ACCEPTED: "aceptada",
+    RequestOutcome.REFUSED: "rechazada",
+    RequestOutcome.FAILED: "sin conexión",
+    RequestOutcome.UNKNOWN: "sin respuesta",
 }
 MEANINGS = {
     Exit.MET: _("el requisito se cumple"),
@@ -89,14 +89,14 @@ def command(
     described: System | None,
     url: str | None,
     timeout: float,
-    outage: Outage | None,
+    outage: DeclaredOutage | None,
     out: Path,
 ) -> Exit:
     """Send the requests, judge the run and print the summary."""
     settings = Settings.load()
-    order = Order(
+    order = RunSpec(
         system=system_options.system_of(described, url, settings),
-        model=Closed(threads, requests, pause, lockstep),
+        model=ClosedModel(threads, requests, pause, lockstep),
         timeout=timeout,
         outage=outage,
     )
@@ -104,7 +104,7 @@ def command(
         told = described.defaults()
         wanted = requirements(told.get("texts") or (), described.hops)
         order = replace(order, settle=told["settle"], requirements=wanted)
-    done = run_and_tell(order, settings, out=out, name="monitor", show=Lines())
+    done = run_and_report(order, settings, out=out, name="monitor", show=Lines())
     if made := done.attack.records:
         print()
         print("\n".join(closing_lines(threads, requests, made)))
@@ -119,9 +119,11 @@ class Lines:
     def __init__(self) -> None:
         self._numbers = itertools.count(1)
 
-    def __call__(self, new: list[Record], bar: Bar) -> None:
+    def __call__(self, new: list[Record], bar: ProgressBar) -> None:
         """Print the lines of the requests that have just ended."""
-        lines = [(request_line(next(self._numbers), record), record.outcome is Outcome.ACCEPTED) for record in new]
+        lines = [
+            (request_line(next(self._numbers), record), record.outcome is RequestOutcome.ACCEPTED) for record in new
+        ]
         if not lines:
             return
         if sys.stdout.isatty():
@@ -138,7 +140,7 @@ def request_line(number: int, record: Record) -> str:
 
 def closing_lines(threads: int, requests: int, made: list[Record]) -> list[str]:
     """Return the seven summary lines. A percentage below EXPECTED or 100 is never rounded up to that limit."""
-    good = sum(record.outcome is Outcome.ACCEPTED for record in made)
+    good = sum(record.outcome is RequestOutcome.ACCEPTED for record in made)
     exact = 100 * good / len(made)
     shown = next((limit - 0.01 for limit in (EXPECTED, 100) if exact < limit <= round(exact, 2)), round(exact, 2))
     return [

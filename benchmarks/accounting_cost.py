@@ -23,7 +23,7 @@ import psutil
 from scipy.stats import t
 
 from comun.config.settings import ROOT
-from experimento.faults.sandbox import free_port
+from experimento.faults.sandbox import find_free_port
 from experimento.supervision import broker as embedded
 from experimento.supervision.probes import Probes
 
@@ -85,7 +85,7 @@ def main(rounds: int, tasks: int) -> None:
     """Measure and print a table."""
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # stop the child processes, as on Ctrl-C
     with tempfile.TemporaryDirectory() as folder, ExitStack() as stack:
-        broker = embedded.prepare(Path(folder), free_port())
+        broker = embedded.prepare(Path(folder), find_free_port())
         server = stack.enter_context(subprocess.Popen(broker.argv, stdout=subprocess.DEVNULL))
         stack.callback(server.terminate)
         while not Probes(broker.url, "").broker_answers():

@@ -23,15 +23,15 @@ _TIMEOUT = 30.0  # seconds
 def generator(url: str, users: int, each: int) -> Codes:
     """Run the load with the project's generator."""
     from comun.config.settings import Settings  # noqa: PLC0415 - whichever project is on the path
-    from experimento.system.suite import own  # noqa: PLC0415
-    from experimento.workload.load import Closed, Generator  # noqa: PLC0415
+    from experimento.system.suite import load_suite_system  # noqa: PLC0415
+    from experimento.workload.load import ClosedModel, LoadGenerator  # noqa: PLC0415
 
     codes = Codes()
 
     def collect(new: "list[Record]") -> None:
         codes.update(record.code for record in new)
 
-    Generator(own(Settings(), url), Closed(users, each, 0), timeout=_TIMEOUT).run(collect)
+    LoadGenerator(load_suite_system(Settings(), url), ClosedModel(users, each, 0), timeout=_TIMEOUT).run(collect)
     return codes
 
 

@@ -13,7 +13,7 @@ from numpy.typing import NDArray
 from experimento.judgement.measures import Measures
 from experimento.runs.latency import END_TO_END, GET, HOPS
 from experimento.stats.intervals import Flags, Floats
-from experimento.workload.load import TICK, Closed
+from experimento.workload.load import TICK, ClosedModel
 
 Rows = NDArray[np.bool_]
 Times = NDArray[np.int64]  # microseconds
@@ -183,7 +183,7 @@ class Durations:
         return Durations(self.intended[made], self.ended[made], self.served[made])
 
 
-def with_durations(model: Closed, failed: Flags, *, success: int = 20_000, timeout: int = 10_000_000) -> Durations:
+def with_durations(model: ClosedModel, failed: Flags, *, success: int = 20_000, timeout: int = 10_000_000) -> Durations:
     """Simulate a closed-loop load in which a success takes `success` µs and a failure hangs for `timeout` µs."""
     pauses = [model.pauses(user) for user in range(model.threads)]
     waiting = [(0, user) for user in range(model.threads)]

@@ -17,10 +17,10 @@ sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
 from benchmarks.processes import Model, groups_of, independent
 from benchmarks.simulate_verdicts import shown
-from experimento.capacity.search import Probe, search
+from experimento.capacity.search import LoadProbe, search_capacity
 from experimento.cli.capacity import enough
-from experimento.judgement.requirements import parse
-from experimento.stats.verdict import Verdict, decide
+from experimento.judgement.requirements import parse_requirement
+from experimento.stats.verdict import Verdict, decide_verdict
 
 LIMITS = 50, 4_000  # each search draws its limit log-uniformly from this range
 TARGET = 0.99
@@ -72,7 +72,7 @@ def searches(system: System, number: int, rng: np.random.Generator) -> Searched:
     probes, widths = [], []
     for _ in range(number):
         probe, truth = _planted(system, rng)
-        found = search(probe, start=25, highest=5_000)
+        found = search_capacity(probe, start=25, highest=5_000)
         below += (found.proven or 0) < 0.9 * truth() - 1  # a load is a whole number
         above += (found.proven or 0) > truth()
         moved += found.moved_from is not None
@@ -82,21 +82,21 @@ def searches(system: System, number: int, rng: np.random.Generator) -> Searched:
     return Searched(below / number, above / number, moved / number, float(np.mean(probes)), max(probes), width)
 
 
-def _planted(system: System, rng: np.random.Generator) -> tuple[Callable[[int], Probe], Callable[[], float]]:
-    requests = enough([parse("service>=99%")])
+def _planted(system: System, rng: np.random.Generator) -> tuple[Callable[[int], LoadProbe], Callable[[], float]]:
+    requests = enough([parse_requirement("service>=99%")])
     limit = np.exp(rng.uniform(*np.log(LIMITS)))
     made = 0
 
     def left() -> float:
         return float(limit * (1 - system.leak) ** max(0, made - 1))
 
-    def probe(load: int) -> Probe:
+    def probe(load: int) -> LoadProbe:
         nonlocal made
         made += 1
         unlucky = made <= system.cold or rng.random() < system.hiccups
         share = 0.5 if unlucky else system.constant if load <= left() else system.beyond
-        verdict, found, _outage = decide(~system.fails(rng, 1, requests, share)[0], TARGET)
-        return Probe(load, verdict is Verdict.MET, decided=(found.ratio or 0) < TARGET)
+        verdict, found, _outage = decide_verdict(~system.fails(rng, 1, requests, share)[0], TARGET)
+        return LoadProbe(load, verdict is Verdict.MET, decided=(found.ratio or 0) < TARGET)
 
     return probe, left
 

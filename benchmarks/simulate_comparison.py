@@ -1,4 +1,4 @@
-"""Estimate the error rates of `compare` on seeded simulations of single runs, repeated runs and histories.
+"""Estimate the error rates of `compare_two_runs` on seeded simulations of single runs, repeated runs and histories.
 
     python benchmarks/simulate_comparison.py [single | several | history]
 
@@ -17,9 +17,9 @@ sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
 from benchmarks.processes import Model, drifting, gilbert_elliott, independent, scattered_outages, system, waves
 from benchmarks.simulate_verdicts import shown
-from experimento.comparison.history import stretches
-from experimento.comparison.repetition import compare_runs, figures_of
-from experimento.comparison.two_runs import compare
+from experimento.comparison.history import split_history
+from experimento.comparison.repetition import collect_figures, compare_runs
+from experimento.comparison.two_runs import compare_two_runs
 
 SEED = 20_242
 PAIRS = 1_000
@@ -79,7 +79,7 @@ def seen(
             [system(rng, requests, memory, factor * _factor(rng, scatter), fails=fails) for _ in range(runs)]
             for factor in (1.0, slower)
         )
-        figures = compare(one[0], other[0]) if runs == 1 else compare_runs(one, other)
+        figures = compare_two_runs(one[0], other[0]) if runs == 1 else compare_runs(one, other)
         found += any(figure.change.is_real for figure in figures)
     return found / pairs
 
@@ -91,13 +91,15 @@ def _factor(rng: np.random.Generator, scatter: float) -> float:
 
 def split(rng: np.random.Generator, histories: int, scatter: float, slower: float = 1.0, memory: float = 0.0) -> Splits:
     """Detect change points in simulated histories whose second half is slower by the factor `slower`."""
-    made = {key: np.array(values) for key, values in figures_of(system(rng, 1_000, 0.0) for _ in range(POOL)).items()}
+    made = {
+        key: np.array(values) for key, values in collect_figures(system(rng, 1_000, 0.0) for _ in range(POOL)).items()
+    }
     middle, places = LENGTH // 2, []
     for factors in np.exp(scatter * waves(rng, histories, LENGTH, memory)):
         factors[middle:] *= slower
         runs = rng.choice(POOL, LENGTH, replace=False)
         figures = {key: (values[runs] * factors if key[1] else values[runs]).tolist() for key, values in made.items()}
-        places.append([stretch.first for stretch in stretches(figures)[1:]])
+        places.append([stretch.first for stretch in split_history(figures)[1:]])
     return Splits(
         sum(map(bool, places)) / histories,
         sum(found == [middle] for found in places) / histories,

@@ -19,16 +19,16 @@ from typing import cast
 
 from benchmarks.processes import Durations, Times
 from benchmarks.simulate_verdicts import SEED, TARGET, Cell, print_table
-from experimento.judgement.judging import judge_all
+from experimento.judgement.judging import judge_requirements
 from experimento.judgement.measures import Measures
 from experimento.judgement.models import RequirementResult
-from experimento.judgement.requirements import parse
-from experimento.runs.models import Plan
+from experimento.judgement.requirements import parse_requirement
+from experimento.runs.models import RunPlan
 from experimento.runs.run_folder import Run
 from experimento.stats.intervals import ALPHA, Flags
-from experimento.stats.outage import parse as parse_outage
-from experimento.stats.planning import aim_for
-from experimento.stats.sequential import in_order
+from experimento.stats.outage import parse_outage
+from experimento.stats.planning import make_goal
+from experimento.stats.sequential import make_ordered_test
 
 Load = Mapping[str, Any]  # as in `run.json`
 SECOND = 1_000_000
@@ -87,12 +87,14 @@ def judged(run: Durations, load: Load, target: float = TARGET) -> RequirementRes
     """Judge the service share as `load` does; a sequential run ends where its test decides."""
     plan = {"model": "open" if load.get("rate") else "closed", **load}
     if load.get("sequential"):
-        test = in_order(target, plan)
+        test = make_ordered_test(target, plan)
         stopped = test.update(zip(run.intended.tolist(), run.served.tolist(), strict=True), _NEVER)
         run = run.until(int(run.intended[test.judged - 1])) if stopped else run
     nothing = np.zeros_like(run.served)
     measures = Measures(run.intended, run.intended, run.ended, run.served, run.served, nothing, nothing, {})
-    return judge_all(Run("", [], plan=cast("Plan", plan)), measures, None, [parse(f"service>={target:.10g}")])[0]
+    return judge_requirements(
+        Run("", [], plan=cast("RunPlan", plan)), measures, None, [parse_requirement(f"service>={target:.10g}")]
+    )[0]
 
 
 def claimed(
@@ -105,7 +107,7 @@ def claimed(
 
 def promised(rng: np.random.Generator, load: Load, runs: int, hang: str = "") -> tuple[int, float, float]:
     """Return the request count that `plan` advises at a true 99.9 %, and the predicted and observed rates of MET."""
-    aim = aim_for(TARGET, ALPHA, load)
+    aim = make_goal(TARGET, ALPHA, load)
     requests = aim.needed(aim.outages_to_expect(0.999, 0.8) or 0)
     length = round((parse_outage(load["outage"]).seconds or 0) * SECOND) if "outage" in load else 1_000
     items = (judged(simulate(rng, load, requests, 0.001, length, hang=hang), load) for _ in range(runs))

@@ -20,31 +20,31 @@ from typing import cast
 
 from benchmarks import processes
 from benchmarks.processes import Durations, Model, Rows, bursts_of, drifting, independent, outages_of
-from experimento.comparison.two_runs import RANKS, percentile_intervals
+from experimento.comparison.two_runs import RANKS, estimate_percentiles
 from experimento.judgement.downtime import find_outages, judge_time
-from experimento.judgement.judging import judge_all
+from experimento.judgement.judging import judge_requirements
 from experimento.judgement.measures import Measures
-from experimento.judgement.requirements import parse
-from experimento.runs.models import Plan
+from experimento.judgement.requirements import parse_requirement
+from experimento.runs.models import RunPlan
 from experimento.runs.run_folder import Run
 from experimento.stats.intervals import ALPHA, Flags, exact
-from experimento.stats.multiple_testing import judge_together, tell_refuting
-from experimento.stats.sequential import InOrder, SequentialTest, in_order
+from experimento.stats.multiple_testing import judge_together, mark_refuting
+from experimento.stats.sequential import OrderedTest, SequentialTest, make_ordered_test
 from experimento.stats.verdict import (
     Verdict,
-    chance_of_failures,
     compare_with_target,
-    decide,
-    estimate,
-    more_requests,
-    requests_needed,
+    count_requests_needed,
+    decide_verdict,
+    estimate_extra_requests,
+    estimate_rate,
+    failures_p_value,
 )
-from experimento.workload.load import Closed
+from experimento.workload.load import ClosedModel
 from monitor.dashboard.availability import Sample, Share, judge_sample
 
 TARGET = 0.99
 SEED = 20_240
-LOAD = Closed(threads=100, requests=10, pause=1.0)  # the defaults of `load`
+LOAD = ClosedModel(threads=100, requests=10, pause=1.0)  # the defaults of `load`
 
 Cell = str | float | tuple[float, int]  # text, a share, or a share and its number of replications
 
@@ -65,14 +65,14 @@ class Rates:
 
 def fixed(failed: Rows, target: float = TARGET) -> Rates:
     """Judge whole runs, as `experimento report` does."""
-    return Rates.of(decide(~row, target)[0] for row in failed)
+    return Rates.of(decide_verdict(~row, target)[0] for row in failed)
 
 
 def planned(rng: np.random.Generator, model: Model, outage: int, share: float, runs: int) -> Rates:
     """Judge whole runs sized for outages of up to `outage` requests, with room for one such outage."""
-    requests = -(-requests_needed(outage, TARGET, outage) // 20) * 20  # `drifting` needs a multiple of 20
+    requests = -(-count_requests_needed(outage, TARGET, outage) // 20) * 20  # `drifting` needs a multiple of 20
     batches = (model(rng, 100, requests, share) for _ in range(runs // 100))  # all at once would fill the memory
-    return Rates.of(decide(~row, TARGET, outage=outage)[0] for batch in batches for row in batch)
+    return Rates.of(decide_verdict(~row, TARGET, outage=outage)[0] for batch in batches for row in batch)
 
 
 def together(rng: np.random.Generator, shares: Sequence[float], runs: int) -> tuple[Rates, float]:
@@ -82,17 +82,17 @@ def together(rng: np.random.Generator, shares: Sequence[float], runs: int) -> tu
     """
     verdicts, alone = [], 0
     for rows in zip(*(independent(rng, runs, 1_000, share) for share in shares), strict=True):
-        found = [decide(~row, TARGET) for row in rows]
+        found = [decide_verdict(~row, TARGET) for row in rows]
         items = [
             {
                 "verdict": verdict.value,
-                "chance": chance_of_failures(each, TARGET, outage),
+                "chance": failures_p_value(each, TARGET, outage),
                 "reason": "",
             }
             for verdict, each, outage in found
         ]
         alone += any(item["verdict"] == Verdict.NOT_MET for item in items)
-        verdicts.append(judge_together(tell_refuting(items)))
+        verdicts.append(judge_together(mark_refuting(items)))
     return Rates.of(verdicts), alone / runs
 
 
@@ -116,23 +116,23 @@ def sequential(failed: Rows, target: float = TARGET, outage: int = 1) -> Rates:
             if verdict := test.update(not failure):
                 break
         used += number
-        verdicts.append(verdict or decide(~row, target, outage=outage)[0])
+        verdicts.append(verdict or decide_verdict(~row, target, outage=outage)[0])
     return Rates.of(verdicts, used / failed.size)
 
 
-def until_decided(failed: Rows, load: Closed = LOAD, target: float = TARGET) -> Rates:
+def until_decided(failed: Rows, load: ClosedModel = LOAD, target: float = TARGET) -> Rates:
     """Judge runs whose failures hang until the timeout, stopping early as `--until-decided` does."""
     plan = {"sequential": True, "planned": load.planned, **asdict(load)}
     verdicts, used = [], 0
     for row in failed:
         run = processes.with_durations(load, row)
-        made = run.until(_stopped_at(run, in_order(target, plan)))
+        made = run.until(_stopped_at(run, make_ordered_test(target, plan)))
         used += len(made.served)
         verdicts.append(_judged(made, plan, target))
     return Rates.of(verdicts, used / failed.size)
 
 
-def as_they_end(failed: Rows, load: Closed = LOAD, target: float = TARGET) -> Rates:
+def as_they_end(failed: Rows, load: ClosedModel = LOAD, target: float = TARGET) -> Rates:
     """Like `until_decided`, but feed the test in completion order: a biased method, shown for comparison."""
     verdicts, used = [], 0.0
     for row in failed:
@@ -167,7 +167,7 @@ def by_interval(good: int, total: int) -> str:
 
 def repeated(failed: Rows, tries: int, target: float = TARGET) -> float:
     """Return how often a run is eventually MET when it may be tried up to `tries` times."""
-    verdicts = [decide(~row, target)[0] is Verdict.MET for row in failed]
+    verdicts = [decide_verdict(~row, target)[0] is Verdict.MET for row in failed]
     return float(np.reshape(verdicts, (-1, tries)).any(axis=1).mean())
 
 
@@ -179,15 +179,15 @@ def settled(failed: Rows, first: int, target: float = TARGET) -> tuple[float, fl
     """
     found, advised = [], []
     for row in failed:
-        verdict, seen, _outage = decide(~row[:first], target)
+        verdict, seen, _outage = decide_verdict(~row[:first], target)
         if verdict is not Verdict.INCONCLUSIVE:
             continue
-        more = more_requests(seen.good, seen.total, target, seen.effect)
+        more = estimate_extra_requests(seen.good, seen.total, target, seen.effect)
         if more is None or first + more > len(row):
             found.append(False)
             continue
         advised.append(more)
-        found.append(decide(~row[: first + more], target)[0] is not Verdict.INCONCLUSIVE)
+        found.append(decide_verdict(~row[: first + more], target)[0] is not Verdict.INCONCLUSIVE)
     return float(np.mean(found)), float(np.mean(advised)), len(found)
 
 
@@ -195,7 +195,7 @@ def by_time(failed: Rows, target: float = TARGET, *, declared: int | None = None
     """Judge time-based availability at one arrival per second, assuming outages of `declared` seconds if given."""
     seconds, verdicts = np.arange(failed.shape[1], dtype=np.int64) * 1_000_000, []
     for row in failed:
-        worth = len(row) / declared if declared else estimate(~row).worth
+        worth = len(row) / declared if declared else estimate_rate(~row).worth
         verdicts.append(cast("Verdict", judge_time(find_outages(seconds, ~row), worth, target)["verdict"]))
     return Rates.of(verdicts)
 
@@ -223,7 +223,7 @@ def coverage(rng: np.random.Generator, runs: int, requests: int, memory: float) 
 
     given, held = dict.fromkeys(RANKS, 0), dict.fromkeys(RANKS, 0)
     for row in processes.waves(rng, runs, requests, memory):
-        for (rank, share), found in zip(RANKS.items(), percentile_intervals(row, ALPHA), strict=True):
+        for (rank, share), found in zip(RANKS.items(), estimate_percentiles(row, ALPHA), strict=True):
             low, high = found.interval
             known = bool(np.isfinite([low, high]).all())
             given[rank] += known
@@ -231,7 +231,7 @@ def coverage(rng: np.random.Generator, runs: int, requests: int, memory: float) 
     return {rank: (given[rank] / runs, held[rank] / given[rank] if given[rank] else 1.0) for rank in RANKS}
 
 
-def _stopped_at(run: Durations, test: InOrder) -> int:
+def _stopped_at(run: Durations, test: OrderedTest) -> int:
     order = np.argsort(run.ended, kind="stable")
     ended, collected = run.ended[order], 0
     for moment in run.looks().tolist():
@@ -248,7 +248,9 @@ def _stopped_at(run: Durations, test: InOrder) -> int:
 def _judged(run: Durations, plan: Mapping[str, Any], target: float) -> Verdict:
     nothing: Flags = np.zeros_like(run.served)
     measures = Measures(run.intended, run.intended, run.ended, run.served, run.served, nothing, nothing, {})
-    (item,) = judge_all(Run("", [], plan=cast("Plan", plan)), measures, None, [parse(f"service>={target:.10g}")])
+    (item,) = judge_requirements(
+        Run("", [], plan=cast("RunPlan", plan)), measures, None, [parse_requirement(f"service>={target:.10g}")]
+    )
     return Verdict(item["verdict"])
 
 
@@ -308,7 +310,7 @@ def _outages(rng: np.random.Generator) -> Iterator[tuple[Cell, ...]]:
     for name, (model, outage) in OUTAGES.items():
         undeclared = fixed(model(rng, 1_000, 1_000, 0.0101))
         wrong, right = (planned(rng, model, outage, share, 1_000) for share in (0.0101, 0.001))
-        needed = f"{requests_needed(outage, TARGET, outage):,}"
+        needed = f"{count_requests_needed(outage, TARGET, outage):,}"
         yield name, (undeclared.met, 1_000), f"{outage}", needed, (wrong.met, 1_000), (right.met, 1_000)
 
 

@@ -16,8 +16,8 @@ import click
 import psutil
 
 from comun.config.settings import Settings
-from experimento.faults.catalogue import Place
-from experimento.faults.sandbox import READY, Sandbox, is_in_time, sandbox
+from experimento.faults.catalogue import SandboxKind
+from experimento.faults.sandbox import READY, Sandbox, open_sandbox, wait_until
 
 KILLED = ("platform", "logs", "api")
 
@@ -32,7 +32,7 @@ def back_after_kill(made: Sandbox, name: str) -> float:
 
     began = time.monotonic()
     os.kill(killed, signal.SIGKILL)
-    is_in_time(is_back, READY)
+    wait_until(is_back, READY)
     return time.monotonic() - began
 
 
@@ -48,10 +48,10 @@ def main(rounds: int) -> None:
     for _ in range(rounds):
         with tempfile.TemporaryDirectory() as folder:
             before, began = cpu(), time.monotonic()
-            with sandbox(Place.PLAIN, Settings(), Path(folder) / "start"):
+            with open_sandbox(SandboxKind.PLAIN, Settings(), Path(folder) / "start"):
                 figures["ready, s"].append(time.monotonic() - began)
             figures["CPU of a start and a stop, s"].append(cpu() - before)
-            with sandbox(Place.PLAIN, Settings(), Path(folder) / "kills") as made:
+            with open_sandbox(SandboxKind.PLAIN, Settings(), Path(folder) / "kills") as made:
                 supervisor = psutil.Process(made.suite().pid)
                 everybody = [supervisor, *supervisor.children(recursive=True)]
                 figures["memory (PSS), MB"].append(sum(each.memory_full_info().pss for each in everybody) / 1e6)

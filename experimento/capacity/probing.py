@@ -11,19 +11,19 @@ from comun import files
 from comun.config.durations import spoken
 from comun.i18n.figures import count, percent
 from comun.i18n.language import _
-from experimento.capacity.report import outcome, p99, spoken_load
-from experimento.capacity.search import MAX_PROBES, Capacity, Probe
+from experimento.capacity.report import describe_outcome, format_load, format_p99
+from experimento.capacity.search import MAX_PROBES, Capacity, LoadProbe
 from experimento.exits import Exit
-from experimento.judgement.measures import measure, medians_of_answered
+from experimento.judgement.measures import compute_hop_medians, measure_run
 from experimento.output.terminal import Paint, plain
 from experimento.reports.text import EXIT_COLOURS
 from experimento.runs import run_folder
 from experimento.runs.latency import GET
 from experimento.stats.verdict import Verdict
-from experimento.workload.run import Done, Run
+from experimento.workload.run import FinishedRun, PreparedRun
 
 
-class Stopped(Exception):
+class SearchStopped(Exception):
     """Raised when a probe ends the search: it was interrupted, or its accounting is broken."""
 
     def __init__(self, code: Exit) -> None:
@@ -35,61 +35,61 @@ class Prober:
     """Create and execute a run for each load, and collect the results."""
 
     def __init__(
-        self, make: Callable[[int], Run], folder: Path, by: str, most: int = MAX_PROBES, paint: Paint = plain
+        self, make: Callable[[int], PreparedRun], folder: Path, by: str, most: int = MAX_PROBES, paint: Paint = plain
     ) -> None:
-        self._make = make
+        self._make_run = make
         self._folder = folder
-        self._by = by
-        self._most = most
+        self._unit = by
+        self._max_probes = most
         self._paint = paint
-        self._began = time.monotonic()
-        self.done: list[Done] = []
-        self.probes: list[Probe] = []
+        self._started_at = time.monotonic()
+        self.done: list[FinishedRun] = []
+        self.probes: list[LoadProbe] = []
 
-    def __call__(self, load: int) -> Probe:
+    def __call__(self, load: int) -> LoadProbe:
         """Probe one load. Raises Stopped, and propagates errors from starting the run."""
         number = len(self.probes) + 1
         click.echo(
             _(
                 "Prueba {number} de {most} como mucho: {load} ({known})",
                 number=number,
-                most=self._most,
-                load=spoken_load(self._by, load),
-                known=", ".join(self._so_far()),
+                most=self._max_probes,
+                load=format_load(self._unit, load),
+                known=", ".join(self._describe_progress()),
             )
         )
-        done = self._carry_out(load, f"{number:02}-{load}")
-        hops = medians_of_answered(measure(run_folder.read(done.folder)))
-        falls_short = not done.summary.get("gaps") and any(map(_falls_short, done.summary["requirements"]))
-        decided = done.exit in (Exit.MET, Exit.NOT_MET) or falls_short
-        self.done.append(done)
-        self.probes.append(Probe(load, done.exit is Exit.MET, done.attack.fared.limited, decided, hops))
+        result = self._run_load(load, f"{number:02}-{load}")
+        hops = compute_hop_medians(measure_run(run_folder.read_run(result.folder)))
+        falls_short = not result.summary.get("gaps") and any(map(_falls_short, result.summary["requirements"]))
+        decided = result.exit in (Exit.MET, Exit.NOT_MET) or falls_short
+        self.done.append(result)
+        self.probes.append(LoadProbe(load, result.exit is Exit.MET, result.attack.fared.limited, decided, hops))
         return self.probes[-1]
 
     def warm_up(self, load: int) -> None:
         """Run a load and discard the result, because a cold system answers slowly at first. Raises Stopped."""
-        click.echo(_("Calentamiento, que no cuenta: {load}", load=spoken_load(self._by, load)))
+        click.echo(_("Calentamiento, que no cuenta: {load}", load=format_load(self._unit, load)))
         name = _("calentamiento")
-        self._carry_out(load, f"00-{load}-{name}")
+        self._run_load(load, f"00-{load}-{name}")
 
-    def _so_far(self) -> Iterator[str]:
+    def _describe_progress(self) -> Iterator[str]:
         capacity = Capacity(tuple(self.probes))
-        yield _("van {time}", time=spoken(time.monotonic() - self._began))
+        yield _("van {time}", time=spoken(time.monotonic() - self._started_at))
         if capacity.proven is not None:
             yield _("cumple con {load}", load=count(capacity.proven))
         if capacity.refuted is not None:
             yield _("no cumple con {load}", load=count(capacity.refuted))
 
-    def _carry_out(self, load: int, name: str) -> Done:
-        run = self._make(load)
+    def _run_load(self, load: int, name: str) -> FinishedRun:
+        run = self._make_run(load)
         folder = self._folder / name
         folder.mkdir(files.OWN_DIRECTORY)
-        done = run.carry_out(folder)
-        verdict = self._paint(outcome(done), EXIT_COLOURS.get(done.exit, "yellow"))
-        click.echo(f"  {verdict}: {_figures(done)}")
-        if done.exit in (Exit.INTERRUPTED, Exit.BROKEN):
-            raise Stopped(done.exit)
-        return done
+        result = run.carry_out(folder)
+        verdict = self._paint(describe_outcome(result), EXIT_COLOURS.get(result.exit, "yellow"))
+        click.echo(f"  {verdict}: {_format_figures(result)}")
+        if result.exit in (Exit.INTERRUPTED, Exit.BROKEN):
+            raise SearchStopped(result.exit)
+        return result
 
 
 def _falls_short(item: Mapping[str, Any]) -> bool:
@@ -104,7 +104,7 @@ def _falls_short(item: Mapping[str, Any]) -> bool:
     return observed is not None and bool(observed < item["target"])
 
 
-def _figures(done: Done) -> str:
-    service = percent(done.summary["service"]["ratio"])
-    figures = [_("servicio {share}", share=service), f"p99 {p99(done.summary['latency'][GET])}"]
-    return ", ".join([*figures, _("el generador fue el límite")] if done.attack.fared.limited else figures)
+def _format_figures(result: FinishedRun) -> str:
+    service = percent(result.summary["service"]["ratio"])
+    figures = [_("servicio {share}", share=service), f"p99 {format_p99(result.summary['latency'][GET])}"]
+    return ", ".join([*figures, _("el generador fue el límite")] if result.attack.fared.limited else figures)

@@ -9,10 +9,10 @@ import rich.table
 
 from comun.i18n.figures import count, percent
 from comun.i18n.language import N_, _, ngettext
-from experimento.capacity.scalability import LEAST, Scalability, fit
-from experimento.capacity.search import TOLERANCE, Capacity, End, Probe
+from experimento.capacity.scalability import MIN_LOADS, Scalability, fit_scalability
+from experimento.capacity.search import TOLERANCE, Capacity, LoadProbe, SearchEnd
 from experimento.exits import Exit
-from experimento.judgement.wording import HEADLINES, latency, stage_title
+from experimento.judgement.wording import HEADLINES, format_latency, get_stage_title
 from experimento.output import terminal
 from experimento.output.document import (
     Styled,
@@ -21,33 +21,37 @@ from experimento.output.document import (
 )
 from experimento.reports.html import make_environment
 from experimento.reports.text import EXIT_COLOURS
-from experimento.reports.text import headline as run_headline
+from experimento.reports.text import get_headline as run_headline
 from experimento.runs.latency import END_TO_END, GET
-from experimento.workload.run import Done
+from experimento.workload.run import FinishedRun
 
 _POINTS = 120  # points of the plotted curve
 _STATES = {Exit.MET: "met", Exit.NOT_MET: "not_met", Exit.BROKEN: "broken"}
-_ENDS = {  # `conclusion` reports the other endings
-    End.BRACKETED: N_("La búsqueda terminó: lo más probable es que el límite esté como mucho un {share} por encima."),
-    End.HIGHEST: N_("La búsqueda terminó en la mayor carga permitida (--highest)."),
-    End.LOWEST: N_("La búsqueda terminó: tampoco cumple la menor carga posible."),
-    End.PROBES: N_("Se acabaron las pruebas (--probes): lo más probable es que el límite esté entre {low} y {high}."),
+_ENDS = {  # `summarize_search` reports the other endings
+    SearchEnd.BRACKETED: N_(
+        "La búsqueda terminó: lo más probable es que el límite esté como mucho un {share} por encima."
+    ),
+    SearchEnd.HIGHEST: N_("La búsqueda terminó en la mayor carga permitida (--highest)."),
+    SearchEnd.LOWEST: N_("La búsqueda terminó: tampoco cumple la menor carga posible."),
+    SearchEnd.PROBES: N_(
+        "Se acabaron las pruebas (--probes): lo más probable es que el límite esté entre {low} y {high}."
+    ),
 }
 
 
-def spoken_load(by: str, load: int) -> str:
+def format_load(by: str, load: int) -> str:
     """Format a load in the unit of the search: threads or requests per second."""
     if by == "rate":
         return ngettext("{n} petición por segundo", "{n} peticiones por segundo", load, n=count(load))
     return ngettext("{n} hilo a la vez", "{n} hilos a la vez", load, n=count(load))
 
 
-def outcome(done: Done) -> str:
+def describe_outcome(done: FinishedRun) -> str:
     """Return a probe's verdict as a short label."""
     return run_headline(done.summary) if done.exit is Exit.BROKEN else _(HEADLINES.get(done.exit, N_("Interrumpida")))
 
 
-def conclusion(found: Capacity, by: str, done: Sequence[Done] = ()) -> list[str]:
+def summarize_search(found: Capacity, by: str, done: Sequence[FinishedRun] = ()) -> list[str]:
     """Return the sentences that summarize a search, finished or not."""
     lines = []
     if not found.probes:
@@ -57,10 +61,10 @@ def conclusion(found: Capacity, by: str, done: Sequence[Done] = ()) -> list[str]
     elif found.proven is None:
         lines.append(_("Capacidad: ninguna de las cargas probadas cumple los requisitos."))
     elif found.refuted is None:
-        proven = spoken_load(by, found.proven)
+        proven = format_load(by, found.proven)
         lines.append(_("Capacidad: al menos {load}; no se llegó a una carga que no cumpla.", load=proven))
     else:
-        proven, refuted = spoken_load(by, found.proven), count(found.refuted)
+        proven, refuted = format_load(by, found.proven), count(found.refuted)
         lines.append(_("Capacidad: {load}; con {more} ya no queda demostrado.", load=proven, more=refuted))
     if found.moved_from:
         lines.append(
@@ -73,7 +77,7 @@ def conclusion(found: Capacity, by: str, done: Sequence[Done] = ()) -> list[str]
     elif found.proven is not None and not found.confirmed:
         lines.append(_("Esa cifra está sin confirmar: no se repitió al final."))
     if hop := found.saturated_hop:
-        title = stage_title(hop, done[0].summary["run"]["plan"].get("request") or "" if done else "")
+        title = get_stage_title(hop, done[0].summary["run"]["plan"].get("request") or "" if done else "")
         lines.append(_("Se satura primero el salto «{hop}»: es donde más creció la espera.", hop=title))
     if found.generator_limited:
         lines.append(_("El propio generador fue el límite: la capacidad del sistema puede ser mayor."))
@@ -85,49 +89,55 @@ def conclusion(found: Capacity, by: str, done: Sequence[Done] = ()) -> list[str]
     return lines
 
 
-def table(done: Sequence[Done], found: Capacity) -> rich.table.Table:
+def build_table(done: Sequence[FinishedRun], found: Capacity) -> rich.table.Table:
     """Return one row per probe, sorted by load."""
     rows: list[list[Text]] = []
     for probe, run in sorted(zip(found.probes, done, strict=True), key=lambda pair: pair[0].load):
-        load, verdict, *figures = _cells(probe, run)
+        load, verdict, *figures = _format_cells(probe, run)
         rows.append([load, Styled(verdict, colour=EXIT_COLOURS.get(run.exit, "")), *figures])
-    return terminal.to_rich_table(Table(_titles(), rows), boxed=False)
+    return terminal.to_rich_table(Table(_list_column_titles(), rows), boxed=False)
 
 
-def _titles() -> tuple[str, ...]:
+def _list_column_titles() -> tuple[str, ...]:
     return _("Carga"), _("Veredicto"), _("Servicio"), "p99 GET", _("p99 total"), _("Servidas/s"), _("Generador")
 
 
-def _cells(probe: Probe, run: Done) -> tuple[str, ...]:
+def _format_cells(probe: LoadProbe, run: FinishedRun) -> tuple[str, ...]:
     service, stages = run.summary["service"], run.summary["latency"]
     return (
         count(probe.load),
-        outcome(run),
+        describe_outcome(run),
         percent(service["ratio"]),
-        p99(stages[GET]),
-        p99(stages[END_TO_END]),
-        count(_served(run)),
+        format_p99(stages[GET]),
+        format_p99(stages[END_TO_END]),
+        count(_compute_throughput(run)),
         _("al límite") if probe.generator_limited else _("holgado"),
     )
 
 
-def p99(stage: Mapping[str, Any]) -> str:
+def format_p99(stage: Mapping[str, Any]) -> str:
     """Format a stage's 99th percentile; a dash if it was not measured."""
-    return latency(stage["p99"]) if "p99" in stage else "—"
+    return format_latency(stage["p99"]) if "p99" in stage else "—"
 
 
-def _served(run: Done) -> float:
+def _compute_throughput(run: FinishedRun) -> float:
     """Return the throughput of successful requests, per second."""
     seconds = run.summary["run"]["seconds"]
     return run.summary["service"]["good"] / seconds if seconds else 0.0
 
 
-def scalability(done: Sequence[Done], found: Capacity, by: str) -> Scalability | None:
+def fit_probes(done: Sequence[FinishedRun], found: Capacity, by: str) -> Scalability | None:
     """Fit the universal scalability law. Returns None for a search by rate, or if no fit is possible."""
-    return fit([probe.load for probe in found.probes], [_served(run) for run in done]) if by == "threads" else None
+    return (
+        fit_scalability([probe.load for probe in found.probes], [_compute_throughput(run) for run in done])
+        if by == "threads"
+        else None
+    )
 
 
-def document(done: Sequence[Done], found: Capacity, law: Scalability | None, unit: str) -> dict[str, Any]:
+def serialise_search(
+    done: Sequence[FinishedRun], found: Capacity, law: Scalability | None, unit: str
+) -> dict[str, Any]:
     """Return the machine-readable result. Each probe's folder holds the details."""
     names = ("alone", "contention", "coherency", "knee")
     return {
@@ -144,13 +154,13 @@ def document(done: Sequence[Done], found: Capacity, law: Scalability | None, uni
         "scalability": law and {name: getattr(law, name) for name in names},
         "requirements": [item["text"] for item in done[0].summary["requirements"]] if done else [],
         "probes": [
-            {**asdict(probe), "served": _served(run), "folder": run.folder.name}
+            {**asdict(probe), "served": _compute_throughput(run), "folder": run.folder.name}
             for probe, run in zip(found.probes, done, strict=True)
         ],
     }
 
 
-def page(name: str, done: Sequence[Done], found: Capacity, law: Scalability | None, by: str) -> str:
+def render_page(name: str, done: Sequence[FinishedRun], found: Capacity, law: Scalability | None, by: str) -> str:
     """Return the HTML report: confidence intervals and throughput by load, and the probes in execution order."""
     probes = list(zip(found.probes, done, strict=True))
     highest = max((probe.load for probe in found.probes), default=1)
@@ -161,37 +171,39 @@ def page(name: str, done: Sequence[Done], found: Capacity, law: Scalability | No
         if found.is_unknown
         else (_("Ninguna carga probada cumple"), "not_met")
     )
-    headline, state = (spoken_load(by, found.proven), "met") if found.proven else failed
+    headline, state = (format_load(by, found.proven), "met") if found.proven else failed
     template = make_environment().get_template("capacity.html")
     return template.render(
         name=name,
         headline=headline,
         state=state,
-        told=conclusion(found, by, done),
-        titles=_titles(),
-        rows=[(run.folder.name, _STATES.get(run.exit, "inconclusive"), _cells(probe, run)) for probe, run in probes],
+        told=summarize_search(found, by, done),
+        titles=_list_column_titles(),
+        rows=[
+            (run.folder.name, _STATES.get(run.exit, "inconclusive"), _format_cells(probe, run)) for probe, run in probes
+        ],
         by=by,
         law=law,
-        least=LEAST,
-        knee=knee and spoken_load(by, round(knee)),
+        least=MIN_LOADS,
+        knee=knee and format_load(by, round(knee)),
         data={
-            "probes": [{"load": probe.load, "served": _served(run)} for probe, run in probes],
+            "probes": [{"load": probe.load, "served": _compute_throughput(run)} for probe, run in probes],
             "curve": law and [column.tolist() for column in (loads, *law.throughput(loads))],
             "knee": knee,
-            "requirements": _intervals(done),
+            "requirements": _collect_intervals(done),
         },
     )
 
 
-def _intervals(done: Sequence[Done]) -> list[dict[str, Any]]:
+def _collect_intervals(runs: Sequence[FinishedRun]) -> list[dict[str, Any]]:
     """Return every probe's verdict and bounds for each requirement that has a confidence interval."""
-    judged = list(zip(*(run.summary["requirements"] for run in done), strict=False))
+    by_requirement = list(zip(*(run.summary["requirements"] for run in runs), strict=False))
     return [
-        {"text": items[0]["text"], "target": items[0]["target"], "probes": [_interval(item) for item in items]}
-        for items in judged
+        {"text": items[0]["text"], "target": items[0]["target"], "probes": [_get_bounds(item) for item in items]}
+        for items in by_requirement
         if any(item["low"] is not None for item in items)
     ]
 
 
-def _interval(item: Mapping[str, Any]) -> dict[str, Any]:
+def _get_bounds(item: Mapping[str, Any]) -> dict[str, Any]:
     return {name: item[name] for name in ("verdict", "low", "high")}

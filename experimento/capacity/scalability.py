@@ -12,8 +12,8 @@ import numpy as np
 
 from experimento.stats.intervals import Floats
 
-LEAST = 4  # distinct loads required: three parameters and one degree of freedom
-_SURE = 0.95
+MIN_LOADS = 4  # distinct loads required: three parameters and one degree of freedom
+_CONFIDENCE = 0.95
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -32,21 +32,21 @@ class Scalability:
         if not self.coherency:
             return 1 / self.contention if self.contention else inf
         peak = max(1.0, sqrt(max(0.0, 1 - self.contention) / self.coherency))
-        return peak / float(self._slowed(np.array(peak)))
+        return peak / float(self._compute_slowdown(np.array(peak)))
 
     def throughput(self, users: Floats) -> tuple[Floats, Floats, Floats]:
         """Return the fitted requests per second, and the lower and upper 95 % bounds (delta method)."""
-        slowed = self._slowed(users)
-        slopes = np.stack([np.ones_like(users), (1 - users) / slowed, users * (1 - users) / slowed])
+        slowdown = self._compute_slowdown(users)
+        slopes = np.stack([np.ones_like(users), (1 - users) / slowdown, users * (1 - users) / slowdown])
         error = np.sqrt(np.einsum("in,ij,jn->n", slopes, self.covariance, slopes))
-        curve = self.alone * users / slowed
+        curve = self.alone * users / slowdown
         return curve, curve * np.exp(-self.reach * error), curve * np.exp(self.reach * error)
 
-    def _slowed(self, users: Floats) -> Floats:
+    def _compute_slowdown(self, users: Floats) -> Floats:
         return 1 + (users - 1) * (self.contention + self.coherency * users)
 
 
-def fit(users: Sequence[int], throughputs: Sequence[float]) -> Scalability | None:
+def fit_scalability(users: Sequence[int], throughputs: Sequence[float]) -> Scalability | None:
     """Fit the law to the measured throughputs, minimizing relative errors.
 
     Returns None if too few loads have a positive throughput, or if the fit does not converge.
@@ -56,19 +56,19 @@ def fit(users: Sequence[int], throughputs: Sequence[float]) -> Scalability | Non
 
     loads, rates = np.array(users, float), np.array(throughputs)
     loads, rates = loads[rates > 0], rates[rates > 0]
-    if len(np.unique(loads)) < LEAST:
+    if len(np.unique(loads)) < MIN_LOADS:
         return None
     scale = np.array([1, 1 / loads.max(), 1 / loads.max() ** 2])  # scale parameters to about 1 for the solver
 
-    def logarithm(load: Floats, *scaled: float) -> Floats:
+    def predict_log_throughput(load: Floats, *scaled: float) -> Floats:
         alone, contention, coherency = scale * scaled
         return np.asarray(alone + np.log(load) - np.log(1 + (load - 1) * (contention + coherency * load)))
 
     start, lowest = (np.log(rates / loads).max(), 1, 1), (-inf, 0, 0)
     try:
-        fitted, covariance = curve_fit(logarithm, loads, np.log(rates), start, bounds=(lowest, inf))
+        fitted, covariance = curve_fit(predict_log_throughput, loads, np.log(rates), start, bounds=(lowest, inf))
     except RuntimeError:  # no convergence
         return None
     alone, contention, coherency = (scale * fitted).tolist()
-    reach = float(stdtrit(len(loads) - len(scale), (1 + _SURE) / 2))
+    reach = float(stdtrit(len(loads) - len(scale), (1 + _CONFIDENCE) / 2))
     return Scalability(exp(alone), contention, coherency, covariance * np.outer(scale, scale), reach)

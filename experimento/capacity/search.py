@@ -17,19 +17,19 @@ MAX_PROBES = 12
 HIGHEST = 100_000  # default maximum load
 TOLERANCE = 0.1  # the search ends when the likely upper bound is within this fraction of the lower one
 _STEP = 8  # maximum ratio between a probe and the highest load that has passed
-_SURE = 0.9  # posterior probability required of each end of the likely range
+_CONFIDENCE = 0.9  # posterior probability required of each end of the likely range
 _KEPT = 0.75  # posterior probability at which a load that passed earlier still counts as proven
-_GRAIN = 0.025  # relative spacing of the candidate limits
+_GRID_SPACING = 0.025  # relative spacing of the candidate limits
 _EDGE = 0.05  # prior probability that the first load fails, and also that the highest load holds
 _LEAK = 0.1  # probability that the limit drops by one grid step after each probe
-_LIKELY = {  # outcome → its likelihood at a load within the limit, and at a load above it
+_LIKELIHOODS = {  # outcome → its likelihood at a load within the limit, and at a load above it
     "met": (0.78, 0.01),
     "undecided": (0.15, 0.20),  # about 20 % with failures in bursts of five; 40 % just above the limit
     "failed": (0.07, 0.79),
 }
 
 
-class End(StrEnum):
+class SearchEnd(StrEnum):
     """The reason why a search finished."""
 
     BRACKETED = "bracketed"  # the limit is known within TOLERANCE
@@ -41,7 +41,7 @@ class End(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Probe:
+class LoadProbe:
     """The result of one run at one load."""
 
     load: int  # users or requests a second
@@ -64,16 +64,16 @@ class Probe:
 class Capacity:
     """The state of a search, finished or not, and the conclusions drawn from its probes."""
 
-    probes: tuple[Probe, ...] = ()
-    end: End | None = None  # None: still running, or interrupted
+    probes: tuple[LoadProbe, ...] = ()
+    end: SearchEnd | None = None  # None: still running, or interrupted
     highest: int = HIGHEST
 
     @property
     def proven(self) -> int | None:
         """The highest load that met the requirements and probably still does, or None."""
         met = [probe.load for probe in self.probes if probe.met]
-        still = [load for load in met if self.holds(load) >= _KEPT]
-        return max([*still, *met[-1:]] if self.probes and self.probes[-1].met else still, default=None)
+        still_holding = [load for load in met if self.holds(load) >= _KEPT]
+        return max([*still_holding, *met[-1:]] if self.probes and self.probes[-1].met else still_holding, default=None)
 
     @property
     def refuted(self) -> int | None:
@@ -92,20 +92,20 @@ class Capacity:
         """The highest load that passed before two failures at or below it; None if the limit is stable."""
         moved = (
             probe.load
-            for place, probe in enumerate(self.probes)
-            if probe.met and sum(later.refutes(probe.load) for later in self.probes[place:]) > 1
+            for index, probe in enumerate(self.probes)
+            if probe.met and sum(later.refutes(probe.load) for later in self.probes[index:]) > 1
         )
         return max((load for load in moved if load > (self.proven or 0)), default=None)
 
     def holds(self, load: int) -> float:
         """Return the posterior probability that the limit is at least `load`."""
-        limits, at_least = self._chances
+        limits, at_least = self._posterior
         return float(at_least[np.searchsorted(limits, load * (1 - 1e-9))])
 
     @property
     def likely(self) -> tuple[int, int]:
         """The range of loads that probably contains the limit."""
-        return (self.sure(_SURE), self.sure(1 - _SURE)) if self.probes else (0, self.highest)
+        return (self.sure(_CONFIDENCE), self.sure(1 - _CONFIDENCE)) if self.probes else (0, self.highest)
 
     @property
     def is_narrow(self) -> bool:
@@ -115,21 +115,23 @@ class Capacity:
 
     def sure(self, chance: float) -> int:
         """Return the highest load that holds with at least this probability; 0 if there is none."""
-        limits, at_least = self._chances
+        limits, at_least = self._posterior
         return int(limits[np.flatnonzero(at_least >= chance)[-1]] + 1e-9)
 
     @cached_property
-    def _chances(self) -> tuple[Floats, Floats]:
+    def _posterior(self) -> tuple[Floats, Floats]:
         """The candidate limits and, for each, the probability that the limit is at least that high.
 
         The prior is log-uniform, apart from the mass reserved for both edges.
         """
-        limits = np.array([0.5, *np.geomspace(1, self.highest, 2 + int(np.log(self.highest) / _GRAIN))])
-        cold = limits < self.probes[0].load
-        chances = np.where(cold, _EDGE / cold.sum(), (1 - 2 * _EDGE) / (~cold).sum())
+        limits = np.array([0.5, *np.geomspace(1, self.highest, 2 + int(np.log(self.highest) / _GRID_SPACING))])
+        below_first_load = limits < self.probes[0].load
+        chances = np.where(
+            below_first_load, _EDGE / below_first_load.sum(), (1 - 2 * _EDGE) / (~below_first_load).sum()
+        )
         chances[-1] += _EDGE
         for probe in self.probes:
-            holds, fails = _LIKELY[probe.outcome]
+            holds, fails = _LIKELIHOODS[probe.outcome]
             chances = chances * np.where(limits >= probe.load * (1 - 1e-9), holds, fails)
             lower = np.array([chances[0] + chances[1], *chances[2:], 0])
             chances = (1 - _LEAK) * chances + _LEAK * lower
@@ -159,37 +161,43 @@ class Capacity:
         return hop if hop is not None and growth[hop] > 0 else None
 
 
-def search(probe: Callable[[int], Probe], *, start: int, highest: int, most: int = MAX_PROBES) -> Capacity:
-    """Probe loads until the limit is bracketed and confirmed, or the search ends for another reason in `End`."""
+def search_capacity(probe: Callable[[int], LoadProbe], *, start: int, highest: int, most: int = MAX_PROBES) -> Capacity:
+    """Probe loads until the limit is bracketed and confirmed, or the search ends for another reason in `SearchEnd`."""
     capacity, load, limited = Capacity(highest=highest), start, False
     while load:
         last = probe(load)
         capacity = replace(capacity, probes=(*capacity.probes, last))
         was_limited, limited = limited, last.met and last.generator_limited
         if was_limited and limited:
-            return replace(capacity, end=End.GENERATOR)
+            return replace(capacity, end=SearchEnd.GENERATOR)
         if (
             not limited
             and capacity.confirmed
             and (capacity.proven == highest or (capacity.refuted and capacity.is_narrow))
         ):
-            end = End.HIGHEST if capacity.proven == highest else End.MOVED if capacity.moved_from else End.BRACKETED
+            end = (
+                SearchEnd.HIGHEST
+                if capacity.proven == highest
+                else SearchEnd.MOVED
+                if capacity.moved_from
+                else SearchEnd.BRACKETED
+            )
             return replace(capacity, end=end)
         if len(capacity.probes) == most:
-            return replace(capacity, end=End.PROBES)
+            return replace(capacity, end=SearchEnd.PROBES)
         if not limited:  # otherwise repeat the load: the machine may have stalled briefly
-            load = _next(capacity, left=most - len(capacity.probes))
-    return replace(capacity, end=End.LOWEST)
+            load = _choose_next_load(capacity, probes_left=most - len(capacity.probes))
+    return replace(capacity, end=SearchEnd.LOWEST)
 
 
-def _next(found: Capacity, left: int) -> int:
+def _choose_next_load(capacity: Capacity, probes_left: int) -> int:
     """Return the next load: the posterior median, or the best answer once the range is narrow or one probe is left."""
-    proven, met = found.proven or 0, [probe.load for probe in found.probes if probe.met]
-    if left == 1 or (found.is_narrow and (found.refuted or proven == found.highest or not met)):
-        return max(proven, found.sure(_SURE))
-    if found.is_narrow:
-        return found.highest
-    middle = found.sure(0.5)
+    proven, met = capacity.proven or 0, [probe.load for probe in capacity.probes if probe.met]
+    if probes_left == 1 or (capacity.is_narrow and (capacity.refuted or proven == capacity.highest or not met)):
+        return max(proven, capacity.sure(_CONFIDENCE))
+    if capacity.is_narrow:
+        return capacity.highest
+    middle = capacity.sure(0.5)
     if not met:
-        return max(1, min(middle, *(probe.load for probe in found.probes)))
-    return min(middle + (middle == proven), _STEP * max(met), found.highest)
+        return max(1, min(middle, *(probe.load for probe in capacity.probes)))
+    return min(middle + (middle == proven), _STEP * max(met), capacity.highest)

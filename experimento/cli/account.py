@@ -32,7 +32,7 @@ from experimento.journal.gaps import Damage
 from experimento.journal.reader import Journals
 from experimento.journal.segments import find_load_folders
 from experimento.output.terminal import make_screen
-from experimento.progress import Bar, make_console
+from experimento.progress import ProgressBar, make_console
 from experimento.reports import account as render
 from experimento.reports.formats import write_report
 from experimento.runs import records
@@ -203,7 +203,7 @@ def _find_recorded_requests(account: Account, runs: Path) -> list[str]:
     for plan in runs.glob(f"**/{records.PLAN}"):
         with suppress(records.UnreadableRun):
             if records.read_plan(plan.parent).get("request") in names:
-                loads.append(records.read(plan.parent))
+                loads.append(records.read_records(plan.parent))
     if not loads:
         return []
     unpublished = {
@@ -212,7 +212,7 @@ def _find_recorded_requests(account: Account, runs: Path) -> list[str]:
     requests = [record for load in loads if any(record.id in unpublished for record in load) for record in load]
     if not unpublished <= {record.id for record in requests}:
         return []
-    return [record.id for record in requests if record.id and record.outcome is records.Outcome.ACCEPTED]
+    return [record.id for record in requests if record.id and record.outcome is records.RequestOutcome.ACCEPTED]
 
 
 def _read_known_ids(journals: Journals) -> Iterator[str]:
@@ -237,7 +237,7 @@ def _apply_broker_options(query: AccountQuery, prefix: str, options: dict[str, A
 
 def _wait_with_progress(journals: Journals, query: AccountQuery) -> Account:
     bytes_read = 0
-    with Bar(make_console(), _("Leyendo los diarios"), journals.size()) as bar:
+    with ProgressBar(make_console(), _("Leyendo los diarios"), journals.size()) as bar:
 
         def show_progress(length: int) -> None:
             nonlocal bytes_read

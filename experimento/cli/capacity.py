@@ -12,9 +12,16 @@ from comun.config.durations import spoken
 from comun.config.settings import Settings
 from comun.i18n.figures import count
 from comun.i18n.language import N_, _
-from experimento.capacity.probing import Prober, Stopped
-from experimento.capacity.report import conclusion, document, page, scalability, spoken_load, table
-from experimento.capacity.search import MAX_PROBES, Capacity, search
+from experimento.capacity.probing import Prober, SearchStopped
+from experimento.capacity.report import (
+    build_table,
+    fit_probes,
+    format_load,
+    render_page,
+    serialise_search,
+    summarize_search,
+)
+from experimento.capacity.search import MAX_PROBES, Capacity, search_capacity
 from experimento.cli import localized
 from experimento.cli.options import common as common_options
 from experimento.cli.options import load as load_options
@@ -23,17 +30,17 @@ from experimento.cli.options.quantities import Choice, Count, Seconds
 from experimento.cli.options.requirements import outage, require, requirements
 from experimento.exits import Exit
 from experimento.judgement.requirements import Requirement
-from experimento.output.terminal import make_screen, painter
+from experimento.output.terminal import make_painter, make_screen
 from experimento.progress import make_console
-from experimento.reports.judge_folder import usual
+from experimento.reports.judge_folder import get_default_requirements
 from experimento.runs import records
 from experimento.runs.latency import HOPS
 from experimento.stats.intervals import ALPHA
-from experimento.stats.outage import Outage
+from experimento.stats.outage import DeclaredOutage
 from experimento.system.reading import System
 from experimento.workload.arrivals import Arrivals
-from experimento.workload.load import Closed, Open
-from experimento.workload.run import Order, Run, requests_to_prove
+from experimento.workload.load import ClosedModel, OpenModel
+from experimento.workload.run import PreparedRun, RunSpec, count_requests_to_prove
 
 _RESERVE = 3  # multiplies the zero-failure sample size, so that a few failures do not hide the capacity
 _MARGIN = 1.2  # multiplies the sample size needed with a declared outage
@@ -101,7 +108,7 @@ def command(
     lockstep: bool = False,
     arrivals: str = Arrivals.CONSTANT,
     seed: int = 0,
-    outage: Outage | None = None,
+    outage: DeclaredOutage | None = None,
 ) -> Exit:
     """Run the search and report its result."""
     if start > highest:
@@ -111,33 +118,39 @@ def command(
     system = system_options.system_of(described, url, settings)
     by = by or _default_by(system)
 
-    def model_of(load: int, least: int) -> Closed | Open:
+    def model_of(load: int, least: int) -> ClosedModel | OpenModel:
         if by == "rate":
-            return Open(load, max(duration, ceil(least / load)), Arrivals(arrivals), seed)
-        return Closed(load, max(ceil(duration / (pause + _ANSWER)), ceil(least / load)), pause, lockstep, seed)
+            return OpenModel(load, max(duration, ceil(least / load)), Arrivals(arrivals), seed)
+        return ClosedModel(load, max(ceil(duration / (pause + _ANSWER)), ceil(least / load)), pause, lockstep, seed)
 
-    def order(load: int) -> Order:
-        least = enough(wanted or usual())
+    def order(load: int) -> RunSpec:
+        least = enough(wanted or get_default_requirements())
         if outage is not None:
-            least = max(least, ceil(_MARGIN * requests_to_prove(wanted or usual(), model_of(load, least), outage)))
+            least = max(
+                least,
+                ceil(
+                    _MARGIN
+                    * count_requests_to_prove(wanted or get_default_requirements(), model_of(load, least), outage)
+                ),
+            )
         model = model_of(load, least)
-        return Order(system=system, model=model, timeout=timeout, settle=settle, requirements=wanted, outage=outage)
+        return RunSpec(system=system, model=model, timeout=timeout, settle=settle, requirements=wanted, outage=outage)
 
     console = make_console()
     probe_seconds = _seconds(order(start).model)
-    Run(order(start), settings, console)  # fails before the folder is created if the system is unreachable
+    PreparedRun(order(start), settings, console)  # fails before the folder is created if the system is unreachable
     folder = records.make_folder(out, _("capacidad"), datetime.now().astimezone(), is_run=False)
-    prober = Prober(lambda load: Run(order(load), settings, console), folder, by, probes, painter())
-    click.echo(_forecast(probe_seconds, probes, spoken_load(by, start)))
+    prober = Prober(lambda load: PreparedRun(order(load), settings, console), folder, by, probes, make_painter())
+    click.echo(_forecast(probe_seconds, probes, format_load(by, start)))
     capacity = None
     try:
         prober.warm_up(start)
-        capacity = search(prober, start=start, highest=highest, most=probes)
+        capacity = search_capacity(prober, start=start, highest=highest, most=probes)
         if capacity.proven:
             return Exit.MET
         is_refuted = any(done.exit is Exit.NOT_MET for done in prober.done) and not capacity.generator_limited
         return Exit.NOT_MET if is_refuted else Exit.INCONCLUSIVE
-    except Stopped as exc:
+    except SearchStopped as exc:
         return exc.code
     finally:
         _report(prober, capacity or Capacity(tuple(prober.probes)), folder, by)
@@ -154,9 +167,9 @@ def _default_by(system: System) -> str:
     return "rate" if is_open else "threads"
 
 
-def _seconds(model: Closed | Open) -> float:
+def _seconds(model: ClosedModel | OpenModel) -> float:
     """Estimate a probe's duration in seconds, assuming immediate responses."""
-    load = model.duration if isinstance(model, Open) else model.requests * (model.pause + _ANSWER)
+    load = model.duration if isinstance(model, OpenModel) else model.requests * (model.pause + _ANSWER)
     return load + _AFTERWARDS
 
 
@@ -182,9 +195,11 @@ def enough(wanted: Sequence[Requirement]) -> int:
 
 
 def _report(prober: Prober, found: Capacity, folder: Path, by: str) -> None:
-    law = scalability(prober.done, found, by)
-    records.write_document(folder / "capacity.json", document(prober.done, found, law, by))
-    files.replace(folder / "capacity.html", page(folder.name, prober.done, found, law, by))
+    law = fit_probes(prober.done, found, by)
+    records.write_document(folder / "capacity.json", serialise_search(prober.done, found, law, by))
+    files.replace(folder / "capacity.html", render_page(folder.name, prober.done, found, law, by))
     if found.probes:
-        make_screen().print(table(prober.done, found))
-    click.echo("\n".join([*conclusion(found, by, prober.done), _("Informe: {path}", path=folder / "capacity.html")]))
+        make_screen().print(build_table(prober.done, found))
+    click.echo(
+        "\n".join([*summarize_search(found, by, prober.done), _("Informe: {path}", path=folder / "capacity.html")])
+    )

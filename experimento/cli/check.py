@@ -23,14 +23,14 @@ from experimento.cli import localized
 from experimento.cli.options.quantities import Seconds
 from experimento.exits import Exit
 from experimento.judgement.wording import duration
-from experimento.output.terminal import painter
+from experimento.output.terminal import make_painter
 from experimento.runs import trails
-from experimento.runs.records import Outcome, Record
+from experimento.runs.records import Record, RequestOutcome
 from experimento.supervision import running
 from experimento.system import processes, suite
 from experimento.system.application import Evidence
-from experimento.system.reading import System, read
-from experimento.workload.client import ask_once
+from experimento.system.reading import System, read_system
+from experimento.workload.client import send_one_request
 from experimento.workload.reachability import Unreachable, check_reachable
 
 _SHOWN = 200  # characters of the response body to show
@@ -59,8 +59,8 @@ Said = tuple[bool, str]  # (passed, message)
 )
 def command(file: Path, wait: float) -> Exit:
     """Print one line per check, marked as passed or failed."""
-    settings, paint, all_passed = Settings.load(), painter(), True
-    system = read(file, suite.variables(settings))
+    settings, paint, all_passed = Settings.load(), make_painter(), True
+    system = read_system(file, suite.make_variable_lookup(settings))
     for passed, message in _run_checks(system, settings, wait):
         all_passed &= passed
         click.echo(f"{paint('✓', 'green') if passed else paint('✕', 'red')} {clean(message, 1_000)}")
@@ -73,9 +73,9 @@ def _run_checks(system: System, settings: Settings, wait: float) -> Iterator[Sai
     for number, step in enumerate(system.tables.setup, 1):
         label = f"[[setup]] {number} ({step.method} {clean(urlsplit(step.url).path) or '/'})"
         yield True, _("{step}: captura {names}", step=label, names=", ".join(step.capture)) if step.capture else label
-    record, body = ask_once(system)
+    record, body = send_one_request(system)
     answer = clean(body.decode(errors="replace"), _SHOWN)
-    if record.outcome is not Outcome.ACCEPTED or record.id is None:
+    if record.outcome is not RequestOutcome.ACCEPTED or record.id is None:
         why = record.reason or _("no lleva el id donde dice [request.id]")
         yield False, _("[put] {asked}: {why}. Respuesta: {answer}", asked=system.asked, why=why, answer=answer or "—")
         return
@@ -86,14 +86,14 @@ def _run_checks(system: System, settings: Settings, wait: float) -> Iterator[Sai
         yield from (_follow_in_ledger if system.is_suite else _follow_in_application)(system, settings, record, wait)
     for process in system.tables.process:
         try:
-            pids = processes.find(process, system.folder)
+            pids = processes.find_pids(process, system.folder)
             yield True, _("[[process]] {name}: PID {pid}", name=process.name, pid=pids[0])
         except SuiteError as exc:
             yield False, f"[[process]] {exc}"
     if system.tables.monitor is not None and not system.is_suite:
         from experimento.faults import detection, target  # noqa: PLC0415 only a file with [monitor] needs them
 
-        passed, message = detection.check(target.Scope(settings, system.file, system))
+        passed, message = detection.check_monitor(target.FaultScope(settings, system.file, system))
         yield passed, f"[monitor] {message}"
 
 
@@ -113,8 +113,8 @@ def _follow_in_ledger(system: System, settings: Settings, record: Record, wait: 
     """Follow a request to the suite's own call center through its ledger."""
     running_suite, ids = running.find(settings), [record.id or ""]
     try:
-        suite.wait(running_suite, ids, longest=wait, console=Console(quiet=True))
-        trail = next(iter(trails.from_ledger(running_suite.logs_dir, ids).values()), None)
+        suite.wait_for_delivery(running_suite, ids, longest=wait, console=Console(quiet=True))
+        trail = next(iter(trails.read_ledger_trails(running_suite.logs_dir, ids).values()), None)
     except SuiteError as exc:
         yield False, f"[[witness]] {system.tables.witness[0].title}: {exc}"
         return

@@ -15,13 +15,13 @@ from experimento.comparison import comparability, history_report
 from experimento.comparison import report as comparison_report
 from experimento.comparison.comparability import Aspect
 from experimento.comparison.folder import read_history
-from experimento.comparison.history import SHORTEST, latest
-from experimento.comparison.repetition import LEAST, compare_runs
-from experimento.comparison.two_runs import Change, compare, untold
+from experimento.comparison.history import MIN_HISTORY, get_latest_changes
+from experimento.comparison.repetition import MIN_RUNS, compare_runs
+from experimento.comparison.two_runs import Change, compare_two_runs, find_undecided
 from experimento.exits import Exit
 from experimento.judgement.gaps import has_unknowns
-from experimento.judgement.measures import measure
-from experimento.output.terminal import painter
+from experimento.judgement.measures import measure_run
+from experimento.output.terminal import make_painter
 from experimento.reports import formats as report
 from experimento.runs import records, run_folder
 from experimento.runs.run_folder import Run
@@ -109,9 +109,9 @@ def command(
     if _AFTER not in ctx.meta and len(runs) != 2:
         raise click.UsageError(_("Separe los dos lados con --: compare A1 A2 A3 -- B1 B2 B3."))
     single = len(before) == len(after) == 1
-    if not single and min(len(before), len(after)) < LEAST:
-        raise click.UsageError(_("Hace falta una ejecución por lado, o al menos {n} por lado.", n=LEAST))
-    sides = [[run_folder.read(path) for path in side] for side in (before, after)]
+    if not single and min(len(before), len(after)) < MIN_RUNS:
+        raise click.UsageError(_("Hace falta una ejecución por lado, o al menos {n} por lado.", n=MIN_RUNS))
+    sides = [[run_folder.read_run(path) for path in side] for side in (before, after)]
     all_runs = [run for side in sides for run in side]
     if denied := [run.name for run in all_runs if records.is_denied(run.records)]:
         raise AccessDenied(_("Se denegaron todas las peticiones (401 o 403) en: {names}.", names=", ".join(denied)))
@@ -119,9 +119,9 @@ def command(
     if blocking:
         _suggest_overrides(blocking)
         return Exit.INCOMPARABLE
-    measured = [[measure(run) for run in side] for side in sides]
+    measured = [[measure_run(run) for run in side] for side in sides]
     (name_a, name_b), ([*one], [*other]) = [", ".join(run.name for run in side) for side in (before, after)], measured
-    figures = compare(one[0], other[0]) if single else compare_runs(one, other)
+    figures = compare_two_runs(one[0], other[0]) if single else compare_runs(one, other)
     is_cut = _warn_abandoned(all_runs)
     _write(comparison_report.FORMATS, form, out, name_a, name_b, figures)
     if names := [run.name for run in all_runs if has_unknowns(run)]:
@@ -135,18 +135,18 @@ def command(
         return Exit.NOT_MET
     is_empty = not figures or not all(len(item.intended) for item in (*one, *other))  # a run has no requests
     differs = any(figure.change is Change.SHIFTED and figure.subject != "reported" for figure in figures)
-    return Exit.INCONCLUSIVE if differs or is_empty or untold(figures) or is_cut else Exit.MET
+    return Exit.INCONCLUSIVE if differs or is_empty or find_undecided(figures) or is_cut else Exit.MET
 
 
 def _report_history(paths: Sequence[Path], changed: set[Aspect], form: str, out: Path | None) -> Exit:
     runs, changes = read_history(paths, changed | {Aspect.CODE})
     _warn_unknown(runs)
     if not changes:
-        message = _("Hacen falta al menos {n} ejecuciones comparables, y hay {found}.", n=SHORTEST, found=len(runs))
+        message = _("Hacen falta al menos {n} ejecuciones comparables, y hay {found}.", n=MIN_HISTORY, found=len(runs))
         click.echo(message, err=True)
         return Exit.INCOMPARABLE
     _write(history_report.FORMATS, form, out, runs, changes)
-    return Exit.NOT_MET if Change.WORSE in latest(changes).values() else Exit.MET
+    return Exit.NOT_MET if Change.WORSE in get_latest_changes(changes).values() else Exit.MET
 
 
 def _write(formats: Mapping[str, Callable[..., str]], form: str, out: Path | None, *found: object) -> None:
@@ -154,12 +154,12 @@ def _write(formats: Mapping[str, Callable[..., str]], form: str, out: Path | Non
     if out is not None:
         report.write_report(out, formats[form](*found))
     else:
-        click.echo(formats[form](*found, *([painter()] if form == "text" else [])), nl=False)
+        click.echo(formats[form](*found, *([make_painter()] if form == "text" else [])), nl=False)
 
 
 def _report_differences(runs: Sequence[Run]) -> set[Aspect]:
     """Print the known and possible differences between the runs' conditions; return the aspects that differ."""
-    differences = comparability.differences(runs)
+    differences = comparability.find_differences(runs)
     for aspect, values in differences.items():
         click.echo(clean(f"{aspect.differs}: {'; '.join(values)}.", _LONGEST), err=True)
     _warn_unknown(runs)
@@ -177,7 +177,7 @@ def _warn_abandoned(runs: Sequence[Run]) -> bool:
 
 
 def _warn_unknown(runs: Sequence[Run]) -> None:
-    if unknown := comparability.untold(runs):
+    if unknown := comparability.find_unrecorded(runs):
         parts = "; ".join(f"{aspect.text} ({', '.join(names)})" for aspect, names in unknown.items())
         click.echo(clean(_("Sin comprobar, porque no consta del todo: {parts}.", parts=parts), _LONGEST), err=True)
 

@@ -23,7 +23,7 @@ from comun.text import clean
 from experimento.cli import localized
 from experimento.exits import Exit
 from experimento.output.terminal import make_screen
-from experimento.runs.legacy_messages import retold_reason
+from experimento.runs.legacy_messages import translate_stored_reason
 from experimento.supervision.running import explained, find
 
 Letter = dict[str, Any]
@@ -145,7 +145,7 @@ def _table(letters: list[Letter]) -> Table:
     table = Table(*titles, title=_("Mensajes inválidos: {n}", n=count(len(letters))))
     table.title_justify, table.columns[-1].justify = "left", "right"
     for letter in letters:
-        reason = _cell(retold_reason(str(letter["reason"])))
+        reason = _cell(translate_stored_reason(str(letter["reason"])))
         note = _obstacle(letter)
         warning = _("No se puede reenviar: {note}", note=note)
         table.add_row(

@@ -22,12 +22,12 @@ from experimento.diagnosis.inspection import inspect_settings, read_current_work
 from experimento.diagnosis.model import DiagnosisReport, choose_exit_code
 from experimento.exits import Exit
 from experimento.faults import proof as proving
-from experimento.faults.experiment import Load
+from experimento.faults.experiment import FaultLoad
 from experimento.faults.proof import Proof
-from experimento.faults.runner import interruptible, play
-from experimento.faults.sandbox import Sandbox, alone
-from experimento.faults.target import Scope
-from experimento.output.terminal import make_screen, shown_path
+from experimento.faults.runner import interruptible, run_fault
+from experimento.faults.sandbox import Sandbox, lock_faults
+from experimento.faults.target import FaultScope
+from experimento.output.terminal import make_screen, shorten_path
 from experimento.runs import records
 from experimento.supervision import fault_history, rollback
 from experimento.system.reading import System
@@ -131,18 +131,18 @@ def _announce_plan(steps: Sequence[proving.ProofStep], rate: float, seconds: flo
     )
 
 
-def _run_proof(system: System, steps: Sequence[proving.ProofStep], load: Load, folder: Path) -> Iterator[Proof]:
+def _run_proof(system: System, steps: Sequence[proving.ProofStep], load: FaultLoad, folder: Path) -> Iterator[Proof]:
     settings = Settings.load()
     settings = replace(settings, var_dir=settings.var_dir.resolve())  # child processes start in another folder
     history_folder = fault_history.create(settings.var_dir, system.file)
     for message in rollback.replay(history_folder, experiments=False):
         click.echo(message)
-    with interruptible(), alone(history_folder):
-        sandbox = Sandbox(history_folder, settings, variables=Scope(settings, system.file.resolve()).environment)
+    with interruptible(), lock_faults(history_folder):
+        sandbox = Sandbox(history_folder, settings, variables=FaultScope(settings, system.file.resolve()).environment)
         for trial, fault in steps:
             title = _("carga sin ningún fallo") if trial is Trial.BASELINE else fault.title
             click.echo(_("{name}: {title}…", name=fault.name, title=title))
-            proof = proving.summarize_proof(trial, play(fault, load, sandbox, folder / fault.name), folder)
+            proof = proving.summarize_proof(trial, run_fault(fault, load, sandbox, folder / fault.name), folder)
             click.echo(f"  {render.format_proof(proof)}")
             yield proof
 
@@ -153,4 +153,4 @@ def _save_and_print(report: DiagnosisReport, earlier: DiagnosisReport | None, fo
     render.print_text(make_screen(), report, earlier)
     if not report.is_proved and choose_exit_code(report) is Exit.NOT_MET:
         click.echo(_("\nAñada --prove para demostrarlos con fallos reales."))
-    click.echo(_("Informe: {path}", path=shown_path(folder / history.PAGE)))
+    click.echo(_("Informe: {path}", path=shorten_path(folder / history.PAGE)))

@@ -36,14 +36,14 @@ from experimento.exits import Exit
 from experimento.faults import report as table
 from experimento.faults import sandbox as places
 from experimento.faults.busy_worker import busy_faults
-from experimento.faults.catalogue import FAULTS, Fault, Place
-from experimento.faults.detection import least_seconds
-from experimento.faults.experiment import STOCK_PAUSE, Load, experiment
-from experimento.faults.runner import Played, interruptible, needs, play
-from experimento.faults.sandbox import Sandbox, sandbox
-from experimento.faults.target import STOCK, Scope, faults_for
+from experimento.faults.catalogue import FAULTS, Fault, SandboxKind
+from experimento.faults.detection import estimate_min_seconds
+from experimento.faults.experiment import STOCK_PAUSE, FaultLoad, build_experiment
+from experimento.faults.runner import FaultRun, interruptible, make_unsupported_error, run_fault
+from experimento.faults.sandbox import Sandbox, open_sandbox
+from experimento.faults.target import STOCK, FaultScope, list_faults
 from experimento.findings import render as finding_texts
-from experimento.output.terminal import make_screen, painter
+from experimento.output.terminal import make_painter, make_screen
 from experimento.runs import records
 from experimento.supervision import fault_history, rollback
 from experimento.supervision.running import is_alive, supervised
@@ -51,10 +51,10 @@ from experimento.system.reading import System
 
 _LONG = 60  # a load longer than this many seconds has its duration announced
 PLACES = {
-    Place.PLAIN: N_("como la arranca «up»"),
-    Place.LINKED: N_("un proxy entre la suite y su broker"),
-    Place.PRELOADED: N_("fallos simulados de reloj y de disco"),
-    Place.HOSTS: N_("dos máquinas"),
+    SandboxKind.PLAIN: N_("como la arranca «up»"),
+    SandboxKind.LINKED: N_("un proxy entre la suite y su broker"),
+    SandboxKind.PRELOADED: N_("fallos simulados de reloj y de disco"),
+    SandboxKind.HOSTS: N_("dos máquinas"),
 }
 
 
@@ -82,10 +82,14 @@ def _load_options(function: Callable[..., Any]) -> Callable[..., Any]:
     help_text = _(
         "Duración de la carga de cada fallo. Si tampoco la fijan --requests, --duration ni el archivo, se usa la "
         "necesaria para evaluar los requisitos, con un mínimo de {least}\u202fs.",
-        least=decimal(Load().seconds, 0),
+        least=decimal(FaultLoad().seconds, 0),
     )
     seconds = localized.option("--seconds", type=Seconds(10, 3_600), help=help_text)
-    defaults = {"pause": decimal(Load().pause, 2), "stock": decimal(STOCK_PAUSE, 0), "other": decimal(OTHER_PAUSE, 0)}
+    defaults = {
+        "pause": decimal(FaultLoad().pause, 2),
+        "stock": decimal(STOCK_PAUSE, 0),
+        "other": decimal(OTHER_PAUSE, 0),
+    }
     help_text = _(
         "Pausa media entre dos peticiones de un hilo; por omisión, {pause}\u202fs, con --stock {stock}\u202fs y con "
         "otro sistema {other}\u202fs.",
@@ -116,13 +120,15 @@ def _stock_options(function: Callable[..., Any]) -> Callable[..., Any]:
 def list_command(described: System | None) -> Exit:
     if (described := _other(described)) is not None:
         listing = Table(_("Fallo"), _("Qué se hace"))
-        for fault in faults_for(described).values():
+        for fault in list_faults(described).values():
             listing.add_row(fault.name, fault.title)
         make_screen().print(listing)
         return Exit.MET
     listing = Table(_("Fallo"), _("Qué se hace"), _("Suite"), _("Aquí"))
     for fault in FAULTS.values():
-        listing.add_row(fault.name, fault.title, _(PLACES[fault.place]), places.missing(fault.place) or _("sí"))
+        listing.add_row(
+            fault.name, fault.title, _(PLACES[fault.place]), places.find_missing_prerequisite(fault.place) or _("sí")
+        )
     make_screen().print(listing)
     return Exit.MET
 
@@ -136,7 +142,9 @@ def show_command(ctx: click.Context, *, name: str, described: System | None, out
     (fault,), load = plan_load(ctx, [_known(name, system)], system)
     file = system.file.resolve() if system else None
     folder = out / (f"faults-{name}-{fault_history.key(file)}" if file else f"faults-{name}")
-    document = experiment(fault, load, str(folder.resolve()), file=file, var_dir=Settings.load().var_dir.resolve())
+    document = build_experiment(
+        fault, load, str(folder.resolve()), file=file, var_dir=Settings.load().var_dir.resolve()
+    )
     click.echo(json.dumps(document, ensure_ascii=False, indent=1))
     return Exit.MET
 
@@ -173,8 +181,8 @@ def run_command(
             raise click.UsageError(_("«{name}» pide una suite propia: sin --here.", name=fault.name))
         if stock and not fault.of_any:
             raise click.UsageError(_("«{name}» no se puede hacer con --stock.", name=fault.name))
-        if why := places.missing(fault.place):
-            raise needs(fault, why)
+        if why := places.find_missing_prerequisite(fault.place):
+            raise make_unsupported_error(fault, why)
     if here and stock:
         raise click.UsageError(_("--here y --stock no van juntas."))
     return _run_faults(*plan_load(ctx, chosen, None, stock=stock), out, here=here, program=program)
@@ -191,8 +199,8 @@ def suite_command(
     if (system := _other(described)) is not None:
         if stock:
             raise click.UsageError(_("--experiment no va con --here ni con --stock."))
-        return _run_faults(*plan_load(ctx, list(faults_for(system).values()), system), out, system=system)
-    lacking = {place: places.missing(place) for place in Place}
+        return _run_faults(*plan_load(ctx, list(list_faults(system).values()), system), out, system=system)
+    lacking = {place: places.find_missing_prerequisite(place) for place in SandboxKind}
     wanted = [fault for fault in FAULTS.values() if fault.of_any or not stock]
     for fault in wanted:
         if lacking[fault.place]:
@@ -213,7 +221,7 @@ def _program(*, stock: bool, late: bool) -> tuple[str, ...]:
 
 
 def _known(name: str, described: System | None) -> Fault:
-    known = busy_faults(described) | faults_for(described)
+    known = busy_faults(described) | list_faults(described)
     if name not in known:
         raise click.UsageError(_("No hay ningún fallo «{name}»: véase «faults list».", name=name))
     return known[name]
@@ -221,15 +229,17 @@ def _known(name: str, described: System | None) -> Fault:
 
 def _run_faults(
     chosen: Sequence[Fault],
-    load: Load,
+    load: FaultLoad,
     out: Path,
     *,
     here: bool = False,
     program: Sequence[str] = places.UP,
     system: System | None = None,
 ) -> Exit:
-    if why := places.missing(Place.PLAIN):  # also for another system: the engine needs POSIX sessions and signals
-        raise needs(chosen[0], why)
+    if why := places.find_missing_prerequisite(
+        SandboxKind.PLAIN
+    ):  # also for another system: the engine needs POSIX sessions and signals
+        raise make_unsupported_error(chosen[0], why)
     settings = Settings.load()
     settings = replace(settings, var_dir=settings.var_dir.resolve())  # child processes start in another folder
     own = fault_history.folder(settings.var_dir, system.file if system else None)
@@ -242,49 +252,54 @@ def _run_faults(
         message = _(
             "Duración: al menos {time}, más lo que tarden la detección y la recuperación; el tiempo restante se "
             "calcula con cada repetición.",
-            time=spoken(sum(least_seconds(load, fault) for fault in chosen)),
+            time=spoken(sum(estimate_min_seconds(load, fault) for fault in chosen)),
         )
         click.echo(message)
     elif load.seconds > _LONG:
         click.echo(_("La carga de cada fallo dura unos {time}.", time=spoken(load.seconds)))
-    results: list[Played] = []
+    results: list[FaultRun] = []
     with interruptible():
         for place, group in groupby(chosen, key=lambda fault: fault.place):
             with _suite(place, settings, here=here, program=program, system=system) as box:
                 for fault in group:
                     click.echo(_("{name}: {title}…", name=fault.name, title=fault.title))
                     times = 1 + sum(earlier.fault.name == fault.name for earlier in results)
-                    played = play(fault, load, box, folder / (fault.name if times == 1 else f"{fault.name}-{times}"))
+                    played = run_fault(
+                        fault, load, box, folder / (fault.name if times == 1 else f"{fault.name}-{times}")
+                    )
                     results.append(played)
-                    click.echo(f"  {table.line(played)}")
-                    for line in (*table.details(played), *finding_texts.lines(table.diagnoses(played))):
+                    click.echo(f"  {table.format_summary_line(played)}")
+                    for line in (
+                        *table.list_detection_lines(played),
+                        *finding_texts.lines(table.get_diagnoses(played)),
+                    ):
                         click.echo(f"    {line}")
                     _write_reports(results, load, folder, system)
     click.echo(_("Tabla: {path}", path=folder / "faults.html"))
     for played in results:
-        click.echo("\n  ".join([f"{played.fault.name}:", *table.requirement_lines(played, painter())]))
-    return table.exit_code(results)
+        click.echo("\n  ".join([f"{played.fault.name}:", *table.list_requirement_lines(played, make_painter())]))
+    return table.pick_worst_exit(results)
 
 
 @contextmanager
 def _suite(
-    place: Place, settings: Settings, *, here: bool, program: Sequence[str], system: System | None
+    place: SandboxKind, settings: Settings, *, here: bool, program: Sequence[str], system: System | None
 ) -> Iterator[Sandbox]:
     if system:  # already running, in its own environment
         history = fault_history.create(settings.var_dir, system.file)
-        with places.alone(history):
-            yield Sandbox(history, settings, variables=Scope(settings, system.file.resolve()).environment)
+        with places.lock_faults(history):
+            yield Sandbox(history, settings, variables=FaultScope(settings, system.file.resolve()).environment)
         return
     if here:
         suite = supervised_or_fail(settings)
         own = replace(settings, logs_dir=suite.logs_dir)
-        with places.alone(settings.var_dir):
+        with places.lock_faults(settings.var_dir):
             yield Sandbox(settings.var_dir, own)
         return
     folder = settings.var_dir / rollback.FOLDER / f"suite-{os.getpid()}-{place.value}"
     _sweep(settings)
     try:
-        with sandbox(place, settings, folder, program) as box:
+        with open_sandbox(place, settings, folder, program) as box:
             if program != places.UP:
                 box.variables["EXPERIMENT"] = str(STOCK)
             click.echo(_("Suite del experimento: {url}/", url=box.suite().url))
@@ -302,12 +317,14 @@ def _sweep(settings: Settings) -> None:
             shutil.rmtree(folder, ignore_errors=True)
 
 
-def _write_reports(done: Sequence[Played], load: Load, folder: Path, system: System | None) -> None:
+def _write_reports(done: Sequence[FaultRun], load: FaultLoad, folder: Path, system: System | None) -> None:
     command_line = mask(f"{language.command()} {shell_join(*sys.argv[1:])}")
     source = {"name": system.tables.name, "file": str(system.file.resolve())} if system else None
-    files.replace(folder / "faults.md", table.as_markdown(done))
-    files.replace(folder / "faults.html", table.as_page(done, load, command_line, system.tables.name if system else ""))
-    rows = [table.as_document(played) for played in done]
+    files.replace(folder / "faults.md", table.render_markdown(done))
+    files.replace(
+        folder / "faults.html", table.render_page(done, load, command_line, system.tables.name if system else "")
+    )
+    rows = [table.serialise_fault_run(played) for played in done]
     records.write_document(
-        folder / "faults.json", {"experiment": source, "exit": table.exit_code(done), "faults": rows}
+        folder / "faults.json", {"experiment": source, "exit": table.pick_worst_exit(done), "faults": rows}
     )

@@ -31,12 +31,12 @@ from experimento.account.brokers.connection import connected
 from experimento.cli import localized
 from experimento.cli.options import system as system_options
 from experimento.cli.options.quantities import Seconds
-from experimento.discovery.from_curl import Order, Report, discover
+from experimento.discovery.from_curl import DiscoveryRequest, Reporter, discover
 from experimento.exits import Exit
-from experimento.output.terminal import painter
+from experimento.output.terminal import make_painter
 from experimento.runs.records import NAME
-from experimento.system.scaffold import Operation, Worker, operation_of, written
-from experimento.system.suite import OWN, is_own
+from experimento.system.scaffold import Operation, RunningWorker, pick_operation, render_starter_file
+from experimento.system.suite import OWN, is_own_suite
 
 _TIMEOUT = 5.0  # seconds to wait for the application or its broker
 _JOURNALS = "celery-accounting"
@@ -118,15 +118,15 @@ def command(
         raise click.UsageError(_("falta --curl o una URL"))
     name = re.sub(r"[^\w.-]", "-", out.resolve().parent.name, flags=re.ASCII)
     name, options = name if NAME.fullmatch(name) else "experiment", with_prefix(transport_options or {}, prefix)
-    order = Order((), out, name, wait, journals, broker or "", options)
+    order = DiscoveryRequest((), out, name, wait, journals, broker or "", options)
     for path in (out, order.env_file) if curls else (out,):  # before any request is sent
         if os.path.lexists(path) and not force:
             raise ConfigurationError(_("{path}: ya existe; elija otro con --out, o reemplácelo con --force", path=path))
     if url:
-        _write(out, files.read_text(OWN) if is_own(url, Settings.load()) else _from_url(url, order))
+        _write(out, files.read_text(OWN) if is_own_suite(url, Settings.load()) else _from_url(url, order))
     else:
-        paint = painter()
-        report = Report(
+        paint = make_painter()
+        report = Reporter(
             click.echo,
             lambda text: click.echo(f"{paint('✓', 'green')} {text}"),
             lambda text: click.echo(f"{paint('!', 'yellow')} {text}"),
@@ -177,7 +177,7 @@ def _write(path: Path, text: str) -> None:
         raise ConfigurationError(files.in_words(exc)) from exc
 
 
-def _from_url(url: str, order: Order) -> str:
+def _from_url(url: str, order: DiscoveryRequest) -> str:
     address = order.broker or variable("BROKER_URL") or "redis://127.0.0.1:6379/0"
     shown = address if order.broker or variable("BROKER_URL") is None else "${BROKER_URL}"  # may hold a password
     operation, options = _operation(url), order.transport_options
@@ -190,7 +190,7 @@ def _from_url(url: str, order: Order) -> str:
                 command=accounting_install_command(),
             )
         )
-    return written(order.name, url, shown, operation, workers, transport_options=options)
+    return render_starter_file(order.name, url, shown, operation, workers, transport_options=options)
 
 
 def _operation(url: str) -> Operation | None:
@@ -202,7 +202,7 @@ def _operation(url: str) -> Operation | None:
         why = str(exc) or _("sin respuesta a tiempo")
         raise SuiteError(_("No se puede conectar con {url}: {why}.", url=mask_url(url), why=why)) from exc
     try:
-        return operation_of(json.loads(answer.body)) if answer.status == 200 and parts.path in ("", "/") else None
+        return pick_operation(json.loads(answer.body)) if answer.status == 200 and parts.path in ("", "/") else None
     except (ValueError, LookupError, TypeError, AttributeError):
         return None
 
@@ -211,7 +211,7 @@ def _warn(text: str) -> None:
     click.echo(_("Nota: {note}", note=text), err=True)
 
 
-def _workers(broker: BrokerAddress, folder: Path) -> Iterator[Worker]:
+def _workers(broker: BrokerAddress, folder: Path) -> Iterator[RunningWorker]:
     """Yield the workers on this machine that respond through the broker. Raises ConfigurationError."""
     try:
         stats = _stats(broker)
@@ -242,7 +242,7 @@ def _stats(broker: BrokerAddress) -> dict[str, Any]:
         return control.inspect(timeout=2, connection=connection).stats() or {}
 
 
-def _worker(process: psutil.Process, folder: Path) -> Worker:
+def _worker(process: psutil.Process, folder: Path) -> RunningWorker:
     words, variables, cwd = process.cmdline(), process.environ(), Path(process.cwd())
     journals = cwd / (variables.get("CELERY_ACCOUNTING_DIR") or _JOURNALS)
     has_journals = journals.is_dir() or "celery_accounting" in variables.get(
@@ -254,4 +254,4 @@ def _worker(process: psutil.Process, folder: Path) -> Worker:
         key, value = "pid_file", os.path.relpath(cwd / pid_file, folder)
     else:
         key, value = "command", re.escape(" ".join(words[1:]))
-    return Worker(key, value, journals_path, "CELERY_ACCOUNTING_ID" in variables)
+    return RunningWorker(key, value, journals_path, "CELERY_ACCOUNTING_ID" in variables)

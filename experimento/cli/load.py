@@ -14,11 +14,11 @@ from experimento.cli.options.load import chosen_way, load_options, model_of
 from experimento.cli.options.quantities import Seconds
 from experimento.cli.options.requirements import METRICS, requirements, service_target
 from experimento.exits import Exit
-from experimento.reports.judge_folder import usual
+from experimento.reports.judge_folder import get_default_requirements
 from experimento.runs.latency import HOPS
-from experimento.stats.outage import Outage
+from experimento.stats.outage import DeclaredOutage
 from experimento.system.reading import System
-from experimento.workload.run import Order, run_and_tell
+from experimento.workload.run import RunSpec, run_and_report
 
 
 @localized.command(
@@ -67,7 +67,7 @@ def command(
     timeout: float,
     settle: float | None,
     texts: tuple[str, ...],
-    outage: Outage | None,
+    outage: DeclaredOutage | None,
     maintenance: tuple[str, ...],
     until_decided: bool,
     name: str,
@@ -81,16 +81,16 @@ def command(
     way = chosen_way(ctx)
     settings = Settings.load()
     wanted = requirements(texts, described.hops if described else HOPS, with_fault=with_fault)
-    order = Order(
+    order = RunSpec(
         model=model_of(way, model),
         system=system_options.system_of(described, url, settings),
         timeout=timeout,
         settle=settle,
         requirements=wanted,
         outage=outage,
-        until_decided=service_target(wanted or usual()) if until_decided else None,
+        until_decided=service_target(wanted or get_default_requirements()) if until_decided else None,
         maintenance=tuple(map(common_options.parse_window, maintenance)),
         clock_step=clock_step,
         until_stopped=until_stopped,
     )
-    return run_and_tell(order, settings, out=out, name=name, told=told).exit
+    return run_and_report(order, settings, out=out, name=name, told=told).exit

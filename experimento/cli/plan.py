@@ -19,10 +19,10 @@ from experimento.cli.options import system as option
 from experimento.cli.options.quantities import Choice, Count, Rate
 from experimento.cli.options.requirements import outage
 from experimento.exits import Exit
-from experimento.judgement.requirements import parse
+from experimento.judgement.requirements import parse_requirement
 from experimento.output.terminal import make_screen
-from experimento.stats.outage import Outage
-from experimento.stats.planning import Aim, aim_for
+from experimento.stats.outage import DeclaredOutage
+from experimento.stats.planning import PlanningGoal, make_goal
 from experimento.system.reading import System
 from experimento.workload.arrivals import Arrivals
 
@@ -39,7 +39,7 @@ class Share(click.ParamType[float]):
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> float:
         try:
-            return value if isinstance(value, float) else parse(f"service>={value}").value
+            return value if isinstance(value, float) else parse_requirement(f"service>={value}").value
         except ConfigurationError:
             self.fail(_("«{value}» debe ser un porcentaje mayor que 0 y menor que 100, como 99%.", value=value))
 
@@ -99,7 +99,7 @@ def command(
     expected: float | None,
     power: float,
     confidence: float,
-    outage: Outage | None,
+    outage: DeclaredOutage | None,
     requests: int | None,
     rate: float | None,
     threads: int,
@@ -121,7 +121,7 @@ def command(
         raise click.UsageError(_("Un corte en tiempo necesita un ritmo: --rate, o una pausa mayor que cero."))
     model = {"rate": rate, "arrivals": arrivals} if rate else {"threads": threads, "pause": pause}
     load = {"outage": outage.text if outage else None, **model}
-    aim = aim_for(target, (1 - confidence) / 2, load)
+    aim = make_goal(target, (1 - confidence) / 2, load)
     if requests is None:
         requests = _print_sample_sizes(aim, expected or 1 - (1 - target) / 10, power, pace)
     else:
@@ -142,7 +142,7 @@ def _refuse_mixture(ctx: click.Context, option: str, *others: str) -> None:
         raise click.UsageError(_("--{option} no va con --{other}.", option=given[1], other=option))
 
 
-def _print_sample_sizes(aim: Aim, expected: float, power: float, pace: float | None) -> int:
+def _print_sample_sizes(aim: PlanningGoal, expected: float, power: float, pace: float | None) -> int:
     """Print the smallest sample sizes that prove the target; return the one with the requested power."""
     shares = {"target": percent(aim.target, _DIGITS), "expected": percent(expected, _DIGITS)}
     outages = aim.outages_to_expect(expected, power) if expected > aim.target else None
@@ -166,11 +166,11 @@ def _print_sample_sizes(aim: Aim, expected: float, power: float, pace: float | N
     return aim.needed(outages)
 
 
-def _print_provable_targets(aim: Aim, load: Mapping[str, Any], requests: int, pace: float | None) -> None:
+def _print_provable_targets(aim: PlanningGoal, load: Mapping[str, Any], requests: int, pace: float | None) -> None:
     """Print the targets that this number of requests can prove."""
     rows = []
     for target in sorted({*_TARGETS, aim.target}):
-        target_aim = aim_for(target, aim.alpha, load)
+        target_aim = make_goal(target, aim.alpha, load)
         needed, allowed = target_aim.needed(0), target_aim.allowed(requests)
         proven = _("no bastan") if allowed is None else count(allowed)
         rows.append((percent(target, _DIGITS), count(needed), _duration_text(needed, pace), proven))
@@ -179,7 +179,7 @@ def _print_provable_targets(aim: Aim, load: Mapping[str, Any], requests: int, pa
     _show(aim, purpose, titles, rows)
 
 
-def _show(aim: Aim, purpose: str, titles: Iterable[str], rows: Iterable[Iterable[str]]) -> None:
+def _show(aim: PlanningGoal, purpose: str, titles: Iterable[str], rows: Iterable[Iterable[str]]) -> None:
     click.echo(
         ngettext(
             "{purpose}, con un {sure} de confianza, si los fallos llegan sueltos:",
@@ -198,7 +198,7 @@ def _show(aim: Aim, purpose: str, titles: Iterable[str], rows: Iterable[Iterable
     make_screen().print(table)
 
 
-def _allowed_heading(aim: Aim) -> str:
+def _allowed_heading(aim: PlanningGoal) -> str:
     return _("Cortes que admite") if aim.outage > 1 else _("Fallos que admite")
 
 
@@ -214,7 +214,7 @@ def _duration_text(requests: int, pace: float | None) -> str:
     return spoken(ceil(seconds / unit) * unit)
 
 
-def _plot_power(aim: Aim, requests: int) -> None:
+def _plot_power(aim: PlanningGoal, requests: int) -> None:
     """Plot the power curve: the probability of a "met" verdict against the true availability."""
     values = {"n": count(requests), "target": percent(aim.target, _DIGITS)}
     click.echo(

@@ -9,14 +9,14 @@ from experimento.cli import localized
 from experimento.cli.options.quantities import Choice
 from experimento.cli.options.requirements import METRICS, form, outage, require, requirements, written
 from experimento.exits import Exit
-from experimento.output.terminal import painter
+from experimento.output.terminal import make_painter
 from experimento.reports import formats
-from experimento.reports.judge_folder import judge
+from experimento.reports.judge_folder import judge_folder
 from experimento.reports.text import render_text
 from experimento.runs import records
 from experimento.runs.latency import HOPS
 from experimento.runs.records import RUNS
-from experimento.stats.outage import Outage
+from experimento.stats.outage import DeclaredOutage
 
 
 @localized.command(
@@ -45,16 +45,16 @@ from experimento.stats.outage import Outage
 @form(type=Choice(list(formats.FORMATS)))
 @written
 def command(
-    *, run: Path | None, runs: Path, texts: tuple[str, ...], outage: Outage | None, form: str, out: Path | None
+    *, run: Path | None, runs: Path, texts: tuple[str, ...], outage: DeclaredOutage | None, form: str, out: Path | None
 ) -> Exit:
     folder = _run_folder(run or runs / "latest")
     plan = records.read_plan(folder)
     wanted = requirements(texts, (*plan.get("hops", HOPS), *plan.get("declared_hops", ())), with_fault=True)
-    summary = judge(folder, wanted, outage)
+    summary = judge_folder(folder, wanted, outage)
     if out is not None:
         formats.write_report(out, formats.render(summary, form))
     else:
-        click.echo(render_text(summary, painter()) if form == "text" else formats.render(summary, form), nl=False)
+        click.echo(render_text(summary, make_painter()) if form == "text" else formats.render(summary, form), nl=False)
     return Exit(summary["exit"])
 
 

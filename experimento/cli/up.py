@@ -22,7 +22,7 @@ from experimento.cli import localized
 from experimento.cli.options.quantities import Choice, Count
 from experimento.cli.options.suite import targets_option
 from experimento.exits import Exit
-from experimento.output.terminal import shown_path
+from experimento.output.terminal import shorten_path
 from experimento.supervision import broker as embedded
 from experimento.supervision import provenance, rollback, services, target_checks
 from experimento.supervision.descriptors import sockets_allowed
@@ -160,7 +160,7 @@ def _watcher(settings: Settings, declared: Sequence[services.Service], check_tar
 
 
 def _targets_line(number: int, settings: Settings) -> str:
-    values = {"n": count(number), "file": shown_path(Path(settings.targets))}
+    values = {"n": count(number), "file": shorten_path(Path(settings.targets))}
     return ngettext("Se vigila {n} destino de {file}.", "Se vigilan {n} destinos de {file}.", number, **values)
 
 

@@ -4,8 +4,8 @@ from collections.abc import Callable, Mapping, Sequence
 from enum import StrEnum
 
 from comun.i18n.language import N_, _
-from experimento.judgement.wording import number
-from experimento.reports.provenance import commit, gigabytes
+from experimento.judgement.wording import format_setting
+from experimento.reports.provenance import describe_commit, format_gibibytes
 from experimento.runs.models import Provenance
 from experimento.runs.run_folder import Run
 
@@ -66,57 +66,58 @@ _LOCATION_SETTINGS = {  # settings that locate a suite without changing its beha
 }
 
 
-def differences(runs: Sequence[Run]) -> dict[Aspect, list[str]]:
+def find_differences(runs: Sequence[Run]) -> dict[Aspect, list[str]]:
     """Return the aspects in which the runs differ, with the differing values. Run length is ignored.
 
-    A value that a run did not record is not a difference; `untold` reports those.
+    A value that a run did not record is not a difference; `find_unrecorded` reports those.
     """
     absent = {Aspect.SETTINGS: _("por omisión")}  # label for a setting left at its default
     by_aspect = {
-        aspect: _differing([_recorded(run, aspect) for run in runs], absent.get(aspect, "")) for aspect in Aspect
+        aspect: _describe_differences([_read_aspect(run, aspect) for run in runs], absent.get(aspect, ""))
+        for aspect in Aspect
     }
     return {aspect: values for aspect, values in by_aspect.items() if values}
 
 
-def untold(runs: Sequence[Run]) -> dict[Aspect, list[str]]:
+def find_unrecorded(runs: Sequence[Run]) -> dict[Aspect, list[str]]:
     """Return the aspects that some runs did not record in full, with the names of those runs."""
-    by_aspect = {aspect: [run.name for run in runs if not _is_complete(_recorded(run, aspect))] for aspect in Aspect}
+    by_aspect = {aspect: [run.name for run in runs if not _is_complete(_read_aspect(run, aspect))] for aspect in Aspect}
     return {aspect: names for aspect, names in by_aspect.items() if names}
 
 
-def _recorded(run: Run, aspect: Aspect) -> dict[str, str] | None:
+def _read_aspect(run: Run, aspect: Aspect) -> dict[str, str] | None:
     """Return a run's values for an aspect by label, with "" for a missing value; None if it recorded nothing."""
     return _READERS[aspect](run, run.plan.get("made_with") or {})
 
 
-def _is_complete(told: Mapping[str, str] | None) -> bool:
-    return told is not None and all(told.values())
+def _is_complete(recorded: Mapping[str, str] | None) -> bool:
+    return recorded is not None and all(recorded.values())
 
 
-def _load(run: Run, _made_with: Provenance) -> dict[str, str] | None:
+def _read_load(run: Run, _made_with: Provenance) -> dict[str, str] | None:
     # A plan without a deadline uses the default one.
     plan = {**run.plan, "deadline": run.deadline, "reconciled": run.reconciled}
-    return {_(name): _in_words(plan.get(key)) for key, name in _LOAD.items()}
+    return {_(name): _format_value(plan.get(key)) for key, name in _LOAD.items()}
 
 
-def _settings(_run: Run, made_with: Provenance) -> dict[str, str] | None:
+def _read_settings(_run: Run, made_with: Provenance) -> dict[str, str] | None:
     settings = made_with.get("settings")
     return (
         None if settings is None else {name: text for name, text in settings.items() if name not in _LOCATION_SETTINGS}
     )
 
 
-def _code(_run: Run, made_with: Provenance) -> dict[str, str] | None:
+def _read_code(_run: Run, made_with: Provenance) -> dict[str, str] | None:
     if not made_with:
         return None
-    return {_("versión"): commit(made_with) if made_with.get("commit") else "", **_versions(made_with)}
+    return {_("versión"): describe_commit(made_with) if made_with.get("commit") else "", **_read_versions(made_with)}
 
 
-def _versions(made_with: Provenance) -> dict[str, str]:
+def _read_versions(made_with: Provenance) -> dict[str, str]:
     return {name: number or "" for name, number in made_with.get("versions", {}).items()}
 
 
-def _machine(_run: Run, made_with: Provenance) -> dict[str, str] | None:
+def _read_machine(_run: Run, made_with: Provenance) -> dict[str, str] | None:
     if not (machine := made_with.get("machine")):
         return None
     memory = machine.get("memory")
@@ -124,30 +125,30 @@ def _machine(_run: Run, made_with: Provenance) -> dict[str, str] | None:
         _("sistema"): machine.get("system") or "",
         _("procesador"): machine.get("cpu") or "",
         _("núcleos"): str(machine.get("cores") or ""),
-        _("memoria"): gigabytes(memory) if memory else "",
+        _("memoria"): format_gibibytes(memory) if memory else "",
         _("fuente del reloj"): made_with.get("clock", {}).get("source") or "",
     }
 
 
 _READERS: dict[Aspect, Callable[[Run, Provenance], dict[str, str] | None]] = {
-    Aspect.LOAD: _load,
-    Aspect.SETTINGS: _settings,
-    Aspect.CODE: _code,
-    Aspect.MACHINE: _machine,
+    Aspect.LOAD: _read_load,
+    Aspect.SETTINGS: _read_settings,
+    Aspect.CODE: _read_code,
+    Aspect.MACHINE: _read_machine,
 }
 
 
-def _differing(told: Sequence[Mapping[str, str] | None], absent: str) -> list[str]:
+def _describe_differences(recorded: Sequence[Mapping[str, str] | None], absent: str) -> list[str]:
     """Describe each value that differs between the runs that recorded it. `absent` replaces a missing key."""
-    known = [run for run in told if run is not None]
+    known = [run for run in recorded if run is not None]
     names = dict.fromkeys(name for run in known for name in run)
     by_name = {name: list(dict.fromkeys(filter(None, (run.get(name, absent) for run in known)))) for name in names}
     return [f"{name} {' ≠ '.join(values)}" for name, values in by_name.items() if len(values) > 1]
 
 
-def _in_words(value: object) -> str:
+def _format_value(value: object) -> str:
     if isinstance(value, Sequence) and not isinstance(value, str):
-        return ", ".join(" - ".join(map(number, window)) for window in value)
+        return ", ".join(" - ".join(map(format_setting, window)) for window in value)
     if isinstance(value, int | float) and not isinstance(value, bool):
-        return number(value)
+        return format_setting(value)
     return _(_WORDS[str(value)]) if str(value) in _WORDS else str(value)

@@ -10,10 +10,10 @@ from comun.i18n.language import _
 from comun.text import clean
 from experimento.comparison import comparability
 from experimento.comparison.comparability import Aspect
-from experimento.comparison.history import SHORTEST, Stretch, stretches
-from experimento.comparison.repetition import Key, figures_of, in_common
+from experimento.comparison.history import MIN_HISTORY, Stretch, split_history
+from experimento.comparison.repetition import Key, collect_figures, select_common_figures
 from experimento.judgement.gaps import has_unknowns
-from experimento.judgement.measures import measure
+from experimento.judgement.measures import measure_run
 from experimento.runs import records, run_folder
 from experimento.runs.run_folder import Run
 
@@ -34,42 +34,47 @@ def read_history(folders: Iterable[Path], changed: set[Aspect]) -> tuple[list[Ru
     A run is comparable if it differs from the latest one only in the `changed` aspects. Excluded runs are reported on
     stderr with the reason. No stretches are returned if fewer than SHORTEST runs remain. Raises UnreadableRun.
     """
-    read = [(folder.name, _read(folder)) for folder in folders]
-    if useless := [name for name, entry in read if entry is None]:
+    entries_by_name = [(folder.name, _read_entry(folder)) for folder in folders]
+    if unusable := [name for name, entry in entries_by_name if entry is None]:
         warning = _(
             "Fuera de la comparación: {names}. Nadie preguntó, no se dejó entrar a nadie o la carga se abandonó.",
-            names=", ".join(useless),
+            names=", ".join(unusable),
         )
         click.echo(clean(warning, _LONGEST), err=True)
-    if doubtful := [name for name, entry in read if entry and entry.has_unknowns]:
+    if doubtful := [name for name, entry in entries_by_name if entry and entry.has_unknowns]:
         warning = _(
             "Fuera de la comparación: {names}. De algunas peticiones no se sabe cómo o cuándo terminaron.",
             names=", ".join(doubtful),
         )
         click.echo(clean(warning, _LONGEST), err=True)
     entries = sorted(
-        (entry for _name, entry in read if entry and not entry.has_unknowns), key=lambda entry: entry.started
+        (entry for _name, entry in entries_by_name if entry and not entry.has_unknowns), key=lambda entry: entry.started
     )
-    kept, left_out = [], dict[Aspect, list[str]]()
+    comparable, excluded = [], dict[Aspect, list[str]]()
     for entry in entries:
-        differing = comparability.differences([entries[-1].run, entry.run]).keys() - changed
+        differing = comparability.find_differences([entries[-1].run, entry.run]).keys() - changed
         if differing:
-            left_out.setdefault(min(differing, key=list(Aspect).index), []).append(entry.run.name)
+            excluded.setdefault(min(differing, key=list(Aspect).index), []).append(entry.run.name)
         else:
-            kept.append(entry)
-    for aspect, names in left_out.items():
+            comparable.append(entry)
+    for aspect, names in excluded.items():
         warning = _(
             "Fuera de la comparación: {names}. {why} que la última.", names=", ".join(names), why=aspect.differs
         )
         click.echo(clean(warning, _LONGEST), err=True)
-    runs = [entry.run for entry in kept]
-    return runs, stretches(in_common([entry.figures for entry in kept])) if len(kept) >= SHORTEST else []
+    runs = [entry.run for entry in comparable]
+    return runs, split_history(select_common_figures([entry.figures for entry in comparable])) if len(
+        comparable
+    ) >= MIN_HISTORY else []
 
 
-def _read(folder: Path) -> _HistoryEntry | None:
-    run = run_folder.read(folder)
+def _read_entry(folder: Path) -> _HistoryEntry | None:
+    run = run_folder.read_run(folder)
     if not run.counted or records.is_denied(run.records) or run.plan.get("abandoned"):
         return None
     return _HistoryEntry(
-        run.records[0].intended, replace(run, records=[], trails={}), figures_of([measure(run)]), has_unknowns(run)
+        run.records[0].intended,
+        replace(run, records=[], trails={}),
+        collect_figures([measure_run(run)]),
+        has_unknowns(run),
     )

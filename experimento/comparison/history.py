@@ -11,12 +11,12 @@ from itertools import compress, pairwise
 
 import numpy as np
 
-from experimento.comparison.repetition import LEAST, Figures, Key, leader
+from experimento.comparison.repetition import MIN_RUNS, Figures, Key, get_primary_stage
 from experimento.comparison.two_runs import FAMILY_ALPHA, Change
 from experimento.stats.intervals import Floats, Interval
 
-SHORTEST = 8  # runs; with seven, no permutation is rare enough to be significant
-_ORDERS = 999
+MIN_HISTORY = 8  # runs; with seven, no permutation is rare enough to be significant
+_PERMUTATIONS = 999
 _SEED = 7
 _ROUNDING = 1e-9  # tolerance for floating-point sums taken in another order
 
@@ -31,67 +31,73 @@ class Stretch:
     changes: Mapping[Key, Change]  # changes from the previous stretch
 
 
-def stretches(figures: Figures) -> list[Stretch]:
+def split_history(figures: Figures) -> list[Stretch]:
     """Split a history wherever a primary figure changed. Each figure needs one value per run, in time order.
 
     The probability of any false change is at most FAMILY_ALPHA, regardless of the number of true changes.
     """
-    stage = leader(figures)
-    leading: tuple[Key, ...] = ("service", None), ("reported", None), (stage, "p50"), (stage, "p99")
-    keys = [key for key in leading if key in figures]
-    series = np.array([_inverse(np.array(figures[key]), key) for key in keys])
-    change_points = dict(_changes(series, 0, FAMILY_ALPHA))
+    stage = get_primary_stage(figures)
+    primary_keys: tuple[Key, ...] = ("service", None), ("reported", None), (stage, "p50"), (stage, "p99")
+    keys = [key for key in primary_keys if key in figures]
+    series = np.array([_invert_latencies(np.array(figures[key]), key) for key in keys])
+    change_points = dict(_find_change_points(series, 0, FAMILY_ALPHA))
     result: list[Stretch] = []
     for first, last in pairwise((0, *change_points, series.shape[1])):
-        means = {key: float(_inverse(row[first:last].mean(), key)) for key, row in zip(keys, series, strict=True)}
+        means = {
+            key: float(_invert_latencies(row[first:last].mean(), key)) for key, row in zip(keys, series, strict=True)
+        }
         changed = compress(keys, change_points.get(first, ()))
-        changes = {key: _change(key, means[key] - result[-1].means[key]) for key in changed}
+        changes = {key: _classify_change(key, means[key] - result[-1].means[key]) for key in changed}
         result.append(Stretch(first, last - first, means, changes))
     return result
 
 
-def latest(found: Sequence[Stretch]) -> dict[Key, Change]:
+def get_latest_changes(found: Sequence[Stretch]) -> dict[Key, Change]:
     """Return the most recent change of each figure that changed."""
     return {key: change for stretch in found for key, change in stretch.changes.items()}
 
 
-def _inverse(values: Floats, key: Key) -> Floats:
+def _invert_latencies(values: Floats, key: Key) -> Floats:
     """Convert latencies to their reciprocals and back, so that an unanswered request is 0 instead of infinity."""
     with np.errstate(divide="ignore"):
         return values if key[1] is None else 1 / values
 
 
-def _change(key: Key, difference: float) -> Change:
+def _classify_change(key: Key, difference: float) -> Change:
     return Change.of(key[0], Interval(difference, difference))
 
 
-def _changes(series: Floats, start: int, alpha: float) -> Iterator[tuple[int, list[bool]]]:
+def _find_change_points(series: Floats, start: int, alpha: float) -> Iterator[tuple[int, list[bool]]]:
     """Yield the index of each change point, with a flag for each figure (row) that changed there.
 
     Each half is tested at alpha / 2, so the error over all unchanged parts adds up to at most `alpha`.
     """
     runs = series.shape[1]
-    if runs < SHORTEST:
+    if runs < MIN_HISTORY:
         return
-    orders = np.random.default_rng(_SEED).permuted(np.tile(np.arange(runs), (_ORDERS, 1)), axis=1)
-    by_chance = np.max([_explained(row[orders]).max(axis=1) for row in series], axis=0) + _ROUNDING
-    explained = np.concatenate([_explained(row[None]) for row in series])
-    place = int(explained.max(axis=0).argmax())
-    real = [(1 + int((by_chance >= share).sum())) / (1 + _ORDERS) <= alpha for share in explained[:, place]]
-    if any(real):
-        split = LEAST + place
-        yield from _changes(series[:, :split], start, alpha / 2)
-        yield start + split, real
-        yield from _changes(series[:, split:], start + split, alpha / 2)
+    permutations = np.random.default_rng(_SEED).permuted(np.tile(np.arange(runs), (_PERMUTATIONS, 1)), axis=1)
+    by_chance = (
+        np.max([_compute_explained_variance(row[permutations]).max(axis=1) for row in series], axis=0) + _ROUNDING
+    )
+    explained = np.concatenate([_compute_explained_variance(row[None]) for row in series])
+    best_split = int(explained.max(axis=0).argmax())
+    significant = [
+        (1 + int((by_chance >= share).sum())) / (1 + _PERMUTATIONS) <= alpha for share in explained[:, best_split]
+    ]
+    if any(significant):
+        split = MIN_RUNS + best_split
+        yield from _find_change_points(series[:, :split], start, alpha / 2)
+        yield start + split, significant
+        yield from _find_change_points(series[:, split:], start + split, alpha / 2)
 
 
-def _explained(series: Floats) -> Floats:
+def _compute_explained_variance(series: Floats) -> Floats:
     """Return the fraction of each row's variance explained by each split with at least LEAST runs per side."""
     runs = series.shape[1]
-    before = np.arange(LEAST, runs - LEAST + 1)
-    apart = series - series.mean(axis=1, keepdims=True)
-    between = apart.cumsum(axis=1)[:, before - 1] ** 2 * runs / (before * (runs - before))
-    whole = np.broadcast_to((apart**2).sum(axis=1, keepdims=True), between.shape)
+    before = np.arange(MIN_RUNS, runs - MIN_RUNS + 1)
+    deviations = series - series.mean(axis=1, keepdims=True)
+    between_variance = deviations.cumsum(axis=1)[:, before - 1] ** 2 * runs / (before * (runs - before))
+    total_variance = np.broadcast_to((deviations**2).sum(axis=1, keepdims=True), between_variance.shape)
     varies = np.ptp(series, axis=1, keepdims=True) > 0
-    explained: Floats = np.divide(between, whole, out=np.zeros_like(between), where=varies)
+    explained: Floats = np.divide(between_variance, total_variance, out=np.zeros_like(between_variance), where=varies)
     return explained

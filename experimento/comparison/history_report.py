@@ -8,11 +8,11 @@ from math import isfinite
 from comun.i18n.figures import count, percent
 from comun.i18n.language import N_, _
 from comun.text import clean
-from experimento.comparison.history import Stretch, latest
+from experimento.comparison.history import Stretch, get_latest_changes
 from experimento.comparison.repetition import Key
-from experimento.comparison.report import SIGNS, finite, label_figure, points, value
+from experimento.comparison.report import SIGNS, finite_or_none, format_points, format_value, label_figure
 from experimento.comparison.two_runs import Change
-from experimento.judgement.wording import stage_title
+from experimento.judgement.wording import get_stage_title
 from experimento.output import markup_renderers, terminal
 from experimento.output.document import (
     Document,
@@ -24,7 +24,7 @@ from experimento.output.document import (
     to_plain,
 )
 from experimento.output.terminal import Paint, plain
-from experimento.reports.provenance import commit
+from experimento.reports.provenance import describe_commit
 from experimento.runs.latency import END_TO_END, GET
 from experimento.runs.run_folder import Run
 
@@ -39,17 +39,17 @@ _CHANGES = {Change.WORSE: N_("{figure} es {amount} peor"), Change.BETTER: N_("{f
 
 def render_text(runs: Sequence[Run], found: Sequence[Stretch], paint: Paint = plain) -> str:
     """Return the table of stretches and one sentence per change, with the last sentence coloured."""
-    *earlier, last = _sentences(runs, found)
-    titles, *rows = _table(runs, found)
-    sentences = Paragraph([_scope(runs), *earlier, Styled(last, colour=_colour(found))])
+    *earlier, last = _describe_changes(runs, found)
+    titles, *rows = _iter_rows(runs, found)
+    sentences = Paragraph([_describe_scope(runs), *earlier, Styled(last, colour=_choose_colour(found))])
     return terminal.render([Table(titles, rows, "<<>"), sentences], paint)
 
 
 def build_document(runs: Sequence[Run], found: Sequence[Stretch]) -> Document:
     """Return the history as a pull request comment, headed by the latest change."""
-    *earlier, last = map(Untrusted, _sentences(runs, found))
-    titles, *rows = ([Untrusted(cell) for cell in row] for row in _table(runs, found))
-    return [Heading(last), Table(titles, rows, "<<>"), Paragraph([*earlier, _scope(runs)])]
+    *earlier, last = map(Untrusted, _describe_changes(runs, found))
+    titles, *rows = ([Untrusted(cell) for cell in row] for row in _iter_rows(runs, found))
+    return [Heading(last), Table(titles, rows, "<<>"), Paragraph([*earlier, _describe_scope(runs)])]
 
 
 def render_json(runs: Sequence[Run], found: Sequence[Stretch]) -> str:
@@ -61,7 +61,7 @@ def render_json(runs: Sequence[Run], found: Sequence[Stretch]) -> str:
                 {
                     "subject": key[0],
                     "rank": key[1],
-                    "mean": finite(mean),
+                    "mean": finite_or_none(mean),
                     "change": stretch.changes.get(key, Change.NONE).value,
                 }
                 for key, mean in stretch.means.items()
@@ -69,7 +69,11 @@ def render_json(runs: Sequence[Run], found: Sequence[Stretch]) -> str:
         }
         for stretch in found
     ]
-    document = {"stretches": stretches, "conclusion": _sentences(runs, found)[-1], "scope": _scope(runs)}
+    document = {
+        "stretches": stretches,
+        "conclusion": _describe_changes(runs, found)[-1],
+        "scope": _describe_scope(runs),
+    }
     return json.dumps({**document, "text": render_text(runs, found)}, indent=1) + "\n"
 
 
@@ -77,57 +81,60 @@ FORMATS: dict[str, Callable[..., str]] = {"text": render_text, **markup_renderer
 render_markdown = FORMATS["markdown"]
 
 
-def _table(runs: Sequence[Run], found: Sequence[Stretch]) -> Iterator[Sequence[str]]:
-    keys, request = list(found[0].means), runs[-1].plan.get("request") or ""
+def _iter_rows(runs: Sequence[Run], stretches: Sequence[Stretch]) -> Iterator[Sequence[str]]:
+    keys, request = list(stretches[0].means), runs[-1].plan.get("request") or ""
     yield (
         _("Desde la ejecución"),
         _("Commit"),
         _("Ejecuciones"),
         *(to_plain(label_figure(key, request)) for key in keys),
     )
-    for stretch in found:
+    for stretch in stretches:
         run, signs = runs[stretch.first], {key: f"{SIGNS[change]} " for key, change in stretch.changes.items()}
-        figures = (signs.get(key, "") + value(key, stretch.means[key]) for key in keys)
-        yield clean(run.name), _commit(run) or "—", count(stretch.size), *figures
+        figures = (signs.get(key, "") + format_value(key, stretch.means[key]) for key in keys)
+        yield clean(run.name), _get_commit(run) or "—", count(stretch.size), *figures
 
 
-def _sentences(runs: Sequence[Run], found: Sequence[Stretch]) -> list[str]:
-    sentences, request = [], stage_title(GET, runs[-1].plan.get("request") or "")
-    for before, after in pairwise(found):
+def _describe_changes(runs: Sequence[Run], stretches: Sequence[Stretch]) -> list[str]:
+    sentences, request = [], get_stage_title(GET, runs[-1].plan.get("request") or "")
+    for before, after in pairwise(stretches):
         changes = (
-            _change(key, change, before.means[key], after.means[key], request) for key, change in after.changes.items()
+            _describe_change(key, change, before.means[key], after.means[key], request)
+            for key, change in after.changes.items()
         )
-        sentences.append(f"{_since(runs[after.first - 1], runs[after.first])}, {'; '.join(changes)}.")
+        sentences.append(f"{_describe_start(runs[after.first - 1], runs[after.first])}, {'; '.join(changes)}.")
     return sentences or [_("Sin cambio real")]
 
 
-def _since(before: Run, after: Run) -> str:
-    code = _commit(after)
-    if code and code == _commit(before):
+def _describe_start(before: Run, after: Run) -> str:
+    code = _get_commit(after)
+    if code and code == _get_commit(before):
         return _("Desde la ejecución {run}, que es del mismo commit que la anterior", run=clean(after.name))
     return _("Desde el commit {commit}", commit=code) if code else _("Desde la ejecución {run}", run=clean(after.name))
 
 
-def _commit(run: Run) -> str | None:
+def _get_commit(run: Run) -> str | None:
     made_with = run.plan.get("made_with") or {}
-    return commit(made_with) if made_with.get("commit") else None
+    return describe_commit(made_with) if made_with.get("commit") else None
 
 
-def _change(key: Key, change: Change, before: float, after: float, request: str) -> str:
+def _describe_change(key: Key, change: Change, before: float, after: float, request: str) -> str:
     subject, rank = key
     figure = _(_FIGURES[subject], rank=rank, request=request)
     if change not in _CHANGES or not (isfinite(before) and isfinite(after)):
-        values = {"before": value(key, before), "after": value(key, after)}
+        values = {"before": format_value(key, before), "after": format_value(key, after)}
         return _("{figure} pasa de {before} a {after}", figure=figure, **values)
-    amount = _("un {share}", share=percent(round(abs(after / before - 1), 2), 0)) if rank else points(after - before)
+    amount = (
+        _("un {share}", share=percent(round(abs(after / before - 1), 2), 0)) if rank else format_points(after - before)
+    )
     return _(_CHANGES[change], figure=figure, amount=amount)
 
 
-def _colour(found: Sequence[Stretch]) -> str:
-    return "red" if Change.WORSE in latest(found).values() else "green"
+def _choose_colour(stretches: Sequence[Stretch]) -> str:
+    return "red" if Change.WORSE in get_latest_changes(stretches).values() else "green"
 
 
-def _scope(runs: Sequence[Run]) -> str:
+def _describe_scope(runs: Sequence[Run]) -> str:
     return _(
         "{n} ejecuciones, de {first} a {last}; cada una cuenta como una observación. Entre historiales de un mismo "
         "sistema, en 19 de cada 20 no aparece ningún cambio.",

@@ -5,7 +5,7 @@ from math import inf, isfinite, sqrt
 
 import numpy as np
 
-from experimento.comparison.two_runs import RANKS, Change, Figure, columns
+from experimento.comparison.two_runs import RANKS, Change, Figure, extract_columns
 from experimento.judgement.measures import Measures
 from experimento.runs.latency import END_TO_END, GET, percentile
 from experimento.stats.intervals import Floats, Interval
@@ -13,7 +13,7 @@ from experimento.stats.intervals import Floats, Interval
 Key = tuple[str, str | None]  # subject and percentile of a figure; the percentile is None for a rate
 Figures = Mapping[Key, Sequence[float]]  # each figure's values, one per run that has it
 
-LEAST = 3  # runs per side: two give too poor an estimate of the variance
+MIN_RUNS = 3  # runs per side: two give too poor an estimate of the variance
 POWER = 0.8
 _TAIL = ("p99", "p99.9")
 # The family-wise error rate of 5 % is split among the primary figures; the others are gated by those.
@@ -28,40 +28,44 @@ def compare_runs(before: Sequence[Measures], after: Sequence[Measures]) -> list[
     is significant (fixed-sequence test, Maurer 1995). Hop percentiles are tested only if their primary percentile is
     significant, and share its error level.
     """
-    common = in_common([figures_of([run]) for run in (*before, *after)])
-    lead = leader(common)
-    others = len({subject for subject, rank in common if rank and subject != lead})
+    common = select_common_figures([collect_figures([run]) for run in (*before, *after)])
+    primary_stage = get_primary_stage(common)
+    other_stages = len({subject for subject, rank in common if rank and subject != primary_stage})
     significant: dict[
         tuple[bool, bool], bool
     ] = {}  # (is tail, is primary rather than latest in sequence) → significant
     requests = min(len(run.intended) for run in (*before, *after))
     figures = []
-    for (subject, rank), values in sorted(common.items(), key=lambda item: item[0][0] != lead):  # primary stage first
-        tail = rank in _TAIL
-        number = sum(name in _TAIL for name in RANKS) if tail else len(RANKS) - len(_TAIL)
-        alpha = _TAIL_ALPHA if tail else _BODY_ALPHA
-        allowed = True
+    for (subject, rank), values in sorted(
+        common.items(), key=lambda item: item[0][0] != primary_stage
+    ):  # primary stage first
+        is_tail = rank in _TAIL
+        number = sum(name in _TAIL for name in RANKS) if is_tail else len(RANKS) - len(_TAIL)
+        alpha = _TAIL_ALPHA if is_tail else _BODY_ALPHA
+        is_testable = True
         if rank is None:
             alpha = _SERVICE_ALPHA if subject == "service" else _REPORTED_ALPHA
-        elif subject == lead:
-            allowed = significant.get((tail, False), True)
+        elif subject == primary_stage:
+            is_testable = significant.get((is_tail, False), True)
         else:
-            alpha, allowed = alpha / max(1, others * number), significant.get((tail, True), False)
+            alpha, is_testable = alpha / max(1, other_stages * number), significant.get((is_tail, True), False)
         one, other = np.array(values[: len(before)]), np.array(values[len(before) :])
-        least = [_sampling(side, requests) if rank is None else 0.0 for side in (one, other)]
-        interval, detectable = welch(one, other, alpha, least)
+        least = [_compute_sampling_variance(side, requests) if rank is None else 0.0 for side in (one, other)]
+        interval, detectable = run_welch_test(one, other, alpha, least)
         change = Change.of(subject, interval)
-        if change.is_real and not allowed:
+        if change.is_real and not is_testable:
             change = Change.NONE
-        if rank and subject == lead:
-            significant.setdefault((tail, True), change.is_real)
-            significant[tail, False] = change.is_real
+        if rank and subject == primary_stage:
+            significant.setdefault((is_tail, True), change.is_real)
+            significant[is_tail, False] = change.is_real
         means = float(one.mean()), float(other.mean())
         figures.append(Figure(subject, rank, *means, interval, change, detectable, after[0].request))
     return sorted(figures, key=lambda figure: list(common).index((figure.subject, figure.rank)))
 
 
-def welch(one: Floats, other: Floats, alpha: float, least: Sequence[float] = (0.0, 0.0)) -> tuple[Interval, float]:
+def run_welch_test(
+    one: Floats, other: Floats, alpha: float, least: Sequence[float] = (0.0, 0.0)
+) -> tuple[Interval, float]:
     """Return the interval for the difference of means, and the difference detectable with probability POWER.
 
     `least` is a floor on each side's variance, such as the sampling variance of a rate. Both results are infinite if
@@ -77,26 +81,28 @@ def welch(one: Floats, other: Floats, alpha: float, least: Sequence[float] = (0.
     if not error or not isfinite(error):
         return Interval(-inf, inf), inf
     degrees = sum(parts) ** 2 / sum(part**2 / (len(side) - 1) for part, side in zip(parts, (one, other), strict=True))
-    change, reach = float(other.mean() - one.mean()), float(-stdtrit(degrees, alpha / 2))
-    return Interval(change - reach * error, change + reach * error), (reach + float(stdtrit(degrees, POWER))) * error
+    change, critical_value = float(other.mean() - one.mean()), float(-stdtrit(degrees, alpha / 2))
+    return Interval(change - critical_value * error, change + critical_value * error), (
+        critical_value + float(stdtrit(degrees, POWER))
+    ) * error
 
 
-def _sampling(shares: Floats, requests: int) -> float:
+def _compute_sampling_variance(shares: Floats, requests: int) -> float:
     """Return the sampling variance of a rate. Laplace smoothing keeps it above zero at 100 %."""
     share = (float(shares.mean()) * requests + 1) / (requests + 2)
     return share * (1 - share) / max(1, requests)
 
 
-def leader(figures: Figures) -> str:
+def get_primary_stage(figures: Figures) -> str:
     """Return the primary stage: end to end, or the GET for unreconciled runs."""
     return END_TO_END if any(subject == END_TO_END for subject, _ in figures) else GET
 
 
-def figures_of(runs: Iterable[Measures]) -> dict[Key, list[float]]:
+def collect_figures(runs: Iterable[Measures]) -> dict[Key, list[float]]:
     """Return each figure's value in each run that has it."""
     figures: dict[Key, list[float]] = {}
     for run in runs:
-        shares, times = columns(run)
+        shares, times = extract_columns(run)
         for name, flags in shares.items():
             figures.setdefault((name, None), []).append(float(flags.mean()))
         for stage, values in times.items():
@@ -106,7 +112,7 @@ def figures_of(runs: Iterable[Measures]) -> dict[Key, list[float]]:
     return figures
 
 
-def in_common(runs: Sequence[Figures]) -> dict[Key, list[float]]:
+def select_common_figures(runs: Sequence[Figures]) -> dict[Key, list[float]]:
     """Return the figures that all runs have. A run that served nothing gets infinite latencies."""
     served = [run for run in runs if run.get(("service", None), [0])[0]] or runs
     common = [key for key in served[0] if all(key in run for run in served)]

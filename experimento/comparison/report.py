@@ -7,8 +7,8 @@ from math import inf, isfinite, isnan
 from comun.i18n.figures import THIN, count, decimal, percent
 from comun.i18n.language import N_, _, ngettext
 from experimento.comparison.repetition import Key
-from experimento.comparison.two_runs import Change, Figure, untold
-from experimento.judgement.wording import duration, stage_title
+from experimento.comparison.two_runs import Change, Figure, find_undecided
+from experimento.judgement.wording import duration, get_stage_title
 from experimento.output import markup_renderers, terminal
 from experimento.output.document import (
     Details,
@@ -27,7 +27,7 @@ from experimento.output.terminal import Paint, plain
 from experimento.runs.latency import END_TO_END
 
 _TITLES = {"service": N_("Disponibilidad del servicio"), "reported": N_("Disponible, según el receptor")}
-_LEADERS = ("service", END_TO_END)
+_PRIMARY_SUBJECTS = ("service", END_TO_END)
 SIGNS = {Change.NONE: "=", Change.BETTER: "✓", Change.WORSE: "✕", Change.SHIFTED: "≠", Change.UNKNOWN: "?"}
 _WORDS = {
     Change.BETTER: N_("mejor"),
@@ -47,21 +47,21 @@ def render_text(before: str, after: str, figures: Sequence[Figure], paint: Paint
     document: Document = [
         Paragraph([["A: ", Untrusted(before)], ["B: ", Untrusted(after)]]),
         _build_table(figures, _("intervalo"), "<<>>>><"),
-        Paragraph([_scope(figures), Styled(_conclusion(figures), colour=_colour(figures))]),
+        Paragraph([_describe_scope(figures), Styled(_summarize_changes(figures), colour=_choose_colour(figures))]),
     ]
     return terminal.render(document, paint)
 
 
 def build_document(before: str, after: str, figures: Sequence[Figure]) -> Document:
     """Return the comparison as a pull request comment: changed figures first, then the full table collapsed."""
-    changed = [figure for figure in figures if figure.change.is_real or figure in untold(figures)]
+    changed = [figure for figure in figures if figure.change.is_real or figure in find_undecided(figures)]
     changes, everything = (_build_table(rows, _("Intervalo"), "<<>>>^<") for rows in (changed, figures))
     return [
-        Heading(_conclusion(figures)),
+        Heading(_summarize_changes(figures)),
         Paragraph([["A: ", Untrusted(before), " · B: ", Untrusted(after)]]),
         *([changes] if changed else []),
         Details(_("Todas las cifras"), [everything]),
-        Paragraph([_scope(figures)]),
+        Paragraph([_describe_scope(figures)]),
     ]
 
 
@@ -71,16 +71,16 @@ def render_json(before: str, after: str, figures: Sequence[Figure]) -> str:
         {
             "subject": figure.subject,
             "rank": figure.rank,
-            "title": to_plain(_title(figure)),
-            "before": finite(figure.before),
-            "after": finite(figure.after),
-            "low": finite(figure.difference.low),
-            "high": finite(figure.difference.high),
+            "title": to_plain(_label(figure)),
+            "before": finite_or_none(figure.before),
+            "after": finite_or_none(figure.after),
+            "low": finite_or_none(figure.difference.low),
+            "high": finite_or_none(figure.difference.high),
             "change": figure.change.value,
         }
         for figure in figures
     ]
-    sentences = {"conclusion": to_plain(_conclusion(figures)), "scope": to_plain(_scope(figures))}
+    sentences = {"conclusion": to_plain(_summarize_changes(figures)), "scope": to_plain(_describe_scope(figures))}
     document = {"a": before, "b": after, "figures": rows, **sentences, "text": render_text(before, after, figures)}
     return json.dumps(document, indent=1) + "\n"
 
@@ -89,12 +89,12 @@ FORMATS: dict[str, Callable[..., str]] = {"text": render_text, **markup_renderer
 render_markdown = FORMATS["markdown"]
 
 
-def finite(amount: float) -> float | None:
+def finite_or_none(amount: float) -> float | None:
     """Return None for infinity and NaN, which JSON cannot represent."""
     return float(amount) if isfinite(amount) else None
 
 
-def _conclusion(figures: Sequence[Figure]) -> Text:
+def _summarize_changes(figures: Sequence[Figure]) -> Text:
     """Summarize the changes in one sentence, grouping the percentiles of each stage."""
     if not figures:
         return _("Nada que comparar: las dos ejecuciones no tienen ninguna cifra en común")
@@ -107,75 +107,83 @@ def _conclusion(figures: Sequence[Figure]) -> Text:
                 ranks.setdefault(name, []).extend([figure.rank] if figure.rank else [])
         names = [[name, f" ({', '.join(percentiles)})"] if percentiles else name for name, percentiles in ranks.items()]
         parts += [interpolate(_(conclusion), figures=join(", ", names))] if names else []
-    if unknown := [_title(figure) for figure in untold(figures)]:
+    if unknown := [_label(figure) for figure in find_undecided(figures)]:
         parts.append(interpolate(_("No se puede decir: {figures}"), figures=join(", ", unknown)))
     return join("; ", parts) or _("Sin cambio real")
 
 
-def _colour(figures: Sequence[Figure]) -> str:
+def _choose_colour(figures: Sequence[Figure]) -> str:
     changes = {figure.change for figure in figures}
     if Change.WORSE in changes:
         return "red"
-    return "yellow" if Change.SHIFTED in changes or untold(figures) else "green"
+    return "yellow" if Change.SHIFTED in changes or find_undecided(figures) else "green"
 
 
-def _scope(figures: Sequence[Figure]) -> Text:
+def _describe_scope(figures: Sequence[Figure]) -> Text:
     if all(figure.detectable is None for figure in figures):
         return _(
             "Intervalos conjuntos del {sure} sobre {figures}. Dos ejecuciones sueltas no dicen cuánto cambia la "
             "máquina de una a otra: para saber si es mejor o peor, compare tres o más por lado (compare A1 A2 A3 -- "
             "B1 B2 B3).",
             sure=percent(0.95),
-            figures=_number(figures),
+            figures=_format_figure_count(figures),
         )
-    leaders = [figure for figure in figures if figure.rank in (None, "p50", "p99") and figure.subject in _LEADERS]
-    parts = [(_title(leader), f" ±{_signed(leader, leader.detectable or inf).lstrip('+')}") for leader in leaders]
+    leaders = [
+        figure for figure in figures if figure.rank in (None, "p50", "p99") and figure.subject in _PRIMARY_SUBJECTS
+    ]
+    parts = [
+        (_label(leader), f" ±{_format_difference(leader, leader.detectable or inf).lstrip('+')}") for leader in leaders
+    ]
     template = _(
         "Cada ejecución cuenta como una observación (Welch); en conjunto, un {error} de error sobre {figures}. Cambio "
         "que se vería cuatro de cada cinco veces: {changes}."
     )
-    return interpolate(template, error=percent(0.05), figures=_number(figures), changes=join("; ", parts))
+    return interpolate(template, error=percent(0.05), figures=_format_figure_count(figures), changes=join("; ", parts))
 
 
-def _number(figures: Sequence[Figure]) -> str:
+def _format_figure_count(figures: Sequence[Figure]) -> str:
     return ngettext("{n} cifra", "{n} cifras", len(figures), n=count(len(figures)))
 
 
-def _title(figure: Figure) -> Text:
+def _label(figure: Figure) -> Text:
     return label_figure((figure.subject, figure.rank), figure.request)
 
 
 def label_figure(key: Key, request: str = "") -> Text:
     """Return a figure's title. `request` names the request when the system under test is not the suite."""
     subject, rank = key
-    name: Text = _(_TITLES[subject]) if subject in _TITLES else Untrusted(stage_title(subject, request))
+    name: Text = _(_TITLES[subject]) if subject in _TITLES else Untrusted(get_stage_title(subject, request))
     return (name, f", {rank}") if rank else name
 
 
-def value(key: Key, figure: float) -> str:
+def format_value(key: Key, figure: float) -> str:
     return percent(figure) if key[1] is None else duration(figure) if isfinite(figure) else "∞"
 
 
 def _build_table(figures: Sequence[Figure], interval_title: str, align: str) -> Table:
-    return Table(("", _("Cifra"), "A", "B", "B - A", interval_title, ""), [_cells(figure) for figure in figures], align)
+    return Table(
+        ("", _("Cifra"), "A", "B", "B - A", interval_title, ""), [_format_cells(figure) for figure in figures], align
+    )
 
 
-def _cells(figure: Figure) -> Sequence[Text]:
-    values = (value((figure.subject, figure.rank), amount) for amount in (figure.before, figure.after))
-    change, low, high = (_signed(figure, amount) for amount in (figure.after - figure.before, *figure.difference))
+def _format_cells(figure: Figure) -> Sequence[Text]:
+    values = (format_value((figure.subject, figure.rank), amount) for amount in (figure.before, figure.after))
+    change, low, high = (
+        _format_difference(figure, amount) for amount in (figure.after - figure.before, *figure.difference)
+    )
     word = [_(_WORDS[figure.change])] if figure.change in _WORDS else []
-    return SIGNS[figure.change], _title(figure), *values, change, f"[{low}; {high}]", word
+    return SIGNS[figure.change], _label(figure), *values, change, f"[{low}; {high}]", word
 
 
-def _signed(figure: Figure, difference: float) -> str:
+def _format_difference(figure: Figure, difference: float) -> str:
     """Format a signed difference, in percentage points or as a duration."""
     if isnan(difference):
         return "—"
     if not isfinite(difference):
         return "-∞" if difference < 0 else "+∞"
     sign = "-" if difference < 0 else "+" if difference > 0 else ""
-    return f"{sign}{points(difference) if figure.rank is None else duration(abs(difference))}"
+    return f"{sign}{format_points(difference) if figure.rank is None else duration(abs(difference))}"
 
 
-def points(difference: float) -> str:
+def format_points(difference: float) -> str:
     return f"{decimal(abs(difference) * 100, 2)}{THIN}pp"

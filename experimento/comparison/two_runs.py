@@ -51,13 +51,13 @@ class Change(Enum):
         """Classify the confidence interval of a difference between groups of runs."""
         if interval.low <= 0 <= interval.high:  # an unbounded interval is no evidence of equality
             return cls.NONE if isfinite(interval.low) and isfinite(interval.high) else cls.UNKNOWN
-        rose = interval.low > 0
-        good = rose if subject == "service" else not rose
-        return cls.SHIFTED if subject == "reported" else cls.BETTER if good else cls.WORSE
+        has_risen = interval.low > 0
+        successes = has_risen if subject == "service" else not has_risen
+        return cls.SHIFTED if subject == "reported" else cls.BETTER if successes else cls.WORSE
 
 
 @dataclass(frozen=True, slots=True)
-class Estimated:
+class FigureEstimate:
     """One figure of one run with its interval."""
 
     value: float
@@ -78,31 +78,31 @@ class Figure:
     request: str = ""  # name of the request, if the system under test is not the suite
 
 
-def compare(before: Measures, after: Measures) -> list[Figure]:
+def compare_two_runs(before: Measures, after: Measures) -> list[Figure]:
     """Compare every figure that both runs have, at a family-wise error rate of FAMILY_ALPHA (Bonferroni)."""
-    (shares_a, times_a), (shares_b, times_b) = columns(before), columns(after)
+    (shares_a, times_a), (shares_b, times_b) = extract_columns(before), extract_columns(after)
     shares = {name: (flags, shares_b[name]) for name, flags in shares_a.items() if name in shares_b}
     times = {stage: (values, times_b[stage]) for stage, values in times_a.items() if stage in times_b}
     number = len(shares) + len(times) * len(RANKS)
     alpha = FAMILY_ALPHA / max(1, number) / 2  # at each end of each interval
     figures = [
-        _figure(name, None, share_interval(one, alpha), share_interval(other, alpha))
+        _compare_figure(name, None, estimate_share(one, alpha), estimate_share(other, alpha))
         for name, (one, other) in shares.items()
     ]
     for stage, (early, late) in times.items():
-        ranked = zip(RANKS, percentile_intervals(early, alpha), percentile_intervals(late, alpha), strict=True)
-        figures += [_figure(stage, rank, one, other) for rank, one, other in ranked]
+        ranked = zip(RANKS, estimate_percentiles(early, alpha), estimate_percentiles(late, alpha), strict=True)
+        figures += [_compare_figure(stage, rank, one, other) for rank, one, other in ranked]
     return [replace(figure, request=after.request) for figure in figures]
 
 
-def untold(figures: Sequence[Figure]) -> list[Figure]:
+def find_undecided(figures: Sequence[Figure]) -> list[Figure]:
     """Return the important figures whose change is UNKNOWN.
 
     These are service availability, a primary percentile that is infinite on one side only, and a primary median that
     differs by more than a factor of two.
     """
 
-    def seems_another(one: float, other: float, rank: str | None) -> bool:
+    def looks_different(one: float, other: float, rank: str | None) -> bool:
         return isfinite(one) != isfinite(other) or (rank == "p50" and max(one, other) > 2 * min(one, other))
 
     return [
@@ -111,36 +111,39 @@ def untold(figures: Sequence[Figure]) -> list[Figure]:
         if figure.change is Change.UNKNOWN
         and (
             figure.subject == "service"
-            or ((figure.subject, figure.rank) in _LEADING and seems_another(figure.before, figure.after, figure.rank))
+            or ((figure.subject, figure.rank) in _LEADING and looks_different(figure.before, figure.after, figure.rank))
         )
     ]
 
 
-def difference(before: Estimated, after: Estimated) -> Interval:
+def bound_difference(before: FigureEstimate, after: FigureEstimate) -> Interval:
     """Return the interval of `after` minus `before`, from their separate intervals.
 
     Uses the square-and-add method: Newcombe (1998, method 10) for rates, and Zou and Donner (2008) in general.
     """
     if not (isfinite(before.value) and isfinite(after.value)):  # infinite estimate: subtract the bounds directly
         return Interval(
-            _less(after.interval.low, before.interval.high, -inf), _less(after.interval.high, before.interval.low, inf)
+            _subtract_bounds(after.interval.low, before.interval.high, -inf),
+            _subtract_bounds(after.interval.high, before.interval.low, inf),
         )
     change = after.value - before.value
-    down = _together(after.value - after.interval.low, before.interval.high - before.value)
-    up = _together(after.interval.high - after.value, before.value - before.interval.low)
+    down = _add_in_quadrature(after.value - after.interval.low, before.interval.high - before.value)
+    up = _add_in_quadrature(after.interval.high - after.value, before.value - before.interval.low)
     return Interval(change - down, change + up)
 
 
-def share_interval(succeeded: Flags, alpha: float) -> Estimated:
+def estimate_share(succeeded: Flags, alpha: float) -> FigureEstimate:
     """Estimate a rate with exact bounds, using the effective sample size if failures cluster."""
     effect = design_effect(succeeded) if is_clustered(~succeeded) else 1.0
-    good, total = int(succeeded.sum()), len(succeeded)
-    worth = total / effect
-    interval = exact(good / effect, worth, alpha) if worth >= LEAST_WORTH else Interval(-inf, inf)
-    return Estimated(good / total, interval)
+    successes, total = int(succeeded.sum()), len(succeeded)
+    effective_size = total / effect
+    interval = (
+        exact(successes / effect, effective_size, alpha) if effective_size >= LEAST_WORTH else Interval(-inf, inf)
+    )
+    return FigureEstimate(successes / total, interval)
 
 
-def percentile_intervals(values: Floats, alpha: float) -> list[Estimated]:
+def estimate_percentiles(values: Floats, alpha: float) -> list[FigureEstimate]:
     """Estimate each percentile in RANKS. `values` must be in time order, to measure their autocorrelation."""
     ordered, shares = np.sort(values), np.array(list(RANKS.values()))
     estimates = [float(percentile(ordered, share)) for share in RANKS.values()]  # type: ignore[arg-type]
@@ -148,12 +151,15 @@ def percentile_intervals(values: Floats, alpha: float) -> list[Estimated]:
     sizes = (len(ordered) / np.array(effects)).astype(int)
     lows, highs = (binomial_quantile(chance, sizes, shares / 1000) for chance in (alpha, 1 - alpha))
     return [
-        Estimated(value, between(ordered, size, int(low), int(high)) if size >= LEAST_WORTH else Interval(-inf, inf))
+        FigureEstimate(
+            value,
+            get_order_statistics(ordered, size, int(low), int(high)) if size >= LEAST_WORTH else Interval(-inf, inf),
+        )
         for value, size, low, high in zip(estimates, sizes.tolist(), lows, highs + 1, strict=True)
     ]
 
 
-def between(ordered: Floats, size: int, low: int, high: int) -> Interval:
+def get_order_statistics(ordered: Floats, size: int, low: int, high: int) -> Interval:
     """Return the order statistics at two ranks, scaled to an effective sample of `size`; infinite if out of range.
 
     The number of values below the true percentile is binomial for any distribution (Conover 1999, 3.2). Woodruff (1952)
@@ -164,7 +170,7 @@ def between(ordered: Floats, size: int, low: int, high: int) -> Interval:
     return Interval(float(first), float(last))
 
 
-def columns(run: Measures) -> tuple[dict[str, Flags], dict[str, Floats]]:
+def extract_columns(run: Measures) -> tuple[dict[str, Flags], dict[str, Floats]]:
     """Return a run's success flags and latencies by name. An unanswered request has infinite latency."""
     shares = {"service": run.served}
     if not run.request:  # only the suite has a receptor
@@ -176,17 +182,17 @@ def columns(run: Measures) -> tuple[dict[str, Flags], dict[str, Floats]]:
     )
 
 
-def _figure(subject: str, rank: str | None, before: Estimated, after: Estimated) -> Figure:
-    interval = difference(before, after)
+def _compare_figure(subject: str, rank: str | None, before: FigureEstimate, after: FigureEstimate) -> Figure:
+    interval = bound_difference(before, after)
     change = Change.of(subject, interval)
     if change.is_real:  # single runs cannot rule out run-to-run noise
         change = Change.SHIFTED
     return Figure(subject, rank, before.value, after.value, interval, change)
 
 
-def _less(one: float, other: float, unknown: float) -> float:
+def _subtract_bounds(one: float, other: float, unknown: float) -> float:
     return unknown if one == other and not isfinite(one) else one - other
 
 
-def _together(one: float, other: float) -> float:
+def _add_in_quadrature(one: float, other: float) -> float:
     return sqrt(one**2 + other**2) if isfinite(one) and isfinite(other) else inf

@@ -14,7 +14,7 @@ from experimento.account.brokers.address import RABBITMQ, REDIS, BrokerAddress
 from experimento.account.brokers.connection import connect
 from experimento.account.evidence import TaskState
 from experimento.account.witnesses.result_backend import ResultBackends
-from experimento.discovery.machine import Local, relative
+from experimento.discovery.machine import LocalProcess, make_relative
 from experimento.system import env_file, sources
 from experimento.system.schema import Witness
 
@@ -23,7 +23,7 @@ _MASK = f"{MASK}@"  # the login of an address in the journals
 _PORTS = {"redis": 6379, "rediss": 6379, "amqp": 5672, "amqps": 5671}
 
 
-def settings_of(processes: Sequence[Local], ours: Mapping[str, str]) -> Iterator[tuple[str, str]]:
+def iter_settings(processes: Sequence[LocalProcess], ours: Mapping[str, str]) -> Iterator[tuple[str, str]]:
     """Yield the names and values that may configure these processes: options, environment and `.env`; then ours."""
     for process in processes:
         yield from (("BROKER", match[1]) for match in re.finditer(r"(?:-b|--broker)[= ](\S+)", " ".join(process.words)))
@@ -34,29 +34,33 @@ def settings_of(processes: Sequence[Local], ours: Mapping[str, str]) -> Iterator
     yield from ours.items()
 
 
-def spellings(recorded: str, settings: Sequence[tuple[str, str]]) -> list[str]:
+def list_candidate_urls(recorded: str, settings: Sequence[tuple[str, str]]) -> list[str]:
     """Return the addresses that a recorded one may stand for, the most complete first."""
-    same = [value for _name, value in settings if _server(value) == _server(recorded) is not None]
-    exact = [value for value in same if _path(value) == _path(recorded)]
+    same_server = [value for _name, value in settings if _parse_server(value) == _parse_server(recorded) is not None]
+    exact = [value for value in same_server if _parse_path(value) == _parse_path(recorded)]
     # The login of another database on that server
-    logins = [match[1] for value in same if (match := re.match(r"[^/]*//([^/]*@)", value))] if _MASK in recorded else []
+    logins = (
+        [match[1] for value in same_server if (match := re.match(r"[^/]*//([^/]*@)", value))]
+        if _MASK in recorded
+        else []
+    )
     others = [recorded.replace(_MASK, login) for login in (*logins, "")]
     return list(dict.fromkeys([*exact, *others]))
 
 
-def django_databases(settings: Sequence[tuple[str, str]], cwd: Path | None) -> list[str]:
+def list_django_databases(settings: Sequence[tuple[str, str]], cwd: Path | None) -> list[str]:
     """Return where django-celery-results may store: `DATABASE_URL`, or a project's default SQLite file."""
     urls = [re.sub("^postgres:", "postgresql:", value) for name, value in settings if name == "DATABASE_URL"][:1]
     files = [f"sqlite:///{path.name}" for path in sorted(cwd.glob("*.sqlite3"))] if cwd else []
     return [f"db+{url}" for url in (*urls, *files)]
 
 
-def unrecorded_brokers(settings: Sequence[tuple[str, str]]) -> list[str]:
+def guess_brokers(settings: Sequence[tuple[str, str]]) -> list[str]:
     """Return the first setting that names a broker, for journals that record none."""
     return [value for name, value in settings if "BROKER" in name.upper() and value.startswith(REDIS + RABBITMQ)][:1]
 
 
-def reachable(candidates: Sequence[str], options: Mapping[str, Any]) -> tuple[str, str]:
+def find_reachable_broker(candidates: Sequence[str], options: Mapping[str, Any]) -> tuple[str, str]:
     """Return the first broker address that accepts a connection; otherwise "" and the reason."""
     why = ""
     for url in candidates:
@@ -68,7 +72,7 @@ def reachable(candidates: Sequence[str], options: Mapping[str, Any]) -> tuple[st
     return "", why
 
 
-def storing(
+def find_result_backend(
     candidates: Sequence[str], options: Mapping[str, Any], tasks: Collection[str], folder: Path
 ) -> tuple[str, str]:
     """Return the first result backend that has a task's success and no other state; otherwise "" and the reason."""
@@ -85,13 +89,13 @@ def storing(
     return "", why
 
 
-def rebased(url: str, cwd: Path | None, folder: Path) -> str:
+def rebase_url(url: str, cwd: Path | None, folder: Path) -> str:
     """Respell an address with a file that is relative to the worker's `cwd`, for an experiment file in `folder`."""
     match = re.fullmatch(r"(db\+sqlite:///|file://)([^/].*)", url)
-    return match[1] + relative(cwd / match[2], folder) if match and cwd else url
+    return match[1] + make_relative(cwd / match[2], folder) if match and cwd else url
 
 
-def _server(url: str) -> tuple[str, str, int | None] | None:
+def _parse_server(url: str) -> tuple[str, str, int | None] | None:
     with suppress(ValueError):
         parts = urlsplit(url.partition(";")[0])
         scheme = parts.scheme.replace("pyamqp", "amqp")
@@ -100,6 +104,6 @@ def _server(url: str) -> tuple[str, str, int | None] | None:
     return None
 
 
-def _path(url: str) -> str:
+def _parse_path(url: str) -> str:
     path = urlsplit(url.partition(";")[0]).path.strip("/")
     return "" if path == "0" else path

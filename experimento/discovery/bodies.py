@@ -23,14 +23,14 @@ _FIELD = re.compile(
 _TEXT_LIMIT = 64 << 10  # bytes of a file that is copied into the experiment file, so that its secrets are found
 
 
-def encoded(option: str, value: str, folder: Path, content_type: str = FORM) -> str:
+def encode_data_option(option: str, value: str, folder: Path, content_type: str = FORM) -> str:
     """Return the text that one `--data…` or `--url-query` option adds. Raises ConfigurationError."""
     if option == "url-query" and value.startswith("+"):
         return decode_latin1(value[1:])
     if option in ("data-urlencode", "url-query"):
         sign = "=" if "=" in value else "@" if "@" in value else ""
         name, content = value.split(sign, 1) if sign else ("", value)
-        content = _text_of(folder, content) if sign == "@" else _as_text(content, content_type)
+        content = _read_file_text(folder, content) if sign == "@" else _decode_text(content, content_type)
         # An unset variable stays recognisable, because a login may still supply it.
         pieces = re.split(f"({UNSET.pattern})", content)
         text = "".join(
@@ -39,8 +39,8 @@ def encoded(option: str, value: str, folder: Path, content_type: str = FORM) -> 
         )
         return f"{decode_latin1(name)}={text}" if name else text
     if option == "data-raw" or not value.startswith("@"):
-        return _as_text(value, content_type)
-    text = _text_of(folder, value[1:])
+        return _decode_text(value, content_type)
+    text = _read_file_text(folder, value[1:])
     return re.sub("[\r\n]", "", text) if option in ("data", "data-ascii") else text
 
 
@@ -48,16 +48,16 @@ def add_data(call: Call, options: Sequence[tuple[str, str]], folder: Path) -> No
     """Set the body from the `--data…` options: as form fields if that keeps its bytes. Raises ConfigurationError."""
     kind, body = call.header("content-type"), ""
     for name, value in options:
-        body += ("&" if body and name != "json" else "") + encoded(name, value, folder, kind)
+        body += ("&" if body and name != "json" else "") + encode_data_option(name, value, folder, kind)
     option, value = options[0]
     is_file = len(options) == 1 and option != "data-raw" and value.startswith("@")
-    is_file = is_file and body == _text_of(folder, value[1:])  # `--data` drops line breaks
+    is_file = is_file and body == _read_file_text(folder, value[1:])  # `--data` drops line breaks
     is_text = FORM in kind.lower() or "json" in kind.lower()
     if is_file and (not is_text or len(body) > _TEXT_LIMIT or _BINARY.search(body)):
         call.body_file = str(folder / Path(value[1:]).expanduser())
     elif kind.lower().startswith("multipart/form-data") and body.startswith("--"):
         _add_parts(call, body)
-    elif FORM in kind.lower() and (form := _fields(body)):
+    elif FORM in kind.lower() and (form := _parse_form_fields(body)):
         call.form = form
     else:
         call.body = body
@@ -77,14 +77,16 @@ def add_fields(call: Call, options: Sequence[tuple[str, str]], folder: Path) -> 
             call.parts.append({"name": name, "content": value})
             continue
         text = field[3].strip() if field[2] is None else re.sub(r'\\(["\\])', r"\1", field[2])
-        extras = {key: given for key in ("filename", "type") if (given := _parameter(field[4], key)) is not None}
+        extras = {
+            key: parameter for key in ("filename", "type") if (parameter := _get_parameter(field[4], key)) is not None
+        }
         if charset := re.search(r"type=[^;]*(;\s*charset=[^;]*)", field[4]):
             extras["type"] += charset[1]
         if unsupported := re.search(r";\s*(headers|encoder)=", field[4]):
             spelling = f"-F …;{unsupported[1]}="
             raise ConfigurationError(_("no se admite la opción {option} de curl", option=spelling))
         if field[1] != "@":
-            call.parts.append({"name": name, "content": _text_of(folder, text) if field[1] else text, **extras})
+            call.parts.append({"name": name, "content": _read_file_text(folder, text) if field[1] else text, **extras})
             continue
         upload = {"name": name, "path": str(folder / Path(text).expanduser()), **extras}
         gaps = (index for index, part in enumerate(call.parts) if part["name"] == name and _lacks_content(part))
@@ -92,7 +94,7 @@ def add_fields(call: Call, options: Sequence[tuple[str, str]], folder: Path) -> 
         call.parts[index : index + 1] = [upload]
 
 
-def finish(call: Call, folder: Path) -> None:
+def complete_body(call: Call, folder: Path) -> None:
     """Find the files whose content the browser left out, and check that all can be sent. Raises ConfigurationError."""
     for part in call.parts:
         if _lacks_content(part) and part["filename"]:
@@ -135,18 +137,18 @@ def _lacks_content(part: dict[str, str]) -> bool:
     return "path" not in part and "content" not in part
 
 
-def _as_text(text: str, content_type: str) -> str:
+def _decode_text(text: str, content_type: str) -> str:
     """Decode Firefox's Latin-1 escapes, unless the media type says that they are bytes."""
     return decode_latin1(text) if _TEXT_TYPE.search(content_type) and not _OTHER_CHARSET.search(content_type) else text
 
 
-def _text_of(folder: Path, name: str) -> str:
+def _read_file_text(folder: Path, name: str) -> str:
     if name == "-":
         raise ConfigurationError(_("no se admite la opción {option} de curl", option="@-"))
     return read_upload(folder / Path(name).expanduser()).decode(errors="surrogateescape")
 
 
-def _fields(body: str) -> dict[str, list[str]]:
+def _parse_form_fields(body: str) -> dict[str, list[str]]:
     """Return the fields of a URL-encoded body; none unless encoding them again gives the same text."""
     form: dict[str, list[str]] = {}
     for name, text in parse_qsl(body, keep_blank_values=True) if is_form_text(body) else ():
@@ -163,14 +165,14 @@ def _add_parts(call: Call, body: str) -> None:
         head, *content = re.split(r"\r?\n\r?\n|(?:\r?\n)?\Z", source, maxsplit=1)
         headers = {name.lower(): value.strip() for name, value in re.findall(r"(?m)^([\w-]+):(.*)", head)}
         disposition, kind = decode_latin1(headers.get("content-disposition", "")), headers.get("content-type", "")
-        if (name := _parameter(disposition, "name")) is None:
+        if (name := _get_parameter(disposition, "name")) is None:
             continue
-        text, filename = _as_text("".join(content), kind), _parameter(disposition, "filename")
+        text, filename = _decode_text("".join(content), kind), _get_parameter(disposition, "filename")
         part = {"name": name} | ({} if filename is None else {"filename": filename}) | ({"type": kind} if kind else {})
         has_content = filename is None or (text.strip() and not _BINARY.search(text) and len(text) <= _TEXT_LIMIT)
         call.parts.append(part | ({"content": text} if has_content else {}))
 
 
-def _parameter(text: str, name: str) -> str | None:
+def _get_parameter(text: str, name: str) -> str | None:
     match = re.search(_PARAMETER % name, text)
     return None if match is None else match[2].strip() if match[1] is None else match[1]

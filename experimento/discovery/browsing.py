@@ -18,16 +18,16 @@ from experimento.discovery.call import Call
 from experimento.discovery.vault import Vault
 from experimento.discovery.words import UNSET
 from experimento.system import reading
-from experimento.system.http_request import Template
+from experimento.system.http_request import RequestTemplate
 from experimento.system.http_tables import Setup
-from experimento.system.session import STEP_TIMEOUT, Credentials, Session, SetupFailed, exchange
+from experimento.system.session import STEP_TIMEOUT, Credentials, Session, SetupFailed, send_with_redirects
 
 _KEEPING_THE_METHOD = (307, 308)  # any other redirect is the answer itself
 _PAGE_HEADERS = ("cookie", "authorization", "user-agent", "host")  # sent also with a request for the form's page
 _UNSEEN = re.compile(r"<(style|script)\b.*?</\1>", re.DOTALL)
 _LONGEST = DOCUMENT_LIMIT // 2  # bytes of the requests' tables; the file has others
-_READ = 16_384  # characters of a refusal that are examined
-_SHOWN = 200  # characters of a refusal
+_MAX_EXAMINED = 16_384  # characters of a refusal that are examined
+_MAX_QUOTED = 200  # characters of a refusal
 
 
 class Browser:
@@ -36,10 +36,10 @@ class Browser:
     def __init__(self, file: Path, vault: Vault, say: Callable[[str], object]) -> None:
         """`file` is the future experiment file, and `say` announces each request before it is sent."""
         self.steps: list[Call] = []
-        self._file, self._vault, self._say = file, vault, say
+        self._file, self._vault, self._announce = file, vault, say
         self._session = Session((), file.resolve().parent)
         self._credentials = Credentials()
-        self._sources: list[linking.Source] = []  # the latest first
+        self._sources: list[linking.ResponseValue] = []  # the latest first
 
     def prepare(self, call: Call) -> None:
         """Link a request to the earlier responses and replace its secrets. Raises ConfigurationError.
@@ -49,16 +49,16 @@ class Browser:
         latest = [source for source in self._sources if source.step is self.steps[-1]]
         if call.method != "GET" and linking.lacks_csrf_source(call, latest):
             self._visit_form(call)
-        linking.link(call, self._sources, self._credentials.values)
-        linking.without_cookies(call, self._credentials.jar.by_name())
+        linking.link_values(call, self._sources, self._credentials.values)
+        linking.drop_cookies(call, self._credentials.jar.by_name())
         if unset := next(filter(None, map(UNSET.search, call.texts())), None):
             raise ConfigurationError(_("falta la variable de entorno {name}", name=unset[1]))
         self._vault.protect(call)
 
     def set_up(self, call: Call) -> None:
         """Send a prepared request as a set-up step. Raises ConfigurationError or StoreUnavailable."""
-        step, before = self._table(call), self._credentials.jar.by_name()
-        self._say(_("Se envía una vez, como paso previo: {request}", request=clean(call.label)))
+        step, before = self._parse_step(call), self._credentials.jar.by_name()
+        self._announce(_("Se envía una vez, como paso previo: {request}", request=clean(call.label)))
         try:
             responses = asyncio.run(self._session.run_step(len(self.steps) + 1, step, self._credentials))
         except HttpError as exc:
@@ -67,13 +67,13 @@ class Browser:
         cookies = self._credentials.jar.by_name()
         received = {name: value for name, value in cookies.items() if before.get(name) != value}
         self.steps.append(call)
-        self._sources[:0] = linking.sources_of(call, responses, received)
+        self._sources[:0] = linking.iter_response_values(call, responses, received)
 
     def send(self, call: Call, request_id: str) -> Response:
         """Send the prepared request under test. Raises ConfigurationError if it is refused, or StoreUnavailable."""
-        template = Template(self._table(call), self._file.resolve().parent)
-        self._say(_("Se envía una vez: {request}", request=clean(call.label)))
-        sending = exchange(template, self._credentials, request_id, follows=_KEEPING_THE_METHOD)
+        template = RequestTemplate(self._parse_step(call), self._file.resolve().parent)
+        self._announce(_("Se envía una vez: {request}", request=clean(call.label)))
+        sending = send_with_redirects(template, self._credentials, request_id, follows=_KEEPING_THE_METHOD)
         try:
             response = asyncio.run(asyncio.wait_for(sending, STEP_TIMEOUT))[-1]
         except (HttpError, TimeoutError) as exc:
@@ -86,13 +86,13 @@ class Browser:
 
     def is_signed_out(self, response: Response) -> bool:
         """Return whether a load would take this response for an expired session."""
-        return Session([self._table(step) for step in self.steps]).is_signed_out(response)
+        return Session([self._parse_step(step) for step in self.steps]).is_signed_out(response)
 
     def refusal(self, response: Response) -> ConfigurationError:
         """Return the error for a refused request."""
-        page = mask(response.body.decode(errors="replace"), end=_READ)  # first: a secret may look like a tag
+        page = mask(response.body.decode(errors="replace"), end=_MAX_EXAMINED)  # first: a secret may look like a tag
         page = re.sub(r"(?:\s|<[^<>]*>)+", " ", _UNSEEN.sub("", page))
-        answer = clean((response.headers.get("Location") or page).strip(), _SHOWN) or "—"
+        answer = clean((response.headers.get("Location") or page).strip(), _MAX_QUOTED) or "—"
         lines = [_("La aplicación rechaza la petición con {code}: {answer}", code=response.status, answer=answer)]
         if self.is_signed_out(response) and any(step.method != "GET" for step in self.steps):
             lines.append(_("El inicio de sesión no dio acceso: revise su usuario y su contraseña."))
@@ -111,13 +111,13 @@ class Browser:
         except SetupFailed:
             return  # no such page: the pasted token is used
 
-    def _table(self, call: Call) -> Setup:
+    def _parse_step(self, call: Call) -> Setup:
         """Return a request as the file's reader will see it. Raises ConfigurationError."""
-        tables = [line for step in (*self.steps, call) for line in toml_text.table("[[setup]]", step.table())]
+        tables = [line for step in (*self.steps, call) for line in toml_text.format_table("[[setup]]", step.table())]
         text = "\n".join(['name = "init"', 'put.command = "true"', *tables])
         if len(text.encode()) + sum(map(len, self._vault.values.values())) > _LONGEST:
             raise ConfigurationError(
                 _("la petición no cabe en un archivo de experimento: guarde su cuerpo en un archivo y use "
                   "--data-binary @RUTA")
             )  # fmt: skip
-        return reading.parse(text, self._file, self._vault.values.get).tables.setup[-1]
+        return reading.parse_system(text, self._file, self._vault.values.get).tables.setup[-1]

@@ -15,7 +15,7 @@ from urllib.parse import unquote, unquote_plus
 from comun.inputs.variables import escape_literal
 from experimento.discovery.words import UNSET
 from experimento.system.expansion import is_json_text
-from experimento.system.http_request import FORM, header
+from experimento.system.http_request import FORM, get_header
 
 # Unicode reserves U+FDD0 to U+FDEF for a program's internal use.
 REFERENCE = re.compile("\ufdd2([^\ufdd3]*)\ufdd3")
@@ -29,7 +29,7 @@ _FIELD_NAME = re.compile(r"""[^\s"'<{:]*""")
 _URL = re.compile(r"(\w+://[^/?]*)([^?]*)(\??)(.*)", re.DOTALL)
 
 
-class Place(Enum):
+class RequestPart(Enum):
     """The part of a request that holds a value."""
 
     HEADER = "header"
@@ -40,19 +40,19 @@ class Place(Enum):
     BODY = "body"  # a whole body that is not JSON
 
 
-class Value(NamedTuple):
+class RequestValue(NamedTuple):
     """One decoded value of a request."""
 
-    place: Place
+    place: RequestPart
     name: str
     text: str
     spelling: str = ""  # as it was pasted, where its place has escapes
 
 
-Rewrite = Callable[[Value], str | None]  # text with a `reference`, or None to keep the value
+Rewrite = Callable[[RequestValue], str | None]  # text with a `mark_reference`, or None to keep the value
 
 
-def reference(template: str) -> str:
+def mark_reference(template: str) -> str:
     """Mark a `${VARIABLE}` or a `{placeholder}`, to tell it from pasted text."""
     return f"\ufdd2{template}\ufdd3"
 
@@ -91,11 +91,11 @@ class Call:
         return [*(upload for uploads in self.files.values() for upload in uploads), *self.parts]
 
     def header(self, name: str) -> str:
-        return header(self.headers, name)
+        return get_header(self.headers, name)
 
-    def values(self) -> list[Value]:
+    def values(self) -> list[RequestValue]:
         """Return all values of the request."""
-        values: list[Value] = []
+        values: list[RequestValue] = []
         self.rewrite(values.append)
         return values
 
@@ -107,20 +107,25 @@ class Call:
 
     def rewrite(self, change: Rewrite) -> None:
         """Offer each value to `change`, and store its replacement. Everything else keeps its spelling."""
-        self.headers = {name: change(Value(Place.HEADER, name, text)) or text for name, text in self.headers.items()}
-        self.url = _rewritten_url(self.url, change)
+        self.headers = {
+            name: change(RequestValue(RequestPart.HEADER, name, text)) or text for name, text in self.headers.items()
+        }
+        self.url = _rewrite_url(self.url, change)
         self.form = {
-            name: [change(Value(Place.FORM, name, text)) or text for text in texts] for name, texts in self.form.items()
+            name: [change(RequestValue(RequestPart.FORM, name, text)) or text for text in texts]
+            for name, texts in self.form.items()
         }
         for part in self.parts:
             if "content" in part and "filename" not in part:
-                part["content"] = change(Value(Place.FORM, part["name"], part["content"])) or part["content"]
-        if is_json_text(self.body) and (tokens := _json_tokens(self.body)):
-            self.body = "".join(_rewritten_json(tokens, change))
+                part["content"] = (
+                    change(RequestValue(RequestPart.FORM, part["name"], part["content"])) or part["content"]
+                )
+        if is_json_text(self.body) and (tokens := _tokenise_json(self.body)):
+            self.body = "".join(_rewrite_json(tokens, change))
         elif FORM in self.header("content-type").lower() and is_form_text(self.body):
-            self.body = _rewritten_query(self.body, change)
+            self.body = _rewrite_query(self.body, change)
         elif self.body:
-            self.body = change(Value(Place.BODY, "body", self.body)) or self.body
+            self.body = change(RequestValue(RequestPart.BODY, "body", self.body)) or self.body
 
     def table(self) -> dict[str, Any]:
         """Return the keys that differ from their defaults, in their shortest form."""
@@ -137,7 +142,7 @@ class Call:
             "body_file": self.body_file,
             "multipart": self.multipart and not self.uploads,
             "form": {name: texts[0] if len(texts) == 1 else texts for name, texts in self.form.items()},
-            "files": {name: each[0] if len(each) == 1 else each for name, each in uploads.items()},
+            "files": {name: files[0] if len(files) == 1 else files for name, files in uploads.items()},
             "parts": self.parts,
             "headers": self.headers,
             "omit_headers": self.omit_headers,
@@ -146,11 +151,11 @@ class Call:
         return {key: _escape(value) for key, value in table.items() if value}
 
 
-def leaves(document: Any, pointer: str = "") -> Iterator[tuple[str, str]]:
+def iter_json_leaves(document: Any, pointer: str = "") -> Iterator[tuple[str, str]]:
     """Yield the JSON pointer and the text of each string and integer of a document."""
     if isinstance(document, dict | list):
         for key, inner in document.items() if isinstance(document, dict) else enumerate(document):
-            yield from leaves(inner, f"{pointer}/{str(key).replace('~', '~0').replace('/', '~1')}")
+            yield from iter_json_leaves(inner, f"{pointer}/{str(key).replace('~', '~0').replace('/', '~1')}")
     elif pointer and isinstance(document, str | int) and not isinstance(document, bool):
         yield pointer, str(document)
 
@@ -171,25 +176,29 @@ def _escape(value: Any) -> Any:
     return value
 
 
-def _rewritten_url(url: str, change: Rewrite) -> str:
+def _rewrite_url(url: str, change: Rewrite) -> str:
     _before, origin, path, mark, query, _after = _URL.split(url)
     segments = path.split("/")
     changed = [
-        change(Value(Place.PATH, before, unquote(segment), segment)) or segment
+        change(RequestValue(RequestPart.PATH, before, unquote(segment), segment)) or segment
         for before, segment in zip(["", *segments], segments, strict=False)
     ]
-    return origin + "/".join(changed) + mark + _rewritten_query(query, change)
+    return origin + "/".join(changed) + mark + _rewrite_query(query, change)
 
 
-def _rewritten_query(query: str, change: Rewrite) -> str:
+def _rewrite_query(query: str, change: Rewrite) -> str:
     pairs = []
     for pair in query.split("&"):
         name, equals, text = pair.partition("=") if "=" in pair else ("", "", pair)
-        pairs.append(name + equals + (change(Value(Place.QUERY, unquote_plus(name), unquote_plus(text), text)) or text))
+        pairs.append(
+            name
+            + equals
+            + (change(RequestValue(RequestPart.QUERY, unquote_plus(name), unquote_plus(text), text)) or text)
+        )
     return "&".join(pairs)
 
 
-def _json_tokens(body: str) -> list[re.Match[str]]:
+def _tokenise_json(body: str) -> list[re.Match[str]]:
     """Return the tokens of a JSON text, each with the white space before it; none for any other text."""
     tokens, start = [], 0
     while start < len(body):
@@ -200,7 +209,7 @@ def _json_tokens(body: str) -> list[re.Match[str]]:
     return tokens
 
 
-def _rewritten_json(tokens: list[re.Match[str]], change: Rewrite) -> Iterator[str]:
+def _rewrite_json(tokens: list[re.Match[str]], change: Rewrite) -> Iterator[str]:
     """Yield the text of each token. Parsing and dumping would respell numbers, escapes and white space."""
     keys = [""]  # the latest key of each open object; an array has that of its parent
     for token in tokens:
@@ -213,7 +222,7 @@ def _rewritten_json(tokens: list[re.Match[str]], change: Rewrite) -> Iterator[st
         elif token["close"]:
             keys = keys[:-1] or [""]
         elif token["bare"]:
-            replacement = change(Value(Place.JSON, keys[-1], token["bare"], token["bare"]))
-        elif text and (inner := change(Value(Place.JSON, keys[-1], text, spelling))):
+            replacement = change(RequestValue(RequestPart.JSON, keys[-1], token["bare"], token["bare"]))
+        elif text and (inner := change(RequestValue(RequestPart.JSON, keys[-1], text, spelling))):
             replacement = f'"{inner}"'
         yield token[0].removesuffix(token[0].lstrip()) + replacement if replacement else token[0]

@@ -39,29 +39,30 @@ _HEADER_NAME = re.compile(r":?[\w!#$%&'*+.^`|~-]+", re.ASCII)
 Option = tuple[str, str]  # long name and value
 
 
-class Parsed(NamedTuple):
+class ParsedCommands(NamedTuple):
     """The requests of some curl commands, and the options and headers that have no effect here."""
 
     calls: list[Call]
     unused: list[str]
 
 
-def parse(texts: Sequence[str], lookup: words.Lookup, folder: Path) -> Parsed:
+def parse_commands(texts: Sequence[str], lookup: words.Lookup, folder: Path) -> ParsedCommands:
     """Parse texts with one or more commands each. Files are relative to `folder`. Raises ConfigurationError."""
-    commands = [list(_options(command)) for text in texts for command in words.commands(text, lookup)]
+    commands = [list(_parse_options(command)) for text in texts for command in words.split_commands(text, lookup)]
     if not commands:
-        raise _not_curl()
+        raise _make_not_curl_error()
     jars = {value for options in commands for name, value in options if name == "cookie-jar"}
     # The set-up steps share their cookies anyway.
     calls = [
-        _call([one for one in options if one[0] != "cookie" or one[1] not in jars], folder) for options in commands
+        _build_call([item for item in options if item[0] != "cookie" or item[1] not in jars], folder)
+        for options in commands
     ]
     unused = {f"--{name}" for options in commands for name, _value in options if name in _UNUSED_FLAGS | _UNUSED_VALUED}
     for call in calls:
         dropped = [name for name, value in call.headers.items() if _is_dropped(name, value, call.method)]
         call.headers = {name: value for name, value in call.headers.items() if name not in dropped}
         unused.update(f"-H {name}" for name in dropped)
-    return Parsed(calls, sorted(unused))
+    return ParsedCommands(calls, sorted(unused))
 
 
 def _is_dropped(name: str, value: str, method: str) -> bool:
@@ -70,13 +71,13 @@ def _is_dropped(name: str, value: str, method: str) -> bool:
     return bool(_MANAGED.fullmatch(name)) or (method == "GET" and name.lower() in _CACHE_VALIDATORS)
 
 
-def _not_curl() -> ConfigurationError:
+def _make_not_curl_error() -> ConfigurationError:
     return ConfigurationError(_("--curl espera un comando que empiece por «curl»; en el navegador, «Copiar como cURL»"))
 
 
-def _options(command: Sequence[str]) -> Iterator[Option]:
+def _parse_options(command: Sequence[str]) -> Iterator[Option]:
     if not command or not re.fullmatch(r"(?:.*[/\\])?curl(?:\.exe)?", command[0], re.IGNORECASE):
-        raise _not_curl()
+        raise _make_not_curl_error()
     rest = list(reversed(command[1:]))
     while rest:
         word = rest.pop()
@@ -84,42 +85,42 @@ def _options(command: Sequence[str]) -> Iterator[Option]:
             yield "url", word
             continue
         if word.startswith("--"):
-            shown, equals, attached = word.partition("=")
-            name, has_value = shown[2:], bool(equals)
+            spelling, equals, attached = word.partition("=")
+            name, has_value = spelling[2:], bool(equals)
         else:
-            shown, attached = word[:2], word[2:]
+            spelling, attached = word[:2], word[2:]
             name, has_value = _SHORT.get(word[1:2], ""), bool(attached)
         if name in _VALUED | _UNUSED_VALUED:
             if not (has_value or rest):
-                raise ConfigurationError(_("a la opción {option} de curl le falta su valor", option=shown))
+                raise ConfigurationError(_("a la opción {option} de curl le falta su valor", option=spelling))
             yield name, attached if has_value else rest.pop()
         elif name in _FLAGS | _UNUSED_FLAGS:
             rest += [f"-{attached}"] if attached and not word.startswith("--") else []
             yield name, ""
         else:
-            raise ConfigurationError(_("no se admite la opción {option} de curl", option=clean(shown, 40)))
+            raise ConfigurationError(_("no se admite la opción {option} de curl", option=clean(spelling, 40)))
 
 
-def _call(options: Sequence[Option], folder: Path) -> Call:
-    given = defaultdict[str, list[str]](list)
+def _build_call(options: Sequence[Option], folder: Path) -> Call:
+    option_values = defaultdict[str, list[str]](list)
     for name, value in options:
-        given[name].append(value if name in _DATA else words.decode_latin1(value))
-    url, login = _url(given["url"], has_globs=not given["globoff"])
-    headers, removed = _headers(given, login)
-    call = Call("GET", url, headers, insecure=bool(given["insecure"]))
+        option_values[name].append(value if name in _DATA else words.decode_latin1(value))
+    url, login = _parse_url(option_values["url"], has_globs=not option_values["globoff"])
+    headers, removed = _build_headers(option_values, login)
+    call = Call("GET", url, headers, insecure=bool(option_values["insecure"]))
     if call.header("host").lower() == urlsplit(url).netloc.lower():
         call.headers = {name: value for name, value in call.headers.items() if name.lower() != "host"}
     data = [option for option in options if option[0] in _DATA]
-    query = [bodies.encoded("url-query", value, folder) for value in given["url-query"]]
-    if given["get"]:
-        query += [bodies.encoded(name, value, folder) for name, value in data]
+    query = [bodies.encode_data_option("url-query", value, folder) for value in option_values["url-query"]]
+    if option_values["get"]:
+        query += [bodies.encode_data_option(name, value, folder) for name, value in data]
     elif data:
         if not call.header("content-type") and "content-type" not in removed:
-            call.headers["Content-Type"] = "application/json" if given["json"] else FORM
+            call.headers["Content-Type"] = "application/json" if option_values["json"] else FORM
         bodies.add_data(call, data, folder)
     bodies.add_fields(call, [option for option in options if option[0] in _FORMS], folder)
-    if given["upload-file"]:
-        call.body_file = str(folder / Path(given["upload-file"][-1]).expanduser())
+    if option_values["upload-file"]:
+        call.body_file = str(folder / Path(option_values["upload-file"][-1]).expanduser())
         address, mark, rest = call.url.partition("?")
         if address.endswith(("/", "/.", "/..")) or not urlsplit(address).path:
             call.url = f"{address.removesuffix('/')}/{quote(Path(call.body_file).name)}{mark}{rest}"
@@ -128,15 +129,17 @@ def _call(options: Sequence[Option], folder: Path) -> Call:
         address, _mark, rest = call.url.partition("?")
         call.url = f"{address}?{rest}{'&' if rest and not rest.endswith('&') else ''}{added}"
     call.omit_headers = [name for name in _DEFAULT_HEADERS if name.lower() in removed and not call.header(name)]
-    bodies.finish(call, folder)
-    has_body = call.multipart or (data and not given["get"])
-    call.method = (given["request"] or ["PUT" if given["upload-file"] else "POST" if has_body else "GET"])[-1].upper()
+    bodies.complete_body(call, folder)
+    has_body = call.multipart or (data and not option_values["get"])
+    call.method = (
+        option_values["request"] or ["PUT" if option_values["upload-file"] else "POST" if has_body else "GET"]
+    )[-1].upper()
     if call.method not in METHODS:
         raise ConfigurationError(_("no se admite el método {method}", method=clean(call.method, 20)))
     return call
 
 
-def _url(urls: Sequence[str], *, has_globs: bool) -> tuple[str, str]:
+def _parse_url(urls: Sequence[str], *, has_globs: bool) -> tuple[str, str]:
     """Return the only URL, without its login and fragment, and the login as `user:password`."""
     if len(urls) != 1:
         raise ConfigurationError(
@@ -160,27 +163,32 @@ def _url(urls: Sequence[str], *, has_globs: bool) -> tuple[str, str]:
     return f"{parts.scheme}://{host}{rest}", unquote(login, errors="surrogateescape")
 
 
-def _headers(given: Mapping[str, Sequence[str]], login: str) -> tuple[dict[str, str], set[str]]:
+def _build_headers(option_values: Mapping[str, Sequence[str]], login: str) -> tuple[dict[str, str], set[str]]:
     """Return the headers, and the lowercase names of those that the command removes."""
     headers: dict[str, str] = {}
     removed = set[str]()
-    for cookie in given["cookie"]:
+    for cookie in option_values["cookie"]:
         if cookie and "=" not in cookie:
             raise ConfigurationError(_("no se admite un archivo de cookies en -b; escriba -b 'nombre=valor'"))
-    login = (given["user"] or [login])[-1]
+    login = (option_values["user"] or [login])[-1]
     if unset := words.UNSET.search(login):
         raise ConfigurationError(_("falta la variable de entorno {name}", name=unset[1]))
     basic = b64encode((login if ":" in login else f"{login}:").encode(errors="surrogateescape")).decode()
     implied = {
-        "Accept": [] if given["json"] else ["*/*"],  # an experiment file's default is that of `--json`
-        "Authorization": [*([f"Basic {basic}"] if login else []), *(f"Bearer {one}" for one in given["oauth2-bearer"])],
-        "Cookie": ["; ".join(cookies)] if (cookies := list(filter(None, given["cookie"]))) else [],
-        "User-Agent": given["user-agent"],
-        "Referer": [referer.removesuffix(";auto") for referer in given["referer"]],
+        "Accept": [] if option_values["json"] else ["*/*"],  # an experiment file's default is that of `--json`
+        "Authorization": [
+            *([f"Basic {basic}"] if login else []),
+            *(f"Bearer {item}" for item in option_values["oauth2-bearer"]),
+        ],
+        "Cookie": ["; ".join(cookies)] if (cookies := list(filter(None, option_values["cookie"]))) else [],
+        "User-Agent": option_values["user-agent"],
+        "Referer": [referer.removesuffix(";auto") for referer in option_values["referer"]],
     }
-    written = {re.split("[:;]", line)[0].strip().lower() for line in given["header"]}
-    lines = [f"{name}: {values[-1]}" for name, values in implied.items() if values and name.lower() not in written]
-    for line in [*given["header"], *lines]:
+    explicit_names = {re.split("[:;]", line)[0].strip().lower() for line in option_values["header"]}
+    lines = [
+        f"{name}: {values[-1]}" for name, values in implied.items() if values and name.lower() not in explicit_names
+    ]
+    for line in [*option_values["header"], *lines]:
         match = re.fullmatch(rf"({_HEADER_NAME.pattern})\s*(?:;|:[ \t]*([^\r\n]*))", line.strip(" \t\r\n"), re.ASCII)
         if match is None:
             raise ConfigurationError(_("una cabecera de curl (-H) no tiene la forma «Nombre: valor»"))

@@ -15,12 +15,12 @@ from comun.messages import DEADLINE
 from comun.secrets import mask_url
 from comun.text import clean
 from experimento.discovery import addresses, restart, toml_text
-from experimento.discovery.machine import Local, relative
+from experimento.discovery.machine import LocalProcess, make_relative
 from experimento.discovery.trace import Trace
 from experimento.discovery.vault import Vault, holds_secret
 from experimento.journal.workers import Worker, is_running, read_workers, select_current_workers
 from experimento.runs.latency import END_TO_END, GET
-from experimento.system.schema import hop_name
+from experimento.system.schema import derive_hop_name
 
 _UTILISATION = 0.5  # share of the workers' capacity that the proposed load takes
 _FASTEST = 10  # requests per second
@@ -36,7 +36,7 @@ class Draft:
     ours: Mapping[str, str]  # this process's environment
     found: Callable[[str], object]  # reports a finding
     missing: Callable[[str], object]  # reports something that the user has to supply
-    server: Sequence[Local] = ()  # the web server's processes, whose settings may name the broker too
+    server: Sequence[LocalProcess] = ()  # the web server's processes, whose settings may name the broker too
     lines: list[str] = field(default_factory=list)
 
     def add_application(
@@ -44,16 +44,20 @@ class Draft:
     ) -> None:
         """Add the tables for a request's `trace` in the watched `folders`. The other arguments are the user's."""
         by_folder = {folder: select_current_workers(read_workers([folder])) for folder in folders}
-        workers = _serving(trace, by_folder)
-        brokers = {_broker_key(worker) for worker in workers if worker.broker_url}
+        workers = _find_serving_workers(trace, by_folder)
+        brokers = {_identify_broker(worker) for worker in workers if worker.broker_url}
         peers = [
-            folder for folder in folders if brokers & {_broker_key(one) for one in by_folder[folder] if one.is_alive}
+            folder
+            for folder in folders
+            if brokers & {_identify_broker(candidate) for candidate in by_folder[folder] if candidate.is_alive}
         ]
-        local = {worker.key: Local.of(worker.pid) for worker in workers if worker.is_alive}
-        journals = [relative(path, self.folder) for path in dict.fromkeys([*trace.folders, *peers, *given])]
+        local = {worker.key: LocalProcess.of(worker.pid) for worker in workers if worker.is_alive}
+        journals = [make_relative(path, self.folder) for path in dict.fromkeys([*trace.folders, *peers, *given])]
         self.found(_("Diarios: {folders}", folders=clean(", ".join(journals))))
-        app = self._broker(workers, [*local.values(), *self.server], broker, options)
-        self.lines += toml_text.table("[app]", {**app, "journals": journals[0] if len(journals) == 1 else journals})
+        app = self._find_broker(workers, [*local.values(), *self.server], broker, options)
+        self.lines += toml_text.format_table(
+            "[app]", {**app, "journals": journals[0] if len(journals) == 1 else journals}
+        )
         self._add_hops(trace)
         self._add_witness(trace, workers, local)
         self._add_processes(workers, local, trace)
@@ -63,37 +67,39 @@ class Draft:
                            "celery_accounting en su entorno y reinícielo: {command}",
                            command=accounting_install_command()))  # fmt: skip
 
-    def _broker(
-        self, workers: Sequence[Worker], local: Sequence[Local], given: str, options: Mapping[str, Any]
+    def _find_broker(
+        self, workers: Sequence[Worker], local: Sequence[LocalProcess], explicit_url: str, options: Mapping[str, Any]
     ) -> dict[str, Any]:
         recorded = next((worker for worker in workers if worker.broker_url), None)
         options = {**(recorded.broker_options if recorded else {}), **options}
-        if given:
-            candidates = [given]
+        if explicit_url:
+            candidates = [explicit_url]
         elif recorded:
-            candidates = addresses.spellings(recorded.broker_url, list(addresses.settings_of(local, self.ours)))
+            candidates = addresses.list_candidate_urls(
+                recorded.broker_url, list(addresses.iter_settings(local, self.ours))
+            )
         else:
-            candidates = addresses.unrecorded_brokers(list(addresses.settings_of(local, {})))
-        url, why = addresses.reachable(candidates, options)
+            candidates = addresses.guess_brokers(list(addresses.iter_settings(local, {})))
+        url, why = addresses.find_reachable_broker(candidates, options)
         if url:
             self.found(_("Broker: {url}", url=clean(mask_url(url), 200)))
-        elif recorded or given:
-            shown = mask_url(given or (recorded.broker_url if recorded else ""))
+        elif recorded or explicit_url:
+            masked_url = mask_url(explicit_url or (recorded.broker_url if recorded else ""))
             self.missing(_("Broker {url}: {why}. Indique su dirección completa con --broker, o en la variable {name}.",
-                           url=clean(shown, 200), why=why.rstrip("."), name=_BROKER))  # fmt: skip
+                           url=clean(masked_url, 200), why=why.rstrip("."), name=_BROKER))  # fmt: skip
         else:
             self.missing(
                 _("No se encontró el broker. Indique su dirección con --broker, o en la variable {name}.", name=_BROKER)
             )
-        text = self._address(_BROKER, url or given) if url or given else f"${{{_BROKER}}}"
-        return {"broker": text, **({"transport_options": self._protected(options)} if options else {})}
+        text = self._protect_url(_BROKER, url or explicit_url) if url or explicit_url else f"${{{_BROKER}}}"
+        return {"broker": text, **({"transport_options": self._protect_options(options)} if options else {})}
 
-    def _address(self, name: str, url: str) -> str:
+    def _protect_url(self, name: str, url: str) -> str:
         return self.vault.variable(name, url) if holds_secret(url) else escape_literal(url)
 
-    def _protected(self, options: Mapping[str, Any]) -> dict[str, Any]:
+    def _protect_options(self, options: Mapping[str, Any]) -> dict[str, Any]:
         return {
-            name: self._protected(value) if isinstance(value, dict)
+            name: self._protect_options(value) if isinstance(value, dict)
             else self.vault.variable(name, value) if isinstance(value, str) and "password" in name
             else value
             for name, value in options.items()
@@ -101,7 +107,7 @@ class Draft:
         }  # fmt: skip
 
     def _add_hops(self, trace: Trace) -> None:
-        hops, taken = trace.hops, {GET, END_TO_END}
+        hops, used_names = trace.hops, {GET, END_TO_END}
         self.found(
             _(
                 "Tareas: {tasks}",
@@ -110,13 +116,13 @@ class Draft:
         )
         remark = _("Las tareas de esa petición. Marque con optional = true las que no se ejecutan siempre.")
         for task, times in hops.items():
-            name = hop_name(task)
-            while name in taken:
-                name += "_" + ascii_lowercase[len(taken) % len(ascii_lowercase)]
-            keys = {"task": task, **({"name": name} if name != hop_name(task) else {})}
+            name = derive_hop_name(task)
+            while name in used_names:
+                name += "_" + ascii_lowercase[len(used_names) % len(ascii_lowercase)]
+            keys = {"task": task, **({"name": name} if name != derive_hop_name(task) else {})}
             comments = {"": remark if task == next(iter(hops)) else ""}
-            self.lines += toml_text.table("[[hop]]", keys | ({"times": times} if times > 1 else {}), comments)
-            taken.add(name)
+            self.lines += toml_text.format_table("[[hop]]", keys | ({"times": times} if times > 1 else {}), comments)
+            used_names.add(name)
         for event in trace.failures[:1]:
             self.missing(_("La tarea {task} falló ({why}). «check» fallará hasta que la petición termine bien.",
                            task=clean(event.name), why=clean(event.detail, 200)))  # fmt: skip
@@ -125,7 +131,7 @@ class Draft:
                            "trabajador con diario atiende su cola, o alargue --wait.",
                            task=clean(", ".join(trace.unfinished))))  # fmt: skip
 
-    def _add_witness(self, trace: Trace, workers: Sequence[Worker], local: Mapping[str, Local]) -> None:
+    def _add_witness(self, trace: Trace, workers: Sequence[Worker], local: Mapping[str, LocalProcess]) -> None:
         worker = next((worker for worker in workers if worker.result_backend), None)
         if worker is None:
             why = _("ningún trabajador registra un backend de resultados")
@@ -133,19 +139,19 @@ class Draft:
             why = _("la petición no terminó bien")
         else:
             cwd = local[worker.key].cwd if worker.key in local else None
-            settings = list(addresses.settings_of([*local.values(), *self.server], self.ours))
+            settings = list(addresses.iter_settings([*local.values(), *self.server], self.ours))
             if worker.result_backend_url == "django-db":
-                urls = addresses.django_databases(settings, cwd)
+                urls = addresses.list_django_databases(settings, cwd)
             else:
-                urls = addresses.spellings(worker.result_backend_url, settings)
-            candidates = [addresses.rebased(url, cwd, self.folder) for url in urls]
+                urls = addresses.list_candidate_urls(worker.result_backend_url, settings)
+            candidates = [addresses.rebase_url(url, cwd, self.folder) for url in urls]
             options = worker.result_backend_options
-            url, why = addresses.storing(candidates, options, trace.tasks, self.folder)
+            url, why = addresses.find_result_backend(candidates, options, trace.tasks, self.folder)
             if url:
                 self.found(_("Testigo: el backend de resultados, {url}", url=clean(mask_url(url), 200)))
-                keys = {"result_backend": self._address("APP_RESULT_BACKEND", url)}
-                self.lines += toml_text.table(
-                    "[[witness]]", keys | ({"transport_options": self._protected(options)} if options else {})
+                keys = {"result_backend": self._protect_url("APP_RESULT_BACKEND", url)}
+                self.lines += toml_text.format_table(
+                    "[[witness]]", keys | ({"transport_options": self._protect_options(options)} if options else {})
                 )
                 return
             why = _("backend de resultados «{kind}»: {why}", kind=clean(worker.result_backend, 40), why=why)
@@ -156,8 +162,8 @@ class Draft:
         ]
         self.lines += ["# [[witness]]", '# sql = "SELECT task_id FROM jobs WHERE done"', '# database = "sqlite:///…"']
 
-    def _add_processes(self, workers: Sequence[Worker], local: Mapping[str, Local], trace: Trace) -> None:
-        written: list[dict[str, str]] = []
+    def _add_processes(self, workers: Sequence[Worker], local: Mapping[str, LocalProcess], trace: Trace) -> None:
+        added_tables: list[dict[str, str]] = []
         for worker in workers:
             node = clean(worker.node or worker.host, 80)
             if worker.is_alive is None:
@@ -166,17 +172,17 @@ class Draft:
                                'NOMBRE".', node=node))  # fmt: skip
             if worker.key not in local:
                 continue
-            keys, remark, is_complete, is_guess = restart.describe(
+            keys, remark, is_complete, is_guess = restart.describe_worker(
                 local[worker.key], self.folder, self.vault, self.ours, self.server
             )
             if any(
                 keys.get("command", 0) == other.get("command") and keys.get("cwd") == other.get("cwd")
-                for other in written
+                for other in added_tables
             ):
                 continue  # a replica: the table finds one of them
-            written.append(keys)
-            name = f"worker{len(written) if len(written) > 1 else ''}"
-            table = toml_text.table("[[process]]", {"name": name, **keys}, {"": remark})
+            added_tables.append(keys)
+            name = f"worker{len(added_tables) if len(added_tables) > 1 else ''}"
+            table = toml_text.format_table("[[process]]", {"name": name, **keys}, {"": remark})
             if is_guess:
                 self.missing(_("Trabajador {node}: PID {pid}. setproctitle ha borrado su entorno, así que «start» usa "
                                "las variables del servidor o de esta terminal: revíselas.",
@@ -195,37 +201,46 @@ class Draft:
                            queue=clean(", ".join(sorted(trace.queues)))))  # fmt: skip
 
     def _add_load(self, trace: Trace, workers: Sequence[Worker]) -> None:
-        slots = sum(1 if one.pool == "solo" else one.concurrency or 1 for one in workers if one.is_alive is not False)
+        slots = sum(
+            1 if candidate.pool == "solo" else candidate.concurrency or 1
+            for candidate in workers
+            if candidate.is_alive is not False
+        )
         work = max(trace.work, DEADLINE if trace.unfinished else 0.001)
         rate = min(_FASTEST, _UTILISATION * max(slots, 1) / work)
         load = {
             "rate": f"{int(rate)}/s" if rate >= 1 else f"{max(1, int(rate * 60))}/min",
             "duration": f"{min(300, max(30, ceil(10 / rate)))}s",
         }
-        self.lines += toml_text.table(
+        self.lines += toml_text.format_table(
             "[load]", load, {"": _("Como mucho, la mitad de lo que atienden los trabajadores.")}
         )
         deadline = {"deadline": f"{ceil(4 * work)}s"} if 4 * work > DEADLINE else {}
-        self.lines += toml_text.table("[require]", {"that": ["service>=99%", "lost==0"], **deadline})
+        self.lines += toml_text.format_table("[require]", {"that": ["service>=99%", "lost==0"], **deadline})
 
 
-def _serving(trace: Trace, by_folder: Mapping[Path, Sequence[Worker]]) -> list[Worker]:
+def _find_serving_workers(trace: Trace, by_folder: Mapping[Path, Sequence[Worker]]) -> list[Worker]:
     """Return the workers that received the request's tasks, and those that consume the same queues of that broker."""
     recorded = {worker.key: worker for workers in by_folder.values() for worker in workers}
     receivers = [
-        recorded.get(f"{host}/{process}") or _unrecorded(host, process) for host, process in sorted(trace.receivers)
+        recorded.get(f"{host}/{process}") or _make_unrecorded_worker(host, process)
+        for host, process in sorted(trace.receivers)
     ]
     known = receivers or [worker for folder in trace.folders for worker in by_folder[folder]]
-    brokers = {_broker_key(worker) for worker in known}
-    peers = [one for one in recorded.values() if _broker_key(one) in brokers and trace.queues & {*one.queues}]
+    brokers = {_identify_broker(worker) for worker in known}
+    peers = [
+        candidate
+        for candidate in recorded.values()
+        if _identify_broker(candidate) in brokers and trace.queues & {*candidate.queues}
+    ]
     stopped = [replace(worker, is_alive=False) for worker in known[:1]]  # still names the broker
     return list({worker.key: worker for worker in (*receivers, *peers)}.values()) or stopped
 
 
-def _unrecorded(host: str, process: str) -> Worker:
+def _make_unrecorded_worker(host: str, process: str) -> Worker:
     """Describe a worker whose version of celery_accounting records no settings."""
     return Worker(host, process, is_alive=is_running(process) if host == socket.gethostname() else None)
 
 
-def _broker_key(worker: Worker) -> tuple[str, str]:
+def _identify_broker(worker: Worker) -> tuple[str, str]:
     return worker.broker_url.replace("localhost", "127.0.0.1"), str(worker.broker_options.get("global_keyprefix") or "")

@@ -17,9 +17,9 @@ from comun.installation import accounting_install_command, shell_join
 from comun.text import clean
 from experimento.discovery import curl, machine, toml_text
 from experimento.discovery.browsing import Browser
-from experimento.discovery.call import Call, Place, reference
+from experimento.discovery.call import Call, RequestPart, mark_reference
 from experimento.discovery.draft import Draft
-from experimento.discovery.observation import Match, Observer
+from experimento.discovery.observation import JournalObserver, RequestMatch
 from experimento.discovery.vault import Vault
 from experimento.system import env_file
 from experimento.system.schema import MARK
@@ -29,7 +29,7 @@ _DISTINCTIVE = 8  # characters from which a value of the request can be recognis
 
 
 @dataclass(frozen=True, slots=True)
-class Order:
+class DiscoveryRequest:
     """The arguments of `init --curl`."""
 
     commands: Sequence[str]
@@ -45,7 +45,7 @@ class Order:
         return self.file.with_suffix(".env") if self.file.suffix != ".env" else self.file.with_suffix(".secrets.env")
 
 
-class Report(NamedTuple):
+class Reporter(NamedTuple):
     """Callbacks for the three kinds of message."""
 
     doing: Callable[[str], object]
@@ -53,34 +53,36 @@ class Report(NamedTuple):
     missing: Callable[[str], object]
 
 
-def discover(order: Order, report: Report) -> tuple[str, str]:
+def discover(order: DiscoveryRequest, report: Reporter) -> tuple[str, str]:
     """Send each request once; return the texts of the file and of its `env_file`, which may be empty.
 
     Raises ConfigurationError, or StoreUnavailable if the application does not answer.
     """
-    folder, ours, vault = order.file.resolve().parent, users_environment(), Vault(variable)
-    *steps, put = _read_calls(order.commands, ours, folder, report)
-    observer, browser = Observer(put.url, order.journals, ours), Browser(order.file, vault, report.doing)
+    folder, environment, vault = order.file.resolve().parent, users_environment(), Vault(variable)
+    *steps, put = _read_calls(order.commands, environment, folder, report)
+    observer, browser = JournalObserver(put.url, order.journals, environment), Browser(order.file, vault, report.doing)
     for step in steps:
         browser.prepare(step)
         browser.set_up(step)
     browser.prepare(put)
-    sent = [value.text for value in put.values() if len(value.text) >= _DISTINCTIVE and value.place is not Place.BODY]
+    sent_values = [
+        value.text for value in put.values() if len(value.text) >= _DISTINCTIVE and value.place is not RequestPart.BODY
+    ]
     observer.start()
     response = browser.send(put, "")
-    match = observer.identify(response, sent, order.wait)
-    draft = Draft(folder, vault, ours, report.found, report.missing, observer.server)
+    match = observer.identify(response, sent_values, order.wait)
+    draft = Draft(folder, vault, environment, report.found, report.missing, observer.server)
     request: dict[str, Any] = {"status": [response.status]}
     if browser.is_signed_out(response):  # a redirect to the login page, which also follows a sign-up that worked
         if match is None:
             raise browser.refusal(response)
         request["redirect"] = re.escape(urlsplit(response.headers["Location"]).path.partition(match.name)[0] or "/")
     if match is None:
-        report.missing(_no_trace(observer, response.status))
+        report.missing(_explain_missing_trace(observer, response.status))
     else:
         if not match.place:  # a fixed id would make all requests one
-            put.rewrite(lambda value: reference(MARK) if value.text == match.name else None)
-        report.found(_identified(match, response.status))
+            put.rewrite(lambda value: mark_reference(MARK) if value.text == match.name else None)
+        report.found(_describe_match(match, response.status))
         if match.others:
             report.missing(_("Durante la petición también se publicó {tasks}; solo se sigue la primera tarea. Para "
                              "unirlas, véase CELERY_ACCOUNTING_ID en docs/es/accounting.md.",
@@ -91,46 +93,46 @@ def discover(order: Order, report: Report) -> tuple[str, str]:
         draft.add_application(trace, observer.folders, observer.given, order.broker, order.transport_options)
         if all(event.parent for event in trace.events(Kind.PUBLISHED)):
             report.missing(_("El servidor no lleva diario, así que no se verá si un mensaje se pierde antes de llegar "
-                             "a un trabajador. {how}", how=_enabling(observer.server[:1])))  # fmt: skip
+                             "a un trabajador. {how}", how=_explain_enabling_journals(observer.server[:1])))  # fmt: skip
     lines = [_("# Lo escribió «experimento init»; lo comprueba, con una petición, «experimento check».")]
-    lines.append(f"name = {toml_text.value(order.name)}")
+    lines.append(f"name = {toml_text.format_value(order.name)}")
     if vault.values or any("${" in line for line in draft.lines):
-        lines.append(f"env_file = {toml_text.value(order.env_file.name)}")
+        lines.append(f"env_file = {toml_text.format_value(order.env_file.name)}")
     for step in browser.steps:
-        lines += toml_text.table("[[setup]]", step.table())
-    lines += toml_text.table("[put]", put.table())
-    lines += toml_text.table("[request]", request | ({"id": match.place} if match and match.place else {}))
-    return "\n".join([*lines, *draft.lines, ""]), env_file.written(vault.values)
+        lines += toml_text.format_table("[[setup]]", step.table())
+    lines += toml_text.format_table("[put]", put.table())
+    lines += toml_text.format_table("[request]", request | ({"id": match.place} if match and match.place else {}))
+    return "\n".join([*lines, *draft.lines, ""]), env_file.format_variables(vault.values)
 
 
-def _read_calls(commands: Sequence[str], environment: Mapping[str, str], folder: Path, report: Report) -> list[Call]:
+def _read_calls(commands: Sequence[str], environment: Mapping[str, str], folder: Path, report: Reporter) -> list[Call]:
     """Parse the commands, with their paths relative to the experiment file's `folder`. Raises ConfigurationError."""
-    calls, unused = curl.parse(commands, environment.get, Path.cwd())
+    calls, unused = curl.parse_commands(commands, environment.get, Path.cwd())
     if unused:
         report.doing(_("Opciones de curl que aquí no tienen efecto: {options}", options=clean(", ".join(unused))))
     if any(value.text == MARK for value in calls[-1].values()):
         report.doing(_("«{mark}» se envía tal cual. Para que cada petición lleve un id nuevo, cambie {escape} por "
                        "{mark} en el archivo.", mark=MARK, escape=escape_literal(MARK)))  # fmt: skip
     for call in calls:
-        call.body_file = call.body_file and machine.relative(Path(call.body_file), folder)
+        call.body_file = call.body_file and machine.make_relative(Path(call.body_file), folder)
         for upload in (upload for upload in call.uploads if "path" in upload):
-            upload["path"] = machine.relative(Path(upload["path"]), folder)
+            upload["path"] = machine.make_relative(Path(upload["path"]), folder)
     return calls
 
 
-def _identified(match: Match, status: int) -> str:
+def _describe_match(match: RequestMatch, status: int) -> str:
     if "task" in match.place:
         return _("Respuesta {code}, sin un id que conozcan los diarios: cada petición tomará el de la tarea que "
                  "publique.", code=status)  # fmt: skip
     if not match.place:
         return _("Respuesta {code}. El id va en la petición, y cada una llevará uno nuevo.", code=status)
-    place = match.place.get("json") or match.place.get("header") or _("el texto")
+    location = match.place.get("json") or match.place.get("header") or _("el texto")
     return _(
-        "Respuesta {code}, con el id {id} en {place}", code=status, id=clean(match.name, 80), place=clean(place, 80)
+        "Respuesta {code}, con el id {id} en {place}", code=status, id=clean(match.name, 80), place=clean(location, 80)
     )
 
 
-def _no_trace(observer: Observer, status: int) -> str:
+def _explain_missing_trace(observer: JournalObserver, status: int) -> str:
     """Explain why no journal shows the request, and how to change that."""
     opening = _(
         "Respuesta {code}, pero ningún diario vio la petición: el archivo solo medirá las respuestas.", code=status
@@ -141,10 +143,10 @@ def _no_trace(observer: Observer, status: int) -> str:
         cause = _("O esta petición no publica ninguna tarea, o el servidor no lleva diario.")
     else:
         cause = _("No se encontró ningún diario; si están en otra carpeta, indíquela con --journals.")
-    return f"{opening} {cause} {_enabling([*observer.server[:1], *observer.nearby])}"
+    return f"{opening} {cause} {_explain_enabling_journals([*observer.server[:1], *observer.nearby])}"
 
 
-def _enabling(processes: Sequence[machine.Local]) -> str:
+def _explain_enabling_journals(processes: Sequence[machine.LocalProcess]) -> str:
     """Return the exact lines that enable the journal in these processes."""
     pythons = {process.words[0] for process in processes if process.words and "python" in Path(process.words[0]).name}
     installs = [

@@ -11,11 +11,11 @@ from urllib.parse import unquote
 from comun.http.client import Response
 from comun.http.conditions import parse_json
 from comun.secrets import is_secret
-from experimento.discovery.call import Call, Place, Value, leaves, reference
+from experimento.discovery.call import Call, RequestPart, RequestValue, iter_json_leaves, mark_reference
 from experimento.discovery.vault import JWT, SCHEME
 from experimento.discovery.words import UNSET
 from experimento.system import cookies
-from experimento.system.captures import html_fields
+from experimento.system.captures import parse_html_fields
 
 _CSRF = re.compile(r"csrf|xsrf|authenticity|verification_?token|^_token$", re.IGNORECASE)
 _TOKEN = re.compile(r"token|auth|jwt|session", re.IGNORECASE)
@@ -25,7 +25,7 @@ _PLACEHOLDER = re.compile(rf"{UNSET.pattern}|\{{\{{?(\w+)\}}?\}}")  # `$TOKEN` w
 _DISTINCTIVE = 16  # characters from which two equal values are no coincidence
 
 
-class Source(NamedTuple):
+class ResponseValue(NamedTuple):
     """A value in the response to a set-up step, and the `capture` entry that takes it."""
 
     step: Call
@@ -34,40 +34,44 @@ class Source(NamedTuple):
     capture: dict[str, str]
 
 
-def sources_of(step: Call, responses: Sequence[Response], received: Mapping[str, str]) -> Iterator[Source]:
+def iter_response_values(
+    step: Call, responses: Sequence[Response], received: Mapping[str, str]
+) -> Iterator[ResponseValue]:
     """Yield the values of a step's responses and of the cookies that it `received`, the latest first."""
     for response in reversed(responses):
-        for pointer, text in leaves(parse_json(response.body)):
+        for pointer, text in iter_json_leaves(parse_json(response.body)):
             name = pointer.rpartition("/")[2]
             is_the_answer = _CSRF.search(step.url) and len(text) >= _DISTINCTIVE  # `/csrf_token` → `{"result": …}`
-            yield Source(step, "csrf_token" if is_the_answer else name, text, {"json": pointer})
-        for name, text in html_fields(response.body).items():
-            yield Source(step, name, text, {"field": name})
+            yield ResponseValue(step, "csrf_token" if is_the_answer else name, text, {"json": pointer})
+        for name, text in parse_html_fields(response.body).items():
+            yield ResponseValue(step, name, text, {"field": name})
         for name, text in response.headers.items():
-            if is_secret(name) and name.lower() != "set-cookie" and (token := _without_scheme(text)):
-                yield Source(step, name, token, {"header": name} | ({"text": r" (\S+)"} if token != text else {}))
+            if is_secret(name) and name.lower() != "set-cookie" and (token := _strip_scheme(text)):
+                yield ResponseValue(
+                    step, name, token, {"header": name} | ({"text": r" (\S+)"} if token != text else {})
+                )
         if bare := re.fullmatch(rb'\s*"?([\w.~+/=-]{16,})"?\s*', response.body):
-            yield Source(step, "token", bare[1].decode(), {"text": r"[\w.~+/=-]{16,}"})
+            yield ResponseValue(step, "token", bare[1].decode(), {"text": r"[\w.~+/=-]{16,}"})
     for name, text in received.items():
-        yield Source(step, name, unquote(text.strip('"')), {"cookie": name})
+        yield ResponseValue(step, name, unquote(text.strip('"')), {"cookie": name})
 
 
-def lacks_csrf_source(call: Call, sources: Sequence[Source]) -> bool:
+def lacks_csrf_source(call: Call, sources: Sequence[ResponseValue]) -> bool:
     """Return whether a request has a CSRF token that neither these sources nor its own cookies supply."""
     tokens = [value for value in call.values() if _is_csrf(value)]
-    return any(not _csrf_source(value, call, sources) and not _echoed_cookie(value, call) for value in tokens)
+    return any(not _find_csrf_source(value, call, sources) and not _find_echoed_cookie(value, call) for value in tokens)
 
 
-def link(call: Call, sources: Sequence[Source], values: dict[str, str]) -> None:
+def link_values(call: Call, sources: Sequence[ResponseValue], values: dict[str, str]) -> None:
     """Replace the values that come from `sources` with placeholders, and add their captures to the steps and `values`.
 
     `sources` are ordered from the latest step to the first.
     """
 
-    def replacement(value: Value) -> str | None:
-        token = _without_scheme(value.text) if value.place is Place.HEADER else value.text
+    def to_placeholder(value: RequestValue) -> str | None:
+        token = _strip_scheme(value.text) if value.place is RequestPart.HEADER else value.text
         is_usable = token and value.name.lower() != "cookie" and value.text[:6].lower() != "basic "
-        source = _source(value._replace(text=token), call, sources) if is_usable else None
+        source = _find_source(value._replace(text=token), call, sources) if is_usable else None
         if source is None:
             return None
         name = re.sub(r"\W+", "_", source.name, flags=re.ASCII).strip("_").lower()
@@ -75,42 +79,43 @@ def link(call: Call, sources: Sequence[Source], values: dict[str, str]) -> None:
         while name in values and source.step.capture.get(name) != source.capture:
             name += "_2"
         source.step.capture[name], values[name] = source.capture, source.text
-        return value.text.removesuffix(token) + reference(f"{{{name}}}")
+        return value.text.removesuffix(token) + mark_reference(f"{{{name}}}")
 
-    call.rewrite(replacement)
+    call.rewrite(to_placeholder)
 
 
-def without_cookies(call: Call, names: Mapping[str, str]) -> None:
+def drop_cookies(call: Call, names: Mapping[str, str]) -> None:
     """Remove the pasted cookies that the set-up steps now supply."""
     for key in [key for key in call.headers if key.lower() == "cookie"]:
-        call.headers[key] = cookies.without(call.headers[key], names)
+        call.headers[key] = cookies.remove_cookies(call.headers[key], names)
         if not call.headers[key]:
             del call.headers[key]
 
 
-def _source(value: Value, call: Call, sources: Sequence[Source]) -> Source | None:
+def _find_source(value: RequestValue, call: Call, sources: Sequence[ResponseValue]) -> ResponseValue | None:
     if _is_csrf(value):
-        return _csrf_source(value, call, sources)
+        return _find_csrf_source(value, call, sources)
     placeholder = _PLACEHOLDER.fullmatch(value.text)
     if placeholder and placeholder[2] and not (_TOKEN.search(placeholder[2]) and is_secret(value.name)):
         return None  # braces are ordinary text, except for a missing credential such as Postman's `Bearer {{token}}`
     name = placeholder[1] or placeholder[2] if placeholder else value.name
-    is_token = bool(placeholder or _TOKEN.search(name)) and value.place is not Place.PATH
+    is_token = bool(placeholder or _TOKEN.search(name)) and value.place is not RequestPart.PATH
     is_long = len(value.text) >= _DISTINCTIVE and " " not in value.text
     equal = (source for source in sources if source.text == value.text and is_long and "://" not in value.text)
     named = (
         source
         for source in sources
-        if _plain(source.name) == _plain(name) and (placeholder or is_token or (is_long and "field" in source.capture))
+        if _normalise_name(source.name) == _normalise_name(name)
+        and (placeholder or is_token or (is_long and "field" in source.capture))
     )
-    is_access = (is_token and value.place is Place.HEADER) or JWT.fullmatch(value.text)
+    is_access = (is_token and value.place is RequestPart.HEADER) or JWT.fullmatch(value.text)
     is_access = is_access or (placeholder and _TOKEN.search(name))
-    return next(equal, None) or next(named, None) or (_access_token(value, sources) if is_access else None)
+    return next(equal, None) or next(named, None) or (_find_access_token(value, sources) if is_access else None)
 
 
-def _access_token(value: Value, sources: Sequence[Source]) -> Source | None:
-    def rank(source: Source) -> int:
-        words = (place for place, word in enumerate(_BEST_FIRST) if word in source.name.lower())
+def _find_access_token(value: RequestValue, sources: Sequence[ResponseValue]) -> ResponseValue | None:
+    def rank(source: ResponseValue) -> int:
+        words = (index for index, word in enumerate(_BEST_FIRST) if word in source.name.lower())
         return next(words, len(_BEST_FIRST))
 
     usable = [
@@ -124,26 +129,31 @@ def _access_token(value: Value, sources: Sequence[Source]) -> Source | None:
     return min(usable, key=rank, default=None)
 
 
-def _is_csrf(value: Value) -> bool:
-    return value.place is not Place.PATH and bool(_CSRF.search(value.name) and value.text)
+def _is_csrf(value: RequestValue) -> bool:
+    return value.place is not RequestPart.PATH and bool(_CSRF.search(value.name) and value.text)
 
 
-def _csrf_source(value: Value, call: Call, sources: Sequence[Source]) -> Source | None:
+def _find_csrf_source(value: RequestValue, call: Call, sources: Sequence[ResponseValue]) -> ResponseValue | None:
     """Prefer the cookie that the pasted request echoed, then a field of the same name, then any CSRF token."""
     tokens = [source for source in sources if _CSRF.search(source.name) and not re.search("refresh|param", source.name)]
-    if cookie := _echoed_cookie(value, call):
+    if cookie := _find_echoed_cookie(value, call):
         return next((source for source in sources if source.capture == {"cookie": cookie}), None)
     latest = [source for source in tokens if source.step is tokens[0].step]  # a login may invalidate older ones
-    return next((source for source in latest if _plain(source.name) == _plain(value.name)), next(iter(latest), None))
+    return next(
+        (source for source in latest if _normalise_name(source.name) == _normalise_name(value.name)),
+        next(iter(latest), None),
+    )
 
 
-def _echoed_cookie(value: Value, call: Call) -> str:
-    return next((name for name, text in cookies.pairs(call.header("cookie")) if unquote(text) == value.text), "")
+def _find_echoed_cookie(value: RequestValue, call: Call) -> str:
+    return next(
+        (name for name, text in cookies.parse_cookie_pairs(call.header("cookie")) if unquote(text) == value.text), ""
+    )
 
 
-def _without_scheme(text: str) -> str:
+def _strip_scheme(text: str) -> str:
     return SCHEME.sub("", text, count=1)
 
 
-def _plain(name: str) -> str:
+def _normalise_name(name: str) -> str:
     return re.sub(r"^x-|[\W_]", "", name.lower())

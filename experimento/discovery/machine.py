@@ -15,7 +15,7 @@ _WORKER = re.compile(r"celery\S* (?:.* )?worker\b|^\[celeryd")
 
 
 @dataclass(frozen=True, slots=True)
-class Local:
+class LocalProcess:
     """A process of this machine."""
 
     pid: int
@@ -24,7 +24,7 @@ class Local:
     environment: dict[str, str] | None = None
 
     @classmethod
-    def of(cls, pid: int) -> "Local":
+    def of(cls, pid: int) -> "LocalProcess":
         try:
             facts = psutil.Process(pid).as_dict(["cmdline", "cwd", "environ"])
         except DENIED:
@@ -33,9 +33,9 @@ class Local:
 
     def journals(self) -> Iterator[Path]:
         """Yield the folders in which it may keep its journal: the configured one, and those of its open segments."""
-        given = (self.environment or {}).get("CELERY_ACCOUNTING_DIR") or JOURNALS
-        if self.cwd or Path(given).is_absolute():
-            yield ((self.cwd or Path()) / given).resolve()
+        configured = (self.environment or {}).get("CELERY_ACCOUNTING_DIR") or JOURNALS
+        if self.cwd or Path(configured).is_absolute():
+            yield ((self.cwd or Path()) / configured).resolve()
         with suppress(*DENIED):
             paths = [Path(file.path) for file in psutil.Process(self.pid).open_files()]
             yield from (path.parent for path in paths if re.fullmatch(r".+\.\d+\.tsv", path.name))
@@ -44,31 +44,33 @@ class Local:
         return self.cwd is not None and self.cwd.is_relative_to(folder)
 
 
-def workers() -> list[Local]:
+def find_workers() -> list[LocalProcess]:
     """Return the main processes of the Celery workers."""
-    own = {psutil.Process().pid, *(parent.pid for parent in psutil.Process().parents())}
+    own_pids = {psutil.Process().pid, *(parent.pid for parent in psutil.Process().parents())}
     parents = {}
     for process in psutil.process_iter(["cmdline", "ppid"]):
         words = process.info["cmdline"] or [""]
-        if process.pid not in own and "-c" not in words[1:2] and _WORKER.search(" ".join(words)):  # not `sh -c …`
+        if process.pid not in own_pids and "-c" not in words[1:2] and _WORKER.search(" ".join(words)):  # not `sh -c …`
             parents[process.pid] = process.info["ppid"]
     # A wrapper such as `uv run celery …` matches too; it has the same folder and does no harm.
-    return [Local.of(pid) for pid, parent in parents.items() if parent not in parents or not _is_fork(pid, parent)]
+    return [
+        LocalProcess.of(pid) for pid, parent in parents.items() if parent not in parents or not _is_fork(pid, parent)
+    ]
 
 
-def server(port: int) -> list[Local]:
+def find_server(port: int) -> list[LocalProcess]:
     """Return the processes of the server that listens on a port: it may have a master and several children."""
     family: dict[int, psutil.Process] = {}
-    for pid in _listeners(port):
+    for pid in _find_listeners(port):
         with suppress(*DENIED):
             process = psutil.Process(pid)
             while (parent := process.parent()) and _listens(parent, port):
                 process = parent
             family |= {member.pid: member for member in (process, *process.children(recursive=True))}
-    return [Local.of(pid) for pid in family]
+    return [LocalProcess.of(pid) for pid in family]
 
 
-def relative(path: Path, folder: Path) -> str:
+def make_relative(path: Path, folder: Path) -> str:
     """Return a path as the experiment file in `folder` should spell it: relative, unless it is far away."""
     with suppress(ValueError):  # another drive
         text = Path(os.path.relpath(path, folder)).as_posix()
@@ -84,9 +86,13 @@ def _is_fork(pid: int, parent: int) -> bool:
     return True
 
 
-def _listeners(port: int) -> set[int]:
+def _find_listeners(port: int) -> set[int]:
     try:
-        return {one.pid for one in psutil.net_connections("tcp") if one.pid and _is_listening(one, port)}
+        return {
+            connection.pid
+            for connection in psutil.net_connections("tcp")
+            if connection.pid and _is_listening(connection, port)
+        }
     except DENIED:  # macOS shows the whole table only to root
         return {process.pid for process in psutil.process_iter() if _listens(process, port)}
 

@@ -16,7 +16,7 @@ from comun.i18n.language import _
 from comun.inputs.variables import escape_literal
 from comun.secrets import is_secret
 from experimento.discovery import titles
-from experimento.discovery.machine import DENIED, Local, relative
+from experimento.discovery.machine import DENIED, LocalProcess, make_relative
 from experimento.discovery.vault import Vault, holds_secret
 
 _SUPERVISORS = re.compile(r"(?:^|[/\\ ])(supervisord|runsv|s6-supervise|supervise|circusd|PM2|watchmedo)\b")
@@ -38,7 +38,7 @@ _HARMLESS_NAME = re.compile(r"CELERY_(?:LOADER|ACCOUNTING_\w+)|\w*PATH|\w*_(?:MO
 _HARMLESS_VALUE = re.compile(r"(?i:true|false|[\d.]{0,5}|(?:rediss?|amqps?|sqlite|db\+sqlite|rpc)://[\w./:-]*)")
 
 
-class Restart(NamedTuple):
+class RestartPlan(NamedTuple):
     """A worker's `[[process]]` keys, a remark about them, and whether a fault can be undone."""
 
     keys: dict[str, str]
@@ -47,43 +47,45 @@ class Restart(NamedTuple):
     is_guess: bool = False  # `start` has the variables of another process
 
 
-def describe(
-    worker: Local, folder: Path, vault: Vault, ours: Mapping[str, str], server: Sequence[Local] = ()
-) -> Restart:
+def describe_worker(
+    worker: LocalProcess, folder: Path, vault: Vault, ours: Mapping[str, str], server: Sequence[LocalProcess] = ()
+) -> RestartPlan:
     """Describe a worker for the experiment file in `folder`. `ours` is this process's environment."""
-    keys = {**_locator(worker, folder), "part": "group"}
-    supervisor, start = _supervisor(worker.pid)
+    keys = {**_build_locator(worker, folder), "part": "group"}
+    supervisor, start = _find_supervisor(worker.pid)
     if start:
-        return Restart({**keys, "start": start}, "")
+        return RestartPlan({**keys, "start": start}, "")
     if supervisor:
-        return Restart(keys, _("Lo reinicia {supervisor}.", supervisor=supervisor))
-    if title := titles.parse(worker.words):
+        return RestartPlan(keys, _("Lo reinicia {supervisor}.", supervisor=supervisor))
+    if title := titles.parse_title(worker.words):
         # Only an environment that enables the journal is known to be the application's.
         environments = (*(process.environment or {} for process in server), ours)
-        environment = next((dict(one) for one in environments if "CELERY_LOADER" in one), None)
-        if environment and (words := titles.command(worker.pid, title)):
+        environment = next((dict(candidate) for candidate in environments if "CELERY_LOADER" in candidate), None)
+        if environment and (words := titles.rebuild_command(worker.pid, title)):
             worker = replace(worker, words=words, environment=environment)
-    if why := _obstacle(worker):
-        return Restart({**keys, "start": "…"}, why, is_complete=False)
+    if why := _explain_no_start_command(worker):
+        return RestartPlan({**keys, "start": "…"}, why, is_complete=False)
     remark = _("Si cambia las opciones o las variables del trabajador, cámbielas también aquí.")
-    return Restart({**keys, "start": _start(worker, folder, vault, ours)}, remark, is_guess=title is not None)
+    return RestartPlan(
+        {**keys, "start": _build_start_command(worker, folder, vault, ours)}, remark, is_guess=title is not None
+    )
 
 
-def _locator(worker: Local, folder: Path) -> dict[str, str]:
-    title = titles.parse(worker.words)
+def _build_locator(worker: LocalProcess, folder: Path) -> dict[str, str]:
+    title = titles.parse_title(worker.words)
     arguments = title.arguments if title else worker.words
     line = " ".join(arguments)
     if worker.cwd and (option := re.search(r"--pidfile[= ](\S+)", line)):
         with suppress(OSError, ValueError):
             if int((worker.cwd / option[1]).read_text()) == worker.pid:
-                return {"pid_file": relative(worker.cwd / option[1], folder)}
+                return {"pid_file": make_relative(worker.cwd / option[1], folder)}
     words = " ".join(
         r"\S+" if _is_secret_word(arguments, index) else _escape(word) for index, word in enumerate(arguments)
     )
     pattern = f"^{words}$"
     if title:  # the worker's state comes between its name and its arguments
         pattern = f"^{_escape(title.name)}" + (rf" \S+ \({words}\)" if arguments else "")
-    return {"command": pattern, **({"cwd": relative(worker.cwd, folder)} if worker.cwd else {})}
+    return {"command": pattern, **({"cwd": make_relative(worker.cwd, folder)} if worker.cwd else {})}
 
 
 def _escape(word: str) -> str:
@@ -95,7 +97,7 @@ def _is_secret_word(words: tuple[str, ...], index: int) -> bool:
     return holds_secret(words[index]) or (before.startswith("--") and "=" not in before and is_secret(before))
 
 
-def _supervisor(pid: int) -> tuple[str, str]:
+def _find_supervisor(pid: int) -> tuple[str, str]:
     """Return the program that restarts a process by itself, or else its service manager's start command; or neither."""
     with suppress(*DENIED):
         for parent in psutil.Process(pid).parents()[:3]:
@@ -105,11 +107,11 @@ def _supervisor(pid: int) -> tuple[str, str]:
             if Path(words[0]).name.lstrip("-") in _SHELLS:
                 if words[1:2] == ["-c"] and loops_over_celery(" ".join(words[2:])):
                     return _("un bucle de shell"), ""
-                if len(words) > 1 and loops_over_celery(_script(Path(parent.cwd(), words[1]))):
+                if len(words) > 1 and loops_over_celery(_read_script(Path(parent.cwd(), words[1]))):
                     return _("un bucle de shell"), ""
             elif Path(words[0]).name not in ("uv", "poetry", "pipenv", "sudo", "su", "runuser"):
                 break
-    return _systemd(pid)
+    return _find_systemd_unit(pid)
 
 
 def loops_over_celery(script: str) -> bool:
@@ -119,7 +121,7 @@ def loops_over_celery(script: str) -> bool:
     return len(re.findall(_WORKER, script)) == 1 and any(re.search(in_foreground, loop) for loop in loops)
 
 
-def _script(path: Path) -> str:
+def _read_script(path: Path) -> str:
     with suppress(OSError):
         if path.is_file():
             with path.open(encoding="utf-8", errors="replace") as file:
@@ -127,7 +129,7 @@ def _script(path: Path) -> str:
     return ""
 
 
-def _systemd(pid: int) -> tuple[str, str]:
+def _find_systemd_unit(pid: int) -> tuple[str, str]:
     with suppress(OSError, subprocess.SubprocessError):
         group = Path(f"/proc/{pid}/cgroup").read_text(encoding="utf-8").strip()
         if unit := re.search(r"/([^/\n]+\.service)$", group):
@@ -142,7 +144,7 @@ def _systemd(pid: int) -> tuple[str, str]:
     return "", ""
 
 
-def _obstacle(worker: Local) -> str:
+def _explain_no_start_command(worker: LocalProcess) -> str:
     """Return why no start command can be written, or ""."""
     if os.name == "nt":
         return _("en Windows no se deduce su comando de arranque")
@@ -155,17 +157,19 @@ def _obstacle(worker: Local) -> str:
     return _("es de otro usuario, o no se puede leer su entorno")
 
 
-def _start(worker: Local, folder: Path, vault: Vault, ours: Mapping[str, str]) -> str:
+def _build_start_command(worker: LocalProcess, folder: Path, vault: Vault, ours: Mapping[str, str]) -> str:
     words = [
         vault.variable("WORKER_ARGUMENT", word) if _is_secret_word(worker.words, index) else _quote(word)
         for index, word in enumerate(worker.words)
     ]
-    cwd = relative(worker.cwd or folder, folder)
+    cwd = make_relative(worker.cwd or folder, folder)
     opening = "exec env" if cwd == "." else f"cd {shlex.quote(cwd if cwd[0] in './' else f'./{cwd}')} && exec env"
-    return " \\\n  ".join([opening, *_variables(worker, vault, ours), " ".join(words) + _redirection(worker)])
+    return " \\\n  ".join(
+        [opening, *_iter_env_arguments(worker, vault, ours), " ".join(words) + _build_redirection(worker)]
+    )
 
 
-def _variables(worker: Local, vault: Vault, ours: Mapping[str, str]) -> Iterator[str]:
+def _iter_env_arguments(worker: LocalProcess, vault: Vault, ours: Mapping[str, str]) -> Iterator[str]:
     """Yield the arguments of `env`. A value stays in the file only if it is plainly no secret."""
     environment = worker.environment or {}
     yield from (f"-u {name}" for name in sorted(ours) if _OVERRIDING.fullmatch(name) and name not in environment)
@@ -187,7 +191,7 @@ def _is_path(value: str) -> bool:
     return value.startswith("/") and os.path.exists(value)  # noqa: PTH110 - Path.exists raises for a long name
 
 
-def _redirection(worker: Local) -> str:
+def _build_redirection(worker: LocalProcess) -> str:
     """Keep a worker's output going to its log file."""
     with suppress(*DENIED):
         for file in psutil.Process(worker.pid).open_files():

@@ -14,29 +14,29 @@ from experimento.discovery.machine import DENIED
 _TITLE = re.compile(r"(\[celeryd: [^\]]*\])(?: \S+ \((.*)\)$)?")
 
 
-class Title(NamedTuple):
+class ProcessTitle(NamedTuple):
     """A worker's process title. It has no `arguments` if it is truncated, and it keeps no quoting."""
 
     name: str
     arguments: tuple[str, ...]
 
 
-def parse(words: Iterable[str]) -> Title | None:
+def parse_title(words: Iterable[str]) -> ProcessTitle | None:
     """Return the title that a process shows in place of its command line, if any."""
     match = _TITLE.match(" ".join(words).strip())
-    return Title(match[1], tuple((match[2] or "").split())) if match else None
+    return ProcessTitle(match[1], tuple((match[2] or "").split())) if match else None
 
 
-def command(pid: int, title: Title) -> tuple[str, ...]:
+def rebuild_command(pid: int, title: ProcessTitle) -> tuple[str, ...]:
     """Return a command that is equivalent to the worker's, or () if it cannot be deduced."""
-    python = _interpreter(pid)
+    python = _find_interpreter(pid)
     # celery.platforms.strargv drops the first argument if the program's path contains "manage".
     if "worker" not in title.arguments or not python or "manage" in python:
         return ()
     return python, "-m", "celery", *title.arguments
 
 
-def _interpreter(pid: int) -> str:
+def _find_interpreter(pid: int) -> str:
     """Return the Python of a process's virtual environment. Its executable is only the target of that link."""
     with suppress(*DENIED, AttributeError):  # macOS has no memory_maps
         process = psutil.Process(pid)

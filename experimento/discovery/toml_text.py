@@ -4,43 +4,43 @@ import re
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from experimento.system.scaffold import toml_value
+from experimento.system.scaffold import format_toml_value
 
 _WIDTH = 100  # characters from which a table gets one line per key
 
 
-def table(head: str, keys: Mapping[str, Any], comments: Mapping[str, str] | None = None) -> Iterator[str]:
+def format_table(head: str, keys: Mapping[str, Any], comments: Mapping[str, str] | None = None) -> Iterator[str]:
     """Yield the lines of a table. `comments` go above their keys; the one under "" goes above the head."""
     comments = comments or {}
     yield ""
-    yield from comment(comments.get("", ""))
+    yield from format_comment(comments.get("", ""))
     yield head
-    for key, given in keys.items():
-        yield from comment(comments.get(key, ""))
-        line = f"{key} = {value(given)}"
-        if isinstance(given, dict) and len(line) > _WIDTH:
-            yield from (f"{key}.{_key(name)} = {value(inner)}" for name, inner in given.items())
+    for key, entry in keys.items():
+        yield from format_comment(comments.get(key, ""))
+        line = f"{key} = {format_value(entry)}"
+        if isinstance(entry, dict) and len(line) > _WIDTH:
+            yield from (f"{key}.{_format_key(name)} = {format_value(inner)}" for name, inner in entry.items())
         else:
             yield line
 
 
-def comment(text: str) -> Iterator[str]:
+def format_comment(text: str) -> Iterator[str]:
     return (f"# {line}".rstrip() for line in text.splitlines())
 
 
-def value(given: Any) -> str:
+def format_value(given: Any) -> str:
     """Format a value. A text with quotes or backslashes is a literal string where that is possible."""
     if isinstance(given, dict):
-        return f"{{ {', '.join(f'{_key(name)} = {value(inner)}' for name, inner in given.items())} }}"
+        return f"{{ {', '.join(f'{_format_key(name)} = {format_value(inner)}' for name, inner in given.items())} }}"
     if isinstance(given, list):
-        return f"[{', '.join(map(value, given))}]"
+        return f"[{', '.join(map(format_value, given))}]"
     if isinstance(given, str) and re.search(r'["\\]', given) and given.replace("\n", "").isprintable():
         if "'" not in given and "\n" not in given:
             return f"'{given}'"
         if "''" not in given and not given.endswith("'"):
             return f"'''\n{given}'''"
-    return toml_value(given)
+    return format_toml_value(given)
 
 
-def _key(name: str) -> str:
-    return name if re.fullmatch(r"[\w-]+", name, re.ASCII) else toml_value(name)
+def _format_key(name: str) -> str:
+    return name if re.fullmatch(r"[\w-]+", name, re.ASCII) else format_toml_value(name)

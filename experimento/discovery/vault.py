@@ -6,7 +6,7 @@ from itertools import count
 
 from comun.inputs.variables import escape_literal, in_query
 from comun.secrets import is_secret, register
-from experimento.discovery.call import REFERENCE, Call, Place, Value, reference
+from experimento.discovery.call import REFERENCE, Call, RequestPart, RequestValue, mark_reference
 from experimento.discovery.words import Lookup
 
 JWT = re.compile(r"eyJ[\w-]{6,}\.[\w-]{6,}\.[\w-]*")
@@ -36,38 +36,40 @@ class Vault:
 
     def protect(self, call: Call) -> None:
         """Replace the secrets of a request."""
-        call.rewrite(self._replacement)
+        call.rewrite(self._replace_secret)
         for upload in call.uploads:
             if "filename" in upload and holds_secret(content := upload.get("content", "")):
-                upload["content"] = self._reference(Value(Place.BODY, "UPLOAD", content))
+                upload["content"] = self._store_secret(RequestValue(RequestPart.BODY, "UPLOAD", content))
 
-    def _replacement(self, value: Value) -> str | None:
-        place, name, text, spelling = value
-        is_named = is_secret(name) and (place is not Place.PATH or len(text) >= _SHORTEST_IN_PATH)
+    def _replace_secret(self, value: RequestValue) -> str | None:
+        part, name, text, spelling = value
+        is_named = is_secret(name) and (part is not RequestPart.PATH or len(text) >= _SHORTEST_IN_PATH)
         scheme = SCHEME.match(spelling or text) if name.lower().endswith("authorization") else None
         prefix = scheme[0] if scheme else ""
         secret = text.removeprefix(prefix)
         if not secret or REFERENCE.search(secret) or not (is_named or holds_secret(text)):
             return None
         name = {"bearer": "TOKEN", "basic": "BASIC_AUTH"}.get(prefix.strip().lower(), name)
-        name = name if is_named or place is not Place.PATH else "URL_TOKEN"
-        return prefix + self._reference(Value(place, name, secret, spelling.removeprefix(prefix)))
+        name = name if is_named or part is not RequestPart.PATH else "URL_TOKEN"
+        return prefix + self._store_secret(RequestValue(part, name, secret, spelling.removeprefix(prefix)))
 
-    def _reference(self, value: Value) -> str:
+    def _store_secret(self, value: RequestValue) -> str:
         """Store a secret decoded if the file's reader will restore its spelling, and otherwise as it was pasted."""
         register(value.text)
         if _is_respelled(value) or escape_literal(value.text) != value.text:
-            return reference(self.variable(value.name, value.spelling or value.text).replace("}", ":raw}"))
-        return reference(self.variable(value.name, value.text))
+            return mark_reference(self.variable(value.name, value.spelling or value.text).replace("}", ":raw}"))
+        return mark_reference(self.variable(value.name, value.text))
 
 
-def _is_respelled(value: Value) -> bool:
+def _is_respelled(value: RequestValue) -> bool:
     """Return whether escaping a value for its place may give something else than the pasted text."""
-    place, name, text, spelling = value
+    part, name, text, spelling = value
     if not spelling:
         return False
-    escaped = json.dumps(text)[1:-1] if place is Place.JSON else in_query(text, "=", "")
-    has_own_rules = place is Place.PATH or not name  # a segment may keep its slashes, and a bare parameter everything
+    escaped = json.dumps(text)[1:-1] if part is RequestPart.JSON else in_query(text, "=", "")
+    has_own_rules = (
+        part is RequestPart.PATH or not name
+    )  # a segment may keep its slashes, and a bare parameter everything
     return escaped != spelling or not text.isprintable() or (has_own_rules and text != spelling)
 
 

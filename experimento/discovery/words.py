@@ -46,7 +46,7 @@ _RESERVED = re.compile("[\ufdd0-\ufdef]")
 _SURROGATE_PAIR = re.compile("[\ud800-\udbff][\udc00-\udfff]")
 
 
-def commands(text: str, lookup: Lookup) -> list[list[str]]:
+def split_commands(text: str, lookup: Lookup) -> list[list[str]]:
     """Return the words of each command. `lookup` gives the value of `$NAME`. Raises ConfigurationError."""
     text = re.sub(r"\A\s*[$>] ", "", text.replace("\r\n", "\n"))  # a prompt
     if _RESERVED.search(text):
@@ -56,7 +56,7 @@ def commands(text: str, lookup: Lookup) -> list[list[str]]:
     if _IS_POWERSHELL.search(text):
         result = list(_split_commands(text, _POWERSHELL_TOKEN, lookup))
     elif _IS_CMD.search(text):
-        result = [list(_cmd_words(command)) for command in _NEXT_CMD.split(text.strip())]
+        result = [list(_split_cmd_words(command)) for command in _NEXT_CMD.split(text.strip())]
     else:
         result = list(_split_commands(text, _BASH_TOKEN, lookup))
     for word in (word for words in result for word in words):
@@ -80,7 +80,7 @@ def _split_commands(text: str, tokens: re.Pattern[str], lookup: Lookup) -> Itera
             continue
         _refuse_typography(None if is_in_word else _MISTYPED.match(text, start))
         if (token := tokens.match(text, start)) is None:
-            raise _unreadable(text[start:])
+            raise _make_syntax_error(text[start:])
         kind, start = token.lastgroup or "", token.end()
         if kind == "end":
             yield ["".join(pieces) for pieces in words]
@@ -95,17 +95,17 @@ def _split_commands(text: str, tokens: re.Pattern[str], lookup: Lookup) -> Itera
 def _unquote(kind: str, text: str, lookup: Lookup) -> str:
     """Return the text that a token stands for. `kind` is the name of its group."""
     if kind == "ansi":
-        return _ansi(text)
+        return _decode_ansi(text)
     if kind in ("double", "plain"):
-        return _expanded(text, lookup)
+        return _expand_bash(text, lookup)
     if kind in ("expandable", "bare", "doubled"):
         text = re.sub(r"'\\''|''", "'", text) if kind == "doubled" else _expand_powershell(text, lookup)
         # Windows PowerShell passes a double quote on only after a backslash.
-        return text if re.search(r'(?<!\\)"', text) else re.sub(r'(?<!\\)((?:\\\\)*+)\\"', _halve, text)
+        return text if re.search(r'(?<!\\)"', text) else re.sub(r'(?<!\\)((?:\\\\)*+)\\"', _halve_backslashes, text)
     return "" if kind == "joined" else text
 
 
-def _halve(backslashes: re.Match[str]) -> str:
+def _halve_backslashes(backslashes: re.Match[str]) -> str:
     return backslashes[1][::2] + '"'
 
 
@@ -121,7 +121,7 @@ def _refuse_typography(mistake: re.Match[str] | None) -> None:
         )
 
 
-def _unreadable(text: str) -> ConfigurationError:
+def _make_syntax_error(text: str) -> ConfigurationError:
     if text.lstrip("$")[:1] in ("'", '"'):
         _refuse_typography(re.search(rf"([{_TYPOGRAPHIC}])(?!\S)", text))
         return ConfigurationError(_("el comando curl tiene unas comillas sin cerrar"))
@@ -129,31 +129,31 @@ def _unreadable(text: str) -> ConfigurationError:
     return ConfigurationError(_("el comando curl lleva «{sign}», que necesita un shell; aquí no se ejecuta", sign=sign))
 
 
-def _variable(match: re.Match[str], name: str | None, lookup: Lookup) -> str:
+def _expand_variable(match: re.Match[str], name: str | None, lookup: Lookup) -> str:
     if name is None:
-        raise _unreadable(match[0])
+        raise _make_syntax_error(match[0])
     return lookup(name) or f"\ufdd0{name}\ufdd1"
 
 
-def _expanded(text: str, lookup: Lookup) -> str:
+def _expand_bash(text: str, lookup: Lookup) -> str:
     return _IN_DOUBLE.sub(
-        lambda match: match[1].strip("\n") if match[1] else _variable(match, match[2] or match[3], lookup), text
+        lambda match: match[1].strip("\n") if match[1] else _expand_variable(match, match[2] or match[3], lookup), text
     )
 
 
 def _expand_powershell(text: str, lookup: Lookup) -> str:
-    def replacement(match: re.Match[str]) -> str:
+    def expand_match(match: re.Match[str]) -> str:
         if escaped := match[1] or match[2]:
             return _ANSI_LETTERS[escaped] if escaped in "abefnrtv" else escaped
-        return _variable(match, match[3] or match[4], lookup)
+        return _expand_variable(match, match[3] or match[4], lookup)
 
-    return _IN_POWERSHELL.sub(replacement, text)
+    return _IN_POWERSHELL.sub(expand_match, text)
 
 
-def _ansi(text: str) -> str:
+def _decode_ansi(text: str) -> str:
     """Decode the inside of `$'…'`. Unless its bytes are all UTF-8, they become surrogate escapes."""
 
-    def character(escape: re.Match[str]) -> str:
+    def decode_escape(escape: re.Match[str]) -> str:
         if escape[1] or escape[2]:
             byte = int(escape[1], 16) if escape[1] else int(escape[2], 8) & 0xFF
             return bytes([byte]).decode(errors="surrogateescape")
@@ -163,7 +163,7 @@ def _ansi(text: str) -> str:
 
     # Firefox writes the characters above U+00FF as `\u`, so the bytes beside one are Latin-1 even if they are valid.
     is_latin1 = any(escape[3] and int(escape[3], 16) > 0xFF for escape in _ANSI.finditer(text))
-    text = _ANSI.sub(character, text)
+    text = _ANSI.sub(decode_escape, text)
     text = _SURROGATE_PAIR.sub(lambda pair: pair[0].encode("utf-16", "surrogatepass").decode("utf-16"), text)
     text = re.sub("[\ud800-\udc7f\udd00-\udfff]", "\0", text)  # half of a pair is no text either
     try:
@@ -172,7 +172,7 @@ def _ansi(text: str) -> str:
         return text
 
 
-def _without_carets(text: str) -> str:
+def _strip_carets(text: str) -> str:
     """Apply cmd's escapes: outside quotes a caret makes the next character literal, and it joins lines."""
     characters, is_quoted = [], False
     for token in re.finditer(r"\^\n\n?|\^.|.", text, re.DOTALL):
@@ -186,18 +186,18 @@ def _without_carets(text: str) -> str:
     return "".join(characters)
 
 
-def _cmd_words(command: str) -> Iterator[str]:
+def _split_cmd_words(command: str) -> Iterator[str]:
     """Split a command by the rules of Microsoft's C runtime. Browsers that write `^"` double every backslash."""
-    text, doubles_backslashes = _without_carets(command), '^"' in command
+    text, doubles_backslashes = _strip_carets(command), '^"' in command
     word: str | None = None
-    place, is_quoted = 0, False
-    while token := _CMD_TOKEN.match(text, place):
-        place, piece = token.end(), token[0]
+    offset, is_quoted = 0, False
+    while token := _CMD_TOKEN.match(text, offset):
+        offset, piece = token.end(), token[0]
         if token[1] is not None:
             piece = token[1][: len(token[1]) // 2]
-            is_doubled = is_quoted and not len(token[1]) % 2 and text.startswith('"', place)
+            is_doubled = is_quoted and not len(token[1]) % 2 and text.startswith('"', offset)
             if len(token[1]) % 2 or is_doubled:
-                piece, place = piece + '"', place + is_doubled
+                piece, offset = piece + '"', offset + is_doubled
             else:
                 is_quoted = not is_quoted
         elif piece == "\\\\" and doubles_backslashes:
@@ -210,5 +210,5 @@ def _cmd_words(command: str) -> Iterator[str]:
             continue
         word = (word or "") + piece
     if is_quoted:
-        raise _unreadable(f'"{word}')
+        raise _make_syntax_error(f'"{word}')
     yield from () if word is None else (word,)

@@ -31,28 +31,28 @@ from experimento.exits import Exit
 from experimento.faults import detection, events
 from experimento.faults import report as table
 from experimento.faults.catalogue import Fault
-from experimento.faults.experiment import Repeat
-from experimento.faults.injections import FULL, INJECTIONS, QUIET, has_records, let_go, start_load
+from experimento.faults.experiment import RepeatPlan
+from experimento.faults.injections import FULL, INJECTIONS, QUIET, has_records, release_clients, start_load
 from experimento.faults.runner import measure_fault
-from experimento.faults.sandbox import is_in_time
-from experimento.faults.target import Scope, is_there, running_suite
+from experimento.faults.sandbox import wait_until
+from experimento.faults.target import FaultScope, get_running_suite, is_process_running
 from experimento.faults.trial import Trial
 from experimento.runs import run_folder
-from experimento.runs.events import Kind
-from experimento.runs.records import Outcome
+from experimento.runs.events import EventKind
+from experimento.runs.records import RequestOutcome
 from experimento.supervision import rollback
 from experimento.supervision.running import Running
 from experimento.system.reading import System
-from experimento.workload.client import ask_once
+from experimento.workload.client import send_one_request
 
 __all__ = ["FULL", "QUIET", "after_method_control", "before_experiment_control", "end", "inject", "load", "loading",
            "repeat", "steady", "verdict"]  # fmt: skip
 
 Configuration = Mapping[str, Any] | None  # None: the caller is not Chaos Toolkit
 
-_JUDGED = (Exit.MET, Exit.NOT_MET, Exit.INCONCLUSIVE, Exit.BROKEN)  # exit codes of a load that ran
+_VERDICT_EXITS = (Exit.MET, Exit.NOT_MET, Exit.INCONCLUSIVE, Exit.BROKEN)  # exit codes of a load that ran
 _LOAD_START_TIMEOUT = 30.0  # seconds for the load's first record
-_RETURNS = 60.0  # seconds for a killed process to run again between two repetitions
+_RESTART_TIMEOUT = 60.0  # seconds for a killed process to run again between two repetitions
 _active: set[str] = set()  # faults that are injected and not yet undone
 _trials: list[Trial] = []  # the current one, if any
 
@@ -66,15 +66,15 @@ def steady(configuration: Configuration = None, judge: bool = True) -> bool:
     Before the method, this raises SuiteError instead of returning False, which Chaos Toolkit would report as
     "completed". With `judge`, for documents without a `verdict` probe, the verdict must also be "met".
     """
-    trial = _trial(configuration)
+    trial = _get_trial(configuration)
     if judge and trial.failure:
         verdict(configuration)
-    scope = Scope.of(configuration)
+    scope = FaultScope.of(configuration)
     if scope.system:
-        trial.steady = is_in_time(partial(_is_up, scope.system), QUIET)
+        trial.steady = wait_until(partial(_is_up, scope.system), QUIET)
     else:
-        suite = running_suite(scope.settings)
-        trial.steady = is_in_time(lambda: _is_steady(suite, scope.settings), QUIET)
+        suite = get_running_suite(scope.settings)
+        trial.steady = wait_until(lambda: _is_steady(suite, scope.settings), QUIET)
     if configuration is not None and not trial.steady and not trial.has_begun:
         what = _("todos los procesos listos, y nada en curso")
         raise SuiteError(_("antes de empezar no se cumplía: {what}", what=what))
@@ -88,33 +88,39 @@ def verdict(configuration: Configuration = None) -> int:
 
     Raises SuiteError if a step failed.
     """
-    trial = _trial(configuration)
+    trial = _get_trial(configuration)
     if not trial.is_over:
         return int(Exit.MET)
     _trials.clear()
     if trial.failure or trial.pointer is None:
         raise SuiteError(_("no se pudo hacer: {why}", why=trial.failure))
-    scope = Scope.of(configuration)
-    run = run_folder.read(Path(files.read_text(trial.pointer)))
-    played = measure_fault(
+    scope = FaultScope.of(configuration)
+    run = run_folder.read_run(Path(files.read_text(trial.pointer)))
+    fault_run = measure_fault(
         scope.fault(trial.fault), run, scope, (trial.injected, trial.undone), back=trial.back, steady=trial.steady
     )
     click.echo(
-        "\n  ".join([f"{trial.fault}: {table.line(played)}", *table.details(played), *table.requirement_lines(played)])
+        "\n  ".join(
+            [
+                f"{trial.fault}: {table.format_summary_line(fault_run)}",
+                *table.list_detection_lines(fault_run),
+                *table.list_requirement_lines(fault_run),
+            ]
+        )
     )
-    return int(played.exit)
+    return int(fault_run.exit)
 
 
 def loading(seconds: float, told: str, configuration: Configuration = None) -> None:
     """Wait for the load's first record, then for `seconds` more. The file `told` holds the path of the load's run."""
-    trial, pointer = _trial(configuration), Path(told)
+    trial, pointer = _get_trial(configuration), Path(told)
 
     def has_started() -> bool:
         is_current = configuration is None or trial.load is not None  # until then, `told` may be of an earlier run
         return is_current and pointer.exists() and has_records(Path(files.read_text(pointer)))
 
     with trial.step():
-        if not is_in_time(lambda: bool(trial.failure) or has_started(), _LOAD_START_TIMEOUT) or trial.failure:
+        if not wait_until(lambda: bool(trial.failure) or has_started(), _LOAD_START_TIMEOUT) or trial.failure:
             raise SuiteError(trial.failure or _("La carga no ha empezado."))
     time.sleep(seconds)
 
@@ -129,34 +135,44 @@ def load(  # noqa: PLR0917 - the first five are positional in released versions
     configuration: Configuration = None,
 ) -> int:
     """Run the `load` command with these options, wait for it and return its exit code. Raises SuiteError."""
-    trial = _trial(configuration)
+    trial = _get_trial(configuration)
     with trial.step():
-        scope = Scope.of(configuration)
+        scope = FaultScope.of(configuration)
         trial.pointer = Path(told).resolve()
-        closed = {"--threads": threads, "--requests": requests_each, "--pause": pause}
-        words = [word for name, value in closed.items() if value is not None for word in (name, str(value))]
-        words += [*options, "--out", str(Path(out).resolve()), "--folder-in", str(trial.pointer), "--name", "faults"]
-        words.append("--with-fault")
+        closed_model_options = {"--threads": threads, "--requests": requests_each, "--pause": pause}
+        arguments = [
+            word for name, value in closed_model_options.items() if value is not None for word in (name, str(value))
+        ]
+        arguments += [
+            *options,
+            "--out",
+            str(Path(out).resolve()),
+            "--folder-in",
+            str(trial.pointer),
+            "--name",
+            "faults",
+        ]
+        arguments.append("--with-fault")
         if scope.system is None:
-            words += ["--url", f"{running_suite(scope.settings).url}/status"]
+            arguments += ["--url", f"{get_running_suite(scope.settings).url}/status"]
         trial.pointer.unlink(missing_ok=True)
-        with start_load(words, scope.environment) as trial.load:
+        with start_load(arguments, scope.environment) as trial.load:
             code = trial.load.wait()
         if trial.failure:
             return int(Exit.INTERRUPTED)  # the step that failed has killed it
-        if code not in _JUDGED:
+        if code not in _VERDICT_EXITS:
             raise SuiteError(_("La carga ha terminado con el código {code}.", code=code))
         return code
 
 
 def inject(fault: str, configuration: Configuration = None) -> dict[str, int]:
     """Inject a fault and return the time as "at", in microseconds since the epoch. Raises SuiteError."""
-    trial = _trial(configuration)
+    trial = _get_trial(configuration)
     with trial.step():
         if trial.failure:
             raise SuiteError(trial.failure)
         trial.fault = fault
-        trial.injected, _done = _inject(Scope.of(configuration), fault, Clock().now)
+        trial.injected, _done = _inject(FaultScope.of(configuration), fault, Clock().now)
         trial.record_injection()
     return {"at": trial.injected}
 
@@ -164,31 +180,31 @@ def inject(fault: str, configuration: Configuration = None) -> dict[str, int]:
 def repeat(
     fault: str, plan: Mapping[str, Any], seconds: float = 0.0, configuration: Configuration = None
 ) -> dict[str, int]:
-    """Repeat a fault as in `plan`, the fields of `Repeat`, and then stop the load, which lasts at least `seconds`.
+    """Repeat a fault as in `plan`, the fields of `RepeatPlan`, and then stop the load, which lasts at least `seconds`.
 
     Returns the times of the last injection and undo in microseconds since the epoch. Raises SuiteError.
     """
-    trial = _trial(configuration)
+    trial = _get_trial(configuration)
     with trial.step():
         if trial.failure or trial.pointer is None:
             raise SuiteError(trial.failure or _("La carga no ha empezado."))
-        trial.fault, scope = fault, Scope.of(configuration)
+        trial.fault, scope = fault, FaultScope.of(configuration)
         definition = scope.fault(fault)
 
         def undo(now: Callable[[], int]) -> tuple[int, int]:
             times = _undo(scope, fault, now)
             if definition.action in ("kill", "restart"):
                 name = definition.arguments["process"]
-                if not is_in_time(partial(scope.target(fault).is_running, name), _RETURNS):
+                if not wait_until(partial(scope.target(fault).is_running, name), _RESTART_TIMEOUT):
                     raise SuiteError(
                         _("«{name}» no vuelve a arrancar, así que el fallo no se puede repetir.", name=name)
                     )
             return times
 
-        actions = detection.Actions(partial(_inject, scope, fault), undo, lambda: trial.is_loading)
+        actions = detection.FaultActions(partial(_inject, scope, fault), undo, lambda: trial.is_loading)
         folder = Path(files.read_text(trial.pointer))
-        trial.injected, trial.undone = detection.run(
-            scope, definition, Repeat(**plan), actions, folder, seconds=seconds
+        trial.injected, trial.undone = detection.run_detection(
+            scope, definition, RepeatPlan(**plan), actions, folder, seconds=seconds
         )
     return {"injected": trial.injected, "undone": trial.undone}
 
@@ -198,9 +214,9 @@ def end(fault: str, configuration: Configuration = None) -> dict[str, int | None
 
     Returns microseconds since the epoch: "at" is the time of the undo, and "back" is `Trial.back`.
     """
-    trial = _trial(configuration if fault in _active else None)
+    trial = _get_trial(configuration if fault in _active else None)
     with trial.step():
-        scope, was_active = Scope.of(configuration), fault in _active
+        scope, was_active = FaultScope.of(configuration), fault in _active
         trial.record_undo()
         _started, at = _undo(scope, fault, Clock().now)
         if was_active:
@@ -220,19 +236,19 @@ def after_method_control(context: object, state: object, **_others: object) -> N
             raise InterruptExecution(_("no se pudo hacer: {why}", why=trial.failure))
 
 
-def _inject(scope: Scope, fault: str, now: Callable[[], int]) -> tuple[int, int]:
+def _inject(scope: FaultScope, fault: str, now: Callable[[], int]) -> tuple[int, int]:
     """Inject a fault, and return when the injection started and ended."""
     definition, target = scope.fault(fault), scope.target(fault)
     if _trials and (pointer := _trials[0].pointer) and pointer.exists():  # written before the load's first request
         target.load_began = pointer.stat().st_mtime_ns // 1_000
     _active.add(fault)
-    events.tell("" if scope.system else target.broker_url, target.history, fault, Kind.INJECTED)
+    events.record_fault_event("" if scope.system else target.broker_url, target.history, fault, EventKind.INJECTED)
     start = now()
     INJECTIONS[definition.action](target, **definition.arguments)
     return start, now()
 
 
-def _undo(scope: Scope, fault: str, now: Callable[[], int]) -> tuple[int, int]:
+def _undo(scope: FaultScope, fault: str, now: Callable[[], int]) -> tuple[int, int]:
     """Undo a fault if it is active, and return when that started and ended."""
     was_active = fault in _active
     _active.discard(fault)
@@ -241,14 +257,16 @@ def _undo(scope: Scope, fault: str, now: Callable[[], int]) -> tuple[int, int]:
     if target is not None:  # its undo record would neither wait for the command nor check it
         target.run_command(fault, undo=True)
     rollback.replay(scope.history, fault, experiments=False)
-    let_go()
+    release_clients()
     end = now()
     if was_active:
-        events.tell("" if scope.system else running_suite(scope.settings).store, scope.history, fault, Kind.UNDONE)
+        events.record_fault_event(
+            "" if scope.system else get_running_suite(scope.settings).store, scope.history, fault, EventKind.UNDONE
+        )
     return start, end
 
 
-def _trial(configuration: Configuration) -> Trial:
+def _get_trial(configuration: Configuration) -> Trial:
     """Return the current experiment's state; a direct call has none to share."""
     if configuration is None:
         return Trial()
@@ -258,7 +276,7 @@ def _trial(configuration: Configuration) -> Trial:
     return _trials[0]
 
 
-def _wait_for_process(scope: Scope, fault: Fault, trial: Trial) -> int | None:
+def _wait_for_process(scope: FaultScope, fault: Fault, trial: Trial) -> int | None:
     """Wait for a killed or restarted process while the load runs, and at least for the fault's recovery time."""
     if fault.action not in ("kill", "restart") or trial.load is None or trial.failure:
         return 0
@@ -272,17 +290,17 @@ def _wait_for_process(scope: Scope, fault: Fault, trial: Trial) -> int | None:
 
 def _is_up(system: System) -> bool:
     """Return whether the system's processes are running and it accepts a request."""
-    if not all(is_there(process, system.folder) for process in system.tables.process):
+    if not all(is_process_running(process, system.folder) for process in system.tables.process):
         return False
-    return ask_once(system)[0].outcome is Outcome.ACCEPTED
+    return send_one_request(system)[0].outcome is RequestOutcome.ACCEPTED
 
 
 def _is_steady(suite: Running, settings: Settings) -> bool:
-    current = running_suite(settings)
+    current = get_running_suite(settings)
     if any(process.state != "ready" for process in current.processes.values()):
         return False
     try:
-        answered = requests.get(f"{suite.url}/status?wait=2", headers=_bearer(settings), timeout=5).ok
+        answered = requests.get(f"{suite.url}/status?wait=2", headers=_build_auth_headers(settings), timeout=5).ok
         with store.translated():
             client = store.connect(suite.store)
             in_flight = [check_id for check_id in Outbox(client).all_ids() if not key_of(check_id)]
@@ -293,5 +311,5 @@ def _is_steady(suite: Running, settings: Settings) -> bool:
         return False
 
 
-def _bearer(settings: Settings) -> dict[str, str]:
+def _build_auth_headers(settings: Settings) -> dict[str, str]:
     return {"Authorization": f"Bearer {settings.monitor_token}"} if settings.monitor_token else {}

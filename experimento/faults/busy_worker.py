@@ -59,7 +59,7 @@ def list_busy_faults(system: System | None) -> dict[str, Fault]:
 def list_process_tree(system: System, name: str) -> list[int]:
     """Return the PIDs of a process of the experiment file and of its descendants. Raises SuiteError."""
     process = next(process for process in system.tables.process if process.name == name)
-    return processes.find(process.model_copy(update={"part": "group"}), system.folder)
+    return processes.find_pids(process.model_copy(update={"part": "group"}), system.folder)
 
 
 def kill_busy_process(target: _Target, system: System, name: str, victim: str) -> list[int]:

@@ -11,17 +11,17 @@ from comun.i18n.language import N_, _, current
 from experimento.judgement.masking import NOTHING as NOTHING  # noqa: PLC0414 - re-exported
 
 PROCESSES = ("api", "monitor", "platform", "callcenter", "logs")
-LASTS = 5.0  # default duration of a fault, in seconds
+DEFAULT_DURATION = 5.0  # default duration of a fault, in seconds
 WORKER, BROKER = 5.0, 10.0  # recovery limits in seconds
 
 # Reasons why availability may fall below 99 % during a fault. The accounting must still be exact.
 _NO_API = N_("no queda ningún proceso de la API que atienda")
 _BUDGET = N_("dura tanto como el plazo que la API tiene para aceptar")
 _REFUSES = N_("la API rechaza las peticiones que superan su capacidad")
-_OF_ANY = ("nothing", "kill", "pause", "restart", "drop_connections", "freeze_writes", "configure")
+_GENERIC_ACTIONS = ("nothing", "kill", "pause", "restart", "drop_connections", "freeze_writes", "configure")
 
 
-class Place(StrEnum):
+class SandboxKind(StrEnum):
     """The kind of sandbox that a fault needs. Consecutive faults of one kind share a suite."""
 
     PLAIN = "plain"  # as `up` starts it
@@ -38,8 +38,8 @@ class Fault:
     title: str
     action: str
     arguments: Mapping[str, Any] = field(default_factory=dict)
-    lasts: float = LASTS  # seconds until it is undone; 0: instantaneous
-    place: Place = Place.PLAIN
+    lasts: float = DEFAULT_DURATION  # seconds until it is undone; 0: instantaneous
+    place: SandboxKind = SandboxKind.PLAIN
     recovers: float = WORKER  # seconds allowed for recovery after it is undone
     excuse: str = ""  # why the default requirements exclude the fault and its recovery time
 
@@ -51,27 +51,29 @@ class Fault:
     @property
     def of_any(self) -> bool:
         """Whether the fault applies to any Celery system, rather than only to this suite."""
-        return self.action in _OF_ANY
+        return self.action in _GENERIC_ACTIONS
 
     @property
     def here(self) -> bool:
         """Whether the fault is allowed on a running suite (`--here`): it needs no sandbox and is fully reversible."""
-        return self.place is Place.PLAIN and self.action != "delete_file"
+        return self.place is SandboxKind.PLAIN and self.action != "delete_file"
 
 
-def _of_processes(names: Iterable[str] = PROCESSES) -> Iterator[Fault]:
+def _iter_process_faults(names: Iterable[str] = PROCESSES) -> Iterator[Fault]:
     for name in names:
-        who = _("un proceso de la API") if name == "api" else _("«{name}»", name=name)
-        yield Fault(f"{name}-kill", _("kill -9 a {who}", who=who), "kill", {"process": name}, 0)
-        yield Fault(f"{name}-pause", _("{who} en pausa 5 s (SIGSTOP)", who=who), "pause", {"process": name},
+        subject = _("un proceso de la API") if name == "api" else _("«{name}»", name=name)
+        yield Fault(f"{name}-kill", _("kill -9 a {who}", who=subject), "kill", {"process": name}, 0)
+        yield Fault(f"{name}-pause", _("{who} en pausa 5 s (SIGSTOP)", who=subject), "pause", {"process": name},
                     excuse=_(_BUDGET) if name == "api" else "")  # fmt: skip
         excuse = _(_NO_API) if name == "api" else ""
         title = _("reinicio ordenado de «{name}»", name=name)
         yield Fault(f"{name}-restart", title, "restart", {"process": name}, 0, excuse=excuse)
 
 
-def _of_the_broker() -> Iterator[Fault]:
-    def fault(name: str, title: str, action: str, lasts: float = LASTS, excuse: str = "", **arguments: Any) -> Fault:
+def _iter_broker_faults() -> Iterator[Fault]:
+    def fault(
+        name: str, title: str, action: str, lasts: float = DEFAULT_DURATION, excuse: str = "", **arguments: Any
+    ) -> Fault:
         return Fault(f"broker-{name}", title, action, arguments, lasts, recovers=BROKER, excuse=excuse)
 
     yield fault("kill", _("kill -9 al broker"), "kill", 0, process="broker")
@@ -85,9 +87,9 @@ def _of_the_broker() -> Iterator[Fault]:
                 option="maxmemory", value="1")  # fmt: skip
 
 
-def _of_the_link() -> Iterator[Fault]:
-    def fault(name: str, title: str, excuse: str = "", lasts: float = LASTS, **mode: Any) -> Fault:
-        return Fault(f"link-{name}", title, "bend_link", mode, lasts, Place.LINKED, BROKER, excuse)
+def _iter_network_faults() -> Iterator[Fault]:
+    def fault(name: str, title: str, excuse: str = "", lasts: float = DEFAULT_DURATION, **mode: Any) -> Fault:
+        return Fault(f"link-{name}", title, "bend_link", mode, lasts, SandboxKind.LINKED, BROKER, excuse)
 
     yield fault("latency", _("20 ms más en cada sentido entre la suite y el broker, 5 s"), mode="latency", delay=0.02)
     yield fault("reset", _("cada conexión con el broker cortada con RST, 5 s"), _(_BUDGET), mode="reset")
@@ -97,10 +99,10 @@ def _of_the_link() -> Iterator[Fault]:
     yield fault("half-open", _("conexiones con el broker a medio abrir"), lasts=0, mode="half-open")
     yield fault("cut", _("cada conexión con el broker cortada tras 64 KiB, 5 s"), mode="cut", after=65_536)
     yield Fault("hosts-cut", _("partición de red de 5 s entre la suite y el broker, en dos máquinas"), "cut_cable",
-                place=Place.HOSTS, recovers=BROKER, excuse=_(_BUDGET))  # fmt: skip
+                place=SandboxKind.HOSTS, recovers=BROKER, excuse=_(_BUDGET))  # fmt: skip
 
 
-def _of_the_receptor() -> Iterator[Fault]:
+def _iter_receptor_faults() -> Iterator[Fault]:
     def fault(name: str, title: str, model: str) -> Fault:
         return Fault(f"receptor-{name}", title, "set_receptor", {"model": model})
 
@@ -111,17 +113,17 @@ def _of_the_receptor() -> Iterator[Fault]:
     yield fault("down", _("el receptor caído, 5 s"), "bernoulli?p=0")
 
 
-def _of_disks_and_clocks() -> Iterator[Fault]:
+def _iter_disk_and_clock_faults() -> Iterator[Fault]:
     yield Fault("logs-file-deleted", _("logs.txt borrado"), "delete_file", {"name": "logs.txt"}, 0)
-    preloaded = Place.PRELOADED
+    preloaded = SandboxKind.PRELOADED
     yield Fault("logs-disk-full", _("disco del log manager lleno, 5 s"), "fill_disk", place=preloaded)
     yield Fault("logs-slow-disk", _("cada fsync tarda 1 s, 5 s"), "slow_disk", place=preloaded)
-    for sign, hours in (("forward", 1), ("back", -1)):
+    for direction, hours in (("forward", 1), ("back", -1)):
         title = _("el reloj adelanta una hora, y vuelve") if hours > 0 else _("el reloj atrasa una hora, y vuelve")
-        yield Fault(f"clock-{sign}", title, "set_clock", {"hours": hours}, place=preloaded)
+        yield Fault(f"clock-{direction}", title, "set_clock", {"hours": hours}, place=preloaded)
 
 
-def _of_clients() -> Iterator[Fault]:
+def _iter_client_faults() -> Iterator[Fault]:
     yield Fault(
         "api-overload",
         _("{rate} peticiones/s más, 5 s", rate=count(1_500)),
@@ -133,19 +135,19 @@ def _of_clients() -> Iterator[Fault]:
                 {"count": 500})  # fmt: skip
 
 
-def _table() -> Iterator[Fault]:
+def _iter_suite_faults() -> Iterator[Fault]:
     yield Fault(NOTHING, _("sin fallo: la referencia"), "nothing", lasts=0)
-    yield from _of_processes()
-    yield from _of_the_broker()
-    yield from _of_the_receptor()
-    yield from _of_clients()
-    yield from _of_disks_and_clocks()
-    yield from _of_the_link()
+    yield from _iter_process_faults()
+    yield from _iter_broker_faults()
+    yield from _iter_receptor_faults()
+    yield from _iter_client_faults()
+    yield from _iter_disk_and_clock_faults()
+    yield from _iter_network_faults()
 
 
 @cache
 def _index_faults(_language: str) -> dict[str, Fault]:
-    return {fault.name: fault for fault in _table()}
+    return {fault.name: fault for fault in _iter_suite_faults()}
 
 
 class _Catalogue(Mapping[str, Fault]):
@@ -164,18 +166,18 @@ class _Catalogue(Mapping[str, Fault]):
 FAULTS: Mapping[str, Fault] = _Catalogue()
 
 
-def command_fault(name: str, component: str, lasts: float, recovers: float) -> Fault:
+def make_command_fault(name: str, component: str, lasts: float, recovers: float) -> Fault:
     """Return the fault of a `[[fault]]` table. Its commands stay in the file, because they may hold secrets."""
     title = _("las órdenes «inject» y «undo» del archivo")
     return Fault(name, title, "command", {"name": name, "component": component or name}, lasts, recovers=recovers)
 
 
-def faults_of(processes: Collection[str], *, has_redis: bool) -> dict[str, Fault]:
+def build_application_faults(processes: Collection[str], *, has_redis: bool) -> dict[str, Fault]:
     """Return the faults for another system: those of the processes in its experiment file, and those of its Redis."""
-    faults = [FAULTS[NOTHING], *_of_processes(name for name in processes if name != "broker")]
+    faults = [FAULTS[NOTHING], *_iter_process_faults(name for name in processes if name != "broker")]
     faults += [
         fault
-        for fault in _of_the_broker()
+        for fault in _iter_broker_faults()
         if (has_redis and "process" not in fault.arguments) or ("broker" in processes and "process" in fault.arguments)
     ]
     return {fault.name: replace(fault, excuse="") for fault in faults}  # the excuses describe the suite's own design

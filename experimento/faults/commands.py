@@ -13,16 +13,18 @@ from comun.shell import running_command
 from comun.text import SHOWN, clean
 from experimento.system import shell
 
-TIMEOUT = 120.0  # seconds for one command
+COMMAND_TIMEOUT = 120.0  # seconds for one command
 _TAIL = 65_536  # bytes of a failed command's output that are searched for its last line
 
 
-def run(command: str, folder: Path, *, key: str, detached: bool = False, timeout: float = TIMEOUT) -> None:
+def run_fault_command(
+    command: str, folder: Path, *, key: str, detached: bool = False, timeout: float = COMMAND_TIMEOUT
+) -> None:
     """Run a shell command to completion. Raises SuiteError, which names the table's `key` and not the command.
 
     With `detached`, the programs that it leaves in the background outlive the experiment.
     """
-    label = f"{key} ({mask(shell.program(command))})"
+    label = f"{key} ({mask(shell.get_program_name(command))})"
     # The output goes to a file: a pipe would stay open as long as a program that the command started.
     with tempfile.TemporaryFile() as output:
         try:

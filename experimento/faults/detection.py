@@ -15,29 +15,29 @@ from comun import files
 from comun.errors import SuiteError
 from comun.i18n.language import _
 from experimento.faults.catalogue import Fault
-from experimento.faults.experiment import Load, Repeat
+from experimento.faults.experiment import FaultLoad, RepeatPlan
 from experimento.faults.live_requests import LiveRequests
 from experimento.faults.observers import Source
-from experimento.faults.observers.log import LogCommand, LogFile, Patterns
-from experimento.faults.observers.observer import Observer
+from experimento.faults.observers.log import LogCommand, LogFile, StatePatterns
+from experimento.faults.observers.observer import StateObserver
 from experimento.faults.observers.suite import SuiteTarget
 from experimento.faults.observers.url import StateUrl
-from experimento.faults.outcome import BEGINS, SPAN
+from experimento.faults.outcome import SPAN, STABLE_TIME
 from experimento.faults.repetition import Controls, Repeater
-from experimento.faults.target import Scope, faults_for, running_suite
-from experimento.judgement.detection import describe
+from experimento.faults.target import FaultScope, get_running_suite, list_faults
+from experimento.judgement.detection import describe_obstacle
 from experimento.judgement.detection_verdicts import is_refuted
 from experimento.judgement.incidents import CALL_CENTER
 from experimento.runs import detection
-from experimento.runs.detection import Code, Observations
+from experimento.runs.detection import Observations, ObstacleCode
 from experimento.system.fault_tables import COMPONENT, Monitor
 from experimento.system.monitor_api import MonitorApi
-from experimento.workload.load import Watch
+from experimento.workload.load import MonotonicClock
 
 SPREAD = 5.0  # seconds of the longest random wait, if neither the monitor's period nor a time limit is known
 _TIMEOUT, _LEAST_TIMEOUT = 30.0, 10.0  # seconds: the default without a time limit, and the least with one
 _PERIODS = 5  # the default timeout allows for at least this many polls of the monitor
-_CHECK = 1.0  # seconds in which a command that follows a log may fail
+_CHECK_SECONDS = 1.0  # seconds in which a command that follows a log may fail
 _LOG_POLL, _HTTP_POLL = 0.01, 0.05  # seconds
 
 
@@ -51,7 +51,7 @@ class Timing:
 
 
 @dataclass(frozen=True, slots=True)
-class Actions:
+class FaultActions:
     """The steps of the experiment. `inject` and `undo` take a clock, and return when they started and ended."""
 
     inject: Callable[[Callable[[], int]], tuple[int, int]]
@@ -59,55 +59,55 @@ class Actions:
     is_loading: Callable[[], bool]
 
 
-def run(
-    scope: Scope, fault: Fault, repeat: Repeat, actions: Actions, folder: Path, *, seconds: float
+def run_detection(
+    scope: FaultScope, fault: Fault, repeat: RepeatPlan, actions: FaultActions, folder: Path, *, seconds: float
 ) -> tuple[int, int]:
     """Repeat a fault during the load of a run folder, and then stop the load, which lasts at least `seconds`.
 
     Returns the times of the last injection and undo (microseconds). Raises SuiteError.
     """
-    now, monitor = Watch().now, monitor_of(scope, fault)
+    now, monitor = MonotonicClock().now, resolve_monitor(scope, fault)
     requests = LiveRequests(folder)
     # The actions run in another thread, so that the monitor is read while a slow command runs.
     with closing(open_source(monitor, scope)) as source, ThreadPoolExecutor(1) as pool:
-        observations, started = plan(fault, repeat, monitor, source), now()
+        observations, started = create_observations(fault, repeat, monitor, source), now()
         repetitions, earliest = observations["repetitions"], started + seconds * 1e6
 
-        def after_each() -> Code | None:
-            detection.write(folder, observations)
+        def after_repetition() -> ObstacleCode | None:
+            detection.write_observations(folder, observations)
             progress = min(len(repetitions) / repeat.times, (now() - started) / max(1, earliest - started))
             if repeat.stops_early and (requests.has_failed(observations, progress) or has_monitor_failed()):
                 return "refuted"
             return None if actions.is_loading() else "load_ended"
 
         def has_monitor_failed() -> bool:
-            wanted = requests.requirements
-            return any(is_refuted(each, observations, len(wanted)) for each in wanted if each.of_monitor)
+            requirements = requests.requirements
+            return any(is_refuted(item, observations, len(requirements)) for item in requirements if item.of_monitor)
 
         def is_cut_short() -> bool:
             return observations["stopped"] is not None or (repeat.stops_early and has_monitor_failed())
 
         def is_over() -> bool:
             is_watched = now() >= earliest and observations["healthy"] > repeat.healthy * 1e6
-            return not actions.is_loading() or (now() >= shown_at and (is_watched or is_cut_short()))
+            return not actions.is_loading() or (now() >= recovery_visible_at and (is_watched or is_cut_short()))
 
         inject, undo = (partial(pool.submit, action, now) for action in (actions.inject, actions.undo))
         controls = Controls(now, time.sleep, inject, undo, partial(requests.is_serving, observations))
-        repeater = Repeater(observations, Observer(source, now), controls, round(fault.recovers * 1e6))
-        detection.write(folder, observations)
-        repeater.run(after_each)
+        repeater = Repeater(observations, StateObserver(source, now), controls, round(fault.recovers * 1e6))
+        detection.write_observations(folder, observations)
+        repeater.run(after_repetition)
         # The load goes on until it can show the recovery from the last repetition.
-        shown_at = now() + (BEGINS + SPAN) * bool(repetitions)
+        recovery_visible_at = now() + (STABLE_TIME + SPAN) * bool(repetitions)
         repeater.watch(is_over)
-        until = shown_at if is_cut_short() else max(earliest, shown_at)
+        until = recovery_visible_at if is_cut_short() else max(earliest, recovery_visible_at)
     while actions.is_loading() and now() < until:
         time.sleep(_HTTP_POLL)
-    detection.write(folder, observations)
+    detection.write_observations(folder, observations)
     files.replace(folder / detection.STOP, "")
     return (repetitions[-1]["failure"]["start"], repetitions[-1]["recovery"]["end"]) if repetitions else (now(), now())
 
 
-def timing(repeat: Repeat, period: float | None) -> Timing:
+def choose_timing(repeat: RepeatPlan, period: float | None) -> Timing:
     """Return the durations for a monitor with this polling period, if it is known."""
     period = repeat.period or period
     default = max(_LEAST_TIMEOUT, 2 * repeat.limit) if repeat.limit else _TIMEOUT
@@ -115,39 +115,46 @@ def timing(repeat: Repeat, period: float | None) -> Timing:
     return Timing(period, period or repeat.limit or SPREAD, timeout)
 
 
-def least_seconds(load: Load, fault: Fault) -> float:
+def estimate_min_seconds(load: FaultLoad, fault: Fault) -> float:
     """Return the duration of a fault's experiment if detection and recovery take no time."""
     if (repeat := load.repeat) is None:
         return load.seconds
-    waits = repeat.times * timing(repeat, None).spread / 2
-    repetitions = repeat.times * fault.lasts + max(waits + (BEGINS + SPAN) / 1e6, repeat.healthy)
+    waits = repeat.times * choose_timing(repeat, None).spread / 2
+    repetitions = repeat.times * fault.lasts + max(waits + (STABLE_TIME + SPAN) / 1e6, repeat.healthy)
     return load.before + max(load.seconds, repetitions)
 
 
-def expected_end(observations: Observations, load: Load) -> int:
+def estimate_end(observations: Observations, load: FaultLoad) -> int:
     """Estimate from at least one finished repetition when the experiment ends (microseconds since the epoch)."""
-    done = observations["repetitions"]
-    left = 0 if observations["stopped"] else observations["planned"] - len(done)
-    cycle = fmean(each["ended"] - each["failure"]["start"] for each in done)
+    finished = observations["repetitions"]
+    remaining = 0 if observations["stopped"] else observations["planned"] - len(finished)
+    cycle = fmean(item["ended"] - item["failure"]["start"] for item in finished)
     healthy = load.repeat.healthy * 1e6 - observations["healthy"] if load.repeat else 0
-    end = done[-1]["ended"] + left * cycle + max(left * observations["spread"] / 2 + BEGINS + SPAN, healthy)
-    return round(max(end, done[0]["failure"]["start"] + load.seconds * 1e6))
+    end = (
+        finished[-1]["ended"]
+        + remaining * cycle
+        + max(remaining * observations["spread"] / 2 + STABLE_TIME + SPAN, healthy)
+    )
+    return round(max(end, finished[0]["failure"]["start"] + load.seconds * 1e6))
 
 
-def monitor_of(scope: Scope, fault: Fault) -> Monitor:
+def resolve_monitor(scope: FaultScope, fault: Fault) -> Monitor:
     """Return the monitor under test, with the fault's component filled in. Raises SuiteError."""
     if scope.system is None:
         return Monitor(target=CALL_CENTER)
     if (monitor := scope.system.tables.monitor) is None:
-        raise SuiteError(missing_monitor(scope.system.file))
+        raise SuiteError(describe_missing_monitor(scope.system.file))
 
-    def filled(text: str) -> str:
+    def fill_component(text: str) -> str:
         return text.replace(COMPONENT, fault.component)
 
-    where = {filled(key): filled(value) if isinstance(value, str) else value for key, value in monitor.where.items()}
+    where = {
+        fill_component(key): fill_component(value) if isinstance(value, str) else value
+        for key, value in monitor.where.items()
+    }
     return monitor.model_copy(
         update={
-            **{key: filled(getattr(monitor, key)) for key in ("log", "command", "target")},
+            **{key: fill_component(getattr(monitor, key)) for key in ("log", "command", "target")},
             **{key: getattr(monitor, key).replace(COMPONENT, re.escape(fault.component)) for key in ("down", "up")},
             "url": monitor.url.replace(COMPONENT, quote(fault.component, safe="")),
             "where": where,
@@ -155,7 +162,7 @@ def monitor_of(scope: Scope, fault: Fault) -> Monitor:
     )
 
 
-def missing_monitor(file: object) -> str:
+def describe_missing_monitor(file: object) -> str:
     """Return the error message for an experiment file without `[monitor]`."""
     return _(
         "Para medir la detección, {file} necesita una tabla [monitor] con log, command, url o target "
@@ -164,13 +171,13 @@ def missing_monitor(file: object) -> str:
     )
 
 
-def open_source(monitor: Monitor, scope: Scope) -> Source:
+def open_source(monitor: Monitor, scope: FaultScope) -> Source:
     """Start reading a monitor. Raises SuiteError."""
     if monitor.target or scope.system is None:
-        return SuiteTarget(MonitorApi.at(running_suite(scope.settings).url, scope.settings), monitor.target)
+        return SuiteTarget(MonitorApi.at(get_running_suite(scope.settings).url, scope.settings), monitor.target)
     if monitor.url:
         return StateUrl(monitor)
-    patterns = Patterns(monitor.down, monitor.up)
+    patterns = StatePatterns(monitor.down, monitor.up)
     if monitor.log:
         return LogFile(scope.system.folder / monitor.log, patterns, monitor.log)
     try:
@@ -179,31 +186,31 @@ def open_source(monitor: Monitor, scope: Scope) -> Source:
         raise SuiteError(files.in_words(exc)) from exc
 
 
-def check(scope: Scope, seconds: float = _CHECK) -> tuple[bool, str]:
+def check_monitor(scope: FaultScope, seconds: float = _CHECK_SECONDS) -> tuple[bool, str]:
     """Read the monitor of another system for a moment. Return whether an experiment could start, and a message."""
-    faults = [fault for fault in faults_for(scope.system).values() if {"process", "component"} & set(fault.arguments)]
+    faults = [fault for fault in list_faults(scope.system).values() if {"process", "component"} & set(fault.arguments)]
     if not faults:
         return False, _("no hay ningún [[fault]] ni [[process]] cuya caída pueda detectar")
     try:
-        with closing(open_source(monitor_of(scope, faults[0]), scope)) as source:
-            observer = Observer(source, Watch().now)
+        with closing(open_source(resolve_monitor(scope, faults[0]), scope)) as source:
+            observer = StateObserver(source, MonotonicClock().now)
             observer.poll()
             time.sleep(seconds)
             observer.poll()
     except SuiteError as exc:
         return False, str(exc)
     if observer.problem:
-        return False, describe({"code": "unreadable", "detail": observer.problem})
+        return False, describe_obstacle({"code": "unreadable", "detail": observer.problem})
     if observer.is_down and observer.shows_up:
-        return False, describe({"code": "already_down", "detail": observer.down_text})
+        return False, describe_obstacle({"code": "already_down", "detail": observer.down_text})
     if missing := _find_missing_key(scope, faults):
         return False, missing
     return True, _("{source}: se puede leer", source=source.name)
 
 
-def _find_missing_key(scope: Scope, faults: Sequence[Fault]) -> str:
+def _find_missing_key(scope: FaultScope, faults: Sequence[Fault]) -> str:
     """Describe a `where` key that the monitor lacks for a `[[fault]]`, or for every `[[process]]`; "" if none."""
-    monitors = {fault.component: monitor_of(scope, fault) for fault in faults}
+    monitors = {fault.component: resolve_monitor(scope, fault) for fault in faults}
     missing = {
         name: StateUrl(monitor).find_missing_key() if monitor.where else "" for name, monitor in monitors.items()
     }
@@ -212,9 +219,9 @@ def _find_missing_key(scope: Scope, faults: Sequence[Fault]) -> str:
     return next(filter(None, (missing[fault.component] for fault in expected)), "")
 
 
-def plan(fault: Fault, repeat: Repeat, monitor: Monitor, source: Source) -> Observations:
+def create_observations(fault: Fault, repeat: RepeatPlan, monitor: Monitor, source: Source) -> Observations:
     """Return the record of an experiment that has not started yet. Raises SuiteError."""
-    times = timing(repeat, source.period() if isinstance(source, SuiteTarget) else None)
+    times = choose_timing(repeat, source.period() if isinstance(source, SuiteTarget) else None)
     return {
         "fault": fault.name,
         "source": monitor.source,

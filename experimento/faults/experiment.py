@@ -18,14 +18,14 @@ _CLASS = re.compile(r"^[\w.]+: ")  # the exception class that precedes the messa
 INJECT, END, REPEAT = "inject", "undo", "repeat"  # the activities that return timestamps
 LEAST_REPETITIONS = 20  # of a repeated fault, by default
 _WARM_UP = 1.0  # seconds of load before the repetitions begin
-_UNDER_WAY = 1.0  # requests sent up to this many seconds before a fault may still be in flight
+_IN_FLIGHT_SECONDS = 1.0  # requests sent up to this many seconds before a fault may still be in flight
 
 
 STOCK_PAUSE = 2.0  # seconds; stock Celery handles about 80 checks a second, so 100 users must pause longer
 
 
 @dataclass(frozen=True, slots=True)
-class Repeat:
+class RepeatPlan:
     """The plan for repeating a fault while a monitor is observed. Times are seconds; None selects the default."""
 
     times: int = LEAST_REPETITIONS
@@ -35,11 +35,11 @@ class Repeat:
     limit: float | None = None  # the longest detection time that a requirement allows
     healthy: float = 0.0  # the least time in which false alarms are counted
     stops_early: bool = False  # once the remaining repetitions cannot change the verdict
-    hold: float = 0.0  # the least time for which each fault stays active; `experiment` takes it from the fault
+    hold: float = 0.0  # the least time for which each fault stays active; `build_experiment` takes it from the fault
 
 
 @dataclass(frozen=True, slots=True)
-class Load:
+class FaultLoad:
     """The load that runs during a fault."""
 
     threads: int = 100
@@ -47,7 +47,7 @@ class Load:
     seconds: float = 24.0  # total duration, if every request is answered immediately
     options: tuple[str, ...] = ()  # of the command `load`; empty: the closed model of the three fields above
     rate: float | None = None  # requests a second of an open model
-    repeat: Repeat | None = None  # with it, the load lasts for the repetitions, and `seconds` is its minimum
+    repeat: RepeatPlan | None = None  # with it, the load lasts for the repetitions, and `seconds` is its minimum
 
     @property
     def before(self) -> float:
@@ -59,13 +59,13 @@ class Load:
         return max(1, round(self.seconds / self.pause))
 
 
-def excused_window(fault: Fault, load: Load) -> tuple[float, float]:
+def compute_excused_window(fault: Fault, load: FaultLoad) -> tuple[float, float]:
     """Return the maintenance window of a fault with an excuse, in seconds from the first request."""
-    return max(0.0, load.before - _UNDER_WAY), load.before + fault.lasts + fault.recovers
+    return max(0.0, load.before - _IN_FLIGHT_SECONDS), load.before + fault.lasts + fault.recovers
 
 
-def experiment(
-    fault: Fault, load: Load, out: str, *, file: Path | None = None, var_dir: Path | None = None
+def build_experiment(
+    fault: Fault, load: FaultLoad, out: str, *, file: Path | None = None, var_dir: Path | None = None
 ) -> dict[str, Any]:
     """Return the experiment document. The load writes its run below the folder `out`.
 
@@ -73,21 +73,21 @@ def experiment(
     run from any folder. Without it, the variables VAR_DIR and EXPERIMENT name the target.
     """
     pointer = f"{out}/folder"
-    steady = _activity("probe", _("todos los procesos listos, y nada en curso"), "steady", judge=False)
-    verdict = _activity("probe", _("el código de salida del veredicto es 0"), "verdict")
-    inject = _activity("action", INJECT, "inject", fault=fault.name)
-    undo = _activity("action", END, "end", fault=fault.name)
+    steady = _make_activity("probe", _("todos los procesos listos, y nada en curso"), "steady", judge=False)
+    verdict = _make_activity("probe", _("el código de salida del veredicto es 0"), "verdict")
+    inject = _make_activity("action", INJECT, "inject", fault=fault.name)
+    undo = _make_activity("action", END, "end", fault=fault.name)
     options = list(load.options or ("--threads", str(load.threads), "--requests", str(load.requests),
                                     "--pause", f"{load.pause:f}"))  # fmt: skip
     if fault.excuse:
-        options += ["--maintenance", "{:.1f}s-{:.1f}s".format(*excused_window(fault, load))]
+        options += ["--maintenance", "{:.1f}s-{:.1f}s".format(*compute_excused_window(fault, load))]
     if hours := fault.arguments.get("hours"):
         options += ["--clock-step", f"{abs(hours)}h"]
     steps = [{**inject, "pauses": {"after": fault.lasts}}, undo]
     if load.repeat:
         options.append("--until-stopped")
         plan = asdict(replace(load.repeat, hold=fault.lasts))
-        steps = [_activity("action", REPEAT, "repeat", fault=fault.name, plan=plan, seconds=load.seconds)]
+        steps = [_make_activity("action", REPEAT, "repeat", fault=fault.name, plan=plan, seconds=load.seconds)]
     target = {"var_dir": {"type": "env", "key": "VAR_DIR", "default": str(var_dir)}, "experiment": str(file or "")}
     return {
         "title": fault.name,
@@ -100,29 +100,32 @@ def experiment(
             "probes": [{**steady, "tolerance": True}, {**verdict, "tolerance": 0}],
         },
         "method": [
-            {**_activity("action", _("la carga"), "load", options=options, out=out, told=pointer), "background": True},
-            _activity("probe", _("la carga ha empezado"), "loading", seconds=load.before, told=pointer),
+            {
+                **_make_activity("action", _("la carga"), "load", options=options, out=out, told=pointer),
+                "background": True,
+            },
+            _make_activity("probe", _("la carga ha empezado"), "loading", seconds=load.before, told=pointer),
             *steps,
         ],
         "rollbacks": [undo],
     }
 
 
-def moments(journal: Mapping[str, Any]) -> tuple[int, int]:
+def read_fault_times(journal: Mapping[str, Any]) -> tuple[int, int]:
     """Return the injection and undo times in microseconds. Raises LookupError or TypeError if either is missing."""
-    outputs = _outputs(journal)
+    outputs = _get_outputs(journal)
     if REPEAT in outputs:  # those of the last repetition
         return int(outputs[REPEAT]["injected"]), int(outputs[REPEAT]["undone"])
     return int(outputs[INJECT]["at"]), int(outputs[END]["at"])
 
 
-def process_back(journal: Mapping[str, Any]) -> int | None:
+def read_restart_time(journal: Mapping[str, Any]) -> int | None:
     """Return when the killed or restarted process ran again (microseconds); None: never; 0: no such process."""
-    back: int | None = _outputs(journal).get(END, {}).get("back", 0)
+    back: int | None = _get_outputs(journal).get(END, {}).get("back", 0)
     return back
 
 
-def failed(journal: Mapping[str, Any]) -> list[str]:
+def list_errors(journal: Mapping[str, Any]) -> list[str]:
     """Return the errors of an experiment; empty if every step succeeded.
 
     Chaos Toolkit's own status is not enough. It reports "completed" when the initial steady-state check fails and the
@@ -132,12 +135,12 @@ def failed(journal: Mapping[str, Any]) -> list[str]:
     errors: dict[str, str] = {}  # a step after a failed one repeats its error
     for run in runs:
         if run.get("status") != "succeeded":
-            errors.setdefault(_last_line(run.get("exception")), run["activity"]["name"])
+            errors.setdefault(_extract_error_message(run.get("exception")), run["activity"]["name"])
     messages = [f"{name}: {error}" for error, name in errors.items()]
     if not runs:
         before = (journal.get("steady_states") or {}).get("before") or {}
         messages += [
-            _last_line(probe.get("exception"))
+            _extract_error_message(probe.get("exception"))
             or _("antes de empezar no se cumplía: {what}", what=probe["activity"]["name"])
             for probe in before.get("probes") or []
         ] or [str(journal.get("status"))]
@@ -150,16 +153,16 @@ def is_steady_after(journal: Mapping[str, Any]) -> bool:
     return bool(probes[0].get("tolerance_met") if probes else after.get("steady_state_met"))
 
 
-def _outputs(journal: Mapping[str, Any]) -> dict[str, Any]:
+def _get_outputs(journal: Mapping[str, Any]) -> dict[str, Any]:
     return {run["activity"]["name"]: run["output"] for run in journal["run"] if run["status"] == "succeeded"}
 
 
-def _activity(kind: str, name: str, function: str, **arguments: Any) -> dict[str, Any]:
+def _make_activity(kind: str, name: str, function: str, **arguments: Any) -> dict[str, Any]:
     provider = {"type": "python", "module": ACTIONS, "func": function, "arguments": arguments}
     return {"type": kind, "name": name, "provider": provider}
 
 
-def _last_line(trace: Any) -> str:
+def _extract_error_message(trace: Any) -> str:
     lines = [line.strip() for line in (trace if isinstance(trace, list) else str(trace or "").splitlines())]
     last = next((line for line in reversed(lines) if line), "")
     return _CLASS.sub("", last)

@@ -22,9 +22,9 @@ from comun.installation import WORK_DIR, python_command
 from comun.signals import ending_with
 from comun.store import receptor_choice
 from experimento.faults.busy_worker import kill_busy_process
-from experimento.faults.proxy import taken
-from experimento.faults.sandbox import CABLE, CLOCK, CONTROL, SLOW, is_in_time
-from experimento.faults.target import Target
+from experimento.faults.proxy import get_ack_path
+from experimento.faults.sandbox import CABLE, CLOCK, CONTROL, SLOW, wait_until
+from experimento.faults.target import FaultTarget
 from experimento.runs import records
 from experimento.supervision import rollback
 from experimento.supervision.descriptors import sockets_allowed
@@ -33,7 +33,7 @@ QUIET = 5.0  # seconds to wait for a steady state, or for an injection to take e
 FULL = 256 * 1024 * 1024  # bytes; a disk with more free space is not the sandbox's, and is never filled
 BURST = "burst"  # in VAR_DIR/faults; holds the runs of the overload fault
 _BURST_STARTS = 30.0  # seconds
-_held: list[socket.socket] = []
+_held_connections: list[socket.socket] = []
 _bursts: list[subprocess.Popen[bytes]] = []
 
 
@@ -54,21 +54,21 @@ def has_records(folder: Path) -> bool:
     return path.exists() and path.stat().st_size > 0
 
 
-def _nothing(_target: Target) -> None:
+def _nothing(_target: FaultTarget) -> None:
     pass
 
 
-def _kill(target: Target, process: str, busy: str = "") -> None:
+def _kill(target: FaultTarget, process: str, busy: str = "") -> None:
     pids = (
         kill_busy_process(target, target.system, process, busy)
         if busy and target.system
         else _kill_now(target, process)
     )
-    if not is_in_time(lambda: all(rollback.born(pid) is None for pid in pids), QUIET):
+    if not wait_until(lambda: all(rollback.born(pid) is None for pid in pids), QUIET):
         raise SuiteError(_("«{name}» no termina.", name=process))
 
 
-def _kill_now(target: Target, process: str) -> list[int]:
+def _kill_now(target: FaultTarget, process: str) -> list[int]:
     main, *children = pids = target.pids(process)
     target.started_again(process)
     with target.signalling(process):
@@ -79,7 +79,7 @@ def _kill_now(target: Target, process: str) -> list[int]:
     return pids
 
 
-def _pause(target: Target, process: str) -> None:
+def _pause(target: FaultTarget, process: str) -> None:
     main, *children = pids = target.pids(process)
     target.undone_by(*map(rollback.resume, pids))
     with target.signalling(process):
@@ -89,34 +89,34 @@ def _pause(target: Target, process: str) -> None:
             psutil.Process(pid).suspend()
 
 
-def _restart(target: Target, process: str) -> None:
+def _restart(target: FaultTarget, process: str) -> None:
     target.restart(process)
 
 
-def _command(target: Target, name: str, **_others: str) -> None:
+def _command(target: FaultTarget, name: str, **_others: str) -> None:
     target.run_command(name)
 
 
-def _drop_connections(target: Target) -> None:
+def _drop_connections(target: FaultTarget) -> None:
     if not target.store("CLIENT", "KILL", "TYPE", "normal", "SKIPME", "yes"):
         raise SuiteError(_("Nadie está conectado a este broker: no hay ninguna conexión que cortar."))
 
 
-def _freeze_writes(target: Target) -> None:
+def _freeze_writes(target: FaultTarget) -> None:
     target.undone_by_command("CLIENT", "UNPAUSE")
     target.store("CLIENT", "PAUSE", "60000", "WRITE")
 
 
-def _configure(target: Target, option: str, value: str) -> None:
-    def configured(name: str) -> str:
+def _configure(target: FaultTarget, option: str, value: str) -> None:
+    def read_option(name: str) -> str:
         reply = target.store("CONFIG", "GET", name)
         return str(reply[name] if isinstance(reply, dict) else reply[1])  # a map in RESP3, a list in RESP2
 
-    if option == "maxmemory" and configured("maxmemory-policy") != "noeviction":
+    if option == "maxmemory" and read_option("maxmemory-policy") != "noeviction":
         raise SuiteError(
             _("Este broker borraría datos en vez de rechazar escrituras: maxmemory-policy no es noeviction.")
         )
-    before = configured(option)
+    before = read_option(option)
     if before == value:  # another experiment may have set it, and undoing this one would make that permanent
         raise SuiteError(
             _("El broker ya tiene {option}={value}: el fallo no cambiaría nada.", option=option, value=value)
@@ -125,34 +125,36 @@ def _configure(target: Target, option: str, value: str) -> None:
     target.store("CONFIG", "SET", option, value)
 
 
-def _bend_link(target: Target, **mode: Any) -> None:
+def _bend_link(target: FaultTarget, **mode: Any) -> None:
     control = target.place(CONTROL)
     before = files.read_text(control)
     target.undone_by(rollback.write(control, before))
     files.replace(control, json.dumps(mode))
-    if not is_in_time(lambda: taken(control).exists() and json.loads(files.read_text(taken(control))) == mode, QUIET):
+    if not wait_until(
+        lambda: get_ack_path(control).exists() and json.loads(files.read_text(get_ack_path(control))) == mode, QUIET
+    ):
         raise SuiteError(_("El proxy no responde."))
 
 
-def _cut_cable(target: Target) -> None:
+def _cut_cable(target: FaultTarget) -> None:
     cable = files.read_text(target.place(CABLE)).split()
     target.undone_by(rollback.run(*cable, "up"))
     subprocess.run([*cable, "down"], check=True, capture_output=True, timeout=10)
 
 
-def _set_receptor(target: Target, model: str) -> None:
-    chosen = parse(model)
-    if not isinstance(chosen, Model):
+def _set_receptor(target: FaultTarget, model: str) -> None:
+    new_model = parse(model)
+    if not isinstance(new_model, Model):
         raise SuiteError(_("«{model}» no es un receptor simulado.", model=model))
     client = store.connect(target.suite.store)
     before = receptor_choice.read(client)
     with store.translated():
         stored = client.get(store.RECEPTOR_MODEL)
     target.undone_by_command("SET", store.RECEPTOR_MODEL, str(stored or ""))
-    receptor_choice.choose(client, chosen, configured=before.configured if before else "")
+    receptor_choice.choose(client, new_model, configured=before.configured if before else "")
 
 
-def _delete_file(target: Target, name: str) -> None:
+def _delete_file(target: FaultTarget, name: str) -> None:
     path = target.suite.logs_dir / name
     try:
         path.unlink()
@@ -160,10 +162,10 @@ def _delete_file(target: Target, name: str) -> None:
         raise SuiteError(files.in_words(exc)) from exc
 
 
-def _fill_disk(target: Target) -> None:
+def _fill_disk(target: FaultTarget) -> None:
     filler = target.suite.logs_dir / "filler"
-    room = os.statvfs(target.suite.logs_dir)
-    if room.f_bavail * room.f_frsize > FULL:
+    disk_stats = os.statvfs(target.suite.logs_dir)
+    if disk_stats.f_bavail * disk_stats.f_frsize > FULL:
         raise SuiteError(_("El disco de {path} no es uno pequeño que se pueda llenar.", path=target.suite.logs_dir))
     target.undone_by(rollback.remove(filler))
     try:
@@ -175,41 +177,41 @@ def _fill_disk(target: Target) -> None:
             raise SuiteError(files.in_words(exc)) from exc
 
 
-def _slow_disk(target: Target) -> None:
+def _slow_disk(target: FaultTarget) -> None:
     delay = target.place(SLOW)
     target.undone_by(rollback.write(delay, "0"))
     files.replace(delay, "1000")
 
 
-def _set_clock(target: Target, hours: int) -> None:
+def _set_clock(target: FaultTarget, hours: int) -> None:
     offset = target.place(CLOCK)
     target.undone_by(rollback.write(offset, "0"))
     files.replace(offset, str(hours * 3_600))
 
 
-def _overload(target: Target, rate: int) -> None:
+def _overload(target: FaultTarget, rate: int) -> None:
     out = target.settings.var_dir / rollback.FOLDER / BURST
     shutil.rmtree(out, ignore_errors=True)
-    words = ["--rate", f"{rate}/s", "--duration", "60s", "--out", str(out), "--name", "burst", "--settle", "0s"]
-    burst = start_load([*words, "--url", f"{target.suite.url}/status"], target.environment)
+    arguments = ["--rate", f"{rate}/s", "--duration", "60s", "--out", str(out), "--name", "burst", "--settle", "0s"]
+    burst = start_load([*arguments, "--url", f"{target.suite.url}/status"], target.environment)
     _bursts.append(burst)
-    is_in_time(lambda: burst.poll() is not None or has_records(out / "latest"), _BURST_STARTS)
+    wait_until(lambda: burst.poll() is not None or has_records(out / "latest"), _BURST_STARTS)
     if not has_records(out / "latest"):
         raise SuiteError(_("La carga no ha empezado."))
 
 
-def _hold_connections(target: Target, count: int) -> None:
+def _hold_connections(target: FaultTarget, count: int) -> None:
     host, port = target.suite.url.removeprefix("http://").rsplit(":", 1)
     for _number in range(min(count, sockets_allowed() - 64)):
-        held = socket.create_connection((host.strip("[]"), int(port)), timeout=5)
-        held.sendall(b"GET /status HTTP/1.1\r\n")  # the request is never completed
-        _held.append(held)
+        connection = socket.create_connection((host.strip("[]"), int(port)), timeout=5)
+        connection.sendall(b"GET /status HTTP/1.1\r\n")  # the request is never completed
+        _held_connections.append(connection)
 
 
-def let_go() -> None:
+def release_clients() -> None:
     """Close held connections and stop overload runs. They need no undo record, since they end with this process."""
-    while _held:
-        _held.pop().close()
+    while _held_connections:
+        _held_connections.pop().close()
     while _bursts:
         burst = _bursts.pop()
         burst.send_signal(signal.SIGTERM)

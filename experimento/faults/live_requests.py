@@ -4,12 +4,12 @@ from itertools import takewhile
 from pathlib import Path
 
 from experimento.faults.outcome import SPAN
-from experimento.judgement.judging import judge_all
-from experimento.judgement.measures import measure
-from experimento.reports.judge_folder import requirements_of
+from experimento.judgement.judging import judge_requirements
+from experimento.judgement.measures import measure_run
+from experimento.reports.judge_folder import read_requirements
 from experimento.runs import records
 from experimento.runs.detection import Observations
-from experimento.runs.records import Outcome, Record
+from experimento.runs.records import Record, RequestOutcome
 from experimento.runs.run_folder import Run
 
 _GROWTH = 1.1  # of the records between two judgements, which keeps their total cost linear
@@ -22,7 +22,7 @@ class LiveRequests:
     def __init__(self, folder: Path) -> None:
         """Raises UnreadableRun."""
         self._path, self._plan = folder / records.RECORDS, records.read_plan(folder)
-        self.requirements = requirements_of(Run("", [], plan=self._plan))
+        self.requirements = read_requirements(Run("", [], plan=self._plan))
         self._records: list[Record] = []  # in order of completion
         self._position = self._judged = 0
 
@@ -34,10 +34,10 @@ class LiveRequests:
         self._read()
         if not self._records or self._records[-1].intended < since:
             return None
-        latest, injected = _end_of(self._records[-1]), observations["repetitions"][0]["failure"]["start"]
-        recent = list(takewhile(lambda record: _end_of(record) > latest - SPAN, reversed(self._records)))
-        before = list(takewhile(lambda record: _end_of(record) < injected, self._records))
-        return _failed_share(recent) <= _TOLERANCE * _failed_share(before)
+        latest, injected = _get_end_time(self._records[-1]), observations["repetitions"][0]["failure"]["start"]
+        recent = list(takewhile(lambda record: _get_end_time(record) > latest - SPAN, reversed(self._records)))
+        before = list(takewhile(lambda record: _get_end_time(record) < injected, self._records))
+        return _compute_failure_share(recent) <= _TOLERANCE * _compute_failure_share(before)
 
     def has_failed(self, observations: Observations, progress: float) -> bool:
         """Return whether a requirement on the requests fails even if the rest of the run is flawless.
@@ -52,7 +52,7 @@ class LiveRequests:
         return any(
             item["refutes"] and item["high"] is not None and (1 - item["high"]) * progress > 1 - requirement.share
             for requirement, item in zip(
-                self.requirements, judge_all(run, measure(run), None, self.requirements), strict=True
+                self.requirements, judge_requirements(run, measure_run(run), None, self.requirements), strict=True
             )
             if not requirement.of_monitor
         )
@@ -65,10 +65,10 @@ class LiveRequests:
         self._records += [Record.from_line(line.decode()) for line in lines]
 
 
-def _end_of(record: Record) -> int:
+def _get_end_time(record: Record) -> int:
     return record.done or record.intended
 
 
-def _failed_share(requests: list[Record]) -> float:
-    failed = sum(record.outcome is not Outcome.ACCEPTED and not record.client_limit for record in requests)
+def _compute_failure_share(requests: list[Record]) -> float:
+    failed = sum(record.outcome is not RequestOutcome.ACCEPTED and not record.client_limit for record in requests)
     return failed / max(1, len(requests))

@@ -9,23 +9,23 @@ import numpy as np
 
 from experimento.exits import Exit
 from experimento.faults.catalogue import NOTHING, Fault
-from experimento.judgement.masking import SHORTEST, during_faults, fault_spans
-from experimento.judgement.measures import Measures, measure, share_of_time, undecided
+from experimento.judgement.masking import DEFAULT_HOLD, flag_during_faults, list_fault_spans
+from experimento.judgement.measures import Measures, compute_share_by_time, count_unknown_outcomes, measure_run
 from experimento.judgement.requirements import MASKED, OF_MONITOR
 from experimento.judgement.summary import summarize
-from experimento.reports.judge_folder import requirements_of
+from experimento.reports.judge_folder import read_requirements
 from experimento.runs.latency import END_TO_END
-from experimento.runs.records import Outcome, Record
+from experimento.runs.records import Record, RequestOutcome
 from experimento.runs.run_folder import Run
 from experimento.stats.intervals import Flags, Floats
-from experimento.stats.verdict import Estimate, estimate
+from experimento.stats.verdict import Estimate, estimate_rate
 
 SERVICE = 0.99  # default availability target, both overall and after the fault
-WINDOW = SHORTEST  # minimum length of the "during" phase, in microseconds
+WINDOW = DEFAULT_HOLD  # minimum length of the "during" phase, in microseconds
 SPAN = 1_000_000  # sliding window for judging recovery, in microseconds
 STEP = 100_000
-BEGINS = 2_000_000  # microseconds of normal service after which a failure or backlog is unrelated to the fault
-_LEAST = 10  # up to this many in-flight checks never count as a backlog
+STABLE_TIME = 2_000_000  # microseconds of normal service after which a failure or backlog is unrelated to the fault
+_MIN_BACKLOG = 10  # up to this many in-flight checks never count as a backlog
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,7 +35,7 @@ class Phase:
 
 
 @dataclass(frozen=True, slots=True)
-class Result:
+class FaultResult:
     """The measured outcome of one fault. Times are in microseconds."""
 
     name: str
@@ -63,7 +63,7 @@ class Result:
         return bool(self.lost or self.duplicated)
 
 
-def result(
+def measure_result(
     fault: Fault,
     run: Run,
     injected: int,
@@ -73,90 +73,90 @@ def result(
     steady: bool,
     back: int | None = 0,
     ended: Mapping[str, int] | None = None,
-) -> Result:
+) -> FaultResult:
     """Judge a run, and measure the effect of a fault that lasted from `injected` to `undone` (microseconds).
 
     `back` is when the killed or restarted process worked again: None if it never did, 0 if there is no such process.
     `ended` has the known end times of unanswered requests, by id. For a repeated fault, the times are those of its last
     repetition, "after" includes the pauses between repetitions, and the recovery is the slowest one.
     """
-    requirements = requirements_of(run)
+    requirements = read_requirements(run)
     summary = summarize(run, requirements)
     if fault.excuse:  # the table includes the maintenance window, which the verdict excludes
         run = replace(run, plan={**run.plan, "maintenance": ()})
-    measures = measure(run)
+    measures = measure_run(run)
     during_end = max(undone, injected + WINDOW, back or 0)
-    before = _ends(run, measures, ended or {}) < injected
+    before = _compute_end_times(run, measures, ended or {}) < injected
     after = measures.intended >= during_end
     accounting = summary["accounting"]
     required = next((requirement.share for requirement in requirements if requirement.subject == "service"), SERVICE)
-    recovered = recovery(measures, injected, undone, required)
-    if run.observations is not None and (spans := fault_spans(run)):
+    recovered = measure_recovery(measures, injected, undone, required)
+    if run.observations is not None and (spans := list_fault_spans(run)):
         before = measures.done < spans[0][0]
-        after = ~before & ~during_faults(run, measures)
+        after = ~before & ~flag_during_faults(run, measures)
         earlier = [
-            recovery(_between(measures, start - WINDOW, following), start, end, required)
+            measure_recovery(_slice_by_time(measures, start - WINDOW, following), start, end, required)
             for (start, end), (following, _end) in pairwise(spans)
         ]
         # A recovery that the next injection cut short says nothing about its duration.
         recovered = None if recovered is None else max([recovered, *(time for time in earlier if time is not None)])
-    return Result(
+    return FaultResult(
         name=fault.name,
         injected=injected,
         undone=undone,
-        before=_phase(measures, before & ~after),
-        during=_phase(measures, ~before & ~after),
-        after=_phase(measures, after),
-        whole=_phase(measures, np.ones(len(after), bool)),
+        before=_measure_phase(measures, before & ~after),
+        during=_measure_phase(measures, ~before & ~after),
+        after=_measure_phase(measures, after),
+        whole=_measure_phase(measures, np.ones(len(after), bool)),
         accepted=int(measures.accepted.sum()),
-        lost=_finding(accounting, "lost"),
-        duplicated=_finding(accounting, "duplicated"),
+        lost=_count_finding(accounting, "lost"),
+        duplicated=_count_finding(accounting, "duplicated"),
         held=accounting["in_flight"] if accounting else 0,
         unknown=unknown,
-        outage=longest_outage(run.records),
+        outage=find_longest_wait(run.records),
         recovery=None if recovered is None or back is None else max(recovered, back - undone),
         steady=steady,
         required=required,
         summary=summary,
         watched=max((record.intended for record in run.records), default=0) - undone,
-        undecided=undecided(run, measures) + sum(record.client_limit for record in run.records),
+        undecided=count_unknown_outcomes(run, measures) + sum(record.client_limit for record in run.records),
     )
 
 
-def shortfalls(fault: Fault, found: Result) -> list[str]:
+def list_shortfalls(fault: Fault, found: FaultResult) -> list[str]:
     """Return the conditions that failed, out of `accounting`, `held`, `service`, `recovery` and `steady`.
 
-    `service` and `held` are descriptive: neither one by itself makes `exit_of` return NOT_MET.
+    `service` and `held` are descriptive: neither one by itself makes `decide_exit` return NOT_MET.
     """
     served = found.whole.service.ratio or 0.0
     subjects = {item["subject"] for item in found.summary.get("requirements", ())}
     is_about_service = "service" in subjects or subjects.isdisjoint((MASKED, *OF_MONITOR))
-    wrong = {
+    conditions = {
         "accounting": found.broken,
         "held": bool(found.held),
         "service": served < found.required and not fault.excuse and is_about_service,
         "recovery": _is_recovered(fault, found) is False,
         "steady": not found.steady,
     }
-    return [name for name, is_wrong in wrong.items() if is_wrong]
+    return [name for name, is_wrong in conditions.items() if is_wrong]
 
 
-def is_unobserved(fault: Fault, found: Result) -> bool:
+def is_unobserved(fault: Fault, found: FaultResult) -> bool:
     """Return whether the evidence is too short or incomplete to show that the system recovered in time."""
     return _is_recovered(fault, found) is None
 
 
-def exit_of(fault: Fault, found: Result) -> Exit:
+def decide_exit(fault: Fault, found: FaultResult) -> Exit:
     """Return the run's exit code, made stricter by the fault's own conditions: recovery time and steady state."""
-    judged, wrong = Exit(found.summary.get("exit", Exit.MET)), shortfalls(fault, found)
-    if judged is Exit.BROKEN or found.broken:
+    run_exit, failed_conditions = Exit(found.summary.get("exit", Exit.MET)), list_shortfalls(fault, found)
+    if run_exit is Exit.BROKEN or found.broken:
         return Exit.BROKEN
-    if judged is Exit.NOT_MET or "recovery" in wrong or "steady" in wrong:
+    if run_exit is Exit.NOT_MET or "recovery" in failed_conditions or "steady" in failed_conditions:
         return Exit.NOT_MET
-    return Exit.INCONCLUSIVE if found.held or is_unobserved(fault, found) else judged
+    return Exit.INCONCLUSIVE if found.held or is_unobserved(fault, found) else run_exit
 
 
-def _is_recovered(fault: Fault, outcome: Result) -> bool | None:
+def _is_recovered(fault: Fault, outcome: FaultResult) -> bool | None:
     """Return whether the system recovered within the fault's limit; None if the evidence is insufficient."""
     limit = fault.recovers * 1e6
     if fault.name == NOTHING or (outcome.recovery is not None and outcome.recovery <= limit):
@@ -166,18 +166,18 @@ def _is_recovered(fault: Fault, outcome: Result) -> bool | None:
     return None if outcome.recovery is None and outcome.watched is not None and outcome.watched < limit else False
 
 
-def _ends(run: Run, measures: Measures, ended: Mapping[str, int]) -> Floats:
+def _compute_end_times(run: Run, measures: Measures, ended: Mapping[str, int]) -> Floats:
     """Return when each request ended (microseconds); infinity for one that was accepted and has no known end.
 
     A task that was running when its worker was killed never ends: it belongs to the fault, whenever it was accepted.
     """
-    known = np.array([ended.get(record.id or "", np.inf) for record in run.counted], float)
+    known_ends = np.array([ended.get(record.id or "", np.inf) for record in run.counted], float)
     finished = measures.intended + measures.stages[END_TO_END]
     is_open = measures.accepted & ~measures.answered & run.reconciled
-    return np.where(is_open, known, np.fmax(finished, measures.done))
+    return np.where(is_open, known_ends, np.fmax(finished, measures.done))
 
 
-def longest_outage(records: Sequence[Record]) -> int:
+def find_longest_wait(records: Sequence[Record]) -> int:
     """Return the longest time that one client waited for an acceptance, in microseconds.
 
     It begins with the first request since the client's last acceptance. A load without numbered clients has none.
@@ -185,24 +185,27 @@ def longest_outage(records: Sequence[Record]) -> int:
     longest = 0
     numbered = sorted((r for r in records if r.user is not None), key=lambda r: (r.user, r.intended))
     for _user, client_records in groupby(numbered, key=lambda r: r.user):
-        since = None
+        waiting_since = None
         for record in client_records:
-            since = record.intended if since is None else since
-            longest = max(longest, (record.done or record.intended) - since)
-            if record.outcome is Outcome.ACCEPTED:
-                since = None
+            waiting_since = record.intended if waiting_since is None else waiting_since
+            longest = max(longest, (record.done or record.intended) - waiting_since)
+            if record.outcome is RequestOutcome.ACCEPTED:
+                waiting_since = None
     return longest
 
 
-def recovery(measures: Measures, injected: int, undone: int, required: float) -> int | None:
+def measure_recovery(measures: Measures, injected: int, undone: int, required: float) -> int | None:
     """Return the microseconds from the undo until service was restored and the backlog was gone; None if never."""
     if not len(measures.intended):
         return None
-    back, drained = _served_again(measures, undone, required), _drained(measures, injected, undone)
+    back, drained = (
+        _find_service_restored(measures, undone, required),
+        _find_backlog_cleared(measures, injected, undone),
+    )
     return None if back is None or drained is None else max(back, drained) - undone
 
 
-def _served_again(measures: Measures, undone: int, required: float) -> int | None:
+def _find_service_restored(measures: Measures, undone: int, required: float) -> int | None:
     """Return the time from which availability meets the target for BEGINS, or until the run ends; None if never."""
     later = measures.intended >= undone
     times, good = measures.intended[later], measures.served[later]
@@ -214,13 +217,13 @@ def _served_again(measures: Measures, undone: int, required: float) -> int | Non
         if last > first and good[first:last].mean() < required:
             failed = times[first:last][~good[first:last]]
             bad_until = max(bad_until, int(failed[-1]))
-        elif last > first and start + SPAN >= bad_until + BEGINS:
+        elif last > first and start + SPAN >= bad_until + STABLE_TIME:
             return bad_until
     tail = good[times > bad_until]
     return bad_until if len(tail) and tail.mean() >= required else None
 
 
-def _drained(measures: Measures, injected: int, undone: int) -> int | None:
+def _find_backlog_cleared(measures: Measures, injected: int, undone: int) -> int | None:
     """Return when the fault's backlog was gone: `undone` if there was none, and None if it never cleared.
 
     A backlog is more than 1.5 times the peak in-flight count before the fault. One that starts more than BEGINS after
@@ -231,16 +234,16 @@ def _drained(measures: Measures, injected: int, undone: int) -> int | None:
     starts, ends = np.sort(measures.intended), np.sort(ended)
     axis = np.arange(int(starts[0]), int(max(ends[-1], undone)) + STEP, STEP)
     in_flight = np.searchsorted(starts, axis, side="right") - np.searchsorted(ends, axis, side="right")
-    threshold = max(_LEAST, 1.5 * int(in_flight[axis < injected].max(initial=0)))
+    threshold = max(_MIN_BACKLOG, 1.5 * int(in_flight[axis < injected].max(initial=0)))
     cleared_at = undone
     for moment in axis[(in_flight > threshold) & (axis >= injected)].tolist():
-        if moment > cleared_at + BEGINS:
+        if moment > cleared_at + STABLE_TIME:
             break
         cleared_at = max(cleared_at, moment + STEP)
     return cleared_at if cleared_at <= int(starts[-1]) or cleared_at == undone else None
 
 
-def _between(measures: Measures, start: int, end: int) -> Measures:
+def _slice_by_time(measures: Measures, start: int, end: int) -> Measures:
     """Return the measures of the requests that were intended between two times."""
     rows = slice(*np.searchsorted(measures.intended, (start, end)))
     columns: dict[str, Any] = {
@@ -249,12 +252,12 @@ def _between(measures: Measures, start: int, end: int) -> Measures:
     return replace(measures, **columns, stages={stage: times[rows] for stage, times in measures.stages.items()})
 
 
-def _phase(measures: Measures, chosen: Flags) -> Phase:
-    served = measures.served[chosen]
-    return Phase(estimate(served), share_of_time(measures.intended[chosen], served))
+def _measure_phase(measures: Measures, selection: Flags) -> Phase:
+    served = measures.served[selection]
+    return Phase(estimate_rate(served), compute_share_by_time(measures.intended[selection], served))
 
 
-def _finding(accounting: Mapping[str, Any] | None, kind: str) -> int | None:
+def _count_finding(accounting: Mapping[str, Any] | None, kind: str) -> int | None:
     """Return the count of a finding; None in place of a 0 that the evidence does not support."""
     if accounting is None:
         return None

@@ -15,9 +15,9 @@ from experimento.causes.findings import Finding, from_documents, to_document
 from experimento.causes.model import Trial
 from experimento.faults.busy_worker import list_busy_faults, list_process_tree, match_pid
 from experimento.faults.catalogue import NOTHING, Fault
-from experimento.faults.experiment import Load
-from experimento.faults.runner import Played
-from experimento.faults.target import faults_for, is_there
+from experimento.faults.experiment import FaultLoad
+from experimento.faults.runner import FaultRun
+from experimento.faults.target import is_process_running, list_faults
 from experimento.journal.workers import Worker
 from experimento.system.reading import System
 
@@ -58,7 +58,7 @@ def plan_proof(system: System, workers: Sequence[Worker], causes: Collection[Dia
 
     The broker is killed only if the file has a process named `broker`, and its restart is among the `causes`.
     """
-    faults = faults_for(system) | list_busy_faults(system)
+    faults = list_faults(system) | list_busy_faults(system)
     steps = [ProofStep(Trial.BASELINE, faults[NOTHING])]
     for name, pools in _find_worker_processes(system, workers):
         if "prefork" in pools:
@@ -99,7 +99,7 @@ def list_restarted_processes(system: System, steps: Sequence[ProofStep]) -> Iter
 
 def list_running_processes(system: System) -> set[str]:
     """Return the names of the processes that run and are not suspended."""
-    return {process.name for process in system.tables.process if is_there(process, system.folder)}
+    return {process.name for process in system.tables.process if is_process_running(process, system.folder)}
 
 
 def choose_settle_time(system: System, workers: Sequence[Worker]) -> float:
@@ -112,12 +112,12 @@ def choose_settle_time(system: System, workers: Sequence[Worker]) -> float:
     )
 
 
-def make_load(rate: float, seconds: float, settle: float) -> Load:
+def make_load(rate: float, seconds: float, settle: float) -> FaultLoad:
     options = ("--rate", f"{spelled(rate)}/s", "--duration", f"{spelled(seconds)}s", "--settle", f"{spelled(settle)}s")
-    return Load(seconds=seconds, options=options, rate=rate)
+    return FaultLoad(seconds=seconds, options=options, rate=rate)
 
 
-def summarize_proof(trial: Trial, played: Played, folder: Path) -> Proof:
+def summarize_proof(trial: Trial, played: FaultRun, folder: Path) -> Proof:
     """Summarise a fault's run. `folder` is that of the diagnosis."""
     if played.run is None or played.result is None:
         return Proof(trial, played.fault.name, error="; ".join(played.failed))

@@ -18,12 +18,12 @@ _POLL_INTERVAL = 0.02  # seconds between polls of the control file
 _CHUNK = 65_536  # bytes
 
 
-def taken(control: Path) -> Path:
+def get_ack_path(control: Path) -> Path:
     """Return the file in which the proxy acknowledges its current mode."""
     return control.with_suffix(".taken")
 
 
-class Relay:
+class FaultProxy:
     """Forward bytes between clients and the server, applying the mode in the control file."""
 
     def __init__(self, target: int, control: Path) -> None:
@@ -48,7 +48,7 @@ class Relay:
         if mode == self._mode:
             return
         self._mode = mode
-        files.replace(taken(self._control), json.dumps(mode))
+        files.replace(get_ack_path(self._control), json.dumps(mode))
         if mode["mode"] == "reset":
             for pair in tuple(self._open):
                 pair.reset()
@@ -81,7 +81,10 @@ class Relay:
             pair.close()
 
     async def _pump(
-        self, reader: asyncio.StreamReader, joint: "_ConnectionPair", out: Callable[[], asyncio.StreamWriter | None]
+        self,
+        reader: asyncio.StreamReader,
+        pair: "_ConnectionPair",
+        get_writer: Callable[[], asyncio.StreamWriter | None],
     ) -> None:
         """Forward one direction of a connection. On a half-open connection, the client's data is read and discarded."""
         with suppress(OSError):
@@ -89,15 +92,15 @@ class Relay:
                 if self._mode["mode"] == "latency":
                     await asyncio.sleep(self._mode["delay"])
                 await self._passing.wait()
-                joint.passed += len(chunk)
-                if self._mode["mode"] == "cut" and joint.passed >= self._mode["after"]:
-                    joint.reset()
+                pair.passed += len(chunk)
+                if self._mode["mode"] == "cut" and pair.passed >= self._mode["after"]:
+                    pair.reset()
                     return
-                if (writer := out()) is not None:
+                if (writer := get_writer()) is not None:
                     writer.write(chunk)
                     await writer.drain()
-        if joint.server is not None:
-            joint.close()
+        if pair.server is not None:
+            pair.close()
 
 
 class _ConnectionPair:
@@ -132,4 +135,4 @@ def _reset(writer: asyncio.StreamWriter) -> None:
 
 if __name__ == "__main__":
     with suppress(KeyboardInterrupt):
-        asyncio.run(Relay(int(sys.argv[2]), Path(sys.argv[3])).serve(int(sys.argv[1])))
+        asyncio.run(FaultProxy(int(sys.argv[2]), Path(sys.argv[3])).serve(int(sys.argv[1])))

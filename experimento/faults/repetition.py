@@ -11,8 +11,8 @@ from concurrent.futures import Future
 from dataclasses import dataclass
 
 from experimento.faults.observers import State
-from experimento.faults.observers.observer import Change, Observer
-from experimento.runs.detection import Code, Observations, Obstacle, Repetition, Sighting
+from experimento.faults.observers.observer import StateChange, StateObserver
+from experimento.runs.detection import Observations, Obstacle, ObstacleCode, Repetition, Sighting
 
 Action = Callable[[], "Future[tuple[int, int]]"]  # starts the injection or the undo; its result is its start and end
 
@@ -38,22 +38,24 @@ class Controls:
 class Repeater:
     """Run the repetitions that `observations` plans, and record them in it."""
 
-    def __init__(self, observations: Observations, observer: Observer, controls: Controls, recovers: int = 0) -> None:
+    def __init__(
+        self, observations: Observations, observer: StateObserver, controls: Controls, recovers: int = 0
+    ) -> None:
         """`recovers` is the time that the component may need to work again after the undo."""
-        self._record, self._observer, self._controls = observations, observer, controls
+        self._observations, self._observer, self._controls = observations, observer, controls
         self._now = controls.now
         self._random = random.Random(observations["seed"])
         self._recovers = recovers
-        self._patience = observations["timeout"] + recovers
-        self._quiet = _QUIET_PERIODS * period if (period := observations["period"]) else observations["spread"]
+        self._recovery_timeout = observations["timeout"] + recovers
+        self._quiet_period = _QUIET_PERIODS * period if (period := observations["period"]) else observations["spread"]
         self._was_down = False  # an old "down" line may still hold, and no `up` pattern can show otherwise
 
-    def run(self, after_each: Callable[[], Code | None]) -> None:
+    def run(self, after_each: Callable[[], ObstacleCode | None]) -> None:
         """Repeat the fault. `after_each` may return a reason to stop early. Raises the errors of the actions."""
-        record, observer = self._record, self._observer
+        record, observer = self._observations, self._observer
         record["stopped"] = self._start()
         while record["stopped"] is None and len(record["repetitions"]) < record["planned"]:
-            wait, record["stopped"] = self._random_wait()
+            wait, record["stopped"] = self._wait_random_time()
             if record["stopped"] is not None:
                 break
             observer.keep_baseline()
@@ -63,17 +65,17 @@ class Repeater:
             if (code := after_each() or unrecovered) and not is_last:
                 record["stopped"] = {"code": code, "detail": ""}
             elif not is_last:
-                record["stopped"] = self._hopeless() or self._wait_until_up(0)
+                record["stopped"] = self._find_persistent_obstacle() or self._wait_until_up(0)
 
     def watch(self, is_over: Callable[[], bool]) -> None:
         """Count false alarms until `is_over`, unless the monitor stays down or unreadable."""
         if self._observer.is_down:
             return
-        while not is_over() and not self._is_lost():
-            if not self._stays_up(self._record["poll"]) and self._clear_false_alarm():
+        while not is_over() and not self._is_unreadable():
+            if not self._stays_up(self._observations["poll"]) and self._clear_false_alarm():
                 return
 
-    def _wait_for_service(self, repetition: Repetition) -> Code | None:
+    def _wait_for_service(self, repetition: Repetition) -> ObstacleCode | None:
         """Wait until requests are served again, since a monitor may report "up" before the component is ready."""
         undone, is_serving = repetition["recovery"]["end"], self._controls.is_serving
         deadline = undone + self._recovers + _CONFIRMATION
@@ -82,125 +84,127 @@ class Repeater:
             was_down = self._observer.is_down
             self._poll_until(lambda: bool(is_serving(undone)), deadline)
             if not was_down:
-                self._wait_until_up(self._patience)
+                self._wait_until_up(self._recovery_timeout)
         repetition["ended"] = self._now()
         return "unrecovered" if self._now() >= deadline and is_serving(undone) is False else None
 
     def _start(self) -> Obstacle | None:
         """Learn the monitor's initial state, which may take one of its periods."""
         observer = self._observer
-        self._poll_until(lambda: False, self._now() + self._record["spread"])
-        obstacle = self._wait_until_up(self._patience)
+        self._poll_until(lambda: False, self._now() + self._observations["spread"])
+        obstacle = self._wait_until_up(self._recovery_timeout)
         if not observer.shows_up:
             self._was_down, observer.down_at = bool(observer.down_at), 0
         return obstacle
 
-    def _random_wait(self) -> tuple[int, Obstacle | None]:
+    def _wait_random_time(self) -> tuple[int, Obstacle | None]:
         """Wait a random time in which the monitor shows the component as up; draw again after a false alarm."""
         for _attempt in range(_MOST_RESTARTS):
-            wait = round(self._random.random() * self._record["spread"])
+            wait = round(self._random.random() * self._observations["spread"])
             if not self._stays_up(wait):
                 obstacle = self._clear_false_alarm()
             elif self._observer.problem:
-                obstacle = self._wait_until_up(self._patience)
+                obstacle = self._wait_until_up(self._recovery_timeout)
             else:
                 return wait, None
             if obstacle:
                 return 0, obstacle
-        return 0, self._obstacle()
+        return 0, self._describe_obstacle()
 
     def _stays_up(self, time: int) -> bool:
         """Watch the healthy component for this long, or until a false alarm."""
-        record, observer, start = self._record, self._observer, self._now()
-        seen = len(observer.changes)
-        self._poll_until(lambda: len(observer.changes) > seen, start + time)
+        record, observer, start = self._observations, self._observer, self._now()
+        known_changes = len(observer.changes)
+        self._poll_until(lambda: len(observer.changes) > known_changes, start + time)
         end = self._now()
         blind = observer.blind_time(start, end)
         record["healthy"] += end - start - blind
         record["blind"] += blind
-        for change in observer.changes[seen:]:
+        for change in observer.changes[known_changes:]:
             if change.state is State.DOWN:
                 record["false_alarms"].append({"at": change.at, "cleared": None})
             elif record["false_alarms"]:
                 record["false_alarms"][-1]["cleared"] = change.at
-        return len(observer.changes) == seen
+        return len(observer.changes) == known_changes
 
     def _clear_false_alarm(self) -> Obstacle | None:
-        obstacle = self._wait_until_up(self._patience)
+        obstacle = self._wait_until_up(self._recovery_timeout)
         if self._observer.shows_up and not self._observer.is_down:
-            self._record["false_alarms"][-1]["cleared"] = self._observer.changes[-1].at
+            self._observations["false_alarms"][-1]["cleared"] = self._observer.changes[-1].at
         return obstacle
 
-    def _wait_until_up(self, patience: int) -> Obstacle | None:
+    def _wait_until_up(self, timeout: int) -> Obstacle | None:
         """Wait until the monitor is readable and shows the component as up; return the obstacle if it does not."""
         observer, start = self._observer, self._now()
         if observer.shows_up:
-            self._poll_until(lambda: not observer.is_down or self._is_lost(), start + patience)
+            self._poll_until(lambda: not observer.is_down or self._is_unreadable(), start + timeout)
         elif observer.is_down:
-            limit = start + self._patience + self._quiet
-            if self._poll_until(lambda: self._now() >= max(start, observer.down_at) + self._quiet, limit):
+            limit = start + self._recovery_timeout + self._quiet_period
+            if self._poll_until(lambda: self._now() >= max(start, observer.down_at) + self._quiet_period, limit):
                 observer.is_down = False
         if observer.problem:
             self._poll_until(lambda: not observer.problem, observer.read_at + _UNREADABLE)
-        return self._obstacle() if observer.problem or observer.is_down else None
+        return self._describe_obstacle() if observer.problem or observer.is_down else None
 
-    def _is_lost(self) -> bool:
+    def _is_unreadable(self) -> bool:
         return bool(self._observer.problem) and self._now() > self._observer.read_at + _UNREADABLE
 
-    def _obstacle(self) -> Obstacle:
+    def _describe_obstacle(self) -> Obstacle:
         observer = self._observer
         if observer.problem:
             return {"code": "unreadable", "detail": observer.problem}
-        if observer.shows_up and not observer.has_said_up and self._record["repetitions"]:
+        if observer.shows_up and not observer.has_said_up and self._observations["repetitions"]:
             return {"code": "unmatched_up", "detail": observer.last_text}
         return {"code": "already_down", "detail": observer.down_text}
 
     def _repeat(self, wait: int) -> Repetition:
         observer = self._observer
-        failure = self._sight(self._controls.inject, State.DOWN, self._record["timeout"])
-        if not self._record["repetitions"] and failure["obstacle"] and failure["obstacle"]["code"] == "unmatched":
+        failure = self._observe_action(self._controls.inject, State.DOWN, self._observations["timeout"])
+        if not self._observations["repetitions"] and failure["obstacle"] and failure["obstacle"]["code"] == "unmatched":
             # A slow monitor and a wrong pattern look alike until the pattern matches.
-            if self._poll_until(lambda: observer.is_down, self._now() + _EXTRA_TIMEOUTS * self._record["timeout"]):
+            if self._poll_until(
+                lambda: observer.is_down, self._now() + _EXTRA_TIMEOUTS * self._observations["timeout"]
+            ):
                 self._mark_missed(failure)
         elif failure["outcome"] == "seen":
-            self._quiet = max(self._quiet, (observer.changes[-1].at - failure["end"]) * 3 // 2)
+            self._quiet_period = max(self._quiet_period, (observer.changes[-1].at - failure["end"]) * 3 // 2)
             self._prove_earlier_misses()
-        if (undo_at := failure["end"] + self._record.get("hold", 0)) > self._now():
+        if (undo_at := failure["end"] + self._observations.get("hold", 0)) > self._now():
             self._poll_until(lambda: False, undo_at)
         is_visible = failure["outcome"] == "seen" and observer.shows_up
-        recovery = self._sight(self._controls.undo, State.UP, self._patience if is_visible else 0)
+        recovery = self._observe_action(self._controls.undo, State.UP, self._recovery_timeout if is_visible else 0)
         if not is_visible:
-            code: Code = "no_up" if failure["outcome"] == "seen" else "undetected"
+            code: ObstacleCode = "no_up" if failure["outcome"] == "seen" else "undetected"
             recovery |= {"outcome": "unobserved", "at": None, "obstacle": {"code": code, "detail": ""}}
         if failure["outcome"] != "seen":  # a report that comes late is not a false alarm
-            self._poll_until(lambda: observer.is_down, self._now() + self._quiet)
+            self._poll_until(lambda: observer.is_down, self._now() + self._quiet_period)
         if not is_visible:
-            self._wait_until_up(self._patience)
+            self._wait_until_up(self._recovery_timeout)
         return {"wait": wait, "failure": failure, "recovery": recovery}
 
-    def _sight(self, action: Action, state: State, timeout: int) -> Sighting:
+    def _observe_action(self, action: Action, state: State, timeout: int) -> Sighting:
         """Run an action, and wait up to `timeout` after its end until the monitor reports `state`."""
         observer = self._observer
         # The monitor may have cleared its alarm before the undo, if a supervisor replaced the process.
         first = len(observer.changes) - (state is State.UP and bool(observer.changes) and not observer.is_down)
 
-        def report() -> Change | None:
+        def find_report() -> StateChange | None:
             return next((change for change in observer.changes[first:] if change.state is state), None)
 
-        running = action()
-        self._poll_until(running.done)
-        start, end = running.result()
-        self._poll_until(lambda: report() is not None, end + timeout)
+        future = action()
+        self._poll_until(future.done)
+        start, end = future.result()
+        self._poll_until(lambda: find_report() is not None, end + timeout)
         sighting: Sighting = {
             "start": start, "end": end, "outcome": "missed", "after": end + timeout, "at": None, "obstacle": None
         }  # fmt: skip
-        if change := report():
+        if change := find_report():
             return sighting | {"outcome": "seen", "after": change.after, "at": change.at}
-        if doubt := self._doubt(state, start, end + timeout // 2):
+        if doubt := self._find_doubt(state, start, end + timeout // 2):
             return sighting | {"outcome": "unobserved", "after": doubt[0], "obstacle": doubt[1]}
         return sighting
 
-    def _doubt(self, state: State, start: int, middle: int) -> tuple[int, Obstacle] | None:
+    def _find_doubt(self, state: State, start: int, middle: int) -> tuple[int, Obstacle] | None:
         """Return since when and why the lack of a report proves no miss; None if it does."""
         observer = self._observer
         for first, last, cause in observer.blind:
@@ -211,7 +215,7 @@ class Repeater:
         if state is State.UP:
             is_proven = observer.has_said_up or observer.down_at >= middle
             return None if is_proven else (start, {"code": "unmatched_up", "detail": observer.last_text})
-        if self._was_down and not self._record["repetitions"]:
+        if self._was_down and not self._observations["repetitions"]:
             return start, {"code": "already_down", "detail": observer.down_text}
         if (observer.down_at and observer.is_live) or observer.confirmed_at >= middle:
             return None
@@ -219,16 +223,18 @@ class Repeater:
 
     def _prove_earlier_misses(self) -> None:
         """A match shows that the condition is right, so the earlier faults without one were misses."""
-        for repetition in self._record["repetitions"]:
+        for repetition in self._observations["repetitions"]:
             failure = repetition["failure"]
             if failure["obstacle"] and failure["obstacle"]["code"] == "unmatched":
                 self._mark_missed(failure)
 
     def _mark_missed(self, failure: Sighting) -> None:
-        failure |= {"outcome": "missed", "after": failure["end"] + self._record["timeout"], "obstacle": None}
+        failure |= {"outcome": "missed", "after": failure["end"] + self._observations["timeout"], "obstacle": None}
 
-    def _hopeless(self) -> Obstacle | None:
-        latest = [each["failure"]["obstacle"] for each in self._record["repetitions"][-_MOST_UNOBSERVED:]]
+    def _find_persistent_obstacle(self) -> Obstacle | None:
+        latest = [
+            repetition["failure"]["obstacle"] for repetition in self._observations["repetitions"][-_MOST_UNOBSERVED:]
+        ]
         return latest[-1] if len(latest) == _MOST_UNOBSERVED and all(latest) else None
 
     def _poll_until(self, condition: Callable[[], bool], deadline: int | None = None) -> bool:
@@ -240,5 +246,5 @@ class Repeater:
                 return True
             if deadline is not None and started >= deadline:
                 return False
-            until = started + self._record["poll"]
+            until = started + self._observations["poll"]
             self._controls.sleep(max(0, (until if deadline is None else min(until, deadline)) - self._now()) / 1e6)

@@ -8,13 +8,13 @@ from comun.i18n.language import N_, _
 from comun.text import clean
 from experimento.causes import findings as finding_texts
 from experimento.exits import Exit
-from experimento.faults.experiment import Load
-from experimento.faults.outcome import Phase, Result, is_unobserved
-from experimento.faults.runner import Played
-from experimento.faults.timeline import timeline
+from experimento.faults.experiment import FaultLoad
+from experimento.faults.outcome import FaultResult, Phase, is_unobserved
+from experimento.faults.runner import FaultRun
+from experimento.faults.timeline import build_timeline
 from experimento.judgement.models import Summary
 from experimento.judgement.requirements import MASKED
-from experimento.judgement.wording import HEADLINES, duration, number
+from experimento.judgement.wording import HEADLINES, duration, format_setting
 from experimento.output import markdown
 from experimento.output.document import (
     Block,
@@ -25,13 +25,13 @@ from experimento.output.document import (
     Untrusted,
 )
 from experimento.output.terminal import Paint, plain
-from experimento.reports.detection import detection_rows, with_interval
+from experimento.reports.detection import format_percentile, list_detection_rows
 from experimento.reports.html import make_environment
-from experimento.reports.plots import detection_plot
-from experimento.reports.text import finding_items, headline, marked_line, requirement_line
+from experimento.reports.plots import build_detection_plot
+from experimento.reports.text import finding_items, format_requirement, get_headline, mark_with_verdict
 from experimento.stats.verdict import Verdict
 
-_OF_CLIENTS = (4, 7, 8)  # the columns of accepted requests, checks unknown to the client, and the longest wait
+_CLIENT_COLUMNS = (4, 7, 8)  # the columns of accepted requests, checks unknown to the client, and the longest wait
 STATES = {  # the name of each exit code in JSON and HTML, the most serious first
     Exit.UNAVAILABLE: "failed",
     Exit.BROKEN: "broken",
@@ -48,7 +48,7 @@ SHORTFALLS = {
 }
 
 
-def titles(ranks: Sequence[str] = ()) -> list[str]:
+def list_column_titles(ranks: Sequence[str] = ()) -> list[str]:
     """Return the table's titles. `ranks` are the percentiles of the time to detect, if a fault was repeated."""
     detection = [*(_("Detección, {rank}", rank=rank) for rank in ranks), _("Fallos no detectados"), _("Falsas alarmas")]
     return [
@@ -58,21 +58,21 @@ def titles(ranks: Sequence[str] = ()) -> list[str]:
     ]
 
 
-def row(played: Played, ranks: Sequence[str] = ()) -> list[str]:
+def build_row(played: FaultRun, ranks: Sequence[str] = ()) -> list[str]:
     result, name = played.result, f"{played.fault.name}: {played.fault.title}"
     if result is None:
-        return [name, *["—"] * 9, *_detection_cells(played, ranks), verdict(played)]
-    figures = [known(number) for number in (result.accepted, result.lost, result.duplicated, result.unknown)]
-    phases = [phase(part) for part in (result.before, result.during, result.after)]
-    times = _time(result.outage or None), _time(result.recovery)
-    return [name, *phases, *figures, *times, *_detection_cells(played, ranks), verdict(played)]
+        return [name, *["—"] * 9, *_format_detection_cells(played, ranks), describe_verdict(played)]
+    figures = [format_count(number) for number in (result.accepted, result.lost, result.duplicated, result.unknown)]
+    phases = [format_phase(part) for part in (result.before, result.during, result.after)]
+    times = _format_duration(result.outage or None), _format_duration(result.recovery)
+    return [name, *phases, *figures, *times, *_format_detection_cells(played, ranks), describe_verdict(played)]
 
 
-def known(number: int | None) -> str:
+def format_count(number: int | None) -> str:
     return "—" if number is None else count(number)
 
 
-def phase(part: Phase) -> str:
+def format_phase(part: Phase) -> str:
     """Format a phase's availability: by request, with its confidence interval, and by time."""
     service = part.service
     if service.ratio is None:
@@ -85,123 +85,127 @@ def phase(part: Phase) -> str:
     return text if part.by_time is None else _("{served}; por tiempo {share}", served=text, share=percent(part.by_time))
 
 
-def _time(microseconds: int | None) -> str:
+def _format_duration(microseconds: int | None) -> str:
     return duration(microseconds) if microseconds else "—" if microseconds is None else f"0{THIN}s"
 
 
-def line(played: Played) -> str:
+def format_summary_line(played: FaultRun) -> str:
     """Return the verdict and the main figures for a terminal."""
     if (result := played.result) is None:
-        return verdict(played)
+        return describe_verdict(played)
     recovery = "—" if result.recovery is None else decimal(result.recovery / 1e6, 1) + THIN + "s"
-    if result.lost is None and details(played):
-        figures = {"verdict": verdict(played), "service": phase(result.whole), "recovery": recovery}
+    if result.lost is None and list_detection_lines(played):
+        figures = {"verdict": describe_verdict(played), "service": format_phase(result.whole), "recovery": recovery}
         return _("{verdict} · servicio {service} · recuperación {recovery}", **figures)
     return _(
         "{verdict} · servicio {service} · perdidas {lost} · duplicadas {duplicated} · recuperación {recovery}",
-        verdict=verdict(played),
-        service=phase(result.whole),
-        lost=known(result.lost),
-        duplicated=known(result.duplicated),
+        verdict=describe_verdict(played),
+        service=format_phase(result.whole),
+        lost=format_count(result.lost),
+        duplicated=format_count(result.duplicated),
         recovery=recovery,
     )
 
 
-def details(played: Played) -> list[str]:
-    """Return the lines on detection that follow `line`, and on masking if a requirement names it."""
-    summary = _summary(played)
+def list_detection_lines(played: FaultRun) -> list[str]:
+    """Return the lines on detection that follow `format_summary_line`, and on masking if a requirement names it."""
+    summary = _get_summary(played)
     if "detection" not in summary and all(item["subject"] != MASKED for item in summary.get("requirements", ())):
         return []
-    return [f"{title}: {text}" for title, text in detection_rows(summary)]
+    return [f"{title}: {text}" for title, text in list_detection_rows(summary)]
 
 
-def requirement_lines(played: Played, paint: Paint = plain) -> list[str]:
+def list_requirement_lines(played: FaultRun, paint: Paint = plain) -> list[str]:
     """Return one marked line per requirement, after one for the verdict if the requirements do not explain it."""
-    return [text for _state, text in _marked_lines(played, paint)]
+    return [text for _state, text in _list_marked_lines(played, paint)]
 
 
-def _marked_lines(played: Played, paint: Paint = plain) -> list[tuple[str, str]]:
-    items = _summary(played).get("requirements", [])
-    lines = [(item["verdict"], requirement_line(item, paint)) for item in items]
-    overall = {Exit.MET: Verdict.MET, Exit.INCONCLUSIVE: Verdict.INCONCLUSIVE}.get(played.exit, Verdict.NOT_MET)
-    if played.exit is not Exit.BROKEN and any(item["verdict"] == overall for item in items):
+def _list_marked_lines(fault_run: FaultRun, paint: Paint = plain) -> list[tuple[str, str]]:
+    items = _get_summary(fault_run).get("requirements", [])
+    lines = [(item["verdict"], format_requirement(item, paint)) for item in items]
+    overall = {Exit.MET: Verdict.MET, Exit.INCONCLUSIVE: Verdict.INCONCLUSIVE}.get(fault_run.exit, Verdict.NOT_MET)
+    if fault_run.exit is not Exit.BROKEN and any(item["verdict"] == overall for item in items):
         return lines
-    return [(overall.value, marked_line(overall, verdict(played), paint)), *lines]
+    return [(overall.value, mark_with_verdict(overall, describe_verdict(fault_run), paint)), *lines]
 
 
-def diagnoses(played: Played) -> list[finding_texts.FindingDescription]:
+def get_diagnoses(played: FaultRun) -> list[finding_texts.FindingDescription]:
     """Return the causes and remedies of the requests that did not simply finish."""
     return finding_texts.get_run_findings(played.result.summary) if played.result else []
 
 
-def verdict(played: Played) -> str:
+def describe_verdict(played: FaultRun) -> str:
     """Return the verdict with its reasons."""
     if (result := played.result) is None:
         return _("no se pudo hacer: {why}", why=clean("; ".join(played.failed), 200))
-    code, why = played.exit, "; ".join(_reasons(played, result))
+    code, why = played.exit, "; ".join(_iter_reasons(played, result))
     if code is Exit.BROKEN:
         return why
     if code is not Exit.MET:
         return _("no cumple: {why}", why=why) if code is Exit.NOT_MET else _("no concluyente: {why}", why=why)
-    if result.lost is None and not details(played):
+    if result.lost is None and not list_detection_lines(played):
         return _("cumple según el cliente; nadie dice qué fue de las peticiones aceptadas")
     if played.fault.excuse:
         return _("cumple fuera del fallo y su recuperación, que no cuentan porque {why}", why=played.fault.excuse)
     return _("cumple")
 
 
-def _reasons(played: Played, result: Result) -> Iterator[str]:
-    figures = {"headline": _loss_headline(played), "share": percent(result.required), "lost": known(result.lost),
-               "duplicated": known(result.duplicated), "held": count(result.held)}  # fmt: skip
-    wrong = played.shortfalls
-    if played.exit is Exit.BROKEN and "accounting" not in wrong:
-        yield _loss_headline(played)
-    yield from (_(SHORTFALLS[name], **figures) for name in wrong)
+def _iter_reasons(fault_run: FaultRun, result: FaultResult) -> Iterator[str]:
+    figures = {"headline": _name_accounting_problem(fault_run), "share": percent(result.required), "lost": format_count(result.lost),
+               "duplicated": format_count(result.duplicated), "held": count(result.held)}  # fmt: skip
+    failed_conditions = fault_run.shortfalls
+    if fault_run.exit is Exit.BROKEN and "accounting" not in failed_conditions:
+        yield _name_accounting_problem(fault_run)
+    yield from (_(SHORTFALLS[name], **figures) for name in failed_conditions)
     for item in result.summary.get("requirements", ()):
-        if item["verdict"] != Verdict.MET and played.exit is not Exit.BROKEN:
+        if item["verdict"] != Verdict.MET and fault_run.exit is not Exit.BROKEN:
             yield f"{item['text']} {Verdict(item['verdict']).text} ({item['reason']})"
     if gaps := result.summary.get("gaps"):
         if result.lost is None and "detection" not in result.summary:
             yield _("sin contabilizar: nadie dice qué fue de las peticiones aceptadas")
         yield from (*gaps, *result.summary["run"]["warnings"])
-    elif is_unobserved(played.fault, result) and not result.held and _was_injected(played):
+    elif is_unobserved(fault_run.fault, result) and not result.held and _was_injected(fault_run):
         yield _("la carga terminó antes de que se viera la recuperación")
 
 
-def _loss_headline(played: Played) -> str:
+def _name_accounting_problem(fault_run: FaultRun) -> str:
     """Name what is wrong with the accounting: a measured loss or duplicate, or evidence that does not add up."""
-    summary = _summary(played)
+    summary = _get_summary(fault_run)
     is_judged = summary.get("exit") == Exit.BROKEN
-    return (headline(summary) if is_judged else _(HEADLINES[Exit.BROKEN])).lower()
+    return (get_headline(summary) if is_judged else _(HEADLINES[Exit.BROKEN])).lower()
 
 
-def _was_injected(played: Played) -> bool:
-    detection = _summary(played).get("detection")
+def _was_injected(fault_run: FaultRun) -> bool:
+    detection = _get_summary(fault_run).get("detection")
     return detection is None or bool(detection["repetitions"])
 
 
-def exit_code(all_played: Sequence[Played]) -> Exit:
+def pick_worst_exit(all_played: Sequence[FaultRun]) -> Exit:
     """Return the most serious exit code; INCONCLUSIVE if no fault was run."""
-    codes = {played.exit for played in all_played}
+    codes = {fault_run.exit for fault_run in all_played}
     return next((code for code in STATES if code in codes), Exit.INCONCLUSIVE)
 
 
-def as_markdown(all_played: Sequence[Played]) -> str:
-    ranks = _detection_columns(all_played)
+def render_markdown(all_played: Sequence[FaultRun]) -> str:
+    ranks = _list_detection_ranks(all_played)
     # The verdict, in the last column, quotes error messages. A fault's name has only characters that are safe.
     rows: list[list[Text]] = [
-        [*cells, Untrusted(last, len(last))] for *cells, last in (row(played, ranks) for played in all_played)
+        [*cells, Untrusted(last, len(last))]
+        for *cells, last in (build_row(fault_run, ranks) for fault_run in all_played)
     ]
-    document: list[Block] = [Table(titles(ranks), rows)]
-    for played in filter(details, all_played):
-        document += [Heading(played.fault.name, 3), Bullets([Untrusted(text, len(text)) for text in details(played)])]
-    for played in filter(diagnoses, all_played):
-        heading = Heading(f"{_('Causas y remedios')}: {played.fault.name}", 3)
-        document += [heading, Bullets(finding_items(diagnoses(played)))]
+    document: list[Block] = [Table(list_column_titles(ranks), rows)]
+    for fault_run in filter(list_detection_lines, all_played):
+        document += [
+            Heading(fault_run.fault.name, 3),
+            Bullets([Untrusted(text, len(text)) for text in list_detection_lines(fault_run)]),
+        ]
+    for fault_run in filter(get_diagnoses, all_played):
+        heading = Heading(f"{_('Causas y remedios')}: {fault_run.fault.name}", 3)
+        document += [heading, Bullets(finding_items(get_diagnoses(fault_run)))]
     return markdown.render(document)
 
 
-def as_document(played: Played) -> dict[str, Any]:
+def serialise_fault_run(played: FaultRun) -> dict[str, Any]:
     """Return a fault's result as a JSON object. Times are in microseconds."""
     result = played.result
     return {
@@ -210,66 +214,73 @@ def as_document(played: Played) -> dict[str, Any]:
         "exit": int(played.exit),
         "failed": list(played.failed),
         "shortfalls": played.shortfalls,
-        **({"diagnoses": diagnoses(played)} if diagnoses(played) else {}),
+        **({"diagnoses": get_diagnoses(played)} if get_diagnoses(played) else {}),
         **({"report": played.report} if played.report else {}),
-        **({} if result is None else _figures(result)),
+        **({} if result is None else _serialise_result(result)),
     }
 
 
-def as_page(all_played: Sequence[Played], load: Load, made: str, experiment: str = "") -> str:
+def render_page(all_played: Sequence[FaultRun], load: FaultLoad, made: str, experiment: str = "") -> str:
     """Return faults.html. Its links to the run reports hold while it stays beside the folders of the faults."""
-    columns = _detection_columns(all_played)
+    columns = _list_detection_ranks(all_played)
     rows = [
         {
-            "played": played,
-            "cells": row(played, columns),
-            "diagnoses": diagnoses(played),
-            "requirements": _marked_lines(played),
-            "picture": timeline(played),
-            "figures": detection_rows(_summary(played)),
-            "detection": detection_plot(_summary(played)),
+            "played": fault_run,
+            "cells": build_row(fault_run, columns),
+            "diagnoses": get_diagnoses(fault_run),
+            "requirements": _list_marked_lines(fault_run),
+            "picture": build_timeline(fault_run),
+            "figures": list_detection_rows(_get_summary(fault_run)),
+            "detection": build_detection_plot(_get_summary(fault_run)),
         }
-        for played in all_played
+        for fault_run in all_played
     ]
-    shown = titles(columns)
+    column_titles = list_column_titles(columns)
     # The columns on detection take the place of those on single clients, so that the verdict stays in view.
-    hidden = _OF_CLIENTS if columns else ()
-    rate = load.rate and number(round(load.rate, 2))
+    hidden = _CLIENT_COLUMNS if columns else ()
+    rate = load.rate and format_setting(round(load.rate, 2))
     template = make_environment().get_template("faults.html")
     return template.render(
-        titles=shown, hidden=hidden, rows=rows, load=load, rate=rate, made=made, experiment=experiment, states=STATES
+        titles=column_titles,
+        hidden=hidden,
+        rows=rows,
+        load=load,
+        rate=rate,
+        made=made,
+        experiment=experiment,
+        states=STATES,
     )
 
 
-def _summary(played: Played) -> Summary:
-    return cast("Summary", played.result.summary if played.result else {})
+def _get_summary(fault_run: FaultRun) -> Summary:
+    return cast("Summary", fault_run.result.summary if fault_run.result else {})
 
 
-def _detection_columns(all_played: Sequence[Played]) -> list[str]:
+def _list_detection_ranks(fault_runs: Sequence[FaultRun]) -> list[str]:
     """Return the percentiles of the time to detect that the table shows; none if no fault was repeated."""
-    repeated = [detection for played in all_played if (detection := _summary(played).get("detection"))]
+    repeated = [detection for fault_run in fault_runs if (detection := _get_summary(fault_run).get("detection"))]
     ranks = {rank for detection in repeated for rank in detection["failures"]["percentiles"]}
     return sorted(ranks or (["p95"] if repeated else []), key=lambda rank: float(rank[1:]))
 
 
-def _detection_cells(played: Played, ranks: Sequence[str]) -> list[str]:
-    if not ranks or not (detection := _summary(played).get("detection")):
+def _format_detection_cells(fault_run: FaultRun, ranks: Sequence[str]) -> list[str]:
+    if not ranks or not (detection := _get_summary(fault_run).get("detection")):
         return ["—"] * (len(ranks) + 2 if ranks else 0)
     percentiles, misses, alarms = detection["failures"]["percentiles"], detection["misses"], detection["false_alarms"]
     missed = _("{n} de {total}", n=count(misses["count"]), total=count(len(detection["repetitions"])))
     return [
-        *(with_interval(percentiles[rank]) if rank in percentiles else "—" for rank in ranks),
+        *(format_percentile(percentiles[rank]) if rank in percentiles else "—" for rank in ranks),
         "—" if misses["ratio"] is None else missed,
         "—" if alarms["per_hour"] is None else count(alarms["count"]),
     ]
 
 
-def _figures(result: Result) -> dict[str, Any]:
+def _serialise_result(result: FaultResult) -> dict[str, Any]:
     parts = {name: getattr(result, name) for name in ("before", "during", "after", "whole")}
     names = ("injected", "undone", "accepted", "lost", "duplicated", "held", "unknown", "outage", "recovery", "steady")
-    judged = {name: result.summary.get(name, []) for name in ("requirements", "gaps")}
-    judged |= {name: result.summary[name] for name in ("masked", "detection") if name in result.summary}
-    return {**{name: getattr(result, name) for name in names}, **judged} | {
+    judged_fields = {name: result.summary.get(name, []) for name in ("requirements", "gaps")}
+    judged_fields |= {name: result.summary[name] for name in ("masked", "detection") if name in result.summary}
+    return {**{name: getattr(result, name) for name in names}, **judged_fields} | {
         name: {
             "good": part.service.good,
             "total": part.service.total,

@@ -1,6 +1,6 @@
 """Sandboxes: temporary suites for fault experiments.
 
-Each has its own VAR_DIR and, depending on its `Place`, a proxy, network namespaces or preloaded libraries. Context
+Each has its own VAR_DIR and, depending on its `SandboxKind`, a proxy, network namespaces or preloaded libraries. Context
 managers set up each part and tear it down.
 """
 
@@ -24,7 +24,7 @@ from comun.i18n.language import _
 from comun.installation import WORK_DIR, python_command
 from comun.signals import ending_with
 from experimento.faults import events
-from experimento.faults.catalogue import Place
+from experimento.faults.catalogue import SandboxKind
 from experimento.supervision import broker as embedded
 from experimento.supervision import rollback
 from experimento.supervision.running import Running, supervised
@@ -70,14 +70,14 @@ class Sandbox:
         return suite
 
 
-def missing(place: Place) -> str:
+def find_missing_prerequisite(place: SandboxKind) -> str:
     """Return the prerequisite that this machine lacks for a kind of sandbox, or ""."""
     linux = sys.platform == "linux"
-    if place is Place.PRELOADED:
+    if place is SandboxKind.PRELOADED:
         if not linux or shutil.which("gcc") is None:
             return _("hacen falta Linux y gcc")
         return "" if os.geteuid() == 0 else _("montar un disco pequeño pide ser root")
-    if place is Place.HOSTS:
+    if place is SandboxKind.HOSTS:
         if not linux or shutil.which("ip") is None or shutil.which("unshare") is None:
             return _("hacen falta Linux, iproute2 y unshare")
         return "" if os.geteuid() == 0 else _("los espacios de nombres de red piden ser root")
@@ -85,33 +85,35 @@ def missing(place: Place) -> str:
 
 
 @contextmanager
-def sandbox(place: Place, settings: Settings, folder: Path, program: Sequence[str] = UP) -> Iterator[Sandbox]:
+def open_sandbox(
+    place: SandboxKind, settings: Settings, folder: Path, program: Sequence[str] = UP
+) -> Iterator[Sandbox]:
     """Run a suite in a sandbox of this kind, with `folder` as its VAR_DIR. Raises SuiteError."""
     logs_dir = folder / "registros"
     for directory in (folder, folder / rollback.FOLDER, logs_dir):
         directory.mkdir(files.OWN_DIRECTORY, parents=True, exist_ok=True)
-    own = replace(settings, var_dir=folder, logs_dir=logs_dir, monitor_host="127.0.0.1", monitor_port=free_port(),
+    sandbox_settings = replace(settings, var_dir=folder, logs_dir=logs_dir, monitor_host="127.0.0.1", monitor_port=find_free_port(),
                   monitor_interval=0.0, alert_webhook="", alert_command="", traces_url="", runs_dir=folder / "runs",
                   broker_port=0, store_url="", store_replicas=0, targets="", alert_urls="")  # fmt: skip
-    box = Sandbox(folder, own)
+    box = Sandbox(folder, sandbox_settings)
     with ExitStack() as stack:
-        for part in _PARTS[place]:
+        for part in _SETUP_STEPS[place]:
             stack.enter_context(part(box))
-        stack.enter_context(_running(box, program))
+        stack.enter_context(_run_suite(box, program))
         yield box
 
 
 @contextmanager
-def _running(box: Sandbox, program: Sequence[str]) -> Iterator[None]:
+def _run_suite(box: Sandbox, program: Sequence[str]) -> Iterator[None]:
     output = box.var_dir / "up.txt"
     argv = [*box.prefix, *python_command(*program)]
     with output.open("wb") as file:
-        process = start(argv, box.environment | box.bent, file.fileno())
+        process = start_program(argv, box.environment | box.bent, file.fileno())
     try:
         _wait_ready(box, process, output)
         yield
     finally:
-        _end(process)
+        _stop_process(process)
 
 
 def _wait_ready(box: Sandbox, process: subprocess.Popen[bytes], output: Path) -> None:
@@ -119,48 +121,48 @@ def _wait_ready(box: Sandbox, process: subprocess.Popen[bytes], output: Path) ->
         suite = supervised(box.var_dir)
         return bool(suite and suite.processes and all(child.state == "ready" for child in suite.processes.values()))
 
-    if is_in_time(lambda: process.poll() is not None or is_ready(), READY) and process.poll() is None:
+    if wait_until(lambda: process.poll() is not None or is_ready(), READY) and process.poll() is None:
         return
     tail = output.read_text("utf-8", errors="replace").strip()[-500:]
     raise SuiteError(_("La suite del experimento no arranca: {said}", said=tail))
 
 
 @contextmanager
-def _relay(box: Sandbox) -> Iterator[None]:
+def _run_proxy(box: Sandbox) -> Iterator[None]:
     """Run an external broker, and route the suite's connections to it through the fault-injecting proxy."""
-    port = free_port()
-    broker = _own_broker(box, port)
+    port = find_free_port()
+    broker = _prepare_broker(box, port)
     control = box.var_dir / rollback.FOLDER / CONTROL
     files.replace(control, json.dumps({"mode": "pass"}))
-    relayed = free_port()
-    argv = python_command("experimento.faults.proxy", str(relayed), str(port), str(control))
-    with _started(box, broker.argv, port), _started(box, argv, relayed):
-        box.variables["BROKER_URL"] = f"redis://:{broker.password}@127.0.0.1:{relayed}/0"
+    proxy_port = find_free_port()
+    argv = python_command("experimento.faults.proxy", str(proxy_port), str(port), str(control))
+    with _run_program(box, broker.argv, port), _run_program(box, argv, proxy_port):
+        box.variables["BROKER_URL"] = f"redis://:{broker.password}@127.0.0.1:{proxy_port}/0"
         yield
 
 
 @contextmanager
-def _hosts(box: Sandbox) -> Iterator[None]:
+def _create_hosts(box: Sandbox) -> Iterator[None]:
     """Simulate two hosts with network namespaces: one for the broker and one for the suite."""
     names = {name: f"ex{os.getpid()}{name[0]}" for name in _NAMES}
     rollback.keep(box.var_dir, "hosts", [rollback.run("ip", "netns", "del", name) for name in names.values()])
     try:
         for name in names.values():
-            _ip("netns", "add", name)
+            _run_ip("netns", "add", name)
         interfaces = {name: f"ex{os.getpid() % 100_000}{name[0]}" for name in _NAMES}
-        _ip("link", "add", interfaces["suite"], "netns", names["suite"], "type", "veth",
+        _run_ip("link", "add", interfaces["suite"], "netns", names["suite"], "type", "veth",
             "peer", "name", interfaces["broker"], "netns", names["broker"])  # fmt: skip
         for name, namespace in names.items():
-            _ip("-n", namespace, "addr", "add", f"{_ADDRESSES[name]}/24", "dev", interfaces[name])
+            _run_ip("-n", namespace, "addr", "add", f"{_ADDRESSES[name]}/24", "dev", interfaces[name])
             for device in ("lo", interfaces[name]):
-                _ip("-n", namespace, "link", "set", device, "up")
+                _run_ip("-n", namespace, "link", "set", device, "up")
         port = 6379
-        broker = _own_broker(box, port)
-        argv = [*on_host(names["broker"], "broker"), *broker.argv, "--bind", _ADDRESSES["broker"]]
+        broker = _prepare_broker(box, port)
+        argv = [*build_host_prefix(names["broker"], "broker"), *broker.argv, "--bind", _ADDRESSES["broker"]]
         cable = f"ip -n {names['broker']} link set {interfaces['broker']}"
         files.replace(box.var_dir / rollback.FOLDER / CABLE, cable)
-        with _started(box, argv):
-            box.prefix = on_host(names["suite"], "suite")
+        with _run_program(box, argv):
+            box.prefix = build_host_prefix(names["suite"], "suite")
             box.variables["BROKER_URL"] = f"redis://:{broker.password}@{_ADDRESSES['broker']}:{port}/0"
             yield
     finally:
@@ -168,12 +170,12 @@ def _hosts(box: Sandbox) -> Iterator[None]:
 
 
 @contextmanager
-def _preloaded(box: Sandbox) -> Iterator[None]:
+def _preload_libraries(box: Sandbox) -> Iterator[None]:
     """Preload the libraries that shift the wall clock and delay fsync, and mount a small disk for the log manager."""
     folder = box.var_dir / rollback.FOLDER
     for name in (CLOCK, SLOW):
         files.replace(folder / name, "0")
-    libraries = [library(name, folder) for name in ("wall_clock", "slow_disk")]
+    libraries = [compile_library(name, folder) for name in ("wall_clock", "slow_disk")]
     box.bent |= {
         "LD_PRELOAD": ":".join(map(str, libraries)),
         "WALL_CLOCK": str(folder / CLOCK),
@@ -189,10 +191,15 @@ def _preloaded(box: Sandbox) -> Iterator[None]:
         rollback.replay(box.var_dir, "disk")
 
 
-_PARTS = {Place.PLAIN: (), Place.LINKED: (_relay,), Place.PRELOADED: (_preloaded,), Place.HOSTS: (_hosts,)}
+_SETUP_STEPS = {
+    SandboxKind.PLAIN: (),
+    SandboxKind.LINKED: (_run_proxy,),
+    SandboxKind.PRELOADED: (_preload_libraries,),
+    SandboxKind.HOSTS: (_create_hosts,),
+}
 
 
-def library(name: str, directory: Path) -> Path:
+def compile_library(name: str, directory: Path) -> Path:
     """Compile one of the LD_PRELOAD libraries into `directory` and return its path. Raises SuiteError."""
     path = directory / f"{name}.so"
     argv = ["gcc", "-shared", "-fPIC", "-O1", "-o", str(path), str(_SOURCES / f"{name}.c")]
@@ -202,25 +209,25 @@ def library(name: str, directory: Path) -> Path:
     return path
 
 
-def _own_broker(box: Sandbox, port: int) -> embedded.Broker:
+def _prepare_broker(box: Sandbox, port: int) -> embedded.Broker:
     folder = box.var_dir / "other"
     folder.mkdir(files.OWN_DIRECTORY, exist_ok=True)
     return embedded.prepare(folder, port)
 
 
 @contextmanager
-def _started(box: Sandbox, argv: Sequence[str], port: int = 0) -> Iterator[None]:
+def _run_program(box: Sandbox, argv: Sequence[str], port: int = 0) -> Iterator[None]:
     """Run a program beside the suite; with `port`, wait until it listens there."""
-    process = start(argv, box.environment)
+    process = start_program(argv, box.environment)
     try:
-        if port and not is_in_time(lambda: process.poll() is not None or not embedded.port_is_free(port), READY):
+        if port and not wait_until(lambda: process.poll() is not None or not embedded.port_is_free(port), READY):
             raise SuiteError(_("{program} no arranca.", program=argv[0]))
         yield
     finally:
-        _end(process)
+        _stop_process(process)
 
 
-def start(
+def start_program(
     argv: Sequence[str],
     environment: Mapping[str, str],
     output: int = subprocess.DEVNULL,
@@ -239,15 +246,15 @@ def start(
     )
 
 
-def is_in_time(condition: Callable[[], bool], seconds: float) -> bool:
+def wait_until(condition: Callable[[], bool], seconds: float) -> bool:
     """Poll `condition` for up to `seconds`, and return whether it became true."""
     until = time.monotonic() + seconds
-    while not (holds := condition()) and time.monotonic() < until:
+    while not (is_met := condition()) and time.monotonic() < until:
         time.sleep(0.05)
-    return holds
+    return is_met
 
 
-def _end(process: subprocess.Popen[bytes]) -> None:
+def _stop_process(process: subprocess.Popen[bytes]) -> None:
     process.send_signal(signal.SIGTERM)
     try:
         process.wait(READY)
@@ -256,20 +263,20 @@ def _end(process: subprocess.Popen[bytes]) -> None:
         process.wait()
 
 
-def on_host(space: str, host: str) -> tuple[str, ...]:
+def build_host_prefix(space: str, host: str) -> tuple[str, ...]:
     """Return the prefix that runs a command in a network namespace, under its own host name."""
-    named = ("unshare", "--uts", "sh", "-c", f'hostname {host}; exec "$@"', "sh")
-    return ("ip", "netns", "exec", space, *named)
+    hostname_prefix = ("unshare", "--uts", "sh", "-c", f'hostname {host}; exec "$@"', "sh")
+    return ("ip", "netns", "exec", space, *hostname_prefix)
 
 
-def _ip(*words: str) -> None:
+def _run_ip(*words: str) -> None:
     result = subprocess.run(["ip", *words], capture_output=True, text=True, check=False)
     if result.returncode:
         raise SuiteError(_("No se pueden crear las dos máquinas: ip {words}: {why}", words=" ".join(words),
                            why=result.stderr.strip()))  # fmt: skip
 
 
-def free_port() -> int:
+def find_free_port() -> int:
     """Return a port of this machine that nothing listens on now."""
     with socket.socket() as probe:
         probe.bind(("127.0.0.1", 0))
@@ -277,7 +284,7 @@ def free_port() -> int:
 
 
 @contextmanager
-def alone(var_dir: Path) -> Iterator[None]:
+def lock_faults(var_dir: Path) -> Iterator[None]:
     """Hold the lock that allows one fault at a time. A second fault would save the first one's changes as the state to
     restore.
     """
@@ -286,7 +293,7 @@ def alone(var_dir: Path) -> Iterator[None]:
     if (lock := files.take_lock(folder / "lock")) is None:
         raise SuiteError(_("Otro «faults run» está inyectando un fallo aquí: espere a que termine."))
     try:
-        events.tell_ends(var_dir)  # for faults of a killed run that have since been undone
+        events.record_missing_ends(var_dir)  # for faults of a killed run that have since been undone
         yield
     finally:
         os.close(lock)

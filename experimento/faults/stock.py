@@ -25,7 +25,7 @@ from comun.ids import new_id
 from comun.installation import python_command
 from comun.messages import QUEUES
 from experimento.exits import Exit
-from experimento.faults.sandbox import free_port
+from experimento.faults.sandbox import find_free_port
 from experimento.supervision import broker as embedded
 from experimento.supervision.foreground import supervise, welcome
 from experimento.supervision.plan import API, WORKERS, ChildSpec, broker_spec
@@ -38,7 +38,7 @@ _LATE = "late"
 _MODULE = "experimento.faults.stock"
 
 
-def make(*, late: bool) -> Celery:
+def create_celery(*, late: bool) -> Celery:
     """Return the Celery application with its tasks. It connects on first use."""
     settings = Settings.load()
     celery_accounting.install(folder=settings.logs_dir / JOURNAL)
@@ -71,7 +71,7 @@ def make(*, late: bool) -> Celery:
 
 
 def create_app() -> Flask:
-    app, celery, clock = Flask(__name__), make(late=False), Clock()
+    app, celery, clock = Flask(__name__), create_celery(late=False), Clock()
 
     @app.get("/status")
     def status() -> Response:
@@ -90,40 +90,40 @@ def create_app() -> Flask:
 def main(*, late: bool) -> Exit:
     settings = settled(Settings.load())
     lock = claim(settings)
-    broker = embedded.prepare(settings.var_dir, free_port())
+    broker = embedded.prepare(settings.var_dir, find_free_port())
     settings = replace(settings, broker_url=broker.tcp_url)
     probes = Probes(broker.url, url_of(settings))
     app = Celery("asks", broker=broker.tcp_url, set_as_current=False)
     kind = _LATE if late else "early"
-    specs = [broker_spec(broker, probes), *(_worker(queue, kind, app) for queue in QUEUES)]
+    specs = [broker_spec(broker, probes), *(_make_worker_spec(queue, kind, app) for queue in QUEUES)]
     flask = ("flask", "--app", f"{_MODULE}:create_app", "run", "--port", str(settings.monitor_port))
     specs.append(ChildSpec("api", python_command(*flask), API, probes.api_is_ready))
     return supervise(specs, settings, probes, lock=lock, welcome=lambda took: welcome(settings, took), verbose=True)
 
 
-def _worker(queue: str, kind: str, app: Celery) -> ChildSpec:
+def _make_worker_spec(queue: str, kind: str, app: Celery) -> ChildSpec:
     name = f"{queue}@{socket.gethostname()}"
     words = ("worker", "--loglevel=warning", "-Q", queue, "-n", name, "--concurrency=2")
     argv = python_command("celery", "-A", f"{_MODULE}:{kind}", *words)
-    return ChildSpec(queue, argv, WORKERS, _answers(app, name))
+    return ChildSpec(queue, argv, WORKERS, _make_ping_probe(app, name))
 
 
-def _answers(app: Celery, name: str) -> Callable[[int], bool]:
-    def ready(_pid: int) -> bool:
+def _make_ping_probe(app: Celery, name: str) -> Callable[[int], bool]:
+    def is_ready(_pid: int) -> bool:
         try:
             return bool(app.control.ping([name], timeout=0.5))
         except OSError:
             time.sleep(0.2)
             return False
 
-    return ready
+    return is_ready
 
 
 def __getattr__(name: str) -> Celery:
     """Create the application named by a worker's `-A` lazily, so that the supervisor does not create one."""
     if name not in ("early", "late"):
         raise AttributeError(name)
-    return make(late=name == "late")
+    return create_celery(late=name == "late")
 
 
 if __name__ == "__main__":

@@ -16,27 +16,27 @@ from comun.i18n.language import _
 from experimento.account.brokers.connection import resolve_direct_url
 from experimento.faults import commands
 from experimento.faults.busy_worker import list_busy_faults
-from experimento.faults.catalogue import FAULTS, Fault, command_fault, faults_of
-from experimento.faults.sandbox import READY, is_in_time
+from experimento.faults.catalogue import FAULTS, Fault, build_application_faults, make_command_fault
+from experimento.faults.sandbox import READY, wait_until
 from experimento.supervision import fault_history, rollback
 from experimento.supervision.probes import Probes
 from experimento.supervision.restart import wait_for_another
 from experimento.supervision.running import Running, supervised
 from experimento.system import processes
-from experimento.system.reading import System, read
+from experimento.system.reading import System, read_system
 from experimento.system.schema import Process
-from experimento.system.suite import variables
+from experimento.system.suite import make_variable_lookup
 
 STOCK = Path(__file__).resolve().with_name("stock.toml")  # the baseline system, which is supervised like the suite
 
 
-def described(settings: Settings) -> System | None:
+def load_described_system(settings: Settings) -> System | None:
     """Return the system described by the file in EXPERIMENT; None if the target is the supervised suite."""
-    return Scope.of_file(settings, variable("EXPERIMENT")).system
+    return FaultScope.of_file(settings, variable("EXPERIMENT")).system
 
 
 @dataclass(frozen=True, slots=True)
-class Scope:
+class FaultScope:
     """The system that an experiment applies to."""
 
     settings: Settings
@@ -59,7 +59,7 @@ class Scope:
         file = Path(path).resolve()
         if file == STOCK:
             return cls(settings, file)
-        system = read(file, variables(settings))
+        system = read_system(file, make_variable_lookup(settings))
         return cls(settings, file, None if system.is_suite else system)
 
     @property
@@ -74,26 +74,32 @@ class Scope:
 
     def fault(self, name: str) -> Fault:
         """Return one of its faults. Raises SuiteError."""
-        if (fault := (list_busy_faults(self.system) | faults_for(self.system)).get(name)) is None:
+        if (fault := (list_busy_faults(self.system) | list_faults(self.system)).get(name)) is None:
             raise SuiteError(_("No hay ningún fallo «{name}»: véase «faults list».", name=name))
         return fault
 
-    def target(self, fault: str) -> "Target":
+    def target(self, fault: str) -> "FaultTarget":
         """Return the target of a fault. Raises SuiteError."""
-        return Target(fault, self.settings) if self.system is None else Described(fault, self.system, self.settings)
+        return (
+            FaultTarget(fault, self.settings)
+            if self.system is None
+            else ApplicationTarget(fault, self.system, self.settings)
+        )
 
 
-def faults_for(system: System | None) -> dict[str, Fault]:
+def list_faults(system: System | None) -> dict[str, Fault]:
     """Return the faults available for a system, by name. None stands for the suite."""
     if system is None:
         return dict(FAULTS)
-    named = [process.name for process in system.tables.process]
-    faults = faults_of(named, has_redis=system.tables.app is not None and system.broker.is_redis)
-    given = [command_fault(each.name, each.component, each.lasts, each.recovers) for each in system.tables.fault]
-    return faults | {fault.name: fault for fault in given}
+    process_names = [process.name for process in system.tables.process]
+    faults = build_application_faults(process_names, has_redis=system.tables.app is not None and system.broker.is_redis)
+    command_faults = [
+        make_command_fault(table.name, table.component, table.lasts, table.recovers) for table in system.tables.fault
+    ]
+    return faults | {fault.name: fault for fault in command_faults}
 
 
-def running_suite(settings: Settings) -> Running:
+def get_running_suite(settings: Settings) -> Running:
     """Return the running suite. Raises SuiteError if there is none."""
     suite = supervised(settings.var_dir)
     if suite is None:
@@ -101,7 +107,7 @@ def running_suite(settings: Settings) -> Running:
     return suite
 
 
-class Target:
+class FaultTarget:
     """The supervised suite as the target of one fault: find its processes and write the fault's undo record."""
 
     system: System | None = None  # None: the suite
@@ -111,7 +117,7 @@ class Target:
         """Raises SuiteError if no suite is running."""
         self.settings = settings or Settings.load()
         self.history = self.settings.var_dir
-        self.suite = running_suite(self.settings)
+        self.suite = get_running_suite(self.settings)
         self._fault = fault
 
     @cached_property
@@ -122,11 +128,11 @@ class Target:
     @property
     def environment(self) -> dict[str, str]:
         """The environment from which `load` finds the suite."""
-        return Scope(self.settings).environment
+        return FaultScope(self.settings).environment
 
     def is_running(self, name: str) -> bool:
         """Return whether a process is running and, where that can be known, ready. Raises SuiteError."""
-        process = running_suite(self.settings).processes[name]
+        process = get_running_suite(self.settings).processes[name]
         return process.state == "ready" and process.pid is not None and rollback.born(process.pid) is not None
 
     @contextmanager
@@ -149,12 +155,12 @@ class Target:
 
     def restart(self, name: str) -> None:
         """Stop a process gracefully and wait for its replacement. Raises SuiteError."""
-        old = self.suite.processes[name].pid if name in self.suite.processes else None
-        if old is None:
+        old_pid = self.suite.processes[name].pid if name in self.suite.processes else None
+        if old_pid is None:
             raise SuiteError(_("«{name}» no está en marcha.", name=name))
         with self.signalling(name):
-            psutil.Process(old).terminate()
-        wait_for_another(self.settings.var_dir, name, old)
+            psutil.Process(old_pid).terminate()
+        wait_for_another(self.settings.var_dir, name, old_pid)
 
     def pid(self, name: str) -> int:
         """Return a process's PID; for the API, the PID of one of its workers. Raises SuiteError."""
@@ -188,7 +194,7 @@ class Target:
         return path
 
 
-class Described(Target):
+class ApplicationTarget(FaultTarget):
     """Another system as the target of one fault. Its experiment file names its processes and broker."""
 
     def __init__(self, fault: str, system: System, settings: Settings | None = None) -> None:
@@ -208,19 +214,19 @@ class Described(Target):
         return resolve_direct_url(self._broker)
 
     def is_running(self, name: str) -> bool:
-        return is_there(self._processes[name], self._folder)
+        return is_process_running(self._processes[name], self._folder)
 
     def pids(self, name: str) -> list[int]:
-        return processes.find(self._processes[name], self._folder)
+        return processes.find_pids(self._processes[name], self._folder)
 
     def run_command(self, name: str, *, undo: bool = False) -> None:
         table = self._commands[name]
         if not undo:  # the record stays if the command fails, since it may have had part of its effect
             self.undone_by(rollback.start(table.undo, self._folder))
-            commands.run(table.inject, self._folder, key="inject")
+            commands.run_fault_command(table.inject, self._folder, key="inject")
             return
         try:
-            commands.run(table.undo, self._folder, key="undo", detached=True)
+            commands.run_fault_command(table.undo, self._folder, key="undo", detached=True)
         except SuiteError as exc:
             raise SuiteError(_("el fallo puede seguir activo: {why}", why=exc)) from exc
         finally:
@@ -241,17 +247,17 @@ class Described(Target):
 
     def restart(self, name: str) -> None:
         process = self._processes[name]
-        (main, *_children) = processes.find(process.model_copy(update={"part": "main"}), self._folder)
+        (main, *_children) = processes.find_pids(process.model_copy(update={"part": "main"}), self._folder)
         self.started_again(name, ending=main)
         with self.signalling(name):
             psutil.Process(main).terminate()
-        if not is_in_time(lambda: rollback.born(main) is None, READY):
+        if not wait_until(lambda: rollback.born(main) is None, READY):
             raise SuiteError(_("«{name}» no termina.", name=name))
 
 
-def is_there(process: Process, folder: Path) -> bool:
+def is_process_running(process: Process, folder: Path) -> bool:
     """Return whether a process of another system is running. One that an earlier fault left suspended is not."""
     try:
-        return bool(psutil.Process(processes.find(process, folder)[0]).status() != psutil.STATUS_STOPPED)
+        return bool(psutil.Process(processes.find_pids(process, folder)[0]).status() != psutil.STATUS_STOPPED)
     except (SuiteError, psutil.NoSuchProcess):
         return False

@@ -6,21 +6,21 @@ from typing import Any
 
 import numpy as np
 
-from experimento.faults.runner import Played
-from experimento.judgement.masking import fault_spans
-from experimento.judgement.measures import measure
-from experimento.judgement.wording import number
-from experimento.reports.plots import position, ticks
+from experimento.faults.runner import FaultRun
+from experimento.judgement.masking import list_fault_spans
+from experimento.judgement.measures import measure_run
+from experimento.judgement.wording import format_setting
+from experimento.reports.plots import choose_ticks, scale_to_axis
 
 _SLOTS = 120  # most columns
 _PER_SLOT = 8  # least mean requests in a column, so that its height shows the rate and not the rounding
 
 
-def timeline(played: Played) -> Mapping[str, Any] | None:
+def build_timeline(played: FaultRun) -> Mapping[str, Any] | None:
     """Return the axes, the periods of the fault, and each column's served, unavailable and unserved requests."""
     if played.run is None or played.result is None:
         return None
-    measures = measure(replace(played.run, plan={**played.run.plan, "maintenance": ()}))
+    measures = measure_run(replace(played.run, plan={**played.run.plan, "maintenance": ()}))
     start = int(measures.intended[0])
     span = max(1, int(measures.intended[-1]) - start)
     columns = min(_SLOTS, max(10, len(measures.intended) // _PER_SLOT))
@@ -37,16 +37,19 @@ def timeline(played: Played) -> Mapping[str, Any] | None:
         del rates["unavailable"]
     high = float(rates["served"].max())
     is_repeated = played.run.observations is not None
-    spans = (fault_spans(played.run) if is_repeated else []) or [(played.result.injected, played.result.undone)]
+    spans = (list_fault_spans(played.run) if is_repeated else []) or [(played.result.injected, played.result.undone)]
     return {
-        "x": [(position(tick, span / 1e6), number(tick)) for tick in ticks(span / 1e6)],
-        "y": [(100 - position(tick, high), number(tick)) for tick in ticks(high, 3)],
+        "x": [(scale_to_axis(tick, span / 1e6), format_setting(tick)) for tick in choose_ticks(span / 1e6)],
+        "y": [(100 - scale_to_axis(tick, high), format_setting(tick)) for tick in choose_ticks(high, 3)],
         "columns": [
-            (position(slot, columns), [(name, position(float(rate[slot]), high)) for name, rate in rates.items()])
+            (
+                scale_to_axis(slot, columns),
+                [(name, scale_to_axis(float(rate[slot]), high)) for name, rate in rates.items()],
+            )
             for slot in range(columns)
         ],
         "column": round(90 / columns, 2),
-        "spans": [(position(first - start, span), position(last - start, span)) for first, last in spans],
+        "spans": [(scale_to_axis(first - start, span), scale_to_axis(last - start, span)) for first, last in spans],
         "has_unavailable": "unavailable" in rates,
         "seconds": round(span / 1e6),
     }

@@ -9,7 +9,7 @@ from pathlib import Path
 from comun import files
 from experimento.runs import records
 from experimento.runs.detection import INJECTION, Injection
-from experimento.workload.load import Watch
+from experimento.workload.load import MonotonicClock
 
 
 @dataclass
@@ -24,7 +24,9 @@ class Trial:
     back: int | None = 0  # when the killed or restarted process ran again; None: never; 0: no such process
     steady: bool = False  # the last result of the steady-state probe
     failure: str = ""  # the error of the first step that failed
-    clock: Watch = field(default_factory=Watch)  # the load's kind of clock, which a clock fault does not step
+    clock: MonotonicClock = field(
+        default_factory=MonotonicClock
+    )  # the load's kind of clock, which a clock fault does not step
     injection: Injection | None = None
 
     @property

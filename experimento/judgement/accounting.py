@@ -8,9 +8,9 @@ from experimento.causes.findings import describe_finding, from_documents
 from experimento.judgement.models import Accounting, FindingSample, FindingSummary, Requests, TrailSample
 from experimento.judgement.refusals import group_reasons
 from experimento.runs.latency import PERCENTILES
-from experimento.runs.legacy_messages import retold
-from experimento.runs.models import Finding, Sample
-from experimento.runs.records import Outcome
+from experimento.runs.legacy_messages import translate_stored
+from experimento.runs.models import Sample, StoredFinding
+from experimento.runs.records import RequestOutcome
 from experimento.runs.run_folder import ENDS, FINDINGS, Run
 
 _SAMPLES = 20  # maximum samples per kind of finding
@@ -23,10 +23,10 @@ def account_for_requests(run: Run) -> Requests:
     outcomes = Counter(record.outcome for record in run.records)
     return {
         "intended": len(run.records),
-        "accepted": outcomes[Outcome.ACCEPTED],
-        "refused": outcomes[Outcome.REFUSED],
-        "failed": outcomes[Outcome.FAILED],
-        "unknown": outcomes[Outcome.UNKNOWN],
+        "accepted": outcomes[RequestOutcome.ACCEPTED],
+        "refused": outcomes[RequestOutcome.REFUSED],
+        "failed": outcomes[RequestOutcome.FAILED],
+        "unknown": outcomes[RequestOutcome.UNKNOWN],
         **group_reasons(run.records),
     }
 
@@ -42,7 +42,7 @@ def account_for_checks(run: Run) -> Accounting | None:
     balanced = accepted == sum(counts.values())
     findings["lost"]["count"] = max(findings["lost"]["count"], counts["lost_checks"])
     clean = balanced and not any(finding["count"] for finding in findings.values())
-    unknown = counts["cut"] + sum(record.outcome is Outcome.ACCEPTED and not record.id for record in run.records)
+    unknown = counts["cut"] + sum(record.outcome is RequestOutcome.ACCEPTED and not record.id for record in run.records)
     partial = bool(reconciliation.get("partial"))
     accounting: Accounting = {
         "accepted": accepted,
@@ -67,7 +67,7 @@ def account_for_checks(run: Run) -> Accounting | None:
     return accounting
 
 
-def _summarize_findings(run: Run, finding: Finding) -> FindingSummary:
+def _summarize_findings(run: Run, finding: StoredFinding) -> FindingSummary:
     samples = finding.get("samples") or []
     return {
         "count": int(finding.get("count") or 0),
@@ -81,7 +81,7 @@ def _summarize_sample(run: Run, sample: Sample) -> FindingSample:
     return {
         "id": check_id,
         "hop": _name_hop(run, hop),
-        "detail": retold(text_of(sample.get("detail") or ""), _WRITTEN),
+        "detail": translate_stored(text_of(sample.get("detail") or ""), _WRITTEN),
         "witness": str(sample.get("witness") or ""),
         "trail": _get_trail_times(run, check_id),
     }

@@ -12,23 +12,23 @@ from experimento.runs.run_folder import Run
 from experimento.stats.intervals import Flags
 
 
-def unjudged_flags(run: Run) -> Flags:
+def flag_client_limited(run: Run) -> Flags:
     """Flag each counted request that a client limit ended."""
     return np.array([bool(record.client_limit) for record in run.counted], bool)
 
 
-def has_unjudged(run: Run) -> bool:
+def has_client_limited(run: Run) -> bool:
     """Return whether a client limit ended any counted request."""
     return any(record.client_limit for record in run.counted)
 
 
-def excuse_client(run: Run, measures: Measures) -> tuple[Measures, str] | None:
+def discount_client_limits(run: Run, measures: Measures) -> tuple[Measures, str] | None:
     """Return the measures that an ideal client might have seen and the cause, or None if they are the same.
 
     Requests that a client limit ended count as served instantly, and the generator's lag is subtracted from latencies.
     A "not met" stands only if these measures give it too.
     """
-    limited = unjudged_flags(run)
+    limited = flag_client_limited(run)
     lag = np.array([record.lag or 0 for record in run.counted], float)
     if not limited.any() and not lag.any():
         return None

@@ -10,11 +10,11 @@ from comun.config.durations import spoken
 from comun.i18n.figures import count, decimal, percent
 from comun.i18n.language import _, ngettext
 from experimento.judgement import detection
-from experimento.judgement.downtime import expected
-from experimento.judgement.items import COMPLIES, make_item
+from experimento.judgement.downtime import bound_poisson_mean
+from experimento.judgement.items import COMPLIES, make_result
 from experimento.judgement.models import RequirementResult as Item
-from experimento.judgement.requirements import FALSE_ALARMS, Kind, Requirement
-from experimento.judgement.wording import between, duration
+from experimento.judgement.requirements import FALSE_ALARMS, MetricKind, Requirement
+from experimento.judgement.wording import describe_interval, duration
 from experimento.runs.detection import Observations, Sighting
 from experimento.stats import repetitions
 from experimento.stats.intervals import ALPHA, Interval, exact
@@ -25,14 +25,17 @@ def judge_detection(requirement: Requirement, observations: Observations | None)
     """Judge one requirement whose `of_monitor` is set."""
     if observations is None:
         why = _("esta ejecución no repitió ningún fallo: se mide con python -m experimento faults run")
-        return make_item(requirement, Verdict.INCONCLUSIVE, why)
-    sightings, stopped = detection.sightings_of(observations, requirement.subject), detection.early_end(observations)
+        return make_result(requirement, Verdict.INCONCLUSIVE, why)
+    sightings, stopped = (
+        detection.select_sightings(observations, requirement.subject),
+        detection.explain_early_end(observations),
+    )
     if requirement.subject == FALSE_ALARMS:
         item = _judge_false_alarms(requirement, observations, sightings)
-    elif all(each["outcome"] == "unobserved" for each in sightings):
-        causes = detection.causes_of(sightings) or [stopped or _("el monitor no informó del fallo")]
-        return make_item(requirement, Verdict.INCONCLUSIVE, "; ".join([_("ninguna repetición observada"), *causes]))
-    elif requirement.kind is Kind.COUNT:
+    elif all(sighting["outcome"] == "unobserved" for sighting in sightings):
+        causes = detection.list_obstacles(sightings) or [stopped or _("el monitor no informó del fallo")]
+        return make_result(requirement, Verdict.INCONCLUSIVE, "; ".join([_("ninguna repetición observada"), *causes]))
+    elif requirement.kind is MetricKind.COUNT:
         item = _judge_miss_count(requirement, sightings)
     else:
         item = _judge_share(requirement, sightings)
@@ -46,110 +49,117 @@ def is_refuted(requirement: Requirement, observations: Observations, tested: int
 
     Stopping at that point gives the verdict of the planned sample, so it adds no error.
     """
-    sightings, planned = detection.sightings_of(observations, requirement.subject), observations["planned"]
-    if requirement.kind is Kind.RATE:
+    sightings, planned = detection.select_sightings(observations, requirement.subject), observations["planned"]
+    if requirement.kind is MetricKind.RATE:
         # A rate has no planned sample, so each of the planned looks gets an equal part of the error.
         item = judge_detection(requirement, observations)
         return item["verdict"] == Verdict.NOT_MET and (item["chance"] or 0.0) < ALPHA / tested / planned
-    if requirement.kind is Kind.COUNT:
+    if requirement.kind is MetricKind.COUNT:
         return judge_detection(requirement, observations)["verdict"] == Verdict.NOT_MET
-    failed = len(sightings) - _successes(requirement, sightings)[1]
-    return repetitions.chance_of(planned - failed, planned, requirement.share) < ALPHA / tested
+    failed = len(sightings) - _count_successes(requirement, sightings)[1]
+    return repetitions.binomial_p_value(planned - failed, planned, requirement.share) < ALPHA / tested
 
 
-def healthy_time_needed(requirement: Requirement, alarms: int = 0) -> float:
+def compute_healthy_time_needed(requirement: Requirement, alarms: int = 0) -> float:
     """Return the seconds without a fault that prove a rate of false alarms despite this many."""
-    return expected(alarms)[1] / requirement.value
+    return bound_poisson_mean(alarms)[1] / requirement.value
 
 
-def _successes(requirement: Requirement, sightings: Sequence[Sighting]) -> tuple[int, int]:
+def _count_successes(requirement: Requirement, sightings: Sequence[Sighting]) -> tuple[int, int]:
     """Return the number of repetitions that certainly complied, and the number that may have."""
-    if requirement.kind is not Kind.TIME:
-        return detection.number_of(sightings, "seen"), len(sightings) - detection.number_of(sightings, "missed")
-    lows, highs = detection.time_bounds(sightings)
+    if requirement.kind is not MetricKind.TIME:
+        return detection.count_sightings(sightings, "seen"), len(sightings) - detection.count_sightings(
+            sightings, "missed"
+        )
+    lows, highs = detection.bound_report_times(sightings)
     complies = COMPLIES[requirement.operator]
-    surely, possibly = (sum(complies(time, requirement.value) for time in times.tolist()) for times in (highs, lows))
-    return surely, possibly
+    certain, possible = (sum(complies(time, requirement.value) for time in times.tolist()) for times in (highs, lows))
+    return certain, possible
 
 
 def _judge_share(requirement: Requirement, sightings: Sequence[Sighting]) -> Item:
     """Judge a percentile or a share of misses, as the share of independent repetitions that comply."""
-    total, (surely, possibly) = len(sightings), _successes(requirement, sightings)
-    interval = Interval(exact(surely, total).low, exact(possibly, total).high)
+    total, (certain, possible) = len(sightings), _count_successes(requirement, sightings)
+    interval = Interval(exact(certain, total).low, exact(possible, total).high)
     verdict = compare_with_target(interval, requirement.share)
     observed: float | None
-    if requirement.kind is Kind.TIME:
-        figures = detection.percentile_of(sightings, requirement.share)
-        observed, shown = figures["value"] if figures else None, interval
+    if requirement.kind is MetricKind.TIME:
+        figures = detection.estimate_percentile(sightings, requirement.share)
+        observed, reported_interval = figures["value"] if figures else None, interval
         time = duration(requirement.value)
-        parts = [_("{good} de {total} dentro de {time}", good=count(surely), total=count(total), time=time)]
-        parts += [_missed(sightings)] if detection.number_of(sightings, "missed") else []
+        parts = [_("{good} de {total} dentro de {time}", good=count(certain), total=count(total), time=time)]
+        parts += [_describe_misses(sightings)] if detection.count_sightings(sightings, "missed") else []
     else:
-        observed, shown = detection.miss_share(sightings)["ratio"], Interval(1 - interval.high, 1 - interval.low)
-        parts = [_missed(sightings)]
-    parts += [between(*shown), *_unobserved(sightings)]
+        observed, reported_interval = (
+            detection.estimate_miss_share(sightings)["ratio"],
+            Interval(1 - interval.high, 1 - interval.low),
+        )
+        parts = [_describe_misses(sightings)]
+    parts += [describe_interval(*reported_interval), *_describe_unobserved(sightings)]
     needed = None
     if verdict is Verdict.INCONCLUSIVE:
-        uncertain = possibly - surely - detection.number_of(sightings, "unobserved")
-        parts += [_imprecise(uncertain, sightings)] if uncertain > 0 else []
-        needed = repetitions.to_decide(surely, total, requirement.share)
-        if needed is not None and surely < possibly and surely < requirement.share * total:
+        uncertain = possible - certain - detection.count_sightings(sightings, "unobserved")
+        parts += [_describe_imprecision(uncertain, sightings)] if uncertain > 0 else []
+        needed = repetitions.count_repetitions_needed(certain, total, requirement.share)
+        if needed is not None and certain < possible and certain < requirement.share * total:
             needed = None  # the uncertain repetitions would never refute it
         else:
-            parts.append(_advice(needed))
-    return make_item(
+            parts.append(_advise_repetitions(needed))
+    return make_result(
         requirement,
         verdict,
         "; ".join(parts),
         observed=observed,
-        low=shown.low,
-        high=shown.high,
+        low=reported_interval.low,
+        high=reported_interval.high,
         effect=1.0,
-        chance=repetitions.chance_of(possibly, total, requirement.share),
+        chance=repetitions.binomial_p_value(possible, total, requirement.share),
         more=needed and needed - total,
     )
 
 
 def _judge_miss_count(requirement: Requirement, sightings: Sequence[Sighting]) -> Item:
-    missed, share = detection.number_of(sightings, "missed"), detection.miss_share(sightings)
-    verdict = _count_verdict(requirement, missed, missed + detection.number_of(sightings, "unobserved"))
-    reason = "; ".join([_missed(sightings), between(share["low"], share["high"]), *_unobserved(sightings)])
-    return make_item(requirement, verdict, reason, observed=missed)
+    missed, share = detection.count_sightings(sightings, "missed"), detection.estimate_miss_share(sightings)
+    verdict = _decide_count(requirement, missed, missed + detection.count_sightings(sightings, "unobserved"))
+    reason = "; ".join(
+        [_describe_misses(sightings), describe_interval(share["low"], share["high"]), *_describe_unobserved(sightings)]
+    )
+    return make_result(requirement, verdict, reason, observed=missed)
 
 
 def _judge_false_alarms(requirement: Requirement, observations: Observations, failures: Sequence[Sighting]) -> Item:
-    alarms = detection.false_alarms(observations)
+    alarms = detection.summarize_false_alarms(observations)
     number, seconds = alarms["count"], alarms["healthy"] / 1e6
     if alarms["low"] is None or alarms["high"] is None:
-        return make_item(requirement, Verdict.INCONCLUSIVE, _("no se pudo observar el monitor sin fallo"))
+        return make_result(requirement, Verdict.INCONCLUSIVE, _("no se pudo observar el monitor sin fallo"))
     parts = [_("{n} en {time} sin fallo", n=count(number), time=duration(alarms["healthy"]))]
-    parts.append(hourly(alarms["low"], alarms["high"]))
+    parts.append(describe_hourly_interval(alarms["low"], alarms["high"]))
     doubts = []
-    if not number and all(each["outcome"] == "unobserved" for each in failures):
-        doubts = detection.causes_of(failures) or [_("ninguna repetición observada")]
-    if requirement.kind is Kind.COUNT:
+    if not number and all(sighting["outcome"] == "unobserved" for sighting in failures):
+        doubts = detection.list_obstacles(failures) or [_("ninguna repetición observada")]
+    if requirement.kind is MetricKind.COUNT:
         if alarms["blind"]:
             doubts.append(_("el monitor no se pudo leer durante {time} sin fallo", time=duration(alarms["blind"])))
-        verdict = _count_verdict(requirement, number, inf if doubts else number)
-        return make_item(requirement, verdict, "; ".join(parts + doubts), observed=number)
+        verdict = _decide_count(requirement, number, inf if doubts else number)
+        return make_result(requirement, verdict, "; ".join(parts + doubts), observed=number)
     low, high = alarms["low"] / 3_600, alarms["high"] / 3_600
     is_met = high <= requirement.value and not doubts
     verdict = Verdict.NOT_MET if low > requirement.value else Verdict.MET if is_met else Verdict.INCONCLUSIVE
     if verdict is Verdict.INCONCLUSIVE and not doubts:
-        time = spoken(ceil(healthy_time_needed(requirement, number)))
+        time = spoken(ceil(compute_healthy_time_needed(requirement, number)))
         parts.append(_("hacen falta {time} sin fallo y sin más falsas alarmas", time=time))
-    chance = repetitions.chance_of_events(number, requirement.value * seconds)
+    chance = repetitions.poisson_p_value(number, requirement.value * seconds)
     reason = "; ".join(parts + doubts)
-    return make_item(requirement, verdict, reason, observed=number / seconds, low=low, high=high, chance=chance)
+    return make_result(requirement, verdict, reason, observed=number / seconds, low=low, high=high, chance=chance)
 
 
-def hourly(low: float, high: float) -> str:
+def describe_hourly_interval(low: float, high: float) -> str:
     """Describe the confidence interval of an hourly rate."""
     bounds = {name: decimal(rate, 1 if 0 < rate < 10 else 0) for name, rate in (("low", low), ("high", high))}
     return _("con un {sure} de confianza, entre {low} y {high} por hora", sure=percent(0.95), **bounds)
 
 
-def _count_verdict(requirement: Requirement, least: int, most: float) -> Verdict:
+def _decide_count(requirement: Requirement, least: int, most: float) -> Verdict:
     complies = COMPLIES[requirement.operator]
     if complies(least, requirement.value) and complies(most, requirement.value):
         return Verdict.MET
@@ -159,28 +169,28 @@ def _count_verdict(requirement: Requirement, least: int, most: float) -> Verdict
     return Verdict.INCONCLUSIVE if may_comply else Verdict.NOT_MET
 
 
-def _missed(sightings: Sequence[Sighting]) -> str:
-    missed = detection.number_of(sightings, "missed")
+def _describe_misses(sightings: Sequence[Sighting]) -> str:
+    missed = detection.count_sightings(sightings, "missed")
     return _("{n} de {total} sin detectar", n=count(missed), total=count(len(sightings)))
 
 
-def _unobserved(sightings: Sequence[Sighting]) -> list[str]:
-    if not (number := detection.number_of(sightings, "unobserved")):
+def _describe_unobserved(sightings: Sequence[Sighting]) -> list[str]:
+    if not (number := detection.count_sightings(sightings, "unobserved")):
         return []
-    return [_("{n} sin observar: {why}", n=count(number), why="; ".join(detection.causes_of(sightings)))]
+    return [_("{n} sin observar: {why}", n=count(number), why="; ".join(detection.list_obstacles(sightings)))]
 
 
-def _imprecise(number: int, sightings: Sequence[Sighting]) -> str:
+def _describe_imprecision(number: int, sightings: Sequence[Sighting]) -> str:
     return _(
         "en {n} la medida no dice de qué lado del límite cae el tiempo: la acción tardó hasta {action} y el monitor se "
         "observó hasta {watched} después",
         n=count(number),
-        action=duration(max(each["end"] - each["start"] for each in sightings)),
-        watched=duration(max(0, *((each["at"] or each["after"]) - each["end"] for each in sightings))),
+        action=duration(max(sighting["end"] - sighting["start"] for sighting in sightings)),
+        watched=duration(max(0, *((sighting["at"] or sighting["after"]) - sighting["end"] for sighting in sightings))),
     )
 
 
-def _advice(needed: int | None) -> str:
+def _advise_repetitions(needed: int | None) -> str:
     if needed is None:
         return _("está tan cerca del límite que más repeticiones no lo decidirían")
     return ngettext(

@@ -11,17 +11,17 @@ from dataclasses import dataclass
 import numpy as np
 from numpy.typing import NDArray
 
-from experimento.judgement.measures import held
+from experimento.judgement.measures import compute_time_weights
 from experimento.judgement.models import OutageEntry, TimeAvailability
-from experimento.runs.records import Outcome, Record
+from experimento.runs.records import Record, RequestOutcome
 from experimento.stats.intervals import ALPHA, Flags, Floats, Interval
-from experimento.stats.time_claim import gaps_of
+from experimento.stats.time_claim import compute_gaps
 from experimento.stats.verdict import Verdict, compare_with_target
 
 REPAIRS = 5  # minimum number of recoveries for a mean outage
 _LISTED = 100
 _NEARLY = 0.999  # coverage above this share counts as full; the rest is rounding of a constant pace
-_SIZES = 1_000  # candidate outage lengths that `tolerated` searches
+_SIZES = 1_000  # candidate outage lengths that `find_tolerated_duration` searches
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -53,7 +53,7 @@ class Outages:
 
 def find_outages(intended: NDArray[np.int64], served: Flags) -> Outages:
     """Find the outages among requests sorted by intended time (microseconds)."""
-    until = np.concatenate(([0.0], np.cumsum(held(intended))))
+    until = np.concatenate(([0.0], np.cumsum(compute_time_weights(intended))))
     requests = np.flatnonzero(np.diff(np.concatenate(([True], served, [True])))).reshape(-1, 2)
     begins, ends = until[requests].T
     return Outages(
@@ -62,7 +62,7 @@ def find_outages(intended: NDArray[np.int64], served: Flags) -> Outages:
         begins=intended[:1] + begins,
         lasted=ends - begins,
         requests=requests,
-        gaps=gaps_of(intended),
+        gaps=compute_gaps(intended),
     )
 
 
@@ -83,9 +83,9 @@ def list_outages(outages: Outages, records: Sequence[Record], stood: NDArray[np.
                 "from": begin,
                 "to": end,
                 "requests": counts.total(),
-                "refused": counts[Outcome.REFUSED],
-                "failed": counts[Outcome.FAILED],
-                "unknown": counts[Outcome.UNKNOWN],
+                "refused": counts[RequestOutcome.REFUSED],
+                "failed": counts[RequestOutcome.FAILED],
+                "unknown": counts[RequestOutcome.UNKNOWN],
             }
         )
     return entries
@@ -100,42 +100,46 @@ def judge_time(outages: Outages, worth: float, target: float | None) -> TimeAvai
     """
     size = max(outages.observed / worth, outages.longest)
     up, count = outages.observed - outages.down, len(outages.lasted)
-    interval = availability(outages, size)
+    interval = bound_availability(outages, size)
     verdict = None if target is None else compare_with_target(interval, target)
-    few, many = expected(count)
+    low_count, high_count = bound_poisson_mean(count)
     return {
         "low": interval.low,
         "high": interval.high,
         "target": target,
         "verdict": verdict,
-        "holds": tolerated(outages, size, target) if target is not None and verdict is Verdict.MET else None,
+        "holds": find_tolerated_duration(outages, size, target)
+        if target is not None and verdict is Verdict.MET
+        else None,
         "mtbf": up / count if count else None,
-        "mtbf_low": up / many,
-        "mtbf_high": up / few if count else None,
+        "mtbf_low": up / high_count,
+        "mtbf_high": up / low_count if count else None,
         "mttr": outages.down / outages.repairs if outages.repairs >= REPAIRS else None,
     }
 
 
-def availability(outages: Outages, size: float) -> Interval:
+def bound_availability(outages: Outages, size: float) -> Interval:
     """Return exact confidence bounds for the share of uptime, if no outage is longer than `size`."""
-    few, many = expected(outages.down / size)
-    return Interval(max(0.0, 1 - many * (size / outages.covered(size))), 1 - few * (size / outages.observed))
+    low_count, high_count = bound_poisson_mean(outages.down / size)
+    return Interval(
+        max(0.0, 1 - high_count * (size / outages.covered(size))), 1 - low_count * (size / outages.observed)
+    )
 
 
-def tolerated(outages: Outages, size: float, target: float) -> float:
+def find_tolerated_duration(outages: Outages, size: float, target: float) -> float:
     """Return the longest outage length, at least `size`, against which the target is still met."""
     from scipy.special import gammaincc  # noqa: PLC0415
 
     allowed = (1 - target) * outages.observed
     sizes = np.geomspace(size, max(size, allowed), _SIZES)
 
-    def fails(size: float) -> bool:
+    def misses_target(size: float) -> bool:
         return bool(gammaincc(outages.down / size + 1, (1 - target) * outages.covered(size) / size) > ALPHA)
 
-    return float(sizes[max(0, bisect_left(sizes.tolist(), True, key=fails) - 1)])
+    return float(sizes[max(0, bisect_left(sizes.tolist(), True, key=misses_target) - 1)])
 
 
-def expected(count: float) -> tuple[float, float]:
+def bound_poisson_mean(count: float) -> tuple[float, float]:
     """Return exact confidence bounds for a Poisson mean, given the observed count (Garwood 1936)."""
     from scipy.special import gammainccinv, gammaincinv  # noqa: PLC0415
 

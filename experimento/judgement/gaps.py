@@ -5,30 +5,34 @@ import numpy as np
 from comun.i18n.figures import count
 from comun.i18n.language import _, ngettext
 from experimento.judgement.accounting import account_for_checks
-from experimento.judgement.client_limits import has_unjudged
-from experimento.judgement.measures import measure, untimed
+from experimento.judgement.client_limits import has_client_limited
+from experimento.judgement.measures import flag_untimed, measure_run
 from experimento.judgement.models import Accounting
 from experimento.runs.latency import END_TO_END
-from experimento.runs.records import Outcome
+from experimento.runs.records import RequestOutcome
 from experimento.runs.run_folder import Run
 
 
 def find_gaps(run: Run, accounting: Accounting | None) -> list[str]:
     """Return one message per gap. Having only the client's view is not a gap if no other evidence was expected."""
-    gaps = _missing_evidence(run, accounting)
-    if accounting is not None and run.records and not any(record.outcome is Outcome.ACCEPTED for record in run.records):
+    gaps = _list_missing_evidence(run, accounting)
+    if (
+        accounting is not None
+        and run.records
+        and not any(record.outcome is RequestOutcome.ACCEPTED for record in run.records)
+    ):
         gaps.append(_("no se aceptó ninguna petición"))
     return gaps
 
 
 def has_unknowns(run: Run) -> bool:
     """Return whether the figures count requests as failed or slow although their outcome or time is unknown."""
-    measures = measure(run)
-    is_untimed = untimed(measures, END_TO_END).any() and np.isfinite(measures.stages[END_TO_END]).any()
-    return bool(_missing_evidence(run, account_for_checks(run)) or has_unjudged(run) or is_untimed)
+    measures = measure_run(run)
+    is_untimed = flag_untimed(measures, END_TO_END).any() and np.isfinite(measures.stages[END_TO_END]).any()
+    return bool(_list_missing_evidence(run, account_for_checks(run)) or has_client_limited(run) or is_untimed)
 
 
-def _missing_evidence(run: Run, accounting: Accounting | None) -> list[str]:
+def _list_missing_evidence(run: Run, accounting: Accounting | None) -> list[str]:
     gaps = []
     if missing := run.missing_records:
         gaps.append(_("faltan los registros de {n} de las peticiones hechas", n=count(missing)))

@@ -23,18 +23,22 @@ from experimento.runs.run_folder import Run
 
 CALL_CENTER = "default"  # the name of the default target
 _FALSE_STREAK = 0.001  # probability that independent failures give a run a streak that counts as an incident
-_SHORTEST = 3  # answers
-_ENOUGH = 20  # streaks for an estimate of the failure rate
+_MIN_STREAK_LENGTH = 3  # answers
+_MIN_STREAKS = 20  # streaks for an estimate of the failure rate
 _USUAL_FAILURES = 0.1  # the share of `No disponible` that the default receptor gives
 
 
 def find_incidents(run: Run, measures: Measures) -> Incidents | None:
     """Return the incidents in order of first failure; None if there were none."""
-    entries = [_recorded(incident) for incident in run.incidents or ()]
-    known = [entry for entry in entries if entry["target"] == CALL_CENTER]
-    entries += [streak for streak in _streaks(run, measures) if not any(_overlap(streak, each) for each in known)]
+    entries = [_convert_monitor_incident(incident) for incident in run.incidents or ()]
+    call_center_entries = [entry for entry in entries if entry["target"] == CALL_CENTER]
+    entries += [
+        streak
+        for streak in _find_failure_streaks(run, measures)
+        if not any(_are_overlapping(streak, recorded) for recorded in call_center_entries)
+    ]
     if run.observations is not None and not entries:
-        entries += _repeated(run.observations)
+        entries += _iter_injected_incidents(run.observations)
     if not entries:
         return None
     entries.sort(key=lambda entry: entry["first_failure"])
@@ -44,12 +48,12 @@ def find_incidents(run: Run, measures: Measures) -> Incidents | None:
         _fill_uptimes(group)
     return {
         "monitored": run.incidents is not None or run.observations is not None,
-        "reliability": [_reliability(target, group) for target, group in targets.items()],
+        "reliability": [_compute_reliability(target, group) for target, group in targets.items()],
         "list": entries,
     }
 
 
-def _recorded(incident: MonitorIncident) -> IncidentEntry:
+def _convert_monitor_incident(incident: MonitorIncident) -> IncidentEntry:
     if incident["cause"] is None:
         cause = _("sin respuesta") if incident["status"] == "unanswered" else causes.UNRECORDED.describe()
     else:
@@ -72,7 +76,7 @@ def _recorded(incident: MonitorIncident) -> IncidentEntry:
     return entry
 
 
-def _streaks(run: Run, measures: Measures) -> Iterator[IncidentEntry]:
+def _find_failure_streaks(run: Run, measures: Measures) -> Iterator[IncidentEntry]:
     """Yield the streaks of `No disponible` that are too long for the failure rate of the rest of the run."""
     failed = ~measures.available[measures.answered]
     times = (measures.intended + np.nan_to_num(measures.stages[END_TO_END]).astype(np.int64))[measures.answered]
@@ -80,11 +84,11 @@ def _streaks(run: Run, measures: Measures) -> Iterator[IncidentEntry]:
     if not len(streaks):
         return
     # With independent failures, the share of streaks that go on is the failure rate. A few outages barely move it.
-    observed = float((np.diff(streaks) > 1).mean()) if len(streaks) >= _ENOUGH else 0.0
+    observed = float((np.diff(streaks) > 1).mean()) if len(streaks) >= _MIN_STREAKS else 0.0
     setting = run.plan.get("receptor_availability")
     rate = max(1 - setting if setting else _USUAL_FAILURES, observed)
     for first, after in streaks.tolist():
-        if after - first >= _SHORTEST and len(failed) * rate ** (after - first) < _FALSE_STREAK:
+        if after - first >= _MIN_STREAK_LENGTH and len(failed) * rate ** (after - first) < _FALSE_STREAK:
             yield {
                 "target": CALL_CENTER,
                 "cause": _("el receptor respondió «{status}»", status=_(Status.UNAVAILABLE.text)),
@@ -96,7 +100,7 @@ def _streaks(run: Run, measures: Measures) -> Iterator[IncidentEntry]:
             }
 
 
-def _repeated(observations: Observations) -> Iterator[IncidentEntry]:
+def _iter_injected_incidents(observations: Observations) -> Iterator[IncidentEntry]:
     previous = None  # the last recovery, also from a repetition that is not listed
     for repetition in observations["repetitions"]:
         failure, recovery = repetition["failure"], repetition["recovery"]
@@ -115,7 +119,7 @@ def _repeated(observations: Observations) -> Iterator[IncidentEntry]:
         previous = recovered
 
 
-def _overlap(one: IncidentEntry, other: IncidentEntry) -> bool:
+def _are_overlapping(one: IncidentEntry, other: IncidentEntry) -> bool:
     ends = [entry["recovered"] for entry in (one, other) if entry["recovered"] is not None]
     return not ends or max(one["first_failure"], other["first_failure"]) <= min(ends)
 
@@ -129,7 +133,7 @@ def _fill_uptimes(entries: Sequence[IncidentEntry]) -> None:
         entry["uptime_before"] = uptime if uptime is None or gap is None else min(uptime, gap)
 
 
-def _reliability(target: str, entries: Sequence[IncidentEntry]) -> Reliability:
+def _compute_reliability(target: str, entries: Sequence[IncidentEntry]) -> Reliability:
     def seconds(microseconds: int | None) -> float | None:
         return None if microseconds is None else microseconds / 1e6
 

@@ -4,7 +4,7 @@ from collections.abc import Callable, Mapping
 from typing import cast
 
 from experimento.judgement.models import RequirementResult
-from experimento.judgement.requirements import Kind, Requirement
+from experimento.judgement.requirements import MetricKind, Requirement
 from experimento.stats.verdict import Verdict
 
 COMPLIES: Mapping[str, Callable[[float, float], bool]] = {
@@ -15,14 +15,14 @@ COMPLIES: Mapping[str, Callable[[float, float], bool]] = {
 _FIGURES = ("observed", "low", "high", "effect", "chance", "more", "groups", "decided_after", "by_time")
 
 
-def make_item(requirement: Requirement, verdict: Verdict, reason: str, **figures: float | None) -> RequirementResult:
+def make_result(requirement: Requirement, verdict: Verdict, reason: str, **figures: float | None) -> RequirementResult:
     """Return a result with these figures; the others are None."""
     item = {
         "text": requirement.text,
         "kind": requirement.kind.value,
         "subject": requirement.subject,
-        "target": requirement.share if requirement.kind is Kind.TIME else requirement.value,
-        "limit": requirement.value if requirement.kind is Kind.TIME else None,
+        "target": requirement.share if requirement.kind is MetricKind.TIME else requirement.value,
+        "limit": requirement.value if requirement.kind is MetricKind.TIME else None,
         "verdict": verdict.value,
         "reason": reason,
         **dict.fromkeys(_FIGURES),

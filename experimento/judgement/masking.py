@@ -12,12 +12,14 @@ import numpy as np
 from comun.i18n.language import _
 from experimento.judgement.measures import Measures
 from experimento.judgement.wording import duration
-from experimento.runs.events import Kind
+from experimento.runs.events import EventKind
 from experimento.runs.run_folder import Run
 from experimento.stats.intervals import Flags, Interval, exact
-from experimento.stats.verdict import Estimate, estimate
+from experimento.stats.verdict import Estimate, estimate_rate
 
-SHORTEST = 5_000_000  # the default time for which a fault is held, and for which an instantaneous one counts as active
+DEFAULT_HOLD = (
+    5_000_000  # the default time for which a fault is held, and for which an instantaneous one counts as active
+)
 NOTHING = "nothing"  # the name of the baseline, which injects no fault
 _INSTANT = 500_000  # a single fault that is undone sooner is instantaneous
 _PAUSE = 2_000_000  # time without a failure that ends an outage
@@ -47,35 +49,37 @@ class Masking(NamedTuple):
         return self.during | self.stray
 
 
-def active_faults(run: Run) -> list[ActiveFault]:
+def list_active_faults(run: Run) -> list[ActiveFault]:
     """Return the run's injections in time order."""
     if run.observations is not None:
-        pairs = ((each["failure"], each["recovery"]) for each in run.observations["repetitions"])
+        pairs = ((repetition["failure"], repetition["recovery"]) for repetition in run.observations["repetitions"])
         return [ActiveFault(down["start"], down["end"], up["start"], up["end"], up["at"] or 0) for down, up in pairs]
     last = max((record.intended + 1 for record in run.records), default=0)
     faults = []
     for index, event in enumerate(run.events):
-        if event.kind is Kind.INJECTED and event.name != NOTHING:
-            ends = (later.at for later in run.events[index:] if (later.kind, later.name) == (Kind.UNDONE, event.name))
+        if event.kind is EventKind.INJECTED and event.name != NOTHING:
+            ends = (
+                later.at for later in run.events[index:] if (later.kind, later.name) == (EventKind.UNDONE, event.name)
+            )
             undone = next(ends, last)
-            injected, undoing = event.at, max(undone, event.at + SHORTEST)
+            injected, undoing = event.at, max(undone, event.at + DEFAULT_HOLD)
             if run.injection is not None:
                 injected, undoing = run.injection["injected"], run.injection["undoing"] or _NEVER
-                undoing = undoing if undoing - injected >= _INSTANT else injected + SHORTEST
+                undoing = undoing if undoing - injected >= _INSTANT else injected + DEFAULT_HOLD
             faults.append(ActiveFault(event.at, injected, undoing, max(undone, min(undoing, last))))
     return faults
 
 
-def fault_spans(run: Run) -> list[tuple[int, int]]:
+def list_fault_spans(run: Run) -> list[tuple[int, int]]:
     """Return the start of each injection and the end of its undo."""
-    return [(fault.started, fault.undone) for fault in active_faults(run)]
+    return [(fault.started, fault.undone) for fault in list_active_faults(run)]
 
 
 def select_requests(run: Run, measures: Measures) -> Masking:
     """Sort the requests by their relation to the run's faults."""
-    faults, failed = active_faults(run), ~measures.served
+    faults, failed = list_active_faults(run), ~measures.served
     during = np.zeros(len(failed), bool)
-    for fault, recovered in _with_recoveries(faults, measures):
+    for fault, recovered in _pair_with_recoveries(faults, measures):
         during |= (measures.done >= np.where(failed, fault.started, fault.injected)) & (measures.intended < recovered)
     # An accepted request that got no answer may have been in progress until its deadline.
     ended = np.where(failed & measures.accepted, measures.intended + round(run.deadline * 1e6), measures.done)
@@ -83,33 +87,35 @@ def select_requests(run: Run, measures: Measures) -> Masking:
     return Masking(during, exposed & failed & ~during, exposed)
 
 
-def during_faults(run: Run, measures: Measures) -> Flags:
+def flag_during_faults(run: Run, measures: Measures) -> Flags:
     """Flag the requests that were in progress, or started, between the start of an injection and the recovery."""
     during = np.zeros(len(measures.intended), bool)
-    for fault, recovered in _with_recoveries(active_faults(run), measures):
+    for fault, recovered in _pair_with_recoveries(list_active_faults(run), measures):
         during |= (measures.done >= fault.started) & (measures.intended < recovered)
     return during
 
 
-def masked_share(served: Flags, outage: int = 1) -> Estimate:
+def estimate_masked_share(served: Flags, outage: int = 1) -> Estimate:
     """Estimate the share served during the faults.
 
     The lower bound allows for clustered failures, as for any share. The upper bound does not: an outage that coincides
     with an injected fault is its effect, and no chance event.
     """
-    share = estimate(served, outage)
+    share = estimate_rate(served, outage)
     return replace(share, interval=Interval(share.interval.low, exact(share.good, share.total).high))
 
 
-def masking_doubt(run: Run, measures: Measures, target: float = 0.0) -> str:
+def explain_masking_doubt(run: Run, measures: Measures, target: float = 0.0) -> str:
     """Return why the run cannot prove masking, however many requests were served; "" if it can."""
-    if not (faults := active_faults(run)):
+    if not (faults := list_active_faults(run)):
         return ""
     if run.observations is not None:
-        held = min(fault.undoing - fault.injected for fault in faults)
-        if held >= (run.observations.get("hold") or SHORTEST):
+        shortest_hold = min(fault.undoing - fault.injected for fault in faults)
+        if shortest_hold >= (run.observations.get("hold") or DEFAULT_HOLD):
             return ""
-        return _("algún fallo se deshizo a los {time}: una caché o un reintento pudo ocultarlo", time=duration(held))
+        return _(
+            "algún fallo se deshizo a los {time}: una caché o un reintento pudo ocultarlo", time=duration(shortest_hold)
+        )
     if run.injection is not None:
         is_cut = measures.intended.max(initial=0) < min(faults[-1].undoing, run.injection["undoing"] or _NEVER)
         return _("la carga terminó antes que el fallo") if is_cut else ""
@@ -120,13 +126,13 @@ def masking_doubt(run: Run, measures: Measures, target: float = 0.0) -> str:
     return _("no consta cuánto tardó la inyección, y desde la primera petición fallida no se alcanza el objetivo")
 
 
-def _with_recoveries(faults: list[ActiveFault], measures: Measures) -> list[tuple[ActiveFault, int]]:
+def _pair_with_recoveries(faults: list[ActiveFault], measures: Measures) -> list[tuple[ActiveFault, int]]:
     limits = [*(fault.started for fault in faults), _NEVER][1:]
     pairs = zip(faults, limits, strict=True)
-    return [(fault, min(limit, _recovered_at(fault, limit, measures))) for fault, limit in pairs]
+    return [(fault, min(limit, _find_recovery_time(fault, limit, measures))) for fault, limit in pairs]
 
 
-def _recovered_at(fault: ActiveFault, limit: int, measures: Measures) -> int:
+def _find_recovery_time(fault: ActiveFault, limit: int, measures: Measures) -> int:
     """Return when the component worked again.
 
     If requests were failing around the undo, it is the end of that outage: `undo` may return, and the monitor may

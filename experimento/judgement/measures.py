@@ -7,7 +7,7 @@ from numpy.typing import NDArray
 
 from comun.messages import Status
 from experimento.runs.latency import END_TO_END, GET
-from experimento.runs.records import Outcome
+from experimento.runs.records import RequestOutcome
 from experimento.runs.run_folder import Run
 from experimento.runs.trails import Trail
 from experimento.stats.intervals import Flags, Floats
@@ -32,37 +32,39 @@ class Measures:
     request: str = ""  # the request's description, for systems other than the suite
 
 
-def held(intended: NDArray[np.int64]) -> Floats:
+def compute_time_weights(intended: NDArray[np.int64]) -> Floats:
     """Return each request's weight in microseconds: the time until the next request (sample and hold).
 
     Requests in the same 10 ms slot share the time until the next slot equally. Those in the last slot get none.
     """
-    _, firsts, where, together = np.unique(
+    _, slot_starts, slots, slot_sizes = np.unique(
         (intended - intended[:1]) // _MOMENT, return_index=True, return_inverse=True, return_counts=True
     )
-    return np.asarray((np.diff(intended[firsts], append=intended[firsts[-1:]]) / together)[where])
+    return np.asarray((np.diff(intended[slot_starts], append=intended[slot_starts[-1:]]) / slot_sizes)[slots])
 
 
-def share_of_time(intended: NDArray[np.int64], good: Flags) -> float | None:
+def compute_share_by_time(intended: NDArray[np.int64], good: Flags) -> float | None:
     """Return the time-weighted share of good requests, or None if the requests span no time.
 
     Users who wait for a hung service send nothing. Counted by request, an outage therefore weighs only as much as the
     number of users; counted by time, it weighs its duration.
     """
-    spans = held(intended)
+    spans = compute_time_weights(intended)
     return min(1.0, float(np.average(good, weights=spans))) if spans.any() else None
 
 
-def medians_of_answered(measures: Measures) -> dict[str, int]:
+def compute_hop_medians(measures: Measures) -> dict[str, int]:
     """Return the median latency of each hop over the completed checks; empty if there are none.
 
     For diagnosis, not for verdicts: under overload most requests are refused, but the rest show where the time goes.
     """
-    known = {hop: times[~np.isnan(times)] for hop, times in measures.stages.items() if hop not in (GET, END_TO_END)}
-    return {hop: int(np.median(times)) for hop, times in known.items() if len(times)}
+    known_times = {
+        hop: times[~np.isnan(times)] for hop, times in measures.stages.items() if hop not in (GET, END_TO_END)
+    }
+    return {hop: int(np.median(times)) for hop, times in known_times.items() if len(times)}
 
 
-def measure(run: Run) -> Measures:
+def measure_run(run: Run) -> Measures:
     """Join records and trails by id."""
     rows = run.counted
     hops = run.timed_hops
@@ -70,7 +72,7 @@ def measure(run: Run) -> Measures:
     trails = [run.trails.get(record.id or "", no_trail) for record in rows]
     intended = np.array([record.intended for record in rows], np.int64)
     done = np.array([record.done for record in rows], float)  # None becomes NaN
-    accepted = np.array([record.outcome is Outcome.ACCEPTED for record in rows], bool)
+    accepted = np.array([record.outcome is RequestOutcome.ACCEPTED for record in rows], bool)
     status = np.array([trail.status for trail in trails], float)
     hop_times = np.array([trail.times[: len(hops)] for trail in trails], float).reshape(len(rows), len(hops))
     # A response may name a check of an earlier run, which ended long before this request.
@@ -85,10 +87,10 @@ def measure(run: Run) -> Measures:
     answered = accepted & ~earlier & np.isin(status, _ANSWERED)
     late = stages[END_TO_END] > run.deadline * 1e6  # an answer with an unknown time is not late
     in_time = answered & ~late
-    passed = [np.clip(intended - start, 0, end - start) for start, end in run.windows]
+    maintenance_times = [np.clip(intended - start, 0, end - start) for start, end in run.windows]
     return Measures(
         intended=intended,
-        clock=intended - np.sum(passed, axis=0, dtype=np.int64),
+        clock=intended - np.sum(maintenance_times, axis=0, dtype=np.int64),
         done=np.where(np.isnan(done), intended, done).astype(np.int64),
         accepted=accepted,
         served=in_time if run.reconciled else accepted,
@@ -99,30 +101,30 @@ def measure(run: Run) -> Measures:
     )
 
 
-def untimed(measures: Measures, stage: str) -> Flags:
+def flag_untimed(measures: Measures, stage: str) -> Flags:
     """Flag the requests that finished but have no time for this stage. Their latency is unknown, not infinite."""
     return np.asarray(measures.answered & np.isnan(measures.stages[stage]))
 
 
-def undecided(run: Run, measures: Measures) -> int:
+def count_unknown_outcomes(run: Run, measures: Measures) -> int:
     """Return the number of accepted requests with an unknown outcome.
 
     They have no id, have expired from the ledger, or were in flight and within their deadline at reconciliation.
     """
     had_time = measures.intended + run.deadline * 1e6 > run.plan.get("joined", np.inf)
     unanswered = int((measures.accepted & ~measures.answered & had_time).sum())
-    nameless = sum(not record.id for record in run.counted if record.outcome is Outcome.ACCEPTED)
+    without_id = sum(not record.id for record in run.counted if record.outcome is RequestOutcome.ACCEPTED)
     reconciliation = run.reconciliation or {}
     return (
         min(unanswered, reconciliation.get("in_flight") or 0)
         + (reconciliation.get("cut") or 0)
-        + nameless * run.reconciled
+        + without_id * run.reconciled
     )
 
 
-def with_served(measures: Measures, number: int) -> Measures:
+def count_as_served(measures: Measures, number: int) -> Measures:
     """Return the measures with the first `number` accepted but unanswered requests counted as served instantly."""
     unanswered = measures.accepted & ~measures.answered
-    spared = unanswered & (np.cumsum(unanswered) <= number)
-    stages = {name: times if name == GET else np.where(spared, 0.0, times) for name, times in measures.stages.items()}
-    return replace(measures, served=measures.served | spared, stages=stages)
+    credited = unanswered & (np.cumsum(unanswered) <= number)
+    stages = {name: times if name == GET else np.where(credited, 0.0, times) for name, times in measures.stages.items()}
+    return replace(measures, served=measures.served | credited, stages=stages)

@@ -7,7 +7,7 @@ from typing import Any, Literal, NotRequired
 
 from typing_extensions import TypedDict
 
-from experimento.runs.models import Plan, Provenance
+from experimento.runs.models import Provenance, RunPlan
 from experimento.stats.verdict import Verdict
 
 
@@ -42,7 +42,7 @@ class RunInfo(TypedDict):
     ended: int
     seconds: float
     rate: float | None  # requests per second
-    plan: Plan  # only the keys that reports show
+    plan: RunPlan  # only the keys that reports show
     sequential: bool
     interrupted: bool
     made_with: Provenance

@@ -25,7 +25,7 @@ _MAX_LENGTH = 1_000  # characters
 _USUAL_LATENCY = 100  # seconds; so `p99<1.500s` is a decimal, while `p99<1.500ms` is ambiguous
 
 
-class Kind(Enum):
+class MetricKind(Enum):
     """The type of metric in a requirement, which determines how it is judged."""
 
     SHARE = "share"  # of requests or answers: value is a share from 0 to 1
@@ -36,9 +36,9 @@ class Kind(Enum):
 
 
 _OPERATORS = {
-    Kind.SHARE: (">=", ">"),
-    Kind.COUNT: ("==", "<=", "<"),
-    **dict.fromkeys((Kind.TIME, Kind.RATIO, Kind.RATE), ("<", "<=")),
+    MetricKind.SHARE: (">=", ">"),
+    MetricKind.COUNT: ("==", "<=", "<"),
+    **dict.fromkeys((MetricKind.TIME, MetricKind.RATIO, MetricKind.RATE), ("<", "<=")),
 }
 
 
@@ -47,7 +47,7 @@ class Requirement:
     """One requirement: its text and its parsed form."""
 
     text: str
-    kind: Kind
+    kind: MetricKind
     subject: str  # the metric's name, or a stage of the latency
     operator: str
     value: float
@@ -57,7 +57,7 @@ class Requirement:
     @property
     def needs_fault(self) -> bool:
         """Whether only a run with an injected fault can decide it."""
-        return self.of_monitor or (self.kind is Kind.SHARE and self.subject == MASKED)
+        return self.of_monitor or (self.kind is MetricKind.SHARE and self.subject == MASKED)
 
     @property
     def strict(self) -> bool:
@@ -65,78 +65,80 @@ class Requirement:
         return self.operator in "<>"
 
 
-def parse(text: str, hops: Collection[str] = HOPS, *, strict: bool = True) -> Requirement:
+def parse_requirement(text: str, hops: Collection[str] = HOPS, *, strict: bool = True) -> Requirement:
     """Parse a requirement for a system with these hops. Raises ConfigurationError, which says what is allowed.
 
     `strict=False` is for stored text, in which `1.500` is a decimal.
     """
     match = _SYNTAX(text.strip().lower().replace("≥", ">=").replace("≤", "<=")) if len(text) <= _MAX_LENGTH else None
     if match is None:
-        raise _invalid(text, _("se espera MÉTRICA OPERADOR VALOR, por ejemplo service>=99%, p99<500ms o lost==0"))
+        raise _make_error(text, _("se espera MÉTRICA OPERADOR VALOR, por ejemplo service>=99%, p99<500ms o lost==0"))
     stage, rank, name, operator, amount = match.groups()
-    kind, subject, share = _subject(text, stage, rank, name, (GET, *hops, END_TO_END))
-    if subject == MISSES and kind is Kind.COUNT and "%" in amount:
-        kind = Kind.RATIO
-    elif subject == FALSE_ALARMS and kind is Kind.COUNT and quantities.has_unit(amount):
-        kind = Kind.RATE
+    kind, subject, share = _parse_subject(text, stage, rank, name, (GET, *hops, END_TO_END))
+    if subject == MISSES and kind is MetricKind.COUNT and "%" in amount:
+        kind = MetricKind.RATIO
+    elif subject == FALSE_ALARMS and kind is MetricKind.COUNT and quantities.has_unit(amount):
+        kind = MetricKind.RATE
     if operator not in _OPERATORS[kind]:
         *others, last = _OPERATORS[kind]
-        raise _invalid(text, _("aquí el operador es {some} o {last}", some=", ".join(others), last=last))
+        raise _make_error(text, _("aquí el operador es {some} o {last}", some=", ".join(others), last=last))
     try:
-        value = _value(text, kind, amount, strict)
+        value = _parse_value(text, kind, amount, strict)
     except quantities.AmbiguousQuantity as exc:
-        raise _invalid(text, str(exc)) from None
-    share = {Kind.SHARE: value, Kind.RATIO: round(1 - value, 12)}.get(kind, share)
-    of_monitor = subject in OF_MONITOR and not (kind is Kind.TIME and subject in hops)  # a hop keeps its name
+        raise _make_error(text, str(exc)) from None
+    share = {MetricKind.SHARE: value, MetricKind.RATIO: round(1 - value, 12)}.get(kind, share)
+    of_monitor = subject in OF_MONITOR and not (kind is MetricKind.TIME and subject in hops)  # a hop keeps its name
     return Requirement(" ".join(text.split()), kind, subject, operator, value, share, of_monitor)
 
 
-def _subject(
+def _parse_subject(
     text: str, stage: str | None, rank: str | None, name: str | None, stages: Sequence[str]
-) -> tuple[Kind, str, float]:
+) -> tuple[MetricKind, str, float]:
     if stage is None and name in (*SHARES, MASKED):
-        return Kind.SHARE, name, 0.0
+        return MetricKind.SHARE, name, 0.0
     if stage is None and name in (*COUNTS, MISSES, FALSE_ALARMS):
-        return Kind.COUNT, name, 1.0
+        return MetricKind.COUNT, name, 1.0
     if rank is not None and (stage or GET) in (*stages, DETECTION, RECOVERY_DETECTION):
         share = round((quantities.or_none(quantities.number, rank, strict=False) or 0.0) / 100, 9)
         if not 0 < share < 1:
-            raise _invalid(text, _("el percentil va entre 0 y 100, sin incluirlos"))
-        return Kind.TIME, stage or GET, share
-    known = [*SHARES, *COUNTS, "p99", *(f"{stage}_p99" for stage in stages)]
-    known += [MASKED, f"{DETECTION}_p95", f"{RECOVERY_DETECTION}_p95", MISSES, FALSE_ALARMS]
-    raise _invalid(text, _("métrica desconocida; las hay {known} (y cualquier otro percentil)", known=", ".join(known)))
+            raise _make_error(text, _("el percentil va entre 0 y 100, sin incluirlos"))
+        return MetricKind.TIME, stage or GET, share
+    metrics = [*SHARES, *COUNTS, "p99", *(f"{stage}_p99" for stage in stages)]
+    metrics += [MASKED, f"{DETECTION}_p95", f"{RECOVERY_DETECTION}_p95", MISSES, FALSE_ALARMS]
+    raise _make_error(
+        text, _("métrica desconocida; las hay {known} (y cualquier otro percentil)", known=", ".join(metrics))
+    )
 
 
-def _value(text: str, kind: Kind, amount: str, strict: bool) -> float:
-    if kind is Kind.TIME:
+def _parse_value(text: str, kind: MetricKind, amount: str, strict: bool) -> float:
+    if kind is MetricKind.TIME:
         seconds = quantities.or_none(quantities.duration, amount, high=_USUAL_LATENCY, strict=strict)
         if seconds is None or not quantities.has_unit(amount):
-            raise _invalid(text, _("falta la unidad del tiempo: {units}", units=", ".join(UNITS)))
+            raise _make_error(text, _("falta la unidad del tiempo: {units}", units=", ".join(UNITS)))
         if not seconds:
-            raise _invalid(text, _("el tiempo debe ser mayor que cero"))
+            raise _make_error(text, _("el tiempo debe ser mayor que cero"))
         return round(seconds * 1e6, 6)  # 1.001 s is not 1,001,000 µs in binary
-    if kind is Kind.COUNT:
+    if kind is MetricKind.COUNT:
         if (number := quantities.or_none(quantities.count, amount, strict=strict)) is None:
-            raise _invalid(text, _("el valor debe ser un número entero, sin unidad"))
+            raise _make_error(text, _("el valor debe ser un número entero, sin unidad"))
         return float(number)
-    if kind is Kind.RATE:
+    if kind is MetricKind.RATE:
         if not (rate := quantities.or_none(quantities.rate, amount, strict=strict)):
-            raise _invalid(text, _("el valor debe ser un número entero o un ritmo mayor que cero, como 6/h"))
+            raise _make_error(text, _("el valor debe ser un número entero o un ritmo mayor que cero, como 6/h"))
         return rate
     share = quantities.or_none(quantities.share, amount)
-    if kind is Kind.RATIO and not 1e-9 <= (share or 0) < 1:
-        raise _invalid(text, _("el porcentaje debe ser mayor que 0 y menor que 100"))
+    if kind is MetricKind.RATIO and not 1e-9 <= (share or 0) < 1:
+        raise _make_error(text, _("el porcentaje debe ser mayor que 0 y menor que 100"))
     if share is None or (share > 1 and not quantities.has_unit(amount)):
-        raise _invalid(text, _("el valor debe ser un porcentaje como 99% o una proporción como 0.99"))
+        raise _make_error(text, _("el valor debe ser un porcentaje como 99% o una proporción como 0.99"))
     share = round(share, 12)
     if share == 1:
         why = _("ninguna cantidad de peticiones puede demostrar el {all}; pida, por ejemplo, 99.9%", all=percent(1))
-        raise _invalid(text, why)
+        raise _make_error(text, why)
     if not 0 < share < 1:
-        raise _invalid(text, _("el porcentaje debe ser mayor que 0 y menor que 100"))
+        raise _make_error(text, _("el porcentaje debe ser mayor que 0 y menor que 100"))
     return share
 
 
-def _invalid(text: str, why: str) -> ConfigurationError:
+def _make_error(text: str, why: str) -> ConfigurationError:
     return ConfigurationError(_("requisito «{requirement}»: {why}", requirement=text, why=why))

@@ -7,10 +7,10 @@ from experimento.exits import Exit
 from experimento.judgement.models import Downtime, MoreReasons, RequirementResult, Summary, TimeAvailability
 from experimento.reconciliation.findings import END_TITLES
 from experimento.runs.latency import END_TO_END, GET
-from experimento.runs.records import Outcome
+from experimento.runs.records import RequestOutcome
 from experimento.runs.run_folder import ENDS
-from experimento.stats.formatting import duration as duration  # noqa: PLC0414 - re-exported
-from experimento.stats.intervals import LEAST_WORTH
+from experimento.stats.formatting import format_duration as duration
+from experimento.stats.intervals import MIN_EFFECTIVE_SIZE
 from experimento.stats.verdict import Verdict
 
 STAGE_TITLES = {
@@ -33,10 +33,10 @@ STAGE_NAMES = {  # short labels
     END_TO_END: N_("total"),
 }
 OUTCOME_TITLES = {
-    Outcome.ACCEPTED.value: N_("Aceptadas"),
-    Outcome.REFUSED.value: N_("Rechazadas por el servicio"),
-    Outcome.FAILED.value: N_("Sin conexión"),
-    Outcome.UNKNOWN.value: N_("Sin respuesta a tiempo"),
+    RequestOutcome.ACCEPTED.value: N_("Aceptadas"),
+    RequestOutcome.REFUSED.value: N_("Rechazadas por el servicio"),
+    RequestOutcome.FAILED.value: N_("Sin conexión"),
+    RequestOutcome.UNKNOWN.value: N_("Sin respuesta a tiempo"),
 }
 _ENDS = {  # titles for systems other than the suite
     "available": N_("terminadas"),
@@ -73,27 +73,27 @@ def warn_against_reruns() -> str:
     return _(NEW_LOOK, n=count(1_000), often=percent(0.1), once=percent(0.01))
 
 
-def stage_title(stage: str, request: str = "") -> str:
+def get_stage_title(stage: str, request: str = "") -> str:
     """Return the title of a latency stage. `request` describes the request to a system other than the suite."""
     if request and stage != END_TO_END:
         return request if stage == GET else _("Hasta «{hop}»", hop=stage)
     return _(STAGE_TITLES[stage]) if stage in STAGE_TITLES else _("Hasta «{hop}»", hop=stage)
 
 
-def stage_titles(summary: Summary) -> dict[str, str]:
+def get_stage_titles(summary: Summary) -> dict[str, str]:
     """Return the title of each latency stage of a run."""
     request = summary["run"]["plan"].get("request") or ""
-    return {stage: stage_title(stage, request) for stage in summary["latency"]}
+    return {stage: get_stage_title(stage, request) for stage in summary["latency"]}
 
 
-def ends(summary: Summary) -> dict[str, str]:
+def get_end_titles(summary: Summary) -> dict[str, str]:
     """Return the title of each final state of an accepted request."""
     if "experiment" in summary["run"]["plan"]:
         return {name: _(title) for name, title in _ENDS.items()}
     return {name: _(END_TITLES[name]) for name in ENDS}
 
 
-def more_reasons(more: MoreReasons) -> str:
+def describe_more_reasons(more: MoreReasons) -> str:
     """Describe how many requests have an unlisted reason."""
     return ngettext(
         "y {n} más de otro motivo",
@@ -104,7 +104,7 @@ def more_reasons(more: MoreReasons) -> str:
     )
 
 
-def verdict_of(item: RequirementResult) -> str:
+def describe_requirement_verdict(item: RequirementResult) -> str:
     """Describe a requirement's verdict and, if it is met, the outage size that it holds against."""
     verdict = Verdict(item["verdict"]).text
     if not item["groups"]:
@@ -127,13 +127,13 @@ def verdict_of(item: RequirementResult) -> str:
     )
 
 
-def between(low: float, high: float) -> str:
+def describe_interval(low: float, high: float) -> str:
     """Describe a 95 % confidence interval."""
-    sure = percent(0.95)
-    return _("con un {sure} de confianza, entre {low} y {high}", sure=sure, low=percent(low), high=percent(high))
+    confidence = percent(0.95)
+    return _("con un {sure} de confianza, entre {low} y {high}", sure=confidence, low=percent(low), high=percent(high))
 
 
-def served_counts(good: int, total: int, stray: int) -> str:
+def describe_served_counts(good: int, total: int, stray: int) -> str:
     """Describe the requests that count for masking, of which `stray` failed outside the faults."""
     served = _("{good} de {total} servidas durante el fallo", good=count(good), total=count(total - stray))
     if not stray:
@@ -147,16 +147,16 @@ def served_counts(good: int, total: int, stray: int) -> str:
     )
 
 
-def too_few(worth: float) -> str:
+def explain_small_sample(worth: float) -> str:
     """Explain that the effective sample size `worth` is too small for a confidence interval."""
     return _(
         "demasiado pocas peticiones independientes para un intervalo: la muestra equivale a {n}, y hacen falta {least}",
         n=count(worth),
-        least=LEAST_WORTH,
+        least=MIN_EFFECTIVE_SIZE,
     )
 
 
-def outages(found: Downtime) -> str:
+def describe_outages(found: Downtime) -> str:
     """Describe the number and duration of the outages."""
     if not found["outages"]:
         return _("ningún corte")
@@ -170,7 +170,7 @@ def outages(found: Downtime) -> str:
     )
 
 
-def verdict_by_time(proven: TimeAvailability) -> str:
+def describe_time_verdict(proven: TimeAvailability) -> str:
     """Describe the verdict on time-based availability, and the outage length that it holds against."""
     values = {"share": percent(proven["target"]), "verdict": Verdict(proven["verdict"] or "").text}
     if proven["holds"] is None:
@@ -179,7 +179,7 @@ def verdict_by_time(proven: TimeAvailability) -> str:
     return _("el {share} del tiempo: {verdict}, frente a cortes de hasta {longest}", longest=longest, **values)
 
 
-def mean_times(proven: TimeAvailability) -> str:
+def describe_mean_times(proven: TimeAvailability) -> str:
     """Describe the uptime per outage and, if there were enough recoveries, the mean outage."""
     times = {
         "time": duration(proven["mtbf"]),
@@ -192,16 +192,16 @@ def mean_times(proven: TimeAvailability) -> str:
     return f"{uptime}; " + _("duración media de un corte: {time}", time=duration(proven["mttr"]))
 
 
-def latency(microseconds: float | None) -> str:
+def format_latency(microseconds: float | None) -> str:
     """Format a latency percentile. None, for unanswered requests, is shown as infinity."""
     return "∞" if microseconds is None else duration(microseconds)
 
 
-def sentence(text: str) -> str:
+def capitalise_first(text: str) -> str:
     """Capitalise the first letter."""
     return text[:1].upper() + text[1:]
 
 
-def number(value: float) -> str:
+def format_setting(value: float) -> str:
     """Format a load setting with up to six decimals and no trailing zeros."""
     return decimal(value, len(f"{value:.6f}".rstrip("0").partition(".")[2]))

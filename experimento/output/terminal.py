@@ -35,15 +35,15 @@ def plain(text: str, _colour: str) -> str:
     return text
 
 
-def painter() -> Paint:
+def make_painter() -> Paint:
     """Return a function that colours text for stdout, or `plain` if stdout does not support colour."""
-    screen = literal_console()
+    screen = make_literal_console()
     if not screen.is_terminal or screen.is_dumb_terminal or screen.no_color:
         return plain
     return lambda text, colour: click.style(text, fg=colour, bold=True)
 
 
-def literal_console(**options: Any) -> Console:
+def make_literal_console(**options: Any) -> Console:
     """Return a console that prints strings literally, even in tables: no markup, emoji codes or highlighting.
 
     Create every console here, and style text with `rich.text.Text`.
@@ -53,11 +53,11 @@ def literal_console(**options: Any) -> Console:
 
 def make_screen() -> Console:
     """Return the console for printing tables to stdout."""
-    screen = literal_console()
-    return screen if screen.is_terminal else literal_console(width=WIDE)
+    screen = make_literal_console()
+    return screen if screen.is_terminal else make_literal_console(width=WIDE)
 
 
-def shown_path(path: Path) -> Path:
+def shorten_path(path: Path) -> Path:
     """Return the path relative to the working directory if it is inside it, otherwise unchanged."""
     return path.relative_to(Path.cwd()) if path.is_relative_to(Path.cwd()) else path
 

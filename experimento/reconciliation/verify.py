@@ -56,6 +56,8 @@ def _add_new_checks(evidence: SuiteSnapshot, logs_dir: Path, read_outbox: Callab
         return evidence
     waiting = IdColumns.from_texts(read_outbox()).holds(suspects)
     texts = [suspects.text(index) for index in range(len(suspects))]
-    ended = {check_id for check_id, trail in trails.from_ledger(logs_dir, texts).items() if trail.status is not None}
+    ended = {
+        check_id for check_id, trail in trails.read_ledger_trails(logs_dir, texts).items() if trail.status is not None
+    }
     is_accounted_for = waiting | np.array([text in ended for text in texts])
     return replace(evidence, pending=evidence.pending.joined(suspects.subset(is_accounted_for)))

@@ -6,10 +6,10 @@ from typing import Any
 
 from comun.i18n.figures import count, decimal, percent
 from comun.i18n.language import N_, _, ngettext
-from experimento.judgement.detection_verdicts import hourly
+from experimento.judgement.detection_verdicts import describe_hourly_interval
 from experimento.judgement.incidents import CALL_CENTER
 from experimento.judgement.models import Detection, IncidentEntry, Incidents, Percentile, ReportTimes, Summary
-from experimento.judgement.wording import between, duration, latency, served_counts
+from experimento.judgement.wording import describe_interval, describe_served_counts, duration, format_latency
 
 LISTED = 10  # incidents that a text report lists
 _SOURCES = {
@@ -20,56 +20,56 @@ _SOURCES = {
 }
 
 
-def detection_rows(summary: Summary) -> list[tuple[str, str]]:
+def list_detection_rows(summary: Summary) -> list[tuple[str, str]]:
     """Return the title and text of each figure on masking and detection; empty for a run without a fault."""
     rows = []
     if masked := summary.get("masked"):
-        interval = between(masked["low"], masked["high"])
-        served = served_counts(masked["good"], masked["total"], masked.get("stray", 0))
+        interval = describe_interval(masked["low"], masked["high"])
+        served = describe_served_counts(masked["good"], masked["total"], masked.get("stray", 0))
         notes = "; ".join(filter(None, (served, interval, masked.get("doubt"))))
         rows.append((_("Enmascaramiento"), f"{percent(masked['ratio'])} ({notes})"))
     if detection := summary.get("detection"):
-        rows += _rows(detection)
+        rows += _iter_detection_rows(detection)
     return rows
 
 
-def _rows(detection: Detection) -> Iterator[tuple[str, str]]:
+def _iter_detection_rows(detection: Detection) -> Iterator[tuple[str, str]]:
     failures, misses, alarms = detection["failures"], detection["misses"], detection["false_alarms"]
     if detection["stopped"]:
         yield _("Experimento incompleto"), detection["stopped"]
     if failures["percentiles"]:
-        yield _("Tiempo de detección"), _times(failures)
+        yield _("Tiempo de detección"), _format_report_times(failures)
     if detection["recoveries"]["percentiles"]:
-        yield _("Detección de la recuperación"), _times(detection["recoveries"])
+        yield _("Detección de la recuperación"), _format_report_times(detection["recoveries"])
     if misses["ratio"] is not None:
         of_total = _("{n} de {total}", n=count(misses["count"]), total=count(len(detection["repetitions"])))
-        yield _("Fallos no detectados"), f"{of_total} ({between(misses['low'], misses['high'])})"
+        yield _("Fallos no detectados"), f"{of_total} ({describe_interval(misses['low'], misses['high'])})"
     if alarms["low"] is not None and alarms["high"] is not None:
         text = _("{n} en {time} sin fallo", n=count(alarms["count"]), time=duration(alarms["healthy"]))
-        yield _("Falsas alarmas"), f"{text} ({hourly(alarms['low'], alarms['high'])})"
+        yield _("Falsas alarmas"), f"{text} ({describe_hourly_interval(alarms['low'], alarms['high'])})"
     if detection["causes"]:
         numbers = {side: count(detection[side]["unobserved"]) for side in ("failures", "recoveries")}
         text = _("fallos {failures}, recuperaciones {recoveries}", **numbers)
         yield _("Sin observar"), f"{text}: {'; '.join(detection['causes'])}"
-    yield _("Observador"), _observer(detection)
-    yield _("Fases"), _phases(detection)
+    yield _("Observador"), _describe_observer(detection)
+    yield _("Fases"), _describe_phases(detection)
 
 
-def _times(times: ReportTimes) -> str:
-    parts = [f"{rank} {with_interval(figures)}" for rank, figures in times["percentiles"].items()]
+def _format_report_times(times: ReportTimes) -> str:
+    parts = [f"{rank} {format_percentile(figures)}" for rank, figures in times["percentiles"].items()]
     if times["seen"]:
-        longest = latency(None if times["missed"] else times["longest"])
+        longest = format_latency(None if times["missed"] else times["longest"])
         parts.append(_("de {shortest} a {longest}", shortest=duration(times["shortest"]), longest=longest))
     return " · ".join(parts)
 
 
-def with_interval(figures: Percentile) -> str:
+def format_percentile(figures: Percentile) -> str:
     """Format a percentile and its 95 % confidence interval."""
-    low = "0" if figures["low"] == 0 else latency(figures["low"])
-    return f"{latency(figures['value'])} [{low}; {latency(figures['high'])}]"
+    low = "0" if figures["low"] == 0 else format_latency(figures["low"])
+    return f"{format_latency(figures['value'])} [{low}; {format_latency(figures['high'])}]"
 
 
-def _observer(detection: Detection) -> str:
+def _describe_observer(detection: Detection) -> str:
     source = _(_SOURCES.get(detection["source"], "{name}"), name=detection["monitor"])
     parts = [_("lee {source} cada {poll}", source=source, poll=duration(detection["poll"]))]
     if (reading := detection["failures"]["reading"]) is not None:
@@ -80,7 +80,7 @@ def _observer(detection: Detection) -> str:
     return "; ".join(parts)
 
 
-def _phases(detection: Detection) -> str:
+def _describe_phases(detection: Detection) -> str:
     text = _("espera aleatoria de 0 a {spread} antes de cada fallo, semilla {seed}",
              spread=duration(detection["spread"]), seed=detection["seed"])  # fmt: skip
     if hold := detection.get("hold"):
@@ -90,71 +90,75 @@ def _phases(detection: Detection) -> str:
     return _("{phases}; con «period» en [monitor], todas las fases son igual de probables", phases=text)
 
 
-def target_title(target: str) -> str:
+def get_target_title(target: str) -> str:
     return _("Receptor de call center") if target == CALL_CENTER else target
 
 
-def incident_lines(summary: Summary) -> list[str]:
+def describe_incidents(summary: Summary) -> list[str]:
     """Return a sentence for each of the first incidents, and the mean times of each target."""
     if not (incidents := summary.get("incidents")):
         return []
-    lines = [_incident(entry, incidents) for entry in incidents["list"][:LISTED]]
+    lines = [_describe_incident(entry, incidents) for entry in incidents["list"][:LISTED]]
     if (more := len(incidents["list"]) - LISTED) > 0:
         lines.append(_("y {n} más", n=count(more)))
-    return [*lines, *reliability_lines(incidents)]
+    return [*lines, *describe_reliability(incidents)]
 
 
-def reliability_lines(incidents: Incidents) -> list[str]:
+def describe_reliability(incidents: Incidents) -> list[str]:
     """Return the number of incidents, the MTTR and the MTBF of each target."""
     return [
         ngettext(
             "{target}: un incidente; MTTR {mttr}, MTBF {mtbf}",
             "{target}: {n} incidentes; MTTR {mttr}, MTBF {mtbf}",
-            each["incidents"],
-            n=count(each["incidents"]),
-            target=target_title(each["target"]),
-            mttr=duration(each["mttr"]),
-            mtbf=duration(each["mtbf"]),
+            means["incidents"],
+            n=count(means["incidents"]),
+            target=get_target_title(means["target"]),
+            mttr=duration(means["mttr"]),
+            mtbf=duration(means["mtbf"]),
         )
-        for each in incidents["reliability"]
+        for means in incidents["reliability"]
     ]
 
 
-def undetected(incidents: Incidents) -> str:
+def describe_undetected(incidents: Incidents) -> str:
     """Describe an incident that has no time of detection."""
     return _("el monitor no lo detectó") if incidents["monitored"] else _("no consta si el monitor lo detectó")
 
 
-def _incident(entry: IncidentEntry, incidents: Incidents) -> str:
-    def later(moment: int) -> str:
-        return f"{tenths(moment)} (+{duration(moment - entry['first_failure'])})"
+def _describe_incident(entry: IncidentEntry, incidents: Incidents) -> str:
+    def format_with_delay(moment: int) -> str:
+        return f"{format_time_with_tenths(moment)} (+{duration(moment - entry['first_failure'])})"
 
     detected, recovered = entry["detected"], entry["recovered"]
     line = _(
         "incidente de {target}, {cause}: primer fallo {first}, {detected}, {recovered}",
-        target=target_title(entry["target"]),
+        target=get_target_title(entry["target"]),
         cause=entry["cause"],
-        first=tenths(entry["first_failure"]),
-        detected=undetected(incidents) if detected is None else _("detectado {time}", time=later(detected)),
-        recovered=_("sin recuperar al final") if recovered is None else _("recuperado {time}", time=later(recovered)),
+        first=format_time_with_tenths(entry["first_failure"]),
+        detected=describe_undetected(incidents)
+        if detected is None
+        else _("detectado {time}", time=format_with_delay(detected)),
+        recovered=_("sin recuperar al final")
+        if recovered is None
+        else _("recuperado {time}", time=format_with_delay(recovered)),
     )
-    return "; ".join(filter(None, (line, unobserved_note(entry))))
+    return "; ".join(filter(None, (line, explain_unobserved_time(entry))))
 
 
-def unobserved_note(entry: IncidentEntry) -> str:
+def explain_unobserved_time(entry: IncidentEntry) -> str:
     """Explain why an incident is left out of the MTTR; "" if it was observed throughout."""
     if not (unobserved := entry.get("unobserved")):
         return ""
     return _("{time} sin observar, así que no cuenta en el MTTR", time=duration(unobserved))
 
 
-def tenths(microseconds: int) -> str:
+def format_time_with_tenths(microseconds: int) -> str:
     """Format a timestamp as a local time of day with tenths of a second."""
     moment = datetime.fromtimestamp(microseconds / 1e6, UTC).astimezone()
     return f"{moment:%H:%M:%S}{decimal(moment.microsecond // 100_000 / 10, 1)[1:]}"
 
 
-def csv_sections(summary: Summary) -> Iterator[tuple[str, str, Mapping[str, Any]]]:
+def iter_csv_sections(summary: Summary) -> Iterator[tuple[str, str, Mapping[str, Any]]]:
     """Yield the section, subject and figures of each CSV row group."""
     if detection := summary.get("detection"):
         settings: Mapping[str, Any] = detection
@@ -178,5 +182,5 @@ def csv_sections(summary: Summary) -> Iterator[tuple[str, str, Mapping[str, Any]
     if incidents := summary.get("incidents"):
         for entry in incidents["list"]:
             yield "incident", entry["target"], {key: entry[key] for key in ("first_failure", "detected", "recovered")}
-        for each in incidents["reliability"]:
-            yield "reliability", each["target"], {**each, "target": None}
+        for means in incidents["reliability"]:
+            yield "reliability", means["target"], {**means, "target": None}

@@ -22,35 +22,42 @@ from comun.i18n.language import _, current, ngettext
 from comun.installation import IS_INSTALLED
 from experimento.exits import Exit
 from experimento.judgement import wording
-from experimento.judgement.judging import is_closed
+from experimento.judgement.judging import is_closed_model
 from experimento.judgement.models import EventEntry, RunInfo, Share, Summary, TimeAvailability, TrailSample
 from experimento.output import html
 from experimento.reconciliation.findings import FINDING_TITLES
 from experimento.reports import detection
-from experimento.reports.plots import detection_plot
-from experimento.reports.provenance import MODELS, rows
-from experimento.reports.run_events import clock, tell
+from experimento.reports.plots import build_detection_plot
+from experimento.reports.provenance import MODELS, list_provenance_rows
+from experimento.reports.run_events import format_time_of_day, summarize_events
 from experimento.reports.text import (
-    error_budget,
-    gaps_of,
-    headline,
+    describe_error_budget,
+    get_gaps,
+    get_headline,
+    get_service_target,
     is_answers_only,
     is_contradictory,
-    required_service,
 )
-from experimento.runs.events import Kind
+from experimento.runs.events import EventKind
 from experimento.runs.latency import END_TO_END, GET, PERCENTILES
 from experimento.runs.run_folder import FINDINGS
 
 _TEMPLATES = Path(__file__).resolve().parent / "templates"
 _LANES = 12  # targets whose incidents are drawn; the list has all of them
 _COLOURS = 5  # of hops, in report.css
-_BAD = (Kind.ENDED, Kind.STOPPED, Kind.KILLED, Kind.GIVEN_UP, Kind.LOST, Kind.NOTED)  # event markers on the time axis
-_GOOD = (Kind.READY, Kind.BACK)
+_BAD = (
+    EventKind.ENDED,
+    EventKind.STOPPED,
+    EventKind.KILLED,
+    EventKind.GIVEN_UP,
+    EventKind.LOST,
+    EventKind.NOTED,
+)  # event markers on the time axis
+_GOOD = (EventKind.READY, EventKind.BACK)
 _STATES = {Exit.MET: "met", Exit.NOT_MET: "not_met", Exit.INCONCLUSIVE: "inconclusive", Exit.BROKEN: "broken"}
 
 
-class _Compiled(FileSystemBytecodeCache):
+class _BytecodeCache(FileSystemBytecodeCache):
     """A template bytecode cache in `__pycache__`. If that is not writable, each process compiles the templates.
 
     Each language has its own entries, because constants such as `{{ 0.95 | percent }}` are formatted at compile time.
@@ -69,23 +76,23 @@ def make_environment() -> Environment:
     """Return the Jinja environment for templates that extend page.html."""
     environment = Environment(
         loader=FileSystemLoader(_TEMPLATES),
-        bytecode_cache=None if IS_INSTALLED else _Compiled(),  # an installed package is never written to
+        bytecode_cache=None if IS_INSTALLED else _BytecodeCache(),  # an installed package is never written to
         autoescape=True,
         undefined=StrictUndefined,
         trim_blocks=True,
         keep_trailing_newline=True,
     )
-    environment.filters.update(percent=percent, count=count, duration=wording.duration, moment=_moment,
-        latency=wording.latency, source=_source, clock=clock, sentence=wording.sentence,
-        tenths=detection.tenths)  # fmt: skip
+    environment.filters.update(percent=percent, count=count, duration=wording.duration, moment=_format_timestamp,
+        latency=wording.format_latency, source=_hash_for_csp, clock=format_time_of_day, sentence=wording.capitalise_first,
+        tenths=detection.format_time_with_tenths)  # fmt: skip
     environment.globals.update(
         _=_,
         ngettext=ngettext,
         language=current(),
         decimal=decimal,
         blocks=html.render,
-        inlined=_inlined,
-        placed=_Placed(),
+        inlined=_read_asset,
+        placed=_PositionRules(),
     )
     return environment
 
@@ -94,48 +101,48 @@ def render_html(summary: Summary) -> str:
     """Render the summary as an HTML page."""
     environment = make_environment()
     environment.globals.update(
-        between=wording.between, by_time=_(wording.BY_TIME), outages=wording.outages, mean_times=wording.mean_times,
-        verdict_by_time=wording.verdict_by_time, too_few=wording.too_few,
-        new_look=wording.warn_against_reruns(), more_reasons=wording.more_reasons,
+        between=wording.describe_interval, by_time=_(wording.BY_TIME), outages=wording.describe_outages, mean_times=wording.describe_mean_times,
+        verdict_by_time=wording.describe_time_verdict, too_few=wording.explain_small_sample,
+        new_look=wording.warn_against_reruns(), more_reasons=wording.describe_more_reasons,
         get=GET, end_to_end=END_TO_END,
         outcomes={name: _(title) for name, title in wording.OUTCOME_TITLES.items()},
         findings={name: _(FINDING_TITLES[name]) for name in FINDINGS}, ranks=list(PERCENTILES),
-        verdict_of=wording.verdict_of, target_title=detection.target_title, undetected=detection.undetected,
-        reliability_lines=detection.reliability_lines, unobserved_note=detection.unobserved_note,
+        verdict_of=wording.describe_requirement_verdict, target_title=detection.get_target_title, undetected=detection.describe_undetected,
+        reliability_lines=detection.describe_reliability, unobserved_note=detection.explain_unobserved_time,
     )  # fmt: skip
-    target, reported = required_service(summary), summary["reported"]
-    stages = wording.stage_titles(summary)
+    target, reported = get_service_target(summary), summary["reported"]
+    stages = wording.get_stage_titles(summary)
     names = {} if summary["run"]["plan"].get("request") else wording.STAGE_NAMES
     hops = [stage for stage in stages if stage not in (GET, END_TO_END)]
     return environment.get_template("report.html").render(
         summary,
-        headline=headline(summary),
-        gaps=gaps_of(summary),
+        headline=get_headline(summary),
+        gaps=get_gaps(summary),
         stages=stages,
         stage_names={stage: _(names[stage]) if stage in names else stage for stage in stages},
         hops={hop: number % _COLOURS + 1 for number, hop in enumerate(hops)},
-        ends=wording.ends(summary),
+        ends=wording.get_end_titles(summary),
         state=_STATES[Exit(summary["exit"])],
-        load=_load(summary["run"]),
-        closed=wording.explain_closed_model() if is_closed(summary["run"]["plan"]) else None,
+        load=_describe_load(summary["run"]),
+        closed=wording.explain_closed_model() if is_closed_model(summary["run"]["plan"]) else None,
         target=target,
-        error_budget=error_budget(summary),
-        service_floor=_floor(summary["service"], target),
-        time_floor=_floor(summary["downtime"]["proven"], target),
-        reported_floor=_floor(reported, reported["setting"] if reported else None),
-        faults=tell(summary),
+        error_budget=describe_error_budget(summary),
+        service_floor=_choose_axis_floor(summary["service"], target),
+        time_floor=_choose_axis_floor(summary["downtime"]["proven"], target),
+        reported_floor=_choose_axis_floor(reported, reported["setting"] if reported else None),
+        faults=summarize_events(summary),
         answers_only=is_answers_only(summary),
         contradictory=is_contradictory(summary),
-        fault_figures=detection.detection_rows(summary),
-        detection_plot=detection_plot(summary),
-        lanes=_lanes(summary),
-        made_with=rows(summary["run"]),
-        marks=_marks(summary),
-        splits=[_split(trail, hops) for trail in summary["trails"] if hops],  # no hops after a clock step
+        fault_figures=detection.list_detection_rows(summary),
+        detection_plot=build_detection_plot(summary),
+        lanes=_build_incident_lanes(summary),
+        made_with=list_provenance_rows(summary["run"]),
+        marks=_collect_axis_marks(summary),
+        splits=[_add_hop_durations(trail, hops) for trail in summary["trails"] if hops],  # no hops after a clock step
     )
 
 
-class _Placed:
+class _PositionRules:
     """Collect CSS rules for data-dependent positions, since the Content Security Policy forbids inline styles."""
 
     def __init__(self) -> None:
@@ -151,18 +158,18 @@ class _Placed:
         return Markup("\n".join(f'[data-place="{n}"] {{{rule}}}' for n, rule in enumerate(self._rules, 1)))  # noqa: S704
 
 
-def _source(text: str) -> Markup:
+def _hash_for_csp(text: str) -> Markup:
     """Return the Content Security Policy hash source of an inline script or style."""
     digest = base64.b64encode(hashlib.sha256(text.encode()).digest()).decode()
     return Markup("'sha256-{}'").format(digest)
 
 
-def _inlined(name: str) -> Markup:
+def _read_asset(name: str) -> Markup:
     """Return one of the project's own files unescaped. It never contains data from a run."""
     return Markup((ROOT / name).read_text(encoding="utf-8"))  # noqa: S704
 
 
-def _moment(microseconds: int) -> str:
+def _format_timestamp(microseconds: int) -> str:
     """Format a timestamp in UTC. The page's script converts it to the reader's time zone."""
     try:
         return f"{datetime.fromtimestamp(microseconds / 1e6, UTC):%Y-%m-%d %H:%M:%S.%f}"
@@ -170,7 +177,7 @@ def _moment(microseconds: int) -> str:
         return "—"
 
 
-def _load(run: RunInfo) -> str:
+def _describe_load(run: RunInfo) -> str:
     plan = run["plan"]
     model, users, per_user, rate = plan.get("model"), plan.get("threads"), plan.get("requests"), plan.get("rate")
     parts = [_(MODELS[model])] if model in MODELS else []
@@ -179,7 +186,7 @@ def _load(run: RunInfo) -> str:
         requests = ngettext("{n} petición", "{n} peticiones", per_user, n=count(per_user))
         parts.append(f"{threads} × {requests}")
     if rate is not None:
-        parts.append(_("{n} peticiones/s previstas", n=wording.number(rate)))
+        parts.append(_("{n} peticiones/s previstas", n=wording.format_setting(rate)))
     if run["rate"]:
         time = wording.duration(run["seconds"] * 1e6)
         parts.append(
@@ -188,7 +195,7 @@ def _load(run: RunInfo) -> str:
     return " · ".join(parts)
 
 
-def _marks(summary: Summary) -> dict[str, Any]:
+def _collect_axis_marks(summary: Summary) -> dict[str, Any]:
     """Return the annotations of the time axis, in seconds from its start.
 
     `bad` and `good` are failure and recovery events, `spans` are service and broker outages, and `faults` are injected
@@ -197,8 +204,8 @@ def _marks(summary: Summary) -> dict[str, Any]:
     events, start, end = summary["events"]["list"], summary["timeline"]["start"], summary["run"]["ended"]
     outages = [(outage["from"], outage["to"]) for outage in summary["events"]["stretches"]]
     spans = {
-        "spans": [*_spans(events, Kind.LOST, Kind.BACK, end), *outages],
-        "faults": _spans(events, Kind.INJECTED, Kind.UNDONE, end),
+        "spans": [*_pair_events(events, EventKind.LOST, EventKind.BACK, end), *outages],
+        "faults": _pair_events(events, EventKind.INJECTED, EventKind.UNDONE, end),
     }
     return {
         "bad": [(event["at"] - start) / 1e6 for event in events if event["kind"] in _BAD],
@@ -210,7 +217,7 @@ def _marks(summary: Summary) -> dict[str, Any]:
     }
 
 
-def _lanes(summary: Summary) -> dict[str, Any] | None:
+def _build_incident_lanes(summary: Summary) -> dict[str, Any] | None:
     """Return each target's incidents as [first failure, detected, recovered], and the false alarms.
 
     Times are seconds from the start of the time axis.
@@ -224,12 +231,14 @@ def _lanes(summary: Summary) -> dict[str, Any] | None:
     targets: dict[str, list[list[float | None]]] = {}
     for entry in incidents["list"]:
         times = [seconds(entry[key]) for key in ("first_failure", "detected", "recovered")]
-        targets.setdefault(detection.target_title(entry["target"]), []).append(times)
+        targets.setdefault(detection.get_target_title(entry["target"]), []).append(times)
     alarms = summary["detection"]["false_alarms"]["at"] if "detection" in summary else []
     return {"targets": list(targets.items())[:_LANES], "alarms": [seconds(at) for at in alarms]}
 
 
-def _spans(events: Sequence[EventEntry], begins: Kind, ends: Kind, last: int) -> Iterator[tuple[int, int]]:
+def _pair_events(
+    events: Sequence[EventEntry], begins: EventKind, ends: EventKind, last: int
+) -> Iterator[tuple[int, int]]:
     """Pair each `begins` event with the next `ends` event of the same name, or with `last` if there is none."""
     for index, event in enumerate(events):
         if event["kind"] == begins:
@@ -237,16 +246,16 @@ def _spans(events: Sequence[EventEntry], begins: Kind, ends: Kind, last: int) ->
             yield event["at"], next(later, last)
 
 
-def _floor(share: Share | TimeAvailability | None, mark: float | None) -> float:
+def _choose_axis_floor(share: Share | TimeAvailability | None, mark: float | None) -> float:
     """Return the lower end of a share axis, zoomed in so that the interval and the mark are distinguishable."""
-    room = 1 - min(share["low"] if share else 0.0, 1.0 if mark is None else mark)
-    return next((1 - step for step in (0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5) if room * 1.1 <= step), 0.0)
+    distance = 1 - min(share["low"] if share else 0.0, 1.0 if mark is None else mark)
+    return next((1 - step for step in (0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5) if distance * 1.1 <= step), 0.0)
 
 
-def _split(trail: TrailSample, hops: Sequence[str]) -> dict[str, Any]:
+def _add_hop_durations(trail: TrailSample, hops: Sequence[str]) -> dict[str, Any]:
     """Add the duration of each hop to a trail; None for hops that it did not reach."""
     times = [trail["intended"], *trail["trail"]]
     steps = [None if before is None or after is None else after - before for before, after in pairwise(times)]
-    known = [time for time in times if time is not None]
-    total = known[-1] - known[0]
+    known_times = [time for time in times if time is not None]
+    total = known_times[-1] - known_times[0]
     return {**trail, "steps": dict(zip(hops, steps, strict=True)), "total": total}

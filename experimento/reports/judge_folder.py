@@ -11,46 +11,52 @@ from comun import files, formats
 from comun.i18n.language import _
 from comun.reasons import reason
 from experimento.judgement.models import Summary
-from experimento.judgement.requirements import DEFAULT, Kind, Requirement, parse
+from experimento.judgement.requirements import DEFAULT, MetricKind, Requirement, parse_requirement
 from experimento.judgement.summary import summarize
 from experimento.reports import formats as report
 from experimento.runs import records, run_folder
-from experimento.runs.models import Plan
+from experimento.runs.models import RunPlan
 from experimento.runs.run_folder import Run
-from experimento.stats.outage import Outage, requests_of
+from experimento.stats.outage import DeclaredOutage, count_affected_requests
 
 
-def usual() -> tuple[Requirement, ...]:
+def get_default_requirements() -> tuple[Requirement, ...]:
     """Return the default requirements."""
-    return tuple(parse(text) for text in DEFAULT)
+    return tuple(parse_requirement(text) for text in DEFAULT)
 
 
-def requirements_of(run: Run) -> tuple[Requirement, ...]:
+def read_requirements(run: Run) -> tuple[Requirement, ...]:
     """Return the requirements that a run was made with. Raises ConfigurationError.
 
     The default ones leave out `lost==0` for a system that has no evidence besides the client's view.
     """
     if texts := run.plan.get("requirements"):
         hops = (*run.hops, *run.plan.get("declared_hops", ()))
-        return tuple(parse(text, hops, strict=False) for text in texts)
-    return tuple(default for default in usual() if run.expects_reconciliation or default.kind is not Kind.COUNT)
+        return tuple(parse_requirement(text, hops, strict=False) for text in texts)
+    return tuple(
+        default
+        for default in get_default_requirements()
+        if run.expects_reconciliation or default.kind is not MetricKind.COUNT
+    )
 
 
-def judge(folder: Path, requirements: Sequence[Requirement], outage: Outage | None = None) -> Summary:
+def judge_folder(folder: Path, requirements: Sequence[Requirement], outage: DeclaredOutage | None = None) -> Summary:
     """Judge the run in `folder`, and write `summary.json` and `report.html` there.
 
     The requirements and the outage default to those in `run.json`. Raises UnreadableRun, AccessDenied or
     ReportUnwritable.
     """
-    run = run_folder.read(folder)
+    run = run_folder.read_run(folder)
     records.check_allowed(run.records)
     _check_summary(folder / report.SUMMARY)
     if outage is not None:
-        plan: Plan = {**run.plan, "outage": outage.text}
+        plan: RunPlan = {**run.plan, "outage": outage.text}
         if plan.get("rate"):  # with a rate profile this is only the mean rate, so count the actual requests
-            plan["outage_requests"] = requests_of(outage, np.array([record.intended for record in run.counted]))
+            plan["outage_requests"] = count_affected_requests(
+                outage, np.array([record.intended for record in run.counted])
+            )
         run = replace(run, plan=plan)
-    summary = summarize(run, requirements or requirements_of(run))
+    summary = summarize(run, requirements or read_requirements(run))
     page = report.render(summary, "html")
     try:
         records.write_document(folder / report.SUMMARY, summary)

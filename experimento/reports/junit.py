@@ -5,11 +5,11 @@ from datetime import UTC, datetime
 from comun.i18n.language import _
 from experimento.causes import findings as finding_texts
 from experimento.judgement.models import RequirementResult, Summary
-from experimento.judgement.wording import verdict_of
+from experimento.judgement.wording import describe_requirement_verdict
 from experimento.output import junit
 from experimento.output.junit import Case
 from experimento.reconciliation.findings import FINDING_TITLES
-from experimento.reports.text import headline, is_answers_only, is_contradictory
+from experimento.reports.text import get_headline, is_answers_only, is_contradictory
 from experimento.runs.run_folder import FINDINGS
 from experimento.stats.verdict import Verdict
 
@@ -29,7 +29,7 @@ def render_junit(summary: Summary) -> str:
 
 
 def _judge_requirement(requirement: RequirementResult) -> Case:
-    message = f"{verdict_of(requirement)}: {requirement['reason']}"
+    message = f"{describe_requirement_verdict(requirement)}: {requirement['reason']}"
     if requirement["verdict"] == Verdict.MET:
         return Case(requirement["text"], output=message)
     return Case(requirement["text"], "failure" if requirement["refutes"] else "skipped", message)
@@ -40,7 +40,7 @@ def _judge_accounting(summary: Summary) -> Case:
     if accounting is not None and not accounting["clean"]:
         counts = ", ".join(f"{_(FINDING_TITLES[kind]).lower()}: {accounting[kind]['count']}" for kind in FINDINGS)
         message = _("los testigos no concuerdan ({counts})", counts=counts)
-        message = message if is_contradictory(summary) else f"{headline(summary).lower()} ({counts})"
+        message = message if is_contradictory(summary) else f"{get_headline(summary).lower()} ({counts})"
         samples = (sample for kind in FINDINGS for sample in accounting[kind]["samples"])
         details = "\n".join(f"{sample['id']} {sample['witness']}: {sample['detail']}" for sample in samples)
         return Case(name, "error", message, details)

@@ -7,7 +7,7 @@ from comun.i18n.figures import THIN, count, decimal
 from comun.i18n.language import N_, _, ngettext
 from experimento.causes.findings import format_versions
 from experimento.judgement.models import RunInfo
-from experimento.judgement.wording import number
+from experimento.judgement.wording import format_setting
 from experimento.runs.models import ClockInfo, Machine, Provenance
 
 UNKNOWN = N_("no se sabe: la ejecución es de una versión anterior, o no lo anotó quien puso la carga")
@@ -17,21 +17,21 @@ _LOAD: dict[str, Callable[[Any], str]] = {
     "model": lambda value: _(MODELS[value]) if value in MODELS else str(value),
     "threads": lambda value: ngettext("{n} hilo", "{n} hilos", value, n=count(value)),
     "requests": lambda value: ngettext("{n} petición cada uno", "{n} peticiones cada uno", value, n=count(value)),
-    "pause": lambda value: _("pausa de {n}\u202fs", n=number(value)),
+    "pause": lambda value: _("pausa de {n}\u202fs", n=format_setting(value)),
     "lockstep": lambda value: _("en ráfagas") if value else _("sin ráfagas"),
-    "rate": lambda value: _("{n} peticiones/s", n=number(value)),
-    "duration": lambda value: _("durante {n}\u202fs", n=number(value)),
+    "rate": lambda value: _("{n} peticiones/s", n=format_setting(value)),
+    "duration": lambda value: _("durante {n}\u202fs", n=format_setting(value)),
     "arrivals": lambda value: _(_ARRIVALS[value]) if value in _ARRIVALS else str(value),
     "shape": lambda value: _("según {shape}", shape=value),
     "seed": lambda value: _("semilla {n}", n=value),
-    "timeout": lambda value: _("espera máxima de {n}\u202fs", n=number(value)),
+    "timeout": lambda value: _("espera máxima de {n}\u202fs", n=format_setting(value)),
     "url": lambda value: _("a {url}", url=value),
 }
 
 
-def rows(run: RunInfo) -> list[tuple[str, str]]:
+def list_provenance_rows(run: RunInfo) -> list[tuple[str, str]]:
     """Return the provenance as (title, text) rows. The changed settings come last."""
-    made_with, load = run["made_with"], [(_("Carga"), _load(run["plan"]))]
+    made_with, load = run["made_with"], [(_("Carga"), _describe_load(run["plan"]))]
     if not made_with:
         return [*load, (_("Máquina, código y ajustes"), _(UNKNOWN))]
     versions = [f"{name} {number}" for name, number in made_with.get("versions", {}).items() if number]
@@ -46,32 +46,32 @@ def rows(run: RunInfo) -> list[tuple[str, str]]:
         )
     return [
         *load,
-        (_("Máquina"), _machine(made_with.get("machine", {}))),
-        (_("Reloj"), clock(made_with.get("clock", {}))),
-        (_("Código"), commit(made_with)),
+        (_("Máquina"), _describe_machine(made_with.get("machine", {}))),
+        (_("Reloj"), describe_clock(made_with.get("clock", {}))),
+        (_("Código"), describe_commit(made_with)),
         *([] if application is None else [(_("Aplicación"), format_versions(application))]),
         (_("Versiones"), versions_text),
-        *([] if "experiment" in run["plan"] else [(_("Ajustes cambiados"), _settings(made_with))]),
+        *([] if "experiment" in run["plan"] else [(_("Ajustes cambiados"), _describe_settings(made_with))]),
     ]
 
 
-def _load(plan: Mapping[str, Any]) -> str:
+def _describe_load(plan: Mapping[str, Any]) -> str:
     plan = {**plan, "arrivals": None} if plan.get("shape") and plan.get("arrivals") == "constant" else plan
     parts = (describe(plan[name]) for name, describe in _LOAD.items() if plan.get(name) is not None)
     return ", ".join(parts) or _("no se sabe")
 
 
-def commit(made_with: Provenance) -> str:
+def describe_commit(made_with: Provenance) -> str:
     """Describe the checked-out commit and any uncommitted changes."""
     if not made_with.get("commit"):
         return _("no se sabe: no está en un repositorio de git")
-    known, changes = f"{made_with['commit']:.12}", made_with.get("changes")
+    short_hash, changes = f"{made_with['commit']:.12}", made_with.get("changes")
     if not changes:
-        return known
-    return _("{commit}, con cambios sin registrar (huella {digest})", commit=known, digest=changes)
+        return short_hash
+    return _("{commit}, con cambios sin registrar (huella {digest})", commit=short_hash, digest=changes)
 
 
-def clock(found: ClockInfo) -> str:
+def describe_clock(found: ClockInfo) -> str:
     """Describe the clock's source, system call and resolution."""
     resolution = found.get("resolution")
     parts = [found.get("source") or "", found.get("call") or ""]
@@ -79,20 +79,20 @@ def clock(found: ClockInfo) -> str:
     return ", ".join(filter(None, parts)) or "—"
 
 
-def _machine(machine: Machine) -> str:
+def _describe_machine(machine: Machine) -> str:
     cores, memory = machine.get("cores"), machine.get("memory")
     parts = [machine.get("system") or "", machine.get("cpu") or ""]
     parts += [ngettext("{n} núcleo", "{n} núcleos", cores, n=count(cores))] if cores else []
-    parts += [gigabytes(memory)] if memory else []
+    parts += [format_gibibytes(memory)] if memory else []
     return ", ".join(filter(None, parts)) or "—"
 
 
-def gigabytes(memory: int) -> str:
+def format_gibibytes(memory: int) -> str:
     """Format a size in bytes as GiB."""
     return f"{decimal(memory / 2**30, 1)}{THIN}GiB"
 
 
-def _settings(made_with: Provenance) -> str:
+def _describe_settings(made_with: Provenance) -> str:
     settings = made_with.get("settings")
     if settings is None:
         return _("no se saben: la suite no tiene aquí un supervisor que los diga")

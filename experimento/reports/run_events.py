@@ -9,33 +9,33 @@ from comun.i18n.figures import count
 from comun.i18n.language import N_, _, ngettext
 from experimento.judgement.models import EventEntry, OutageEntry, Summary
 from experimento.judgement.wording import OUTCOME_TITLES, duration
-from experimento.runs.events import Kind, how_it_ended
-from experimento.runs.legacy_messages import retold
-from experimento.runs.records import Outcome
+from experimento.runs.events import EventKind, describe_exit_code
+from experimento.runs.legacy_messages import translate_stored
+from experimento.runs.records import RequestOutcome
 
-SHOWN = 10  # maximum timestamps listed per line
+MAX_LISTED = 10  # maximum timestamps listed per line
 UNKNOWN = N_("de los procesos de la suite no se sabe nada: ni su supervisor ni su monitor lo dicen desde aquí")
 OTHERS = N_("de los procesos de este sistema no se sabe nada; de lo que se le hizo a propósito, sí, y no fue nada")
 NONE = N_("nada: ningún proceso terminó y el broker contestó siempre")
 _NONE_NOTED = N_("nada que el monitor anotara; sin supervisor, de cada proceso no se sabe más")
 
-_WORDS = {
-    Kind.ENDED: N_("«{name}» terminó {times}{how}"),
-    Kind.STOPPED: N_("«{name}» se detuvo como se pidió {times}{how}"),
-    Kind.KILLED: N_("el supervisor mató a «{name}» {times}, porque no avanzaba o no terminaba"),
-    Kind.GIVEN_UP: N_("se abandonó «{name}» {times}, porque terminaba una y otra vez"),
-    Kind.STARTED: N_("«{name}» arrancó {times}"),
-    Kind.READY: N_("«{name}» volvió a estar listo {times}"),
-    Kind.LOST: N_("el broker dejó de contestar {times}"),
-    Kind.BACK: N_("el broker volvió a contestar {times}"),
-    Kind.INJECTED: N_("el experimento hizo el fallo «{name}» {times}"),
-    Kind.UNDONE: N_("el experimento deshizo el fallo «{name}» {times}"),
-    Kind.NOTED: "{detail} ({times})",
+_TEMPLATES = {
+    EventKind.ENDED: N_("«{name}» terminó {times}{how}"),
+    EventKind.STOPPED: N_("«{name}» se detuvo como se pidió {times}{how}"),
+    EventKind.KILLED: N_("el supervisor mató a «{name}» {times}, porque no avanzaba o no terminaba"),
+    EventKind.GIVEN_UP: N_("se abandonó «{name}» {times}, porque terminaba una y otra vez"),
+    EventKind.STARTED: N_("«{name}» arrancó {times}"),
+    EventKind.READY: N_("«{name}» volvió a estar listo {times}"),
+    EventKind.LOST: N_("el broker dejó de contestar {times}"),
+    EventKind.BACK: N_("el broker volvió a contestar {times}"),
+    EventKind.INJECTED: N_("el experimento hizo el fallo «{name}» {times}"),
+    EventKind.UNDONE: N_("el experimento deshizo el fallo «{name}» {times}"),
+    EventKind.NOTED: "{detail} ({times})",
 }
-_ORDER = tuple(_WORDS)
+_ORDER = tuple(_TEMPLATES)
 
 
-class Fault(NamedTuple):
+class EventSummary(NamedTuple):
     """One report line: a group of like events or outages, with their times."""
 
     text: str
@@ -47,43 +47,48 @@ class Fault(NamedTuple):
     def sentence(self) -> str:
         """The whole line, with times in the local time zone."""
         lasted = self.lasted or [""] * len(self.at)
-        times = [f"{clock(at)} {how_long}".rstrip() for at, how_long in zip(self.at, lasted, strict=True)]
+        times = [
+            f"{format_time_of_day(at)} {duration_text}".rstrip()
+            for at, duration_text in zip(self.at, lasted, strict=True)
+        ]
         more = " " + _("y {n} más", n=count(self.more)) if self.more else ""
         return f"{self.text}: {', '.join(times)}{more}" if times else self.text
 
 
-def tell(summary: Summary) -> list[Fault]:
+def summarize_events(summary: Summary) -> list[EventSummary]:
     """Return one line per process and kind of event, followed by a line for the outages, if any."""
     events, source = summary["events"]["list"], summary["events"]["source"]
-    lines = [_fault(list(group)) for _, group in groupby(sorted(events, key=_kind), key=_kind)]
+    lines = [
+        _describe_group(list(group)) for _, group in groupby(sorted(events, key=_make_group_key), key=_make_group_key)
+    ]
     if not lines and "incidents" not in summary:
         text = {None: UNKNOWN, "supervisor": NONE}.get(source, _NONE_NOTED)
         text = OTHERS if "experiment" in summary["run"]["plan"] else text
-        lines = [Fault(_(text))]
-    return [*lines, *_outages(summary)]
+        lines = [EventSummary(_(text))]
+    return [*lines, *_describe_outages(summary)]
 
 
-def clock(microseconds: int) -> str:
+def format_time_of_day(microseconds: int) -> str:
     """Format a timestamp as a local time of day."""
     return f"{datetime.fromtimestamp(microseconds / 1e6, UTC).astimezone():%H:%M:%S}"
 
 
-def _kind(event: EventEntry) -> tuple[str, int, int, str]:
+def _make_group_key(event: EventEntry) -> tuple[str, int, int, str]:
     """Return the key that groups events into lines: name, kind, exit code and detail."""
-    return event["name"], _ORDER.index(Kind(event["kind"])), event["code"] or 0, event["detail"]
+    return event["name"], _ORDER.index(EventKind(event["kind"])), event["code"] or 0, event["detail"]
 
 
-def _fault(events: Sequence[EventEntry]) -> Fault:
+def _describe_group(events: Sequence[EventEntry]) -> EventSummary:
     first = events[0]
     times = ngettext("una vez", "{n} veces", len(events), n=count(len(events)))
-    how = "" if first["code"] is None else f" ({how_it_ended(first['code'])})"
-    text = _(_WORDS[Kind(first["kind"])]).format(
-        name=retold(first["name"]), times=times, how=how, detail=first["detail"]
+    exit_note = "" if first["code"] is None else f" ({describe_exit_code(first['code'])})"
+    text = _(_TEMPLATES[EventKind(first["kind"])]).format(
+        name=translate_stored(first["name"]), times=times, how=exit_note, detail=first["detail"]
     )
-    return Fault(text, [event["at"] for event in events[:SHOWN]], more=max(0, len(events) - SHOWN))
+    return EventSummary(text, [event["at"] for event in events[:MAX_LISTED]], more=max(0, len(events) - MAX_LISTED))
 
 
-def _outages(summary: Summary) -> Iterator[Fault]:
+def _describe_outages(summary: Summary) -> Iterator[EventSummary]:
     """Yield a line with the longest outages and the request outcomes of all outages."""
     service, number = summary["service"], summary["downtime"]["outages"]
     stretches = summary["events"]["stretches"]
@@ -91,20 +96,29 @@ def _outages(summary: Summary) -> Iterator[Fault]:
         return
     # The list excludes requests of maintenance windows, so it is the better source if it is complete.
     sources: Sequence[Mapping[str, Any]] = stretches if len(stretches) == number else [summary["requests"]]
-    hit = {
+    failed_by_title = {
         _(title): sum(source[name] for source in sources)
         for name, title in OUTCOME_TITLES.items()
-        if name != Outcome.ACCEPTED
+        if name != RequestOutcome.ACCEPTED
     }
-    hit[_("Aceptadas sin respuesta a tiempo")] = max(0, service["total"] - service["good"] - sum(hit.values()))
-    parts = ", ".join(f"{title.lower()} {count(requests)}" for title, requests in hit.items() if requests)
-    longest = sorted(stretches, key=lambda outage: outage["from"] - outage["to"])[:SHOWN]
-    shown = sorted(longest, key=lambda outage: outage["from"])
+    failed_by_title[_("Aceptadas sin respuesta a tiempo")] = max(
+        0, service["total"] - service["good"] - sum(failed_by_title.values())
+    )
+    parts = ", ".join(f"{title.lower()} {count(requests)}" for title, requests in failed_by_title.items() if requests)
+    longest = sorted(stretches, key=lambda outage: outage["from"] - outage["to"])[:MAX_LISTED]
+    listed_outages = sorted(longest, key=lambda outage: outage["from"])
     text = ngettext("un corte del servicio ({parts})", "{n} cortes del servicio ({parts})", number, n=count(number),
         parts=parts)  # fmt: skip
-    yield Fault(text, [outage["from"] for outage in shown], [_lasted(outage) for outage in shown], number - len(shown))
+    yield EventSummary(
+        text,
+        [outage["from"] for outage in listed_outages],
+        [_describe_duration(outage) for outage in listed_outages],
+        number - len(listed_outages),
+    )
 
 
-def _lasted(outage: OutageEntry) -> str:
-    time, hit = duration(outage["to"] - outage["from"]), outage["requests"]
-    return ngettext("durante {time} ({n} petición)", "durante {time} ({n} peticiones)", hit, time=time, n=count(hit))
+def _describe_duration(outage: OutageEntry) -> str:
+    time, requests = duration(outage["to"] - outage["from"]), outage["requests"]
+    return ngettext(
+        "durante {time} ({n} petición)", "durante {time} ({n} peticiones)", requests, time=time, n=count(requests)
+    )

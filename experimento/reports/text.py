@@ -12,7 +12,7 @@ from comun.text import csv_cell
 from experimento.causes import findings as finding_texts
 from experimento.exits import Exit
 from experimento.judgement import wording
-from experimento.judgement.judging import is_closed
+from experimento.judgement.judging import is_closed_model
 from experimento.judgement.models import Downtime, RequirementResult, Share, Summary
 from experimento.judgement.requirements import OF_MONITOR
 from experimento.output import markup_renderers, terminal
@@ -31,10 +31,10 @@ from experimento.output.document import (
 )
 from experimento.output.terminal import Paint, plain
 from experimento.reconciliation.findings import FINDING_TITLES
-from experimento.reports.detection import csv_sections, detection_rows, incident_lines
-from experimento.reports.provenance import rows
-from experimento.reports.run_events import tell
-from experimento.runs.legacy_messages import LONGEST
+from experimento.reports.detection import describe_incidents, iter_csv_sections, list_detection_rows
+from experimento.reports.provenance import list_provenance_rows
+from experimento.reports.run_events import summarize_events
+from experimento.runs.legacy_messages import MAX_MESSAGE_LENGTH
 from experimento.runs.run_folder import ENDS, FINDINGS
 from experimento.stats.verdict import Verdict
 
@@ -51,20 +51,20 @@ def render_text(summary: Summary, paint: Paint = plain) -> str:
     `paint` colours the verdicts.
     """
     sections = {
-        _("Qué ocurrió entretanto:"): _happened(summary),
-        "": [f"{title}: {text}" for title, text in detection_rows(summary)],
-        _("Por qué no se aceptaron:"): _reasons(summary),
+        _("Qué ocurrió entretanto:"): _describe_events(summary),
+        "": [f"{title}: {text}" for title, text in list_detection_rows(summary)],
+        _("Por qué no se aceptaron:"): _list_refusal_reasons(summary),
         _("Causas y remedios") + ":": list(finding_texts.format_findings(finding_texts.get_run_findings(summary))),
     }
     latencies = _build_latency_table(summary, "  {}".format, widths=(36, 11, 11, 11, 11, 16))
-    document: list[Block] = [Paragraph([*_accounting_lines(summary), *_share_lines(summary)]), latencies]
+    document: list[Block] = [Paragraph([*_describe_accounting(summary), *_describe_availability(summary)]), latencies]
     for title, lines in sections.items():
         document += [Heading(title), Bullets(lines)] if title and lines else [Paragraph(lines)]
-    *provenance, settings = [f"{title}: {text}" for title, text in rows(summary["run"])]
-    verdict = Styled(headline(summary), colour=EXIT_COLOURS[Exit(summary["exit"])])
-    results = [f"{requirement_line(item, paint)} ({item['reason']})" for item in summary["requirements"]]
-    results += [marked_line(Verdict.INCONCLUSIVE, gap, paint) for gap in gaps_of(summary)]
-    warnings = [_("Aviso: {warning}", warning=warning) for warning in _warnings(summary)]
+    *provenance, settings = [f"{title}: {text}" for title, text in list_provenance_rows(summary["run"])]
+    verdict = Styled(get_headline(summary), colour=EXIT_COLOURS[Exit(summary["exit"])])
+    results = [f"{format_requirement(item, paint)} ({item['reason']})" for item in summary["requirements"]]
+    results += [mark_with_verdict(Verdict.INCONCLUSIVE, gap, paint) for gap in get_gaps(summary)]
+    warnings = [_("Aviso: {warning}", warning=warning) for warning in _list_warnings(summary)]
     document += [
         Paragraph([". ".join(provenance), settings]),
         Paragraph(
@@ -76,33 +76,33 @@ def render_text(summary: Summary, paint: Paint = plain) -> str:
 
 def build_document(summary: Summary) -> Document:
     """Return the summary for markup formats, for example for a pull request: the verdict comes first."""
-    quote = partial(Untrusted, limit=LONGEST)
+    quote = partial(Untrusted, limit=MAX_MESSAGE_LENGTH)
     verdicts: list[list[Text]] = [
         [
             _SIGNS[Verdict(item["verdict"])],
             Styled(item["text"], code=True),
-            Styled(wording.verdict_of(item), bold=True),
+            Styled(wording.describe_requirement_verdict(item), bold=True),
             quote(item["reason"]) if item["subject"] in OF_MONITOR else item["reason"],  # it may quote the monitor
         ]
         for item in summary["requirements"]
     ]
     inconclusive = Styled(Verdict.INCONCLUSIVE.text, bold=True)
-    verdicts += [[_SIGNS[Verdict.INCONCLUSIVE], "", inconclusive, gap] for gap in gaps_of(summary)]
+    verdicts += [[_SIGNS[Verdict.INCONCLUSIVE], "", inconclusive, gap] for gap in get_gaps(summary)]
     figures: list[Text | Item] = [
-        *_accounting_lines(summary),
-        *_share_lines(summary),
-        *map(quote, _happened(summary)),
-        *((title, ": ", quote(text)) for title, text in detection_rows(summary)),
-        *map(quote, _reasons(summary)),
-        *((Styled(_("Aviso:"), bold=True), " ", quote(warning)) for warning in _warnings(summary)),
+        *_describe_accounting(summary),
+        *_describe_availability(summary),
+        *map(quote, _describe_events(summary)),
+        *((title, ": ", quote(text)) for title, text in list_detection_rows(summary)),
+        *map(quote, _list_refusal_reasons(summary)),
+        *((Styled(_("Aviso:"), bold=True), " ", quote(warning)) for warning in _list_warnings(summary)),
         *finding_items(finding_texts.get_run_findings(summary)),
     ]
     return [
-        Heading([headline(summary), " · ", Untrusted(summary["name"])]),
+        Heading([get_headline(summary), " · ", Untrusted(summary["name"])]),
         Table(("", _("Requisito"), _("Veredicto"), _("Por qué")), verdicts),
         Bullets(figures),
         _build_latency_table(summary, Untrusted),
-        Bullets([[title, ": ", quote(text)] for title, text in rows(summary["run"])]),
+        Bullets([[title, ": ", quote(text)] for title, text in list_provenance_rows(summary["run"])]),
     ]
 
 
@@ -122,7 +122,7 @@ def render_csv(summary: Summary) -> str:
     writer.writerow(("section", "subject", "figure", "value"))
     model = summary["run"]["plan"].get("model")  # in a closed model, shares and percentiles are per request
     writer.writerows(
-        _rows("run", summary["name"], {**{name: summary[name] for name in ("verdict", "exit")}, "model": model})
+        _to_csv_rows("run", summary["name"], {**{name: summary[name] for name in ("verdict", "exit")}, "model": model})
     )
     for item in summary["requirements"]:
         figures: dict[str, object] = {
@@ -131,7 +131,7 @@ def render_csv(summary: Summary) -> str:
         }
         if item["effect"] and item["low"] is None:
             figures["interval"] = _NO_INTERVAL
-        writer.writerows(_rows("requirement", item["text"], figures))
+        writer.writerows(_to_csv_rows("requirement", item["text"], figures))
     for name, share in (
         ("service", summary["service"]),
         ("reported", summary["reported"]),
@@ -142,29 +142,31 @@ def render_csv(summary: Summary) -> str:
         figures = {key: value for key, value in share.items() if key not in ("basis", "bounded", "doubt")}
         if not share["bounded"]:
             figures |= {"low": None, "high": None, "interval": _NO_INTERVAL}
-        writer.writerows(_rows("availability", name, figures))
+        writer.writerows(_to_csv_rows("availability", name, figures))
     requests: Mapping[str, Any] = summary["requests"]
-    writer.writerows(_rows("requests", "", {name: requests[name] for name in ("intended", *wording.OUTCOME_TITLES)}))
+    writer.writerows(
+        _to_csv_rows("requests", "", {name: requests[name] for name in ("intended", *wording.OUTCOME_TITLES)})
+    )
     if accounting := summary["accounting"]:
         writer.writerows(
-            _rows("checks", "", {"accepted": accounting["accepted"], **{end: accounting[end] for end in ENDS}})
+            _to_csv_rows("checks", "", {"accepted": accounting["accepted"], **{end: accounting[end] for end in ENDS}})
         )
-        writer.writerows(_rows("findings", "", {name: accounting[name]["count"] for name in FINDINGS}))
+        writer.writerows(_to_csv_rows("findings", "", {name: accounting[name]["count"] for name in FINDINGS}))
     downtime = {**summary["downtime"], **(summary["downtime"]["proven"] or {})}
     del downtime["proven"]
-    writer.writerows(_rows("downtime", "", downtime))
+    writer.writerows(_to_csv_rows("downtime", "", downtime))
     for outage in summary["events"]["stretches"]:
-        writer.writerows(_rows("outage", str(outage["from"]), outage))
+        writer.writerows(_to_csv_rows("outage", str(outage["from"]), outage))
     for event in summary["events"]["list"]:
         writer.writerow(("event", csv_cell(event["name"]), event["kind"], event["at"]))
     for stage, row in summary["latency"].items():
-        writer.writerows(_rows("latency", stage, row))
-    for section in csv_sections(summary):
-        writer.writerows(_rows(*section))
+        writer.writerows(_to_csv_rows("latency", stage, row))
+    for section in iter_csv_sections(summary):
+        writer.writerows(_to_csv_rows(*section))
     return out.getvalue()
 
 
-def headline(summary: Summary) -> str:
+def get_headline(summary: Summary) -> str:
     """Return the run's result in a few words. Losses, duplicates and broken accounting come before the verdict."""
     accounting = summary["accounting"]
     if summary["exit"] != Exit.BROKEN or accounting is None or is_contradictory(summary):
@@ -174,24 +176,26 @@ def headline(summary: Summary) -> str:
     return _("Hay peticiones perdidas y duplicadas") if accounting["lost"]["count"] else _("Hay peticiones duplicadas")
 
 
-def requirement_line(item: RequirementResult, paint: Paint = plain) -> str:
+def format_requirement(item: RequirementResult, paint: Paint = plain) -> str:
     """Return a requirement with its sign and verdict, such as `✓ lost==0: cumple`."""
-    return marked_line(Verdict(item["verdict"]), f"{item['text']}: {wording.verdict_of(item)}", paint)
+    return mark_with_verdict(
+        Verdict(item["verdict"]), f"{item['text']}: {wording.describe_requirement_verdict(item)}", paint
+    )
 
 
-def marked_line(verdict: Verdict, text: str, paint: Paint = plain) -> str:
+def mark_with_verdict(verdict: Verdict, text: str, paint: Paint = plain) -> str:
     """Return the text after the verdict's sign, in its colour."""
     return paint(f"{_SIGNS[verdict]} {text}", _COLOURS[verdict])
 
 
-def gaps_of(summary: Summary) -> list[str]:
+def get_gaps(summary: Summary) -> list[str]:
     """Return the gaps in a run's evidence; a stored summary may lack the key."""
     return list(summary.get("gaps", ()))
 
 
 def is_answers_only(summary: Summary) -> bool:
     """Return whether the system has no journals or witnesses, so that its responses are all the evidence there is."""
-    return "experiment" in summary["run"]["plan"] and summary["accounting"] is None and not gaps_of(summary)
+    return "experiment" in summary["run"]["plan"] and summary["accounting"] is None and not get_gaps(summary)
 
 
 def is_contradictory(summary: Summary) -> bool:
@@ -212,30 +216,30 @@ def is_contradictory(summary: Summary) -> bool:
     )
 
 
-def _happened(summary: Summary) -> list[str]:
-    return [*(fault.sentence for fault in tell(summary)), *incident_lines(summary)]
+def _describe_events(summary: Summary) -> list[str]:
+    return [*(fault.sentence for fault in summarize_events(summary)), *describe_incidents(summary)]
 
 
-def _rows(section: str, subject: str, figures: Mapping[str, Any]) -> Iterable[tuple[str, str, str, Any]]:
+def _to_csv_rows(section: str, subject: str, figures: Mapping[str, Any]) -> Iterable[tuple[str, str, str, Any]]:
     return ((section, csv_cell(subject), name, value) for name, value in figures.items() if value is not None)
 
 
-def required_service(summary: Summary) -> float | None:
+def get_service_target(summary: Summary) -> float | None:
     """Return the target of the first `service` requirement, if there is one."""
     return next((item["target"] for item in summary["requirements"] if item["subject"] == "service"), None)
 
 
-def error_budget(summary: Summary) -> str | None:
+def describe_error_budget(summary: Summary) -> str | None:
     """Describe the failures that occurred and the number that the `service` requirement allows."""
-    service, target = summary["service"], required_service(summary)
+    service, target = summary["service"], get_service_target(summary)
     if target is None or not service["total"]:
         return None
     allowed = int(round((1 - target) * service["total"], 6))  # 1 - 0.9 falls short of 0.1 in binary
-    spent = count(service["total"] - service["good"])
-    return _("Presupuesto de errores: fallos {spent}, permitidos {allowed}", spent=spent, allowed=count(allowed))
+    failures = count(service["total"] - service["good"])
+    return _("Presupuesto de errores: fallos {spent}, permitidos {allowed}", spent=failures, allowed=count(allowed))
 
 
-def _accounting_lines(summary: Summary) -> list[str]:
+def _describe_accounting(summary: Summary) -> list[str]:
     requests: Mapping[str, Any] = summary["requests"]  # both are indexed by the keys of the title tables
     accounting: Mapping[str, Any] | None = summary["accounting"]
     parts = [f"{_(title).lower()} {count(requests[name])}" for name, title in wording.OUTCOME_TITLES.items()]
@@ -244,10 +248,12 @@ def _accounting_lines(summary: Summary) -> list[str]:
         return lines
     if accounting is None:
         return [*lines, _("Consultas: la ejecución no se pudo conciliar")]
-    shown = ((name, title) for name, title in wording.ends(summary).items() if accounting[name] or name != "cut")
+    final_states = (
+        (name, title) for name, title in wording.get_end_titles(summary).items() if accounting[name] or name != "cut"
+    )
     values = {
         "total": count(accounting["accepted"]),
-        "parts": " + ".join(f"{title} {count(accounting[name])}" for name, title in shown),
+        "parts": " + ".join(f"{title} {count(accounting[name])}" for name, title in final_states),
     }
     if "experiment" in summary["run"]["plan"]:
         lines.append(_("Peticiones aceptadas: {total} = {parts}", **values))
@@ -259,17 +265,17 @@ def _accounting_lines(summary: Summary) -> list[str]:
     return [*lines, _("Conciliación: {parts}", parts=", ".join(findings))]
 
 
-def _reasons(summary: Summary) -> list[str]:
+def _list_refusal_reasons(summary: Summary) -> list[str]:
     """Return a line per reason for unaccepted requests, with its count, and one for the unlisted reasons."""
     requests = summary["requests"]
     lines = [f"{count(item['count'])} × {item['reason']}" for item in requests["reasons"]]
     more = requests["more_reasons"]
-    return [*lines, wording.more_reasons(more)] if more["count"] else lines
+    return [*lines, wording.describe_more_reasons(more)] if more["count"] else lines
 
 
-def _share_lines(summary: Summary) -> list[str]:
+def _describe_availability(summary: Summary) -> list[str]:
     service, reported = summary["service"], summary["reported"]
-    share = _share(service)
+    share = _format_share(service)
     if service["basis"] == "answered":
         lines = [_("Disponibilidad del servicio: {share} (atendidas a tiempo)", share=share)]
     elif is_answers_only(summary):
@@ -278,53 +284,57 @@ def _share_lines(summary: Summary) -> list[str]:
         line = _("Disponibilidad del servicio: {share} (aceptadas; no se pudo conciliar su respuesta)", share=share)
         lines = [line]
     if service["by_time"] is not None:
-        lines += _time_lines(percent(service["by_time"]), summary["downtime"])
-    if budget := error_budget(summary):
+        lines += _describe_time_availability(percent(service["by_time"]), summary["downtime"])
+    if budget := describe_error_budget(summary):
         lines.append(budget)
     if reported is not None:
-        line = _("Disponibilidad que informa el receptor: {share}", share=_share(reported))
+        line = _("Disponibilidad que informa el receptor: {share}", share=_format_share(reported))
         if reported["setting"] is not None:
             line += _(", configurado al {share}", share=percent(reported["setting"]))
         lines.append(line)
     return lines
 
 
-def _time_lines(share: str, downtime: Downtime) -> Iterable[str]:
+def _describe_time_availability(share: str, downtime: Downtime) -> Iterable[str]:
     if (proven := downtime["proven"]) is None:
         yield _("Disponibilidad del servicio por tiempo: {share} ({how})", share=share, how=_(wording.BY_TIME))
         return
     share += f" [{percent(proven['low'])}; {percent(proven['high'])}]"
-    how = wording.outages(downtime)
+    explanation = wording.describe_outages(downtime)
     if proven["verdict"] is not None:
-        how += f"; {wording.verdict_by_time(proven)}"
-    yield _("Disponibilidad del servicio por tiempo: {share} ({how})", share=share, how=how)
+        explanation += f"; {wording.describe_time_verdict(proven)}"
+    yield _("Disponibilidad del servicio por tiempo: {share} ({how})", share=share, how=explanation)
     if downtime["outages"]:
-        yield wording.sentence(wording.mean_times(proven))
+        yield wording.capitalise_first(wording.describe_mean_times(proven))
 
 
-def _share(share: Share) -> str:
+def _format_share(share: Share) -> str:
     if not share["bounded"]:
-        return f"{percent(share['ratio'])}; {wording.too_few(share['total'] / share['effect'])}"
+        return f"{percent(share['ratio'])}; {wording.explain_small_sample(share['total'] / share['effect'])}"
     return f"{percent(share['ratio'])} [{percent(share['low'])}; {percent(share['high'])}]"
 
 
 def _build_latency_table(summary: Summary, style_title: Callable[[str], Text], widths: Sequence[int] = ()) -> Table:
-    titles = wording.stage_titles(summary)
+    titles = wording.get_stage_titles(summary)
     latencies: Mapping[str, Mapping[str, Any]] = summary["latency"]
     cells = [
-        [style_title(titles[stage]), *(wording.latency(row[rank]) for rank in _RANKS), percent(row["unanswered"])]
+        [
+            style_title(titles[stage]),
+            *(wording.format_latency(row[rank]) for rank in _RANKS),
+            percent(row["unanswered"]),
+        ]
         for stage, row in latencies.items()
         if row["unanswered"] is not None
     ]
     return Table((_("Latencia"), *_RANKS, _("sin respuesta")), cells, "<>", widths)
 
 
-def _warnings(summary: Summary) -> list[str]:
+def _list_warnings(summary: Summary) -> list[str]:
     reported = summary["reported"]
     warnings = list(summary["run"]["warnings"])
     if reported is not None and reported["fits"] is False:
         warnings.append(_("lo que informa el receptor no encaja con su configuración: revise el instrumento"))
-    if is_closed(summary["run"]["plan"]):
+    if is_closed_model(summary["run"]["plan"]):
         warnings.append(wording.explain_closed_model())
     if summary["run"]["interrupted"]:
         warnings.append(_("la ejecución no ha llegado a su final: se juzga lo que se hizo"))

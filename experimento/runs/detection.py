@@ -17,8 +17,8 @@ DETECTION = "detection.json"
 INJECTION = "injection.json"
 STOP = "stop"  # in the run folder: the repetitions are over, so the load ends
 
-Outcome = Literal["seen", "missed", "unobserved"]
-Code = Literal[
+SightingOutcome = Literal["seen", "missed", "unobserved"]
+ObstacleCode = Literal[
     "unreadable",  # the log or URL could not be read; the detail says why
     "unmatched",  # nothing ever matched `down`, and nothing showed the component as up
     "unmatched_up",  # nothing ever matched `up`
@@ -34,7 +34,7 @@ Code = Literal[
 class Obstacle(TypedDict):
     """The reason why a report could not be observed, or why the repetitions stopped early."""
 
-    code: Code
+    code: ObstacleCode
     detail: Text
 
 
@@ -46,7 +46,7 @@ class Sighting(TypedDict):
 
     start: Integer
     end: Integer
-    outcome: Outcome
+    outcome: SightingOutcome
     after: Integer
     at: Integer | None  # None unless the outcome is "seen"
     obstacle: Obstacle | None  # None unless the outcome is "unobserved"
@@ -95,11 +95,11 @@ class Injection(TypedDict):
     undoing: Integer | None  # the undo began; None if it has not
 
 
-def write(run: Path, observations: Observations) -> None:
+def write_observations(run: Path, observations: Observations) -> None:
     """Write the observations to a run folder. Raises OSError."""
     records.write_document(run / DETECTION, stored_messages.encode(dict(observations)))
 
 
-def read(run: Path) -> Observations | None:
+def read_observations(run: Path) -> Observations | None:
     """Return a run's observations; None if it repeated no fault. Raises UnreadableRun."""
     return records.read_model(run / DETECTION, Observations)

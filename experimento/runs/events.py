@@ -17,7 +17,7 @@ EVENTS = "events.jsonl"
 _NO_EVENT = N_("{path}, línea {number}: no es un suceso ({why})")
 
 
-class Kind(StrEnum):
+class EventKind(StrEnum):
     """The type of an event."""
 
     STARTED = "started"
@@ -36,7 +36,7 @@ class Kind(StrEnum):
 class Event(NamedTuple):
     """One event. `at` is in microseconds since the epoch, UTC, like every timestamp in a run folder."""
 
-    kind: Kind
+    kind: EventKind
     name: str  # of the process, or of the fault
     at: int
     code: int | None = None  # exit code; negative for a signal
@@ -50,16 +50,16 @@ class Event(NamedTuple):
         """Parse a line. Raises ValueError, KeyError or TypeError if it is not an event."""
         fields = records.DECODER.decode(line)
         validate(fields, EventLine)
-        fields["kind"] = Kind(fields["kind"])
+        fields["kind"] = EventKind(fields["kind"])
         return cls(**fields)
 
 
-def write(run: Path, events: Iterable[Event]) -> None:
+def write_events(run: Path, events: Iterable[Event]) -> None:
     """Write a run's events to its folder. Raises OSError."""
     files.replace(run / EVENTS, "".join(event.to_line() for event in events))
 
 
-def read(run: Path) -> list[Event]:
+def read_events(run: Path) -> list[Event]:
     """Return a run's events in time order, or an empty list if it has no event file. Raises UnreadableRun."""
     path = run / EVENTS
     try:
@@ -69,7 +69,7 @@ def read(run: Path) -> list[Event]:
     return sorted(records.read_lines(path, lines, Event.from_line, _NO_EVENT), key=lambda event: event.at)
 
 
-def how_it_ended(code: int) -> str:
+def describe_exit_code(code: int) -> str:
     """Describe a process's exit code; a negative code is a signal number."""
     if code >= 0:
         return _("código {code}", code=code)

@@ -26,16 +26,16 @@ class MonitorIncident(TypedDict):
     uptime_before: NotRequired[Integer | None]
 
 
-class _Document(TypedDict):
+class _IncidentsFile(TypedDict):
     incidents: list[MonitorIncident]
 
 
-def write(run: Path, incidents: Sequence[MonitorIncident]) -> None:
+def write_incidents(run: Path, incidents: Sequence[MonitorIncident]) -> None:
     """Write a run's incidents to its folder. Raises OSError."""
     records.write_document(run / INCIDENTS, {"incidents": list(incidents)})
 
 
-def read(run: Path) -> list[MonitorIncident] | None:
+def read_incidents(run: Path) -> list[MonitorIncident] | None:
     """Return a run's incidents; None if the monitor was not asked or did not answer. Raises UnreadableRun."""
-    document = records.read_model(run / INCIDENTS, _Document)
+    document = records.read_model(run / INCIDENTS, _IncidentsFile)
     return None if document is None else document["incidents"]

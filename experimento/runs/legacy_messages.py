@@ -16,7 +16,7 @@ from comun.i18n.figures import decimal, percent
 from comun.i18n.language import LANGUAGES, LOCALE, OURS, Message, current
 
 _MIN_LETTERS = 6  # minimum letters in a template outside its placeholders; fewer could match foreign text
-LONGEST = 2_000  # maximum characters in a message, which may quote a service's response
+MAX_MESSAGE_LENGTH = 2_000  # maximum characters in a message, which may quote a service's response
 _CACHE_SIZE = 2_000  # messages
 _MAX_DEPTH = 4  # maximum nesting of messages in placeholders
 _MAX_FIGURE_LENGTH = 20  # characters
@@ -57,34 +57,34 @@ class _Template(NamedTuple):
         return dict(zip(self.names, [*captured, sentence[start:end]], strict=True)) if start < end else None
 
 
-def retold(sentence: str, quoted: tuple[str, ...] = ()) -> str:
+def translate_stored(sentence: str, quoted: tuple[str, ...] = ()) -> str:
     """Translate one of the suite's messages into the current language. Values listed in `quoted` stay unchanged."""
     if isinstance(sentence, Message) and sentence.language == current():
         return sentence
-    return sentence if len(sentence) > LONGEST else _translate(sentence, current(), quoted, _MAX_DEPTH)
+    return sentence if len(sentence) > MAX_MESSAGE_LENGTH else _translate(sentence, current(), quoted, _MAX_DEPTH)
 
 
 @lru_cache(maxsize=_CACHE_SIZE)
 def _translate(sentence: str, language: str, quoted: tuple[str, ...], depth: int) -> str:
-    matches = [(text, values) for text in _texts() if (values := text.values(sentence)) is not None]
+    matches = [(text, values) for text in _load_templates() if (values := text.values(sentence)) is not None]
     if not matches or not depth:
         return sentence
     text, values = max(matches, key=lambda match: (len(match[0].own), match[0].language == language))
     if text.language == language:
         return sentence
-    parts, names = _split(text.everywhere[language])
+    parts, names = _split_template(text.everywhere[language])
     translated = parts[0]
     for name, part in zip(names, parts[1:], strict=True):
         value = values.get(name, "")
         if value not in quoted:
-            value = _figure(value, text.language) or _translate(value, language, quoted, depth - 1)
+            value = _convert_number(value, text.language) or _translate(value, language, quoted, depth - 1)
         translated += value + part
     return translated
 
 
-def _figure(value: str, written: str) -> str | None:
-    """Convert a number from the language `written` to the current one. Return None for other text or bare digits."""
-    figure = _FIGURES[written].fullmatch(value[: _MAX_FIGURE_LENGTH + 1])
+def _convert_number(value: str, source_language: str) -> str | None:
+    """Convert a number from the language `source_language` to the current one. Return None for other text or bare digits."""
+    figure = _FIGURES[source_language].fullmatch(value[: _MAX_FIGURE_LENGTH + 1])
     if figure is None or len(value) > _MAX_FIGURE_LENGTH or value.isdigit():
         return None
     whole, decimals, unit = figure.groups(default="")
@@ -93,29 +93,31 @@ def _figure(value: str, written: str) -> str | None:
 
 
 @cache
-def _texts() -> tuple[_Template, ...]:
+def _load_templates() -> tuple[_Template, ...]:
     """Return the templates of all languages that are distinctive enough to match."""
     templates = []
-    for everywhere in _translated():
+    for everywhere in _iter_translations():
         for language, text in everywhere.items():
-            parts, names = _split(text)
+            parts, names = _split_template(text)
             template = _Template(language, parts, names, everywhere)
             if sum(map(str.isalpha, template.own)) >= _MIN_LETTERS and all(parts[1:-1]):
                 templates.append(template)
     return tuple(templates)
 
 
-def _translated() -> Iterator[dict[str, str]]:
+def _iter_translations() -> Iterator[dict[str, str]]:
     """Yield each message, and each of its plural forms, as a mapping from language to template."""
-    own, *others = LANGUAGES
+    source_language, *others = LANGUAGES
     for language in others:
         with (LOCALE / language / "LC_MESSAGES" / f"{OURS}.mo").open("rb") as source:
             for message in mofile.read_mo(source):
                 texts = [[forms] if isinstance(forms, str) else forms for forms in (message.id, message.string)]
-                yield from ({own: one, language: other} for one, other in zip(*texts, strict=True) if one and other)
+                yield from (
+                    {source_language: one, language: other} for one, other in zip(*texts, strict=True) if one and other
+                )
 
 
-def _split(text: str) -> tuple[tuple[str, ...], tuple[str, ...]]:
+def _split_template(text: str) -> tuple[tuple[str, ...], tuple[str, ...]]:
     """Split a template into its n + 1 literal parts and n placeholder names."""
     parts, names = [""], []
     try:
@@ -130,7 +132,7 @@ def _split(text: str) -> tuple[tuple[str, ...], tuple[str, ...]]:
     return tuple(parts), tuple(names)
 
 
-def retold_reason(reason: str) -> str:
+def translate_stored_reason(reason: str) -> str:
     """Translate a dead letter's reason, `ExceptionName: sentence`, which workers write in Spanish."""
     kind, separator, sentence = reason.partition(": ")
-    return f"{kind}{separator}{retold(sentence)}"
+    return f"{kind}{separator}{translate_stored(sentence)}"

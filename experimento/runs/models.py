@@ -51,7 +51,7 @@ class GeneratorHealth(TypedDict, total=False):
     stepped: bool  # the wall clock was stepped during the run
 
 
-class Plan(TypedDict, total=False):
+class RunPlan(TypedDict, total=False):
     """`run.json`: the requested load and the circumstances of the run."""
 
     version: Integer
@@ -106,7 +106,7 @@ class Sample(TypedDict, total=False):
     witness: Unchecked[str]
 
 
-class Finding(TypedDict, total=False):
+class StoredFinding(TypedDict, total=False):
     """One kind of disagreement between the witnesses."""
 
     count: Integer | None
@@ -144,10 +144,10 @@ class Reconciliation(TypedDict, total=False):
     in_flight: Integer | None
     lost_checks: Integer | None  # accepted, but unknown to every witness
     cut: Integer | None  # the evidence does not show their final state
-    lost: Finding
-    duplicated: Finding
-    unexpected: Finding
-    altered: Finding
+    lost: StoredFinding
+    duplicated: StoredFinding
+    unexpected: StoredFinding
+    altered: StoredFinding
     partial: bool  # a source is incomplete in a way that cannot be tied to single requests
     notes: list[Text]  # reasons to doubt the result
     diagnoses: list[StoredDiagnosis]  # only for a Celery application with journals

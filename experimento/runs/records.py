@@ -13,7 +13,7 @@ from comun.i18n.language import N_, _
 from comun.reasons import reason
 from comun.text import clean
 from experimento.runs import shape, stored_messages
-from experimento.runs.models import Plan, RecordLine
+from experimento.runs.models import RecordLine, RunPlan
 from experimento.runs.shape import NUMBER  # noqa: F401 public under this module too
 from experimento.runs.validation import WrongShape, validate
 
@@ -36,7 +36,7 @@ class UnreadableRun(SuiteError):
     """Raised when a folder is not a run folder, or one of its files cannot be read."""
 
 
-class Outcome(StrEnum):
+class RequestOutcome(StrEnum):
     """The result of an intended request, as the client saw it."""
 
     ACCEPTED = "accepted"  # 200 with the id of a check, or 202
@@ -52,7 +52,7 @@ class Record(NamedTuple):
     intended: int
     sent: int | None  # None: nothing was sent
     done: int | None
-    outcome: Outcome
+    outcome: RequestOutcome
     code: int | None  # HTTP status, None without an answer
     reason: str | None = None  # why it was not accepted, for a person to read
     user: int | None = None  # the virtual user that sent it, in a closed load
@@ -84,15 +84,15 @@ class Record(NamedTuple):
         """Parse a line. Raises ValueError, KeyError or TypeError if it is not a record."""
         fields = DECODER.decode(line)
         validate(fields, RecordLine)
-        fields["outcome"] = Outcome(fields["outcome"])
+        fields["outcome"] = RequestOutcome(fields["outcome"])
         return cls(**fields)
 
 
-def write(file: TextIO, records: Iterable[Record]) -> None:
+def write_records(file: TextIO, records: Iterable[Record]) -> None:
     file.writelines(record.to_line() for record in records)
 
 
-def read(run: Path) -> list[Record]:
+def read_records(run: Path) -> list[Record]:
     """Read and merge all record files of a run, ordered by intended time.
 
     An unterminated last line, as left by a killed writer, is ignored. Raises UnreadableRun.
@@ -116,11 +116,11 @@ def read_lines(path: Path, lines: Iterable[str], read_one: Callable[[str], T], r
         try:
             parsed.append(read_one(line))
         except (ValueError, KeyError, TypeError, RecursionError) as exc:
-            raise UnreadableRun(_(refusal, path=path, number=number, why=_why(exc))) from exc
+            raise UnreadableRun(_(refusal, path=path, number=number, why=_explain_error(exc))) from exc
     return parsed
 
 
-def _why(exc: Exception) -> str:
+def _explain_error(exc: Exception) -> str:
     """Explain a parsing error to the user, since Python's own messages are meant for programmers."""
     if isinstance(exc, WrongShape):
         return str(exc)
@@ -137,9 +137,9 @@ def make_folder(out: Path, name: str, now: datetime, *, is_run: bool = True) -> 
     A second run in the same second gets the suffix `-2`. Without symlink support, `latest` is a file with the folder's
     name. Raises ConfigurationError if the name is invalid or the folder cannot be created.
     """
-    if (valid := run_names.normalized(name)) is None:
+    if (valid_name := run_names.normalized(name)) is None:
         raise ConfigurationError(_("«{name}»: {rule}", name=clean(name, 64), rule=_(NAME_RULE)))
-    stem = f"{now:%Y%m%d-%H%M%S}-{valid}"
+    stem = f"{now:%Y%m%d-%H%M%S}-{valid_name}"
     number = 1
     while True:
         run = out / (stem if number == 1 else f"{stem}-{number}")
@@ -155,11 +155,11 @@ def make_folder(out: Path, name: str, now: datetime, *, is_run: bool = True) -> 
                 _("--out {path}: no se puede crear ahí una carpeta ({why})", path=out, why=reason(exc))
             ) from exc
     if is_run:
-        _point_at(run)
+        _update_latest_link(run)
     return run
 
 
-def _point_at(run: Path) -> None:
+def _update_latest_link(run: Path) -> None:
     temporary = run.with_name(f".latest-{run.name}")  # renamed atomically: another run may be doing the same
     try:
         temporary.symlink_to(run.name, target_is_directory=True)
@@ -210,12 +210,12 @@ def read_model(path: Path, model: type[T]) -> T | None:
     except formats.NewerFormat as exc:
         raise UnreadableRun(str(exc)) from exc
     except (KeyError, TypeError, ValueError, RecursionError) as exc:
-        raise UnreadableRun(f"{path}: {_why(exc)}") from exc
+        raise UnreadableRun(f"{path}: {_explain_error(exc)}") from exc
 
 
-def read_plan(run: Path) -> Plan:
+def read_plan(run: Path) -> RunPlan:
     """Read `run.json`. The plan is empty if there is none, as after a plain Locust run. Raises UnreadableRun."""
-    plan = read_model(run / PLAN, Plan) or Plan()
+    plan = read_model(run / PLAN, RunPlan) or RunPlan()
     if not all(len(window) == 2 and window[0] <= window[1] for window in plan.get("maintenance", ())):
         raise UnreadableRun(_("{path}: una ventana de mantenimiento no tiene principio y fin", path=run / PLAN))
     return plan

@@ -14,7 +14,7 @@ from experimento.runs.detection import Injection, Observations
 from experimento.runs.events import Event
 from experimento.runs.incidents import MonitorIncident
 from experimento.runs.latency import HOPS
-from experimento.runs.models import End, FindingKind, Plan, Reconciliation
+from experimento.runs.models import End, FindingKind, Reconciliation, RunPlan
 from experimento.runs.records import Record
 from experimento.runs.trails import Trail
 
@@ -33,7 +33,7 @@ class Run:
     records: list[Record]
     trails: Mapping[str, Trail] = field(default_factory=dict)
     reconciliation: Reconciliation | None = None  # None: the run could not be reconciled
-    plan: Plan = field(default_factory=Plan)  # run.json
+    plan: RunPlan = field(default_factory=RunPlan)  # run.json
     events: Sequence[Event] = ()  # in time order
     observations: Observations | None = None  # None: no fault was repeated
     incidents: Sequence[MonitorIncident] | None = None  # None: the suite's monitor did not report them
@@ -91,33 +91,33 @@ class Run:
         return max(0, int(self.plan.get("recorded") or 0) - len(self.records))
 
 
-def read(path: Path) -> Run:
+def read_run(path: Path) -> Run:
     """Read a run's folder, all its record files merged. Raises UnreadableRun."""
     folder = records.find_folder(path)
     plan = records.read_plan(folder)  # read first: it holds the format version of all files
     reconciliation = records.read_model(folder / RECONCILIATION, Reconciliation)
-    run_trails, requests = trails.read(folder, len(plan.get("hops", HOPS))), records.read(folder)
+    run_trails, requests = trails.read_trails(folder, len(plan.get("hops", HOPS))), records.read_records(folder)
     if reconciliation is not None and not _covers(reconciliation, requests, run_trails):
         warning = _("lo conciliado no es de estas peticiones: se juzga solo lo que vio el cliente")
         is_merged = len(list(folder.glob("records*.jsonl"))) > 1 and _is_clean(reconciliation)
         reconciliation, run_trails = None, {}
         plan = {**plan, "evidence": not is_merged, "warnings": [*plan.get("warnings", ()), warning]}
     if step := round(plan.get("clock_step", 0) * 1e6):
-        run_trails = _without_clock_steps(run_trails, requests, step)
-    observed = events.read(folder), detection.read(folder), incidents.read(folder)
+        run_trails = _remove_clock_steps(run_trails, requests, step)
+    observed = events.read_events(folder), detection.read_observations(folder), incidents.read_incidents(folder)
     injection = records.read_model(folder / detection.INJECTION, Injection)
     return Run(folder.name, requests, run_trails, reconciliation, plan, *observed, injection)
 
 
-def _without_clock_steps(run_trails: Mapping[str, Trail], requests: Sequence[Record], step: int) -> dict[str, Trail]:
+def _remove_clock_steps(run_trails: Mapping[str, Trail], requests: Sequence[Record], step: int) -> dict[str, Trail]:
     """Remove whole clock steps (microseconds) from the hop timestamps, so they do not count as latency."""
     intended = {record.id: record.intended for record in requests}
 
-    def nearest(time: int | None, start: int) -> int | None:
+    def remove_steps(time: int | None, start: int) -> int | None:
         return None if time is None else time - round((time - start) / step) * step
 
     return {
-        check_id: trail._replace(times=tuple(nearest(time, intended[check_id]) for time in trail.times))
+        check_id: trail._replace(times=tuple(remove_steps(time, intended[check_id]) for time in trail.times))
         for check_id, trail in run_trails.items()
         if check_id in intended
     }
@@ -125,7 +125,7 @@ def _without_clock_steps(run_trails: Mapping[str, Trail], requests: Sequence[Rec
 
 def _covers(reconciliation: Reconciliation, requests: Sequence[Record], run_trails: Mapping[str, Trail]) -> bool:
     """Return whether a reconciliation covers these requests. Records of another machine may have been added since."""
-    accepted = [record.id for record in requests if record.id and record.outcome is records.Outcome.ACCEPTED]
+    accepted = [record.id for record in requests if record.id and record.outcome is records.RequestOutcome.ACCEPTED]
     ended = (reconciliation.get("available") or 0) + (reconciliation.get("unavailable") or 0)
     repeated = len(accepted) - len(set(accepted))
     return (reconciliation.get("accepted") or 0) in (len(accepted), len(set(accepted))) and len(
@@ -140,7 +140,7 @@ def _is_clean(reconciliation: Reconciliation) -> bool:
     return reconciliation.get("accepted") == ended and not findings and not reconciliation.get("partial")
 
 
-def with_repeated(found: dict[str, Any], ids: Sequence[str]) -> dict[str, Any]:
+def add_repeated_ids(found: dict[str, Any], ids: Sequence[str]) -> dict[str, Any]:
     """Count ids that several requests received as duplicates, in place. Only the client can see these."""
     repeated = [(check_id, times - 1) for check_id, times in Counter(ids).items() if times > 1]
     duplicated = found["duplicated"]

@@ -6,14 +6,14 @@ from typing_extensions import TypedDict
 
 from experimento.runs.validation import Integer, Number, Text, WrongShape, validate
 
-__all__ = ["NUMBER", "WrongShape", "check", "to_model"]
+__all__ = ["NUMBER", "WrongShape", "check_shape", "to_model"]
 
 NUMBER = int | float
 
 _SCALARS: dict[object, Any] = {int: Integer, float: Number, str: Text}
 
 
-def check(found: Any, shape: Any, name: str = "") -> None:
+def check_shape(found: Any, shape: Any, name: str = "") -> None:
     """Raise WrongShape, naming the first value in `found` that does not match `shape`."""
     validate(found, to_model(shape), name)
 

@@ -12,7 +12,7 @@ from typing import Any
 
 from comun.i18n import figures
 from comun.i18n.language import AMOUNT, Message, _, joined, ngettext
-from experimento.runs.legacy_messages import retold
+from experimento.runs.legacy_messages import translate_stored
 
 CODES = Path(__file__).with_name("message_codes.toml")
 _FIGURES: dict[str, Callable[..., str]] = {
@@ -31,7 +31,7 @@ def encode(value: Any) -> Any:
         return {key: encode(item) for key, item in value.items()}
     if isinstance(value, list | tuple):
         return [encode(item) for item in value]
-    if not isinstance(value, Message) or (code := _codes().get(value.source)) is None:
+    if not isinstance(value, Message) or (code := _index_codes().get(value.source)) is None:
         return value
     if any(isinstance(item, float) and not math.isfinite(item) for item in value.values.values()):
         return value
@@ -59,23 +59,25 @@ def decode(fields: dict[str, Any]) -> Any:
 
 def _render(code: str, args: Any) -> str:
     if code == _JOINED:
-        return joined(*map(_cause, args))
+        return joined(*map(_translate_cause, args))
     if code in _FIGURES:
         if not all(0 <= args.get(name, 0) <= _MAX_DIGITS for name in ("places", "digits")):
             raise ValueError(code)
         return _FIGURES[code](**args)
-    source = sources()[code]
-    values = {name: _cause(value) if name in _CAUSES else value for name, value in args.items() if name != AMOUNT}
+    source = load_sources()[code]
+    values = {
+        name: _translate_cause(value) if name in _CAUSES else value for name, value in args.items() if name != AMOUNT
+    }
     return _(source, **values) if isinstance(source, str) else ngettext(source[0], source[1], args[AMOUNT], **values)
 
 
-def _cause(value: Any) -> Any:
+def _translate_cause(value: Any) -> Any:
     """Translate a cause that has no code, if it is one of the suite's sentences."""
-    return retold(value) if type(value) is str else value
+    return translate_stored(value) if type(value) is str else value
 
 
 @cache
-def sources() -> dict[str, str | tuple[str, ...]]:
+def load_sources() -> dict[str, str | tuple[str, ...]]:
     """Return the untranslated text of each code, or its singular and plural."""
     tables = tomllib.loads(CODES.read_text(encoding="utf-8"))
     return {
@@ -86,5 +88,5 @@ def sources() -> dict[str, str | tuple[str, ...]]:
 
 
 @cache
-def _codes() -> dict[object, str]:
-    return {source: code for code, source in {**sources(), **_FIGURES, _JOINED: joined}.items()}
+def _index_codes() -> dict[object, str]:
+    return {source: code for code, source in {**load_sources(), **_FIGURES, _JOINED: joined}.items()}

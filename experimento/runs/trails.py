@@ -73,7 +73,7 @@ def open_known_ledger(logs_dir: Path) -> Iterator[sqlite3.Connection]:
         yield ledger
 
 
-def from_ledger(logs_dir: Path, ids: Collection[str]) -> dict[str, Trail]:
+def read_ledger_trails(logs_dir: Path, ids: Collection[str]) -> dict[str, Trail]:
     """Return the trails of these ids, omitting those that the ledger lacks. Raises LedgerUnreadable."""
     if not ids:
         return {}
@@ -82,16 +82,16 @@ def from_ledger(logs_dir: Path, ids: Collection[str]) -> dict[str, Trail]:
             "SELECT id, status, t2, t3, t4, t5 FROM checks WHERE id BETWEEN ? AND ?",
             (to_bytes(min(ids)), to_bytes(max(ids))),  # ids sort by time, so a run is one range of the table
         )
-        wanted = set(ids)
+        wanted_ids = set(ids)
         checks = ((from_bytes(raw), status, times) for raw, status, *times in rows)
         return {
             check_id: Trail(status, (requested_at(check_id), *times))
             for check_id, status, times in checks
-            if check_id in wanted
+            if check_id in wanted_ids
         }
 
 
-def requested_between(logs_dir: Path, start: int, end: int) -> set[str]:
+def find_ids_between(logs_dir: Path, start: int, end: int) -> set[str]:
     """Return the ids of the call center's checks requested from `start` to `end` (µs). Raises LedgerUnreadable."""
     first, last = to_bytes(new_id(start, 0)), to_bytes(new_id(end + 1, 0))
     with open_known_ledger(logs_dir) as ledger:
@@ -99,7 +99,7 @@ def requested_between(logs_dir: Path, start: int, end: int) -> set[str]:
         return {check_id for (raw,) in rows if not key_of(check_id := from_bytes(raw))}
 
 
-def write(run: Path, trails: Mapping[str, Trail]) -> None:
+def write_trails(run: Path, trails: Mapping[str, Trail]) -> None:
     """Write the trails to the run folder."""
     lines = (
         json.dumps({"id": check_id, "status": status, "trail": times}) for check_id, (status, times) in trails.items()
@@ -107,17 +107,17 @@ def write(run: Path, trails: Mapping[str, Trail]) -> None:
     files.replace(run / TRAILS, "".join(f"{line}\n" for line in lines))
 
 
-def read(run: Path, hops: int) -> dict[str, Trail]:
+def read_trails(run: Path, hops: int) -> dict[str, Trail]:
     """Read a run's trails, each with `hops` timestamps. An unreconciled run has none. Raises UnreadableRun."""
     path = run / TRAILS
     try:
         lines = records.read_text(path).splitlines()
     except FileNotFoundError:
         return {}
-    return dict(records.read_lines(path, lines, partial(_from_line, hops), _NO_TRAIL))
+    return dict(records.read_lines(path, lines, partial(_parse_line, hops), _NO_TRAIL))
 
 
-def _from_line(hops: int, line: str) -> tuple[str, Trail]:
+def _parse_line(hops: int, line: str) -> tuple[str, Trail]:
     fields = validate(json.loads(line), TrailLine)
     status, times = fields["status"], tuple(fields["trail"])
     if len(times) != hops:

@@ -46,20 +46,20 @@ def validate(value: object, model: type[T], name: str = "") -> T:
     Raises WrongShape with the first invalid field (`name` for the value itself), or KeyError for a missing field.
     """
     try:
-        _adapter(cast("Any", model)).validator.validate_python(value, strict=True)
+        _get_adapter(cast("Any", model)).validator.validate_python(value, strict=True)
     except ValueError as exc:  # pydantic's ValidationError
-        raise _translate(cast("Any", exc).errors(), name) from exc
+        raise _translate_error(cast("Any", exc).errors(), name) from exc
     return cast("T", value)
 
 
 @lru_cache
-def _adapter(model: Any) -> "TypeAdapter[Any]":
+def _get_adapter(model: Any) -> "TypeAdapter[Any]":
     from pydantic import TypeAdapter  # noqa: PLC0415
 
     return TypeAdapter(model)
 
 
-def _translate(errors: list[dict[str, Any]], name: str) -> Exception:
+def _translate_error(errors: list[dict[str, Any]], name: str) -> Exception:
     invalid = next((error for error in errors if error["type"] != "missing"), None)
     if invalid is None:
         return KeyError(errors[0]["loc"][-1])

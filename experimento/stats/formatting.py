@@ -4,20 +4,20 @@ from comun.i18n.figures import THIN, decimal
 from comun.i18n.language import joined
 
 
-def duration(microseconds: float | None) -> str:
+def format_duration(microseconds: float | None) -> str:
     """Format a duration in µs, ms, s or min, with up to three significant digits; a dash for None."""
     if microseconds is None:
         return "—"
     if abs(microseconds) < 1_000:
         return f"{microseconds:.0f}{THIN}µs"
     if abs(microseconds) < 999_500:
-        return joined(_digits(microseconds / 1_000), f"{THIN}ms")
+        return joined(_format_significant(microseconds / 1_000), f"{THIN}ms")
     if abs(microseconds) < 120e6:
-        return joined(_digits(microseconds / 1e6), f"{THIN}s")
-    return joined(_digits(microseconds / 60e6), f"{THIN}min")
+        return joined(_format_significant(microseconds / 1e6), f"{THIN}s")
+    return joined(_format_significant(microseconds / 60e6), f"{THIN}min")
 
 
-def _digits(value: float) -> str:
+def _format_significant(value: float) -> str:
     size = abs(value)
     places = 0 if size >= 99.95 or value == int(value) else 1 if size >= 9.995 else 2
     return decimal(value, places)

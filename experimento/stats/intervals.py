@@ -14,12 +14,12 @@ __all__ = ["ALPHA", "Interval", "exact", "lower_bounds", "upper_bounds"]  # shar
 Floats = NDArray[np.float64]
 Flags = NDArray[np.bool_]
 
-LEAST_WORTH = 30
+MIN_EFFECTIVE_SIZE = 30
 """Minimum effective sample size for an interval. Dependence is estimated from blocks of at most a tenth of the sample,
 so longer-range dependence is missed: with 100 autocorrelated requests, a 95 % interval of the median had 35 % coverage.
 """
-_TELLING = 10  # minimum number of failures that shows how they are distributed
-_USUAL = 0.05
+_MIN_FAILURES = 10  # minimum number of failures that shows how they are distributed
+_CHANCE_THRESHOLD = 0.05
 
 
 def bounds_against_outages(failures: int, total: int, outage: int, alpha: float = ALPHA) -> Interval:
@@ -31,9 +31,9 @@ def bounds_against_outages(failures: int, total: int, outage: int, alpha: float 
     """
     from scipy.special import gammainccinv, gammaincinv  # noqa: PLC0415
 
-    seen, size = failures / outage, outage / total
-    fewest = float(gammaincinv(seen, alpha)) if failures else 0.0
-    return Interval(max(0.0, 1 - size * float(gammainccinv(seen + 1, alpha))), max(0.0, 1 - size * fewest))
+    outages, size = failures / outage, outage / total
+    fewest = float(gammaincinv(outages, alpha)) if failures else 0.0
+    return Interval(max(0.0, 1 - size * float(gammainccinv(outages + 1, alpha))), max(0.0, 1 - size * fewest))
 
 
 def binomial_quantile(chance: float, sizes: ArrayLike, shares: ArrayLike) -> Floats:
@@ -46,7 +46,7 @@ def binomial_quantile(chance: float, sizes: ArrayLike, shares: ArrayLike) -> Flo
     return np.asarray(np.where(bdtr(fewer, np.asarray(sizes, int), shares) >= chance, fewer, np.maximum(ceiling, 0)))
 
 
-def failure_runs(failed: Flags) -> int:
+def count_failure_runs(failed: Flags) -> int:
     """Count the unbroken runs of failures in a sequence."""
     return int(failed[:1].sum() + np.count_nonzero(failed[1:] & ~failed[:-1]))
 
@@ -57,13 +57,13 @@ def longest_failure_run(failed: Flags) -> int:
     return int((changes[1::2] - changes[::2]).max(initial=0))
 
 
-def outage_shown(total: int, failures: int, longest: int) -> int:
+def infer_outage_size(total: int, failures: int, longest: int) -> int:
     """Return the size in requests of the longest observed outage: `longest`, or 1 if chance explains that run.
 
     With ten or more failures, a run of failures is attributed to chance if independent failures would be expected to
     produce it in more than one experiment out of twenty.
     """
-    by_chance = failures >= _TELLING and total * (failures / total) ** longest > _USUAL
+    by_chance = failures >= _MIN_FAILURES and total * (failures / total) ** longest > _CHANCE_THRESHOLD
     return 1 if by_chance or not longest else longest
 
 
@@ -74,11 +74,17 @@ def runs_p_value(total: int, failures: int, runs: int) -> float:
     """
     from scipy.special import gammaln  # noqa: PLC0415
 
-    def ways(size: ArrayLike, taken: ArrayLike) -> Floats:  # logarithm of the binomial coefficient
-        return np.asarray(gammaln(np.add(size, 1)) - gammaln(np.add(taken, 1)) - gammaln(np.subtract(size, taken) + 1))
+    def log_combinations(size: ArrayLike, chosen: ArrayLike) -> Floats:  # logarithm of the binomial coefficient
+        return np.asarray(
+            gammaln(np.add(size, 1)) - gammaln(np.add(chosen, 1)) - gammaln(np.subtract(size, chosen) + 1)
+        )
 
-    few = np.arange(1, min(runs, failures, total - failures + 1) + 1)
-    chances = ways(total - failures + 1, few) + ways(failures - 1, few - 1) - ways(total, failures)
+    run_counts = np.arange(1, min(runs, failures, total - failures + 1) + 1)
+    chances = (
+        log_combinations(total - failures + 1, run_counts)
+        + log_combinations(failures - 1, run_counts - 1)
+        - log_combinations(total, failures)
+    )
     return min(1.0, float(np.exp(chances).sum()))
 
 
@@ -91,7 +97,7 @@ def dispersion_p_value(failed: Flags) -> float:
     from scipy.special import chdtrc  # noqa: PLC0415
 
     total, failures = len(failed), int(failed.sum())
-    if min(failures, total - failures) < _TELLING:
+    if min(failures, total - failures) < _MIN_FAILURES:
         return 1.0
     blocks = min(failures, 50, total // 2)
     edges = np.linspace(0, total, blocks + 1).astype(int)
@@ -107,7 +113,7 @@ def is_clustered(failed: Flags, alpha: float = 0.05) -> bool:
     failures = int(failed.sum())
     if not 1 < failures < len(failed):
         return False
-    runs = runs_p_value(len(failed), failures, failure_runs(failed))
+    runs = runs_p_value(len(failed), failures, count_failure_runs(failed))
     return min(runs, dispersion_p_value(failed)) <= alpha / 2
 
 
@@ -123,8 +129,8 @@ def design_effect(values: ArrayLike) -> float:
     total, variance = len(series), float(np.var(series))
     if not variance:
         return 1.0
-    around = np.concatenate((series, series[: total // 10])) - series.mean()  # wrap around so that the ends count too
-    sums = np.concatenate(([0.0], np.cumsum(around)))
+    wrapped = np.concatenate((series, series[: total // 10])) - series.mean()  # wrap around so that the ends count too
+    sums = np.concatenate(([0.0], np.cumsum(wrapped)))
     effect, length = 1.0, 2
     while length <= total // 10:
         means = (sums[length : length + total] - sums[:total]) / length

@@ -11,21 +11,22 @@ from experimento.stats.verdict import Verdict
 Item = dict[str, Any]
 
 
-def tell_refuting(items: Sequence[Item]) -> list[Item]:
+def mark_refuting(items: Sequence[Item]) -> list[Item]:
     """Add `refutes` to each requirement: whether it makes the whole run NOT_MET.
 
     An overall MET needs no correction (intersection-union test). A false NOT_MET becomes more likely with each
     requirement, so Holm's method (1979) applies: the smallest of k p-values must be at most ALPHA / k, the next at most
     ALPHA / (k - 1), and so on. Requirements that are counted exactly, id by id, have no p-value and need no correction.
     """
-    chances = sorted(_chance(item) for item in items if item["chance"] is not None)
+    p_values = sorted(_get_p_value(item) for item in items if item["chance"] is not None)
     highest = 0.0
-    for left, chance in zip(range(len(chances), 0, -1), chances, strict=True):
-        if chance > ALPHA / left:
+    for remaining, chance in zip(range(len(p_values), 0, -1), p_values, strict=True):
+        if chance > ALPHA / remaining:
             break
         highest = chance
     return [
-        _with_refutes(item, len(chances), certain=item["chance"] is None or _chance(item) <= highest) for item in items
+        _set_refutes(item, len(p_values), certain=item["chance"] is None or _get_p_value(item) <= highest)
+        for item in items
     ]
 
 
@@ -36,13 +37,13 @@ def judge_together(items: Sequence[Item]) -> Verdict:
     return Verdict.MET if items and all(item["verdict"] == Verdict.MET for item in items) else Verdict.INCONCLUSIVE
 
 
-def _chance(item: Item) -> float:
+def _get_p_value(item: Item) -> float:
     """Return the p-value, capped at ALPHA for NOT_MET: an early decision stands, whatever the full run shows."""
     chance: float = item["chance"]
     return min(chance, ALPHA) if item["verdict"] == Verdict.NOT_MET else chance
 
 
-def _with_refutes(item: Item, tested: int, *, certain: bool) -> Item:
+def _set_refutes(item: Item, tested: int, *, certain: bool) -> Item:
     if item["verdict"] != Verdict.NOT_MET or certain:
         return {**item, "refutes": item["verdict"] == Verdict.NOT_MET}
     reason = _(

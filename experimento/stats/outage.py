@@ -13,12 +13,12 @@ from comun.i18n.figures import count
 from comun.i18n.language import _
 from comun.inputs import quantities
 
-_MOST = 1_000_000
+_MAX_REQUESTS = 1_000_000
 _SHORTEST, _LONGEST = 0.001, 86_400  # seconds; no load lasts longer than a day
 
 
 @dataclass(frozen=True, slots=True)
-class Outage:
+class DeclaredOutage:
     """An outage size, given either as consecutive requests or as a duration."""
 
     text: str  # the user's spelling, stored in `run.json`
@@ -26,7 +26,7 @@ class Outage:
     seconds: float | None = None
 
 
-def parse(text: str, *, strict: bool = True) -> Outage:
+def parse_outage(text: str, *, strict: bool = True) -> DeclaredOutage:
     """Parse a number of requests, or a duration with its unit. Raises ConfigurationError.
 
     Use `strict=False` for stored text, where `1.500s` is read as a decimal.
@@ -36,9 +36,9 @@ def parse(text: str, *, strict: bool = True) -> Outage:
         if quantities.has_unit(text):
             seconds = quantities.or_none(quantities.duration, text, high=_LONGEST, strict=strict)
             if seconds and _SHORTEST <= seconds <= _LONGEST:
-                return Outage(text, seconds=seconds)
-        elif (requests := quantities.or_none(quantities.count, text)) and 1 <= requests <= _MOST:
-            return Outage(text, requests=requests)
+                return DeclaredOutage(text, seconds=seconds)
+        elif (requests := quantities.or_none(quantities.count, text)) and 1 <= requests <= _MAX_REQUESTS:
+            return DeclaredOutage(text, requests=requests)
     except quantities.AmbiguousQuantity as exc:
         raise ConfigurationError(_("corte: {why}", why=exc)) from None
     raise ConfigurationError(
@@ -46,18 +46,18 @@ def parse(text: str, *, strict: bool = True) -> Outage:
             "corte «{outage}»: se espera un número de peticiones de 1 a {most}, como 20, o un tiempo de 1ms a 24h, "
             "como 5s",
             outage=text,
-            most=count(_MOST),
+            most=count(_MAX_REQUESTS),
         )
     )
 
 
-def declared(plan: Mapping[str, Any]) -> Outage | None:
+def read_declared_outage(plan: Mapping[str, Any]) -> DeclaredOutage | None:
     """Return the outage declared in a run's `run.json`, or None. Raises ConfigurationError."""
     text = plan.get("outage")
-    return None if text is None else parse(text, strict=False)
+    return None if text is None else parse_outage(text, strict=False)
 
 
-def requests_of(outage: Outage | None, intended: NDArray[np.int64]) -> int:
+def count_affected_requests(outage: DeclaredOutage | None, intended: NDArray[np.int64]) -> int:
     """Return the maximum number of requests that the outage can hit in a run; 1 if none is declared.
 
     `intended` holds the sorted intended send times, in microseconds. For a duration, this is the request count of the
@@ -68,7 +68,7 @@ def requests_of(outage: Outage | None, intended: NDArray[np.int64]) -> int:
     if outage.seconds is None:
         return outage.requests or 1
     ends = np.searchsorted(intended, intended + round(outage.seconds * 1e6))
-    most, span = int((ends - np.arange(len(intended))).max()), int(intended[-1] - intended[0])
-    if most < len(intended) or not span:
-        return most
-    return max(most, ceil(outage.seconds * 1e6 * (len(intended) - 1) / span))
+    busiest, span = int((ends - np.arange(len(intended))).max()), int(intended[-1] - intended[0])
+    if busiest < len(intended) or not span:
+        return busiest
+    return max(busiest, ceil(outage.seconds * 1e6 * (len(intended) - 1) / span))

@@ -8,11 +8,11 @@ from typing import Any
 
 import numpy as np
 
-from experimento.stats.outage import declared
-from experimento.stats.sequential import outage_of
-from experimento.stats.verdict import requests_needed
+from experimento.stats.outage import read_declared_outage
+from experimento.stats.sequential import bound_outage_requests
+from experimento.stats.verdict import count_requests_needed
 
-_MOST = 100_000  # search limit, in outages; needing more means that the true rate is almost the target
+_MAX_OUTAGES = 100_000  # search limit, in outages; needing more means that the true rate is almost the target
 _RARE = 0.01  # probability that random arrivals are worse than the plan assumes
 _DEVIATIONS = 2.33  # the normal quantile of that probability
 _LEVELS, _POINTS = 20, 200  # grid sizes for the busiest window and the number of outages
@@ -21,7 +21,7 @@ _PAUSE_VARIANCE = 1 / 12  # of a pause that is uniform within ± 50 %, relative 
 
 
 @dataclass(frozen=True, slots=True)
-class Aim:
+class PlanningGoal:
     """The claim that a planned run should prove."""
 
     target: float  # required success rate
@@ -37,14 +37,14 @@ class Aim:
         failures = outages * self.outage
         if self.poisson and self.mean and outages:
             failures = min(failures, ceil(pdtrik(1 - _RARE, outages * self.mean)))
-        requests = requests_needed(failures, self.target, self.outage, self.alpha)
+        requests = count_requests_needed(failures, self.target, self.outage, self.alpha)
         if not self.poisson:
             return requests
         return ceil((_DEVIATIONS / 2 + sqrt(_DEVIATIONS**2 / 4 + requests)) ** 2)  # solves n - z √n = requests
 
     def allowed(self, requests: int) -> int | None:
         """Return the most outages with which a run of this size is MET; None if it is too short even without any."""
-        too_many = bisect_right(range(int(requests / self._hit) + 1), requests, key=self.needed)
+        too_many = bisect_right(range(int(requests / self._requests_per_outage) + 1), requests, key=self.needed)
         return too_many - 1 if too_many else None
 
     def chance(self, requests: int, real: float) -> float:
@@ -54,15 +54,17 @@ class Aim:
         if self.poisson and self.mean:
             return self._chance_of_poisson(requests, real, self.mean)
         allowed = self.allowed(requests)
-        return 0.0 if allowed is None else float(gammaincc(allowed + 1, requests * (1 - real) / self._hit))
+        return (
+            0.0 if allowed is None else float(gammaincc(allowed + 1, requests * (1 - real) / self._requests_per_outage))
+        )
 
     def outages_to_expect(self, real: float, power: float) -> int | None:
         """Return the number of outages to plan for, so that the run is MET with probability `power`.
 
         Returns None if no practical number is enough, for example when `real` is barely above the target.
         """
-        fewest = bisect_left(range(_MOST), power, key=lambda outages: self.chance(self.needed(outages), real))
-        return None if fewest == _MOST else fewest
+        fewest = bisect_left(range(_MAX_OUTAGES), power, key=lambda outages: self.chance(self.needed(outages), real))
+        return None if fewest == _MAX_OUTAGES else fewest
 
     def _chance_of_poisson(self, requests: int, real: float, mean: float) -> float:
         """Average over three random variables: the busiest window, the outage count and the requests hit."""
@@ -74,8 +76,8 @@ class Aim:
         weights = np.exp(xlogy(outages, expected) - expected - gammaln(outages + 1))
         chances = []
         for level in (np.arange(_LEVELS) + 0.5) / _LEVELS:
-            window = _fullest_poisson_window(mean, requests / mean, -log(level))
-            if requests < requests_needed(0, self.target, window, self.alpha):
+            window = _bound_busiest_window(mean, requests / mean, -log(level))
+            if requests < count_requests_needed(0, self.target, window, self.alpha):
                 chances.append(0.0)
             else:
                 failures = np.floor(window * pdtrik(self.alpha, requests * (1 - self.target) / window))
@@ -83,36 +85,36 @@ class Aim:
         return float(np.mean(chances))
 
     @property
-    def _hit(self) -> float:
+    def _requests_per_outage(self) -> float:
         return self.mean or self.outage
 
 
-def aim_for(target: float, alpha: float, load: Mapping[str, Any]) -> Aim:
+def make_goal(target: float, alpha: float, load: Mapping[str, Any]) -> PlanningGoal:
     """Return the aim for a load in the format of `run.json`. A declared duration requires a rate or a pause.
 
     As in the verdict, such an outage is assumed to hit as many requests as the busiest window of its length.
     """
-    outage, poisson = declared(load), bool(load.get("rate")) and load.get("arrivals") == "poisson"
+    outage, poisson = read_declared_outage(load), bool(load.get("rate")) and load.get("arrivals") == "poisson"
     if outage is None or outage.seconds is None:
-        return Aim(target, alpha, outage_of(load), poisson=poisson)
+        return PlanningGoal(target, alpha, bound_outage_requests(load), poisson=poisson)
     mean = (load.get("rate") or load["threads"] / load["pause"]) * outage.seconds
     windows = _HORIZON / (1 - target)
     if poisson:
-        return Aim(target, alpha, _fullest_poisson_window(mean, windows), mean, poisson)
-    fullest = outage_of(load)
+        return PlanningGoal(target, alpha, _bound_busiest_window(mean, windows), mean, poisson)
+    busiest = bound_outage_requests(load)
     if not load.get("rate"):
         # Each user is a renewal process; its count in a window has about this variance.
         deviation = sqrt(mean * _PAUSE_VARIANCE + min(mean, load["threads"] / 6))
-        fullest = max(fullest, int(mean + deviation * sqrt(2 * log(windows / _RARE))))
-    return Aim(target, alpha, fullest, max(1.0, mean))
+        busiest = max(busiest, int(mean + deviation * sqrt(2 * log(windows / _RARE))))
+    return PlanningGoal(target, alpha, busiest, max(1.0, mean))
 
 
-def _fullest_poisson_window(mean: float, windows: float, excesses: float = _RARE) -> int:
+def _bound_busiest_window(mean: float, windows: float, excesses: float = _RARE) -> int:
     """Return the count that a sliding window exceeds `excesses` times on average, in `windows` window lengths."""
-    most = max(1, int(mean + sqrt(mean)))
+    peak = max(1, int(mean + sqrt(mean)))
     while True:
         # Expected number of times that an arrival finds `most` others in the window and begins a new excess.
-        chance = exp(most * log(mean) - mean - lgamma(most + 1))
-        if windows * max(most, mean) * chance * (1 - mean / (most + 1)) <= excesses:
-            return most
-        most += max(1, int(sqrt(mean) / 100))
+        chance = exp(peak * log(mean) - mean - lgamma(peak + 1))
+        if windows * max(peak, mean) * chance * (1 - mean / (peak + 1)) <= excesses:
+            return peak
+        peak += max(1, int(sqrt(mean) / 100))

@@ -6,7 +6,7 @@ import numpy as np
 
 from experimento.stats.intervals import ALPHA, Floats, Interval, lower_bounds, upper_bounds
 
-_REACH = 100_000  # repetitions beyond which no advice is given
+_MAX_REPETITIONS = 100_000  # repetitions beyond which no advice is given
 
 
 def percentile(values: Floats, share: float) -> float:
@@ -27,16 +27,16 @@ def percentile_interval(lows: Floats, highs: Floats, share: float) -> Interval:
     return Interval(float(below.max(initial=0.0)), float(above.min(initial=inf)))
 
 
-def flawless(share: float) -> int:
+def count_flawless_needed(share: float) -> int:
     """Return the number of repetitions that prove a share if none fails: 72 for 95 %."""
     return max(1, ceil(log(ALPHA) / log(share)))
 
 
-def to_decide(good: int, total: int, share: float) -> int | None:
+def count_repetitions_needed(good: int, total: int, share: float) -> int | None:
     """Return the total repetitions that give a verdict if the rate of failures stays as observed; None if too many."""
     if good == total:
-        return max(total + 1, flawless(share))
-    sizes = np.unique(np.geomspace(total + 1, max(_REACH, total + 1), 1_000).round())
+        return max(total + 1, count_flawless_needed(share))
+    sizes = np.unique(np.geomspace(total + 1, max(_MAX_REPETITIONS, total + 1), 1_000).round())
     successes = sizes * good / total
     is_met, is_not_met = (
         lower_bounds(np.floor(successes), sizes) >= share,
@@ -46,14 +46,14 @@ def to_decide(good: int, total: int, share: float) -> int | None:
     return int(decided[0]) if len(decided) else None
 
 
-def chance_of(good: int, total: int, share: float) -> float:
+def binomial_p_value(good: int, total: int, share: float) -> float:
     """Return the p-value of "not met": the probability of at most `good` successes at exactly the required share."""
     from scipy.special import bdtr  # noqa: PLC0415
 
     return float(bdtr(good, total, share)) if total else 1.0
 
 
-def chance_of_events(number: int, mean: float) -> float:
+def poisson_p_value(number: int, mean: float) -> float:
     """Return the probability of at least `number` events of a Poisson process with this mean."""
     from scipy.special import gammainc  # noqa: PLC0415
 

@@ -9,46 +9,46 @@ from comun.errors import ConfigurationError
 from comun.i18n.figures import percent
 from comun.i18n.language import _
 from comun.stats.sequential import Evidence
-from experimento.stats.intervals import ALPHA, LEAST_WORTH, outage_shown
-from experimento.stats.outage import declared
-from experimento.stats.time_claim import bets_prove
+from experimento.stats.intervals import ALPHA, MIN_EFFECTIVE_SIZE, infer_outage_size
+from experimento.stats.outage import read_declared_outage
+from experimento.stats.time_claim import is_proven_sequentially
 from experimento.stats.verdict import Verdict
 
-_VOLLEYS = 2  # minimum mean number of requests per user before a decision
+_REQUESTS_PER_USER = 2  # minimum mean number of requests per user before a decision
 _PAUSES = 1.5  # a user's longest pause, as a multiple of the mean
 _DEVIATIONS = 5  # allowance for random arrivals, in standard deviations above the mean
 _LEAST_SPAN = 1.0  # minimum seconds before a decision: a shorter run samples a single moment
 
 
-class Reach(NamedTuple):
+class MinimumSample(NamedTuple):
     """The minimum sample before a sequential test may decide."""
 
     requests: int = 0
     span: int = 0  # microseconds from the first intended time to the last one
 
 
-def reach_of(plan: Mapping[str, Any]) -> Reach:
+def compute_minimum_sample(plan: Mapping[str, Any]) -> MinimumSample:
     """Return the minimum sample for the load described in `run.json`.
 
     Users start together, so their first requests sample a single moment, and 447 or more of them would decide the run
     alone. A decision therefore waits for two requests per user and for the longest pause.
     """
     pause = plan.get("pause") or 0.0
-    requests = max(LEAST_WORTH, _VOLLEYS * (plan.get("threads") or 0))
-    return Reach(requests, round(max(_LEAST_SPAN, _PAUSES * pause) * 1e6))
+    requests = max(MIN_EFFECTIVE_SIZE, _REQUESTS_PER_USER * (plan.get("threads") or 0))
+    return MinimumSample(requests, round(max(_LEAST_SPAN, _PAUSES * pause) * 1e6))
 
 
-def outage_of(plan: Mapping[str, Any]) -> int:
+def bound_outage_requests(plan: Mapping[str, Any]) -> int:
     """Return the maximum number of requests that the declared outage can hit, given the load in `run.json`.
 
     The test needs this bound before the first request. For users without a pause, the only bound is their total number
     of requests, so such a run never stops early.
     """
-    outage = declared(plan)
+    outage = read_declared_outage(plan)
     if outage is None or outage.seconds is None:
         return 1 if outage is None else outage.requests or 1
-    if known := plan.get("outage_requests"):  # precomputed for a load with a varying rate
-        return int(known)
+    if precomputed := plan.get("outage_requests"):  # precomputed for a load with a varying rate
+        return int(precomputed)
     users, pause = plan.get("threads") or 0, plan.get("pause")
     pace = plan.get("rate") or (users / pause if pause else None)
     if pace is None:
@@ -78,10 +78,10 @@ class SequentialTest:
         self._evidence = Evidence(self._allowed, longest, alpha)
         self._met_from: int | None = None  # None: not computed since the last failure
         self._longest = longest
-        self._total = self._failures = self._left = 0  # the last two describe the open outage
-        self._failed = self._row = self._longest_row = 0  # total failures, current streak, longest streak
+        self._total = self._failures = self._outage_remaining = 0  # the last two describe the open outage
+        self._failed = self._streak = self._longest_streak = 0  # total failures, current streak, longest streak
         self._last_good = True
-        self._served = self._goes_on = self._refuted = False
+        self._served = self._is_continuation = self._refuted = False
 
     def update(self, good: bool) -> Verdict | None:
         """Add the next request and return the verdict, or None if undecided."""
@@ -92,43 +92,43 @@ class SequentialTest:
         """Add the next request without computing a verdict."""
         self._total += 1
         self._failed += not good
-        self._row = 0 if good else self._row + 1
-        self._longest_row = max(self._longest_row, self._row)
-        if not good and not self._left:
-            self._left, self._failures = self._longest, 0
-            self._goes_on = not self._last_good
-        if self._left:
-            self._left -= 1
+        self._streak = 0 if good else self._streak + 1
+        self._longest_streak = max(self._longest_streak, self._streak)
+        if not good and not self._outage_remaining:
+            self._outage_remaining, self._failures = self._longest, 0
+            self._is_continuation = not self._last_good
+        if self._outage_remaining:
+            self._outage_remaining -= 1
             self._failures += not good
-            if not self._left:
-                self._evidence.add(self._failures, goes_on=self._goes_on)
+            if not self._outage_remaining:
+                self._evidence.add(self._failures, goes_on=self._is_continuation)
                 self._met_from, self._refuted = None, self._evidence.is_not_met(self._total)
         self._served |= good
         self._last_good = good
 
     def verdict(self) -> Verdict | None:
         """Return the current verdict, or None if undecided."""
-        if self._left:
+        if self._outage_remaining:
             return None
         if not self._served:  # until the first success, every failure counts separately
-            never = Evidence(self._allowed, self._longest, self._alpha)
-            never.add(self._longest, self._failed / self._longest)
-            return Verdict.NOT_MET if never.is_not_met(self._total) else None
+            evidence = Evidence(self._allowed, self._longest, self._alpha)
+            evidence.add(self._longest, self._failed / self._longest)
+            return Verdict.NOT_MET if evidence.is_not_met(self._total) else None
         self._refuted = self._refuted and self._evidence.is_not_met(self._total)  # successes weaken the evidence
         if self._refuted:
             return Verdict.NOT_MET
         if self._last_good and self._met_from is None:
             first = self._evidence.met_from()
-            self._met_from = max(first, self._met_from_as_shown(max(first, self._total)))
+            self._met_from = max(first, self._size_for_observed_outage(max(first, self._total)))
         return Verdict.MET if self._met_from is not None and self._total >= self._met_from else None
 
-    def _met_from_as_shown(self, total: int) -> int:
+    def _size_for_observed_outage(self, total: int) -> int:
         """Return the sample size for MET against the longest observed outage, assuming no more failures."""
-        shown = outage_shown(total, self._failed, self._longest_row)
-        if shown <= self._longest:
+        observed_outage = infer_outage_size(total, self._failed, self._longest_streak)
+        if observed_outage <= self._longest:
             return 0
-        evidence = Evidence(self._allowed, shown, self._alpha)
-        evidence.add(shown, self._failed / shown)
+        evidence = Evidence(self._allowed, observed_outage, self._alpha)
+        evidence.add(observed_outage, self._failed / observed_outage)
         return evidence.met_from()
 
 
@@ -149,10 +149,10 @@ class TimeTest:
         self._last = intended, good
 
     def is_met(self) -> bool:
-        return bets_prove(self._observed + self._gap, self._down, self._size, self._target)
+        return is_proven_sequentially(self._observed + self._gap, self._down, self._size, self._target)
 
 
-class InOrder:
+class OrderedTest:
     """Reorder completed requests by intended send time and feed them to a sequential test.
 
     In completion order, fast successes arrive long before timeouts, and the first 408 successes could decide the test
@@ -160,12 +160,14 @@ class InOrder:
     decided before the minimum sample (`reach`).
     """
 
-    def __init__(self, test: SequentialTest, reach: Reach | None = None, by_time: TimeTest | None = None) -> None:
+    def __init__(
+        self, test: SequentialTest, reach: MinimumSample | None = None, by_time: TimeTest | None = None
+    ) -> None:
         """With `by_time`, MET also requires that test to pass."""
         self._by_time = by_time
         self.judged = 0
         self._test = test
-        self._reach = reach or Reach()
+        self._reach = reach or MinimumSample()
         self._first = 0
         self._waiting: list[tuple[int, bool]] = []
 
@@ -190,8 +192,8 @@ class InOrder:
         return None
 
 
-def in_order(target: float, plan: Mapping[str, Any]) -> InOrder:
+def make_ordered_test(target: float, plan: Mapping[str, Any]) -> OrderedTest:
     """Build the test for a run's `run.json`. The live load and the later judgement both use it."""
-    outage = declared(plan)
+    outage = read_declared_outage(plan)
     by_time = TimeTest(target, outage.seconds * 1e6) if outage and outage.seconds else None
-    return InOrder(SequentialTest(target, outage_of(plan)), reach_of(plan), by_time)
+    return OrderedTest(SequentialTest(target, bound_outage_requests(plan)), compute_minimum_sample(plan), by_time)

@@ -11,7 +11,7 @@ import numpy as np
 from comun.i18n.language import N_, _
 from experimento.stats.intervals import (
     ALPHA,
-    LEAST_WORTH,
+    MIN_EFFECTIVE_SIZE,
     Flags,
     Floats,
     Interval,
@@ -19,16 +19,16 @@ from experimento.stats.intervals import (
     bounds_against_outages,
     design_effect,
     exact,
+    infer_outage_size,
     is_clustered,
     longest_failure_run,
-    outage_shown,
 )
 
 _LIKELY = 0.8  # probability that the advised extra requests give a conclusive verdict
 # Outages of size n can show a design effect of up to 2n; 1.9n occurs in 3 % of runs.
 _EXPLAINED = 2.0
 _SHARES = 100  # quantiles at which the posterior is evaluated
-_REACH = 1e7  # requests beyond which no advice is given
+_MAX_REQUESTS = 1e7  # requests beyond which no advice is given
 
 
 class Verdict(StrEnum):
@@ -72,7 +72,7 @@ class Estimate:
     @property
     def bounded(self) -> bool:
         """Whether the effective sample size is large enough for an interval."""
-        return self.worth >= LEAST_WORTH
+        return self.worth >= MIN_EFFECTIVE_SIZE
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,7 +88,7 @@ class Judgement:
     groups: int | None = None  # largest outage that MET holds against, in requests
 
 
-def estimate(succeeded: Flags, outage: int = 1) -> Estimate:
+def estimate_rate(succeeded: Flags, outage: int = 1) -> Estimate:
     """Estimate the success rate of requests given in time order.
 
     The bounds are exact and one-sided (Clopper-Pearson), each with an error rate of at most ALPHA. If failures cluster,
@@ -103,33 +103,35 @@ def estimate(succeeded: Flags, outage: int = 1) -> Estimate:
     longest = longest_failure_run(~succeeded) if outage > 1 and good else 0
     declared = outage > 1 and longest <= outage and effect <= _EXPLAINED * outage
     effect = outage if declared else max(effect, longest)
-    if total / effect < LEAST_WORTH:
+    if total / effect < MIN_EFFECTIVE_SIZE:
         return Estimate(good, total, Interval(0.0, 1.0), effect)
     bounds = bounds_against_outages(total - good, total, outage) if declared else exact(good / effect, total / effect)
     return Estimate(good, total, bounds, effect)
 
 
-def judge(succeeded: Flags, target: float, *, strict: bool = False, outage: int = 1) -> Judgement:
+def judge_rate(succeeded: Flags, target: float, *, strict: bool = False, outage: int = 1) -> Judgement:
     """Judge a success rate and, if inconclusive, estimate how many more requests are needed.
 
     With `strict`, the rate must exceed the target instead of just reaching it. MET and NOT_MET both allow for outages
     of up to `outage` requests.
     """
-    verdict, rate, outage = decide(succeeded, target, strict=strict, outage=outage)
+    verdict, rate, outage = decide_verdict(succeeded, target, strict=strict, outage=outage)
     failures = rate.total - rate.good
-    chance = chance_of_failures(rate, target, outage)
+    chance = failures_p_value(rate, target, outage)
     if verdict is Verdict.MET:
-        groups = max(tolerated_outage(failures, rate.total, target), longest_failure_run(~succeeded))
+        groups = max(find_tolerated_outage(failures, rate.total, target), longest_failure_run(~succeeded))
         return Judgement(verdict, rate, chance, outage, groups=groups)
     if verdict is Verdict.NOT_MET:
         return Judgement(verdict, rate, chance, outage)
-    if outage > 1 and (needed := requests_needed(failures, target, outage)) > rate.total:
+    if outage > 1 and (needed := count_requests_needed(failures, target, outage)) > rate.total:
         return Judgement(verdict, rate, chance, outage, needed=needed)
-    more = more_requests(rate.good, rate.total, target, rate.effect)
+    more = estimate_extra_requests(rate.good, rate.total, target, rate.effect)
     return Judgement(verdict, rate, chance, outage, more=more)
 
 
-def decide(succeeded: Flags, target: float, *, strict: bool = False, outage: int = 1) -> tuple[Verdict, Estimate, int]:
+def decide_verdict(
+    succeeded: Flags, target: float, *, strict: bool = False, outage: int = 1
+) -> tuple[Verdict, Estimate, int]:
     """Return the verdict, the estimate and the outage size used.
 
     The verdict is MET if the lower bound reaches the target, and NOT_MET if the upper bound is below it. A sample too
@@ -138,20 +140,26 @@ def decide(succeeded: Flags, target: float, *, strict: bool = False, outage: int
     MET must also hold against the longest observed outage: five consecutive failures disprove a declared maximum of
     three. Otherwise the verdict is inconclusive, and the observed outage replaces the declared one.
     """
-    rate = estimate(succeeded, outage)
+    rate = estimate_rate(succeeded, outage)
     verdict = compare_with_target(rate.interval, target, strict=strict)
-    if verdict is not Verdict.MET or not (observed := unproven_outage(succeeded, target, outage)):
+    if verdict is not Verdict.MET or not (observed := find_unproven_outage(succeeded, target, outage)):
         return verdict, rate, outage
-    enough = rate.total >= LEAST_WORTH * observed
-    interval = bounds_against_outages(rate.total - rate.good, rate.total, observed) if enough else Interval(0.0, 1.0)
+    has_enough = rate.total >= MIN_EFFECTIVE_SIZE * observed
+    interval = (
+        bounds_against_outages(rate.total - rate.good, rate.total, observed) if has_enough else Interval(0.0, 1.0)
+    )
     return Verdict.INCONCLUSIVE, replace(rate, interval=interval, effect=float(observed)), observed
 
 
-def unproven_outage(succeeded: Flags, target: float, outage: int = 1) -> int | None:
+def find_unproven_outage(succeeded: Flags, target: float, outage: int = 1) -> int | None:
     """Return the longest observed outage if the run is too short to prove the target against it, else None."""
     total, failures = len(succeeded), len(succeeded) - int(succeeded.sum())
-    shown = outage_shown(total, failures, longest_failure_run(~succeeded))
-    return shown if shown > outage and requests_needed(failures, target, shown) > total else None
+    observed_outage = infer_outage_size(total, failures, longest_failure_run(~succeeded))
+    return (
+        observed_outage
+        if observed_outage > outage and count_requests_needed(failures, target, observed_outage) > total
+        else None
+    )
 
 
 def compare_with_target(interval: Interval, target: float, *, strict: bool = False) -> Verdict:
@@ -164,7 +172,7 @@ def compare_with_target(interval: Interval, target: float, *, strict: bool = Fal
 
 
 @lru_cache(maxsize=1_000)  # a tenth of a second each
-def more_requests(good: int, total: int, target: float, effect: float = 1.0) -> int | None:
+def estimate_extra_requests(good: int, total: int, target: float, effect: float = 1.0) -> int | None:
     """Return the extra requests that give a conclusive verdict with probability 80 %; None beyond ten million.
 
     The probability is posterior predictive, since the observed failure rate is itself uncertain. It uses Jeffreys'
@@ -173,20 +181,20 @@ def more_requests(good: int, total: int, target: float, effect: float = 1.0) -> 
     """
     from scipy.special import bdtr, betaincinv  # noqa: PLC0415
 
-    seen, failed = total / effect, (total - good) / effect
+    effective_size, failed = total / effect, (total - good) / effect
     levels = (np.arange(_SHARES) + 0.5)[:, None] / _SHARES
-    shares = betaincinv(failed + 0.5, seen - failed + 0.5, levels) if seen else np.zeros((1, 1))
-    sizes = np.unique(np.ceil(np.geomspace(max(seen, 1), _REACH, 500)))
-    extra = np.ceil(sizes - seen).astype(int)
-    few = binomial_quantile(ALPHA, sizes, 1 - target) - 1  # at most so many failures: MET
-    many = binomial_quantile(1 - ALPHA, sizes, 1 - target) + 1  # at least so many: NOT MET
+    shares = betaincinv(failed + 0.5, effective_size - failed + 0.5, levels) if effective_size else np.zeros((1, 1))
+    sizes = np.unique(np.ceil(np.geomspace(max(effective_size, 1), _MAX_REQUESTS, 500)))
+    extra = np.ceil(sizes - effective_size).astype(int)
+    max_failures_met = binomial_quantile(ALPHA, sizes, 1 - target) - 1  # at most so many failures: MET
+    min_failures_not_met = binomial_quantile(1 - ALPHA, sizes, 1 - target) + 1  # at least so many: NOT MET
 
     def chance(most: Floats) -> Floats:  # probability that at most `most` extra requests fail
         return np.asarray(np.where(most < 0, 0.0, bdtr(np.clip(most, 0, extra), extra, shares)).mean(axis=0))
 
-    met, not_met = chance(np.floor(few - failed)), 1 - chance(np.ceil(many - failed) - 1)
+    met, not_met = chance(np.floor(max_failures_met - failed)), 1 - chance(np.ceil(min_failures_not_met - failed) - 1)
     # The probability is a sawtooth in the sample size: find the size from which it stays high.
-    unsettled = np.flatnonzero((met + not_met < _LIKELY) | (sizes < LEAST_WORTH))
+    unsettled = np.flatnonzero((met + not_met < _LIKELY) | (sizes < MIN_EFFECTIVE_SIZE))
     first = int(unsettled[-1]) + 1 if unsettled.size else 0
     if first == len(sizes):
         return None
@@ -195,7 +203,7 @@ def more_requests(good: int, total: int, target: float, effect: float = 1.0) -> 
     return max(1, ceil(needed / unit) * unit)
 
 
-def requests_needed(failures: int, target: float, outage: int = 1, alpha: float = ALPHA) -> int:
+def count_requests_needed(failures: int, target: float, outage: int = 1, alpha: float = ALPHA) -> int:
     """Return the sample size that proves the target with this many failures, against outages of size `outage`.
 
     From that size n, `bounds_against_outages` reaches the target: Q(F / outage + 1, n (1 - target) / outage) <= alpha.
@@ -203,25 +211,25 @@ def requests_needed(failures: int, target: float, outage: int = 1, alpha: float 
     from scipy.special import gammainccinv  # noqa: PLC0415
 
     outages = float(gammainccinv(failures / outage + 1, alpha))
-    return max(LEAST_WORTH * outage, ceil(outage * outages / (1 - target)))
+    return max(MIN_EFFECTIVE_SIZE * outage, ceil(outage * outages / (1 - target)))
 
 
-def tolerated_outage(failures: int, total: int, target: float) -> int:
+def find_tolerated_outage(failures: int, total: int, target: float) -> int:
     """Return the largest outage, in requests, against which this sample proves the target; at least 1.
 
     A run with few failures cannot show how they cluster, so its MET verdict rests on this assumption.
     """
-    needed = partial(requests_needed, failures, target)
+    needed = partial(count_requests_needed, failures, target)
     return max(1, bisect_right(range(1, total + 1), total, key=needed))
 
 
-def chance_of_failures(found: Estimate, target: float, outage: int = 1) -> float:
+def failures_p_value(found: Estimate, target: float, outage: int = 1) -> float:
     """Return the p-value of NOT_MET: the probability of at least this many failures at the target rate."""
     from scipy.special import betainc, gammainc  # noqa: PLC0415
 
-    failures, worth = (found.total - found.good) / found.effect, found.worth
+    failures, effective_size = (found.total - found.good) / found.effect, found.worth
     if not failures or not found.bounded:
         return 1.0
     if found.effect == outage > 1:
-        return float(gammainc(failures, worth * (1 - target)))
-    return float(betainc(failures, worth - failures + 1, 1 - target))
+        return float(gammainc(failures, effective_size * (1 - target)))
+    return float(betainc(failures, effective_size - failures + 1, 1 - target))

@@ -13,7 +13,7 @@ import rich.console
 from comun.i18n.language import _, ngettext
 from comun.log_lines import iso
 from comun.text import clean, clean_lines
-from experimento.output.terminal import shown_path
+from experimento.output.terminal import shorten_path
 from experimento.supervision.background_writer import Outlet
 from experimento.supervision.lines import LONGEST_LINE, LONGEST_OBJECT, Lines, marked, object_line, objects
 from experimento.supervision.log_file import LogFile
@@ -82,7 +82,7 @@ class Console:
         last = "".join(f"\n  {clean(line)}" for line in kept) or "\n" + _("  (ninguna)")
         return _(
             "Sus últimas líneas (todas, en {path}):{last}",
-            path=shown_path(self._voices[name].file.path),
+            path=shorten_path(self._voices[name].file.path),
             last=last,
         )
 

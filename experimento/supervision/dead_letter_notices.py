@@ -5,7 +5,7 @@ from typing import NamedTuple
 
 from comun.i18n.language import _
 from comun.text import clean
-from experimento.runs.legacy_messages import retold_reason
+from experimento.runs.legacy_messages import translate_stored_reason
 
 INTERVAL = 10.0  # minimum seconds between two notices
 _SHOWN = 200  # maximum characters shown per field
@@ -45,7 +45,7 @@ class Notices:
             "En total hay {total}. Para verlos: python -m experimento dead-letters",
             queue=clean(newest.queue, _SHOWN) or "—",
             task=clean(newest.task, _SHOWN) or "—",
-            reason=clean(retold_reason(newest.reason), _SHOWN),
+            reason=clean(translate_stored_reason(newest.reason), _SHOWN),
             total=newest.total,
         )
 

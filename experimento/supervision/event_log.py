@@ -8,7 +8,7 @@ from pathlib import Path
 from comun import files
 from comun.i18n.language import _
 from comun.reasons import reason
-from experimento.runs.events import EVENTS, Event, Kind
+from experimento.runs.events import EVENTS, Event, EventKind
 
 LARGEST = 512 * 1024  # bytes, about 4,000 events; above this size the older half is dropped
 
@@ -23,7 +23,7 @@ class EventLog:
         self._failing = False
         self._broker_answers: bool | None = None  # None until the broker first responds
 
-    def note(self, kind: Kind, name: str, *, code: int | None = None, at: float | None = None) -> None:
+    def note(self, kind: EventKind, name: str, *, code: int | None = None, at: float | None = None) -> None:
         """Record an event at `at` (epoch seconds), by default now."""
         event = Event(kind, name, round((time.time() if at is None else at) * 1e6), code)
         try:
@@ -43,7 +43,7 @@ class EventLog:
         if answers or answered_before is not None:
             self._broker_answers = answers
         if answered_before is not None and answers != answered_before:
-            self.note(Kind.BACK if answers else Kind.LOST, "broker", at=None if answers else asked)
+            self.note(EventKind.BACK if answers else EventKind.LOST, "broker", at=None if answers else asked)
 
     def _append(self, event: Event) -> None:
         with files.open_text(self._path, "a") as file:

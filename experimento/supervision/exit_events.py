@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable, Collection
 
 from comun.i18n.language import LANGUAGES, N_, speaking
 from comun.messages import Role
-from experimento.runs.events import Kind, how_it_ended
+from experimento.runs.events import EventKind, describe_exit_code
 from experimento.supervision.event_log import EventLog
 from experimento.supervision.plan import BROKER, ChildSpec
 from experimento.supervision.probes import End
@@ -28,14 +28,14 @@ class Ends:
 
     def note(self, spec: ChildSpec, pid: int, *, since: float, code: int, asked: bool) -> None:
         """Record that a process exited at `since` (epoch seconds). `asked` means that the supervisor stopped it."""
-        self._events.note(Kind.STOPPED if asked else Kind.ENDED, spec.name, code=code)
+        self._events.note(EventKind.STOPPED if asked else EventKind.ENDED, spec.name, code=code)
         if spec.stage != BROKER and not spec.is_service:
             self._pending.append(End(spec.role, pid, since, None if asked else _as_stored(code)))
 
     def note_servers(self, main: int | None, seen: Collection[int]) -> None:
         """Record the exits of API workers. `main` is granian's PID; `seen` has the worker PIDs with a heartbeat."""
         for pid in self._servers.ended(main, seen):
-            self._events.note(Kind.ENDED, NAME)
+            self._events.note(EventKind.ENDED, NAME)
             self._pending.append(End(Role.API.id, pid, time.time(), "uno de sus procesos"))
 
     async def tell(self) -> None:
@@ -65,4 +65,4 @@ class Servers:
 def _as_stored(code: int) -> str:
     """Describe an exit code in Spanish, the language of stored texts. The dashboard translates it for display."""
     with speaking(LANGUAGES[0]):
-        return how_it_ended(code)
+        return describe_exit_code(code)

@@ -14,7 +14,7 @@ from comun.i18n.language import _
 from comun.installation import IS_INSTALLED, ROOT, shell_join
 from comun.ledger_format import ANSWERS, LOGS
 from experimento.exits import Exit
-from experimento.output.terminal import shown_path
+from experimento.output.terminal import shorten_path
 from experimento.supervision import storage
 from experimento.supervision.console import Console
 from experimento.supervision.plan import API, ChildSpec
@@ -105,8 +105,8 @@ def _footer(settings: Settings, logs: Path, *, has_panel: bool) -> dict[str, str
         size_text = _("{size} (mucho: véase experimento status)", size=size_text)
     return {
         **({"Panel": f"{url_of(settings)}/"} if has_panel else {}),
-        _("Registros"): f"{shown_path(logs)}/",
-        _("Datos"): _("{size} en {directory}/", size=size_text, directory=shown_path(settings.var_dir)),
+        _("Registros"): f"{shorten_path(logs)}/",
+        _("Datos"): _("{size} en {directory}/", size=size_text, directory=shorten_path(settings.var_dir)),
         _("Detener"): _("Ctrl-C, en orden"),
     }
 
@@ -134,7 +134,7 @@ def _load_command(url: str) -> str:
     """Return the command to try next: the load script, or `load` where there is no checkout to hold the script."""
     if IS_INSTALLED or not (ROOT / "test_monitor.py").exists():
         return f"{language.command()} load"
-    script = f"{_python()} {shell_join(str(shown_path(ROOT / 'test_monitor.py')))}"
+    script = f"{_python()} {shell_join(str(shorten_path(ROOT / 'test_monitor.py')))}"
     return script if url == url_of(Settings()) else f"{script} --url {url}/status"
 
 

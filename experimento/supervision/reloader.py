@@ -14,7 +14,7 @@ from watchfiles import Change, awatch
 from comun.errors import ConfigurationError
 from comun.i18n.language import _
 from comun.text import clean
-from experimento.output.terminal import shown_path
+from experimento.output.terminal import shorten_path
 
 _SKIPPED = {"__pycache__", "node_modules", "site-packages"}
 _NAMED = 3  # changed files that a message names
@@ -122,7 +122,7 @@ def _syntax_error(path: Path) -> str:
         return ""
     try:
         with warnings.catch_warnings(action="ignore"), suppress(OSError):
-            compile(path.read_bytes(), str(shown_path(path)), "exec", dont_inherit=True)
+            compile(path.read_bytes(), str(shorten_path(path)), "exec", dont_inherit=True)
     except (SyntaxError, ValueError, RecursionError, MemoryError) as exc:
         return "".join(traceback.format_exception_only(exc))
     return ""
@@ -135,5 +135,5 @@ def _remove_bytecode(path: Path) -> None:
 
 
 def _names(paths: Collection[Path]) -> str:
-    names = [clean(shown_path(path)) for path in sorted(paths)[:_NAMED]]
+    names = [clean(shorten_path(path)) for path in sorted(paths)[:_NAMED]]
     return ", ".join(names) + (f" (+{len(paths) - _NAMED})" if len(paths) > _NAMED else "")

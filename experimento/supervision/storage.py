@@ -7,7 +7,7 @@ from pathlib import Path
 
 from comun.i18n.figures import decimal
 from comun.i18n.language import N_, _
-from experimento.output.terminal import shown_path
+from experimento.output.terminal import shorten_path
 
 LARGE = 30_000_000  # warning threshold in bytes; about 17,000 checks
 ADVICE = N_(
@@ -24,7 +24,7 @@ def size_of(directory: Path) -> int:
 
 def told(directory: Path, size: int) -> str:
     """Return a message with the directory's size, followed by advice if it is large."""
-    shown = shown_path(directory)
+    shown = shorten_path(directory)
     message = _("{directory} ocupa {size}.", directory=shown, size=megabytes(size))
     return message if size < LARGE else f"{message} {_(ADVICE, directory=shown)}"
 

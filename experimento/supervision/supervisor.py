@@ -14,7 +14,7 @@ from comun.i18n.figures import decimal
 from comun.i18n.language import _, ngettext
 from comun.reasons import reason
 from experimento.exits import Exit
-from experimento.runs.events import Kind, how_it_ended
+from experimento.runs.events import EventKind, describe_exit_code
 from experimento.supervision import policy
 from experimento.supervision.child import Child
 from experimento.supervision.console import KEPT_LINES, Console
@@ -199,7 +199,7 @@ class Supervisor:
             )
             if history.given_up and not child.given_up:
                 self._console.say(_given_up(child.spec.name, history, code, self._console.cause(child.spec.name)))
-                self._events.note(Kind.GIVEN_UP, child.spec.name, code=code)
+                self._events.note(EventKind.GIVEN_UP, child.spec.name, code=code)
             child.given_up = history.given_up
             self._publish()
             can_be_edited = self._watcher is not None and child.spec.reloads
@@ -210,7 +210,7 @@ class Supervisor:
                 self._hopeless = True
                 self._stop.set()
                 return
-            name, how, pause = child.spec.name, how_it_ended(code), decimal(history.pause, 1)
+            name, how, pause = child.spec.name, describe_exit_code(code), decimal(history.pause, 1)
             self._console.say(
                 _("«{name}» ha terminado ({how}). Se reinicia en {pause} s.", name=name, how=how, pause=pause)
                 if history.pause
@@ -226,7 +226,7 @@ class Supervisor:
             self._console.say(child.failure)
             return CANNOT_START
         self._publish()
-        self._events.note(Kind.STARTED, child.spec.name)
+        self._events.note(EventKind.STARTED, child.spec.name)
         if child.stopping.is_set():
             child.terminate()
         elif child.reloading:  # the code changed while it was being started
@@ -249,7 +249,7 @@ class Supervisor:
         child.ready.set()
         child.ever_ready = True
         self._publish()
-        self._events.note(Kind.READY, child.spec.name)
+        self._events.note(EventKind.READY, child.spec.name)
         if child.restarts:
             self._console.say(_("«{name}» vuelve a estar listo.", name=child.spec.name))
 
@@ -281,7 +281,7 @@ class Supervisor:
                         n=waiting,
                     )
                 )
-                self._events.note(Kind.KILLED, child.spec.name)
+                self._events.note(EventKind.KILLED, child.spec.name)
                 child.kill()
 
     def _missing(self) -> list[str]:
@@ -332,7 +332,7 @@ class Supervisor:
             self._console.say(
                 _("«{name}» no termina en {seconds:.0f} s: se mata.", name=child.spec.name, seconds=GRACE)
             )
-            self._events.note(Kind.KILLED, child.spec.name)
+            self._events.note(EventKind.KILLED, child.spec.name)
             child.kill()
             await asyncio.wait({keeper})
 
@@ -411,7 +411,7 @@ def _given_up(name: str, past: policy.Restarts, code: int, cause: str) -> str:
         name=name,
         times=policy.CRASH_LOOP,
         how=how,
-        ending=how_it_ended(code),
+        ending=describe_exit_code(code),
         seconds=policy.LONGEST_REST,
         cause=cause,
     )

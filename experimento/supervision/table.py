@@ -12,7 +12,7 @@ from rich.text import Text
 from comun.config.durations import spoken
 from comun.i18n.figures import decimal
 from comun.i18n.language import N_, _
-from experimento.output.terminal import literal_console
+from experimento.output.terminal import make_literal_console
 from experimento.supervision.running import Process
 
 STATES = {  # state: label and style
@@ -61,7 +61,7 @@ def _state(process: Process) -> Text:
 
 def frame(picture: Picture, now: float, columns: int, rows: int) -> list[bytes]:
     """Render the live table and its footer as terminal lines, cropped to `columns` and `rows`."""
-    console = literal_console(file=io.StringIO(), force_terminal=True, width=columns, legacy_windows=False)
+    console = make_literal_console(file=io.StringIO(), force_terminal=True, width=columns, legacy_windows=False)
     footer = Table.grid(padding=(0, 2))
     for name, text in {_("Consultas"): _flow(picture), **picture.besides}.items():
         footer.add_row(Text(name, "bold"), Text(text, no_wrap=True, overflow="ellipsis"))

@@ -9,13 +9,13 @@ from comun.http.conditions import MISSING, decode_text, find_mismatch, value_at
 from comun.http.conditions import parse_json as parse_json  # noqa: PLC0414 a public name of this module
 from comun.i18n.language import _
 from comun.text import clean
-from experimento.runs.records import Outcome
+from experimento.runs.records import RequestOutcome
 from experimento.system.schema import Id, Request
 
 REASON_KEPT = 200  # characters
 _VALUE_KEPT = 60  # characters
 ACCEPTED = 202  # RFC 9110: accepted even if the response has no id
-_USUAL = (0, 200, 201, ACCEPTED, 204)  # 0 is a command's exit code
+_DEFAULT_STATUSES = (0, 200, 201, ACCEPTED, 204)  # 0 is a command's exit code
 
 
 class Answer(NamedTuple):
@@ -30,75 +30,75 @@ class Answer(NamedTuple):
 
 def read_answer(
     answer: Answer, asked: Request, made: str = "", hide: Callable[[str], str] = str
-) -> tuple[Outcome, str | None, str | None]:
+) -> tuple[RequestOutcome, str | None, str | None]:
     """Return a response's outcome, the request id and the reason if it was not accepted.
 
     `made` is the client-generated id. Without one, the id is read from the response, even if the request was refused.
     The outcome is UNKNOWN when a client-side limit prevents a decision. `hide` masks secrets in quoted text.
     """
     code, document = answer.code, parse_json(answer.body)
-    request_id = made or _id(asked.id, answer, document) or None
-    is_good = is_accepting(code, asked)
-    if is_good and (doubt := _doubt(answer, asked, request_id)):
-        return Outcome.UNKNOWN, request_id, client_limit(doubt)
-    if is_good and (mismatch := _mismatch(answer, asked, document, hide)):
-        return Outcome.REFUSED, request_id, mismatch
-    if is_good:
+    request_id = made or _extract_id(asked.id, answer, document) or None
+    is_accepted = is_accepting(code, asked)
+    if is_accepted and (doubt := _find_doubt(answer, asked, request_id)):
+        return RequestOutcome.UNKNOWN, request_id, describe_client_limit(doubt)
+    if is_accepted and (mismatch := _describe_mismatch(answer, asked, document, hide)):
+        return RequestOutcome.REFUSED, request_id, mismatch
+    if is_accepted:
         if asked.id and asked.id.task and not request_id:
             return (
-                Outcome.REFUSED,
+                RequestOutcome.REFUSED,
                 None,
                 _("{code}, pero ningún diario vio publicar «{task}»", code=code, task=asked.id.task),
             )
         if request_id or code == ACCEPTED:
-            return Outcome.ACCEPTED, request_id, None
-        return Outcome.REFUSED, None, _("{code} sin el id de una consulta", code=code)
+            return RequestOutcome.ACCEPTED, request_id, None
+        return RequestOutcome.REFUSED, None, _("{code} sin el id de una consulta", code=code)
     detail = next((value for key in ("detail", "title") if (value := value_at(document, f"/{key}"))), None)
     why = clean(f"{code}: {hide(str(detail))}", REASON_KEPT) if detail else _("respuesta {code}", code=code)
-    return Outcome.REFUSED, request_id, why
+    return RequestOutcome.REFUSED, request_id, why
 
 
 def is_accepting(code: int | None, asked: Request) -> bool:
     """Return whether a status or exit code means accepted. A published task has none."""
-    return code is None or code in (asked.status or _USUAL)
+    return code is None or code in (asked.status or _DEFAULT_STATUSES)
 
 
-def client_limit(why: object) -> str:
+def describe_client_limit(why: object) -> str:
     """Return the reason recorded for a request that ended at a client-side limit."""
     return clean(_("límite del cliente: {why}", why=why), REASON_KEPT)
 
 
-def _mismatch(answer: Answer, asked: Request, document: Any, hide: Callable[[str], str]) -> str:
+def _describe_mismatch(answer: Answer, table: Request, document: Any, hide: Callable[[str], str]) -> str:
     """Return how a response differs from `where`, `redirect` and `text`, or ""."""
-    if mismatch := find_mismatch(asked.where, document):
+    if mismatch := find_mismatch(table.where, document):
         values = None if mismatch.actual is MISSING else mismatch.actual, mismatch.expected
         actual, expected = (clean(hide(json.dumps(value, ensure_ascii=False)), _VALUE_KEPT) for value in values)
         return _("respuesta incorrecta: {pointer} es {actual} y se esperaba {expected}",
                  pointer=mismatch.pointer, actual=actual, expected=expected)  # fmt: skip
-    if asked.redirect and not re.search(asked.redirect, value_in(answer, header="Location")):
-        return _("respuesta incorrecta: no redirige a «{pattern}»", pattern=clean(asked.redirect, _VALUE_KEPT))
-    if asked.text and not re.search(asked.text, decode_text(answer.body)):
-        return _("respuesta incorrecta: no contiene «{pattern}»", pattern=clean(hide(asked.text), _VALUE_KEPT))
+    if table.redirect and not re.search(table.redirect, extract_value(answer, header="Location")):
+        return _("respuesta incorrecta: no redirige a «{pattern}»", pattern=clean(table.redirect, _VALUE_KEPT))
+    if table.text and not re.search(table.text, decode_text(answer.body)):
+        return _("respuesta incorrecta: no contiene «{pattern}»", pattern=clean(hide(table.text), _VALUE_KEPT))
     return ""
 
 
-def _doubt(answer: Answer, asked: Request, request_id: str | None) -> str:
+def _find_doubt(answer: Answer, table: Request, request_id: str | None) -> str:
     """Return why a response with a success status cannot be judged, or "" if it can."""
     lacks_id = (
-        asked.id is not None and not (asked.id.header or asked.id.task) and not request_id and answer.code != ACCEPTED
+        table.id is not None and not (table.id.header or table.id.task) and not request_id and answer.code != ACCEPTED
     )
-    if answer.unread and (asked.where or asked.text or lacks_id):
+    if answer.unread and (table.where or table.text or lacks_id):
         return answer.unread
     if (
         answer.diverted
-        and not (asked.where or asked.text)
-        and (asked.id is None or (answer.code == ACCEPTED and not request_id))
+        and not (table.where or table.text)
+        and (table.id is None or (answer.code == ACCEPTED and not request_id))
     ):
         return _("no juzga la página a la que se redirige ({to}) sin status o where en [request]", to=answer.diverted)
     return ""
 
 
-def value_in(answer: Answer, pointer: str = "", header: str = "", text: str = "", document: Any = None) -> str:
+def extract_value(answer: Answer, pointer: str = "", header: str = "", text: str = "", document: Any = None) -> str:
     """Return the value at a JSON pointer, in a header or in the body, narrowed by the expression `text`; or "".
 
     `document` is the parsed body, if the caller has it.
@@ -110,18 +110,18 @@ def value_in(answer: Answer, pointer: str = "", header: str = "", text: str = ""
         value = next((value for name, value in answer.headers.items() if name.lower() == header.lower()), "")
     else:
         value = decode_text(answer.body)
-    value = first_group(text, value) if text else value
+    value = search_first_group(text, value) if text else value
     return value.encode(errors="backslashreplace").decode()  # lone surrogates cannot be written as UTF-8
 
 
-def first_group(expression: str, text: str) -> str:
+def search_first_group(expression: str, text: str) -> str:
     """Return the first group of an expression's first match, or the whole match if it has no groups; or ""."""
     match = re.search(expression, text)
     return "" if match is None else (match[1] or "") if match.re.groups else match[0]
 
 
-def _id(asked: Id | None, answer: Answer, document: Any) -> str:
-    if asked is None or asked.task:
+def _extract_id(table: Id | None, answer: Answer, document: Any) -> str:
+    if table is None or table.task:
         return ""
-    text = value_in(answer, asked.pointer, asked.header, asked.text, document)
-    return text if not asked.like or re.fullmatch(asked.like, text) else ""
+    text = extract_value(answer, table.pointer, table.header, table.text, document)
+    return text if not table.like or re.fullmatch(table.like, text) else ""

@@ -32,7 +32,7 @@ from experimento.journal.gaps import Damage
 from experimento.journal.reader import Journals
 from experimento.journal.tasks import resolve_request_id
 from experimento.journal.workers import collect_versions, select_current_workers
-from experimento.progress import Bar
+from experimento.progress import ProgressBar
 from experimento.reports import account as render
 from experimento.reports.account import describe_ending
 from experimento.runs import records, run_folder, trails
@@ -42,7 +42,7 @@ from experimento.runs.trails import Trail
 from experimento.supervision import event_log, fault_history, provenance
 from experimento.system import sources
 from experimento.system.reading import System
-from experimento.system.schema import Witness, hop_names
+from experimento.system.schema import Witness, derive_hop_names
 
 _SAMPLES = 20  # examples kept per kind of finding
 _MAX_REASONS = 5  # most frequent causes of unknown requests to report
@@ -85,14 +85,14 @@ class ApplicationEvidence:
             return self._gather(folder, ids, longest, console)
         except (ConfigurationError, StoreUnavailable) as exc:
             unknown = dict.fromkeys(ids, Trail(None, (None,) * len(self.system.hops)))
-            trails.write(folder, unknown)
+            trails.write_trails(folder, unknown)
             document = _build_reconciliation(ids, Counter({Outcome.INCOMPLETE: len(unknown)}), {}, [text_of(exc)])
             records.write_document(folder / run_folder.RECONCILIATION, document)
             raise
 
     def _gather(self, folder: Path, ids: Sequence[str], longest: float, console: Console) -> dict[str, Any]:
         deadline = time.monotonic() + longest
-        with Interrupt() as interrupt, Bar(console, _("Entrega"), len(ids)) as bar:
+        with Interrupt() as interrupt, ProgressBar(console, _("Entrega"), len(ids)) as bar:
             names = self.known_as(ids, longest, lambda: interrupt.asked)
 
             def show_progress(account: Account) -> None:
@@ -104,7 +104,7 @@ class ApplicationEvidence:
             show_progress(account)
         if self.system.tables.app and not self.system.tables.witness:
             Journals(self.system.journals).check()
-        tasks = {hop.task: hop.title for hop in self.system.tables.hop} or hop_names(
+        tasks = {hop.task: hop.title for hop in self.system.tables.hop} or derive_hop_names(
             [hop.name for hop in build_task_graph(account).hops]
         )
         times = collect_end_times(account, list(tasks))
@@ -113,7 +113,7 @@ class ApplicationEvidence:
             request_id: _build_trail(account, account.request(name), times, len(hops))
             for request_id, name in names.items()
         }
-        trails.write(folder, request_trails)
+        trails.write_trails(folder, request_trails)
         records.write_document(
             folder / run_folder.RECONCILIATION, self._reconcile_account(account, names, ids, list(tasks))
         )
@@ -301,7 +301,7 @@ def _build_reconciliation(
     for kind in run_folder.FINDINGS:
         samples = list(findings.get(kind, ()))
         document[kind] = {"count": len(samples), "samples": samples[:_SAMPLES]}
-    return {**run_folder.with_repeated(document, ids), "notes": list(notes)}
+    return {**run_folder.add_repeated_ids(document, ids), "notes": list(notes)}
 
 
 def _build_trail(account: Account, request: str, times: Mapping[str, Sequence[int]], hops: int) -> Trail:

@@ -5,30 +5,30 @@ from contextlib import suppress
 from html.parser import HTMLParser
 from urllib.parse import unquote
 
-from experimento.system.answers import Answer, first_group, value_in
+from experimento.system.answers import Answer, extract_value, search_first_group
 from experimento.system.http_tables import Capture
 
 
-def captured(source: Capture, answer: Answer, cookies: Mapping[str, str]) -> str:
+def capture_value(source: Capture, answer: Answer, cookies: Mapping[str, str]) -> str:
     """Return a value of a response, or "". A cookie is percent-decoded, as scripts do before they echo it."""
     if source.cookie:
         value = unquote(cookies.get(source.cookie, "").strip('"'))
     elif source.field:
-        value = html_fields(answer.body).get(source.field, "")
+        value = parse_html_fields(answer.body).get(source.field, "")
     else:
-        return value_in(answer, source.pointer, source.header, source.text)
-    return first_group(source.text, value) if source.text else value
+        return extract_value(answer, source.pointer, source.header, source.text)
+    return search_first_group(source.text, value) if source.text else value
 
 
-def html_fields(page: bytes) -> dict[str, str]:
+def parse_html_fields(page: bytes) -> dict[str, str]:
     """Return the first value of each named `<input>` and `<meta>` element of a page."""
-    parser = _Fields()
+    parser = _FieldParser()
     with suppress(AssertionError):  # the parser's error for some malformed declarations
         parser.feed(page.decode(errors="replace"))
     return parser.fields
 
 
-class _Fields(HTMLParser):
+class _FieldParser(HTMLParser):
     def __init__(self) -> None:
         super().__init__()
         self.fields: dict[str, str] = {}

@@ -19,7 +19,7 @@ class _Scope(NamedTuple):
     is_secure: bool
 
 
-class Jar:
+class CookieJar:
     """Cookies by name, domain and path. They do not expire here: the server decides when a session is over."""
 
     def __init__(self) -> None:
@@ -30,7 +30,7 @@ class Jar:
         host = url.raw_host or ""
         for line in (value for name, value in headers.items() if name.lower() == "set-cookie"):
             pair, _semicolon, rest = line.partition(";")
-            attributes = {name.lower(): value for name, value in pairs(rest)}
+            attributes = {name.lower(): value for name, value in parse_cookie_pairs(rest)}
             domain, path = attributes.get("domain", "").lower().lstrip("."), attributes.get("path", "")
             if "=" not in pair or (domain and not _is_within(host, domain)):
                 continue
@@ -57,7 +57,7 @@ class Jar:
         return {scope.name: value for scope, value in self._cookies.values()}
 
 
-def pairs(text: str) -> Iterator[tuple[str, str]]:
+def parse_cookie_pairs(text: str) -> Iterator[tuple[str, str]]:
     """Yield the names and values of `a=1; b=2`."""
     for part in text.split(";"):
         name, _equals, value = part.partition("=")
@@ -65,7 +65,7 @@ def pairs(text: str) -> Iterator[tuple[str, str]]:
             yield name.strip(), value.strip()
 
 
-def without(text: str, names: Container[str]) -> str:
+def remove_cookies(text: str, names: Container[str]) -> str:
     """Return a Cookie header without these cookies. The others keep their spelling and order."""
     return ";".join(part for part in text.split(";") if part.partition("=")[0].strip() not in names).strip()
 

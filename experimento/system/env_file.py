@@ -36,7 +36,7 @@ def read(path: Path) -> dict[str, str]:
             location = _("{path}, línea {line}", path=path, line=line)
             raise ConfigurationError(f"{location}: {reason if entry else _('se espera NOMBRE=valor')}")
         if entry["name"]:
-            values[entry["name"]] = entry["literal"] or _unescaped(entry["escaped"] or "") or bare
+            values[entry["name"]] = entry["literal"] or _unescape(entry["escaped"] or "") or bare
         offset = entry.end()
     return values
 
@@ -52,17 +52,17 @@ def _find_mistake(bare: str) -> str:
     return ""
 
 
-def written(values: Mapping[str, str]) -> str:
+def format_variables(values: Mapping[str, str]) -> str:
     """Return the text of a file with these variables."""
-    return "".join(f"{name}={_quoted(value)}\n" for name, value in values.items())
+    return "".join(f"{name}={_quote(value)}\n" for name, value in values.items())
 
 
-def _quoted(value: str) -> str:
+def _quote(value: str) -> str:
     if not re.search("['\n\r]", value):
         return f"'{value}'"
     return '"' + "".join(f"\\{_ESCAPES[char]}" if char in _ESCAPES else char for char in value) + '"'
 
 
-def _unescaped(text: str) -> str:
+def _unescape(text: str) -> str:
     characters = {letter: char for char, letter in _ESCAPES.items()}
     return re.sub(r"\\(.)", lambda escape: characters.get(escape[1], escape[0]), text)

@@ -27,7 +27,7 @@ def expand(text: str, keys: tuple[str, ...], lookup: Lookup, content_type: str =
     protect = _hide_braces if _takes_placeholders(keys) else str
     if keys in SHELL_KEYS:
         return shell.expand(text, lookup, protect)
-    escape = _body_escape(text, content_type.lower()) if keys in BODIES else _ESCAPES.get(keys)
+    escape = _choose_body_escape(text, content_type.lower()) if keys in BODIES else _ESCAPES.get(keys)
     return substitute(text, lookup, escape, protect)
 
 
@@ -47,32 +47,32 @@ def _hide_braces(text: str) -> str:
     return text.replace("{", "${'{'}")
 
 
-def _in_json(value: str, before: str, _after: str) -> str:
+def _escape_for_json(value: str, before: str, _after: str) -> str:
     """Escape a value inside a JSON string; elsewhere it is JSON itself, such as a number."""
     return json.dumps(value)[1:-1] if '"' in _JSON_STRING.sub("", before) else value
 
 
-def _in_sql(value: str, before: str, _after: str) -> str:
+def _escape_for_sql(value: str, before: str, _after: str) -> str:
     """Escape a value inside a string literal, where SQLAlchemy would still take `:name` for a parameter."""
     return value.replace("'", "''").replace(":", "\\:") if before.count("'") % 2 else value
 
 
-def _in_expression(value: str, _before: str, _after: str) -> str:
+def _escape_for_regex(value: str, _before: str, _after: str) -> str:
     return re.escape(value)
 
 
-def _body_escape(text: str, content_type: str) -> Escape | None:
+def _choose_body_escape(text: str, content_type: str) -> Escape | None:
     if "x-www-form-urlencoded" in content_type and not is_json_text(text):  # `curl -d` calls everything a form
         return in_query
-    return _in_json if "json" in content_type or text.lstrip().startswith(("{", "[")) else None
+    return _escape_for_json if "json" in content_type or text.lstrip().startswith(("{", "[")) else None
 
 
 _ESCAPES: Mapping[tuple[str, ...], Escape] = {
     **dict.fromkeys((("put", "url"), ("app", "broker"), ("request", "known_as", "database")), in_url),
     **dict.fromkeys((("setup", "url"), ("monitor", "url")), in_url),
-    **dict.fromkeys((("request", "text"), ("monitor", "down"), ("monitor", "up")), _in_expression),
+    **dict.fromkeys((("request", "text"), ("monitor", "down"), ("monitor", "up")), _escape_for_regex),
     **{("witness", key): in_url for key in ("url", "database", "redis", "result_backend")},
-    **dict.fromkeys((("witness", "sql"), ("request", "known_as", "sql")), _in_sql),
-    **dict.fromkeys((("process", "command"), ("witness", "line")), _in_expression),
-    **{("request", "id", key): _in_expression for key in ("text", "like")},
+    **dict.fromkeys((("witness", "sql"), ("request", "known_as", "sql")), _escape_for_sql),
+    **dict.fromkeys((("process", "command"), ("witness", "line")), _escape_for_regex),
+    **{("request", "id", key): _escape_for_regex for key in ("text", "like")},
 }

@@ -23,7 +23,7 @@ _TO_FILL = re.compile(f"{PLACEHOLDER.pattern}|{LITERAL.pattern}", re.ASCII)
 _IN_PART_HEADER = str.maketrans({'"': "%22", "\r": "%0D", "\n": "%0A"})  # as browsers do
 
 
-class Built(NamedTuple):
+class BuiltRequest(NamedTuple):
     """A request that is ready to send."""
 
     url: str
@@ -31,7 +31,7 @@ class Built(NamedTuple):
     body: str | bytes | None
 
 
-class Template:
+class RequestTemplate:
     """A request with placeholders. Its files are read once."""
 
     def __init__(self, table: HttpRequest, folder: Path) -> None:
@@ -48,59 +48,59 @@ class Template:
         # The HTTP client would label even a missing body.
         has_body = self._text or table.body_file or table.form or table.is_multipart
         self.omitted_headers = (*table.omit_headers, *(() if has_body else ("Content-Type",)))
-        self._headers = self._all_headers()
-        content_type = header(self._headers, "content-type").lower()
+        self._headers = self._merge_headers()
+        content_type = get_header(self._headers, "content-type").lower()
         is_json = "json" in content_type or is_json_text(self._text)
-        self._escape = _in_json if is_json else quote_plus if FORM in content_type else str
+        self._escape = _escape_for_json if is_json else quote_plus if FORM in content_type else str
 
-    def build(self, values: Mapping[str, str]) -> Built:
+    def build(self, values: Mapping[str, str]) -> BuiltRequest:
         """Return the request with these values for its placeholders, without cookies."""
-        headers = {name: fill(value, values) for name, value in self._headers.items()}
-        return Built(fill_url(self.table.url, values), headers, self._body(values))
+        headers = {name: fill_placeholders(value, values) for name, value in self._headers.items()}
+        return BuiltRequest(fill_url(self.table.url, values), headers, self._build_body(values))
 
-    def _all_headers(self) -> dict[str, str]:
+    def _merge_headers(self) -> dict[str, str]:
         table = self.table
         defaults = {"Accept": "application/json", "Accept-Encoding": "identity"}
         defaults |= {"Authorization": f"Bearer {table.token}"} if table.token else {}
         defaults |= {} if isinstance(table.body, str) else {"Content-Type": "application/json"}
         defaults |= {"Content-Type": FORM} if table.form else {}
-        given = {name.lower() for name in (*table.headers, *table.omit_headers)}
-        headers = {name: value for name, value in defaults.items() if name.lower() not in given} | table.headers
+        overridden = {name.lower() for name in (*table.headers, *table.omit_headers)}
+        headers = {name: value for name, value in defaults.items() if name.lower() not in overridden} | table.headers
         if table.is_multipart:  # a given Content-Type would name another boundary
             headers = {name: value for name, value in headers.items() if name.lower() != "content-type"}
             headers["Content-Type"] = f"multipart/form-data; boundary={self._boundary}"
         return headers
 
-    def _body(self, values: Mapping[str, str]) -> str | bytes | None:
+    def _build_body(self, values: Mapping[str, str]) -> str | bytes | None:
         if self.table.is_multipart:
-            return b"".join(self._parts(values))
+            return b"".join(self._iter_parts(values))
         if self.table.form:
-            return urlencode(list(self._fields(values)), errors="surrogateescape")
-        return self._file or fill(self._text, values, self._escape) or None
+            return urlencode(list(self._iter_fields(values)), errors="surrogateescape")
+        return self._file or fill_placeholders(self._text, values, self._escape) or None
 
-    def _fields(self, values: Mapping[str, str]) -> Iterator[tuple[str, str]]:
-        for name, given in self.table.form.items():
-            for value in given if isinstance(given, list) else [given]:
-                yield name, fill(_as_text(value), values)
+    def _iter_fields(self, values: Mapping[str, str]) -> Iterator[tuple[str, str]]:
+        for name, field_value in self.table.form.items():
+            for value in field_value if isinstance(field_value, list) else [field_value]:
+                yield name, fill_placeholders(_as_text(value), values)
 
-    def _parts(self, values: Mapping[str, str]) -> Iterator[bytes]:
+    def _iter_parts(self, values: Mapping[str, str]) -> Iterator[bytes]:
         """Yield the pieces of a multipart/form-data body (RFC 7578)."""
         opening = f'--{self._boundary}\r\nContent-Disposition: form-data; name="%s"'
-        for name, value in self._fields(values):
+        for name, value in self._iter_fields(values):
             yield _encode(f"{opening % name.translate(_IN_PART_HEADER)}\r\n\r\n{value}\r\n")
         for name, upload, content in self._uploads:
             head, kind = opening % name.translate(_IN_PART_HEADER), upload.type
             if not isinstance(upload, FormPart) or upload.path or upload.filename is not None:
-                filename = _filename(upload, values).translate(_IN_PART_HEADER)
+                filename = _choose_filename(upload, values).translate(_IN_PART_HEADER)
                 head += f'; filename="{filename}"'
                 kind = kind or mimetypes.guess_type(filename)[0] or "application/octet-stream"
             yield _encode(f"{head}\r\nContent-Type: {kind}\r\n\r\n" if kind else f"{head}\r\n\r\n")
-            yield _encode(fill(upload.content, values)) if content is None else content
+            yield _encode(fill_placeholders(upload.content, values)) if content is None else content
             yield b"\r\n"
         yield f"--{self._boundary}--\r\n".encode()
 
 
-def fill(text: str, values: Mapping[str, str], escape: Callable[[str], str] = str) -> str:
+def fill_placeholders(text: str, values: Mapping[str, str], escape: Callable[[str], str] = str) -> str:
     """Replace each `{name}` that has a value, and each escape with its text. Other braces stay."""
     if "{" not in text:
         return text
@@ -112,10 +112,14 @@ def fill(text: str, values: Mapping[str, str], escape: Callable[[str], str] = st
 def fill_url(url: str, values: Mapping[str, str]) -> str:
     """Fill a URL. A value is percent-encoded; in the path it keeps its slashes."""
     path, mark, query = url.partition("?")
-    return fill(path, values, quote) + mark + fill(query, values, lambda value: quote(value, safe=""))
+    return (
+        fill_placeholders(path, values, quote)
+        + mark
+        + fill_placeholders(query, values, lambda value: quote(value, safe=""))
+    )
 
 
-def header(headers: Mapping[str, str], name: str) -> str:
+def get_header(headers: Mapping[str, str], name: str) -> str:
     """Return a header by its case-insensitive name, or ""."""
     return next((value for key, value in headers.items() if key.lower() == name.lower()), "")
 
@@ -134,15 +138,17 @@ def read_upload(path: Path) -> bytes:
     return content
 
 
-def _filename(upload: Upload, values: Mapping[str, str]) -> str:
-    return fill(upload.filename if upload.filename is not None else Path(upload.path).name or "file", values)
+def _choose_filename(upload: Upload, values: Mapping[str, str]) -> str:
+    return fill_placeholders(
+        upload.filename if upload.filename is not None else Path(upload.path).name or "file", values
+    )
 
 
 def _as_text(value: Scalar) -> str:
     return value if isinstance(value, str) else json.dumps(value)
 
 
-def _in_json(value: str) -> str:
+def _escape_for_json(value: str) -> str:
     return json.dumps(value)[1:-1]
 
 

@@ -48,14 +48,14 @@ class FormPart(Upload):
         return self
 
 
-def _uploads(value: object) -> object:
+def _normalise_uploads(value: object) -> object:
     """Accept a path for a table, and a single file for a list."""
     items = value if isinstance(value, list | tuple) else [value]
     return [{"path": item} if isinstance(item, str) else item for item in items]
 
 
 Uploads = Annotated[
-    tuple[Upload, ...], BeforeValidator(_uploads, json_schema_input_type=str | Upload | list[str | Upload])
+    tuple[Upload, ...], BeforeValidator(_normalise_uploads, json_schema_input_type=str | Upload | list[str | Upload])
 ]
 
 

@@ -11,10 +11,10 @@ from comun.errors import ConfigurationError
 from comun.http.client import HttpError, fetch
 from comun.i18n.language import _
 from experimento.runs.incidents import MonitorIncident
-from experimento.system.suite import is_own
+from experimento.system.suite import is_own_suite
 
 _TIMEOUT = 2.0  # seconds
-_MOST = 1_000  # incidents in one response
+_MAX_INCIDENTS = 1_000  # incidents in one response
 
 
 class NotFound(HttpError):
@@ -32,7 +32,7 @@ class MonitorApi:
     def at(cls, url: str, settings: Settings) -> "MonitorApi":
         """Return the API behind a URL. The token is sent only to this machine's suite."""
         parts = urlsplit(url)
-        return cls(f"{parts.scheme}://{parts.netloc}", settings.monitor_token if is_own(url, settings) else "")
+        return cls(f"{parts.scheme}://{parts.netloc}", settings.monitor_token if is_own_suite(url, settings) else "")
 
     def target(self, name: str) -> dict[str, Any]:
         """Return a target's `state`, `interval` and other fields. Raises HttpError."""
@@ -41,11 +41,17 @@ class MonitorApi:
     def incidents(self, start: int, end: int) -> list[MonitorIncident] | None:
         """Return the incidents between two timestamps (microseconds); None if the monitor does not give them."""
         try:
-            document = self._get(f"/api/incidents?from={start // 1_000_000}&to={end // 1_000_000 + 1}&limit={_MOST}")
-            incidents = [_incident(entry) for entry in document["incidents"]]
+            document = self._get(
+                f"/api/incidents?from={start // 1_000_000}&to={end // 1_000_000 + 1}&limit={_MAX_INCIDENTS}"
+            )
+            incidents = [_parse_incident(entry) for entry in document["incidents"]]
         except (HttpError, KeyError, TypeError, ValueError, OverflowError):
             return None
-        return [each for each in incidents if each["first_failure"] <= end and (each["recovered"] or end) >= start]
+        return [
+            incident
+            for incident in incidents
+            if incident["first_failure"] <= end and (incident["recovered"] or end) >= start
+        ]
 
     def _get(self, path: str) -> dict[str, Any]:
         headers = {"Authorization": f"Bearer {self.token}"} if self.token else {}
@@ -60,8 +66,8 @@ class MonitorApi:
             raise HttpError(str(exc)) from exc
 
 
-def _incident(entry: dict[str, Any]) -> MonitorIncident:
-    def moment(key: str) -> int | None:
+def _parse_incident(entry: dict[str, Any]) -> MonitorIncident:
+    def read_time(key: str) -> int | None:
         return None if entry[key] is None else round(float(entry[key]) * 1e6)
 
     cause = entry["cause"]
@@ -70,8 +76,8 @@ def _incident(entry: dict[str, Any]) -> MonitorIncident:
         "status": str(entry["status"]),
         "cause": cause and f"{cause['code']}:{cause['detail']}".removesuffix(":"),
         "first_failure": round(float(entry["first_failure"]) * 1e6),
-        "detected": moment("detected"),
-        "recovered": moment("recovered"),
-        "unobserved": moment("unobserved"),
-        "uptime_before": moment("uptime_before"),
+        "detected": read_time("detected"),
+        "recovered": read_time("recovered"),
+        "unobserved": read_time("unobserved"),
+        "uptime_before": read_time("uptime_before"),
     }

@@ -17,13 +17,13 @@ _CLOCK_TOLERANCE = 60.0  # seconds a process may appear younger than its PID fil
 _TIMEOUT = 10.0  # seconds to wait for systemctl or docker
 
 
-def find(process: Process, folder: Path) -> list[int]:
+def find_pids(process: Process, folder: Path) -> list[int]:
     """Return the PIDs that a fault targets: the main process, one child or the whole tree, according to `part`.
 
     Raises SuiteError if the process is not running.
     """
     try:
-        main = psutil.Process(_main_pid(process, folder))
+        main = psutil.Process(_find_main_pid(process, folder))
         if main.status() == psutil.STATUS_ZOMBIE:  # exited but not yet reaped
             raise psutil.NoSuchProcess(main.pid)
         children = main.children(recursive=True)
@@ -36,7 +36,7 @@ def find(process: Process, folder: Path) -> list[int]:
     return [main.pid, *(child.pid for child in children if process.part == "group")]
 
 
-def _main_pid(process: Process, folder: Path) -> int:
+def _find_main_pid(process: Process, folder: Path) -> int:
     if process.pid_file:
         path = folder / process.pid_file
         pid = quantities.count(text_reader.read_text(path))
@@ -54,15 +54,15 @@ def _main_pid(process: Process, folder: Path) -> int:
         return _query_pid("systemctl", "show", "--property", "MainPID", "--value", process.unit)
     if process.container:
         return _query_pid("docker", "inspect", "--format", "{{.State.Pid}}", process.container)
-    return _matching_pid(re.compile(process.command), folder / process.cwd if process.cwd else None)
+    return _find_matching_pid(re.compile(process.command), folder / process.cwd if process.cwd else None)
 
 
-def _matching_pid(pattern: re.Pattern[str], cwd: Path | None) -> int:
+def _find_matching_pid(pattern: re.Pattern[str], cwd: Path | None) -> int:
     """Return the first matching process whose parent does not match: forked children share its command line."""
-    own = {os_process.pid for os_process in (psutil.Process(), *psutil.Process().parents())}
+    own_pids = {os_process.pid for os_process in (psutil.Process(), *psutil.Process().parents())}
     parents = {}
     for candidate in psutil.process_iter(["cmdline"]):
-        if candidate.pid not in own and pattern.search(" ".join(candidate.info["cmdline"] or ())):
+        if candidate.pid not in own_pids and pattern.search(" ".join(candidate.info["cmdline"] or ())):
             with suppress(psutil.Error, OSError):  # it has ended, or belongs to another user
                 if cwd is None or cwd.samefile(candidate.cwd()):
                     parents[candidate.pid] = candidate.ppid()

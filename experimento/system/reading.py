@@ -47,8 +47,10 @@ class System:
     @property
     def journals(self) -> tuple[Path, ...]:
         """The application's journal folders; none without `[app]`."""
-        given = self.tables.app.journals if self.tables.app else ()
-        return tuple(dict.fromkeys(self.folder / path for path in ((given,) if isinstance(given, str) else given)))
+        configured = self.tables.app.journals if self.tables.app else ()
+        return tuple(
+            dict.fromkeys(self.folder / path for path in ((configured,) if isinstance(configured, str) else configured))
+        )
 
     @property
     def folder(self) -> Path:
@@ -84,11 +86,11 @@ class System:
             return None
         parts = urlsplit(url)
         return parts._replace(
-            netloc=parts.netloc.rpartition("@")[2], path=self._shown_path, query="", fragment=""
+            netloc=parts.netloc.rpartition("@")[2], path=self._masked_path, query="", fragment=""
         ).geturl()
 
     @property
-    def _shown_path(self) -> str:
+    def _masked_path(self) -> str:
         return mask(urlsplit(self.tables.put.url).path, self.secrets)
 
     def at(self, url: str) -> "System":
@@ -100,7 +102,9 @@ class System:
     def asked(self) -> str:
         """A short label for the request, without secrets: method and path, task name or program."""
         put = self.tables.put
-        return f"{put.method} {self._shown_path or '/'}" if put.url else put.task or shell.program(put.command)
+        return (
+            f"{put.method} {self._masked_path or '/'}" if put.url else put.task or shell.get_program_name(put.command)
+        )
 
     def defaults(self) -> dict[str, Any]:
         """Return the file's values as defaults for command-line options, by parameter name."""
@@ -110,19 +114,21 @@ class System:
         shares = [text.partition(">=")[2].strip() for text in declared if text.replace(" ", "").startswith("service>=")]
         if replay := load.get("replay"):
             # Resolve against the file's directory, unless the path exists only in the working directory.
-            beside = self.folder / replay
-            load["replay"] = replay if os.path.lexists(replay) and not os.path.lexists(beside) else str(beside)
+            beside_file = self.folder / replay
+            load["replay"] = (
+                replay if os.path.lexists(replay) and not os.path.lexists(beside_file) else str(beside_file)
+            )
         load.setdefault("settle", max(60.0, require.deadline))
         from_require = {"texts": declared or None, "outage": require.outage, "target": next(iter(shares), None)}
         return {**load, **{name: value for name, value in from_require.items() if value is not None}}
 
 
-def read(path: Path, variable: Callable[[str], str | None]) -> System:
+def read_system(path: Path, variable: Callable[[str], str | None]) -> System:
     """Load and validate an experiment file. `variable` looks up `${NAME}`. Raises ConfigurationError."""
-    return parse(toml_reader.read(path), path, variable)
+    return parse_system(toml_reader.read(path), path, variable)
 
 
-def parse(text: str, path: Path, variable: Callable[[str], str | None]) -> System:
+def parse_system(text: str, path: Path, variable: Callable[[str], str | None]) -> System:
     """Validate the text of an experiment file that is, or will be, at `path`. Raises ConfigurationError."""
     file = _ExperimentFile(text, path, variable)
     formats.check_version(path, file.data.get("version"), 1)

@@ -21,7 +21,7 @@ class Operation(NamedTuple):
     pointer: str = ""  # guessed JSON pointer to the request id
 
 
-class Worker(NamedTuple):
+class RunningWorker(NamedTuple):
     """A running worker: the `[[process]]` key and value that locate it, and its journal directory, if any."""
 
     key: str  # `pid_file` or `command`
@@ -30,93 +30,95 @@ class Worker(NamedTuple):
     names_ids: bool = False  # CELERY_ACCOUNTING_ID is set
 
 
-def operation_of(document: Mapping[str, Any]) -> Operation | None:
+def pick_operation(document: Mapping[str, Any]) -> Operation | None:
     """Return the first operation without path parameters, preferring POST, then PUT, then GET."""
     paths = document.get("paths") or {}
     for method in _METHODS:
         for path, methods in paths.items():
             if method in methods and "{" not in path:
-                return _operation(document, method, path, methods[method])
+                return _read_operation(document, method, path, methods[method])
     return None
 
 
-def _operation(document: Mapping[str, Any], method: str, path: str, told: Mapping[str, Any]) -> Operation:
-    code = next((code for code in told.get("responses", {}) if code.startswith("2")), "200")
-    answer = _schema(document, told.get("responses", {}).get(code))
-    names = [name for name in answer.get("properties", {}) if name == "id" or name.endswith(("_id", "Id"))]
-    sent = _schema(document, told.get("requestBody"))
+def _read_operation(document: Mapping[str, Any], method: str, path: str, description: Mapping[str, Any]) -> Operation:
+    code = next((code for code in description.get("responses", {}) if code.startswith("2")), "200")
+    response_schema = _get_json_schema(document, description.get("responses", {}).get(code))
+    names = [name for name in response_schema.get("properties", {}) if name == "id" or name.endswith(("_id", "Id"))]
+    request_schema = _get_json_schema(document, description.get("requestBody"))
     pointer = f"/{min(names, key=len)}" if names else ""
-    return Operation(method.upper(), path, _example(document, sent) if sent else None, int(code), pointer)
+    return Operation(
+        method.upper(), path, _make_example(document, request_schema) if request_schema else None, int(code), pointer
+    )
 
 
-def _schema(document: Mapping[str, Any], part: Mapping[str, Any] | None) -> Mapping[str, Any]:
+def _get_json_schema(document: Mapping[str, Any], part: Mapping[str, Any] | None) -> Mapping[str, Any]:
     content = (part or {}).get("content") or {}
-    return _resolved(document, (content.get("application/json") or {}).get("schema") or {})
+    return _resolve_reference(document, (content.get("application/json") or {}).get("schema") or {})
 
 
-def _resolved(document: Mapping[str, Any], schema: Mapping[str, Any]) -> Mapping[str, Any]:
+def _resolve_reference(document: Mapping[str, Any], schema: Mapping[str, Any]) -> Mapping[str, Any]:
     node: Any = document
     for step in schema.get("$ref", "").split("/")[1:]:
         node = node.get(step, {})
     return node if "$ref" in schema else schema
 
 
-def _example(document: Mapping[str, Any], schema: Mapping[str, Any], deep: int = _MAX_DEPTH) -> Any:
+def _make_example(document: Mapping[str, Any], schema: Mapping[str, Any], depth: int = _MAX_DEPTH) -> Any:
     """Return a value that satisfies a schema, preferring the schema's own example or default."""
-    schema = _resolved(document, schema)
+    schema = _resolve_reference(document, schema)
     for key in ("example", "default", "const"):
         if key in schema:
             return schema[key]
     for key in ("examples", "enum"):
         if schema.get(key):
             return schema[key][0]
-    if schema.get("anyOf") and deep:
-        return _example(document, schema["anyOf"][0], deep - 1)
-    if "properties" in schema and deep:
+    if schema.get("anyOf") and depth:
+        return _make_example(document, schema["anyOf"][0], depth - 1)
+    if "properties" in schema and depth:
         parts = schema["properties"].items()
-        return {name: _example(document, inner, deep - 1) for name, inner in parts}
+        return {name: _make_example(document, inner, depth - 1) for name, inner in parts}
     return {"integer": 1, "number": 1, "boolean": True, "array": [], "object": {}}.get(schema.get("type", ""), "x")
 
 
-def written(
+def render_starter_file(
     name: str,
     url: str,
     broker: str,
     operation: Operation | None,
-    workers: Sequence[Worker],
+    workers: Sequence[RunningWorker],
     *,
     transport_options: Mapping[str, Any] | None = None,
 ) -> str:
     """Return the text of the file. `broker` is written verbatim, so it may be a `${VARIABLE}`."""
-    app = [f"broker = {_text(broker)}"]
-    app += [f"transport_options = {toml_value(dict(transport_options))}"] if transport_options else []
-    return "\n".join(_lines(name, url, app, operation, workers)) + "\n"
+    app = [f"broker = {_format_string(broker)}"]
+    app += [f"transport_options = {format_toml_value(dict(transport_options))}"] if transport_options else []
+    return "\n".join(_iter_lines(name, url, app, operation, workers)) + "\n"
 
 
-def _lines(
-    name: str, url: str, app: list[str], operation: Operation | None, workers: Sequence[Worker]
+def _iter_lines(
+    name: str, url: str, app: list[str], operation: Operation | None, workers: Sequence[RunningWorker]
 ) -> Iterator[str]:
     yield _("# Lo escribió «experimento init»; lo comprueba, con una petición, «experimento check».")
-    yield f"name = {_text(name)}"
+    yield f"name = {_format_string(name)}"
     yield from ("", "[put]")
     if operation is None:
         yield _("# Supuesto: la aplicación no describe su API (no tiene /openapi.json).")
-        yield f"url = {_text(url)}"
+        yield f"url = {_format_string(url)}"
     else:
-        yield f"method = {_text(operation.method)}"
-        yield f"url = {_text(url.rstrip('/') + operation.path)}"
+        yield f"method = {_format_string(operation.method)}"
+        yield f"url = {_format_string(url.rstrip('/') + operation.path)}"
         if operation.body is not None:
             yield _("# Supuesto: un cuerpo que su esquema admite.")
-            yield f"body = {toml_value(operation.body)}"
+            yield f"body = {format_toml_value(operation.body)}"
     yield from ("", "[request]")
     if operation and operation.pointer:
         yield f"status = [{operation.status}]"
         yield _("# Supuesto, por el nombre: dónde está en la respuesta el id de la petición.")
-        yield f"id = {{ json = {_text(operation.pointer)} }}"
+        yield f"id = {{ json = {_format_string(operation.pointer)} }}"
     else:
         yield _("# Pendiente: indicar dónde está el id de la petición en la respuesta.")
         yield 'id = { json = "/id" }'
-    yield from _about_workers(app, workers)
+    yield from _iter_worker_lines(app, workers)
     yield ""
     yield _("# Un testigo confirma que una petición tuvo efecto; sin testigo, basta con que terminen sus tareas.")
     yield from (
@@ -127,11 +129,11 @@ def _lines(
     yield from ("", "[require]", 'that = ["service>=99%", "lost==0"]')
 
 
-def _about_workers(app: list[str], workers: Sequence[Worker]) -> Iterator[str]:
+def _iter_worker_lines(app: list[str], workers: Sequence[RunningWorker]) -> Iterator[str]:
     journals = next((worker.journals for worker in workers if worker.journals), "")
     yield ""
     if journals:
-        yield from ("[app]", *app, f"journals = {_text(journals)}")
+        yield from ("[app]", *app, f"journals = {_format_string(journals)}")
         if not any(worker.names_ids for worker in workers):
             yield _("# Si el id de la respuesta es el primer argumento de la primera tarea, todos sus procesos llevan")
             yield "# CELERY_ACCOUNTING_ID=0"
@@ -142,22 +144,24 @@ def _about_workers(app: list[str], workers: Sequence[Worker]) -> Iterator[str]:
         yield from (f"# {line}" for line in ("[app]", *app))
     for number, worker in enumerate(workers, 1):
         yield from ("", "[[process]]", f'name = "worker{number if number > 1 else ""}"')
-        yield f"{worker.key} = {_text(worker.value)}"
+        yield f"{worker.key} = {_format_string(worker.value)}"
         yield _('# Pendiente: el comando que lo reinicia tras un fallo, si no se reinicia solo: start = "…"')
 
 
-def _text(text: str) -> str:
+def _format_string(text: str) -> str:
     """Write a TOML string. TOML escapes as JSON does, but it also forbids DEL and has no lone surrogates."""
     return json.dumps(text, ensure_ascii=False).replace("\x7f", "\\u007f").encode(errors="replace").decode()
 
 
-def toml_value(value: Any) -> str:
+def format_toml_value(value: Any) -> str:
     """Format a value as TOML. Nulls are omitted because TOML has none."""
     if isinstance(value, dict):
-        parts = (f"{_text(name)} = {toml_value(inner)}" for name, inner in value.items() if inner is not None)
+        parts = (
+            f"{_format_string(name)} = {format_toml_value(inner)}" for name, inner in value.items() if inner is not None
+        )
         return f"{{ {', '.join(parts)} }}"
     if isinstance(value, list):
-        return f"[{', '.join(toml_value(inner) for inner in value if inner is not None)}]"
+        return f"[{', '.join(format_toml_value(inner) for inner in value if inner is not None)}]"
     if isinstance(value, str):
-        return _text(value)
+        return _format_string(value)
     return str(value) if isinstance(value, float) else json.dumps(value)  # TOML has `nan` and `inf`

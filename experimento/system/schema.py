@@ -164,7 +164,7 @@ class Hop(Table):
     @property
     def title(self) -> str:
         """The hop's name in reports and requirements."""
-        return self.name or hop_name(self.task)
+        return self.name or derive_hop_name(self.task)
 
 
 class Witness(Table):
@@ -306,11 +306,11 @@ class Experiment(Table):
 
     @model_validator(mode="after")
     def _fits_together(self) -> "Experiment":
-        for why in self._errors():
+        for why in self._iter_errors():
             raise ValueError(why)
         return self
 
-    def _errors(self) -> Iterator[str]:
+    def _iter_errors(self) -> Iterator[str]:
         if not NAME.fullmatch(self.name):
             yield _("«{name}»: {rule}", name=self.name, rule=_(NAME_RULE))
         if self.request.id is None and not self.put.sends_id and (self.app or self.witness):
@@ -322,22 +322,22 @@ class Experiment(Table):
             yield _("una tarea se envía al broker de [app], y falta esa tabla")
         if self.request.id and self.request.id.task and self.app is None:
             yield _("«{one}» necesita «{other}»", one="request.id.task", other="[app]")
-        yield from self._uncaptured()
+        yield from self._find_uncaptured()
         faults = Counter(fault.name for fault in self.fault)
-        if twice := next((name for name in faults if faults[name] > 1), None):
-            yield _("hay dos [[fault]] con el nombre «{name}»", name=twice)
+        if duplicate := next((name for name in faults if faults[name] > 1), None):
+            yield _("hay dos [[fault]] con el nombre «{name}»", name=duplicate)
         hops = Counter(hop.title for hop in self.hop)
-        if twice := next((hop for hop in hops if hops[hop] > 1 or hop in (GET, END_TO_END)), None):
-            yield _("el salto «{hop}» necesita otro «name»", hop=twice)
+        if duplicate := next((hop for hop in hops if hops[hop] > 1 or hop in (GET, END_TO_END)), None):
+            yield _("el salto «{hop}» necesita otro «name»", hop=duplicate)
         try:
             for text in self.require.that:
-                requirements.parse(text, hops)
+                requirements.parse_requirement(text, hops)
             if self.require.outage is not None:
-                outage.parse(self.require.outage)
+                outage.parse_outage(self.require.outage)
         except ConfigurationError as exc:
             yield str(exc)
 
-    def _uncaptured(self) -> Iterator[str]:
+    def _find_uncaptured(self) -> Iterator[str]:
         """Yield an error for each placeholder that no earlier set-up step captures."""
         known = {"id"}
         witnesses = [text for one in self.witness for text in (one.url, one.token, *one.headers.values())]
@@ -349,12 +349,12 @@ class Experiment(Table):
             known.update(captures)
 
 
-def hop_name(task: str) -> str:
+def derive_hop_name(task: str) -> str:
     """Return a task's default hop name: its last dotted part, reduced to lowercase letters and `_`."""
     return _NO_LETTER.sub("_", task.rpartition(".")[2].lower()).strip("_") or "task"
 
 
-def hop_names(tasks: Sequence[str]) -> dict[str, str]:
-    """Name undeclared tasks: by `hop_name` where that is unique, otherwise by the full task name."""
-    names = Counter([*map(hop_name, tasks), GET, END_TO_END])
-    return {task: hop_name(task) if names[hop_name(task)] == 1 else task for task in tasks}
+def derive_hop_names(tasks: Sequence[str]) -> dict[str, str]:
+    """Name undeclared tasks: by `derive_hop_name` where that is unique, otherwise by the full task name."""
+    names = Counter([*map(derive_hop_name, tasks), GET, END_TO_END])
+    return {task: derive_hop_name(task) if names[derive_hop_name(task)] == 1 else task for task in tasks}

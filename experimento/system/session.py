@@ -29,8 +29,8 @@ from comun.secrets import mask, register
 from comun.text import clean
 from experimento.system import cookies
 from experimento.system.answers import Answer
-from experimento.system.captures import captured
-from experimento.system.http_request import Built, Template, fill, fill_url, header
+from experimento.system.captures import capture_value
+from experimento.system.http_request import BuiltRequest, RequestTemplate, fill_placeholders, fill_url, get_header
 from experimento.system.http_tables import HttpRequest, Setup
 
 STEP_TIMEOUT = 30.0  # seconds
@@ -54,15 +54,15 @@ class Credentials:
     """The result of one pass through the set-up steps."""
 
     values: dict[str, str] = field(default_factory=dict, repr=False)
-    jar: cookies.Jar = field(default_factory=cookies.Jar)
+    jar: cookies.CookieJar = field(default_factory=cookies.CookieJar)
     has_worked: bool = False  # a request with them was let in
 
-    def build(self, template: Template, request_id: str = "") -> Built:
+    def build(self, template: RequestTemplate, request_id: str = "") -> BuiltRequest:
         """Return a request with the captured values and the cookies."""
         values = {**self.values, "id": request_id}
         built = template.build(values)
-        given = {name: fill(value, values) for name, value in template.table.cookies.items()}
-        return built._replace(headers=self.with_cookies(built.headers, built.url, given))
+        configured_cookies = {name: fill_placeholders(value, values) for name, value in template.table.cookies.items()}
+        return built._replace(headers=self.with_cookies(built.headers, built.url, configured_cookies))
 
     def with_cookies(self, headers: dict[str, str], url: str, given: Mapping[str, str]) -> dict[str, str]:
         """Merge the Cookie header, the `given` cookies and the jar's, in rising priority."""
@@ -70,7 +70,10 @@ class Credentials:
         if not given and not received:
             return headers
         added = {**given, **received}
-        parts = [cookies.without(header(headers, "cookie"), added), *(f"{name}={text}" for name, text in added.items())]
+        parts = [
+            cookies.remove_cookies(get_header(headers, "cookie"), added),
+            *(f"{name}={text}" for name, text in added.items()),
+        ]
         others = {name: value for name, value in headers.items() if name.lower() != "cookie"}
         return {**others, "Cookie": "; ".join(filter(None, parts))}
 
@@ -119,7 +122,7 @@ class Session:
         if response.status in _MAYBE_DENIALS:
             return bool(_ABOUT_SESSION.search(response.body, 0, 4_096))
         is_redirect = response.status in REDIRECTS
-        target = header(response.headers, "location") if is_redirect else response.diverted.partition(" → ")[2]
+        target = get_header(response.headers, "location") if is_redirect else response.diverted.partition(" → ")[2]
         target = re.sub(r"^\w*:?//[^/]*", "", target)
         logins = {urlsplit(step.url).path.rstrip("/") for step in self.steps if step.method != "GET"} - {""}
         is_login = bool(_LOGIN_PAGE.search(target)) or target.partition("?")[0].rstrip("/") in logins
@@ -131,13 +134,13 @@ class Session:
         Raises as `open` and `comun.http.client.fetch_all` do.
         """
 
-        def fetch(some: Sequence[str], credentials: Credentials) -> list[Response]:
+        def fetch(batch: Sequence[str], credentials: Credentials) -> list[Response]:
             values = credentials.values
-            filled = [fill_url(url, values) for url in some]
+            filled = [fill_url(url, values) for url in batch]
             token = {"Authorization": f"Bearer {table.token}"} if table.token else {}
-            headers = {name: fill(value, values) for name, value in {**token, **table.headers}.items()}
-            given = {name: fill(value, values) for name, value in table.cookies.items()}
-            headers = credentials.with_cookies(headers, filled[0], given)
+            headers = {name: fill_placeholders(value, values) for name, value in {**token, **table.headers}.items()}
+            configured_cookies = {name: fill_placeholders(value, values) for name, value in table.cookies.items()}
+            headers = credentials.with_cookies(headers, filled[0], configured_cookies)
             return fetch_all(filled, headers=headers, timeout=timeout, at_once=at_once, verify=not table.insecure)
 
         responses: dict[int, Response] = {}
@@ -178,37 +181,41 @@ class Session:
         """
         label = f"[[setup]] {number} ({step.method} {mask(urlsplit(step.url).path) or '/'})"
 
-        def failure(why: object) -> str:
+        def label_error(why: object) -> str:
             return joined(label, ": ", text_of(why))
 
         try:
             async with asyncio.timeout(STEP_TIMEOUT):
-                responses = await exchange(Template(step, self._folder), credentials)
+                responses = await send_with_redirects(RequestTemplate(step, self._folder), credentials)
         except TimeoutError:
-            raise HttpError(failure(_("sin respuesta a tiempo"))) from None
+            raise HttpError(label_error(_("sin respuesta a tiempo"))) from None
         except HttpError as exc:
-            raise (SetupFailed if isinstance(exc, ClientLimit) else HttpError)(failure(exc)) from exc
+            raise (SetupFailed if isinstance(exc, ClientLimit) else HttpError)(label_error(exc)) from exc
         register(*credentials.jar.by_name().values())
         first, last = responses[0].status, responses[-1].status
         if not ({r.status for r in responses} & set(step.status) if step.status else last < HTTPStatus.BAD_REQUEST):
             if last >= HTTPStatus.INTERNAL_SERVER_ERROR:
-                raise HttpError(failure(_("respuesta {code}", code=last)))
+                raise HttpError(label_error(_("respuesta {code}", code=last)))
             expected = ", ".join(map(str, step.status)) or "2xx"
             why = _("responde {code} y se esperaba {expected}; revise sus credenciales",
                     code=last if last >= HTTPStatus.BAD_REQUEST else first, expected=expected)  # fmt: skip
-            raise SetupFailed(failure(why))
+            raise SetupFailed(label_error(why))
         answers = [Answer(response.status, response.body, response.headers) for response in reversed(responses)]
         for name, source in step.capture.items():
-            value = next(filter(None, (captured(source, answer, credentials.jar.by_name()) for answer in answers)), "")
+            value = next(
+                filter(None, (capture_value(source, answer, credentials.jar.by_name()) for answer in answers)), ""
+            )
             if not value:
-                raise SetupFailed(failure(_("la respuesta no lleva «{name}» donde dice «capture»", name=clean(name))))
+                raise SetupFailed(
+                    label_error(_("la respuesta no lleva «{name}» donde dice «capture»", name=clean(name)))
+                )
             credentials.values[name] = value
             register(value)
         return responses
 
 
-async def exchange(
-    template: Template, credentials: Credentials, request_id: str = "", *, follows: Sequence[int] = REDIRECTS
+async def send_with_redirects(
+    template: RequestTemplate, credentials: Credentials, request_id: str = "", *, follows: Sequence[int] = REDIRECTS
 ) -> list[Response]:
     """Send a request as a browser would, keeping the cookies of each response. Raises HttpError.
 
@@ -223,7 +230,7 @@ async def exchange(
             response = await request(connection, method, url, headers, body=body, final=REDIRECTS)
             responses.append(response)
             credentials.jar.update(url, response.headers)
-            target = _next_url(url, response) if response.status in follows else None
+            target = _find_redirect_url(url, response) if response.status in follows else None
             if target is None or len(responses) > MOST_REDIRECTS:
                 return responses
             if response.status not in (HTTPStatus.TEMPORARY_REDIRECT, HTTPStatus.PERMANENT_REDIRECT):
@@ -234,7 +241,7 @@ async def exchange(
         await connection.close()
 
 
-def _next_url(url: URL, response: Response) -> URL | None:
+def _find_redirect_url(url: URL, response: Response) -> URL | None:
     try:
         target = join_url(url, response.headers["Location"])
         is_same = (target.scheme, target.port) == (url.scheme, url.port) or (url.scheme, target.scheme) == (

@@ -41,7 +41,7 @@ def expand(command: str, lookup: Lookup, protect: Callable[[str], str] = str) ->
     return re.sub("\0", lambda _mark: next(literals, "\0"), _Expansion(LITERAL.sub("\0", command), lookup).result())
 
 
-def program(command: str) -> str:
+def get_program_name(command: str) -> str:
     """Return the program name of an expanded command, skipping leading assignments, which may hold secrets."""
     words = _ASSIGNMENTS.sub("", command).split()
     return words[0] if words else "sh"
@@ -57,76 +57,76 @@ class _Expansion:
         self._documents: list[re.Match[str]] = []  # here-documents that start after this line
 
     def result(self) -> str:
-        parts, place = [], 0
-        while place < len(self._command):
-            text, place = self._step(place)
+        parts, offset = [], 0
+        while offset < len(self._command):
+            text, offset = self._expand_token(offset)
             parts.append(text)
         # Two quotes split `{id}`, so that the request's id does not replace it inside a value.
         quoted = {name: shlex.quote(value).replace("{id}", "{''id}") for name, value in self._values.items()}
         return "".join([*(f"{name}={value}; " for name, value in quoted.items()), *parts])
 
-    def _step(self, place: int) -> tuple[str, int]:
-        """Return the expanded token at offset `place` and the offset after it."""
+    def _expand_token(self, offset: int) -> tuple[str, int]:
+        """Return the expanded token at offset `offset` and the offset after it."""
         command, inside = self._command, self._open[-1]
-        char = command[place]
-        if variable := VARIABLE.match(command, place):
+        char = command[offset]
+        if variable := VARIABLE.match(command, offset):
             if inside not in _REFERENCES and self._is_program(variable):
-                return self._words(variable), variable.end()
-            return self._reference(variable, _REFERENCES.get(inside, '"${%s}"')), variable.end()
-        end = place + 1
+                return self._expand_program(variable), variable.end()
+            return self._make_reference(variable, _REFERENCES.get(inside, '"${%s}"')), variable.end()
+        end = offset + 1
         if char == inside and char in "'\"`":
             self._open.pop()
         elif inside == "'":
             pass
         elif char == "\\":
             end += 1
-        elif char == "`" or command.startswith("$(", place):
+        elif char == "`" or command.startswith("$(", offset):
             self._open.append("`" if char == "`" else "(")
             end += char == "$"
         elif inside != '"':
-            return self._unquoted(place)
-        return command[place:end], end
+            return self._expand_unquoted(offset)
+        return command[offset:end], end
 
-    def _unquoted(self, place: int) -> tuple[str, int]:
-        command, char, end = self._command, self._command[place], place + 1
-        before = command[place - 1] if place else " "
+    def _expand_unquoted(self, offset: int) -> tuple[str, int]:
+        command, char, end = self._command, self._command[offset], offset + 1
+        before = command[offset - 1] if offset else " "
         if char in "'\"(":
             self._open.append(char)
         elif char == ")" and self._open[-1] == "(":
             self._open.pop()
         elif char == "#" and before in _BOUNDARY:
-            end = self._line_end(place)
+            end = self._find_line_end(offset)
         elif char == "\n" and self._documents:
-            return self._here_documents(end)
-        elif before != "<" and (document := _HERE_DOCUMENT.match(command, place)):
+            return self._expand_here_documents(end)
+        elif before != "<" and (document := _HERE_DOCUMENT.match(command, offset)):
             self._documents.append(document)
             end = document.end()
-        elif before in f"{_BOUNDARY}/" and (script := _SCRIPT.match(command, place)) and VARIABLE.search(script[2]):
+        elif before in f"{_BOUNDARY}/" and (script := _SCRIPT.match(command, offset)) and VARIABLE.search(script[2]):
             source = script[2][1:-1]
             source = re.sub(r'\\([$`"\\])', r"\1", source) if script[2][0] == '"' else source
             return script[1] + shlex.quote(expand(source, self._lookup)), script.end()
-        return command[place:end], end
+        return command[offset:end], end
 
-    def _here_documents(self, place: int) -> tuple[str, int]:
+    def _expand_here_documents(self, offset: int) -> tuple[str, int]:
         lines = ["\n"]
         for document in self._documents:
             (delimiter,) = shlex.split(document[2])
-            while place < len(self._command):
-                line = self._command[place : self._line_end(place) + 1]
-                place += len(line)
+            while offset < len(self._command):
+                line = self._command[offset : self._find_line_end(offset) + 1]
+                offset += len(line)
                 if line.lstrip("\t" if document[1] else "").removesuffix("\n") == delimiter:
                     lines.append(line)
                     break
-                lines.append(self._document_line(line, delimiter, is_literal=delimiter != document[2]))
+                lines.append(self._expand_document_line(line, delimiter, is_literal=delimiter != document[2]))
         self._documents.clear()
-        return "".join(lines), place
+        return "".join(lines), offset
 
-    def _document_line(self, line: str, delimiter: str, *, is_literal: bool) -> str:
+    def _expand_document_line(self, line: str, delimiter: str, *, is_literal: bool) -> str:
         """Expand a here-document line. With a quoted delimiter, insert values literally unless they would end it."""
         if not is_literal:
-            return VARIABLE.sub(lambda variable: self._reference(variable, "${%s}"), line)
+            return VARIABLE.sub(lambda variable: self._make_reference(variable, "${%s}"), line)
         filled = VARIABLE.sub(lambda variable: self._lookup(variable) or variable[2] or "", line)
-        if filled != line and delimiter in (each.lstrip("\t") for each in filled.split("\n")):
+        if filled != line and delimiter in (text_line.lstrip("\t") for text_line in filled.split("\n")):
             raise ValueError(_("el valor de una variable contiene el delimitador «{word}»", word=delimiter))
         return filled
 
@@ -136,7 +136,7 @@ class _Expansion:
         before = self._command[start - _LOOKBACK : start] if start > _LOOKBACK else f";{self._command[:start]}"
         return self._command[end : end + 1] in " \t\n;&|)`<>" and _PROGRAM_FOLLOWS(before) is not None
 
-    def _words(self, variable: re.Match[str]) -> str:
+    def _expand_program(self, variable: re.Match[str]) -> str:
         """Split a value into a program and its arguments, without expanding anything in it."""
         if (value := self._lookup(variable)) is None:
             return variable[2]
@@ -144,19 +144,19 @@ class _Expansion:
             words = shlex.split(value)
         except ValueError:  # an open quote
             words = [value]
-        return " ".join(word if _PLAIN(word.replace("=", "")) else self._stored(word, '"${%s}"') for word in words)
+        return " ".join(word if _PLAIN(word.replace("=", "")) else self._store_value(word, '"${%s}"') for word in words)
 
-    def _reference(self, variable: re.Match[str], form: str) -> str:
+    def _make_reference(self, variable: re.Match[str], form: str) -> str:
         value = self._lookup(variable)
         if value is None or _PLAIN(value):
             return value or variable[2]
-        return self._stored(value, form)
+        return self._store_value(value, form)
 
-    def _stored(self, value: str, form: str) -> str:
+    def _store_value(self, value: str, form: str) -> str:
         name = f"_experimento_{len(self._values)}"
         self._values[name] = value
         return form % name
 
-    def _line_end(self, place: int) -> int:
-        end = self._command.find("\n", place)
+    def _find_line_end(self, offset: int) -> int:
+        end = self._command.find("\n", offset)
         return len(self._command) if end < 0 else end

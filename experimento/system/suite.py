@@ -25,14 +25,14 @@ from comun.store import receptor_choice
 from comun.store.outbox import Outbox
 from comun.text import clean
 from experimento.interrupt import Interrupt
-from experimento.progress import Bar
+from experimento.progress import ProgressBar
 from experimento.reconciliation import verify
 from experimento.runs import records, run_folder, trails
-from experimento.runs.events import Event, Kind
+from experimento.runs.events import Event, EventKind
 from experimento.supervision import event_log, provenance, running
 from experimento.supervision import external_workers as found
 from experimento.supervision.running import Running
-from experimento.system.reading import System, read
+from experimento.system.reading import System, read_system
 
 OWN = Path(__file__).with_name("callcenter.toml")
 _TIMEOUT = 2.0  # timeout in seconds for monitor queries outside the load
@@ -40,16 +40,16 @@ _NO_ANSWER = (HttpError, TimeoutError, ConfigurationError)
 _PERIOD = 0.2  # seconds between outbox polls
 
 
-class Elsewhere(SuiteError):
+class SuiteNotLocal(SuiteError):
     """Raised when the suite's ledger or outbox is not accessible from here, leaving only the client's records."""
 
 
-def own(settings: Settings, url: str | None = None) -> System:
+def load_suite_system(settings: Settings, url: str | None = None) -> System:
     """Return the suite as a system under test, at `url` or at the address of the locally running suite."""
-    return read(OWN, variables(settings, url))
+    return read_system(OWN, make_variable_lookup(settings, url))
 
 
-def status_url(url: str) -> str:
+def complete_status_url(url: str) -> str:
     """Return the URL to request, adding `/status` if it has no path. Raises ConfigurationError."""
     try:
         parts = urlsplit(url)
@@ -61,7 +61,7 @@ def status_url(url: str) -> str:
     return urlunsplit(parts._replace(path="/status") if parts.path in ("", "/") else parts)
 
 
-def variables(settings: Settings, url: str | None = None) -> Callable[[str], str | None]:
+def make_variable_lookup(settings: Settings, url: str | None = None) -> Callable[[str], str | None]:
     """Return the variable lookup for experiment files: `SUITE_*` from the running suite, others from the environment.
 
     `url` overrides the address of the suite's monitor.
@@ -71,11 +71,13 @@ def variables(settings: Settings, url: str | None = None) -> Callable[[str], str
         if not name.startswith("SUITE_"):
             return variable(name)
         suite = running.find(settings)
-        address = status_url(url or found.monitor_url(suite) or suite.url)
+        address = complete_status_url(url or found.monitor_url(suite) or suite.url)
         return {
             "SUITE_URL": suite.url,
             "SUITE_STATUS": address,
-            "SUITE_TOKEN": settings.monitor_token if is_own(address, settings) else "",  # never sent to other hosts
+            "SUITE_TOKEN": settings.monitor_token
+            if is_own_suite(address, settings)
+            else "",  # never sent to other hosts
             "SUITE_BROKER": suite.broker_url,
             "SUITE_LOGS": str(suite.logs_dir),
         }.get(name)
@@ -84,7 +86,7 @@ def variables(settings: Settings, url: str | None = None) -> Callable[[str], str
 
 
 @dataclass(frozen=True, slots=True)
-class Ledger:
+class SuiteEvidence:
     """Evidence from the suite's ledger, outbox and logs about a load sent to `url`."""
 
     url: str
@@ -92,7 +94,7 @@ class Ledger:
 
     def told(self) -> dict[str, Any]:
         """Return the `run.json` fields that describe the system."""
-        return {"deadline": self.settings.check_deadline, "made_with": self._made_with()}
+        return {"deadline": self.settings.check_deadline, "made_with": self._collect_provenance()}
 
     def gather(self, folder: Path, ids: Sequence[str], *, longest: float, console: Console) -> dict[str, Any]:
         """Wait up to `longest` seconds for in-flight checks, then write their trails and reconciliation.
@@ -100,12 +102,12 @@ class Ledger:
         Returns further `run.json` fields. Raises Elsewhere, LedgerUnreadable or StoreUnavailable.
         """
         suite = self._locate()
-        interrupted = wait(suite, ids, longest=longest, console=console)
+        interrupted = wait_for_delivery(suite, ids, longest=longest, console=console)
         self._check_known(suite, ids)
-        reconciliation = run_folder.with_repeated(verify.reconcile_run(suite, ids), ids)
-        trails.write(folder, trails.from_ledger(suite.logs_dir, ids))
+        reconciliation = run_folder.add_repeated_ids(verify.reconcile_run(suite, ids), ids)
+        trails.write_trails(folder, trails.read_ledger_trails(suite.logs_dir, ids))
         records.write_document(folder / run_folder.RECONCILIATION, reconciliation)
-        return {"interrupted": interrupted, "receptor_availability": self._receptor_setting()}
+        return {"interrupted": interrupted, "receptor_availability": self._fetch_receptor_setting()}
 
     def happened(self, start: int, end: int) -> tuple[str | None, list[Event]]:
         """Return the source of events and the events between `start` and `end` (microseconds).
@@ -113,14 +115,14 @@ class Ledger:
         The source is the supervisor, or else the monitor. It is None if neither is available or the load went to
         another suite.
         """
-        if not is_own(self.url, self.settings):
+        if not is_own_suite(self.url, self.settings):
             return None, []
         if running.supervised(self.settings.var_dir) is not None:
             with suppress(OSError):
                 return "supervisor", event_log.between(self.settings.var_dir, start, end)
         try:
             path = f"/api/history?from={start // 1_000_000}&to={end // 1_000_000 + 1}"
-            events = [_noted(entry) for entry in self._ask(path)["events"]]
+            events = [_parse_event(entry) for entry in self._fetch_json(path)["events"]]
             return "monitor", [event for event in events if start <= event.at <= end]
         except (*_NO_ANSWER, ValueError, KeyError, TypeError, OverflowError):
             return None, []
@@ -129,15 +131,15 @@ class Ledger:
         """Return the suite behind the address, if its outbox and ledger are on this machine. Raises Elsewhere."""
         suite = running.find(self.settings)
         if not _is_local(self.url):
-            raise Elsewhere(_("{url} está en otra máquina", url=mask_url(self.url)))
+            raise SuiteNotLocal(_("{url} está en otra máquina", url=mask_url(self.url)))
         if not (suite.logs_dir / LEDGER).exists():
-            raise Elsewhere(_("no hay libro de registro en {folder} (LOGS_DIR)", folder=suite.logs_dir))
+            raise SuiteNotLocal(_("no hay libro de registro en {folder} (LOGS_DIR)", folder=suite.logs_dir))
         if suite.pid is None:
             try:
                 with running.explained(suite, self.settings):
                     Outbox(store.connect(suite.store)).size()
             except StoreUnavailable as exc:
-                raise Elsewhere(str(exc)) from exc
+                raise SuiteNotLocal(str(exc)) from exc
         return suite
 
     def _check_known(self, suite: Running, ids: Collection[str]) -> None:
@@ -147,37 +149,39 @@ class Ledger:
         counts as this suite's if the supervised suite has that address, or if the ledger or outbox holds any of its
         ids.
         """
-        own = found.monitor_url(suite) or suite.url
-        if (suite.pid is not None and _address(own) == _address(self.url)) or trails.from_ledger(suite.logs_dir, ids):
+        own_url = found.monitor_url(suite) or suite.url
+        if (
+            suite.pid is not None and _get_host_and_port(own_url) == _get_host_and_port(self.url)
+        ) or trails.read_ledger_trails(suite.logs_dir, ids):
             return
         if not ids and suite.pid is not None:
-            raise Elsewhere(
+            raise SuiteNotLocal(
                 _(
                     "la carga fue a {url} y la suite que está en marcha aquí es {own}",
                     url=mask_url(self.url),
-                    own=own,
+                    own=own_url,
                 )
             )
         if ids and not set(ids).intersection(Outbox(store.connect(suite.store)).all_ids()):
-            raise Elsewhere(
+            raise SuiteNotLocal(
                 _("el libro de registro de {folder} no conoce ninguna consulta de esta carga", folder=suite.logs_dir)
             )
 
-    def _receptor_setting(self) -> float | None:
+    def _fetch_receptor_setting(self) -> float | None:
         """Return the receptor's configured availability as the monitor reports it; None for a named target."""
         if parse_qs(urlsplit(self.url).query).get("target", [DEFAULT]) != [DEFAULT]:
             return None
         try:
-            return float(self._ask("/api/state")["receptor"]["setting"])
+            return float(self._fetch_json("/api/state")["receptor"]["setting"])
         except (*_NO_ANSWER, ValueError, KeyError, TypeError):
             return None
 
-    def _made_with(self) -> dict[str, Any]:
+    def _collect_provenance(self) -> dict[str, Any]:
         """Return the run's provenance: the suite's as its supervisor recorded it, or else only the generator's.
 
         The machine and clock details are always the generator's. Unknown fields are omitted.
         """
-        suite = running.supervised(self.settings.var_dir) if is_own(self.url, self.settings) else None
+        suite = running.supervised(self.settings.var_dir) if is_own_suite(self.url, self.settings) else None
         if suite is None or not suite.made_with:
             return provenance.of_load()
         made_with = {"of": "suite", **provenance.of_machine(), **suite.made_with}
@@ -190,51 +194,51 @@ class Ledger:
             "versions": {**made_with["versions"], "broker": provenance.broker_version(suite.broker_url)},
         }
 
-    def _ask(self, path: str) -> Any:
+    def _fetch_json(self, path: str) -> Any:
         """Fetch a JSON document from the monitor. Raises one of `_NO_ANSWER`, or ValueError."""
         parts = urlsplit(self.url)
         headers = {"Accept-Language": current()}
-        if self.settings.monitor_token and is_own(self.url, self.settings):
+        if self.settings.monitor_token and is_own_suite(self.url, self.settings):
             headers["Authorization"] = f"Bearer {self.settings.monitor_token}"
         url = f"{parts.scheme}://{parts.netloc}{path}"
         return json.loads(fetch(url, timeout=_TIMEOUT, headers=headers, follow=False).body)
 
 
-def wait(suite: Running, ids: Collection[str], *, longest: float, console: Console) -> bool:
+def wait_for_delivery(suite: Running, ids: Collection[str], *, longest: float, console: Console) -> bool:
     """Wait up to `longest` seconds until none of the ids is in flight; return whether Ctrl-C cut the wait short.
 
     Raises StoreUnavailable if the outbox is still unreadable at the end.
     """
     outbox = Outbox(store.connect(suite.store))
-    wanted = frozenset(ids)
+    wanted_ids = frozenset(ids)
     end = time.monotonic() + longest
-    with Interrupt() as interrupt, Bar(console, _("Entrega"), len(wanted)) as bar:
+    with Interrupt() as interrupt, ProgressBar(console, _("Entrega"), len(wanted_ids)) as bar:
         while True:
-            over = interrupt.asked or time.monotonic() >= end
+            is_over = interrupt.asked or time.monotonic() >= end
             try:
-                left = len(wanted.intersection(outbox.all_ids())) if outbox.size() else 0
-                bar.update(len(wanted) - left, _("{n} en curso", n=count(left)))
+                in_flight = len(wanted_ids.intersection(outbox.all_ids())) if outbox.size() else 0
+                bar.update(len(wanted_ids) - in_flight, _("{n} en curso", n=count(in_flight)))
             except StoreUnavailable as exc:
-                if over:
+                if is_over:
                     raise
                 bar.update(0, str(exc))
-                left = None
-            if over or left == 0:
-                return interrupt.asked and left != 0
+                in_flight = None
+            if is_over or in_flight == 0:
+                return interrupt.asked and in_flight != 0
             time.sleep(_PERIOD)
 
 
-def _noted(event: Any) -> Event:
-    return Event(Kind.NOTED, "monitor", round(float(event["at"]) * 1e6), detail=clean(event["text"]))
+def _parse_event(event: Any) -> Event:
+    return Event(EventKind.NOTED, "monitor", round(float(event["at"]) * 1e6), detail=clean(event["text"]))
 
 
-def is_own(url: str, settings: Settings) -> bool:
+def is_own_suite(url: str, settings: Settings) -> bool:
     """Return whether a URL points to the locally running suite or, if none runs, to the configured address."""
-    own = running.find(settings).url
-    return (urlsplit(own).scheme, *_address(own)) == (urlsplit(url).scheme, *_address(url))
+    own_url = running.find(settings).url
+    return (urlsplit(own_url).scheme, *_get_host_and_port(own_url)) == (urlsplit(url).scheme, *_get_host_and_port(url))
 
 
-def _address(url: str) -> tuple[str, int]:
+def _get_host_and_port(url: str) -> tuple[str, int]:
     parts = urlsplit(url)
     host = "127.0.0.1" if parts.hostname == "localhost" else parts.hostname or ""
     return host, parts.port or (443 if parts.scheme == "https" else 80)
@@ -242,6 +246,6 @@ def _address(url: str) -> tuple[str, int]:
 
 def _is_local(url: str) -> bool:
     try:
-        return ipaddress.ip_address(_address(url)[0]).is_loopback
+        return ipaddress.ip_address(_get_host_and_port(url)[0]).is_loopback
     except ValueError:
         return False

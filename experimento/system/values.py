@@ -22,10 +22,10 @@ _LONGEST = 31_536_000  # seconds: a year
 _USUAL_TIME = 3_600  # seconds; so `1.500h` is a decimal, while `1.500s` is ambiguous
 
 
-def _quantity(read: Callable[[object], object]) -> BeforeValidator:
+def _make_quantity_validator(read: Callable[[object], object]) -> BeforeValidator:
     """Return a validator that parses a quantity and reports the expected format on error."""
 
-    def checked(value: object) -> object:
+    def validate(value: object) -> object:
         try:
             return read(value)
         except quantities.AmbiguousQuantity:
@@ -33,17 +33,17 @@ def _quantity(read: Callable[[object], object]) -> BeforeValidator:
         except quantities.QuantityError as exc:
             raise ValueError(_("se espera {what}", what=exc)) from None
 
-    return BeforeValidator(checked)
+    return BeforeValidator(validate)
 
 
-def _seconds(value: object) -> float:
+def _parse_seconds(value: object) -> float:
     seconds = quantities.duration(value, high=_USUAL_TIME)
     if seconds > _LONGEST:
         raise ValueError(_("puede ser un año como máximo"))
     return seconds
 
 
-def _rate(value: object) -> object:
+def _check_rate(value: object) -> object:
     if not SLOWEST <= quantities.rate(value) <= FASTEST:
         raise ValueError(_("se espera un ritmo entre {low}/s y {high}/s", low=SLOWEST, high=FASTEST))
     return _as_text(value)
@@ -54,7 +54,7 @@ def _as_text(value: object) -> object:
     return quantities.spelled(value) if isinstance(value, int | float) and not isinstance(value, bool) else value
 
 
-def _window(value: object) -> object:
+def _check_window(value: object) -> object:
     quantities.time_range(value, high=_USUAL_TIME)
     return value
 
@@ -64,7 +64,7 @@ def any_case(*words: str) -> BeforeValidator:
     return BeforeValidator(lambda value: quantities.or_none(quantities.choice, value, words) or value)
 
 
-def _expression(value: str) -> str:
+def _check_regex(value: str) -> str:
     try:
         re.compile(value)
     except (re.error, OverflowError, RecursionError) as exc:
@@ -72,25 +72,25 @@ def _expression(value: str) -> str:
     return value
 
 
-def _as(check: Callable[[str], str]) -> AfterValidator:
+def _make_address_validator(check: Callable[[str], str]) -> AfterValidator:
     """Return a validator that applies a settings address check. An empty address is allowed."""
 
-    def checked(value: str) -> str:
+    def validate(value: str) -> str:
         try:
             return value and check(value)
         except ValueError as exc:
             raise ValueError(_("se espera {what}", what=exc)) from None
 
-    return AfterValidator(checked)
+    return AfterValidator(validate)
 
 
-def _pointer(value: str) -> str:
+def _check_pointer(value: str) -> str:
     if value and not value.startswith("/"):
         raise ValueError(_("un puntero empieza por «/», como /{value}", value=value))
     return value
 
 
-def _redis(text: str) -> str:
+def _check_redis_url(text: str) -> str:
     """Return a Redis address in redis-py's or in kombu's spelling."""
     try:
         return addresses.store(text)
@@ -101,7 +101,7 @@ def _redis(text: str) -> str:
         raise
 
 
-def _transport_options(options: dict[str, Any]) -> dict[str, Any]:
+def _check_transport_options(options: dict[str, Any]) -> dict[str, Any]:
     """Check the types of the options that name keys and servers; kombu would fail on them much later."""
     for name, value in options.items():
         if name in _TEXT_OPTIONS and not isinstance(value, str):
@@ -116,29 +116,29 @@ def _transport_options(options: dict[str, Any]) -> dict[str, Any]:
     return options
 
 
-def _folders(value: object) -> object:
+def _check_folders(value: object) -> object:
     items = value if isinstance(value, list | tuple) else [value]
     if not items or not all(isinstance(item, str) for item in items):
         raise ValueError(_("debe ser una carpeta entre comillas, o una lista de carpetas"))
     return value
 
 
-def _schema(kind: str, example: object) -> WithJsonSchema:
+def _make_schema(kind: str, example: object) -> WithJsonSchema:
     return WithJsonSchema({"type": ["string", kind], "examples": [example]})
 
 
-Address = Annotated[str, _as(addresses.http)]
-Store = Annotated[str, _as(_redis)]
-Expression = Annotated[str, AfterValidator(_expression)]
-Pointer = Annotated[str, AfterValidator(_pointer)]
-Time = Annotated[float, _quantity(_seconds), _schema("number", "30s")]
+Address = Annotated[str, _make_address_validator(addresses.http)]
+Store = Annotated[str, _make_address_validator(_check_redis_url)]
+Expression = Annotated[str, AfterValidator(_check_regex)]
+Pointer = Annotated[str, AfterValidator(_check_pointer)]
+Time = Annotated[float, _make_quantity_validator(_parse_seconds), _make_schema("number", "30s")]
 PositiveTime = Annotated[Time, Field(gt=0)]
-Count = Annotated[int, _quantity(quantities.count), _schema("integer", 10)]
+Count = Annotated[int, _make_quantity_validator(quantities.count), _make_schema("integer", 10)]
 Times = Annotated[Count, Field(ge=1, le=1_000_000)]
-Boolean = Annotated[bool, _quantity(quantities.boolean), _schema("boolean", "yes")]
-Rate = Annotated[str, _quantity(_rate), _schema("number", "200/s")]
-Outage = Annotated[str, BeforeValidator(_as_text), _schema("integer", "5s")]
-Window = Annotated[str, _quantity(_window)]
-TransportOptions = Annotated[dict[str, Any], AfterValidator(_transport_options)]
-Folders = Annotated[str | tuple[str, ...], BeforeValidator(_folders)]
+Boolean = Annotated[bool, _make_quantity_validator(quantities.boolean), _make_schema("boolean", "yes")]
+Rate = Annotated[str, _make_quantity_validator(_check_rate), _make_schema("number", "200/s")]
+Outage = Annotated[str, BeforeValidator(_as_text), _make_schema("integer", "5s")]
+Window = Annotated[str, _make_quantity_validator(_check_window)]
+TransportOptions = Annotated[dict[str, Any], AfterValidator(_check_transport_options)]
+Folders = Annotated[str | tuple[str, ...], BeforeValidator(_check_folders)]
 Command = Annotated[str, AfterValidator(lambda text: text if text.strip() else "")]

@@ -26,7 +26,7 @@ class Arrivals(StrEnum):
     POISSON = "poisson"  # independent users: exponential gaps with the same mean
 
 
-class Part(NamedTuple):
+class LoadSegment(NamedTuple):
     """A segment of a load whose rate changes linearly from `first` to `last` requests per second."""
 
     seconds: float
@@ -38,10 +38,10 @@ class Part(NamedTuple):
         return self.seconds * (self.first + self.last) / 2
 
 
-def parse_shape(text: str) -> tuple[Part, ...]:
+def parse_shape(text: str) -> tuple[LoadSegment, ...]:
     """Parse a load shape such as `10/s..200/s 30s, 200/s 1min`. Raises ConfigurationError."""
     try:
-        parts = quantities.listed(text, _part)
+        parts = quantities.listed(text, _parse_segment)
     except quantities.AmbiguousQuantity as exc:
         raise ConfigurationError(_("perfil «{shape}»: {why}", shape=text, why=exc)) from None
     except quantities.QuantityError:
@@ -55,22 +55,22 @@ def parse_shape(text: str) -> tuple[Part, ...]:
     return tuple(parts)
 
 
-def _part(text: str) -> Part:
+def _parse_segment(text: str) -> LoadSegment:
     """Parse one step or ramp and its duration. Raises QuantityError."""
     (first, last), seconds = quantities.pair(
-        " ".join(text.split()), " ", _rates, partial(quantities.duration, high=LONGEST)
+        " ".join(text.split()), " ", _parse_rates, partial(quantities.duration, high=LONGEST)
     )
     if not seconds:
         raise quantities.QuantityError(_("un tiempo, como 500ms, 30s o 2min"))
-    return Part(seconds, first, last)
+    return LoadSegment(seconds, first, last)
 
 
-def _rates(text: str) -> tuple[float, float]:
+def _parse_rates(text: str) -> tuple[float, float]:
     """Parse a single rate or the two ends of a ramp."""
     return quantities.rate_range(text) if ".." in text else (quantities.rate(text), quantities.rate(text))
 
 
-def offsets(arrivals: Arrivals, parts: Sequence[Part], rng: random.Random) -> Iterator[int]:
+def iter_offsets(arrivals: Arrivals, parts: Sequence[LoadSegment], rng: random.Random) -> Iterator[int]:
     """Yield each request's scheduled start, in increasing microseconds from the start of the load.
 
     The expected number of requests is the integral of the rate. Constant arrivals yield exactly that number, rounded;
@@ -80,28 +80,28 @@ def offsets(arrivals: Arrivals, parts: Sequence[Part], rng: random.Random) -> It
     # cumulative rate.
     total = sum(part.requests for part in parts)
     if arrivals is Arrivals.CONSTANT:
-        due: Iterator[float] = iter(range(round(total)))
+        unit_arrivals: Iterator[float] = iter(range(round(total)))
     else:
-        due = _gaps(rng)
+        unit_arrivals = _iter_poisson_arrivals(rng)
     before, started = 0.0, 0.0  # requests and microseconds of the finished segments
     remaining = iter(parts)
     part = next(remaining)
-    for number in due:
+    for number in unit_arrivals:
         if number >= total:
             return
         while number - before >= part.requests and (following := next(remaining, None)) is not None:
             before, started, part = before + part.requests, started + part.seconds * 1e6, following
-        yield round(started + _when(part, number - before))
+        yield round(started + _solve_arrival_time(part, number - before))
 
 
-def _gaps(rng: random.Random) -> Iterator[float]:
+def _iter_poisson_arrivals(rng: random.Random) -> Iterator[float]:
     at = 0.0
     for _n in count():
         at += rng.expovariate(1)
         yield at
 
 
-def _when(part: Part, requests: float) -> float:
+def _solve_arrival_time(part: LoadSegment, requests: float) -> float:
     """Return the microseconds into a segment at which `requests` arrivals are due, by solving a quadratic."""
     slope = (part.last - part.first) / part.seconds
     root = sqrt(max(0.0, part.first**2 + 2 * slope * requests))

@@ -12,18 +12,18 @@ from comun.i18n.language import _
 from comun.secrets import mask
 from comun.text import clean
 from experimento.judgement.wording import duration
-from experimento.runs.records import Outcome, Record
-from experimento.system.answers import REASON_KEPT, Answer, client_limit, is_accepting, read_answer
+from experimento.runs.records import Record, RequestOutcome
+from experimento.system.answers import REASON_KEPT, Answer, describe_client_limit, is_accepting, read_answer
 from experimento.system.reading import System
 from experimento.workload.publications import Publications
-from experimento.workload.stalls import Stalls
-from experimento.workload.transports.http import HttpLine, HttpLines
+from experimento.workload.stalls import StallMeter
+from experimento.workload.transports.http import HttpTransport, HttpTransportFactory
 
 LATE = 50_000  # a request is late if it starts more than this many microseconds after schedule
 _ERRORS = (HttpError, OSError, ValueError)  # ValueError: an undecodable response
 
 
-class Line(Protocol):
+class Transport(Protocol):
     """A connection to the system that carries one request at a time."""
 
     @property
@@ -37,44 +37,44 @@ class Line(Protocol):
         """Release the connection's resources."""
 
 
-class Client:
+class LoadClient:
     """Send requests through a fixed pool of connections, which bounds the number in flight.
 
     Use it as an async context manager, in the event loop that sends the requests.
     """
 
-    def __init__(self, system: System, *, timeout: float, lines: "asyncio.Queue[Line]", count: int) -> None:
+    def __init__(self, system: System, *, timeout: float, lines: "asyncio.Queue[Transport]", count: int) -> None:
         """Prepare a pool `lines` of `count` connections. `timeout` is in seconds and covers the whole request.
 
         Raises ConfigurationError for an invalid address.
         """
-        self._make_line = line_maker(system)
-        self._asked = system.tables.request
-        self._makes_id = self._asked.id is None
+        self._make_transport = make_transport_factory(system)
+        self._request_table = system.tables.request
+        self._makes_id = self._request_table.id is None
         self._needs_id = self._makes_id or system.tables.put.sends_id  # `{id}` may also just make a value unique
-        task = self._asked.id.task if self._asked.id else ""
+        task = self._request_table.id.task if self._request_table.id else ""
         self._publications = Publications(system.journals, task) if task else None
         self._has_setup = bool(system.tables.setup)
         self._timeout = timeout
-        self._free = lines
+        self._idle_transports = lines
         self._count = count
-        self._all: list[Line] = []
+        self._transports: list[Transport] = []
         self.latest = Answer(None)
-        self.proxy = self._make_line.proxy if isinstance(self._make_line, HttpLines) else ""
+        self.proxy = self._make_transport.proxy if isinstance(self._make_transport, HttpTransportFactory) else ""
 
     async def __aenter__(self) -> Self:
-        self._all = [self._make_line() for _ in range(self._count)]
-        for line in self._all:
-            self._free.put_nowait(line)
-        self._stalls = Stalls()
+        self._transports = [self._make_transport() for _ in range(self._count)]
+        for transport in self._transports:
+            self._idle_transports.put_nowait(transport)
+        self._stalls = StallMeter()
         return self
 
     async def __aexit__(
         self, kind: type[BaseException] | None, exc: BaseException | None, tb: TracebackType | None
     ) -> None:
         self._stalls.close()
-        for line in self._all:
-            await line.close()
+        for transport in self._transports:
+            await transport.close()
 
     async def attempt(self, intended: int, now: Callable[[], int], is_stopped: Callable[[], bool]) -> Record | None:
         """Send the request scheduled for `intended` (microseconds). Failures are recorded, not raised.
@@ -82,9 +82,9 @@ class Client:
         Return None without sending if the load was stopped while waiting for a free connection. Raises SetupFailed if
         the first login is refused.
         """
-        line = await self._free.get()
-        unique = uuid.uuid4().hex if self._needs_id else ""  # 32 hex digits, like a `traceparent` trace id
-        generated_id = unique if self._makes_id else ""
+        transport = await self._idle_transports.get()
+        unique_id = uuid.uuid4().hex if self._needs_id else ""  # 32 hex digits, like a `traceparent` trace id
+        generated_id = unique_id if self._makes_id else ""
         try:
             if is_stopped():
                 return None
@@ -92,75 +92,79 @@ class Client:
             sent, stalled = now(), self._stalls.total()
             try:
                 async with asyncio.timeout(self._timeout):
-                    answer = self.latest = await line.ask(unique)
+                    answer = self.latest = await transport.ask(unique_id)
             except _ERRORS as exc:
                 stalled = self._stalls.total() - stalled
-                error = _as_stall(exc, stalled, self._timeout)
-                outcome, reason = read_error(error, self._timeout, reached=line.reached)
+                error = _attribute_to_stall(exc, stalled, self._timeout)
+                outcome, reason = classify_error(error, self._timeout, reached=transport.reached)
                 record = Record(
-                    generated_id or None, intended, sent if line.reached else None, now(), outcome, None, reason
+                    generated_id or None, intended, sent if transport.reached else None, now(), outcome, None, reason
                 )
                 return record._replace(client_limit=_is_client_limit(error))
-            is_signed_out, delay = (line.is_signed_out, line.delay) if isinstance(line, HttpLine) else (False, 0.0)
+            is_signed_out, delay = (
+                (transport.is_signed_out, transport.delay) if isinstance(transport, HttpTransport) else (False, 0.0)
+            )
         finally:
-            self._free.put_nowait(line)
+            self._idle_transports.put_nowait(transport)
         done = now()
         lag = sent - intended + round((self._stalls.total() - stalled + delay) * 1e6)
-        if self._publications and not is_signed_out and is_accepting(answer.code, self._asked):
+        if self._publications and not is_signed_out and is_accepting(answer.code, self._request_table):
             generated_id = await self._publications.claim(position)
-        outcome, request_id, why = read_answer(answer, self._asked, generated_id, mask)
-        if is_signed_out and (outcome is not Outcome.ACCEPTED or self._makes_id):
-            outcome, why = Outcome.UNKNOWN, self._signed_out(answer)
-        limited, lag = outcome is Outcome.UNKNOWN, lag if lag > LATE else 0
+        outcome, request_id, why = read_answer(answer, self._request_table, generated_id, mask)
+        if is_signed_out and (outcome is not RequestOutcome.ACCEPTED or self._makes_id):
+            outcome, why = RequestOutcome.UNKNOWN, self._describe_signed_out(answer)
+        limited, lag = outcome is RequestOutcome.UNKNOWN, lag if lag > LATE else 0
         return Record(request_id, intended, sent, done, outcome, answer.code, why, client_limit=limited, lag=lag)
 
-    def _signed_out(self, answer: Answer) -> str:
+    def _describe_signed_out(self, answer: Answer) -> str:
         code = answer.diverted or answer.code
         if self._has_setup:
-            return client_limit(_("el servicio rechaza la sesión de [[setup]] ({code})", code=code))
-        return client_limit(_("credenciales caducadas o no válidas ({code}); un paso [[setup]] las renueva", code=code))
+            return describe_client_limit(_("el servicio rechaza la sesión de [[setup]] ({code})", code=code))
+        return describe_client_limit(
+            _("credenciales caducadas o no válidas ({code}); un paso [[setup]] las renueva", code=code)
+        )
 
 
-def ask_once(system: System, timeout: float = 10.0) -> tuple[Record, bytes]:
+def send_one_request(system: System, timeout: float = 10.0) -> tuple[Record, bytes]:
     """Send one request; return its record and the response body. Raises ConfigurationError for a bad address."""
 
     async def ask() -> tuple[Record | None, bytes]:
-        async with Client(system, timeout=timeout, lines=in_turn(), count=1) as client:
+        async with LoadClient(system, timeout=timeout, lines=make_fifo_pool(), count=1) as client:
             return await client.attempt(clock.now(), clock.now, lambda: False), client.latest.body
 
     clock = Clock()
     return cast("tuple[Record, bytes]", asyncio.run(ask()))
 
 
-def line_maker(system: System) -> Callable[[], Line]:
+def make_transport_factory(system: System) -> Callable[[], Transport]:
     """Return a connection factory for the transport in the system's `[put]` table. Raises ConfigurationError."""
     if system.tables.put.url:
         session = None if system.is_suite else system.session  # the suite's token does not expire
         request = system.tables.request
-        return HttpLines(system.tables.put, request.status, session, system.folder, request.redirect)
+        return HttpTransportFactory(system.tables.put, request.status, session, system.folder, request.redirect)
     # Celery is slow to import
-    from experimento.workload.transports.command_and_task import CommandLines, TaskLines  # noqa: PLC0415
+    from experimento.workload.transports.command_and_task import CommandTransportFactory, TaskTransportFactory  # noqa: PLC0415
 
-    return CommandLines(system) if system.tables.put.command else TaskLines(system)
+    return CommandTransportFactory(system) if system.tables.put.command else TaskTransportFactory(system)
 
 
-def read_error(exc: Exception, timeout: float, *, reached: bool) -> tuple[Outcome, str]:
+def classify_error(exc: Exception, timeout: float, *, reached: bool) -> tuple[RequestOutcome, str]:
     """Return the outcome and reason of a request that got no complete response.
 
     `reached` is whether the request may have reached the service.
     """
     if isinstance(exc, TimeoutError):
         if reached:
-            return Outcome.UNKNOWN, _("sin respuesta en {time}", time=duration(timeout * 1e6))
-        return Outcome.FAILED, _("no se pudo conectar en {time}", time=duration(timeout * 1e6))
+            return RequestOutcome.UNKNOWN, _("sin respuesta en {time}", time=duration(timeout * 1e6))
+        return RequestOutcome.FAILED, _("no se pudo conectar en {time}", time=duration(timeout * 1e6))
     why = describe(exc)
     if _is_client_limit(exc):
-        return Outcome.UNKNOWN if reached else Outcome.FAILED, client_limit(why)
+        return RequestOutcome.UNKNOWN if reached else RequestOutcome.FAILED, describe_client_limit(why)
     message = _("conexión cortada: {why}", why=why) if reached else _("no se pudo conectar: {why}", why=why)
-    return Outcome.FAILED, clean(message, REASON_KEPT)
+    return RequestOutcome.FAILED, clean(message, REASON_KEPT)
 
 
-def _as_stall(exc: Exception, stalled: float, timeout: float) -> Exception:
+def _attribute_to_stall(exc: Exception, stalled: float, timeout: float) -> Exception:
     """Attribute a timeout to the generator if its event loop was stalled for most of the wait."""
     if isinstance(exc, TimeoutError) and stalled > timeout / 2:
         return ClientLimit(_("el generador estuvo parado la mayor parte de la espera"))
@@ -171,11 +175,11 @@ def _is_client_limit(exc: Exception) -> bool:
     return isinstance(exc, ClientLimit) or is_exhausted(exc)
 
 
-def in_turn() -> "asyncio.Queue[Line]":
+def make_fifo_pool() -> "asyncio.Queue[Transport]":
     """Return a FIFO pool, which uses all connections evenly, like users with one connection each."""
     return asyncio.Queue()
 
 
-def warmest_first() -> "asyncio.Queue[Line]":
+def make_lifo_pool() -> "asyncio.Queue[Transport]":
     """Return a LIFO pool, which opens only as many connections as are needed concurrently."""
     return asyncio.LifoQueue()

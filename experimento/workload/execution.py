@@ -12,25 +12,25 @@ from comun.i18n.figures import count, percent
 from comun.i18n.language import N_, _, ngettext
 from experimento.interrupt import Interrupt
 from experimento.judgement.wording import duration
-from experimento.progress import Bar
+from experimento.progress import ProgressBar
 from experimento.runs import records
-from experimento.runs.records import Outcome, Record, are_refusals
-from experimento.stats.sequential import InOrder
-from experimento.workload.live import Live
-from experimento.workload.load import LATE, Closed, Fared, Generator, Open
+from experimento.runs.records import Record, RequestOutcome, are_refusals
+from experimento.stats.sequential import OrderedTest
+from experimento.workload.live import LiveStats
+from experimento.workload.load import LATE, ClosedModel, GeneratorStats, LoadGenerator, OpenModel
 
-Show = Callable[[list[Record], Bar], None]  # callback for each batch of new records
+BatchCallback = Callable[[list[Record], ProgressBar], None]  # callback for each batch of new records
 _MIN_DENIALS = 5  # minimum requests before a load is stopped because access is denied
 _OPEN_CONCURRENCY = 100  # assumed concurrency of an open load, for that decision
 STOPPING = N_("terminan las que están en curso (un segundo Ctrl-C lo corta de inmediato)")
 
 
 @dataclass(frozen=True, slots=True)
-class Attack:
+class LoadResult:
     """The records of a finished load and the reason it ended."""
 
     records: list[Record]  # in order of completion
-    fared: Fared
+    fared: GeneratorStats
     started: int  # microseconds
     ended: int
     interrupted: bool
@@ -38,62 +38,66 @@ class Attack:
     shut: bool = False  # stopped because every response denied access
 
 
-def attack(
-    generator: Generator,
-    model: Closed | Open,
+def execute_load(
+    generator: LoadGenerator,
+    model: ClosedModel | OpenModel,
     folder: Path,
     console: Console,
     *,
-    test: InOrder | None = None,
+    test: OrderedTest | None = None,
     maintenance: Sequence[tuple[float, float]] = (),
-    show: Show | None = None,
+    show: BatchCallback | None = None,
     stop_file: Path | None = None,
-) -> Attack:
+) -> LoadResult:
     """Run the generator until it finishes, Ctrl-C is pressed, `test` decides, access is denied or `stop_file` exists.
 
     Denials (401 or 403) tend to arrive before other responses, so access counts as denied only after at least as many
     requests as there are concurrent users.
     """
-    clock, completed, decided, shut = Clock(), list[Record](), False, False
+    clock, completed, decided, is_denied = Clock(), list[Record](), False, False
     codes = set[int]()
-    users = model.threads if isinstance(model, Closed) else _OPEN_CONCURRENCY
+    users = model.threads if isinstance(model, ClosedModel) else _OPEN_CONCURRENCY
     started = clock.now()
-    live = Live(started)
+    live = LiveStats(started)
     with (
         files.open_text(folder / records.RECORDS, "x") as file,
         Interrupt() as interrupt,
-        Bar(console, _("Carga"), model.planned) as bar,
+        ProgressBar(console, _("Carga"), model.planned) as bar,
     ):
 
-        def counts(record: Record) -> bool:
+        def is_counted(record: Record) -> bool:
             at = record.intended - generator.first  # must select exactly the requests that the verdict counts
             return not any(round(start * 1e6) <= at < round(end * 1e6) for start, end in maintenance)
 
-        def collect(new: list[Record]) -> None:
-            nonlocal decided, shut
-            records.write(file, new)
+        def collect(batch: list[Record]) -> None:
+            nonlocal decided, is_denied
+            records.write_records(file, batch)
             file.flush()
-            completed.extend(new)
-            live.add(new, clock.now())
+            completed.extend(batch)
+            live.add(batch, clock.now())
             if show is not None:
-                show(new, bar)
+                show(batch, bar)
             if test is not None and not decided:
-                ended = ((record.intended, record.outcome is Outcome.ACCEPTED) for record in new if counts(record))
+                ended = (
+                    (record.intended, record.outcome is RequestOutcome.ACCEPTED)
+                    for record in batch
+                    if is_counted(record)
+                )
                 decided = test.update(ended, generator.ended_before()) is not None
-            codes.update(record.code for record in new if record.code is not None)
-            shut = len(completed) >= max(_MIN_DENIALS, users) and are_refusals(codes)
-            if interrupt.asked or decided or shut or (stop_file is not None and stop_file.exists()):
+            codes.update(record.code for record in batch if record.code is not None)
+            is_denied = len(completed) >= max(_MIN_DENIALS, users) and are_refusals(codes)
+            if interrupt.asked or decided or is_denied or (stop_file is not None and stop_file.exists()):
                 generator.stop()
             bar.update(live.made, _(STOPPING) if interrupt.asked else live.text())
 
-        fared = generator.run(collect)
-    return Attack(completed, fared, started, clock.now(), interrupt.asked, decided, shut)
+        health = generator.run(collect)
+    return LoadResult(completed, health, started, clock.now(), interrupt.asked, decided, is_denied)
 
 
-def warnings(fared: Fared, model: Closed | Open) -> list[str]:
+def list_generator_warnings(fared: GeneratorStats, model: ClosedModel | OpenModel) -> list[str]:
     """Return warnings about how the load was generated that affect the reading of the verdict."""
     messages = []
-    if isinstance(model, Closed) and model.lockstep:
+    if isinstance(model, ClosedModel) and model.lockstep:
         messages.append(
             ngettext(
                 "--lockstep: los hilos piden a la vez, así que la muestra vale lo que {n} ráfaga y no lo que {all} "

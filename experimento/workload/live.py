@@ -7,30 +7,30 @@ from comun.i18n.figures import count, percent
 from comun.i18n.language import _
 from experimento.judgement.wording import duration
 from experimento.runs.latency import percentile
-from experimento.runs.records import Outcome, Record
+from experimento.runs.records import Record, RequestOutcome
 
 _RECENT = 2_000  # latencies that the live p99 is taken from
 _WINDOW = 3_000_000  # microseconds that the live rate is taken over
 
 
-class Live:
+class LiveStats:
     def __init__(self, started: int) -> None:
         """Start counting at `started` (microseconds)."""
         self.made = 0
         self.accepted = 0
         self._latencies: deque[int] = deque(maxlen=_RECENT)
-        self._seen = deque([(started, 0)])  # (time, cumulative requests) over the last _WINDOW
+        self._samples = deque([(started, 0)])  # (time, cumulative requests) over the last _WINDOW
 
     def add(self, records: Iterable[Record], now: int) -> None:
         """Count the records that came in up to `now` (microseconds)."""
         for record in records:
             self.made += 1
-            self.accepted += record.outcome is Outcome.ACCEPTED
+            self.accepted += record.outcome is RequestOutcome.ACCEPTED
             if record.latency is not None:
                 self._latencies.append(record.latency)
-        self._seen.append((now, self.made))
-        while len(self._seen) > 2 and self._seen[1][0] < now - _WINDOW:
-            self._seen.popleft()
+        self._samples.append((now, self.made))
+        while len(self._samples) > 2 and self._samples[1][0] < now - _WINDOW:
+            self._samples.popleft()
 
     @property
     def availability(self) -> float | None:
@@ -39,8 +39,8 @@ class Live:
 
     @property
     def rate(self) -> float:
-        (before, made_before), (after, made) = self._seen[0], self._seen[-1]
-        return (made - made_before) * 1e6 / (after - before) if after > before else 0.0
+        (before, count_before), (after, count_after) = self._samples[0], self._samples[-1]
+        return (count_after - count_before) * 1e6 / (after - before) if after > before else 0.0
 
     @property
     def p99(self) -> int | None:

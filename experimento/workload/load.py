@@ -19,12 +19,12 @@ from experimento.runs.records import Record
 from experimento.supervision.descriptors import sockets_allowed
 from experimento.system.reading import System
 from experimento.workload import client
-from experimento.workload.arrivals import Arrivals, Part, offsets, parse_shape
-from experimento.workload.client import Client, in_turn, warmest_first
+from experimento.workload.arrivals import Arrivals, LoadSegment, iter_offsets, parse_shape
+from experimento.workload.client import LoadClient, make_fifo_pool, make_lifo_pool
 from experimento.workload.replay import read_times
 
 TICK = 0.1  # seconds between polls for completed requests
-BREAKING_OFF = 2.0  # seconds to wait for the event loop to stop after an abort
+ABORT_TIMEOUT = 2.0  # seconds to wait for the event loop to stop after an abort
 LATE = client.LATE
 JITTER = 0.5  # pauses vary by ±50 %: the spread is one whole pause, so requests cover every phase
 _BUSY = 0.85  # share of one core from which the event loop, not the service, sets the pace
@@ -35,7 +35,7 @@ _OPEN_CONNECTIONS = 2_000  # more requests at once than this only slow each othe
 
 
 @dataclass(frozen=True, slots=True)
-class Closed:
+class ClosedModel:
     """Closed load model: each user sends a request, waits for the response, pauses and repeats.
 
     Users start together and drift apart, because each pause is random with mean `pause`. With `lockstep` the pause is
@@ -61,7 +61,7 @@ class Closed:
 
 
 @dataclass(frozen=True, slots=True)
-class Open:
+class OpenModel:
     """Open load model: requests start on schedule, whether or not earlier ones have been answered."""
 
     rate: float  # mean requests per second
@@ -83,33 +83,35 @@ class Open:
     def offsets(self) -> Iterator[int]:
         """Yield each request's start in microseconds from the start of the load. The sequence is reproducible."""
         if self.replay:
-            return iter(recorded(Path(self.replay)))
-        parts = parse_shape(self.shape) if self.shape else (Part(self.duration, self.rate, self.rate),)
-        return offsets(self.arrivals, parts, random.Random(self.seed))
+            return iter(read_arrival_times(Path(self.replay)))
+        parts = parse_shape(self.shape) if self.shape else (LoadSegment(self.duration, self.rate, self.rate),)
+        return iter_offsets(self.arrivals, parts, random.Random(self.seed))
 
 
-def opened(*, rate: float | None, duration: float, shape: str, replay: str, arrivals: Arrivals, seed: int) -> Open:
+def make_open_model(
+    *, rate: float | None, duration: float, shape: str, replay: str, arrivals: Arrivals, seed: int
+) -> OpenModel:
     """Build an open load from a replay, else a shape, else a rate. Raises ConfigurationError or UnreadableRun."""
     if replay:
-        times = recorded(Path(replay))
+        times = read_arrival_times(Path(replay))
         duration = max(times[-1] / 1e6, 0.001)
-        return Open(len(times) / duration, duration, arrivals, seed, replay=replay)
+        return OpenModel(len(times) / duration, duration, arrivals, seed, replay=replay)
     if shape:
         parts = parse_shape(shape)
         duration = sum(part.seconds for part in parts)
-        return Open(sum(part.requests for part in parts) / duration, duration, arrivals, seed, shape)
+        return OpenModel(sum(part.requests for part in parts) / duration, duration, arrivals, seed, shape)
     if not (rate or 0.0) * duration >= 1:
         raise ConfigurationError(_("--rate por --duration: no llega a una petición"))
-    return Open(rate or 0.0, duration, arrivals, seed)
+    return OpenModel(rate or 0.0, duration, arrivals, seed)
 
 
 @cache
-def recorded(path: Path) -> tuple[int, ...]:
+def read_arrival_times(path: Path) -> tuple[int, ...]:
     """Return the arrival times of a run folder, or of a file with one time in seconds per line.
 
     Times are sorted, in microseconds from the first. Raises UnreadableRun or ConfigurationError.
     """
-    times = [record.intended for record in records.read(path)] if path.is_dir() else read_times(path)
+    times = [record.intended for record in records.read_records(path)] if path.is_dir() else read_times(path)
     if not times:
         raise ConfigurationError(_("{path}: no hay ninguna petición que repetir", path=path))
     first = min(times)
@@ -117,7 +119,7 @@ def recorded(path: Path) -> tuple[int, ...]:
 
 
 @dataclass(frozen=True, slots=True)
-class Fared:
+class GeneratorStats:
     """The generator's own health during a run, which shows whether it delivered the requested load."""
 
     seconds: float
@@ -138,43 +140,43 @@ class Fared:
         return self.busy or self.tardy or self.unjudged > 0
 
 
-class Watch:
+class MonotonicClock:
     """Epoch microseconds derived from the monotonic clock, so that a wall-clock step does not shift the schedule."""
 
     def __init__(self) -> None:
-        self._from = Clock().now() - time.monotonic_ns() // 1000
+        self._epoch_offset = Clock().now() - time.monotonic_ns() // 1000
 
     def now(self) -> int:
-        return self._from + time.monotonic_ns() // 1000
+        return self._epoch_offset + time.monotonic_ns() // 1000
 
     def is_off(self) -> bool:
         """Return whether the wall clock has been stepped since this object was created."""
         return abs(time.time_ns() // 1000 - self.now()) > _CLOCK_STEP
 
 
-class Generator:
+class LoadGenerator:
     """Run one load on an event loop in a background thread while the calling thread collects the records."""
 
-    def __init__(self, system: System, model: Closed | Open, *, timeout: float) -> None:
+    def __init__(self, system: System, model: ClosedModel | OpenModel, *, timeout: float) -> None:
         """Prepare the load. `timeout` is in seconds. Raises ConfigurationError for a bad address."""
-        self._clock = Watch()
+        self._clock = MonotonicClock()
         self._model = model
         self._stop = threading.Event()
         self._loop: asyncio.AbstractEventLoop | None = None
         self._main: asyncio.Task[None] | None = None
-        self._pausing: set[asyncio.Event] = set()
+        self._sleepers: set[asyncio.Event] = set()
         self._done: deque[Record] = deque()  # append and popleft are thread-safe
         self._pending: dict[int, int] = {}  # start times of scheduled and in-flight requests; written by the loop
         self._ended_before = 0
         self.first = 0  # scheduled start of the first request (microseconds); set before it completes
         self._unsent = 0
-        self._defect: BaseException | None = None
-        wanted = model.threads if isinstance(model, Closed) else _OPEN_CONNECTIONS
-        self._connections = min(wanted, sockets_allowed())
-        lines = in_turn() if isinstance(model, Closed) else warmest_first()
-        self._client = Client(system, timeout=timeout, lines=lines, count=self._connections)
+        self._error: BaseException | None = None
+        wanted_connections = model.threads if isinstance(model, ClosedModel) else _OPEN_CONNECTIONS
+        self._connections = min(wanted_connections, sockets_allowed())
+        pool = make_fifo_pool() if isinstance(model, ClosedModel) else make_lifo_pool()
+        self._client = LoadClient(system, timeout=timeout, lines=pool, count=self._connections)
 
-    def run(self, collect: Callable[[list[Record]], None]) -> Fared:
+    def run(self, collect: Callable[[list[Record]], None]) -> GeneratorStats:
         """Run the load until it ends or `stop` is called, passing new records to `collect` every TICK seconds.
 
         In-flight requests are awaited for at most the timeout.
@@ -182,7 +184,7 @@ class Generator:
         started, cpu_before = time.monotonic(), time.process_time()
         tally = Tally()
         self._pending[_DISPATCHER] = self._clock.now()  # lower bound until the first request is scheduled
-        thread = threading.Thread(target=self._work, daemon=True)
+        thread = threading.Thread(target=self._run_loop, daemon=True)
         thread.start()
         try:
             while self._drain(thread, tally, collect):
@@ -192,12 +194,12 @@ class Generator:
             raise
         finally:
             self.stop()
-        if self._defect is not None:
-            raise self._defect
+        if self._error is not None:
+            raise self._error
         seconds = time.monotonic() - started
         cpu = (time.process_time() - cpu_before) / seconds
-        fared = tally.result(seconds, cpu, self._connections, unsent=self._unsent, stepped=self._clock.is_off())
-        return replace(fared, proxy=self._client.proxy)
+        health = tally.result(seconds, cpu, self._connections, unsent=self._unsent, stepped=self._clock.is_off())
+        return replace(health, proxy=self._client.proxy)
 
     def _drain(self, thread: threading.Thread, tally: "Tally", collect: Callable[[list[Record]], None]) -> bool:
         """Pass the completed records to `collect`; return whether more may follow."""
@@ -226,24 +228,24 @@ class Generator:
         with suppress(RuntimeError):  # the loop has ended already
             if self._loop is not None and self._main is not None:
                 self._loop.call_soon_threadsafe(self._main.cancel)
-        thread.join(BREAKING_OFF)
+        thread.join(ABORT_TIMEOUT)
 
     def _wake(self) -> None:
-        for awake in self._pausing:
-            awake.set()
+        for wakeup in self._sleepers:
+            wakeup.set()
 
-    def _work(self) -> None:
+    def _run_loop(self) -> None:
         try:
             asyncio.run(self._generate())
         except BaseException as exc:  # noqa: BLE001 re-raised by run()
-            self._defect = exc
+            self._error = exc
 
     async def _generate(self) -> None:
         self._loop, self._main = asyncio.get_running_loop(), asyncio.current_task()
         async with self._client:
             try:
                 async with asyncio.TaskGroup() as tasks:
-                    if isinstance(self._model, Open):
+                    if isinstance(self._model, OpenModel):
                         await self._dispatch(self._model, tasks)
                     else:
                         for user in range(self._model.threads):
@@ -253,7 +255,7 @@ class Generator:
             except BaseExceptionGroup as group:
                 raise group.exceptions[0] from None
 
-    async def _simulate_user(self, model: Closed, user: int) -> None:
+    async def _simulate_user(self, model: ClosedModel, user: int) -> None:
         """Simulate one user. A delay after the pause is the generator's fault and counts as lateness."""
         intended = self._clock.now()
         pauses = model.pauses(user)
@@ -265,7 +267,7 @@ class Generator:
             intended = self._clock.now() + next(pauses)
         del self._pending[user]
 
-    async def _dispatch(self, model: Open, tasks: asyncio.TaskGroup) -> None:
+    async def _dispatch(self, model: OpenModel, tasks: asyncio.TaskGroup) -> None:
         """Start each arrival at its time, whether or not the earlier ones were answered."""
         first = self._clock.now()
         for number, offset in enumerate(model.offsets()):
@@ -285,11 +287,11 @@ class Generator:
         """Sleep until `moment` or until the load is stopped; return whether it was stopped."""
         delay = (moment - self._clock.now()) / 1e6
         if delay > 0 and not self._stop.is_set():
-            awake = asyncio.Event()
-            timer = asyncio.get_running_loop().call_later(delay, awake.set)
-            self._pausing.add(awake)
-            await awake.wait()
-            self._pausing.discard(awake)
+            wakeup = asyncio.Event()
+            timer = asyncio.get_running_loop().call_later(delay, wakeup.set)
+            self._sleepers.add(wakeup)
+            await wakeup.wait()
+            self._sleepers.discard(wakeup)
             timer.cancel()
         return self._stop.is_set()
 
@@ -316,10 +318,12 @@ class Tally:
             if record.client_limit:
                 self._unjudged[record.reason or ""] += 1
 
-    def result(self, seconds: float, cpu: float, connections: int, *, unsent: int = 0, stepped: bool = False) -> Fared:
+    def result(
+        self, seconds: float, cpu: float, connections: int, *, unsent: int = 0, stepped: bool = False
+    ) -> GeneratorStats:
         """Return the generator's health from these counts and its CPU use (share of one core)."""
         tardy = self._late > _LATE_SHARE * self._total
-        return Fared(
+        return GeneratorStats(
             seconds,
             cpu,
             self._late,

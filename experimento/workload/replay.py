@@ -17,7 +17,7 @@ _THOUSANDS = re.compile(r"[1-9][0-9]{0,2},[0-9]{3}").fullmatch
 _COLUMNS = re.compile(r"\s*[\t;|]\s*|,?\s+|,")
 _LATEST = 1e12  # seconds; above any Unix time
 _SPLIT = 200  # characters in which a second column is looked for
-_SHOWN = 40  # characters of a value in a message
+_MAX_QUOTED = 40  # characters of a value in a message
 
 
 def read_times(path: Path) -> list[int]:
@@ -29,16 +29,16 @@ def read_times(path: Path) -> list[int]:
         raise ConfigurationError(files.in_words(exc)) from exc
     has_decimal_comma = any("," in line and not _THOUSANDS(unquoted(line)) for line in lines)
     times = []
-    for number, text in _entries(lines):
+    for number, text in _iter_entries(lines):
         try:
-            seconds = float(text) if _PLAIN(text) else _seconds(text, has_decimal_comma)
+            seconds = float(text) if _PLAIN(text) else _parse_seconds(text, has_decimal_comma)
         except ValueError as exc:
             raise UnreadableText(path, _("línea {line}: {why}", line=number, why=exc)) from None
         times.append(round(seconds * 1e6))
     return times
 
 
-def _entries(lines: Sequence[str]) -> Iterator[tuple[int, str]]:
+def _iter_entries(lines: Sequence[str]) -> Iterator[tuple[int, str]]:
     """Yield each time with its line number, without a header. A single line may list all times, with blanks between."""
     table = find_table(lines)
     cells = table.split or (lambda line: [line])
@@ -54,7 +54,7 @@ def _entries(lines: Sequence[str]) -> Iterator[tuple[int, str]]:
         yield from [(first[0], word) for word in words] if all(map(_PLAIN, words)) else [first]
 
 
-def _seconds(text: str, has_decimal_comma: bool) -> float:
+def _parse_seconds(text: str, has_decimal_comma: bool) -> float:
     """Read a number of seconds, or a time with its unit. Raises ValueError with the cause."""
     is_strict = bool(_THOUSANDS(text)) and not has_decimal_comma
     seconds = quantities.or_none(quantities.number, text, high=_LATEST, strict=is_strict)
@@ -66,5 +66,5 @@ def _seconds(text: str, has_decimal_comma: bool) -> float:
     if len(cells) > 1:
         second = re.split(r"\s*[\t;|]\s*|\s+", head)[1:] or cells[1:]
         why = _("hay una segunda columna («{value}»); se espera un número de segundos por línea")
-        raise ValueError(why.format(value=clean(second[0], _SHOWN)))
-    raise ValueError(_("«{value}»: se espera un número de segundos por línea", value=clean(text, _SHOWN)))
+        raise ValueError(why.format(value=clean(second[0], _MAX_QUOTED)))
+    raise ValueError(_("«{value}»: se espera un número de segundos por línea", value=clean(text, _MAX_QUOTED)))

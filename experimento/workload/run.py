@@ -20,41 +20,41 @@ from comun.i18n.language import N_, _, joined
 from experimento.exits import Exit
 from experimento.journal.rotation import pin_segments
 from experimento.judgement.models import Summary
-from experimento.judgement.requirements import Kind, Requirement
-from experimento.judgement.wording import number
-from experimento.output.terminal import painter
+from experimento.judgement.requirements import MetricKind, Requirement
+from experimento.judgement.wording import format_setting
+from experimento.output.terminal import make_painter
 from experimento.progress import make_console
-from experimento.reports.judge_folder import judge, usual
+from experimento.reports.judge_folder import get_default_requirements, judge_folder
 from experimento.reports.text import render_text
 from experimento.runs import detection, events, incidents, records
-from experimento.runs.records import Outcome
+from experimento.runs.records import RequestOutcome
 from experimento.runs.run_folder import RECONCILIATION
 from experimento.runs.trails import LedgerUnreadable
-from experimento.stats.outage import Outage, requests_of
-from experimento.stats.sequential import in_order, outage_of
-from experimento.stats.verdict import requests_needed
+from experimento.stats.outage import DeclaredOutage, count_affected_requests
+from experimento.stats.sequential import bound_outage_requests, make_ordered_test
+from experimento.stats.verdict import count_requests_needed
 from experimento.system.evidence import Evidence, make_evidence
 from experimento.system.monitor_api import MonitorApi
 from experimento.system.reading import System
-from experimento.system.suite import Elsewhere, Ledger
+from experimento.system.suite import SuiteEvidence, SuiteNotLocal
 from experimento.workload.arrivals import Window
-from experimento.workload.execution import Attack, Show, attack, warnings
-from experimento.workload.load import Closed, Generator, Open
+from experimento.workload.execution import BatchCallback, LoadResult, execute_load, list_generator_warnings
+from experimento.workload.load import ClosedModel, LoadGenerator, OpenModel
 from experimento.workload.reachability import check_reachable
 
-SHUT = N_("la carga se detuvo antes de tiempo porque al principio todas las respuestas fueron 401 o 403")
+DENIED_WARNING = N_("la carga se detuvo antes de tiempo porque al principio todas las respuestas fueron 401 o 403")
 
 
 @dataclass(frozen=True, slots=True)
-class Order:
+class RunSpec:
     """The specification of a run: its system, load model and requirements."""
 
     system: System
-    model: Closed | Open
+    model: ClosedModel | OpenModel
     timeout: float  # seconds
     settle: float | None = None  # maximum seconds to wait for in-flight requests; None: `patience()`
     requirements: tuple[Requirement, ...] = ()  # empty: the default ones that can be judged
-    outage: Outage | None = None  # the longest outage that the verdict must allow for
+    outage: DeclaredOutage | None = None  # the longest outage that the verdict must allow for
     until_decided: float | None = None  # target for the sequential test; None: send every request
     maintenance: tuple[Window, ...] = ()  # requests in these windows are excluded
     clock_step: float | None = None  # seconds by which a fault steps the system's clock during the run
@@ -62,11 +62,11 @@ class Order:
 
 
 @dataclass(frozen=True, slots=True)
-class Done:
+class FinishedRun:
     """A finished run."""
 
     folder: Path
-    attack: Attack
+    attack: LoadResult
     summary: Summary
 
     @property
@@ -75,50 +75,50 @@ class Done:
         return Exit.INTERRUPTED if self.summary["run"]["interrupted"] else Exit(self.summary["exit"])
 
 
-class Run:
+class PreparedRun:
     """A run that is ready to execute."""
 
-    def __init__(self, order: Order, settings: Settings, console: Console) -> None:
+    def __init__(self, order: RunSpec, settings: Settings, console: Console) -> None:
         """Check the connection without sending requests. Raises ConfigurationError or Unreachable."""
         self._order = order
         self._settings = settings
         self._console = console
-        self._generator = Generator(order.system, order.model, timeout=order.timeout)
+        self._generator = LoadGenerator(order.system, order.model, timeout=order.timeout)
         check_reachable(order.system, order.timeout)
 
-    def carry_out(self, folder: Path, show: Show | None = None) -> Done:
+    def carry_out(self, folder: Path, show: BatchCallback | None = None) -> FinishedRun:
         """Generate the load, reconcile and judge. Results go to `folder` as they appear, so they survive a crash."""
         with pin_segments(self._order.system.journals, for_run=True):
-            return self._carry_out(folder, show)
+            return self._execute(folder, show)
 
-    def _carry_out(self, folder: Path, show: Show | None) -> Done:
+    def _execute(self, folder: Path, show: BatchCallback | None) -> FinishedRun:
         order = self._order
         evidence = make_evidence(order.system, self._settings)
         # This provisional plan remains if the process is killed or Ctrl-C is pressed twice. It describes the run and
         # marks its last requests as missing.
-        provisional = {**_initial_plan(order), **evidence.told(), "interrupted": True, "abandoned": True}
+        provisional = {**_build_initial_plan(order), **evidence.told(), "interrupted": True, "abandoned": True}
         records.write_document(folder / records.PLAN, provisional)
-        test = None if order.until_decided is None else in_order(order.until_decided, _load(order))
+        test = None if order.until_decided is None else make_ordered_test(order.until_decided, _describe_load(order))
         stop_file = folder / detection.STOP if order.until_stopped else None
-        done = attack(
+        result = execute_load(
             self._generator, order.model, folder, self._console, test=test, maintenance=order.maintenance, show=show,
             stop_file=stop_file,
         )  # fmt: skip
-        plan, wanted = _plan(order, done), order.requirements
+        plan, requirements = _build_final_plan(order, result), order.requirements
         if stop_file is not None:
             stop_file.unlink(missing_ok=True)
-            plan |= _actual_length(order.model, done)
-        longest = patience(self._settings) if order.settle is None else order.settle
-        summary = conclude(folder, plan, evidence, self._console, longest=longest, requirements=wanted)
-        return Done(folder, done, summary)
+            plan |= _measure_length(order.model, result)
+        longest = get_settle_timeout(self._settings) if order.settle is None else order.settle
+        summary = conclude_run(folder, plan, evidence, self._console, longest=longest, requirements=requirements)
+        return FinishedRun(folder, result, summary)
 
 
-def patience(settings: Settings) -> float:
+def get_settle_timeout(settings: Settings) -> float:
     """Return the default seconds to wait for in-flight requests: at least 60, and at least the check deadline."""
     return max(60.0, settings.check_deadline)
 
 
-def conclude(
+def conclude_run(
     folder: Path,
     plan: dict[str, Any],
     evidence: Evidence,
@@ -135,10 +135,10 @@ def conclude(
     plan |= evidence.told()
     # If the process dies while it gathers the evidence, `report` must not judge the client's view alone.
     records.write_document(folder / records.PLAN, {**plan, "evidence": True})
-    run_records = records.read(folder)
+    run_records = records.read_records(folder)
     plan["recorded"] = len(run_records)
     records.check_allowed(run_records)
-    accepted = [record.id for record in run_records if record.outcome is Outcome.ACCEPTED]
+    accepted = [record.id for record in run_records if record.outcome is RequestOutcome.ACCEPTED]
     ids = [request_id for request_id in accepted if request_id]
     try:
         missing_ids = _("sin un id donde lo dice [request.id]: {n} de {all} respuestas aceptadas",
@@ -155,58 +155,69 @@ def conclude(
             "interrupted": plan["interrupted"] or plan_updates.get("interrupted", False),
         }
         plan["evidence"] = (folder / RECONCILIATION).exists()
-    except (ConfigurationError, Elsewhere, LedgerUnreadable, StoreUnavailable) as exc:
-        plan["evidence"] = not isinstance(exc, Elsewhere)
+    except (ConfigurationError, SuiteNotLocal, LedgerUnreadable, StoreUnavailable) as exc:
+        plan["evidence"] = not isinstance(exc, SuiteNotLocal)
         if not (folder / RECONCILIATION).exists():  # otherwise its notes name the cause
             plan["warnings"].append(_("no se concilia, se juzga solo lo que vio el cliente: {why}", why=exc))
     start = min([plan["started"], *(record.intended for record in run_records)])
-    plan["events_from"], happened = evidence.happened(start, Clock().now())  # includes the wait for late requests
-    events.write(folder, happened)
-    if isinstance(evidence, Ledger) and (plan["events_from"] or plan["evidence"]):  # it is this machine's suite
+    plan["events_from"], run_events = evidence.happened(start, Clock().now())  # includes the wait for late requests
+    events.write_events(folder, run_events)
+    if isinstance(evidence, SuiteEvidence) and (plan["events_from"] or plan["evidence"]):  # it is this machine's suite
         recorded = MonitorApi.at(evidence.url, evidence.settings).incidents(start, Clock().now())
         if recorded is not None:
-            incidents.write(folder, recorded)
+            incidents.write_incidents(folder, recorded)
     records.write_document(folder / records.PLAN, plan)
-    return judge(folder, requirements)
+    return judge_folder(folder, requirements)
 
 
-def run_and_tell(
-    order: Order, settings: Settings, *, out: Path, name: str, show: Show | None = None, told: Path | None = None
-) -> Done:
+def run_and_report(
+    order: RunSpec,
+    settings: Settings,
+    *,
+    out: Path,
+    name: str,
+    show: BatchCallback | None = None,
+    told: Path | None = None,
+) -> FinishedRun:
     """Execute a run in a new folder under `out` and print its report.
 
     If `told` is given, the folder's path is written to that file before the first request.
     """
-    run = Run(order, settings, make_console())
-    if warning := too_short(order):
+    run = PreparedRun(order, settings, make_console())
+    if warning := warn_if_too_short(order):
         click.echo(warning, err=True)
     folder = records.make_folder(out, name, datetime.now().astimezone())
     if told is not None:
         files.replace(told, str(folder))
     try:
-        done = run.carry_out(folder, show)
+        result = run.carry_out(folder, show)
     except KeyboardInterrupt:
         click.echo(
             _("Abandonado. Lo que se hizo se puede juzgar con: python -m experimento report {path}", path=folder),
             err=True,
         )
         raise
-    click.echo(render_text(done.summary, painter()))
+    click.echo(render_text(result.summary, make_painter()))
     click.echo(_("Informe: {path}", path=folder / "report.html"))
-    return done
+    return result
 
 
-def too_short(order: Order) -> str:
+def warn_if_too_short(order: RunSpec) -> str:
     """Return a warning if even a flawless run is too short to prove its target given the declared outage, or ""."""
-    wanted = next(
-        (requirement.value for requirement in order.requirements or usual() if requirement.kind is Kind.SHARE), None
+    target = next(
+        (
+            requirement.value
+            for requirement in order.requirements or get_default_requirements()
+            if requirement.kind is MetricKind.SHARE
+        ),
+        None,
     )
     model = order.model
-    if order.outage is None or wanted is None:
+    if order.outage is None or target is None:
         return ""
-    if order.outage.seconds and isinstance(model, Closed) and not model.pause:
+    if order.outage.seconds and isinstance(model, ClosedModel) and not model.pause:
         return ""  # the number of requests affected depends on the response times
-    needed = requests_needed(0, wanted, outage_of(_load(order)))
+    needed = count_requests_needed(0, target, bound_outage_requests(_describe_load(order)))
     if needed <= model.planned:
         return ""
     return _(
@@ -214,74 +225,82 @@ def too_short(order: Order) -> str:
         "ninguna: hacen falta unas {needed}. Lo calcula: python -m experimento plan",
         outage=order.outage.text,
         planned=count(model.planned),
-        share=percent(wanted),
+        share=percent(target),
         needed=count(needed),
     )
 
 
-def requests_to_prove(
-    wanted: Sequence[Requirement], model: Closed | Open, outage: Outage | None, failures: int = 0
+def count_requests_to_prove(
+    wanted: Sequence[Requirement], model: ClosedModel | OpenModel, outage: DeclaredOutage | None, failures: int = 0
 ) -> int:
     """Return the number of requests needed to prove the strictest required share despite `failures`."""
-    if outage and outage.seconds and isinstance(model, Closed) and not model.pause:
+    if outage and outage.seconds and isinstance(model, ClosedModel) and not model.pause:
         outage = None  # the number of requests affected depends on the response times
-    hit = outage_of(_model_plan(model, outage))
+    outage_size = bound_outage_requests(_describe_model(model, outage))
     shares = [requirement.share for requirement in wanted if requirement.share < 1 and not requirement.of_monitor]
-    return max((requests_needed(failures, share, hit) for share in shares), default=1)
+    return max((count_requests_needed(failures, share, outage_size) for share in shares), default=1)
 
 
-def _load(order: Order) -> dict[str, Any]:
-    return _model_plan(order.model, order.outage)
+def _describe_load(order: RunSpec) -> dict[str, Any]:
+    return _describe_model(order.model, order.outage)
 
 
-def _model_plan(model: Closed | Open, outage: Outage | None) -> dict[str, Any]:
+def _describe_model(model: ClosedModel | OpenModel, outage: DeclaredOutage | None) -> dict[str, Any]:
     """Return the `run.json` fields that describe the load model."""
-    kind = "closed" if isinstance(model, Closed) else "open"
+    kind = "closed" if isinstance(model, ClosedModel) else "open"
     fields = {name: value for name, value in asdict(model).items() if value != ""}
     if "replay" in fields:
         del fields["arrivals"]  # a replay has its own arrival times
-    if outage and isinstance(model, Open) and model.is_uneven:
-        fields["outage_requests"] = requests_of(outage, np.fromiter(model.offsets(), np.int64))
+    if outage and isinstance(model, OpenModel) and model.is_uneven:
+        fields["outage_requests"] = count_affected_requests(outage, np.fromiter(model.offsets(), np.int64))
     return {"model": kind, **fields, "outage": outage and outage.text}
 
 
-def _initial_plan(order: Order) -> dict[str, Any]:
+def _build_initial_plan(order: RunSpec) -> dict[str, Any]:
     """Return the `run.json` fields that are known before the first request."""
     return {
         "version": records.VERSION,
         "url": order.system.shown_url,
-        **_load(order),
+        **_describe_load(order),
         "timeout": order.timeout,
         "planned": order.model.planned,
         "requirements": [requirement.text for requirement in order.requirements],
         **({"maintenance": order.maintenance} if order.maintenance else {}),
         **({"clock_step": order.clock_step} if order.clock_step else {}),
         "sequential": order.until_decided is not None,
-        "warnings": _maintenance(order),
+        "warnings": _warn_about_maintenance(order),
     }
 
 
-def _plan(order: Order, done: Attack) -> dict[str, Any]:
+def _build_final_plan(order: RunSpec, result: LoadResult) -> dict[str, Any]:
     return {
-        **_initial_plan(order),
-        "started": done.started,
-        "ended": done.ended,
-        "interrupted": done.interrupted,
-        "generator": asdict(done.fared),
-        "warnings": [*warnings(done.fared, order.model), *([_(SHUT)] if done.shut else []), *_maintenance(order)],
+        **_build_initial_plan(order),
+        "started": result.started,
+        "ended": result.ended,
+        "interrupted": result.interrupted,
+        "generator": asdict(result.fared),
+        "warnings": [
+            *list_generator_warnings(result.fared, order.model),
+            *([_(DENIED_WARNING)] if result.shut else []),
+            *_warn_about_maintenance(order),
+        ],
     }
 
 
-def _actual_length(model: Closed | Open, done: Attack) -> dict[str, Any]:
+def _measure_length(model: ClosedModel | OpenModel, result: LoadResult) -> dict[str, Any]:
     """Return the `run.json` fields that replace the upper bound of a load that ran until it was stopped."""
-    if isinstance(model, Open):
-        return {"planned": len(done.records), "duration": round((done.ended - done.started) / 1e6, 1)}
-    per_user = Counter(record.user for record in done.records)
-    return {"planned": len(done.records), "requests": max(per_user.values(), default=0)}
+    if isinstance(model, OpenModel):
+        return {"planned": len(result.records), "duration": round((result.ended - result.started) / 1e6, 1)}
+    per_user = Counter(record.user for record in result.records)
+    return {"planned": len(result.records), "requests": max(per_user.values(), default=0)}
 
 
-def _maintenance(order: Order) -> list[str]:
-    parts = [part for start, end in order.maintenance for part in (", ", number(start), " - ", number(end), "\u202fs")]
+def _warn_about_maintenance(order: RunSpec) -> list[str]:
+    parts = [
+        part
+        for start, end in order.maintenance
+        for part in (", ", format_setting(start), " - ", format_setting(end), "\u202fs")
+    ]
     windows = joined(*parts[1:])
     return (
         [_("las peticiones de las ventanas de mantenimiento ({windows}) no cuentan", windows=windows)]

@@ -6,7 +6,7 @@ _BEAT = 0.02  # seconds
 _NOTICEABLE = 0.03  # seconds; shorter delays are timer jitter
 
 
-class Stalls:
+class StallMeter:
     """Sum the delays of a periodic timer. Create it inside the running event loop."""
 
     def __init__(self) -> None:

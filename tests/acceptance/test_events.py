@@ -17,7 +17,7 @@ import requests
 
 from comun.store import heartbeat
 from experimento.runs import events, records
-from experimento.runs.events import Kind
+from experimento.runs.events import EventKind
 from experimento.supervision import event_log
 from experimento.supervision.exit_events import NAME
 from tests.acceptance.conftest import ROOT, Suite
@@ -62,8 +62,8 @@ def test_five_kills_of_a_worker_are_five_ends_and_five_starts_everywhere(
     output, _ = load.communicate(timeout=400)
 
     folder = records.find_folder(tmp_path / "runs" / "latest")
-    found = Counter((event.kind, event.code) for event in events.read(folder) if event.name == "callcenter")
-    assert found == {(Kind.ENDED, -9): 5, (Kind.STARTED, None): 5, (Kind.READY, None): 5}
+    found = Counter((event.kind, event.code) for event in events.read_events(folder) if event.name == "callcenter")
+    assert found == {(EventKind.ENDED, -9): 5, (EventKind.STARTED, None): 5, (EventKind.READY, None): 5}
     page = (folder / "report.html").read_text()
     for text in (output, re.sub("<time[^>]*>|</time>", "", page)):
         assert re.search(r"«callcenter» terminó 5 veces \(señal SIGKILL\): (\d\d:\d\d:\d\d(, )?){5}", text), text[
@@ -109,4 +109,4 @@ def test_a_killed_process_of_the_api_is_an_event_too(start_suite: Callable[..., 
 
     wait_until(lambda: told() == ["La API del monitor se reinició (uno de sus procesos)"], 20)
     found = event_log.between(suite.var_dir, began, time.time_ns() // 1000)
-    assert [(event.kind, event.name) for event in found] == [(Kind.ENDED, NAME)]
+    assert [(event.kind, event.name) for event in found] == [(EventKind.ENDED, NAME)]

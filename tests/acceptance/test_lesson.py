@@ -18,7 +18,7 @@ from comun.config.settings import Settings
 from experimento.__main__ import main
 from experimento.exits import Exit
 from experimento.faults.catalogue import FAULTS
-from experimento.faults.target import faults_for
+from experimento.faults.target import list_faults
 from receptor_de_callcenter.components import connect
 from tests.acceptance.conftest import ROOT, Suite
 
@@ -117,7 +117,7 @@ def test_the_lesson_on_the_example_uses_its_faults_and_variables():
         else:
             assert words[:5] == ["python", "-m", "experimento", "faults", "run"]
             asked = parsed([*words[3:], "--experiment", str(file)]).params
-            assert set(asked["names"]) <= set(faults_for(asked["described"]))
+            assert set(asked["names"]) <= set(list_faults(asked["described"]))
 
 
 @pytest.mark.slow

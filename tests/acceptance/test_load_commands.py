@@ -14,7 +14,7 @@ import pytest
 
 from experimento.exits import Exit
 from experimento.runs import records
-from experimento.runs.records import Outcome
+from experimento.runs.records import RequestOutcome
 from tests.acceptance.conftest import OURS, ROOT
 from tests.support.hosts import HERE, OtherHost, another_host
 from tests.support.stub import serving
@@ -55,7 +55,7 @@ def test_an_open_load_keeps_its_rate_and_its_requirements_are_judged(tmp_path: P
     assert "p99<1us: no cumple" in done.stdout
     run_folder = records.find_folder(tmp_path / "runs" / "latest")
     assert run_folder.name.endswith("-abierta")
-    assert len(records.read(run_folder)) == stub.served == 400
+    assert len(records.read_records(run_folder)) == stub.served == 400
 
 
 @pytest.mark.parametrize(("behaviour", "code"), [("ok", Exit.MET), ("error:500", Exit.NOT_MET)])
@@ -153,7 +153,7 @@ def test_locust_workers_on_one_or_two_hosts_write_records_that_their_master_judg
     run_folder = records.find_folder(tmp_path / "runs" / "latest")
     assert len(list(run_folder.glob("records-*.jsonl"))) == 2
     assert len(list(run_folder.glob("records-second-*.jsonl"))) == (1 if there.prefix else 0)
-    made = records.read(run_folder)
+    made = records.read_records(run_folder)
     assert len(made) == stub.served  # not one request was lost when the test ended
-    assert {record.id for record in made if record.outcome is Outcome.ACCEPTED} == set(stub.ids)
+    assert {record.id for record in made if record.outcome is RequestOutcome.ACCEPTED} == set(stub.ids)
     assert run(tmp_path, "report").returncode == Exit.NOT_MET

@@ -12,7 +12,7 @@ import pytest
 
 from experimento.exits import Exit
 from experimento.runs import records
-from experimento.runs.records import Outcome
+from experimento.runs.records import RequestOutcome
 from tests.acceptance.conftest import OURS, ROOT, Suite
 from tests.support import forks
 from tests.support.stub import Stub, serving
@@ -104,9 +104,9 @@ def test_the_file_of_a_system_says_what_is_required(tmp_path: Path) -> None:
 def test_the_records_hold_every_request(tmp_path: Path) -> None:
     with serving(lambda n: ("ok", "error:500", "reset", "wrong")[n % 4]) as stub:
         run(tmp_path, "--threads", "4", "--requests", "10", "--pause", "0", "--url", stub.url)
-    made = records.read(records.find_folder(tmp_path / "runs" / "latest"))
+    made = records.read_records(records.find_folder(tmp_path / "runs" / "latest"))
     outcomes = [record.outcome for record in made]
-    assert (len(made), outcomes.count(Outcome.ACCEPTED), outcomes.count(Outcome.REFUSED)) == (40, 10, 20)
+    assert (len(made), outcomes.count(RequestOutcome.ACCEPTED), outcomes.count(RequestOutcome.REFUSED)) == (40, 10, 20)
     assert {record.id for record in made if record.id} == set(stub.ids)
 
 
@@ -164,7 +164,7 @@ def test_a_second_ctrl_c_abandons_a_service_that_hangs_and_what_was_recorded_sta
         _, err = process.communicate(timeout=10)
     assert process.returncode == Exit.INTERRUPTED
     assert "python -m experimento report runs/" in err
-    assert len(records.read(records.find_folder(tmp_path / "runs" / "latest"))) == 10
+    assert len(records.read_records(records.find_folder(tmp_path / "runs" / "latest"))) == 10
 
 
 def read_so_far(process: subprocess.Popen[str]) -> str:

@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 from playwright.sync_api import Browser, ConsoleMessage, Page, expect, sync_playwright
 
-from experimento.judgement.requirements import parse
+from experimento.judgement.requirements import parse_requirement
 from experimento.judgement.summary import summarize
 from experimento.reports.formats import render
-from experimento.runs.events import Event, Kind
+from experimento.runs.events import Event, EventKind
 from tests.support.browser import find_browser
 from tests.support.made_run import make_run
 from tests.support.panel_stub import PanelStub, make_check, make_current, make_fault_run, make_target
@@ -680,8 +680,8 @@ def reds(page: Page, canvas: str) -> int:
 
 def test_a_report_draws_its_charts_under_its_own_policy(visit: Visit, tmp_path: Path) -> None:
     run = make_run(500, fails=lambda number: number % 50 == 0)
-    run = replace(run, events=[Event(Kind.ENDED, "callcenter", run.records[200].intended, -9)])
-    (tmp_path / "report.html").write_text(render(summarize(run, [parse("service>=99%")]), "html"), "utf-8")
+    run = replace(run, events=[Event(EventKind.ENDED, "callcenter", run.records[200].intended, -9)])
+    (tmp_path / "report.html").write_text(render(summarize(run, [parse_requirement("service>=99%")]), "html"), "utf-8")
     page = visit.open((tmp_path / "report.html").as_uri(), wait_for="canvas")
     expect(page.locator("canvas")).to_have_count(3)
     assert reds(page, "#latency canvas") > 100  # the mark of the worker's end, from top to bottom

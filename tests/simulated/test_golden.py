@@ -18,16 +18,16 @@ import pytest
 from comun.messages import Status
 from experimento.comparison import history_report
 from experimento.comparison import report as comparison_report
-from experimento.comparison.history import stretches
-from experimento.comparison.repetition import compare_runs, figures_of
-from experimento.comparison.two_runs import compare
-from experimento.judgement.measures import measure
-from experimento.judgement.requirements import parse
+from experimento.comparison.history import split_history
+from experimento.comparison.repetition import collect_figures, compare_runs
+from experimento.comparison.two_runs import compare_two_runs
+from experimento.judgement.measures import measure_run
+from experimento.judgement.requirements import parse_requirement
 from experimento.judgement.summary import summarize
 from experimento.reports import html as report_html
 from experimento.reports.formats import render
-from experimento.runs.events import Event, Kind
-from experimento.runs.records import Outcome, Record
+from experimento.runs.events import Event, EventKind
+from experimento.runs.records import Record, RequestOutcome
 from experimento.runs.run_folder import Run
 from tests.support.made_run import START, make_run, reconcile
 from tests.support.reports import judged, past
@@ -46,7 +46,7 @@ def _somewhere(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     time.tzset()
     monkeypatch.setattr(
         report_html,
-        "_inlined",
+        "_read_asset",
         lambda name: name.replace("experimento/reports/templates/", "experimento/judgement/templates/"),
     )
     yield
@@ -70,21 +70,25 @@ def troubled() -> Run:
                    duration=15, arrivals="poisson", seed_of="x", timeout=10, url="http://127.0.0.1:5000/status",
                    events_from="supervisor", planned=3_000, warnings=["una advertencia"])  # fmt: skip
     rows, ways, rng = list(run.records), dict(run.trails), random.Random(4)
-    for place, outcome in ((1_200, Outcome.FAILED), (1_201, Outcome.UNKNOWN), (1_202, Outcome.UNKNOWN)):
+    for place, outcome in (
+        (1_200, RequestOutcome.FAILED),
+        (1_201, RequestOutcome.UNKNOWN),
+        (1_202, RequestOutcome.UNKNOWN),
+    ):
         old = rows[place]
         ways.pop(old.id or "")
-        done = None if outcome is Outcome.FAILED else old.intended + 10_000_000
+        done = None if outcome is RequestOutcome.FAILED else old.intended + 10_000_000
         rows[place] = Record(None, old.intended, old.sent, done, outcome, None, f"sin respuesta en {place} s")
     for name in rng.sample([*ways], 12):
         late = ways[name].times
         ways[name] = ways[name]._replace(status=rng.choice([None, Status.UNANSWERED]), times=(*late[:3], None, None))
-    kinds = [(Kind.ENDED, -9), (Kind.STARTED, None), (Kind.READY, None)]
+    kinds = [(EventKind.ENDED, -9), (EventKind.STARTED, None), (EventKind.READY, None)]
     events = [
         Event(kind, "callcenter", START + 4_500_000 + n * 70_000, code) for n, (kind, code) in enumerate(kinds * 12)
     ]
     events += [
-        Event(Kind.INJECTED, "callcenter-kill", START + 4_400_000),
-        Event(Kind.LOST, "broker", START + 9_000_000),
+        Event(EventKind.INJECTED, "callcenter-kill", START + 4_400_000),
+        Event(EventKind.LOST, "broker", START + 9_000_000),
     ]
     return replace(run, records=rows, trails=ways, events=events, reconciliation=reconcile(ways, lost=2, altered=1))
 
@@ -119,7 +123,7 @@ RUNS: dict[str, Callable[[], Run]] = {
 @pytest.mark.parametrize("name", RUNS)
 @pytest.mark.parametrize("form", ["text", "markdown", "csv", "junit", "html"])
 def test_the_report_of_a_run(name: str, form: str) -> None:
-    summary = summarize(RUNS[name](), [parse(text) for text in ASKED])
+    summary = summarize(RUNS[name](), [parse_requirement(text) for text in ASKED])
     assert_golden(f"{name}.{form}", render(summary, form))
 
 
@@ -129,13 +133,13 @@ def coloured(text: str, colour: str) -> str:
 
 def test_two_runs_side_by_side_several_a_side_and_a_history() -> None:
     slower = [
-        measure(make_run(600, seed=seed, slowness=1 + seed % 2, fails=lambda n: n % 50 == 7)) for seed in range(8)
+        measure_run(make_run(600, seed=seed, slowness=1 + seed % 2, fails=lambda n: n % 50 == 7)) for seed in range(8)
     ]
-    usual = [measure(make_run(600, seed=seed)) for seed in range(20, 28)]
+    usual = [measure_run(make_run(600, seed=seed)) for seed in range(20, 28)]
     ways = {
-        "two": compare(measure(closed()), measure(troubled())),
-        "likes": compare(usual[0], usual[1]),
-        "few": compare(measure(of_a_stranger()), measure(make_run(40))),
+        "two": compare_two_runs(measure_run(closed()), measure_run(troubled())),
+        "likes": compare_two_runs(usual[0], usual[1]),
+        "few": compare_two_runs(measure_run(of_a_stranger()), measure_run(make_run(40))),
         "several": compare_runs(usual[:4], slower[:4]),
     }
     told = [comparison_report.render_text("antes", "después", found, coloured) for found in ways.values()]
@@ -144,7 +148,7 @@ def test_two_runs_side_by_side_several_a_side_and_a_history() -> None:
         make_run(600, seed=seed, name=f"ejecución-{seed}", made_with={"commit": f"{seed // 4:040}"})
         for seed in range(16)
     ]
-    changed = stretches(figures_of([*usual, *slower]))
+    changed = split_history(collect_figures([*usual, *slower]))
     told += [history_report.render_text(runs, changed, coloured), history_report.render_markdown(runs, changed)]
     assert_golden("comparisons", "\n".join(told))
 

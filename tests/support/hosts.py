@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 
-from experimento.faults.sandbox import on_host
+from experimento.faults.sandbox import build_host_prefix
 from tests.support.waiting import missing
 
 HERE, THERE = "10.0.0.1", "10.0.0.2"
@@ -52,7 +52,7 @@ def another_host(name: str) -> Iterator[OtherHost]:
         with open("/proc/thread-self/ns/net") as before:  # noqa: PTH123 only its descriptor is used
             _enter(f"/run/netns/{here}")
             try:
-                yield OtherHost(on_host(there, name))
+                yield OtherHost(build_host_prefix(there, name))
             finally:
                 _enter(f"/proc/self/fd/{before.fileno()}")
     finally:

@@ -8,7 +8,7 @@ from typing import Any
 from comun.ids import new_id
 from comun.messages import Status
 from experimento.runs import events, records, trails
-from experimento.runs.records import Outcome, Record
+from experimento.runs.records import Record, RequestOutcome
 from experimento.runs.run_folder import RECONCILIATION, Run
 from experimento.runs.trails import Trail
 
@@ -35,11 +35,11 @@ def make_run(
         hops = [round(slowness * rng.lognormvariate(mean, 0.4)) for mean in (7.0, 7.6, 6.9, 6.6, 6.8)]
         sent = intended + rng.randrange(80)
         if fails(number):
-            rows.append(Record(None, intended, sent, sent + 1_500, Outcome.REFUSED, 503, "503: Sobrecarga"))
+            rows.append(Record(None, intended, sent, sent + 1_500, RequestOutcome.REFUSED, 503, "503: Sobrecarga"))
             continue
         times = [intended + sum(hops[: n + 1]) for n in range(5)]
         check_id = new_id(times[0], rng.getrandbits(62))
-        rows.append(Record(check_id, intended, sent, times[0] + 900, Outcome.ACCEPTED, 200))
+        rows.append(Record(check_id, intended, sent, times[0] + 900, RequestOutcome.ACCEPTED, 200))
         status = Status.AVAILABLE if rng.random() < available else Status.UNAVAILABLE
         ways[check_id] = Trail(status, tuple(times))
     return Run(name, rows, ways, reconcile(ways), {"receptor_availability": available, **plan})
@@ -72,10 +72,10 @@ def write_run(run: Run, folder: Path) -> Path:
     """Write the folder that `load` leaves behind."""
     folder.mkdir(parents=True)
     with (folder / records.RECORDS).open("w", encoding="utf-8") as file:
-        records.write(file, run.records)
+        records.write_records(file, run.records)
     if run.reconciliation is not None:
-        trails.write(folder, run.trails)
+        trails.write_trails(folder, run.trails)
         records.write_document(folder / RECONCILIATION, run.reconciliation)
     records.write_document(folder / records.PLAN, run.plan)
-    events.write(folder, run.events)
+    events.write_events(folder, run.events)
     return folder

@@ -12,7 +12,7 @@ def library(name: str, directory: Path) -> Path:
     """Compile `experimento/faults/preload/<name>.c` into a directory; skip where that cannot be."""
     if sys.platform != "linux" or shutil.which("gcc") is None:
         missing(f"{name} needs gcc and LD_PRELOAD")
-    return sandbox.library(name, directory)
+    return sandbox.compile_library(name, directory)
 
 
 class WallClock:

@@ -4,8 +4,8 @@ from concurrent.futures import Future
 from dataclasses import dataclass, field
 
 from experimento.faults.observers import Reading, State
-from experimento.faults.observers.log import Patterns
-from experimento.faults.observers.observer import Observer
+from experimento.faults.observers.log import StatePatterns
+from experimento.faults.observers.observer import StateObserver
 from experimento.faults.repetition import Controls, Repeater
 from tests.support.made_run import START
 
@@ -35,7 +35,7 @@ class SimulatedMonitor:
         self.faults = self.failures = self.broken_from = 0
         self.says_down = False
         self.shows_up = bool(self.up)
-        self.patterns = Patterns(self.down, self.up)
+        self.patterns = StatePatterns(self.down, self.up)
 
     def sleep(self, seconds):
         self.now += max(1, round(seconds * SECOND))
@@ -91,7 +91,7 @@ class SimulatedMonitor:
             "false_alarms": [], "healthy": 0, "blind": 0, "stopped": None, "hold": hold,
         }  # fmt: skip
         controls = Controls(lambda: self.now, self.sleep, self.inject, self.undo, self.is_serving)
-        repeater = Repeater(observations, Observer(self, controls.now), controls, 30 * SECOND)
+        repeater = Repeater(observations, StateObserver(self, controls.now), controls, 30 * SECOND)
         repeater.run(lambda: after_each(observations))
         end = self.now + 3 * self.period
         repeater.watch(lambda: self.now >= end)

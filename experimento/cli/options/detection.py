@@ -9,13 +9,13 @@ from comun.i18n.figures import count
 from comun.i18n.language import N_, _
 from experimento.cli.options import common as common_options
 from experimento.cli.options.quantities import Count
-from experimento.faults.detection import missing_monitor
-from experimento.faults.experiment import LEAST_REPETITIONS, Repeat
-from experimento.judgement.detection_verdicts import healthy_time_needed
+from experimento.faults.detection import describe_missing_monitor
+from experimento.faults.experiment import LEAST_REPETITIONS, RepeatPlan
+from experimento.judgement.detection_verdicts import compute_healthy_time_needed
 from experimento.judgement.incidents import CALL_CENTER
-from experimento.judgement.requirements import DETECTION, FALSE_ALARMS, Kind, Requirement
+from experimento.judgement.requirements import DETECTION, FALSE_ALARMS, MetricKind, Requirement
 from experimento.judgement.wording import duration
-from experimento.stats.repetitions import flawless
+from experimento.stats.repetitions import count_flawless_needed
 from experimento.system.fault_tables import MOST_REPETITIONS, Monitor
 from experimento.system.reading import System
 
@@ -35,7 +35,7 @@ repeat = partial(
 )
 
 
-def plan_repeat(ctx: click.Context, wanted: Sequence[Requirement], system: System | None) -> Repeat | None:
+def plan_repeat(ctx: click.Context, wanted: Sequence[Requirement], system: System | None) -> RepeatPlan | None:
     """Return the plan of the repetitions; None if the fault is injected once. Raises UsageError.
 
     Warns if the repetitions cannot prove a requirement.
@@ -47,11 +47,11 @@ def plan_repeat(ctx: click.Context, wanted: Sequence[Requirement], system: Syste
     if not (of_monitor or ctx.params.get("repeat") or (monitor and not wanted)):
         return None
     if system is not None and monitor is None:
-        raise click.UsageError(missing_monitor(system.file))
+        raise click.UsageError(describe_missing_monitor(system.file))
     monitor = monitor or Monitor(target=CALL_CENTER)
     if system is None and monitor.target != CALL_CENTER:
         raise click.UsageError(_('En un archivo de la propia suite, [monitor] solo admite target = "default".'))
-    needed = max((flawless(each.share) for each in of_monitor if each.share < 1), default=1)
+    needed = max((count_flawless_needed(each.share) for each in of_monitor if each.share < 1), default=1)
     chosen = ctx.params.get("repeat") or monitor.repeat
     times = chosen or min(max(needed, LEAST_REPETITIONS), MOST_REPETITIONS)
     if times < needed:
@@ -61,12 +61,14 @@ def plan_repeat(ctx: click.Context, wanted: Sequence[Requirement], system: Syste
             needed=count(needed),
         )
         click.echo(warning, err=True)
-    limits = [each.value / 1e6 for each in of_monitor if each.kind is Kind.TIME]
+    limits = [each.value / 1e6 for each in of_monitor if each.kind is MetricKind.TIME]
     if monitor.timeout and any(each.subject == DETECTION and each.value > monitor.timeout * 1e6 for each in of_monitor):
         message = _("El timeout de [monitor] ({timeout}) es menor que el tiempo de detección exigido.",
                     timeout=duration(monitor.timeout * 1e6))  # fmt: skip
         raise click.UsageError(message)
-    healthy = max((healthy_time_needed(each) for each in of_monitor if each.kind is Kind.RATE), default=0.0)
+    healthy = max(
+        (compute_healthy_time_needed(each) for each in of_monitor if each.kind is MetricKind.RATE), default=0.0
+    )
     if healthy > _LONGEST_WATCH:
         warning = _(
             "Aviso: demostrar ese ritmo de falsas alarmas pide {time} sin fallo; fije la duración con --duration.",
@@ -76,7 +78,7 @@ def plan_repeat(ctx: click.Context, wanted: Sequence[Requirement], system: Syste
         healthy = 0.0
     if not chosen and (not wanted or any(each.subject == FALSE_ALARMS for each in of_monitor)):
         healthy = max(healthy, _LEAST_WATCH)
-    return Repeat(
+    return RepeatPlan(
         times=times,
         seed=ctx.params["seed"],
         period=monitor.period,

@@ -17,16 +17,16 @@ from experimento.cli.options import load as load_options
 from experimento.cli.options.common import parse_window
 from experimento.cli.options.detection import plan_repeat
 from experimento.cli.options.requirements import requirements
-from experimento.faults.catalogue import LASTS, NOTHING, Fault
-from experimento.faults.detection import timing
-from experimento.faults.experiment import STOCK_PAUSE, Load, Repeat, excused_window
+from experimento.faults.catalogue import DEFAULT_DURATION, NOTHING, Fault
+from experimento.faults.detection import choose_timing
+from experimento.faults.experiment import STOCK_PAUSE, FaultLoad, RepeatPlan, compute_excused_window
 from experimento.judgement.requirements import Requirement
 from experimento.judgement.wording import duration
-from experimento.reports.judge_folder import usual
+from experimento.reports.judge_folder import get_default_requirements
 from experimento.runs.latency import HOPS
 from experimento.system.reading import System
-from experimento.workload.load import Closed, Open
-from experimento.workload.run import requests_to_prove
+from experimento.workload.load import ClosedModel, OpenModel
+from experimento.workload.run import count_requests_to_prove
 
 LONGEST = 3_600  # maximum computed duration in seconds
 OTHER_PAUSE = 1.0  # seconds, for another system: the default of `load`
@@ -43,7 +43,7 @@ _PASSED_ON = ("seed", "timeout", "settle")
 
 def plan_load(
     ctx: click.Context, faults: Sequence[Fault], system: System | None, *, stock: bool = False
-) -> tuple[list[Fault], Load]:
+) -> tuple[list[Fault], FaultLoad]:
     """Return the faults as they will be judged, and their load. `system` is None for the suite.
 
     Warns if the load is too short to decide. Raises UsageError or ConfigurationError.
@@ -59,7 +59,7 @@ def plan_load(
     if wanted or repeat or values["maintenance"]:  # explicit requirements or windows disable the built-in exemptions
         faults = [replace(fault, excuse="") for fault in faults]
     if values["pause"] is None:
-        values["pause"] = STOCK_PAUSE if stock else OTHER_PAUSE if system else Load().pause
+        values["pause"] = STOCK_PAUSE if stock else OTHER_PAUSE if system else FaultLoad().pause
     interval = max(values["pause"], _ANSWER)
     length = "duration" if way else "requests"
     seconds = values["seconds"]
@@ -67,43 +67,45 @@ def plan_load(
         for name in (*load_options.typed(ctx, [length]), *({way} - {"", "rate"})):
             raise click.UsageError(_("--{option} no va con --{other}.", option="seconds", other=name))
 
-    def model_for(time: float) -> Closed | Open:
+    def model_for(time: float) -> ClosedModel | OpenModel:
         requests = max(1, round(time / interval))
         return load_options.model_of(way, {**values, "duration": time, "requests": requests})
 
-    def rate_of(model: Closed | Open) -> float:
-        return model.rate if isinstance(model, Open) else model.threads / interval
+    def rate_of(model: ClosedModel | OpenModel) -> float:
+        return model.rate if isinstance(model, OpenModel) else model.threads / interval
 
     masked = [each for each in wanted if each.needs_fault and not each.of_monitor]
-    of_the_load = [each for each in wanted or usual() if each not in masked]
+    of_the_load = [each for each in wanted or get_default_requirements() if each not in masked]
     is_computed = seconds is None and values[length] is None and way in ("", "rate")
     sample = model_for(LONGEST)
-    to_mask = requests_to_prove(masked, sample, values["outage"], _SPARE) if masked and (repeat or is_computed) else 0
+    to_mask = (
+        count_requests_to_prove(masked, sample, values["outage"], _SPARE) if masked and (repeat or is_computed) else 0
+    )
     faults = [_timed(fault, wanted, system, repeat, 1.1 * to_mask / rate_of(sample)) for fault in faults]
     windows = [parse_window(text) for text in values["maintenance"]]
     if is_computed:
-        excused = max((end - start for start, end in _excused(faults, Load())), default=0.0)
+        excused = max((end - start for start, end in _excused(faults, FaultLoad())), default=0.0)
         uncounted = excused + sum(end - start for start, end in windows)
-        enough = requests_to_prove(of_the_load, sample, values["outage"], _SPARE) / rate_of(sample) + uncounted
+        enough = count_requests_to_prove(of_the_load, sample, values["outage"], _SPARE) / rate_of(sample) + uncounted
         # Poisson arrivals fall short of their mean, and a closed load rounds its requests down.
-        least = 1 if repeat else max(Load().seconds, *(ceil((fault.lasts + _AFTER) / 0.7) for fault in faults))
+        least = 1 if repeat else max(FaultLoad().seconds, *(ceil((fault.lasts + _AFTER) / 0.7) for fault in faults))
         seconds = min(LONGEST, max(least, ceil(1.1 * enough + (0 if way else interval))))
     model = load_options.model_of(way, values) if seconds is None else model_for(seconds)
     if seconds is None:
-        seconds = model.duration if isinstance(model, Open) else model.requests * interval
+        seconds = model.duration if isinstance(model, OpenModel) else model.requests * interval
     if repeat:
         has_target = bool(system and system.tables.monitor and system.tables.monitor.target)
         extra = seconds + max(fault.lasts + fault.recovers for fault in faults) * repeat.times
         model = _open_ended(model, repeat, extra, has_target=has_target)
     options = (*_model_options(model), *_judge_options(ctx, values, is_suite=system is None))
-    pace = model.rate if isinstance(model, Open) else None
-    load = Load(values["threads"], values["pause"], seconds, options, pace, repeat)
+    pace = model.rate if isinstance(model, OpenModel) else None
+    load = FaultLoad(values["threads"], values["pause"], seconds, options, pace, repeat)
     counted = _counted(model.planned, seconds, [*windows, *_excused(faults, load)])
     if not repeat:
-        _warn_if_too_few(counted, requests_to_prove(of_the_load, model, values["outage"]))
+        _warn_if_too_few(counted, count_requests_to_prove(of_the_load, model, values["outage"]))
     if masked:
-        active = min(fault.lasts or LASTS for fault in faults) * (repeat.times if repeat else 1)
-        _warn_if_too_few(round(active * rate_of(model)), requests_to_prove(masked, model, values["outage"]))
+        active = min(fault.lasts or DEFAULT_DURATION for fault in faults) * (repeat.times if repeat else 1)
+        _warn_if_too_few(round(active * rate_of(model)), count_requests_to_prove(masked, model, values["outage"]))
     return list(faults), load
 
 
@@ -118,7 +120,7 @@ def _warn_if_too_few(requests: int, needed: int) -> None:
 
 
 def _timed(
-    fault: Fault, wanted: Sequence[Requirement], system: System | None, repeat: Repeat | None, to_mask: float
+    fault: Fault, wanted: Sequence[Requirement], system: System | None, repeat: RepeatPlan | None, to_mask: float
 ) -> Fault:
     """Return the fault with the time for which it is held. Proving `masked` takes `to_mask` seconds of faults in all.
 
@@ -134,7 +136,7 @@ def _timed(
     )
     if not repeat and not (any(each.needs_fault for each in wanted) and (stays_down or fault.action == "command")):
         return fault
-    lasts = fault.lasts or LASTS
+    lasts = fault.lasts or DEFAULT_DURATION
     given = [table.name for table in (system.tables.fault if system else ()) if "lasts" in table.model_fields_set]
     if (fault.lasts or stays_down) and fault.name not in given:
         lasts = min(_LONGEST_HOLD, max(lasts, ceil(to_mask / (repeat.times if repeat else 1))))
@@ -151,17 +153,19 @@ def _repeatable(faults: Sequence[Fault], way: str, *, stock: bool) -> list[Fault
     return repeatable
 
 
-def _open_ended(model: Closed | Open, repeat: Repeat, extra: float, *, has_target: bool) -> Closed | Open:
+def _open_ended(
+    model: ClosedModel | OpenModel, repeat: RepeatPlan, extra: float, *, has_target: bool
+) -> ClosedModel | OpenModel:
     """Return a load that outlasts the repetitions and `extra` seconds. The experiment stops it when they are over."""
-    if isinstance(model, Closed):
+    if isinstance(model, ClosedModel):
         return replace(model, requests=_MOST_REQUESTS)
-    times = timing(repeat, _LONG_INTERVAL if has_target else None)
+    times = choose_timing(repeat, _LONG_INTERVAL if has_target else None)
     longest = repeat.times * (4 * times.spread + 2 * times.timeout + _ACTIONS) + repeat.healthy + extra
     return replace(model, duration=min(_MOST_SECONDS, ceil(longest)))
 
 
-def _excused(faults: Sequence[Fault], load: Load) -> list[tuple[float, float]]:
-    return [excused_window(fault, load) for fault in faults if fault.excuse]
+def _excused(faults: Sequence[Fault], load: FaultLoad) -> list[tuple[float, float]]:
+    return [compute_excused_window(fault, load) for fault in faults if fault.excuse]
 
 
 def _counted(planned: int, seconds: float, windows: Sequence[tuple[float, float]]) -> int:
@@ -173,8 +177,8 @@ def _counted(planned: int, seconds: float, windows: Sequence[tuple[float, float]
     return round(planned * float(outside.mean()))
 
 
-def _model_options(model: Closed | Open) -> Iterator[str]:
-    if isinstance(model, Closed):
+def _model_options(model: ClosedModel | OpenModel) -> Iterator[str]:
+    if isinstance(model, ClosedModel):
         yield from ("--threads", str(model.threads), "--requests", str(model.requests), "--pause", spelled(model.pause))
         yield from ["--lockstep"] if model.lockstep else []
     elif model.replay:

@@ -14,7 +14,7 @@ from experimento.cli.options import system as system_options
 from experimento.cli.options.quantities import Choice, Count, Rate, Seconds
 from experimento.cli.options.requirements import outage, require
 from experimento.workload.arrivals import Arrivals
-from experimento.workload.load import Closed, Open, opened
+from experimento.workload.load import ClosedModel, OpenModel, make_open_model
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -106,12 +106,14 @@ def chosen_way(ctx: click.Context) -> str:
     return way
 
 
-def model_of(way: str, values: Mapping[str, Any]) -> Closed | Open:
+def model_of(way: str, values: Mapping[str, Any]) -> ClosedModel | OpenModel:
     """Return the load model for the values of these options. Raises ConfigurationError or UnreadableRun."""
     if not way:
-        return Closed(**{name: values[name] for name in (*_CLOSED, "seed")})
+        return ClosedModel(**{name: values[name] for name in (*_CLOSED, "seed")})
     schedule = {"rate": None, "shape": "", "replay": "", way: values[way]}
-    return opened(**schedule, duration=values["duration"], arrivals=Arrivals(values["arrivals"]), seed=values["seed"])
+    return make_open_model(
+        **schedule, duration=values["duration"], arrivals=Arrivals(values["arrivals"]), seed=values["seed"]
+    )
 
 
 def typed(ctx: click.Context, names: Iterable[str]) -> list[str]:

@@ -9,9 +9,9 @@ from click.core import ParameterSource
 
 from comun.i18n.language import N_, _
 from experimento.cli import localized
-from experimento.judgement.requirements import Kind, Requirement, parse
+from experimento.judgement.requirements import MetricKind, Requirement, parse_requirement
 from experimento.runs.latency import HOPS
-from experimento.stats.outage import parse as parse_outage
+from experimento.stats.outage import parse_outage
 
 METRICS = N_("""\b
     Medidas de --require:
@@ -63,7 +63,7 @@ def requirements(
 
     Without a fault, those that need one are refused on the command line, and skipped in an experiment file.
     """
-    parsed = tuple(parse(text, hops) for text in texts)
+    parsed = tuple(parse_requirement(text, hops) for text in texts)
     if with_fault or not (skipped := ", ".join(each.text for each in parsed if each.needs_fault)):
         return parsed
     message = _("{requirements}: solo se juzga con un fallo, en python -m experimento faults run", requirements=skipped)
@@ -76,7 +76,7 @@ def requirements(
 
 def service_target(wanted: Sequence[Requirement]) -> float:
     """Return the target of the first `service` requirement, which `--until-decided` tests. Raises UsageError."""
-    target = next((r.value for r in wanted if r.kind is Kind.SHARE and r.subject == "service"), None)
+    target = next((r.value for r in wanted if r.kind is MetricKind.SHARE and r.subject == "service"), None)
     if target is None:
         raise click.UsageError(
             _("--until-decided necesita un requisito sobre el servicio, como --require 'service>=99%'.")

@@ -10,15 +10,15 @@ import click
 from comun.config.settings import Settings
 from comun.i18n.language import N_, _
 from experimento.cli import localized
-from experimento.system.reading import System, read
-from experimento.system.suite import own, variables
+from experimento.system.reading import System, read_system
+from experimento.system.suite import load_suite_system, make_variable_lookup
 
 
 def _read(ctx: click.Context, _param: click.Parameter, path: Path | None) -> System | None:
     """Read the experiment file before the other options, so that its values replace their defaults."""
     if path is None:
         return None
-    system = read(path, variables(Settings.load()))
+    system = read_system(path, make_variable_lookup(Settings.load()))
     ctx.default_map = {**(ctx.default_map or {}), **system.defaults()}
     return system
 
@@ -59,5 +59,5 @@ transport_options = localized.option(
 def system_of(described: System | None, url: str | None, settings: Settings) -> System:
     """Return the system under test: `described`, or by default the suite itself. `url` overrides its address."""
     if described is None:
-        return own(settings, url)
+        return load_suite_system(settings, url)
     return described.at(url) if url else described

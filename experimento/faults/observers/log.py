@@ -24,7 +24,7 @@ _NOISE = re.compile(r"\x1b\[[0-9;]*[A-Za-z]|[\0\ufeff]")  # colours, the holes t
 _ENDING = re.compile(r"\r\n?|\n")
 
 
-class Patterns:
+class StatePatterns:
     """The regular expressions for a component's "down" and "up" lines. A line that matches both means down."""
 
     def __init__(self, down: str, up: str = "") -> None:
@@ -40,7 +40,7 @@ class Patterns:
         return Reading(State.OTHER, excerpt)
 
 
-class Lines:
+class LineSplitter:
     """Split a growing byte stream into lines, in the encodings of `text_reader`."""
 
     def __init__(self, head: bytes = b"") -> None:
@@ -87,45 +87,45 @@ class _OpenLog:
         self.file: BinaryIO = path.open("rb", buffering=0)
         self.status = os.fstat(self.file.fileno())
         self._position = 0 if history is None else max(0, self.status.st_size - history) // 4 * 4  # whole characters
-        self._lines, self._tail = Lines(self.file.read(_FINGERPRINT) if self._position else b""), b""
+        self._lines, self._tail = LineSplitter(self.file.read(_FINGERPRINT) if self._position else b""), b""
 
     def new_lines(self) -> list[str]:
         """Raises OSError."""
         self.file.seek(self._position - len(self._tail))
         data = self.file.read(len(self._tail) + _CHUNK)
         if not data.startswith(self._tail):  # truncated, and perhaps already longer than before
-            self._position, self._lines, self._tail = 0, Lines(), b""
+            self._position, self._lines, self._tail = 0, LineSplitter(), b""
             return self.new_lines()
-        new = data[len(self._tail) :]
-        self._position += len(new)
+        new_data = data[len(self._tail) :]
+        self._position += len(new_data)
         self._tail = data[-_FINGERPRINT:]
-        return self._lines.feed(new)
+        return self._lines.feed(new_data)
 
 
 class LogFile:
     """A log file that may be missing, rotated or truncated."""
 
-    def __init__(self, path: Path, patterns: Patterns, name: str = "") -> None:
+    def __init__(self, path: Path, patterns: StatePatterns, name: str = "") -> None:
         self.name, self.shows_up = mask(name or str(path)), patterns.shows_up
         self._path, self._patterns = path, patterns
         self._logs: list[_OpenLog] = []  # the current file last; a writer may still append to the one before it
 
     def read(self) -> list[Reading]:
         lines: list[str] = []
-        problem = []
+        errors = []
         try:
             if not self._logs or not os.path.samestat(self._path.stat(), self._logs[-1].status):
                 self._logs.append(_OpenLog(self._path, None if self._logs else _HISTORY))
         except OSError as exc:
-            problem = [Reading(State.UNREADABLE, files.in_words(exc))]
+            errors = [Reading(State.UNREADABLE, files.in_words(exc))]
         try:
             for log in self._logs:
                 lines += log.new_lines()
         except OSError as exc:
-            problem = [Reading(State.UNREADABLE, files.in_words(exc))]
+            errors = [Reading(State.UNREADABLE, files.in_words(exc))]
         if len(self._logs) > 2:
             self._logs.pop(0).file.close()
-        return [*map(self._patterns.match, lines), *problem]
+        return [*map(self._patterns.match, lines), *errors]
 
     def close(self) -> None:
         while self._logs:
@@ -135,10 +135,10 @@ class LogFile:
 class LogCommand:
     """The output of a shell command that follows a log."""
 
-    def __init__(self, command: str, folder: Path, patterns: Patterns) -> None:
+    def __init__(self, command: str, folder: Path, patterns: StatePatterns) -> None:
         """Start the command. Raises OSError."""
-        self.name, self.shows_up = mask(shell.program(command)), patterns.shows_up
-        self._patterns, self._lines, self._last = patterns, Lines(), ""
+        self.name, self.shows_up = mask(shell.get_program_name(command)), patterns.shows_up
+        self._patterns, self._lines, self._last = patterns, LineSplitter(), ""
         self._output, writer = os.pipe()
         os.set_blocking(self._output, False)
         try:

@@ -10,7 +10,7 @@ BLIND = 1_000_000  # microseconds; a shorter failure to read, such as a log rota
 
 
 @dataclass(frozen=True, slots=True)
-class Change:
+class StateChange:
     """A change of the reported state. It happened after `after` and no later than `at` (microseconds)."""
 
     state: State
@@ -18,13 +18,13 @@ class Change:
     at: int
 
 
-class Observer:
+class StateObserver:
     """The reported state of one component. It counts as up until the source says otherwise."""
 
     def __init__(self, source: Source, now: Callable[[], int]) -> None:
         self.shows_up = source.shows_up
         self.is_down = False
-        self.changes: list[Change] = []
+        self.changes: list[StateChange] = []
         self.read_at = now()  # the start of the last successful reading
         self.down_at = 0  # the last reading that said "down"; 0: none
         self.confirmed_at = 0  # the last reading that proved "up"
@@ -44,7 +44,7 @@ class Observer:
         at = self._now()
         for reading in readings:
             if reading.state is not State.UNREADABLE:
-                self._take(reading, at)
+                self._apply_reading(reading, at)
         problem = next((mask(reading.text) or "?" for reading in readings if reading.state is State.UNREADABLE), "")
         if (cause := problem or self.problem) and at - self.read_at > BLIND:
             if self.blind and self.blind[-1][0] == self.read_at:
@@ -62,7 +62,7 @@ class Observer:
         """Return the microseconds between two timestamps in which the source could not be read."""
         return sum(max(0, min(end, last) - max(start, first)) for first, last, _cause in self.blind)
 
-    def _take(self, reading: Reading, at: int) -> None:
+    def _apply_reading(self, reading: Reading, at: int) -> None:
         self.last_text, self.is_live = reading.text, self.is_live or self._has_read
         if reading.state is State.DOWN:
             self.down_at, self.down_text = at, reading.text
@@ -72,4 +72,4 @@ class Observer:
                 self.confirmed_at = at
         if reading.state is not State.OTHER and self.is_down != (reading.state is State.DOWN):
             self.is_down = not self.is_down
-            self.changes.append(Change(reading.state, self.read_at, at))
+            self.changes.append(StateChange(reading.state, self.read_at, at))

@@ -31,7 +31,7 @@ class StateUrl:
 
     def read(self) -> list[Reading]:
         try:
-            return [classify(self._fetch(), self._monitor)]
+            return [classify_response(self._fetch(), self._monitor)]
         except TimeoutError:
             return [Reading(State.UNREADABLE, _("no responde"))]
         except (HttpError, ConfigurationError) as exc:
@@ -62,7 +62,7 @@ class StateUrl:
         return fetch(self._monitor.url, timeout=TIMEOUT, headers=self._headers)
 
 
-def classify(response: Response, monitor: Monitor) -> Reading:
+def classify_response(response: Response, monitor: Monitor) -> Reading:
     """Return the state that a response shows."""
     status, body = response.status, decode_text(response.body)
     if status // 100 not in (2, 5) and status not in monitor.status:

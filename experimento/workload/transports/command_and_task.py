@@ -12,25 +12,25 @@ from redis.exceptions import TimeoutError as RedisTimeout
 from comun.errors import SuiteError
 from comun.shell import read_output_async, start_command_async
 from experimento.system.answers import Answer
-from experimento.system.http_request import fill
+from experimento.system.http_request import fill_placeholders
 from experimento.system.reading import System
 from experimento.workload.transports.publisher import Publisher
 
 _THREADS = 64  # publisher threads
-_KEPT = 1 << 20  # bytes of a command's output to keep
+_MAX_OUTPUT = 1 << 20  # bytes of a command's output to keep
 
 
-class CommandLines:
-    """Factory of `CommandLine` transports."""
+class CommandTransportFactory:
+    """Factory of `CommandTransport` transports."""
 
     def __init__(self, system: System) -> None:
         self._system = system
 
-    def __call__(self) -> "CommandLine":
-        return CommandLine(self._system.tables.put.command, self._system.folder)
+    def __call__(self) -> "CommandTransport":
+        return CommandTransport(self._system.tables.put.command, self._system.folder)
 
 
-class CommandLine:
+class CommandTransport:
     """Run a shell command for each request. By default, exit code 0 means accepted."""
 
     reached = False
@@ -41,17 +41,17 @@ class CommandLine:
     async def ask(self, request_id: str) -> Answer:
         """Return the command's exit code and output. On timeout or cancellation, kill its process group."""
         self.reached = False
-        process = await start_command_async(fill(self._command, {"id": request_id}), self._folder)
+        process = await start_command_async(fill_placeholders(self._command, {"id": request_id}), self._folder)
         self.reached = True
         output = await read_output_async(process)
-        return Answer(process.returncode, output[:_KEPT])
+        return Answer(process.returncode, output[:_MAX_OUTPUT])
 
     async def close(self) -> None:
         """Do nothing: there is no connection to close."""
 
 
-class TaskLines:
-    """Factory of `TaskLine` transports. They publish from a thread pool because Celery's producers block."""
+class TaskTransportFactory:
+    """Factory of `TaskTransport` transports. They publish from a thread pool because Celery's producers block."""
 
     def __init__(self, system: System) -> None:
         """Raises ConfigurationError for a bad broker address."""
@@ -59,13 +59,13 @@ class TaskLines:
         self._publisher = Publisher(system.broker, self._put.queue, system.journals)
         self._threads = ThreadPoolExecutor(_THREADS)
 
-    def __call__(self) -> "TaskLine":
-        return TaskLine(self)
+    def __call__(self) -> "TaskTransport":
+        return TaskTransport(self)
 
     def send(self, request_id: str, connected: Callable[[], object] = lambda: None) -> None:
         """Publish a task whose id is `request_id`, calling `connected` just before. Raises SuiteError."""
         arguments = json.dumps([self._put.args, self._put.kwargs], default=str)
-        args, kwargs = json.loads(fill(arguments, {"id": request_id}))
+        args, kwargs = json.loads(fill_placeholders(arguments, {"id": request_id}))
         producer = self._publisher.acquire()
         connected()
         self._publisher.publish(producer, self._put.task, request_id, args, kwargs)
@@ -77,20 +77,20 @@ class TaskLines:
         self._publisher.close()
 
 
-class TaskLine:
+class TaskTransport:
     """Publish a task for each request. The request is accepted once the broker confirms the message."""
 
     reached = False
 
-    def __init__(self, lines: TaskLines) -> None:
-        self._lines = lines
+    def __init__(self, lines: TaskTransportFactory) -> None:
+        self._factory = lines
 
     async def ask(self, request_id: str) -> Answer:
         """Publish the task and return an answer with no status code."""
         self.reached = True  # after a timeout the thread keeps running and may still publish
         connected = threading.Event()
         try:
-            await self._lines.in_thread(request_id, connected.set)
+            await self._factory.in_thread(request_id, connected.set)
         except SuiteError as exc:
             self.reached = connected.is_set()
             if isinstance(exc.__cause__, TimeoutError | RedisTimeout):
@@ -100,4 +100,4 @@ class TaskLine:
 
     async def close(self) -> None:
         """Close the shared broker connections."""
-        self._lines.close()
+        self._factory.close()

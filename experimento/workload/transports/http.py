@@ -1,4 +1,4 @@
-"""HTTP transport: one connection per `HttpLine`, with DNS lookups and the session shared between them."""
+"""HTTP transport: one connection per `HttpTransport`, with DNS lookups and the session shared between them."""
 
 import re
 import time
@@ -11,17 +11,17 @@ from comun.http.client import parse_url as prepare
 from comun.http.connection import Connection, Destination
 from comun.secrets import mask
 from experimento.system.answers import Answer
-from experimento.system.http_request import Template
+from experimento.system.http_request import RequestTemplate
 from experimento.system.schema import Put
 from experimento.system.session import Credentials, Session
 
-__all__ = ["BODY_READ", "HttpLine", "HttpLines", "prepare"]
+__all__ = ["BODY_READ", "HttpTransport", "HttpTransportFactory", "prepare"]
 
 _CREDENTIAL = re.compile("authorization|cookie|token|csrf|xsrf|api-?key", re.IGNORECASE)  # header names
 
 
-class HttpLines:
-    """Factory of `HttpLine` transports that share their DNS results and their session."""
+class HttpTransportFactory:
+    """Factory of `HttpTransport` transports that share their DNS results and their session."""
 
     def __init__(
         self,
@@ -39,18 +39,18 @@ class HttpLines:
         self._put = put
         self._accepted = accepted
         self._session, self._redirect = session, redirect
-        self._template = Template(put, folder)
+        self._template = RequestTemplate(put, folder)
         self._destination = Destination(verify=not put.insecure)
         proxy = self._destination.route(prepare(put.url)).proxy
         self.proxy = "" if proxy is None else str(proxy.origin())  # without credentials
 
-    def __call__(self) -> "HttpLine":
-        return HttpLine(
+    def __call__(self) -> "HttpTransport":
+        return HttpTransport(
             self._put, self._destination, self._accepted, self._session, self._template, redirect=self._redirect
         )
 
 
-class HttpLine:
+class HttpTransport:
     """A single HTTP connection, reopened after a failure."""
 
     is_signed_out = False  # the latest response refused the credentials
@@ -62,7 +62,7 @@ class HttpLine:
         names: Destination,
         accepted: tuple[int, ...] = (),
         session: Session | None = None,
-        template: Template | None = None,
+        template: RequestTemplate | None = None,
         *,
         redirect: str = "",
     ) -> None:
@@ -73,7 +73,7 @@ class HttpLine:
         self._can_expire = session is not None and bool(
             session.steps or put.token or put.cookies or any(map(_CREDENTIAL.search, put.headers))
         )
-        self._template = template or Template(put, Path())
+        self._template = template or RequestTemplate(put, Path())
         self._url = None if "{" in put.url else prepare(put.url)
         self._connection = Connection(names, omit=self._template.omitted_headers)
 

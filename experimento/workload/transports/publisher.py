@@ -60,8 +60,8 @@ class Publisher:
         try:
             with translate_errors():
                 self._declare_if_missing(connection)
-                returned = _returned if self._address.is_rabbitmq else None
-                return Producer(connection.default_channel, auto_declare=False, on_return=returned)  # type: ignore[no-untyped-call]
+                on_return = _raise_unroutable if self._address.is_rabbitmq else None
+                return Producer(connection.default_channel, auto_declare=False, on_return=on_return)  # type: ignore[no-untyped-call]
         except SuiteError:
             close(connection)
             raise
@@ -147,5 +147,5 @@ def _remove_if_unused(folder: Path) -> None:
             folder.rmdir()
 
 
-def _returned(*_details: object) -> None:
+def _raise_unroutable(*_details: object) -> None:
     raise NotPublished(_("el broker no tiene la cola del mensaje"))

@@ -18,9 +18,9 @@ from comun.errors import ConfigurationError
 from comun.http import keep_alive
 from comun.http.body import BODY_LIMIT
 from comun.http.client import ClientLimit, HttpError, fetch, fetch_all
-from experimento.runs.records import Outcome
-from experimento.system.reading import read
-from experimento.workload.load import Closed, Generator, Open
+from experimento.runs.records import RequestOutcome
+from experimento.system.reading import read_system
+from experimento.workload.load import ClosedModel, LoadGenerator, OpenModel
 from experimento.workload.reachability import Unreachable, check_reachable
 from receptor_de_callcenter.components import connect
 from tests.support.raw_server import answering, response
@@ -32,7 +32,7 @@ BODY = TEXT.encode()
 OK = response(BODY)
 ID_IN_BODY = '[request.id]\njson = "/id"'
 OWN_ID = 'headers = {X-Id = "{id}"}'
-ONCE = Closed(1, 1, 0)
+ONCE = ClosedModel(1, 1, 0)
 PROXY_VARIABLES = ("HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY", "http_proxy", "https_proxy", "no_proxy")
 TLS_VARIABLES = ("SSL_CERT_FILE", "SSL_CERT_DIR", "REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE")
 
@@ -46,12 +46,12 @@ def _environment(monkeypatch, tmp_path):
 
 def system(url, more=ID_IN_BODY):
     Path("experiment.toml").write_text(f'version = 1\nname = "shop"\n[put]\nurl = "{url}"\n{more}\n')
-    return read(Path("experiment.toml"), {}.get)
+    return read_system(Path("experiment.toml"), {}.get)
 
 
 def load(url, more=ID_IN_BODY, model=ONCE, timeout=20):
     records = []
-    Generator(system(url, more), model, timeout=timeout).run(records.extend)
+    LoadGenerator(system(url, more), model, timeout=timeout).run(records.extend)
     return records
 
 
@@ -103,7 +103,7 @@ ACCEPTED = {
 @pytest.mark.parametrize("name", ACCEPTED)
 def test_a_response_that_browsers_accept_is_accepted(name):
     with answering(ACCEPTED[name], close=True) as server:
-        assert [(record.outcome, record.id) for record in load(server.url)] == [(Outcome.ACCEPTED, ID)]
+        assert [(record.outcome, record.id) for record in load(server.url)] == [(RequestOutcome.ACCEPTED, ID)]
         assert is_available(server.url)
 
 
@@ -122,7 +122,7 @@ BEYOND = {
 def test_a_response_beyond_the_limits_is_not_a_failure_of_the_service(name):
     with answering(BEYOND[name], close=True) as server:
         (record,) = load(server.url)
-    assert (record.outcome, record.client_limit) == (Outcome.UNKNOWN, True)
+    assert (record.outcome, record.client_limit) == (RequestOutcome.UNKNOWN, True)
     assert record.reason.startswith("límite del cliente: ")
     assert "secret" not in record.reason
 
@@ -130,10 +130,10 @@ def test_a_response_beyond_the_limits_is_not_a_failure_of_the_service(name):
 @pytest.mark.parametrize("name", ["body", "zstd"])
 def test_a_body_beyond_the_limits_matters_only_if_it_is_needed(name):
     with answering(BEYOND[name], close=True) as server:
-        assert load(server.url, OWN_ID)[0].outcome is Outcome.ACCEPTED
+        assert load(server.url, OWN_ID)[0].outcome is RequestOutcome.ACCEPTED
         assert is_available(server.url)
     with answering(BEYOND[name].replace(b"200", b"500", 1), close=True) as server:
-        assert load(server.url)[0].outcome is Outcome.REFUSED
+        assert load(server.url)[0].outcome is RequestOutcome.REFUSED
 
 
 @pytest.mark.parametrize("raw", [b"SSH-2.0-OpenSSH\r\n\r\n", response(BODY, "Content-Encoding: gzip"), OK[:-3], b""])
@@ -142,7 +142,7 @@ def test_a_response_that_browsers_reject_is_a_failure(raw):
         (record,) = load(server.url)
         assert len(server.received) == 1  # aiohttp would retry the empty one
         assert not is_available(server.url)
-    assert (record.outcome, record.client_limit) == (Outcome.FAILED, False)
+    assert (record.outcome, record.client_limit) == (RequestOutcome.FAILED, False)
 
 
 AS_WRITTEN = [
@@ -201,12 +201,12 @@ def redirecting(status, target):
 @pytest.mark.parametrize(
     ("status", "target", "more", "outcome"),
     [
-        *((status, "/new", ID_IN_BODY, Outcome.ACCEPTED) for status in (301, 302, 303, 307, 308)),
-        (307, "/status/", OWN_ID, Outcome.ACCEPTED),  # the same resource
-        (301, "/new", OWN_ID, Outcome.ACCEPTED),
-        (302, "/login", OWN_ID, Outcome.UNKNOWN),  # its 200 proves nothing
-        (301, "/status/", f'method = "POST"\n{OWN_ID}', Outcome.UNKNOWN),  # the POST became a GET
-        (302, "/new", f'{OWN_ID}\n[request]\nwhere = {{"/id" = "{ID}"}}', Outcome.ACCEPTED),
+        *((status, "/new", ID_IN_BODY, RequestOutcome.ACCEPTED) for status in (301, 302, 303, 307, 308)),
+        (307, "/status/", OWN_ID, RequestOutcome.ACCEPTED),  # the same resource
+        (301, "/new", OWN_ID, RequestOutcome.ACCEPTED),
+        (302, "/login", OWN_ID, RequestOutcome.UNKNOWN),  # its 200 proves nothing
+        (301, "/status/", f'method = "POST"\n{OWN_ID}', RequestOutcome.UNKNOWN),  # the POST became a GET
+        (302, "/new", f'{OWN_ID}\n[request]\nwhere = {{"/id" = "{ID}"}}', RequestOutcome.ACCEPTED),
     ],
 )
 def test_a_redirect_is_followed(status, target, more, outcome):
@@ -225,19 +225,19 @@ def test_a_redirected_post_keeps_its_body_as_in_browsers(status, method, body):
 def test_a_redirect_to_another_origin_is_neither_followed_nor_a_failure():
     with answering(OK) as other, answering(response(b"", f"Location: {other.url}?secret", status=302)) as server:
         (record,) = load(server.url)
-    assert (record.outcome, record.client_limit, other.received) == (Outcome.UNKNOWN, True, [])
+    assert (record.outcome, record.client_limit, other.received) == (RequestOutcome.UNKNOWN, True, [])
     assert record.reason.endswith(other.url.removesuffix("/status"))
 
 
 def test_a_connection_that_the_request_asked_to_close_is_not_reused():
     with answering(redirecting(308, "/new"), close=True) as server:
-        records = load(server.url, f'headers = {{Connection = "close"}}\n{ID_IN_BODY}', Closed(1, 5, 0))
-    assert [record.outcome for record in records] == [Outcome.ACCEPTED] * 5
+        records = load(server.url, f'headers = {{Connection = "close"}}\n{ID_IN_BODY}', ClosedModel(1, 5, 0))
+    assert [record.outcome for record in records] == [RequestOutcome.ACCEPTED] * 5
 
 
 def test_an_expected_redirect_is_not_followed():
     with answering(redirecting(303, "/new")) as server:
-        assert load(server.url, f"{OWN_ID}\n[request]\nstatus = [303]")[0].outcome is Outcome.ACCEPTED
+        assert load(server.url, f"{OWN_ID}\n[request]\nstatus = [303]")[0].outcome is RequestOutcome.ACCEPTED
         assert is_available(f"{server.url}?expect=303")
     assert {request.path for request in server.received} == {"/status"}
 
@@ -251,7 +251,7 @@ def test_a_login_page_does_not_make_a_component_available(caplog):
 @pytest.mark.parametrize(("suffix", "requests"), [("", 1), ("x", 21)])
 def test_a_redirect_loop_is_refused(suffix, requests):
     with answering(lambda request: response(b"", f"Location: {request.path}{suffix}", status=302)) as server:
-        assert [(record.outcome, record.code) for record in load(server.url)] == [(Outcome.REFUSED, 302)]
+        assert [(record.outcome, record.code) for record in load(server.url)] == [(RequestOutcome.REFUSED, 302)]
     assert len(server.received) == requests
 
 
@@ -260,7 +260,7 @@ def test_cookies_last_for_one_chain_of_redirects():
         return OK if request.headers["Cookie"] else response(b"", "Location: /status", "Set-Cookie: a=1", status=302)
 
     with answering(reply) as server:
-        assert {record.outcome for record in load(server.url, model=Closed(1, 2, 0))} == {Outcome.ACCEPTED}
+        assert {record.outcome for record in load(server.url, model=ClosedModel(1, 2, 0))} == {RequestOutcome.ACCEPTED}
     assert [request.headers["Cookie"] for request in server.received] == [None, "a=1"] * 2
 
 
@@ -274,15 +274,15 @@ def test_an_address_that_refuses_is_passed_over_for_the_next(monkeypatch):
     monkeypatch.setattr(socket.socket, "connect", connect_ipv4)
     with answering(OK) as server:
         url = server.url.replace("127.0.0.1", "localhost")
-        assert load(url)[0].outcome is Outcome.ACCEPTED
+        assert load(url)[0].outcome is RequestOutcome.ACCEPTED
         assert is_available(url)
 
 
 def test_no_request_races_with_the_keep_alive_timeout():
     """A timeout of 1 s and a round trip of 80 ms: a request sent after 0.92 s meets the server's FIN."""
     with answering(lambda request: b"" if (request.idle or 0) > 0.92 else OK) as server:
-        records = load(server.url, model=Closed(10, 3, 0.95, lockstep=True))
-    assert Counter(record.outcome for record in records) == {Outcome.ACCEPTED: 30}
+        records = load(server.url, model=ClosedModel(10, 3, 0.95, lockstep=True))
+    assert Counter(record.outcome for record in records) == {RequestOutcome.ACCEPTED: 30}
     assert len(server.received) == 30
 
 
@@ -290,14 +290,14 @@ def test_a_reused_connection_that_closes_at_once_is_reported_and_not_retried(mon
     monkeypatch.setattr(keep_alive, "ASSUMED", keep_alive.LONGEST)
     monkeypatch.setattr(keep_alive, "_SLACK", 20)  # however slow this machine is
     with answering(lambda request: OK if request.idle is None else b"") as server:
-        records = load(server.url, model=Closed(1, 3, 0.15, lockstep=True))
+        records = load(server.url, model=ClosedModel(1, 3, 0.15, lockstep=True))
     assert [record.client_limit for record in records] == [False, True, False]
     assert len(server.received) == 3
 
 
 def test_a_connection_is_reused_without_a_pause():
     with answering(OK) as server:
-        load(server.url, model=Closed(1, 20, 0))
+        load(server.url, model=ClosedModel(1, 20, 0))
     assert sum(request.idle is not None for request in server.received) > 10
 
 
@@ -309,7 +309,7 @@ def test_running_out_of_descriptors_or_ports_is_not_a_failure_of_the_service(mon
     with answering(OK) as server:
         monkeypatch.setattr(socket.socket, "connect", exhausted)
         records = []
-        fared = Generator(system(server.url), Open(100, 0.03), timeout=5).run(records.extend)
+        fared = LoadGenerator(system(server.url), OpenModel(100, 0.03), timeout=5).run(records.extend)
     assert [(record.sent, record.client_limit) for record in records] == [(None, True)] * 3
     assert (fared.unjudged, fared.unjudged_reason) == (3, records[0].reason)
 
@@ -340,11 +340,11 @@ def test_all_clients_trust_the_authority_that_the_environment_names(monkeypatch,
         assert not is_available(url)
         monkeypatch.setenv(name, str(tmp_path / "certs" if name == "SSL_CERT_DIR" else authority[0]))
         check_reachable(system(url), 5)
-        assert load(url)[0].outcome is Outcome.ACCEPTED
+        assert load(url)[0].outcome is RequestOutcome.ACCEPTED
         assert is_available(url)
         assert fetch(url, timeout=5).body == BODY
         with answering(response(b"", f"Location: {url}", status=301)) as plain:
-            assert load(plain.url)[0].outcome is Outcome.ACCEPTED
+            assert load(plain.url)[0].outcome is RequestOutcome.ACCEPTED
 
 
 def test_a_missing_certificate_file_is_a_configuration_error_for_https_only(monkeypatch):
@@ -361,13 +361,13 @@ def test_all_clients_use_the_proxy_except_for_this_machine_and_no_proxy(monkeypa
     with answering(OK) as proxy, answering(OK) as server:
         monkeypatch.setenv("HTTP_PROXY", f"http://user:secret@127.0.0.1:{proxy.server_address[1]}")
         url = server.url.replace("127.0.0.1", "shop.invalid")
-        assert (load(url)[0].outcome, is_available(url)) == (Outcome.ACCEPTED, True)
+        assert (load(url)[0].outcome, is_available(url)) == (RequestOutcome.ACCEPTED, True)
         assert [request.path for request in proxy.received] == [url] * 2
         assert proxy.received[0].headers["Proxy-Authorization"] == "Basic dXNlcjpzZWNyZXQ="
-        assert Generator(system(url), ONCE, timeout=5).run(list).proxy == proxy.url.removesuffix("/status")
+        assert LoadGenerator(system(url), ONCE, timeout=5).run(list).proxy == proxy.url.removesuffix("/status")
         load(server.url)
         monkeypatch.setenv("NO_PROXY", ".invalid")
-        assert (load(url)[0].outcome, is_available(url)) == (Outcome.ACCEPTED, True)
+        assert (load(url)[0].outcome, is_available(url)) == (RequestOutcome.ACCEPTED, True)
     assert (len(proxy.received), len(server.received)) == (3, 3)
 
 
@@ -410,4 +410,4 @@ def test_a_task_load_is_refused_before_it_starts_if_its_broker_is_down():
         app = f'[app]\nbroker = "redis://127.0.0.1:{closed.getsockname()[1]}/0"'
         Path("experiment.toml").write_text(f'version = 1\nname = "shop"\n[put]\ntask = "add"\n{app}\n')
         with pytest.raises(Unreachable):
-            check_reachable(read(Path("experiment.toml"), {}.get), 2)
+            check_reachable(read_system(Path("experiment.toml"), {}.get), 2)

@@ -7,7 +7,7 @@ import pytest
 from comun.causes import Cause, Code
 from comun.config.targets import Conditions
 from comun.http.conditions import MISSING, check_body, check_certificate, check_latency, json_matches, value_at
-from experimento.runs.records import Outcome
+from experimento.runs.records import RequestOutcome
 from experimento.system.answers import Answer, read_answer
 from experimento.system.schema import Request
 
@@ -68,7 +68,7 @@ def test_a_measurement_just_beyond_its_limit_is_not_rounded_to_the_limit():
 def test_a_target_a_request_and_a_witness_agree(body, matches):
     where = {"/a/0/b~1~0": "ñ"}
     assert (check_body(Conditions(json=((("a", "0", "b/~"), "ñ"),)), body) is None) == matches
-    assert (read_answer(Answer(200, body), Request(where=where), "id")[0] is Outcome.ACCEPTED) == matches
+    assert (read_answer(Answer(200, body), Request(where=where), "id")[0] is RequestOutcome.ACCEPTED) == matches
     assert json_matches(where, body) == matches
 
 
@@ -77,7 +77,7 @@ def test_where_accepts_a_number_for_a_boolean_with_one_warning_and_a_target_does
     key = f"is {actual}"
     body = f'{{"{key}": {actual}, "other": 2}}'.encode()
     for _repeat in range(2):
-        assert read_answer(Answer(200, body), Request(where={f"/{key}": expected}), "id")[0] is Outcome.ACCEPTED
+        assert read_answer(Answer(200, body), Request(where={f"/{key}": expected}), "id")[0] is RequestOutcome.ACCEPTED
     (warning,) = caplog.messages
     assert f"/{key}" in warning
     assert warning.endswith(f"escriba {actual}")

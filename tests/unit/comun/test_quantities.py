@@ -165,7 +165,7 @@ def test_a_receptor_model_has_decimal_commas_and_spaces():
     [("service ≥ 99,999 %", 0.99999), ("p99,9 < 1,5 s", 1.5e6), ("p99<1.001s", 1_001_000), ("lost<=1 000", 1000)],
 )
 def test_a_requirement_has_decimal_commas_and_spaces(text, value):
-    assert requirements.parse(text).value == value
+    assert requirements.parse_requirement(text).value == value
 
 
 @pytest.mark.parametrize(
@@ -176,8 +176,8 @@ def test_a_requirement_has_decimal_commas_and_spaces(text, value):
         (parse_window, "1-2min", "1s-2min o 1min-2min"),
         (parse_shape, "10/s 5s, 1,000/s 5s", "1/s o 1000/s"),
         (parse_model, "schedule?down=1-2min", "1s-2min o 1min-2min"),
-        (requirements.parse, "p99<1.500ms", "1.5ms o 1500ms"),
-        (outage.parse, "1.500ms", "1.5ms o 1500ms"),
+        (requirements.parse_requirement, "p99<1.500ms", "1.5ms o 1500ms"),
+        (outage.parse_outage, "1.500ms", "1.5ms o 1500ms"),
     ],
 )
 def test_every_syntax_reports_both_readings(read, text, readings):
@@ -186,9 +186,9 @@ def test_every_syntax_reports_both_readings(read, text, readings):
 
 
 def test_stored_text_keeps_the_reading_that_it_was_stored_with():
-    assert requirements.parse("p99<1.500ms", strict=False).value == 1_500
-    assert requirements.parse("lost<=1.000", strict=False).value == 1
-    assert outage.declared({"outage": "1.500s"}).seconds == 1.5
+    assert requirements.parse_requirement("p99<1.500ms", strict=False).value == 1_500
+    assert requirements.parse_requirement("lost<=1.000", strict=False).value == 1
+    assert outage.read_declared_outage({"outage": "1.500s"}).seconds == 1.5
     assert parse_model("schedule?down=1-2min", strict=False).down == ((1, 120),)
 
 

@@ -15,8 +15,8 @@ from experimento.journal.reader import Journals
 from experimento.journal.segments import LOAD_FOLDER
 from experimento.runs import records
 from experimento.supervision import broker as embedded
-from experimento.system.reading import read
-from experimento.workload.client import ask_once
+from experimento.system.reading import read_system
+from experimento.workload.client import send_one_request
 from tests.support.broker_process import BrokerProcess
 from tests.support.evidence import application, declare, run_account, write_experiment, write_journal
 from tests.support.waiting import free_port
@@ -34,9 +34,9 @@ def tcp_url(tmp_path):
 
 def publish(folder, broker_url, count):
     """Publish tasks as `load` does, take them off the queue, and return their ids."""
-    system = read(write_experiment(folder, f"[put]\ntask = 'shop.pay'\n[app]\nbroker = '{broker_url}'"), {}.get)
+    system = read_system(write_experiment(folder, f"[put]\ntask = 'shop.pay'\n[app]\nbroker = '{broker_url}'"), {}.get)
     declare(broker_url)
-    ids = [ask_once(system)[0].id for _number in range(count)]
+    ids = [send_one_request(system)[0].id for _number in range(count)]
     with application(broker_url).connection_for_write() as connection:
         assert connection.default_channel.queue_purge("celery") == count
     return ids
@@ -105,7 +105,9 @@ def test_the_records_of_a_load_stand_in_for_its_journal(received, code, fates, t
         (run := tmp_path / "runs" / ids).mkdir(parents=True)
         records.write_document(run / records.PLAN, {"request": "shop.pay"})
         with (run / "records.jsonl").open("w") as file:
-            records.write(file, [records.Record(name, 1, 1, 2, records.Outcome.ACCEPTED, None) for name in ids])
+            records.write_records(
+                file, [records.Record(name, 1, 1, 2, records.RequestOutcome.ACCEPTED, None) for name in ids]
+            )
     journal = write_journal(tmp_path, **dict.fromkeys(received, RUN))
     assert run_account(tmp_path, journal, "--broker", broker_url, "--runs", tmp_path / "runs")[::2] == (code, fates)
 

@@ -17,10 +17,10 @@ from experimento.account.brokers.connection import resolve_direct_url
 from experimento.cli import init
 from experimento.exits import Exit
 from experimento.journal.tasks import Stage
-from experimento.runs.records import Outcome
-from experimento.system.reading import read
-from experimento.workload.client import ask_once
-from experimento.workload.load import Closed, Generator
+from experimento.runs.records import RequestOutcome
+from experimento.system.reading import read_system
+from experimento.workload.client import send_one_request
+from experimento.workload.load import ClosedModel, LoadGenerator
 from experimento.workload.transports.publisher import NotPublished, Publisher
 from tests.support import tls
 from tests.support.accounted import environment, worker
@@ -69,7 +69,7 @@ def server(servers):
 
 
 def put_task(folder, app):
-    return read(write_experiment(folder, f"[put]\ntask = 'shop.pay'\n[app]\n{app}"), {}.get)
+    return read_system(write_experiment(folder, f"[put]\ntask = 'shop.pay'\n[app]\n{app}"), {}.get)
 
 
 SENTINEL = "transport_options = { master_name = 'main', sentinel_kwargs = { password = 'watch' } }"
@@ -96,8 +96,8 @@ def test_every_redis_form_is_published_to_read_and_resolved_for_faults(url, sett
     declare(f"{server}/2", global_keyprefix="shop:")
     app = f"broker = '{url.format(**servers)}'\nprefix = 'shop:'\n{settings.replace('CA', servers['ca'])}"
     system = put_task(tmp_path, app)
-    record, _body = ask_once(system)
-    assert record.outcome is Outcome.ACCEPTED, record.reason
+    record, _body = send_one_request(system)
+    assert record.outcome is RequestOutcome.ACCEPTED, record.reason
     held = broker.read_snapshot(system.broker, ["celery"])
     assert (held.ids, held.doubts) == ({record.id: Stage.QUEUED}, ())
     assert store.command(resolve_direct_url(system.broker), "LLEN", "shop:celery") == 1
@@ -160,7 +160,7 @@ def test_a_message_is_lost_only_on_a_server_that_the_application_uses(server, tm
 def test_publishing_to_a_wrong_place_does_not_make_it_look_right(server, tmp_path):
     declare(server, global_keyprefix="shop:")
     system = put_task(tmp_path, f"broker = '{server}'")
-    assert ask_once(system)[0].outcome is Outcome.ACCEPTED
+    assert send_one_request(system)[0].outcome is RequestOutcome.ACCEPTED
     assert "«shop:»" in broker.read_snapshot(system.broker, ["celery"]).doubts[0].reason
 
 
@@ -191,7 +191,7 @@ def test_a_published_task_that_no_journal_knows_yet_is_under_way(server, tmp_pat
     monkeypatch.setenv("CELERY_BROKER_URL", "redis://127.0.0.1:1/0")  # Celery prefers it to any argument
     system = put_task(tmp_path, f"broker = '{server}'")
     system.file.write_text(system.file.read_text().replace("[app]", "queue = 'orders'\n[app]"))
-    (tmp_path / "ids").write_text(ask_once(read(system.file, {}.get))[0].id)
+    (tmp_path / "ids").write_text(send_one_request(read_system(system.file, {}.get))[0].id)
     write_journal(tmp_path, good=DONE)
     assert run_account(tmp_path, "--experiment", system.file, "--ids", tmp_path / "ids")[2] == {"under_way": 1}
 
@@ -213,7 +213,7 @@ def test_init_finds_workers_under_a_prefix_and_names_a_forgotten_one(server, tmp
         output = CliRunner().invoke(init.command, [*words, tmp_path / "b", "--prefix", "shop:"]).output
     assert "pip install" in output  # the worker keeps no journal
     assert 'transport_options = { "global_keyprefix" = "shop:" }' in (tmp_path / "b").read_text()
-    assert len(read(tmp_path / "b", {}.get).tables.process) == 1
+    assert len(read_system(tmp_path / "b", {}.get).tables.process) == 1
 
 
 @pytest.fixture(scope="module")
@@ -230,7 +230,9 @@ def declare_queue(url, name, **arguments):
 def put_ten(folder, url, queue):
     text = f"[put]\ntask = 'shop.pay'\nqueue = '{queue}'\n[app]\nbroker = '{url}'"
     records = []
-    Generator(read(write_experiment(folder, text), {}.get), Closed(2, 5, 0), timeout=60).run(records.extend)
+    LoadGenerator(read_system(write_experiment(folder, text), {}.get), ClosedModel(2, 5, 0), timeout=60).run(
+        records.extend
+    )
     return records
 
 
@@ -241,14 +243,14 @@ def put_ten(folder, url, queue):
 def test_a_task_is_published_to_a_queue_of_any_type(queue, arguments, rabbit, tmp_path):
     if arguments:
         declare_queue(rabbit, queue, **arguments)
-    assert [record.outcome for record in put_ten(tmp_path, rabbit, queue)] == [Outcome.ACCEPTED] * 10
+    assert [record.outcome for record in put_ten(tmp_path, rabbit, queue)] == [RequestOutcome.ACCEPTED] * 10
     wait_until(lambda: broker.read_snapshot(rabbit, [queue]).counts == {queue: 10}, timeout=30)
 
 
 @pytest.mark.elsewhere
 def test_a_task_that_rabbitmq_does_not_confirm_is_not_accepted(rabbit, tmp_path):
     declare_queue(rabbit, "full", **{"x-max-length": 4, "x-overflow": "reject-publish"})
-    refused = [record for record in put_ten(tmp_path, rabbit, "full") if record.outcome is not Outcome.ACCEPTED]
+    refused = [record for record in put_ten(tmp_path, rabbit, "full") if record.outcome is not RequestOutcome.ACCEPTED]
     assert len(refused) == 6
     assert all("nack" in record.reason for record in refused)
 

@@ -28,9 +28,9 @@ from experimento.journal.reader import Journals
 from experimento.journal.tasks import Stage
 from experimento.runs import records, run_folder
 from experimento.system.application import ApplicationEvidence
-from experimento.system.reading import read
-from experimento.workload.load import Closed
-from experimento.workload.run import Order, Run
+from experimento.system.reading import read_system
+from experimento.workload.load import ClosedModel
+from experimento.workload.run import PreparedRun, RunSpec
 from tests.support.accounted import environment, worker
 from tests.support.evidence import DONE, FAILED, declare, run_account, write_experiment, write_journal
 from tests.support.servers import redis_server
@@ -72,8 +72,10 @@ def accounted(server, tmp_path, monkeypatch):
 
 
 def load(folder, text, requests=3, settle=0):
-    order = Order(read(write_experiment(folder, text), {}.get), Closed(1, requests, 0), timeout=20, settle=settle)
-    run = Run(order, Settings(var_dir=folder), Console(quiet=True))
+    order = RunSpec(
+        read_system(write_experiment(folder, text), {}.get), ClosedModel(1, requests, 0), timeout=20, settle=settle
+    )
+    run = PreparedRun(order, Settings(var_dir=folder), Console(quiet=True))
     return run.carry_out(records.make_folder(folder / "runs", "shop", datetime.now(UTC)))
 
 
@@ -222,7 +224,7 @@ def test_a_run_says_why_requests_are_unknown(server, tmp_path, monkeypatch):
     monkeypatch.setattr(collect, "_POLL_INTERVAL", 0.01)
     write_journal(tmp_path, good=DONE, waits=DONE[:1])
     evidence = ApplicationEvidence(
-        read(write_experiment(tmp_path, f"[app]\nbroker = '{server}/1'"), {}.get), Settings()
+        read_system(write_experiment(tmp_path, f"[app]\nbroker = '{server}/1'"), {}.get), Settings()
     )
     evidence.gather(tmp_path, ["good", "waits"], longest=0, console=Console(quiet=True))
     cause, requests = records.DECODER.decode((tmp_path / run_folder.RECONCILIATION).read_text())["notes"]
@@ -256,7 +258,7 @@ def test_a_request_that_ends_while_a_slow_witness_answers_has_its_times(seen_bef
     journal.write_bytes(b"".join(whole.splitlines(keepends=True)[: len(DONE) + len(seen_before)]))
     with serving(handler=Slow) as web:
         text = f"[app]\nbroker = '{server}'\n[[witness]]\nurl = '{web.url}/{{id}}'"
-        evidence = ApplicationEvidence(read(write_experiment(tmp_path, text), {}.get), Settings())
+        evidence = ApplicationEvidence(read_system(write_experiment(tmp_path, text), {}.get), Settings())
         assert evidence.account(["a"], 30).tasks["a"].ended > 0
 
 
@@ -289,7 +291,7 @@ def test_journals_that_know_none_of_the_ids_prove_no_loss(accounted, tmp_path):
 
 def test_an_id_whose_name_is_written_later_is_waited_for(tmp_path):
     query = "known_as = { sql = 'SELECT * FROM names', database = 'sqlite:///names' }"
-    evidence = ApplicationEvidence(read(write_experiment(tmp_path, f"[request]\n{query}"), {}.get), Settings())
+    evidence = ApplicationEvidence(read_system(write_experiment(tmp_path, f"[request]\n{query}"), {}.get), Settings())
     with closing(sqlite3.connect(tmp_path / "names", isolation_level=None)) as database:
         database.execute("CREATE TABLE names AS SELECT 1 AS own, NULL AS theirs")
         assert evidence.known_as(["1"]) == {"1": "1"}

@@ -27,10 +27,10 @@ from experimento.journal.reader import Journals
 from experimento.runs import records
 from experimento.runs.records import Record
 from experimento.system.application import ApplicationEvidence
-from experimento.system.reading import System, read
-from experimento.workload.client import ask_once
-from experimento.workload.load import Closed, Generator
-from experimento.workload.run import Order, Run
+from experimento.system.reading import System, read_system
+from experimento.workload.client import send_one_request
+from experimento.workload.load import ClosedModel, LoadGenerator
+from experimento.workload.run import PreparedRun, RunSpec
 from tests.support.stub import Handler, serving
 from tests.support.waiting import free_port
 
@@ -190,7 +190,7 @@ def test_a_load_that_is_broken_off_leaves_none_of_its_programs(tmp_path: Path) -
 
     system = described(tmp_path, "[put]\ncommand = 'touch pid-$$; exec sleep 60 # {id}'")
     with pytest.raises(KeyboardInterrupt):
-        Generator(system, Closed(3, 1, 0), timeout=60).run(pressed_twice)
+        LoadGenerator(system, ClosedModel(3, 1, 0), timeout=60).run(pressed_twice)
     for path in tmp_path.glob("pid-*"):
         assert not psutil.pid_exists(int(path.name.removeprefix("pid-")))
 
@@ -205,36 +205,36 @@ def test_without_any_journal_no_request_is_called_lost(tmp_path: Path) -> None:
 def described(tmp_path: Path, put: str) -> System:
     path = tmp_path / "experiment.toml"
     path.write_text(f'name = "shop"\n{put}\n')
-    return read(path, {}.get)
+    return read_system(path, {}.get)
 
 
 def load(system: System) -> list[Record]:
     made: list[Record] = []
-    Generator(system, Closed(4, 3, 0), timeout=20).run(made.extend)
+    LoadGenerator(system, ClosedModel(4, 3, 0), timeout=20).run(made.extend)
     return made
 
 
 def test_a_program_makes_each_request_with_an_id_of_ours(tmp_path: Path) -> None:
     system = described(tmp_path, '[put]\ncommand = "echo {id} >> made"')
     made = load(system)
-    assert {record.outcome for record in made} == {records.Outcome.ACCEPTED}
+    assert {record.outcome for record in made} == {records.RequestOutcome.ACCEPTED}
     assert sorted(str(record.id) for record in made) == sorted((tmp_path / "made").read_text().split())
-    record, _said = ask_once(described(tmp_path, '[put]\ncommand = "echo {id}; exit 3"'))
-    assert (record.outcome, record.code) == (records.Outcome.REFUSED, 3)
-    record, _said = ask_once(described(tmp_path, '[put]\ncommand = "sleep 60 # {id}"'), timeout=0.2)
-    assert record.outcome is records.Outcome.UNKNOWN
+    record, _said = send_one_request(described(tmp_path, '[put]\ncommand = "echo {id}; exit 3"'))
+    assert (record.outcome, record.code) == (records.RequestOutcome.REFUSED, 3)
+    record, _said = send_one_request(described(tmp_path, '[put]\ncommand = "sleep 60 # {id}"'), timeout=0.2)
+    assert record.outcome is records.RequestOutcome.UNKNOWN
 
 
 def test_a_task_is_a_message_whose_id_and_request_are_the_same(tmp_path: Path, broker_url: str) -> None:
     put = f'[app]\nbroker = "{broker_url}"\n[put]\ntask = "shop.place"\nargs = ["{{id}}"]\nqueue = "orders"'
     made = load(described(tmp_path, put))
-    assert {(record.outcome, record.code) for record in made} == {(records.Outcome.ACCEPTED, None)}
+    assert {(record.outcome, record.code) for record in made} == {(records.RequestOutcome.ACCEPTED, None)}
     sent = [json.loads(each)["headers"] for each in store.connect(broker_url).lrange("orders", 0, -1)]  # type: ignore[union-attr]
     ids = {record.id for record in made}
     assert {each["id"] for each in sent} == {each["accounting_request"] for each in sent} == ids
     assert len(ids) == 12
     nobody = described(tmp_path, put.replace(broker_url, f"redis://127.0.0.1:{free_port()}/0"))
-    assert ask_once(nobody)[0].outcome is records.Outcome.FAILED
+    assert send_one_request(nobody)[0].outcome is records.RequestOutcome.FAILED
 
 
 class Silent(Handler):
@@ -251,8 +251,8 @@ def test_requests_without_an_id_refute_nothing_and_that_is_said(tmp_path: Path) 
     (tmp_path / "ids").write_text("".join(f"{number}\n" for number in range(1_000)))
     with serving(handler=Silent) as server:
         text = f'[put]\nurl = "{server.url}"\n[request]\nid = {{ json = "/id" }}\n[[witness]]\nfile = "ids"'
-        order = Order(described(tmp_path, text), Closed(20, 20, 0), timeout=20, settle=0)
-        done = Run(order, Settings(var_dir=tmp_path), Console(quiet=True)).carry_out(
+        order = RunSpec(described(tmp_path, text), ClosedModel(20, 20, 0), timeout=20, settle=0)
+        done = PreparedRun(order, Settings(var_dir=tmp_path), Console(quiet=True)).carry_out(
             records.make_folder(tmp_path / "runs", "sin-id", datetime.now(UTC))
         )
     assert (done.summary["service"]["good"], done.summary["service"]["total"]) == (200, 400)

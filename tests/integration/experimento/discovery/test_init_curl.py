@@ -11,11 +11,11 @@ from contextlib import contextmanager, suppress
 
 import psutil
 import pytest
-
 from experimento.account.worker_records import read_workers
+
 from experimento.supervision import rollback
 from experimento.system import processes
-from experimento.system.reading import read
+from experimento.system.reading import read_system
 from tests.support import forks
 from tests.support.accounted import ROOT
 from tests.support.flawed import flawed
@@ -69,7 +69,7 @@ def test_without_journals_it_prints_how_to_enable_them_and_overwrites_nothing(tm
         assert f"Se envía una vez: GET {url}/" in output
         assert "export CELERY_LOADER=celery_accounting.loader:Loader" in output
         text = (tmp_path / "experiment.toml").read_text()
-        assert read(tmp_path / "experiment.toml", {}.get).tables.app is None
+        assert read_system(tmp_path / "experiment.toml", {}.get).tables.app is None
         assert experimento(tmp_path, "init", "--curl", f"curl {url}/")[0] == 64
     assert (log.read_text().count("GET"), (tmp_path / "experiment.toml").read_text()) == (1, text)
 
@@ -116,21 +116,21 @@ def test_the_written_process_finds_and_restarts_only_this_worker(tmp_path):
             code, output = experimento(app.folder, "init", "--curl", f"curl {url}/open -X POST")
             assert code == 0, output
             assert "hidden" not in (app.folder / "experiment.toml").read_text() + output
-            system = read(app.folder / "experiment.toml", {}.get)
+            system = read_system(app.folder / "experiment.toml", {}.get)
             (process,) = system.tables.process
             assert (system.broker.url, system.tables.witness) == (app.url, ())
-            assert processes.find(process, system.folder)[0] == worker.pid
+            assert processes.find_pids(process, system.folder)[0] == worker.pid
             app.kill(worker)
             rollback.keep(tmp_path / "var", "kill", [rollback.start(process.start, system.folder)])
             rollback.replay(tmp_path / "var", "kill")
             try:
                 (again,) = wait_until(lambda: [one for one in read_workers([app.journal]) if one.is_alive], 60)
-                assert processes.find(process, system.folder)[0] == again.pid != twin.pid
+                assert processes.find_pids(process, system.folder)[0] == again.pid != twin.pid
                 assert psutil.Process(again.pid).environ()["API_KEY"] == "it's hidden"
                 code, output = experimento(app.folder, "check", "experiment.toml", "--wait", "2min")
                 assert code == 0, output
             finally:
-                for pid in processes.find(process, system.folder):
+                for pid in processes.find_pids(process, system.folder):
                     with suppress(psutil.NoSuchProcess):
                         psutil.Process(pid).kill()
                     wait_until(lambda pid=pid: is_gone(pid), 30)

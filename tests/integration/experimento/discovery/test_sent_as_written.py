@@ -18,7 +18,7 @@ from experimento.discovery.browsing import Browser
 from experimento.discovery.vault import Vault
 from experimento.faults.observers.url import StateUrl
 from experimento.system import env_file, reading, sources
-from experimento.workload.client import ask_once
+from experimento.workload.client import send_one_request
 from tests.support import forks
 from tests.support.accounted import ROOT
 from tests.support.curl_lines import FILES, SECRET, STYLES, generate_arguments, restrict, spell
@@ -62,13 +62,13 @@ def comparable(request, arguments=()):
 def send_through_file(text, folder):
     """Send a command as `init` does, then as `load` does from the files. Return the experiment file's text."""
     path, vault = folder / "experiment.toml", Vault({}.get)
-    (call,), browser = curl.parse([text], {}.get, folder).calls, Browser(path, vault, lambda _message: None)
+    (call,), browser = curl.parse_commands([text], {}.get, folder).calls, Browser(path, vault, lambda _message: None)
     browser.prepare(call)
     browser.send(call, "")
-    lines = ["name = 'a'", "env_file = 'a.env'", *toml_text.table("[put]", call.table())]
+    lines = ["name = 'a'", "env_file = 'a.env'", *toml_text.format_table("[put]", call.table())]
     path.write_text("\n".join(lines), encoding="utf-8")
-    (folder / "a.env").write_text(env_file.written(vault.values), encoding="utf-8")
-    ask_once(reading.read(path, {}.get))
+    (folder / "a.env").write_text(env_file.format_variables(vault.values), encoding="utf-8")
+    send_one_request(reading.read_system(path, {}.get))
     return "\n".join(lines)
 
 
@@ -115,8 +115,8 @@ def test_every_table_of_a_file_sends_its_address_and_escapes_as_written(server, 
         witness = [{{ url = "{url}&e={escapes}&id={{id}}", headers.E = "{escapes}" }}]
         monitor.url = "{url}&e={escapes}"
     """
-    system = reading.parse(text, tmp_path / "a.toml", {"KEY": "a/{token}="}.get)
-    ask_once(system)
+    system = reading.parse_system(text, tmp_path / "a.toml", {"KEY": "a/{token}="}.get)
+    send_one_request(system)
     assert sources.effects_of(system.tables.witness[0], tmp_path, system.session)(["7"]) == {"7": 1}
     StateUrl(system.tables.monitor).read()
     _step, put, witness, _monitor = server.received

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from experimento.faults.proxy import taken
+from experimento.faults.proxy import get_ack_path
 from tests.support.waiting import free_port, wait_until
 
 
@@ -42,7 +42,12 @@ class Link:
 
     def bend(self, **mode: object) -> None:
         self._control.write_text(json.dumps(mode))
-        wait_until(lambda: taken(self._control).exists() and json.loads(taken(self._control).read_text()) == mode, 10)
+        wait_until(
+            lambda: (
+                get_ack_path(self._control).exists() and json.loads(get_ack_path(self._control).read_text()) == mode
+            ),
+            10,
+        )
 
     def connect(self) -> socket.socket:
         return socket.create_connection(("127.0.0.1", self.port), timeout=20)

@@ -17,7 +17,7 @@ from comun.messages import Hop, failed
 from experimento.cli.trail import command
 from experimento.reconciliation.findings import Kind
 from experimento.reconciliation.verify import reconcile_directory
-from experimento.runs.trails import requested_between
+from experimento.runs.trails import find_ids_between
 from log_manager.ledger import Ledger
 from tests.support.ledger import ROOT, START, read_lines, statuses_of, told_by
 
@@ -55,7 +55,7 @@ def test_named_checks_have_five_lines_and_no_answer_line(ledger, tmp_path):
 def test_a_loads_figures_leave_named_checks_out(ledger, tmp_path):
     report = reconcile_directory(tmp_path, list, [check.id for check in OWN])
     assert (report.clean, report.checks, report.available, report.unavailable, report.notes) == (True, 2, 1, 1, ())
-    assert requested_between(tmp_path, START, START + 10_000) == {check.id for check in OWN}
+    assert find_ids_between(tmp_path, START, START + 10_000) == {check.id for check in OWN}
 
 
 def test_a_named_checks_missing_line_is_found(ledger, tmp_path):

@@ -18,13 +18,13 @@ from comun.errors import AccessDenied, ConfigurationError
 from experimento.cli import compare as cli_compare
 from experimento.cli import report as cli_report
 from experimento.comparison import report as comparison_report
-from experimento.comparison.two_runs import compare as compare_figures
+from experimento.comparison.two_runs import compare_two_runs as compare_figures
 from experimento.exits import Exit
-from experimento.judgement.measures import measure
+from experimento.judgement.measures import measure_run
 from experimento.reports.formats import SUMMARY, ReportUnwritable
 from experimento.reports.text import render_text
 from experimento.runs import events, records, run_folder, trails
-from experimento.runs.records import Outcome, UnreadableRun
+from experimento.runs.records import RequestOutcome, UnreadableRun
 from tests.support.made_run import START, make_run, write_run
 
 
@@ -410,7 +410,7 @@ def test_two_runs_are_compared(folder: Path, tmp_path: Path) -> None:
 
 def test_runs_that_measured_nothing_are_not_taken_for_a_service_that_fails(folder: Path, tmp_path: Path) -> None:
     run = make_run(500, seed=2)
-    turned_away = [each._replace(id=None, outcome=Outcome.REFUSED, code=401) for each in run.records]
+    turned_away = [each._replace(id=None, outcome=RequestOutcome.REFUSED, code=401) for each in run.records]
     denied = write_run(replace(run, records=turned_away), tmp_path / "sin-entrar")
     with pytest.raises(AccessDenied):
         compare(denied, folder)
@@ -442,8 +442,8 @@ def test_another_system_is_compared_in_its_own_words(tmp_path: Path) -> None:
 
 def test_what_a_comparison_found_has_its_colour(folder: Path, tmp_path: Path) -> None:
     other = write_run(make_run(500, name="otra", slowness=30), tmp_path / "otra")
-    figures = compare_figures(measure(run_folder.read(folder)), measure(run_folder.read(other)))
+    figures = compare_figures(measure_run(run_folder.read_run(folder)), measure_run(run_folder.read_run(other)))
     shown = comparison_report.render_text("a", "b", figures, lambda text, name: f"<{name}>{text}")
     assert "\n<yellow>Difiere" in shown
-    same = compare_figures(measure(run_folder.read(folder)), measure(run_folder.read(folder)))
+    same = compare_figures(measure_run(run_folder.read_run(folder)), measure_run(run_folder.read_run(folder)))
     assert "\n<green>" in comparison_report.render_text("a", "a", same, lambda text, name: f"<{name}>{text}")

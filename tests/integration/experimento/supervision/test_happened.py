@@ -10,10 +10,10 @@ from comun import store
 from comun.config.receptor_model import parse
 from comun.config.settings import Settings
 from comun.store import receptor_choice
-from experimento.runs.events import Event, Kind
+from experimento.runs.events import Event, EventKind
 from experimento.supervision.event_log import EventLog
 from experimento.supervision.running import Running, publish, take_lock
-from experimento.system.suite import Ledger
+from experimento.system.suite import SuiteEvidence
 from tests.support.stub import Handler, serving
 
 START, END = 1_790_000_000_000_000, 1_790_000_060_000_000
@@ -46,28 +46,28 @@ def test_a_supervisor_tells_what_lies_within_the_run(settings: Settings) -> None
     )
     publish(settings.var_dir, here)
     log = EventLog(settings.var_dir, print)
-    log.note(Kind.ENDED, "logs", code=-9, at=START / 1e6 - 1)
-    log.note(Kind.ENDED, "logs", code=-9, at=START / 1e6 + 1)
-    found = Ledger("http://127.0.0.1:5000/status", settings).happened(START, END)
-    assert found == ("supervisor", [Event(Kind.ENDED, "logs", START + 1_000_000, -9)])
-    assert Ledger("http://127.0.0.1:5001/status", settings).happened(START, END) == (None, [])  # another one's
-    told = Ledger("http://127.0.0.1:5000/status", settings).told()["made_with"]
+    log.note(EventKind.ENDED, "logs", code=-9, at=START / 1e6 - 1)
+    log.note(EventKind.ENDED, "logs", code=-9, at=START / 1e6 + 1)
+    found = SuiteEvidence("http://127.0.0.1:5000/status", settings).happened(START, END)
+    assert found == ("supervisor", [Event(EventKind.ENDED, "logs", START + 1_000_000, -9)])
+    assert SuiteEvidence("http://127.0.0.1:5001/status", settings).happened(START, END) == (None, [])  # another one's
+    told = SuiteEvidence("http://127.0.0.1:5000/status", settings).told()["made_with"]
     assert (told["of"], told["settings"], told["commit"]) == ("suite", {"MONITOR_MAX_IN_FLIGHT": "60"}, "ab")
     assert told["versions"] == {"python": "3", "broker": None}  # it does not answer
-    assert Ledger("http://127.0.0.1:5001/status", settings).told()["made_with"]["of"] == "load"
+    assert SuiteEvidence("http://127.0.0.1:5001/status", settings).told()["made_with"]["of"] == "load"
     os.close(lock)
 
 
 def test_without_a_supervisor_the_monitor_tells_what_it_noted(settings: Settings) -> None:
     with serving("ok", Tells) as stub:
         own = replace(settings, monitor_port=stub.server_address[1])
-        source, [event] = Ledger(stub.url, own).happened(START, END)
-        assert (source, event.kind, event.at) == ("monitor", Kind.NOTED, START + 12_500_000)
+        source, [event] = SuiteEvidence(stub.url, own).happened(START, END)
+        assert (source, event.kind, event.at) == ("monitor", EventKind.NOTED, START + 12_500_000)
         assert event.detail == "reinicio /api/history?from=1790000000&to=1790000061"
-        told = Ledger(stub.url, own).told()["made_with"]
+        told = SuiteEvidence(stub.url, own).told()["made_with"]
     assert told["of"] == "load"
     assert "settings" not in told  # those of the suite's own terminals
-    assert Ledger(stub.url, own).happened(START, END) == (None, [])  # now nobody is there
+    assert SuiteEvidence(stub.url, own).happened(START, END) == (None, [])  # now nobody is there
 
 
 def test_a_run_is_made_with_the_receptor_that_was_set_meanwhile(settings: Settings, broker_url: str) -> None:
@@ -79,5 +79,5 @@ def test_a_run_is_made_with_the_receptor_that_was_set_meanwhile(settings: Settin
     configured, slow = parse("bernoulli?p=0.9"), parse("bernoulli?p=0.9&latency=300ms")
     for model, told in ((configured, {}), (slow, {"RECEPTOR_MODEL": slow.shown})):
         receptor_choice.choose(client, model, configured=configured.shown)
-        assert Ledger(f"{address}/status", settings).told()["made_with"]["settings"] == told
+        assert SuiteEvidence(f"{address}/status", settings).told()["made_with"]["settings"] == told
     os.close(lock)

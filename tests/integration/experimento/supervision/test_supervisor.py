@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from experimento.exits import Exit
-from experimento.runs.events import EVENTS, Kind
+from experimento.runs.events import EVENTS, EventKind
 from experimento.supervision import supervisor as module
 from experimento.supervision.console import Console
 from experimento.supervision.event_log import between
@@ -299,10 +299,10 @@ def test_every_start_end_kill_and_giving_up_is_an_event_with_its_time(
     stage.run([shell("platform", STAYS), logs], meanwhile, observer)
     found = between(stage.var_dir, began, time.time_ns() // 1000)
     platform = [(event.kind, event.code) for event in found if event.name == "platform"]
-    life, killed = [(Kind.STARTED, None), (Kind.READY, None)], (Kind.ENDED, -9)
+    life, killed = [(EventKind.STARTED, None), (EventKind.READY, None)], (EventKind.ENDED, -9)
     assert platform[:-1] == [*[*life, killed] * 5, *life]
-    assert platform[-1][0] is Kind.STOPPED
-    assert (Kind.GIVEN_UP, 3) in [(event.kind, event.code) for event in found if event.name == "logs"]
+    assert platform[-1][0] is EventKind.STOPPED
+    assert (EventKind.GIVEN_UP, 3) in [(event.kind, event.code) for event in found if event.name == "logs"]
     assert [how for role, how in observer.ends if role == "platform"] == ["señal SIGKILL"] * 5 + [None]
 
 
@@ -323,7 +323,7 @@ def test_a_broker_that_stops_answering_and_comes_back_is_two_events(
 
     stage.run([shell("platform", STAYS)], meanwhile, Away())
     found = between(stage.var_dir, 0, 2**62)
-    assert [event.kind for event in found if event.name == "broker"] == [Kind.LOST, Kind.BACK]
+    assert [event.kind for event in found if event.name == "broker"] == [EventKind.LOST, EventKind.BACK]
 
 
 def test_a_directory_that_takes_no_event_ends_nothing(stage: Stage) -> None:

@@ -18,11 +18,11 @@ from comun.config.settings import Settings
 from comun.errors import SuiteError
 from experimento.faults.actions import end, inject
 from experimento.faults.catalogue import FAULTS, NOTHING
-from experimento.faults.experiment import Load
-from experimento.faults.runner import play
+from experimento.faults.experiment import FaultLoad
+from experimento.faults.runner import run_fault
 from experimento.faults.sandbox import Sandbox
 from experimento.supervision import rollback
-from experimento.system.processes import find
+from experimento.system.processes import find_pids
 from experimento.system.schema import Process
 from tests.support.waiting import is_gone, wait_until
 
@@ -60,20 +60,20 @@ def test_a_fault_hits_the_process_one_of_its_children_or_all(family: Family, tmp
         ("child", [family.child]),
         ("group", [family.main.pid, family.child]),
     ):
-        assert find(of(pid_file="worker.pid", part=part), tmp_path) == hit
+        assert find_pids(of(pid_file="worker.pid", part=part), tmp_path) == hit
     with pytest.raises(SuiteError, match="«worker» no tiene ningún proceso hijo"):
         (tmp_path / "worker.pid").write_text(str(family.child))
-        find(of(pid_file="worker.pid", part="child"), tmp_path)
+        find_pids(of(pid_file="worker.pid", part="child"), tmp_path)
 
 
 def test_one_that_was_killed_is_gone_though_nobody_has_asked_for_it(tmp_path: Path) -> None:
     worker = subprocess.Popen(["sleep", "600"])
     (tmp_path / "worker.pid").write_text(str(worker.pid))
-    assert find(of(pid_file="worker.pid"), tmp_path) == [worker.pid]
+    assert find_pids(of(pid_file="worker.pid"), tmp_path) == [worker.pid]
     worker.kill()
     wait_until(lambda: is_gone(worker.pid), timeout=20)
     with pytest.raises(SuiteError, match="«worker» no está en marcha"):
-        find(of(pid_file="worker.pid"), tmp_path)
+        find_pids(of(pid_file="worker.pid"), tmp_path)
     worker.wait()
 
 
@@ -83,13 +83,13 @@ def test_a_number_that_another_process_has_since_is_not_its_own(tmp_path: Path) 
     path.write_text(str(stranger.pid))
     os.utime(path, (time.time() - 86_400,) * 2)  # from before a reboot
     with pytest.raises(SuiteError, match=f"es de antes de que empezara el proceso {stranger.pid}"):
-        find(of(pid_file="worker.pid"), tmp_path)
+        find_pids(of(pid_file="worker.pid"), tmp_path)
     stranger.kill()
     stranger.wait()
 
 
 def test_by_its_command_line_the_parent_is_found_before_its_children(family: Family, tmp_path: Path) -> None:
-    assert find(of(command=f"time.* {family.word}$"), tmp_path) == [family.main.pid]
+    assert find_pids(of(command=f"time.* {family.word}$"), tmp_path) == [family.main.pid]
 
 
 @pytest.mark.parametrize(("key", "program"), [("unit", "systemctl"), ("container", "docker")])
@@ -101,17 +101,17 @@ def test_who_runs_a_unit_or_a_container_is_asked_for_its_process(
     answers.write_text(f'#!/bin/sh\necho "$@" > "{tmp_path}/asked"\necho {family.main.pid}\n')
     answers.chmod(0o755)
     monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
-    assert find(of(**{key: "shop"}), tmp_path) == [family.main.pid]
+    assert find_pids(of(**{key: "shop"}), tmp_path) == [family.main.pid]
     assert (tmp_path / "asked").read_text().split()[-1] == "shop"
     answers.write_text("#!/bin/sh\necho 0\n")  # it is stopped
     with pytest.raises(SuiteError, match="«worker» no está en marcha"):
-        find(of(**{key: "shop"}), tmp_path)
+        find_pids(of(**{key: "shop"}), tmp_path)
 
 
 @pytest.mark.parametrize("keys", [{"pid_file": "none.pid"}, {"command": uuid4().hex}, {"container": "none"}])
 def test_a_process_that_is_not_there_is_told_of_by_its_name(keys: dict[str, str], tmp_path: Path) -> None:
     with pytest.raises(SuiteError, match="«worker» no está en marcha"):
-        find(of(**keys), tmp_path)
+        find_pids(of(**keys), tmp_path)
 
 
 def test_a_killed_worker_is_started_again_though_its_number_is_still_taken(
@@ -169,7 +169,7 @@ def test_who_plays_a_fault_is_told_what_is_left_undone(
     with subprocess.Popen(["sleep", "60"]) as worker:
         kept = rollback.keep(tmp_path, "worker-restart", [rollback.wait(worker.pid)])
         kept.write_text(json.dumps({**json.loads(kept.read_text()), "born": None}))  # its experiment has ended
-        played = play(FAULTS[NOTHING], Load(), Sandbox(tmp_path, settings), tmp_path / "nothing")
+        played = run_fault(FAULTS[NOTHING], FaultLoad(), Sandbox(tmp_path, settings), tmp_path / "nothing")
         worker.kill()
     assert played.failed
     assert "El fallo «worker-restart» sigue sin deshacer" in capsys.readouterr().out

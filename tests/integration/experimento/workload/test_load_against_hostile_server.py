@@ -13,8 +13,8 @@ from comun.http.keep_alive import SHORTEST
 from comun.i18n.figures import THIN
 from experimento.cli import load as cli_load
 from experimento.exits import Exit
-from experimento.runs.records import Outcome, Record
-from experimento.workload.load import Closed, Generator
+from experimento.runs.records import Record, RequestOutcome
+from experimento.workload.load import ClosedModel, LoadGenerator
 from experimento.workload.transports import http as http_line
 from tests.support.hostile_server import attacking, refusing
 from tests.support.monitored import monitor_at
@@ -24,30 +24,30 @@ from tests.support.waiting import wait_until
 
 def put_on(url: str, *, timeout: float = 10.0, threads: int = 2) -> list[Record]:
     made: list[Record] = []
-    Generator(monitor_at(url), Closed(threads, 2, 0), timeout=timeout).run(made.extend)
+    LoadGenerator(monitor_at(url), ClosedModel(threads, 2, 0), timeout=timeout).run(made.extend)
     return made
 
 
 @pytest.mark.parametrize(
     ("behaviour", "outcomes"),
     [
-        ("brackets", {Outcome.REFUSED}),
-        ("surrogate", {Outcome.REFUSED}),
-        ("surrogate_id", {Outcome.REFUSED}),
-        ("escapes", {Outcome.REFUSED}),
-        ("huge_number", {Outcome.REFUSED}),
-        ("huge", {Outcome.UNKNOWN}),  # beyond the limit of a body
-        ("endless", {Outcome.UNKNOWN}),  # beyond the limit of a body
-        ("gzip_bomb", {Outcome.UNKNOWN}),  # beyond the limit of a body
-        ("endless_headers", {Outcome.UNKNOWN}),  # beyond the limits of the headers
-        ("endless_line", {Outcome.UNKNOWN}),  # beyond the limits of the headers
-        ("garbage", {Outcome.FAILED}),
-        ("drip:60", {Outcome.UNKNOWN}),
-        ("drip_headers:60", {Outcome.UNKNOWN}),
+        ("brackets", {RequestOutcome.REFUSED}),
+        ("surrogate", {RequestOutcome.REFUSED}),
+        ("surrogate_id", {RequestOutcome.REFUSED}),
+        ("escapes", {RequestOutcome.REFUSED}),
+        ("huge_number", {RequestOutcome.REFUSED}),
+        ("huge", {RequestOutcome.UNKNOWN}),  # beyond the limit of a body
+        ("endless", {RequestOutcome.UNKNOWN}),  # beyond the limit of a body
+        ("gzip_bomb", {RequestOutcome.UNKNOWN}),  # beyond the limit of a body
+        ("endless_headers", {RequestOutcome.UNKNOWN}),  # beyond the limits of the headers
+        ("endless_line", {RequestOutcome.UNKNOWN}),  # beyond the limits of the headers
+        ("garbage", {RequestOutcome.FAILED}),
+        ("drip:60", {RequestOutcome.UNKNOWN}),
+        ("drip_headers:60", {RequestOutcome.UNKNOWN}),
     ],
 )
 def test_a_hostile_target_never_ends_a_load_without_a_report(
-    behaviour: str, outcomes: set[Outcome], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    behaviour: str, outcomes: set[RequestOutcome], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
     with attacking(behaviour) as server:
@@ -62,12 +62,12 @@ def test_a_hostile_target_never_ends_a_load_without_a_report(
 
 def test_no_answer_is_compressed_that_a_load_could_not_read() -> None:
     with attacking("compressed") as server:
-        assert {record.outcome for record in put_on(server.url)} == {Outcome.ACCEPTED}
+        assert {record.outcome for record in put_on(server.url)} == {RequestOutcome.ACCEPTED}
 
 
 def test_a_connection_that_the_service_closed_while_the_loop_was_busy_is_not_used_again() -> None:
     async def ask_twice(server: Stub) -> None:
-        line = http_line.HttpLines(monitor_at(server.url).tables.put)()
+        line = http_line.HttpTransportFactory(monitor_at(server.url).tables.put)()
         await line.ask("")
         rested = time.monotonic() + SHORTEST
         wait_until(lambda: time.monotonic() > rested and not server._open, timeout=10)  # the event loop stands still
@@ -91,13 +91,13 @@ def test_no_answer_fills_the_memory(behaviour: str) -> None:
 def test_the_time_allowed_is_that_of_the_whole_request() -> None:
     with attacking("drip:12") as server:
         made = put_on(server.url, timeout=3)  # enough to connect on a busy machine
-    assert Counter(record.outcome for record in made) == {Outcome.UNKNOWN: 4}
+    assert Counter(record.outcome for record in made) == {RequestOutcome.UNKNOWN: 4}
     assert {record.reason for record in made} == {f"sin respuesta en 3{THIN}s"}
 
 
 def test_a_slow_answer_within_the_time_allowed_is_accepted() -> None:
     with attacking("drip:0.5") as server:
-        assert {record.outcome for record in put_on(server.url, timeout=10)} == {Outcome.ACCEPTED}
+        assert {record.outcome for record in put_on(server.url, timeout=10)} == {RequestOutcome.ACCEPTED}
 
 
 @pytest.mark.parametrize(

@@ -11,13 +11,13 @@ from rich.console import Console
 from celery_accounting.event import compose
 from comun.config.settings import Settings
 from comun.errors import ConfigurationError
-from experimento.runs.records import Outcome
-from experimento.system.reading import parse
+from experimento.runs.records import RequestOutcome
+from experimento.system.reading import parse_system
 from experimento.workload import publications
-from experimento.workload.client import ask_once
-from experimento.workload.load import Closed, Generator
+from experimento.workload.client import send_one_request
+from experimento.workload.load import ClosedModel, LoadGenerator
 from experimento.workload.reachability import Unreachable, check_reachable
-from experimento.workload.run import Order, Run
+from experimento.workload.run import PreparedRun, RunSpec
 from tests.support.portal import PASSWORD, Portal, serving
 from tests.support.tls import certificate
 from tests.support.waiting import free_port
@@ -61,12 +61,12 @@ def portal():
 @pytest.fixture
 def system(portal, tmp_path):
     variables = {"URL": portal.url, "PASSWORD": PASSWORD}
-    return lambda text, **more: parse(f"name = 'a'\n{text}", tmp_path / "a.toml", (variables | more).get)
+    return lambda text, **more: parse_system(f"name = 'a'\n{text}", tmp_path / "a.toml", (variables | more).get)
 
 
 def load(system, users, requests):
     records = []
-    Generator(system, Closed(users, requests, 0), timeout=60).run(records.extend)
+    LoadGenerator(system, ClosedModel(users, requests, 0), timeout=60).run(records.extend)
     return records
 
 
@@ -75,7 +75,10 @@ def test_forms_files_and_cookies_arrive_as_written(portal, system, tmp_path):
     put = "[put]\nurl = '${URL}/open'\ncookies = { a = '1' }\nheaders.Cookie = 'b=2'\n"
     form = "form = { text = '${PASSWORD}', n = [1, true], mine = '{id}' }\n"
     files = "files = { f = ['a.png', { content = 'id {id}', filename = 'ñ.txt' }] }\n"
-    ids = [ask_once(system(put + body))[0].id for body in (form, form + files, "body_file = 'a.png'\ntoken = '{id}'")]
+    ids = [
+        send_one_request(system(put + body))[0].id
+        for body in (form, form + files, "body_file = 'a.png'\ntoken = '{id}'")
+    ]
     encoded, multipart, raw = portal.jobs.values()
     assert encoded["form"] == {"text": [PASSWORD], "n": ["1", "true"], "mine": [ids[0]]}
     assert multipart["form"] == encoded["form"] | {"mine": [ids[1]]}
@@ -85,14 +88,14 @@ def test_forms_files_and_cookies_arrive_as_written(portal, system, tmp_path):
     ]
     assert (raw["body"], raw["cookies"]) == (content, {"a": "1", "b": "2"})
     with pytest.raises(ConfigurationError, match=r"none\.png: no existe"):
-        ask_once(system(put + "files.f = 'none.png'"))
+        send_one_request(system(put + "files.f = 'none.png'"))
 
 
 @pytest.mark.parametrize("text", [API_LOGIN, FORM_LOGIN])
 def test_an_expired_session_is_renewed_once_for_all_users(portal, system, text):
     portal.uses = 12
     records = load(system(text), 4, 5)
-    assert [record.outcome for record in records] == [Outcome.ACCEPTED] * 20
+    assert [record.outcome for record in records] == [RequestOutcome.ACCEPTED] * 20
     assert sorted(record.id for record in records) == sorted(portal.jobs)
     assert portal.logins == 2
 
@@ -100,9 +103,9 @@ def test_an_expired_session_is_renewed_once_for_all_users(portal, system, text):
 def test_an_expected_redirect_to_the_login_page_is_not_repeated(portal, system):
     text = FORM_LOGIN.replace("answer=redirect", "answer=login").partition("id = ")[0] + "redirect = '/login$'"
     portal.uses = 2
-    assert [record.outcome for record in load(system(text), 1, 3)] == [Outcome.ACCEPTED] * 3
+    assert [record.outcome for record in load(system(text), 1, 3)] == [RequestOutcome.ACCEPTED] * 3
     assert (len(portal.jobs), portal.logins) == (3, 2)
-    record, _body = ask_once(system(text.replace("answer=login", "answer=home")), 60)
+    record, _body = send_one_request(system(text.replace("answer=login", "answer=home")), 60)
     assert record.reason == "respuesta incorrecta: no redirige a «/login$»"
 
 
@@ -118,7 +121,11 @@ def test_a_session_that_cannot_be_renewed_says_nothing_about_the_service(portal,
 def test_a_pasted_token_that_expires_says_nothing_about_the_service(portal, system):
     portal.sessions["pasted"] = 1
     first, second = load(system(API_LOGIN[API_LOGIN.index("[put]") :].replace("{token}", "pasted")), 1, 2)
-    assert (first.outcome, second.outcome, second.client_limit) == (Outcome.ACCEPTED, Outcome.UNKNOWN, True)
+    assert (first.outcome, second.outcome, second.client_limit) == (
+        RequestOutcome.ACCEPTED,
+        RequestOutcome.UNKNOWN,
+        True,
+    )
     assert "credenciales caducadas o no válidas (401)" in second.reason
 
 
@@ -132,7 +139,9 @@ def test_a_pasted_token_that_expires_says_nothing_about_the_service(portal, syst
 )
 def test_a_failed_step_is_a_configuration_error_before_any_load(portal, system, text, password, said):
     with pytest.raises(ConfigurationError, match=said):
-        Run(Order(system(text, PASSWORD=password), Closed(1, 1, 0), 60), Settings.load(), Console(quiet=True))
+        PreparedRun(
+            RunSpec(system(text, PASSWORD=password), ClosedModel(1, 1, 0), 60), Settings.load(), Console(quiet=True)
+        )
     assert not portal.jobs
 
 
@@ -144,14 +153,18 @@ def test_a_login_service_that_is_down_is_unreachable(system):
 def test_a_witness_shares_and_renews_the_session(portal, system, tmp_path):
     portal.uses = 4
     described = system(API_LOGIN + "[[witness]]\nurl = '${URL}/api/jobs/{id}'\ntoken = '{token}'")
-    done = Run(Order(described, Closed(1, 10, 0), 60), Settings.load(), Console(quiet=True)).carry_out(tmp_path)
+    done = PreparedRun(RunSpec(described, ClosedModel(1, 10, 0), 60), Settings.load(), Console(quiet=True)).carry_out(
+        tmp_path
+    )
     assert (done.summary["accounting"]["available"], done.summary["accounting"]["unknown"]) == (10, 0)
     assert portal.logins == 5
 
 
 def test_an_echoed_token_reaches_no_file_of_the_run(portal, system, tmp_path):
     described = system(API_LOGIN.replace("/api/jobs", "/echo"))
-    done = Run(Order(described, Closed(1, 2, 0), 60), Settings.load(), Console(quiet=True)).carry_out(tmp_path)
+    done = PreparedRun(RunSpec(described, ClosedModel(1, 2, 0), 60), Settings.load(), Console(quiet=True)).carry_out(
+        tmp_path
+    )
     assert done.attack.records[0].reason == "500: cannot serve Bearer ***"
     stored = "".join(path.read_text() for path in tmp_path.iterdir() if path.is_file())
     assert not [secret for secret in (*portal.sessions, PASSWORD) if secret in stored]
@@ -163,7 +176,7 @@ def test_insecure_accepts_an_unknown_certificate(system, tmp_path):
             check_reachable(system(API_LOGIN, URL=secure.url), 60)
         described = system(API_LOGIN.replace("url = ", "insecure = true\nurl = "), URL=secure.url)
         check_reachable(described, 60)
-        assert ask_once(described, 60)[0].outcome is Outcome.ACCEPTED
+        assert send_one_request(described, 60)[0].outcome is RequestOutcome.ACCEPTED
 
 
 def test_requests_without_an_id_take_those_of_their_publications(portal, system, tmp_path, monkeypatch):
@@ -182,4 +195,4 @@ def test_requests_without_an_id_take_those_of_their_publications(portal, system,
     assert sorted(record.id for record in load(system(text), 5, 6)) == sorted(portal.jobs)
     monkeypatch.setattr(publications, "GRACE", 0)
     portal.publish = lambda: os.urandom(4).hex()
-    assert ask_once(system(text), 60)[0].reason == "201, pero ningún diario vio publicar «work»"
+    assert send_one_request(system(text), 60)[0].reason == "201, pero ningún diario vio publicar «work»"

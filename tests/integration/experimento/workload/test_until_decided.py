@@ -7,35 +7,40 @@ import pytest
 from rich.console import Console
 
 from comun.config.settings import Settings
-from experimento.judgement.requirements import parse
-from experimento.reports.judge_folder import judge
+from experimento.judgement.requirements import parse_requirement
+from experimento.reports.judge_folder import judge_folder
 from experimento.runs import records
 from experimento.runs.records import Record
 from experimento.stats import outage
-from experimento.stats.verdict import requests_needed
-from experimento.workload.client import Client
-from experimento.workload.load import Closed, Generator, Open, Watch
-from experimento.workload.run import Order, Run
+from experimento.stats.verdict import count_requests_needed
+from experimento.workload.client import LoadClient
+from experimento.workload.load import ClosedModel, LoadGenerator, MonotonicClock, OpenModel
+from experimento.workload.run import PreparedRun, RunSpec
 from tests.integration.experimento.workload.test_load_against_stub import NOW
 from tests.support.monitored import monitor_at
 from tests.support.stub import serving
 
 
-@pytest.mark.parametrize("model", [Closed(40, 25, 0.02), Open(400, 2.5)], ids=["closed", "open"])
-def test_a_service_whose_failures_hang_is_never_said_to_comply(tmp_path: Path, model: Closed | Open) -> None:
+@pytest.mark.parametrize("model", [ClosedModel(40, 25, 0.02), OpenModel(400, 2.5)], ids=["closed", "open"])
+def test_a_service_whose_failures_hang_is_never_said_to_comply(tmp_path: Path, model: ClosedModel | OpenModel) -> None:
     """Nine in ten are answered at once and one hangs: the first 408 to *end* are good, whatever the truth."""
     settings = Settings(logs_dir=tmp_path, var_dir=tmp_path)
     with serving(lambda n: "hang" if n % 10 == 5 else "ok") as stub:
-        order = Order(
-            monitor_at(stub.url), model, timeout=2, settle=0, requirements=(parse("service>=99%"),), until_decided=0.99
+        order = RunSpec(
+            monitor_at(stub.url),
+            model,
+            timeout=2,
+            settle=0,
+            requirements=(parse_requirement("service>=99%"),),
+            until_decided=0.99,
         )
-        done = Run(order, settings, Console(quiet=True)).carry_out(
+        done = PreparedRun(order, settings, Console(quiet=True)).carry_out(
             records.make_folder(tmp_path / "runs", "cuelga", NOW)
         )
     assert done.summary["verdict"] == "not_met"
 
 
-class Interrupted(Watch):
+class Interrupted(MonotonicClock):
     """A clock whose first reader in another thread is interrupted before it can do anything with the time."""
 
     def __init__(self) -> None:
@@ -50,11 +55,11 @@ class Interrupted(Watch):
         return found
 
 
-@pytest.mark.parametrize("model", [Closed(20, 5, 0.01), Open(200, 0.5)], ids=["closed", "open"])
-def test_the_generator_says_until_when_every_intended_request_has_ended(model: Closed | Open) -> None:
+@pytest.mark.parametrize("model", [ClosedModel(20, 5, 0.01), OpenModel(200, 0.5)], ids=["closed", "open"])
+def test_the_generator_says_until_when_every_intended_request_has_ended(model: ClosedModel | OpenModel) -> None:
     """Records collected later were scheduled after the watermark, even when requests finish out of order."""
     with serving(lambda n: "slow:0.3" if n % 7 == 3 else "ok") as stub:
-        generator = Generator(monitor_at(stub.url), model, timeout=5)
+        generator = LoadGenerator(monitor_at(stub.url), model, timeout=5)
         generator._clock = Interrupted()
         limits: list[int] = []
         made: list[Record] = []
@@ -74,39 +79,43 @@ def test_the_first_volley_of_many_users_does_not_end_a_run(tmp_path: Path) -> No
     """The first 460 requests, one of each user, are served; of the later ones a fifth is refused."""
     settings = Settings(logs_dir=tmp_path, var_dir=tmp_path)
     with serving(lambda n: "error:503" if n >= 460 and n % 5 == 0 else "ok") as stub:
-        order = Order(
+        order = RunSpec(
             monitor_at(stub.url),
-            Closed(460, 4, 0.5),
+            ClosedModel(460, 4, 0.5),
             timeout=20,
             settle=0,
-            requirements=(parse("service>=99%"),),
+            requirements=(parse_requirement("service>=99%"),),
             until_decided=0.99,
         )
-        done = Run(order, settings, Console(quiet=True)).carry_out(records.make_folder(tmp_path / "runs", "salva", NOW))
+        done = PreparedRun(order, settings, Console(quiet=True)).carry_out(
+            records.make_folder(tmp_path / "runs", "salva", NOW)
+        )
     assert done.summary["verdict"] == "not_met"
 
 
 def test_what_fails_during_maintenance_ends_no_run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The window starts at the first request, however long the generator takes to start."""
-    begin = Client.__aenter__
+    begin = LoadClient.__aenter__
 
-    async def begin_late(client: Client) -> Client:
+    async def begin_late(client: LoadClient) -> LoadClient:
         await asyncio.sleep(0.5)
         return await begin(client)
 
-    monkeypatch.setattr(Client, "__aenter__", begin_late)
+    monkeypatch.setattr(LoadClient, "__aenter__", begin_late)
     settings = Settings(logs_dir=tmp_path, var_dir=tmp_path)
     with serving(lambda n: "error:503" if n < 100 else "ok") as stub:  # the first half second
-        order = Order(
+        order = RunSpec(
             monitor_at(stub.url),
-            Open(200, 1.5),
+            OpenModel(200, 1.5),
             timeout=5,
             settle=0,
-            requirements=(parse("service>=90%"),),
+            requirements=(parse_requirement("service>=90%"),),
             until_decided=0.9,
             maintenance=((0, 0.7),),
         )
-        done = Run(order, settings, Console(quiet=True)).carry_out(records.make_folder(tmp_path / "runs", "obras", NOW))
+        done = PreparedRun(order, settings, Console(quiet=True)).carry_out(
+            records.make_folder(tmp_path / "runs", "obras", NOW)
+        )
     assert len(done.attack.records) > 140  # it went on after the window
     assert done.summary["verdict"] == "met"
 
@@ -116,20 +125,25 @@ def test_a_run_whose_rate_changes_is_decided_against_an_outage_where_it_is_highe
     """10 ms hit ten requests of the first 300, though on average there are two."""
     shape = "1000/s 300ms, 50/s 2s"
     times = tmp_path / "times.txt"
-    times.write_text("\n".join(str(at / 1e6) for at in Open(174, 2.3, shape=shape).offsets()))
-    model = Open(174, 2.3, shape=shape) if way == "shape" else Open(174, 2.3, replay=str(times))
+    times.write_text("\n".join(str(at / 1e6) for at in OpenModel(174, 2.3, shape=shape).offsets()))
+    model = OpenModel(174, 2.3, shape=shape) if way == "shape" else OpenModel(174, 2.3, replay=str(times))
     settings = Settings(logs_dir=tmp_path, var_dir=tmp_path)
     with serving(lambda _n: "ok") as stub:
-        order = Order(
+        order = RunSpec(
             monitor_at(stub.url),
             model,
             timeout=5,
             settle=0,
-            requirements=(parse("service>=90%"),),
-            outage=outage.parse("10ms"),
+            requirements=(parse_requirement("service>=90%"),),
+            outage=outage.parse_outage("10ms"),
             until_decided=0.9,
         )
-        done = Run(order, settings, Console(quiet=True)).carry_out(records.make_folder(tmp_path / "runs", "picos", NOW))
+        done = PreparedRun(order, settings, Console(quiet=True)).carry_out(
+            records.make_folder(tmp_path / "runs", "picos", NOW)
+        )
     (judged,) = done.summary["requirements"]
-    assert (judged["decided_after"] or len(done.attack.records)) >= requests_needed(0, 0.9, outage=10)
-    assert judge(done.folder, order.requirements, outage.parse("11ms"))["requirements"][0]["decided_after"] is None
+    assert (judged["decided_after"] or len(done.attack.records)) >= count_requests_needed(0, 0.9, outage=10)
+    assert (
+        judge_folder(done.folder, order.requirements, outage.parse_outage("11ms"))["requirements"][0]["decided_after"]
+        is None
+    )

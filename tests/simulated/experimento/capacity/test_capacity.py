@@ -7,19 +7,19 @@ from typing import Any
 import pytest
 
 from experimento.capacity.probing import Prober
-from experimento.capacity.search import MAX_PROBES, Capacity, search
-from experimento.judgement.requirements import parse
+from experimento.capacity.search import MAX_PROBES, Capacity, search_capacity
+from experimento.judgement.requirements import parse_requirement
 from experimento.judgement.summary import summarize
-from experimento.workload.execution import Attack
-from experimento.workload.load import Fared
-from experimento.workload.run import Done
+from experimento.workload.execution import LoadResult
+from experimento.workload.load import GeneratorStats
+from experimento.workload.run import FinishedRun
 from tests.support.made_run import make_run, write_run
 from tests.unit.experimento.capacity.test_capacity import limited_at
 
 
 def test_limits_up_to_three_thousand_are_found() -> None:
     for limit in range(1, 3_000, 17):
-        found = search(limited_at(limit), start=10, highest=10_000)
+        found = search_capacity(limited_at(limit), start=10, highest=10_000)
         assert found.proven is not None
         assert found.refuted is not None
         assert found.proven <= limit < found.refuted
@@ -33,12 +33,12 @@ class Refusing:
     def __init__(self, load: int) -> None:
         self._load = load
 
-    def carry_out(self, folder: Path) -> Done:
+    def carry_out(self, folder: Path) -> FinishedRun:
         folder.rmdir()
         run = make_run(400, fails=lambda number: self._load > 10 and number % 4 > 0, slowness=self._load / 10)
-        fared = Fared(1.0, 0.1, 0, 0, 1, busy=False, tardy=False)
-        attack = Attack(run.records, fared, 0, 1, interrupted=False, decided=False)
-        return Done(write_run(run, folder), attack, summarize(run, [parse("service>=99%")]))
+        fared = GeneratorStats(1.0, 0.1, 0, 0, 1, busy=False, tardy=False)
+        attack = LoadResult(run.records, fared, 0, 1, interrupted=False, decided=False)
+        return FinishedRun(write_run(run, folder), attack, summarize(run, [parse_requirement("service>=99%")]))
 
 
 def test_the_hop_that_saturates_is_named_though_most_requests_are_refused(tmp_path: Path) -> None:

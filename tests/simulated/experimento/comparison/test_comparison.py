@@ -10,30 +10,32 @@ from experimento.comparison.repetition import compare_runs
 from experimento.comparison.report import render_json, render_markdown, render_text
 from experimento.comparison.two_runs import (
     Change,
-    Estimated,
     Figure,
-    between,
-    compare,
-    difference,
-    percentile_intervals,
-    share_interval,
-    untold,
+    FigureEstimate,
+    bound_difference,
+    compare_two_runs,
+    estimate_percentiles,
+    estimate_share,
+    find_undecided,
+    get_order_statistics,
 )
-from experimento.judgement.measures import Measures, measure
-from experimento.runs.records import Outcome
+from experimento.judgement.measures import Measures, measure_run
+from experimento.runs.records import RequestOutcome
 from experimento.runs.run_folder import Run
 from experimento.stats.intervals import Interval
 from tests.support.made_run import make_run
 
 
-def wilson(good: int, total: int, z: float = 1.959964) -> Estimated:
+def wilson(good: int, total: int, z: float = 1.959964) -> FigureEstimate:
     centre, half = good + z * z / 2, z * sqrt(z * z / 4 + good * (total - good) / total)
     scale = total + z * z
-    return Estimated(good / total, Interval((centre - half) / scale, (centre + half) / scale))
+    return FigureEstimate(good / total, Interval((centre - half) / scale, (centre + half) / scale))
 
 
 def compared(before: Run, after: Run) -> dict[tuple[str, str | None], Figure]:
-    return {(figure.subject, figure.rank): figure for figure in compare(measure(before), measure(after))}
+    return {
+        (figure.subject, figure.rank): figure for figure in compare_two_runs(measure_run(before), measure_run(after))
+    }
 
 
 @pytest.mark.parametrize(
@@ -47,7 +49,7 @@ def compared(before: Run, after: Run) -> dict[tuple[str, str | None], Figure]:
 def test_a_difference_of_shares_has_the_published_interval(
     one: tuple[int, int], other: tuple[int, int], low: float, high: float
 ) -> None:
-    assert difference(wilson(*other), wilson(*one)) == pytest.approx((low, high), abs=5e-5)
+    assert bound_difference(wilson(*other), wilson(*one)) == pytest.approx((low, high), abs=5e-5)
 
 
 @pytest.mark.parametrize(
@@ -71,14 +73,14 @@ def test_a_difference_is_a_change_if_its_interval_is_on_one_side_of_zero(
 
 
 def test_an_end_beyond_the_sample_makes_that_end_of_the_difference_infinite() -> None:
-    known, open_ended = Estimated(5, Interval(4, 6)), Estimated(9, Interval(8, inf))
-    assert difference(known, open_ended) == (4 - sqrt(2), inf)
-    assert difference(open_ended, known) == (-inf, -4 + sqrt(2))
+    known, open_ended = FigureEstimate(5, Interval(4, 6)), FigureEstimate(9, Interval(8, inf))
+    assert bound_difference(known, open_ended) == (4 - sqrt(2), inf)
+    assert bound_difference(open_ended, known) == (-inf, -4 + sqrt(2))
 
 
 def test_a_percentile_lies_between_two_values_of_the_sample() -> None:
     values = np.random.default_rng(1).permutation(np.arange(1.0, 101.0))
-    p50, *_, p99, p999 = percentile_intervals(values, alpha=0.025)
+    p50, *_, p99, p999 = estimate_percentiles(values, alpha=0.025)
     assert p50.value == 50
     assert p50.interval == pytest.approx((40, 61), abs=2)  # Conover (1999): ranks 40 and 61 of 100, if independent
     assert p99.interval.high == p999.interval.high == inf  # 0.99 ** 100 > 2.5 %
@@ -87,7 +89,7 @@ def test_a_percentile_lies_between_two_values_of_the_sample() -> None:
 def test_a_percentile_of_values_that_depend_on_one_another_is_known_less_well() -> None:
     mixed = np.random.default_rng(1).permutation(np.arange(1000.0))
     in_order = np.sort(mixed)
-    known, vague = (percentile_intervals(values, 0.025)[0].interval for values in (mixed, in_order))
+    known, vague = (estimate_percentiles(values, 0.025)[0].interval for values in (mixed, in_order))
     assert vague.high - vague.low > 3 * (known.high - known.low)
 
 
@@ -96,7 +98,7 @@ def test_two_runs_of_the_same_system_show_no_real_change() -> None:
     assert len(figures) == 37
     assert {figure.change for figure in figures.values()} == {Change.NONE, Change.UNKNOWN}
     assert {rank for (_, rank), figure in figures.items() if figure.change is Change.UNKNOWN} == {"p99", "p99.9"}
-    assert not untold(
+    assert not find_undecided(
         list(figures.values())
     )  # neither run says how long its slowest took, and none says it is infinite
 
@@ -105,7 +107,7 @@ def test_of_one_long_outage_it_says_that_the_service_cannot_be_told() -> None:
     """400 requests that fail in a row are one event: the sample is worth too little to claim a change, or none."""
     figures = compared(make_run(1000, seed=1), make_run(1000, seed=2, fails=lambda number: 300 <= number < 700))
     assert figures["service", None].change is Change.UNKNOWN
-    assert figures["service", None] in untold(list(figures.values()))
+    assert figures["service", None] in find_undecided(list(figures.values()))
     assert "No se puede decir: Disponibilidad del servicio" in render_text("A", "B", list(figures.values()))
 
 
@@ -130,7 +132,7 @@ def test_a_request_that_was_never_answered_took_longer_than_any_time() -> None:
     cut = Run(
         "cortada",
         [
-            record._replace(id=None, done=None, outcome=Outcome.UNKNOWN, code=None)
+            record._replace(id=None, done=None, outcome=RequestOutcome.UNKNOWN, code=None)
             if id(whole.trails.get(record.id or "")) in late
             else record
             for record in whole.records
@@ -150,25 +152,25 @@ def test_a_rank_is_computed_with_whole_numbers(size: int) -> None:
     values = np.random.default_rng(1).permutation(np.arange(1.0, size + 1))
     shares = (500, 900, 950, 990, 999)
     expected = [-(-size * share // 1000) for share in shares]
-    assert [estimate.value for estimate in percentile_intervals(values, 0.025)] == expected
+    assert [estimate.value for estimate in estimate_percentiles(values, 0.025)] == expected
 
 
 @pytest.mark.parametrize(("low", "high", "size", "total"), [(49, 7, 7, 49), (3, 29, 29, 1_000)])
 def test_a_rank_of_a_smaller_sample_is_scaled_with_whole_numbers(low: int, high: int, size: int, total: int) -> None:
-    found = between(np.arange(1.0, total + 1), size, min(low, size), high)
+    found = get_order_statistics(np.arange(1.0, total + 1), size, min(low, size), high)
     assert found.low == ceil(Fraction(min(low, size) * total, size))
 
 
 def test_dependent_requests_worth_fewer_than_thirty_claim_no_interval() -> None:
     waves = np.repeat(np.random.default_rng(1).standard_normal(10), 100)
-    assert percentile_intervals(waves, 0.025)[0].interval == (-inf, inf)
+    assert estimate_percentiles(waves, 0.025)[0].interval == (-inf, inf)
 
 
 @pytest.mark.parametrize(("size", "known"), [(49, False), (50, True)])
 def test_fifty_independent_requests_are_the_fewest_that_can_be_compared(size: int, *, known: bool) -> None:
     times = np.arange(1.0, size + 1) * np.resize([1, -1], size)  # above and below the median in turn
-    assert isfinite(percentile_intervals(times, 0.025)[0].interval.low) is known
-    assert isfinite(share_interval(np.arange(size) % 10 != 5, 0.025).interval.low) is known
+    assert isfinite(estimate_percentiles(times, 0.025)[0].interval.low) is known
+    assert isfinite(estimate_share(np.arange(size) % 10 != 5, 0.025).interval.low) is known
 
 
 def sides(**changes: float) -> tuple[list[Measures], list[Measures]]:
@@ -176,7 +178,7 @@ def sides(**changes: float) -> tuple[list[Measures], list[Measures]]:
     factors = (1.0, 1.02, 0.98, 1.01)
     return tuple(  # type: ignore[return-value]
         [
-            measure(make_run(300, seed=10 * side + n, slowness=f * (changes["slower"] if side else 1)))
+            measure_run(make_run(300, seed=10 * side + n, slowness=f * (changes["slower"] if side else 1)))
             for n, f in enumerate(factors)
         ]
         for side in (0, 1)
@@ -215,8 +217,8 @@ def test_a_higher_percentile_is_looked_at_only_if_the_one_before_it_changed() ->
 
 
 def test_an_outage_of_every_run_of_a_side_is_worse_though_neither_side_scatters() -> None:
-    good = [measure(make_run(300, seed=n)) for n in range(3)]
-    down = [measure(make_run(300, seed=n, fails=lambda number: number % 10 == 0)) for n in range(3)]
+    good = [measure_run(make_run(300, seed=n)) for n in range(3)]
+    down = [measure_run(make_run(300, seed=n, fails=lambda number: number % 10 == 0)) for n in range(3)]
     figures = {(figure.subject, figure.rank): figure for figure in compare_runs(good, down)}
     assert figures["service", None].change is Change.WORSE
 
@@ -240,7 +242,7 @@ def test_only_what_both_runs_have_is_compared() -> None:
 
 def test_the_table_says_what_changed_and_by_how_much() -> None:
     slow = make_run(600, seed=2, slowness=2)
-    text = render_text("antes", "después", compare(measure(make_run(600)), measure(slow)))
+    text = render_text("antes", "después", compare_two_runs(measure_run(make_run(600)), measure_run(slow)))
     assert text.startswith("A: antes\nB: después\n")
     assert text.splitlines()[-1].startswith("Difiere más de lo que explica el muestreo: GET /status (p50, p90, p95")
     assert "≠  De extremo a extremo, p50" in text
@@ -248,7 +250,7 @@ def test_the_table_says_what_changed_and_by_how_much() -> None:
 
 
 def test_the_comment_for_a_pull_request_folds_what_did_not_change() -> None:
-    figures = compare(measure(make_run(300)), measure(make_run(300, seed=2)))
+    figures = compare_two_runs(measure_run(make_run(300)), measure_run(make_run(300, seed=2)))
     text = render_markdown("antes", "después", figures)
     assert text.startswith("## Sin cambio real\n")
     assert text.count("\n| =") + text.count("\n| ?") == len(figures)
@@ -256,7 +258,7 @@ def test_the_comment_for_a_pull_request_folds_what_did_not_change() -> None:
 
 
 def test_the_json_has_every_figure_and_null_for_infinity() -> None:
-    figures = compare(measure(make_run(300)), measure(make_run(300, seed=2)))
+    figures = compare_two_runs(measure_run(make_run(300)), measure_run(make_run(300, seed=2)))
     document = json.loads(render_json("antes", "después", figures), parse_constant=pytest.fail)
     assert [(row["before"], row["after"]) for row in document["figures"]] == [(f.before, f.after) for f in figures]
     assert any(row["high"] is None for row in document["figures"])
@@ -272,4 +274,4 @@ def test_a_median_that_seems_to_be_another_one_and_cannot_be_told_is_said() -> N
         return Figure("end_to_end", rank, 28.3, after, Interval(-inf, inf), Change.UNKNOWN)
 
     told = [figure("p50", 57.0), figure("p50", 56.0), figure("p99", 2_050.0), figure("p99", inf)]  # twice as much
-    assert untold(told) == [told[0], told[3]]
+    assert find_undecided(told) == [told[0], told[3]]

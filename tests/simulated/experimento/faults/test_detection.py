@@ -9,13 +9,13 @@ import pytest
 import scipy  # loads `stats` on first use
 
 from experimento.faults.catalogue import FAULTS
-from experimento.faults.detection import expected_end, least_seconds
-from experimento.faults.experiment import Load, Repeat
+from experimento.faults.detection import estimate_end, estimate_min_seconds
+from experimento.faults.experiment import FaultLoad, RepeatPlan
 from experimento.judgement.detection_verdicts import is_refuted
-from experimento.judgement.requirements import parse
+from experimento.judgement.requirements import parse_requirement
 from experimento.reports import formats
 from experimento.runs import detection, run_folder
-from experimento.runs.events import Event, Kind
+from experimento.runs.events import Event, EventKind
 from experimento.stats import repetitions
 from tests.simulated.experimento.judgement.test_summary import judged, verdicts
 from tests.support.made_run import START, make_run, write_run
@@ -162,7 +162,7 @@ def test_a_slow_injection_decides_only_what_holds_for_any_moment_within_it(limit
 
 
 def test_the_experiment_may_stop_once_the_planned_sample_is_certain_to_fail():
-    requirement = parse("detection_p95<1s")
+    requirement = parse_requirement("detection_p95<1s")
 
     def after_each(observations):
         return "refuted" if is_refuted(requirement, observations, 1) else None
@@ -192,29 +192,32 @@ def test_a_service_that_does_not_recover_is_not_broken_again():
     assert (len(observations["repetitions"]), observations["stopped"]["code"]) == (1, "unrecovered")
 
 
-@pytest.mark.parametrize("repeat", [Repeat(12, period=1, hold=5), Repeat(12, period=1, healthy=60)])
+@pytest.mark.parametrize("repeat", [RepeatPlan(12, period=1, hold=5), RepeatPlan(12, period=1, healthy=60)])
 def test_the_end_is_estimated_from_the_first_repetition(repeat):
-    estimates, monitor, load = [], SimulatedMonitor(start_up=8 * SECOND), Load(seconds=1, repeat=repeat)
+    estimates, monitor, load = [], SimulatedMonitor(start_up=8 * SECOND), FaultLoad(seconds=1, repeat=repeat)
     observations = monitor.observe(
         12,
         poll=50_000,
         hold=repeat.hold * SECOND,
-        after_each=lambda so_far: estimates.append(expected_end(so_far, load)),
+        after_each=lambda so_far: estimates.append(estimate_end(so_far, load)),
     )
     end = monitor.now + max(0, repeat.healthy * SECOND - observations["healthy"])
     assert estimates[0] - START == pytest.approx(end - START, rel=0.1)
-    assert least_seconds(load, replace(FAULTS["api-kill"], lasts=repeat.hold)) * SECOND <= end - START
+    assert estimate_min_seconds(load, replace(FAULTS["api-kill"], lasts=repeat.hold)) * SECOND <= end - START
 
 
 @pytest.mark.parametrize(("alarms", "is_certain"), [(1, False), (5, True)])
 def test_a_rate_of_false_alarms_stops_the_experiment_only_beyond_chance(alarms, is_certain):
     observations = SimulatedMonitor().observe(3, poll=100_000)
     observations |= {"planned": 20, "healthy": 10 * SECOND, "false_alarms": [{"at": START, "cleared": None}] * alarms}
-    assert is_refuted(parse("false_alarms<6/h"), observations, 1) == is_certain
+    assert is_refuted(parse_requirement("false_alarms<6/h"), observations, 1) == is_certain
 
 
 def test_one_outage_that_lasts_as_long_as_a_single_fault_refutes_masking():
-    fault = [Event(Kind.INJECTED, "crash", START + 2 * SECOND), Event(Kind.UNDONE, "crash", START + 7 * SECOND)]
+    fault = [
+        Event(EventKind.INJECTED, "crash", START + 2 * SECOND),
+        Event(EventKind.UNDONE, "crash", START + 7 * SECOND),
+    ]
     run = replace(make_run(1_000, gap=10_000, fails=lambda number: 210 <= number < 690), events=fault)
     summary = judged(run, "masked>=99%", "service>=99%")
     assert list(verdicts(summary).values()) == ["not_met", "inconclusive"]
@@ -224,8 +227,8 @@ def test_one_outage_that_lasts_as_long_as_a_single_fault_refutes_masking():
 def test_every_format_shows_the_stored_observations_and_escapes_the_monitors_output(tmp_path):
     folder = write_run(make_run(50), tmp_path / "run")
     observations = SimulatedMonitor(name="<b>x</b>|.log").observe(6)
-    detection.write(folder, observations)
-    summary = judged(run_folder.read(folder), "detection_p50<5s")
+    detection.write_observations(folder, observations)
+    summary = judged(run_folder.read_run(folder), "detection_p50<5s")
     median = summary["detection"]["failures"]["percentiles"]["p50"]["value"]
     assert summary["requirements"][0]["observed"] == median
     pages = {form: formats.render(summary, form) for form in formats.FORMATS}
@@ -247,7 +250,7 @@ def test_each_bound_of_a_percentile_is_wrong_in_at_most_one_sample_in_forty(shar
 
 
 def test_the_repetitions_that_decide_a_share():
-    assert [repetitions.flawless(share) for share in (0.5, 0.9, 0.95, 0.99)] == [6, 36, 72, 368]
-    assert repetitions.to_decide(10, 10, 0.95) == 72
-    assert 72 < repetitions.to_decide(71, 72, 0.95) < 200
-    assert repetitions.to_decide(19, 20, 0.95) is None
+    assert [repetitions.count_flawless_needed(share) for share in (0.5, 0.9, 0.95, 0.99)] == [6, 36, 72, 368]
+    assert repetitions.count_repetitions_needed(10, 10, 0.95) == 72
+    assert 72 < repetitions.count_repetitions_needed(71, 72, 0.95) < 200
+    assert repetitions.count_repetitions_needed(19, 20, 0.95) is None

@@ -7,7 +7,7 @@ import pytest
 
 from experimento.faults.live_requests import LiveRequests
 from experimento.runs import records
-from experimento.runs.events import Event, Kind
+from experimento.runs.events import Event, EventKind
 from tests.simulated.experimento.judgement.test_summary import judged
 from tests.support.made_run import START, make_run, write_run
 
@@ -49,7 +49,7 @@ def repeated(fails, *, injected=1, undo=(6, 6), up=8, hold=5, times=3):
 
 
 def single(fails, *, injected=1, undoing=11, seconds=30, is_old=False):
-    events = [Event(Kind.INJECTED, "crash", at(1)), Event(Kind.UNDONE, "crash", at(undoing))]
+    events = [Event(EventKind.INJECTED, "crash", at(1)), Event(EventKind.UNDONE, "crash", at(undoing))]
     injection = None if is_old else {"injected": at(injected), "undoing": at(undoing)}
     return replace(load(seconds, fails), events=events, injection=injection)
 

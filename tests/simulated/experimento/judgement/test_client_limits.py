@@ -4,15 +4,15 @@ from dataclasses import replace
 
 import pytest
 
-from experimento.judgement.requirements import parse
+from experimento.judgement.requirements import parse_requirement
 from experimento.judgement.summary import summarize
-from experimento.runs.records import Outcome
+from experimento.runs.records import RequestOutcome
 from tests.support.made_run import make_run
 
 
 def judged(run, requirement, change):
     run = replace(run, records=[change(number, record) for number, record in enumerate(run.records)])
-    summary = summarize(run, [parse(requirement)])
+    summary = summarize(run, [parse_requirement(requirement)])
     return summary, summary["requirements"][0]
 
 
@@ -23,7 +23,7 @@ def judged(run, requirement, change):
 )
 def test_requests_that_the_client_ended_refute_nothing(requirement, failing, limited, verdict):
     def change(number, record):
-        return record if number % limited else record._replace(outcome=Outcome.UNKNOWN, client_limit=True)
+        return record if number % limited else record._replace(outcome=RequestOutcome.UNKNOWN, client_limit=True)
 
     summary, item = judged(make_run(fails=lambda number: number % failing == 0), requirement, change)
     assert item["verdict"] == verdict

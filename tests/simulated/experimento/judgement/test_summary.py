@@ -11,16 +11,16 @@ from jsonschema import Draft202012Validator
 from comun.i18n.figures import percent
 from comun.messages import Status
 from experimento.exits import Exit
-from experimento.judgement.judging import judge_all
-from experimento.judgement.measures import Measures, measure, share_of_time
+from experimento.judgement.judging import judge_requirements
+from experimento.judgement.measures import Measures, compute_share_by_time, measure_run
 from experimento.judgement.refusals import group_reasons
-from experimento.judgement.requirements import DEFAULT, parse
+from experimento.judgement.requirements import DEFAULT, parse_requirement
 from experimento.judgement.summary import summarize
 from experimento.reports import formats
 from experimento.runs import records, run_folder
-from experimento.runs.events import Event, Kind
+from experimento.runs.events import Event, EventKind
 from experimento.runs.latency import HOPS
-from experimento.runs.records import Outcome, Record, UnreadableRun
+from experimento.runs.records import Record, RequestOutcome, UnreadableRun
 from experimento.runs.run_folder import Run
 from experimento.runs.trails import Trail
 from tests.support.made_run import START, make_run, reconcile, write_run
@@ -31,7 +31,7 @@ SCHEMA = Draft202012Validator(json.loads(_SCHEMA.read_text(encoding="utf-8")))
 
 def judged(run: Run, *texts: str) -> dict[str, Any]:
     """Summarize, through JSON and past the schema, as a reader of the file gets it; each report can be made of it."""
-    summary = summarize(run, [parse(text) for text in texts or DEFAULT])
+    summary = summarize(run, [parse_requirement(text) for text in texts or DEFAULT])
     document: dict[str, Any] = json.loads(json.dumps(summary, allow_nan=False))
     SCHEMA.validate(document)
     for form in formats.FORMATS:
@@ -89,8 +89,8 @@ def test_a_load_that_was_broken_off_proves_nothing() -> None:
 def test_records_that_came_after_the_reconciliation_are_judged_by_what_the_client_saw(tmp_path: Path) -> None:
     folder = write_run(make_run(1000), tmp_path / "run")
     with (folder / "records-otra.jsonl").open("w", encoding="utf-8") as file:
-        records.write(file, make_run(1000, seed=2).records)
-    summary = judged(run_folder.read(folder), "service>=99%", "lost==0")
+        records.write_records(file, make_run(1000, seed=2).records)
+    summary = judged(run_folder.read_run(folder), "service>=99%", "lost==0")
     assert verdicts(summary) == {"service>=99%": "met", "lost==0": "inconclusive"}
     assert "lo conciliado no es de estas peticiones" in summary["run"]["warnings"][0]
 
@@ -143,8 +143,8 @@ def test_a_closed_run_whose_time_misses_what_its_requests_meet_is_inconclusive()
 def test_a_share_of_time_speaks_for_moments_and_not_for_requests() -> None:
     times = np.array([0, 1, 2, 3, 1_000_000, 1_000_001, 2_000_000])
     good = np.array([True, True, True, False, False, False, True])
-    assert share_of_time(times, good) == pytest.approx((0.75 + 0) / 2)
-    assert share_of_time(times[:4], good[:4]) is share_of_time(times[:0], good[:0]) is None
+    assert compute_share_by_time(times, good) == pytest.approx((0.75 + 0) / 2)
+    assert compute_share_by_time(times[:4], good[:4]) is compute_share_by_time(times[:0], good[:0]) is None
 
 
 def test_a_bad_run_is_not_met() -> None:
@@ -258,7 +258,7 @@ def test_a_shown_trail_is_at_the_percentile_of_the_table_which_none_is_where_tha
 
 def test_the_hops_of_every_check_add_up_to_its_end_to_end_time() -> None:
     run = make_run(200, fails=lambda number: number % 7 == 0)
-    stages = measure(run).stages
+    stages = measure_run(run).stages
     total = sum(stages[hop] for hop in HOPS)
     assert np.array_equal(total, stages["end_to_end"], equal_nan=True)
     for row, record in enumerate(run.records):
@@ -290,7 +290,7 @@ def test_a_run_that_may_stop_early_is_decided_by_the_sequential_test() -> None:
 def test_an_inconclusive_verdict_says_what_would_decide_it(total: int, target: str, advice: str) -> None:
     at, served = np.arange(total) * 1_000, np.arange(total) % 100 != 50
     measures = Measures(at, at, at, served, served, served, served, {})
-    item = judge_all(Run("nada", []), measures, None, [parse(f"service>={target}")])[0]
+    item = judge_requirements(Run("nada", []), measures, None, [parse_requirement(f"service>={target}")])[0]
     assert item["verdict"] == "inconclusive"
     assert item["reason"].endswith(f"; {advice}")
 
@@ -298,7 +298,9 @@ def test_an_inconclusive_verdict_says_what_would_decide_it(total: int, target: s
 def test_a_time_that_is_the_limit_itself_counts_as_the_operator_says() -> None:
     at, yes = np.arange(1_000) * 1_000, np.ones(1_000, bool)
     measures = Measures(at, at, at, yes, yes, yes, yes, {"get": np.full(1_000, 500_000.0)})
-    items = judge_all(Run("nada", []), measures, None, [parse("p99<=500ms"), parse("p99<500ms")])
+    items = judge_requirements(
+        Run("nada", []), measures, None, [parse_requirement("p99<=500ms"), parse_requirement("p99<500ms")]
+    )
     assert [item["verdict"] for item in items] == ["met", "not_met"]
 
 
@@ -308,7 +310,7 @@ def test_reasons_that_differ_in_their_numbers_only_are_one_and_a_lone_one_keeps_
         *((500, "500: falla la línea 7"),) * 2,
         *((None, None), (404, "404: no está"), (405, "405: no se puede")),
     ]
-    told = group_reasons([Record(None, 0, 0, 0, Outcome.REFUSED, *each) for each in refused], shown=3)
+    told = group_reasons([Record(None, 0, 0, 0, RequestOutcome.REFUSED, *each) for each in refused], shown=3)
     assert [(each["reason"], each["count"]) for each in told["reasons"]] == [
         ("503: hay … consultas en vuelo y caben …", 3),
         ("500: falla la línea 7", 2),
@@ -346,17 +348,17 @@ def test_a_run_without_requests_proves_nothing() -> None:
 def test_a_folder_gives_back_the_run_and_merges_the_files_of_several_machines(tmp_path: Path) -> None:
     run = make_run(200, name="carpeta")
     folder = write_run(run, tmp_path / "carpeta")
-    assert judged(run_folder.read(folder)) == judged(run)
+    assert judged(run_folder.read_run(folder)) == judged(run)
     with (folder / "records-otra.jsonl").open("w", encoding="utf-8") as file:
-        records.write(file, make_run(50, seed=9).records)
-    assert judged(run_folder.read(folder))["requests"]["intended"] == 250
+        records.write_records(file, make_run(50, seed=9).records)
+    assert judged(run_folder.read_run(folder))["requests"]["intended"] == 250
 
 
 def test_a_damaged_reconciliation_is_named(tmp_path: Path) -> None:
     folder = write_run(make_run(5), tmp_path / "run")
     (folder / run_folder.RECONCILIATION).write_text("{", encoding="utf-8")
     with pytest.raises(UnreadableRun, match=r"reconciliation\.json: no es JSON"):
-        run_folder.read(folder)
+        run_folder.read_run(folder)
 
 
 def test_an_early_verdict_that_the_whole_run_contradicts_is_refused() -> None:
@@ -388,9 +390,9 @@ def test_latency_over_time_is_that_of_the_requests_of_each_step() -> None:
 
 
 def test_what_happened_is_read_back_from_the_folder(tmp_path: Path) -> None:
-    happened = [Event(Kind.ENDED, "logs", START, -9)]
+    happened = [Event(EventKind.ENDED, "logs", START, -9)]
     run = replace(make_run(100, events_from="supervisor"), events=happened)
-    found = judged(run_folder.read(write_run(run, tmp_path / "run")))
+    found = judged(run_folder.read_run(write_run(run, tmp_path / "run")))
     assert found["events"]["list"] == [{"kind": "ended", "name": "logs", "at": START, "code": -9, "detail": ""}]
     assert found["events"]["source"] == "supervisor"
 
@@ -428,7 +430,7 @@ def test_the_share_is_shown_with_the_interval_that_its_verdict_rests_on() -> Non
 
 
 def test_a_fault_that_was_done_on_purpose_is_part_of_the_summary() -> None:
-    happened = [Event(Kind.INJECTED, "api-killed", START), Event(Kind.UNDONE, "api-killed", START + 9)]
+    happened = [Event(EventKind.INJECTED, "api-killed", START), Event(EventKind.UNDONE, "api-killed", START + 9)]
     assert len(judged(replace(make_run(10), events=happened))["events"]["list"]) == 2
 
 

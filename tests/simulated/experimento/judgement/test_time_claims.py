@@ -5,7 +5,7 @@ import pytest
 
 from benchmarks.simulate_time import CLAIMS, PLANS, SECOND, USERS, claimed, judged, promised, simulate
 from experimento.judgement.downtime import find_outages, judge_time
-from experimento.judgement.wording import verdict_of
+from experimento.judgement.wording import describe_requirement_verdict
 
 SHORT = {"threads": 4, "pause": 1.0, "outage": "5s"}
 
@@ -41,7 +41,7 @@ def test_an_unproven_duration_is_inconclusive_and_says_how_long_the_run_must_be(
 def test_volleys_prove_nothing_about_outages_between_them():
     load, requests, length, _hang = CLAIMS["100 users in lockstep, outages of 10 ms, none declared"]
     item = judged(simulate(np.random.default_rng(1), load, requests, 1e-9, length), load)
-    assert verdict_of(item) == "cumple, frente a cortes de hasta 2 peticiones"
+    assert describe_requirement_verdict(item) == "cumple, frente a cortes de hasta 2 peticiones"
 
 
 def test_the_default_load_without_a_failure_is_met_and_names_a_duration():

@@ -16,11 +16,11 @@ from xml.etree import ElementTree as ET
 import pytest
 
 from comun.i18n.figures import count, percent
-from experimento.judgement.requirements import parse
+from experimento.judgement.requirements import parse_requirement
 from experimento.judgement.summary import summarize
-from experimento.judgement.wording import duration, number
+from experimento.judgement.wording import duration, format_setting
 from experimento.reports.formats import FORMATS, render
-from experimento.runs.events import Event, Kind
+from experimento.runs.events import Event, EventKind
 from experimento.runs.run_folder import Run
 from tests.support.made_run import make_run, reconcile
 
@@ -29,7 +29,7 @@ XSD = Path(__file__).parents[4] / "docs/schemas/junit-1.xsd"
 
 
 def summary(run: Run, *texts: str) -> dict[str, Any]:
-    return summarize(run, [parse(text) for text in texts or ("service>=99%", "lost==0")])
+    return summarize(run, [parse_requirement(text) for text in texts or ("service>=99%", "lost==0")])
 
 
 def broken_run() -> Run:
@@ -42,7 +42,7 @@ def hostile_run() -> Run:
     rows = [record._replace(reason=HOSTILE) if record.reason else record for record in run.records]
     found = reconcile(dict(run.trails), lost=1)
     found["lost"]["samples"][0].update(detail=HOSTILE, witness=HOSTILE)
-    happened = [Event(Kind.NOTED, HOSTILE, run.records[9].intended, detail=HOSTILE)]
+    happened = [Event(EventKind.NOTED, HOSTILE, run.records[9].intended, detail=HOSTILE)]
     plan = {"warnings": [HOSTILE], "model": HOSTILE, "events_from": HOSTILE}
     return Run(HOSTILE, rows, run.trails, found, plan, happened)
 
@@ -51,13 +51,13 @@ def run_with_five_kills() -> Run:
     """A worker is killed every 200 ms and is back after 50; the broker is away for 100 ms in the end."""
     run = make_run(1000, fails=lambda number: 100 <= number < 150, events_from="supervisor")
     start = run.records[0].intended
-    life = ((Kind.ENDED, 0, -9), (Kind.STARTED, 1_000, None), (Kind.READY, 50_000, None))
+    life = ((EventKind.ENDED, 0, -9), (EventKind.STARTED, 1_000, None), (EventKind.READY, 50_000, None))
     happened = [
         Event(kind, "callcenter", start + 200_000 * kill + after, code)
         for kill in range(1, 6)
         for kind, after, code in life
     ]
-    happened += [Event(Kind.LOST, "broker", start + 4_000_000), Event(Kind.BACK, "broker", start + 4_100_000)]
+    happened += [Event(EventKind.LOST, "broker", start + 4_000_000), Event(EventKind.BACK, "broker", start + 4_100_000)]
     return replace(run, events=happened)
 
 
@@ -294,9 +294,9 @@ def test_what_was_not_answered_stands_beside_every_percentile(form: str) -> None
         (duration, 120_000_000, "2 min"),
         (duration, -1_500, "-1,50 ms"),  # a difference
         (duration, None, "—"),
-        (number, 20.0, "20"),  # as somebody would give it to an option
-        (number, 0.25, "0,25"),
-        (number, 1 / 3, "0,333333"),
+        (format_setting, 20.0, "20"),  # as somebody would give it to an option
+        (format_setting, 0.25, "0,25"),
+        (format_setting, 1 / 3, "0,333333"),
     ],
 )
 def test_figures_read_as_a_person_writes_them(write: Callable[[Any], str], value: float | None, text: str) -> None:
@@ -328,7 +328,7 @@ def test_the_page_draws_each_of_them_on_its_time_axis() -> None:
 def test_a_fault_is_drawn_for_as_long_as_it_lasted_and_without_an_end_to_that_of_the_run() -> None:
     run = make_run(1000)
     start = run.records[0].intended
-    life = ((Kind.INJECTED, "one", 1), (Kind.INJECTED, "two", 2), (Kind.UNDONE, "one", 3))
+    life = ((EventKind.INJECTED, "one", 1), (EventKind.INJECTED, "two", 2), (EventKind.UNDONE, "one", 3))
     found = summary(replace(run, events=[Event(kind, name, start + at * 1_000_000) for kind, name, at in life]))
     ended = (found["run"]["ended"] - start) / 1e6
     assert f'"faults": [[1.0, 3.0], [2.0, {ended}]]' in render(found, "html")

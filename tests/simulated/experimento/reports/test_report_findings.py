@@ -8,7 +8,7 @@ import pytest
 from experimento.causes.catalogue import Diagnosis, Remedy
 from experimento.causes.findings import Finding, to_document
 from experimento.causes.model import Fact
-from experimento.judgement.requirements import parse
+from experimento.judgement.requirements import parse_requirement
 from experimento.judgement.summary import summarize
 from experimento.reports import formats
 from tests.support.made_run import make_run
@@ -27,7 +27,7 @@ def report(form, versions):
     run = make_run(100)
     plan = {**run.plan, "experiment": "shop", "made_with": {"of": "load", "application": versions}}
     run = replace(run, plan=plan, reconciliation={**run.reconciliation, "diagnoses": [to_document(FINDING)]})
-    return formats.render(json.loads(json.dumps(summarize(run, [parse("lost==0")]))), form)
+    return formats.render(json.loads(json.dumps(summarize(run, [parse_requirement("lost==0")]))), form)
 
 
 @pytest.mark.parametrize("form", ["text", "markdown", "html", "junit", "json"])

@@ -14,9 +14,9 @@ from comun.i18n import language
 from comun.i18n.language import LOCALE
 from experimento.judgement.summary import summarize
 from experimento.reconciliation.findings import END_TITLES, FINDING_TITLES
-from experimento.reports.run_events import tell
-from experimento.runs.events import Event, Kind
-from experimento.runs.legacy_messages import retold
+from experimento.reports.run_events import summarize_events
+from experimento.runs.events import Event, EventKind
+from experimento.runs.legacy_messages import translate_stored
 from experimento.supervision.exit_events import NAME
 from tests.simulated.experimento.reports.test_report import Page
 from tests.support.made_run import make_run
@@ -109,23 +109,23 @@ def test_a_sentence_that_the_run_keeps_is_said_again(made: dict[str, dict[str, s
     ],
 )
 def test_what_is_said_again_keeps_its_values(spanish: str, english: str) -> None:
-    assert retold(spanish) == spanish
-    assert retold(english) == spanish
+    assert translate_stored(spanish) == spanish
+    assert translate_stored(english) == spanish
     with language.speaking("en"):
-        assert retold(spanish) == english
-        assert retold(english) == english
+        assert translate_stored(spanish) == english
+        assert translate_stored(english) == english
 
 
 def test_sentences_within_sentences_have_an_end() -> None:
     with language.speaking("en"):
-        assert retold("requisito «a»: " * 100 + "1" * 400).startswith("requirement “a”: requirement “a”: ")
+        assert translate_stored("requisito «a»: " * 100 + "1" * 400).startswith("requirement “a”: requirement “a”: ")
 
 
 def test_what_is_quoted_from_a_file_stays_as_it_is_there() -> None:
     sentence = "requisito «p99»: no cumple"
     with language.speaking("en"):
-        assert retold(sentence) == "requirement “p99”: not met"
-        assert retold(sentence, ("no cumple",)) == "requirement “p99”: no cumple"
+        assert translate_stored(sentence) == "requirement “p99”: not met"
+        assert translate_stored(sentence, ("no cumple",)) == "requirement “p99”: no cumple"
 
 
 @pytest.mark.parametrize(
@@ -134,7 +134,7 @@ def test_what_is_quoted_from_a_file_stays_as_it_is_there() -> None:
 )
 def test_what_is_no_sentence_of_ours_stays_as_it_is(foreign: str) -> None:
     with language.speaking("en"):
-        assert retold(foreign) == foreign
+        assert translate_stored(foreign) == foreign
 
 
 def test_the_pages_scripts_have_their_texts_where_they_are_translated() -> None:
@@ -147,6 +147,6 @@ def test_the_pages_scripts_have_their_texts_where_they_are_translated() -> None:
 
 def test_a_process_that_has_no_name_of_its_own_is_called_in_the_language_of_the_report() -> None:
     run = make_run(10)
-    run = replace(run, events=[Event(Kind.ENDED, NAME, run.records[5].intended, 0)])
+    run = replace(run, events=[Event(EventKind.ENDED, NAME, run.records[5].intended, 0)])
     with language.speaking("en"):
-        assert "api (one of its processes)" in tell(summarize(run, []))[0].text
+        assert "api (one of its processes)" in summarize_events(summarize(run, []))[0].text

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from experimento.judgement.measures import measure
+from experimento.judgement.measures import measure_run
 from experimento.reports import formats
 from experimento.runs import records, run_folder
 from experimento.runs.latency import END_TO_END, GET
@@ -66,7 +66,7 @@ def test_what_is_asked_for_during_maintenance_does_not_count() -> None:
     assert (summary["service"]["good"], summary["service"]["total"]) == (200, 200)
     assert summary["requests"]["intended"] == 300
     assert summary["downtime"]["outages"] == 0
-    assert len(measure(run).intended) == 200
+    assert len(measure_run(run).intended) == 200
 
 
 def test_a_request_that_ended_nobody_knows_when_is_served_and_one_that_ended_late_is_not() -> None:
@@ -122,8 +122,8 @@ def test_a_whole_run_with_maintenance_is_judged_as_one_that_nothing_stopped() ->
 
 def test_trails_of_another_length_than_the_runs_hops_are_refused(tmp_path: Path) -> None:
     folder = write_run(shop_run(), tmp_path / "run")
-    assert run_folder.read(folder).hops == ("charge", "ship")
+    assert run_folder.read_run(folder).hops == ("charge", "ship")
     plan = records.read_plan(folder)
     records.write_document(folder / records.PLAN, {**plan, "hops": ["charge"]})
     with pytest.raises(UnreadableRun, match="tiene 2 de los 1 saltos"):
-        run_folder.read(folder)
+        run_folder.read_run(folder)

@@ -4,9 +4,9 @@ import numpy as np
 import pytest
 import scipy  # loads `stats` on first use
 
-from experimento.judgement.downtime import expected, judge_time
+from experimento.judgement.downtime import bound_poisson_mean, judge_time
 from experimento.stats.intervals import binomial_quantile, exact
-from experimento.stats.verdict import judge
+from experimento.stats.verdict import judge_rate
 from tests.unit.experimento.judgement.test_downtime import SECOND, outages
 from tests.unit.experimento.stats.test_verdict import outcomes, spread
 
@@ -26,11 +26,11 @@ def test_a_binomial_quantile_is_that_of_scipys_distribution(share: float) -> Non
 
 
 def test_not_met_tells_the_chance_of_so_many_failures_where_the_target_is_just_met() -> None:
-    assert judge(spread(1000, 18), 0.99).chance == pytest.approx(scipy.stats.binom.sf(17, 1000, 0.01))
-    assert judge(spread(1000, 100), 0.99, outage=20).chance == pytest.approx(
+    assert judge_rate(spread(1000, 18), 0.99).chance == pytest.approx(scipy.stats.binom.sf(17, 1000, 0.01))
+    assert judge_rate(spread(1000, 100), 0.99, outage=20).chance == pytest.approx(
         scipy.stats.poisson.sf(4, 0.5)
     )  # five outages
-    assert judge(spread(1000, 0), 0.99).chance == judge(~outcomes(20), 0.99).chance == 1
+    assert judge_rate(spread(1000, 0), 0.99).chance == judge_rate(~outcomes(20), 0.99).chance == 1
 
 
 def test_the_mean_time_between_outages_has_the_bounds_of_the_chi_square_distribution() -> None:
@@ -42,4 +42,4 @@ def test_the_mean_time_between_outages_has_the_bounds_of_the_chi_square_distribu
     assert found["mtbf_high"] == pytest.approx(2 * up / scipy.stats.chi2.ppf(0.025, 6))
     spotless = judge_time(outages(1001), 1000, None)
     assert (spotless["mtbf"], spotless["mtbf_high"]) == (None, None)
-    assert spotless["mtbf_low"] == pytest.approx(1000 * SECOND / expected(0)[1])
+    assert spotless["mtbf_low"] == pytest.approx(1000 * SECOND / bound_poisson_mean(0)[1])

@@ -39,7 +39,7 @@ from benchmarks.simulate_verdicts import (
     watched,
 )
 from experimento.stats.intervals import ALPHA, exact
-from experimento.stats.verdict import requests_needed
+from experimento.stats.verdict import count_requests_needed
 
 RUNS, REQUESTS = 400, 1_000
 
@@ -85,7 +85,7 @@ def test_the_rule_on_outages_keeps_its_error_whatever_their_sizes(sizes: dict[in
     """At a requirement of 90 %, where the bound of Clopper and Pearson for a fifth of the requests does not."""
     each = sum(size * share for size, share in sizes.items())
     for failures in range(0, 40, 3):
-        requests = requests_needed(failures, 0.9, outage=5)
+        requests = count_requests_needed(failures, 0.9, outage=5)
         assert chance_of_at_most(failures, requests * 0.1 / each, sizes) <= ALPHA
     assert exact(176 / 5, 176 / 5).low >= 0.9
     assert chance_of_at_most(0, 176 * 0.1 / 5, {5: 1.0}) == pytest.approx(0.0296, abs=1e-4)

@@ -6,9 +6,9 @@ import numpy as np
 import pytest
 
 from experimento.stats.intervals import exact
-from experimento.stats.sequential import InOrder, SequentialTest, in_order
-from experimento.stats.verdict import Verdict, compare_with_target, more_requests
-from experimento.workload.load import Closed
+from experimento.stats.sequential import OrderedTest, SequentialTest, make_ordered_test
+from experimento.stats.verdict import Verdict, compare_with_target, estimate_extra_requests
+from experimento.workload.load import ClosedModel
 
 MET, INCONCLUSIVE = Verdict.MET, Verdict.INCONCLUSIVE
 
@@ -18,7 +18,7 @@ def test_the_further_requests_advised_settle_it_four_times_in_five(good: int, to
     """Whatever the share is that the first ones came from: what was seen does not fix it."""
     rng = np.random.default_rng(3)
     shares = rng.beta(good + 0.5, total - good + 0.5, 400) if total else np.ones(400)
-    more = more_requests(good, total, 0.99)
+    more = estimate_extra_requests(good, total, 0.99)
     assert more is not None
     decided = 0
     for further in rng.binomial(more, shares):
@@ -30,7 +30,7 @@ def test_the_further_requests_advised_settle_it_four_times_in_five(good: int, to
 def test_the_advice_after_300_requests_settles_a_service_at_99_4_per_cent() -> None:
     """Taking what was seen for true, three failures of 300 say "never" and one says too few: 57 % were settled."""
     rng = np.random.default_rng(4)
-    advised = {failures: more_requests(300 - failures, 300, 0.99) for failures in range(7)}
+    advised = {failures: estimate_extra_requests(300 - failures, 300, 0.99) for failures in range(7)}
     decided = []
     for failures in rng.binomial(300, 0.006, 400).tolist():
         if (more := advised.get(failures)) is not None:
@@ -42,7 +42,7 @@ def test_the_advice_after_300_requests_settles_a_service_at_99_4_per_cent() -> N
 
 def volleys(users: int, rng: np.random.Generator) -> tuple[list[tuple[int, bool]], dict[str, object]]:
     """A spotless first volley of a service that fails one in ten ever after."""
-    model = Closed(users, 4, 1.0, seed=int(rng.integers(1_000_000)))
+    model = ClosedModel(users, 4, 1.0, seed=int(rng.integers(1_000_000)))
     times = [np.cumsum([0, *islice(model.pauses(user), 3)]) for user in range(users)]
     made = [(int(time), number == 0 or bool(rng.random() > 0.1)) for each in times for number, time in enumerate(each)]
     return sorted(made), {"threads": users, "pause": 1.0}
@@ -52,9 +52,9 @@ def test_the_first_volley_of_many_users_decides_nothing() -> None:
     rng = np.random.default_rng(5)
     for _ in range(20):
         made, plan = volleys(500, rng)
-        assert InOrder(SequentialTest(0.99)).update(made, before=10**9) is MET  # within the first moment
-        judged = in_order(0.99, plan)
+        assert OrderedTest(SequentialTest(0.99)).update(made, before=10**9) is MET  # within the first moment
+        judged = make_ordered_test(0.99, plan)
         assert judged.update(made, before=10**9) is not MET
-        spotless = in_order(0.99, plan)
+        spotless = make_ordered_test(0.99, plan)
         assert spotless.update([(time, True) for time, _ in made], before=10**9) is MET
         assert 1000 <= spotless.judged < 2000

@@ -4,15 +4,15 @@ from itertools import pairwise
 import pytest
 
 from comun.errors import ConfigurationError
-from experimento.workload.arrivals import Arrivals, Part, offsets, parse_shape
+from experimento.workload.arrivals import Arrivals, LoadSegment, iter_offsets, parse_shape
 
 
-def steady(rate: float, seconds: float) -> list[Part]:
-    return [Part(seconds, rate, rate)]
+def steady(rate: float, seconds: float) -> list[LoadSegment]:
+    return [LoadSegment(seconds, rate, rate)]
 
 
 def test_constant_arrivals_keep_the_pace_exactly() -> None:
-    times = list(offsets(Arrivals.CONSTANT, steady(200, 30), random.Random(0)))
+    times = list(iter_offsets(Arrivals.CONSTANT, steady(200, 30), random.Random(0)))
     assert len(times) == 6000
     assert times[:3] == [0, 5_000, 10_000]
     assert times[-1] == 29_995_000
@@ -28,20 +28,20 @@ def test_constant_arrivals_keep_the_pace_exactly() -> None:
     ],
 )
 def test_constant_arrivals_number_the_rate_times_the_duration(rate: float, duration: float, count: int) -> None:
-    times = list(offsets(Arrivals.CONSTANT, steady(rate, duration), random.Random(0)))
+    times = list(iter_offsets(Arrivals.CONSTANT, steady(rate, duration), random.Random(0)))
     assert len(times) == count
     assert times == sorted(set(times))
 
 
 def test_poisson_arrivals_are_reproducible_and_stay_within_the_duration() -> None:
-    times = list(offsets(Arrivals.POISSON, steady(500, 2), random.Random(7)))
-    assert times == list(offsets(Arrivals.POISSON, steady(500, 2), random.Random(7)))
+    times = list(iter_offsets(Arrivals.POISSON, steady(500, 2), random.Random(7)))
+    assert times == list(iter_offsets(Arrivals.POISSON, steady(500, 2), random.Random(7)))
     assert times == sorted(times)
     assert all(0 <= time < 2_000_000 for time in times)
 
 
 def test_poisson_gaps_have_the_mean_and_the_spread_of_an_exponential() -> None:
-    times = list(offsets(Arrivals.POISSON, steady(1000, 20), random.Random(1)))
+    times = list(iter_offsets(Arrivals.POISSON, steady(1000, 20), random.Random(1)))
     gaps = [after - before for before, after in pairwise(times)]
     mean = sum(gaps) / len(gaps)
     deviation = (sum((gap - mean) ** 2 for gap in gaps) / len(gaps)) ** 0.5
@@ -51,9 +51,9 @@ def test_poisson_gaps_have_the_mean_and_the_spread_of_an_exponential() -> None:
 
 def test_a_shape_is_steps_and_ramps() -> None:
     assert parse_shape("10/s..200/s 30s, 200/s 1min,600/min 500ms") == (
-        Part(30, 10, 200),
-        Part(60, 200, 200),
-        Part(0.5, 10, 10),
+        LoadSegment(30, 10, 200),
+        LoadSegment(60, 200, 200),
+        LoadSegment(0.5, 10, 10),
     )
 
 
@@ -66,7 +66,7 @@ def test_a_shape_that_is_none_is_refused(text: str) -> None:
 @pytest.mark.parametrize("arrivals", Arrivals)
 def test_as_many_requests_come_in_each_part_as_its_rate_says(arrivals: Arrivals) -> None:
     parts = parse_shape("0/s..100/s 20s, 100/s 10s, 500/s 2s, 100/s..0/s 20s")
-    times = list(offsets(arrivals, parts, random.Random(3)))
+    times = list(iter_offsets(arrivals, parts, random.Random(3)))
     assert times == sorted(times)
     ends = [0, 20, 30, 32, 52]
     found = [sum(start <= time / 1e6 < end for time in times) for start, end in pairwise(ends)]

@@ -5,25 +5,25 @@ from itertools import count
 import pytest
 
 from comun.i18n import language
-from experimento.capacity.report import conclusion
-from experimento.capacity.search import MAX_PROBES, End, Probe, search
+from experimento.capacity.report import summarize_search
+from experimento.capacity.search import MAX_PROBES, LoadProbe, SearchEnd, search_capacity
 
 
-def limited_at(limit: int) -> Callable[[int], Probe]:
-    return lambda load: Probe(load, load <= limit)
+def limited_at(limit: int) -> Callable[[int], LoadProbe]:
+    return lambda load: LoadProbe(load, load <= limit)
 
 
 @pytest.mark.parametrize("limit", [1, 2, 3, 7, 10, 11, 39, 40, 41, 123, 500, 999, 1000, 2345, 9_999])
 def test_a_known_limit_is_found_within_ten_per_cent_with_twelve_probes(limit: int) -> None:
-    found = search(limited_at(limit), start=10, highest=10_000)
+    found = search_capacity(limited_at(limit), start=10, highest=10_000)
     assert found.proven is not None
     assert found.proven <= limit <= found.proven * 1.1 + 1
     assert len(found.probes) <= MAX_PROBES == 12
 
 
 def test_the_answer_is_asked_once_more_and_no_load_is_far_above_one_that_held() -> None:
-    found = search(limited_at(700), start=25, highest=5_000)
-    assert found.end is End.BRACKETED
+    found = search_capacity(limited_at(700), start=25, highest=5_000)
+    assert found.end is SearchEnd.BRACKETED
     assert found.confirmed
     assert found.moved_from is None
     assert found.probes[-1].load == found.proven
@@ -31,25 +31,25 @@ def test_the_answer_is_asked_once_more_and_no_load_is_far_above_one_that_held() 
         assert probe.load <= 8 * max(before.load for before in found.probes[:place] if before.met)
 
 
-def scripted(limit: int, **surprises: Probe) -> Callable[[int], Probe]:
+def scripted(limit: int, **surprises: LoadProbe) -> Callable[[int], LoadProbe]:
     """A system with a limit, but for some probes counted from 1: `p3=` replaces the third."""
     numbers = count(1)
-    return lambda load: replace(surprises.get(f"p{next(numbers)}", Probe(load, load <= limit)), load=load)
+    return lambda load: replace(surprises.get(f"p{next(numbers)}", LoadProbe(load, load <= limit)), load=load)
 
 
 @pytest.mark.parametrize("unlucky", range(1, 15))
 @pytest.mark.parametrize("decided", [False, True])
 def test_one_unlucky_probe_changes_little(unlucky: int, decided: bool) -> None:
-    bad_luck = {f"p{unlucky}": Probe(0, False, decided=decided)}
-    found = search(scripted(1_000, **bad_luck), start=25, highest=5_000)
+    bad_luck = {f"p{unlucky}": LoadProbe(0, False, decided=decided)}
+    found = search_capacity(scripted(1_000, **bad_luck), start=25, highest=5_000)
     assert found.proven is not None
     assert 880 <= found.proven <= 1_000
     assert found.moved_from is None
 
 
 def test_a_cold_start_does_not_cap_the_search() -> None:
-    cold = Probe(0, False, decided=False)
-    found = search(scripted(1_000, p1=cold, p2=cold), start=25, highest=5_000)
+    cold = LoadProbe(0, False, decided=False)
+    found = search_capacity(scripted(1_000, p1=cold, p2=cold), start=25, highest=5_000)
     assert found.proven is not None
     assert found.proven >= 900
 
@@ -58,31 +58,31 @@ def test_an_answer_that_no_longer_holds_at_the_end_is_followed_down_and_told() -
     limits = count(1_000, -20)  # a leak: every probe leaves the system weaker
     left: list[int] = []
 
-    def leaking(load: int) -> Probe:
+    def leaking(load: int) -> LoadProbe:
         left.append(next(limits))
-        return Probe(load, load <= left[-1])
+        return LoadProbe(load, load <= left[-1])
 
-    found = search(leaking, start=25, highest=5_000)
+    found = search_capacity(leaking, start=25, highest=5_000)
     assert found.proven is not None
     assert found.proven <= left[-1] <= found.proven * 1.11
     assert found.moved_from is not None
     assert found.moved_from > found.proven
-    assert "El límite se mueve" in "\n".join(conclusion(found, "threads"))
+    assert "El límite se mueve" in "\n".join(summarize_search(found, "threads"))
 
 
 def test_an_answer_that_was_not_confirmed_says_so() -> None:
-    found = search(limited_at(77), start=10, highest=10_000, most=4)
+    found = search_capacity(limited_at(77), start=10, highest=10_000, most=4)
     assert not found.confirmed
-    assert "sin confirmar" in "\n".join(conclusion(found, "threads"))
+    assert "sin confirmar" in "\n".join(summarize_search(found, "threads"))
 
 
 def test_a_system_that_meets_nothing_has_no_capacity() -> None:
-    found = search(limited_at(0), start=10, highest=10_000)
+    found = search_capacity(limited_at(0), start=10, highest=10_000)
     assert (found.proven, found.refuted) == (None, 1)
 
 
 def test_the_search_stops_at_the_highest_load() -> None:
-    found = search(limited_at(10**9), start=10, highest=100)
+    found = search_capacity(limited_at(10**9), start=10, highest=100)
     assert (found.proven, found.refuted) == (100, None)
     assert [probe.load for probe in found.probes][-2:] == [100, 100]
     assert not found.generator_limited
@@ -90,62 +90,69 @@ def test_the_search_stops_at_the_highest_load() -> None:
 
 @pytest.mark.parametrize("highest", range(1, 12))
 def test_no_load_above_the_highest_is_tried_however_low_that_is(highest: int) -> None:
-    found = search(limited_at(100), start=1, highest=highest)
+    found = search_capacity(limited_at(100), start=1, highest=highest)
     assert max(probe.load for probe in found.probes) == found.proven == highest
-    assert found.end is End.HIGHEST
+    assert found.end is SearchEnd.HIGHEST
 
 
 def test_the_search_stops_when_the_generator_cannot_put_on_more() -> None:
-    found = search(lambda load: Probe(load, True, generator_limited=load >= 160), start=10, highest=10_000)
+    found = search_capacity(lambda load: LoadProbe(load, True, generator_limited=load >= 160), start=10, highest=10_000)
     assert found.proven == 640  # eight times a load that held
-    assert found.end is End.GENERATOR
+    assert found.end is SearchEnd.GENERATOR
     assert found.generator_limited
 
 
 def test_a_machine_that_stood_still_once_does_not_end_the_search() -> None:
     loads: list[int] = []
 
-    def probe(load: int) -> Probe:
+    def probe(load: int) -> LoadProbe:
         loads.append(load)
-        return Probe(load, load <= 300, generator_limited=len(loads) == 1)
+        return LoadProbe(load, load <= 300, generator_limited=len(loads) == 1)
 
-    found = search(probe, start=10, highest=10_000)
+    found = search_capacity(probe, start=10, highest=10_000)
     assert loads[:2] == [10, 10]
     assert found.proven is not None
     assert found.proven > 200
-    assert found.end is End.BRACKETED
+    assert found.end is SearchEnd.BRACKETED
     assert not found.generator_limited
 
 
 def test_a_refuted_load_that_the_generator_could_not_put_on_leaves_the_limit_open() -> None:
-    found = search(lambda load: Probe(load, load <= 50, generator_limited=load > 50), start=10, highest=1_000)
+    found = search_capacity(
+        lambda load: LoadProbe(load, load <= 50, generator_limited=load > 50), start=10, highest=1_000
+    )
     assert found.proven is not None
     assert found.generator_limited
 
 
 def test_the_saturated_hop_is_the_one_that_grew_most() -> None:
-    def probe(load: int) -> Probe:
-        return Probe(load, load <= 30, hops={"relayed": 1_000 + load, "answered": 200 + 50 * load, "received": 5_000})
+    def probe(load: int) -> LoadProbe:
+        return LoadProbe(
+            load, load <= 30, hops={"relayed": 1_000 + load, "answered": 200 + 50 * load, "received": 5_000}
+        )
 
-    assert search(probe, start=10, highest=1_000).saturated_hop == "answered"
+    assert search_capacity(probe, start=10, highest=1_000).saturated_hop == "answered"
 
 
 def test_no_hop_is_named_when_none_was_measured_or_none_grew() -> None:
-    assert search(limited_at(30), start=10, highest=1_000).saturated_hop is None
-    flat = search(lambda load: Probe(load, load <= 30, hops={"relayed": 5}), start=10, highest=1_000)
+    assert search_capacity(limited_at(30), start=10, highest=1_000).saturated_hop is None
+    flat = search_capacity(lambda load: LoadProbe(load, load <= 30, hops={"relayed": 5}), start=10, highest=1_000)
     assert flat.saturated_hop is None
 
 
 def test_what_was_found_is_said_in_english_too() -> None:
-    found = search(limited_at(1), start=1, highest=10_000, most=3)
+    found = search_capacity(limited_at(1), start=1, highest=10_000, most=3)
     with language.speaking("en"):
-        assert conclusion(found, "rate") == [
+        assert summarize_search(found, "rate") == [
             "Capacity: 1 request per second; at 8 it is no longer proven.",
             "Probe limit reached (--probes): the capacity is most likely between 1 and 727.",
         ]
 
 
 def test_a_search_that_could_judge_nothing_does_not_say_that_a_load_fails() -> None:
-    found = search(lambda load: Probe(load, met=False, decided=False), start=10, highest=100)
+    found = search_capacity(lambda load: LoadProbe(load, met=False, decided=False), start=10, highest=100)
     assert found.is_unknown
-    assert conclusion(found, "threads")[0] == "Capacidad: no se sabe; con ninguna carga se pudo juzgar lo que se exige."
+    assert (
+        summarize_search(found, "threads")[0]
+        == "Capacidad: no se sabe; con ninguna carga se pudo juzgar lo que se exige."
+    )

@@ -15,7 +15,7 @@ from experimento.diagnosis import render as wording
 from experimento.diagnosis.model import DiagnosisReport, Risk, RiskState, choose_exit_code, judge_risks
 from experimento.exits import Exit
 from experimento.faults.proof import Proof
-from experimento.output.terminal import literal_console
+from experimento.output.terminal import make_literal_console
 
 EARLY = Risk(Diagnosis.EARLY_ACK, Diagnosis.EARLY_ACK.remedy, Fact("early_ack"), ("work",))
 GAP = Risk(Diagnosis.POP_GAP, Diagnosis.POP_GAP.remedy, Fact("pop_gap"), is_tradeoff=True)
@@ -36,7 +36,7 @@ def report(risks=(EARLY,), *proofs, late="False", time=1.0):
 
 
 def text_of(after, before=None):
-    screen = literal_console(file=io.StringIO(), width=200)
+    screen = make_literal_console(file=io.StringIO(), width=200)
     render.print_text(screen, after, before)
     return screen.file.getvalue()
 

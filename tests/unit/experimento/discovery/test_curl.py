@@ -23,7 +23,7 @@ ANY = {"Accept": "*/*"}
 def parse(tmp_path):
     (tmp_path / "a b.txt").write_bytes(b"x=1\r\n&y=2\n")
     (tmp_path / "a.png").write_bytes(b"\x89PNG\0")
-    return lambda *texts, **variables: curl.parse(texts, variables.get, tmp_path)
+    return lambda *texts, **variables: curl.parse_commands(texts, variables.get, tmp_path)
 
 
 @pytest.mark.parametrize(
@@ -229,5 +229,5 @@ def test_any_text_is_refused_or_becomes_valid_toml(parse):
         except ConfigurationError:
             continue
         accepted += 1
-        assert tomllib.loads("\n".join(toml_text.table("[put]", calls[0].table()))) == {"put": calls[0].table()}
+        assert tomllib.loads("\n".join(toml_text.format_table("[put]", calls[0].table()))) == {"put": calls[0].table()}
     assert accepted > 300

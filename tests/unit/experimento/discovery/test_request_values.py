@@ -22,14 +22,16 @@ ID = "0b9c6a52-7c1e-4f0e-9d55-3a1f2b4c5d6e"
 
 
 def call_of(options):
-    return curl.parse([f"curl {options}"], {}.get, Path()).calls[0]
+    return curl.parse_commands([f"curl {options}"], {}.get, Path()).calls[0]
 
 
 def protected(options, **environment):
     call, vault = call_of(options), Vault(environment.get)
     vault.protect(call)
-    text = "\n".join(["name = 'a'", *toml_text.table("[put]", call.table())])
-    return text, reading.parse(text, Path("a.toml"), lambda name: environment.get(name) or vault.values.get(name))
+    text = "\n".join(["name = 'a'", *toml_text.format_table("[put]", call.table())])
+    return text, reading.parse_system(
+        text, Path("a.toml"), lambda name: environment.get(name) or vault.values.get(name)
+    )
 
 
 @pytest.mark.parametrize(
@@ -91,7 +93,7 @@ def test_ordinary_values_stay_and_the_environment_is_not_shadowed():
 def test_a_later_request_captures_the_value_that_replaces_its_old_one(url, body, headers, cookies, options, capture):
     step, call, values = Call("POST", f"http://a{url}"), call_of(f"a {options}"), {}
     response = Response(200, headers, (body if isinstance(body, str) else json.dumps(body)).encode())
-    linking.link(call, list(linking.sources_of(step, [response], cookies)), values)
+    linking.link_values(call, list(linking.iter_response_values(step, [response], cookies)), values)
     assert list(step.capture.values()) == ([capture] if capture else [])
     assert all(f"{{{name}}}" in str(call.table()) for name in values)
 
@@ -120,7 +122,7 @@ def test_the_place_of_an_id_also_finds_the_next_one(body, headers, name, key):
             body.replace("@", value).encode(),
         )
 
-    located = request_id.locate(Response(*response(name)), ["other-request", name])
+    located = request_id.locate_id(Response(*response(name)), ["other-request", name])
     assert (located and next(iter(located[1]))) == key
     if located:
         following = name.replace("7", "8")
@@ -130,7 +132,7 @@ def test_the_place_of_an_id_also_finds_the_next_one(body, headers, name, key):
 
 def test_a_recorded_address_gets_its_login_only_from_the_same_server():
     settings = [("OTHER", "redis://:a@other/1"), ("CACHE", "redis://:b@localhost/3"), ("B", "redis://:c@localhost/1?x")]
-    assert addresses.spellings("redis://***@127.0.0.1:6379/1", settings) == [
+    assert addresses.list_candidate_urls("redis://***@127.0.0.1:6379/1", settings) == [
         "redis://:c@localhost/1?x",
         *(f"redis://{login}127.0.0.1:6379/1" for login in (":b@", ":c@", "")),
     ]

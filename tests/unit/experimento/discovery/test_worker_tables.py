@@ -49,7 +49,7 @@ def test_a_system_that_hides_its_processes_gives_a_note_and_no_fault_target(tmp_
     for name in ("environ", "cwd", "cmdline", "open_files", "net_connections"):
         monkeypatch.setattr(psutil.Process, name, denied)
     monkeypatch.setattr(psutil, "net_connections", denied)
-    assert (machine.server(80), machine.workers()) == ([], [])
+    assert (machine.find_server(80), machine.find_workers()) == ([], [])
     tables, notes = drafted(tmp_path, socket.gethostname(), os.getpid())
     assert "process" not in tables
     assert "No se sabe reiniciar el trabajador w@h" in notes
@@ -70,7 +70,7 @@ def test_only_a_foreground_loop_counts_as_a_supervisor(script, restarts):
 
 
 TITLE = "[celeryd: w@h:MainProcess] -active- (-A shop -b redis://:hidden@h/0 worker -Q mail)"
-SERVER = machine.Local(1, environment={"CELERY_LOADER": "a:B", "APP_MODE": "1"})
+SERVER = machine.LocalProcess(1, environment={"CELERY_LOADER": "a:B", "APP_MODE": "1"})
 
 
 @pytest.fixture
@@ -83,11 +83,11 @@ def titled(tmp_path, monkeypatch):
     library.write_bytes(b"\0")
     (tmp_path / "bin").mkdir()
     (tmp_path / "bin/python").symlink_to(sys.executable)
-    monkeypatch.setattr(restart, "_supervisor", lambda _pid: ("", ""))  # the test run may have one
+    monkeypatch.setattr(restart, "_find_supervisor", lambda _pid: ("", ""))  # the test run may have one
 
     def describe(title, server):
-        worker = machine.Local(os.getpid(), (title, "", ""), tmp_path, {})
-        return restart.describe(worker, tmp_path, Vault({}.get), {}, server)
+        worker = machine.LocalProcess(os.getpid(), (title, "", ""), tmp_path, {})
+        return restart.describe_worker(worker, tmp_path, Vault({}.get), {}, server)
 
     with library.open("rb") as file, mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ):
         yield describe

@@ -14,7 +14,7 @@ from experimento.faults import busy_worker
 from experimento.faults.busy_worker import LoadRequests, RunningTasks
 from experimento.journal.workers import Worker
 from experimento.supervision import rollback
-from experimento.system.reading import read
+from experimento.system.reading import read_system
 
 
 def journal(folder, *events):
@@ -67,6 +67,6 @@ def test_a_main_process_gets_time_to_acknowledge_and_is_not_left_suspended_befor
         busy_worker, "time", Mock(wraps=time, sleep=lambda seconds: (pauses.append(seconds), time.sleep(seconds)))
     )
     target = MagicMock(load_began=0)
-    assert busy_worker.kill_busy_process(target, read(tmp_path / "e.toml", {}.get), "worker", "worker") == [pid]
+    assert busy_worker.kill_busy_process(target, read_system(tmp_path / "e.toml", {}.get), "worker", "worker") == [pid]
     assert suspensions[0] > started + 1  # a lower bound, which a slow machine cannot break
     assert max(pauses, default=0) < 0.1  # only polls

@@ -19,18 +19,18 @@ from experimento.cli import load as cli_load
 from experimento.exits import Exit
 from experimento.faults import report as table
 from experimento.faults.actions import end, inject
-from experimento.faults.catalogue import FAULTS, faults_of
+from experimento.faults.catalogue import FAULTS, build_application_faults
 from experimento.faults.journal_times import find_replacement_time
-from experimento.faults.outcome import result
-from experimento.faults.runner import Played
-from experimento.reports.judge_folder import judge
+from experimento.faults.outcome import measure_result
+from experimento.faults.runner import FaultRun
+from experimento.reports.judge_folder import judge_folder
 from experimento.runs.run_folder import Run
 from experimento.runs.trails import Trail
-from experimento.stats.verdict import requests_needed
+from experimento.stats.verdict import count_requests_needed
 from experimento.supervision import fault_history, rollback
 from experimento.workload.arrivals import Arrivals
-from experimento.workload.load import Closed, Open
-from experimento.workload.run import Order
+from experimento.workload.load import ClosedModel, OpenModel
+from experimento.workload.run import RunSpec
 from tests.support.made_run import START, make_run, reconcile, write_run
 from tests.unit.experimento.workload.test_load_options import planned
 
@@ -52,7 +52,7 @@ def show(*words: object) -> dict:
     return json.loads(done.stdout)
 
 
-def order_of(document: dict, monkeypatch: pytest.MonkeyPatch) -> Order:
+def order_of(document: dict, monkeypatch: pytest.MonkeyPatch) -> RunSpec:
     """The order that `load` makes of the document's options."""
     file = document["configuration"]["experiment"]
     options = document["method"][0]["provider"]["arguments"]["options"]
@@ -97,14 +97,14 @@ def test_without_a_length_the_load_is_long_enough_to_decide(
     tables: str, share: float, outage: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     order = order_of(show("worker-kill", "--experiment", describe(tmp_path, tables)), monkeypatch)
-    assert requests_needed(1, share, outage) <= order.model.planned <= 3 * requests_needed(0, share, outage)
+    assert count_requests_needed(1, share, outage) <= order.model.planned <= 3 * count_requests_needed(0, share, outage)
 
 
 def test_seconds_sets_the_length_of_either_model(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     file = describe(tmp_path, "[load]\nrate = '3/s'\nduration = '5s'")
-    assert order_of(show("nothing", "--experiment", file, "--seconds", "12s"), monkeypatch).model == Open(3, 12)
-    assert order_of(show("nothing", "--seconds", "12s"), monkeypatch).model == Closed(100, 48, 0.25)
-    assert order_of(show("nothing"), monkeypatch).model == Closed(100, 96, 0.25)
+    assert order_of(show("nothing", "--experiment", file, "--seconds", "12s"), monkeypatch).model == OpenModel(3, 12)
+    assert order_of(show("nothing", "--seconds", "12s"), monkeypatch).model == ClosedModel(100, 48, 0.25)
+    assert order_of(show("nothing"), monkeypatch).model == ClosedModel(100, 96, 0.25)
 
 
 @pytest.mark.parametrize("words", ["--requests 5", "--rate 5/s --duration 20s", "--rate 5/s --threads 3"])
@@ -121,24 +121,24 @@ def test_a_load_that_is_too_short_to_decide_is_announced() -> None:
 def test_an_excuse_is_a_maintenance_window_of_the_default_requirements_only(monkeypatch: pytest.MonkeyPatch) -> None:
     assert order_of(show("broker-refuse"), monkeypatch).maintenance == ((6.2, 22.2),)
     assert order_of(show("broker-refuse", "--require", "service>=99%"), monkeypatch).maintenance == ()
-    assert not any(fault.excuse for fault in faults_of(["api", "broker"], has_redis=True).values())
+    assert not any(fault.excuse for fault in build_application_faults(["api", "broker"], has_redis=True).values())
 
 
 def test_capacity_takes_the_files_model_and_outage(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    def stop(order: Order, *_others: object) -> None:
+    def stop(order: RunSpec, *_others: object) -> None:
         raise LookupError(order)
 
     file = describe(tmp_path, "[load]\nrate = '3/s'\narrivals = 'poisson'\nseed = 4\n[require]\noutage = '20'")
     monkeypatch.setattr(capacity, "Run", stop)
     (order,) = CliRunner().invoke(capacity.command, ["--experiment", str(file)]).exception.args
-    assert order.model == Open(25, order.model.duration, Arrivals.POISSON, 4)
+    assert order.model == OpenModel(25, order.model.duration, Arrivals.POISSON, 4)
     assert order.outage.requests == 20
-    assert order.model.planned >= requests_needed(0, 0.99, 20)
+    assert order.model.planned >= count_requests_needed(0, 0.99, 20)
 
 
-def played(run: Run, fault: str = "platform-kill", **measured) -> Played:
-    return Played(
-        FAULTS[fault], run, result(FAULTS[fault], run, INJECTED, INJECTED, unknown=0, steady=True, **measured)
+def played(run: Run, fault: str = "platform-kill", **measured) -> FaultRun:
+    return FaultRun(
+        FAULTS[fault], run, measure_result(FAULTS[fault], run, INJECTED, INJECTED, unknown=0, steady=True, **measured)
     )
 
 
@@ -166,11 +166,11 @@ SLOW = make_run(72, gap=SECOND // 3, requirements=["service>=50%"])
 )
 def test_the_table_has_the_verdict_of_the_judge(run: Run, expected: Exit, tmp_path: Path) -> None:
     row = played(run)
-    assert table.exit_code([row]) == judge(write_run(run, tmp_path / "run"), ())["exit"] == expected
+    assert table.pick_worst_exit([row]) == judge_folder(write_run(run, tmp_path / "run"), ())["exit"] == expected
     words = {0: "cumple", 1: "no cumple: ", 2: "no concluyente: ", 3: "hay peticiones perdidas"}
-    assert table.verdict(row).startswith(words[expected])
-    assert table.as_document(row)["exit"] == expected
-    signs = {line[0] for line in table.requirement_lines(row)}
+    assert table.describe_verdict(row).startswith(words[expected])
+    assert table.serialise_fault_run(row)["exit"] == expected
+    signs = {line[0] for line in table.list_requirement_lines(row)}
     assert ("✕" in signs, signs == {"✓"}) == (expected in (Exit.NOT_MET, Exit.BROKEN), expected is Exit.MET)
 
 
@@ -181,8 +181,10 @@ def test_zero_losses_are_not_reported_while_requests_are_unknown() -> None:
 def test_a_fault_that_came_after_the_load_is_not_met() -> None:
     row = played(make_run(1000))  # 5 s
     assert row.exit is Exit.INCONCLUSIVE
-    assert "la carga terminó antes" in table.verdict(row)
-    assert table.requirement_lines(row)[0] == f"≈ {table.verdict(row)}"  # although both requirements are met
+    assert "la carga terminó antes" in table.describe_verdict(row)
+    assert (
+        table.list_requirement_lines(row)[0] == f"≈ {table.describe_verdict(row)}"
+    )  # although both requirements are met
 
 
 def test_requests_that_die_with_the_worker_count_during_the_fault() -> None:
@@ -235,7 +237,7 @@ def test_the_judge_corrects_a_clock_that_a_fault_has_set(tmp_path: Path, monkeyp
         check_id: trail._replace(times=tuple(time + (-1) ** number * 3_600 * SECOND for time in trail.times))
         for number, (check_id, trail) in enumerate(HEALTHY.trails.items())
     }
-    summary = judge(write_run(replace(HEALTHY, trails=ahead, plan={"clock_step": step}), tmp_path / "run"), ())
+    summary = judge_folder(write_run(replace(HEALTHY, trails=ahead, plan={"clock_step": step}), tmp_path / "run"), ())
     assert summary["exit"] == Exit.MET
 
 

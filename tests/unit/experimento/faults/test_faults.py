@@ -18,12 +18,12 @@ from experimento.cli import faults
 from experimento.exits import Exit
 from experimento.faults import report as table
 from experimento.faults.catalogue import FAULTS, NOTHING, Fault
-from experimento.faults.experiment import Load, experiment, failed, is_steady_after, moments
-from experimento.faults.outcome import Result, longest_outage, result, shortfalls
-from experimento.faults.runner import Played, interruptible
+from experimento.faults.experiment import FaultLoad, build_experiment, is_steady_after, list_errors, read_fault_times
+from experimento.faults.outcome import FaultResult, find_longest_wait, list_shortfalls, measure_result
+from experimento.faults.runner import FaultRun, interruptible
 from experimento.faults.sandbox import Sandbox
-from experimento.faults.target import STOCK, described
-from experimento.runs.records import Outcome, Record
+from experimento.faults.target import STOCK, load_described_system
+from experimento.runs.records import Record, RequestOutcome
 from experimento.runs.run_folder import Run
 from experimento.runs.trails import Trail
 
@@ -33,8 +33,10 @@ INJECTED, UNDONE = START + 7 * SECOND, START + 12 * SECOND
 USERS = 20
 
 
-def record(at: int, user: int, outcome: Outcome = Outcome.ACCEPTED, took: int = 20_000) -> Record:
-    return Record(new_id(at, user), at, at, at + took, outcome, 200 if outcome is Outcome.ACCEPTED else 503, user=user)
+def record(at: int, user: int, outcome: RequestOutcome = RequestOutcome.ACCEPTED, took: int = 20_000) -> Record:
+    return Record(
+        new_id(at, user), at, at, at + took, outcome, 200 if outcome is RequestOutcome.ACCEPTED else 503, user=user
+    )
 
 
 def every_quarter(until: int = 24 * SECOND) -> Iterator[tuple[int, int]]:
@@ -50,19 +52,22 @@ def run_of(records: Sequence[Record], whole: dict[str, int] | None = None, **fou
     trails = {
         each.id: Trail(Status.AVAILABLE, (each.intended, *[each.intended + known.get(each.id, 50_000)] * 4))
         for each in records
-        if each.outcome is Outcome.ACCEPTED and each.id
+        if each.outcome is RequestOutcome.ACCEPTED and each.id
     }
     reconciliation: dict[str, Any] = {kind: {"count": found.get(kind, 0)} for kind in ("lost", "duplicated")}
     return Run("run", list(records), trails, {**reconciliation, "lost_checks": found.get("lost_checks", 0)})
 
 
-def judged(run: Run, fault: str = "platform-pause") -> tuple[Result, list[str]]:
-    found = result(FAULTS[fault], run, INJECTED, UNDONE, unknown=0, steady=True)
-    return found, shortfalls(FAULTS[fault], found)
+def judged(run: Run, fault: str = "platform-pause") -> tuple[FaultResult, list[str]]:
+    found = measure_result(FAULTS[fault], run, INJECTED, UNDONE, unknown=0, steady=True)
+    return found, list_shortfalls(FAULTS[fault], found)
 
 
 def test_a_system_is_held_to_the_share_that_its_own_file_requires() -> None:
-    made = [record(at, user, Outcome.REFUSED if user == 0 else Outcome.ACCEPTED) for at, user in every_quarter()]
+    made = [
+        record(at, user, RequestOutcome.REFUSED if user == 0 else RequestOutcome.ACCEPTED)
+        for at, user in every_quarter()
+    ]
     run = run_of(made)
     assert judged(run, "platform-pause")[1] == ["service", "recovery"]
     assert judged(replace(run, plan={"requirements": ["p99<1s", "service>=90%"]}))[1] == []
@@ -76,8 +81,8 @@ def test_a_fault_that_nobody_felt_is_met_and_recovered_at_its_end() -> None:
 
 
 def test_requests_refused_while_it_lasts_count_during_and_the_service_is_back_at_its_end() -> None:
-    def outcome(at: int) -> Outcome:
-        return Outcome.REFUSED if INJECTED <= at < UNDONE else Outcome.ACCEPTED
+    def outcome(at: int) -> RequestOutcome:
+        return RequestOutcome.REFUSED if INJECTED <= at < UNDONE else RequestOutcome.ACCEPTED
 
     found, wrong = judged(run_of([record(at, user, outcome(at)) for at, user in every_quarter()]))
     assert (found.before.service.ratio, found.during.service.ratio, found.after.service.ratio) == (1.0, 0.0, 1.0)
@@ -91,7 +96,8 @@ def test_requests_refused_while_it_lasts_count_during_and_the_service_is_back_at
 def test_a_service_that_is_back_later_than_the_fault_ends_recovers_then(longer: int, is_slow: bool) -> None:
     back = UNDONE + longer * SECOND
     made = [
-        record(at, user, Outcome.REFUSED if UNDONE <= at < back else Outcome.ACCEPTED) for at, user in every_quarter()
+        record(at, user, RequestOutcome.REFUSED if UNDONE <= at < back else RequestOutcome.ACCEPTED)
+        for at, user in every_quarter()
     ]
     found, wrong = judged(run_of(made), "broker-pause")
     assert found.recovery is not None
@@ -101,7 +107,10 @@ def test_a_service_that_is_back_later_than_the_fault_ends_recovers_then(longer: 
 
 
 def test_a_service_that_never_comes_back_has_no_recovery() -> None:
-    made = [record(at, user, Outcome.REFUSED if at > INJECTED else Outcome.ACCEPTED) for at, user in every_quarter()]
+    made = [
+        record(at, user, RequestOutcome.REFUSED if at > INJECTED else RequestOutcome.ACCEPTED)
+        for at, user in every_quarter()
+    ]
     found, wrong = judged(run_of(made), "broker-pause")
     assert found.recovery is None
     assert wrong == ["recovery"]
@@ -122,52 +131,52 @@ def test_what_is_lost_or_there_twice_breaks_the_accounting_whatever_else_holds()
     made = [record(at, user) for at, user in every_quarter()]
     for found in ({"lost": 1}, {"lost_checks": 1}, {"duplicated": 2}):
         assert judged(run_of(made, **found))[1] == ["accounting"]
-    played = Played(FAULTS[NOTHING], None, judged(run_of(made, lost=3))[0])
-    assert table.exit_code([played]) is Exit.BROKEN
-    assert "la contabilidad no cuadra" in table.as_markdown([played])
+    played = FaultRun(FAULTS[NOTHING], None, judged(run_of(made, lost=3))[0])
+    assert table.pick_worst_exit([played]) is Exit.BROKEN
+    assert "la contabilidad no cuadra" in table.render_markdown([played])
 
 
 def test_a_check_that_nobody_has_answered_in_the_end_is_neither_lost_nor_met() -> None:
     run = run_of([record(at, user) for at, user in every_quarter()])
     found, wrong = judged(replace(run, reconciliation={"in_flight": 2}))
     assert (found.held, wrong) == (2, ["held"])
-    assert "2 siguen sin respuesta" in table.verdict(Played(FAULTS["platform-pause"], run, found))
+    assert "2 siguen sin respuesta" in table.describe_verdict(FaultRun(FAULTS["platform-pause"], run, found))
 
 
 def test_what_nobody_accounted_for_is_not_called_complete() -> None:
     run = run_of([record(at, user) for at, user in every_quarter()])
     found, wrong = judged(replace(run, reconciliation=None))
-    played = Played(FAULTS["platform-pause"], run, found)
+    played = FaultRun(FAULTS["platform-pause"], run, found)
     assert (found.lost, found.duplicated, wrong) == (None, None, [])
-    assert table.exit_code([played]) is Exit.INCONCLUSIVE
-    assert "| — | — |" in table.as_markdown([played])
-    assert "sin contabilizar" in table.verdict(played)
+    assert table.pick_worst_exit([played]) is Exit.INCONCLUSIVE
+    assert "| — | — |" in table.render_markdown([played])
+    assert "sin contabilizar" in table.describe_verdict(played)
 
 
 def test_a_described_system_without_processes_is_not_the_suite(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     path = tmp_path / "experiment.toml"
     path.write_text('name = "shop"\n[app]\n[put]\nurl = "http://shop/{id}"\n')
     monkeypatch.setenv("EXPERIMENT", str(path))
-    system = described(Settings())
+    system = load_described_system(Settings())
     assert system is not None
     assert system.tables.name == "shop"
     for own in (STOCK, ""):
         monkeypatch.setenv("EXPERIMENT", str(own))
-        assert described(Settings()) is None
+        assert load_described_system(Settings()) is None
 
 
 def test_one_clients_outage_is_not_the_sum_of_two_clients() -> None:
-    made = [record(START, 1), record(START + SECOND, 1, Outcome.FAILED), record(START + 3 * SECOND, 1)]
-    made += [record(START + 2 * SECOND, 2, Outcome.FAILED), record(START + 4 * SECOND, 2)]
-    assert longest_outage(made) == 2 * SECOND + 20_000
-    assert longest_outage([each._replace(user=None) for each in made]) == 0
+    made = [record(START, 1), record(START + SECOND, 1, RequestOutcome.FAILED), record(START + 3 * SECOND, 1)]
+    made += [record(START + 2 * SECOND, 2, RequestOutcome.FAILED), record(START + 4 * SECOND, 2)]
+    assert find_longest_wait(made) == 2 * SECOND + 20_000
+    assert find_longest_wait([each._replace(user=None) for each in made]) == 0
 
 
 def test_there_are_more_than_thirty_faults_each_a_valid_experiment_that_json_can_hold() -> None:
     assert len(FAULTS) > 30
     assert all(name == fault.name for name, fault in FAULTS.items())
     for fault in FAULTS.values():
-        document = json.loads(json.dumps(experiment(fault, Load(), "/out")))
+        document = json.loads(json.dumps(build_experiment(fault, FaultLoad(), "/out")))
         ensure_experiment_is_valid(document)
 
 
@@ -182,8 +191,8 @@ def journal(**changed: Any) -> dict[str, Any]:
 
 
 def test_a_whole_experiment_says_when_it_began_and_ended() -> None:
-    assert failed(journal()) == []
-    assert moments(journal()) == (INJECTED, UNDONE)
+    assert list_errors(journal()) == []
+    assert read_fault_times(journal()) == (INJECTED, UNDONE)
     assert is_steady_after(journal())
     assert not is_steady_after(journal(steady_states={"before": None, "after": None}))
 
@@ -192,26 +201,26 @@ def test_an_experiment_that_the_engine_calls_completed_and_never_began_has_faile
     """Exit 0 and "completed" is what it says when the steady state was out of tolerance before."""
     probe = {"activity": {"name": "steady"}, "status": "succeeded", "output": False, "tolerance_met": False}
     steady = {"before": {"steady_state_met": False, "probes": [probe]}}
-    assert failed(journal(run=[], steady_states=steady)) == ["antes de empezar no se cumplía: steady"]
+    assert list_errors(journal(run=[], steady_states=steady)) == ["antes de empezar no se cumplía: steady"]
 
 
 def test_an_action_that_failed_is_told_with_its_reason() -> None:
     runs = journal()["run"]
     runs[1] |= {"status": "failed", "output": None, "exception": ["Traceback", "SuiteError: no está en marcha", ""]}
-    assert failed(journal(run=runs)) == ["inject: no está en marcha"]
-    played = Played(FAULTS[NOTHING], failed=tuple(failed(journal(run=runs))))
-    assert table.exit_code([played]) is Exit.UNAVAILABLE
+    assert list_errors(journal(run=runs)) == ["inject: no está en marcha"]
+    played = FaultRun(FAULTS[NOTHING], failed=tuple(list_errors(journal(run=runs))))
+    assert table.pick_worst_exit([played]) is Exit.UNAVAILABLE
 
 
 def test_the_page_has_a_picture_of_each_fault_and_escapes_what_others_wrote() -> None:
     made = run_of([record(at, user) for at, user in every_quarter()])
-    good = Played(FAULTS["platform-kill"], made, judged(made)[0])
-    bad = Played(replace(FAULTS[NOTHING], title="<b>"), failed=("<script>",))
-    page = table.as_page([good, bad], Load(), "python -m experimento faults run platform-kill")
+    good = FaultRun(FAULTS["platform-kill"], made, judged(made)[0])
+    bad = FaultRun(replace(FAULTS[NOTHING], title="<b>"), failed=("<script>",))
+    page = table.render_page([good, bad], FaultLoad(), "python -m experimento faults run platform-kill")
     assert page.count("<svg") == 1
     assert "<script>" not in page
     assert "<b>&lt;" not in page
-    assert table.exit_code([good]) is Exit.MET
+    assert table.pick_worst_exit([good]) is Exit.MET
 
 
 def test_a_fault_is_not_of_any_system_when_it_needs_ours() -> None:
@@ -236,9 +245,9 @@ def test_a_fault_that_is_done_again_has_a_folder_of_its_own(tmp_path: Path, monk
     """In that of the first time, what came of it would be read again if the second came to nothing."""
     folders: list[str] = []
 
-    def note(fault: Fault, _load: Load, _made: object, folder: Path) -> Played:
+    def note(fault: Fault, _load: FaultLoad, _made: object, folder: Path) -> FaultRun:
         folders.append(folder.name)
-        return Played(fault, failed=("nada",))
+        return FaultRun(fault, failed=("nada",))
 
     monkeypatch.setenv("VAR_DIR", str(tmp_path))
     monkeypatch.setattr(faults, "play", note)

@@ -14,14 +14,14 @@ from comun.errors import SuiteError
 from comun.http.client import Response
 from experimento.faults import commands, detection
 from experimento.faults.observers import State
-from experimento.faults.observers.log import LogCommand, LogFile, Patterns
+from experimento.faults.observers.log import LogCommand, LogFile, StatePatterns
 from experimento.faults.observers.suite import SuiteTarget
-from experimento.faults.observers.url import StateUrl, classify
-from experimento.faults.target import Scope
+from experimento.faults.observers.url import StateUrl, classify_response
+from experimento.faults.target import FaultScope
 from experimento.system.fault_tables import Monitor
 from tests.support.waiting import free_port, wait_until
 
-PATTERNS = Patterns("^réplica caída$", "réplica activa")
+PATTERNS = StatePatterns("^réplica caída$", "réplica activa")
 DOWN, UP = "réplica caída\n", "réplica activa\n"
 
 
@@ -137,7 +137,9 @@ WHERE = {"where": {"/db/up": False}}
     ],
 )
 def test_the_state_that_a_response_shows(table, status, body, state):
-    assert classify(Response(status, {}, body.encode()), Monitor(url="http://127.0.0.1/", **table)).state is state
+    assert (
+        classify_response(Response(status, {}, body.encode()), Monitor(url="http://127.0.0.1/", **table)).state is state
+    )
 
 
 def test_a_url_that_refuses_is_unreadable_and_its_name_has_no_secret():
@@ -180,7 +182,7 @@ def test_the_check_of_a_monitor_names_what_would_stop_an_experiment(path, conten
     )
     if content:
         path.write_text(content)
-    result = detection.check(Scope.of_file(Settings(), str(file)), seconds=0)
+    result = detection.check_monitor(FaultScope.of_file(Settings(), str(file)), seconds=0)
     assert (result[0], message in result[1]) == (passed, True)
 
 
@@ -194,13 +196,15 @@ def test_the_period_of_a_target_is_its_check_interval_or_its_heartbeat(row, peri
 
 def test_a_failed_command_is_named_with_its_last_line_and_without_its_arguments(tmp_path):
     with pytest.raises(SuiteError) as raised:
-        commands.run("echo first; echo no such service; exit 7 # secret", tmp_path, key="inject")
+        commands.run_fault_command("echo first; echo no such service; exit 7 # secret", tmp_path, key="inject")
     assert str(raised.value) == "«inject (echo)» terminó con el código 7: no such service"
 
 
 def test_a_command_that_does_not_exit_is_an_error(tmp_path):
     with pytest.raises(SuiteError, match="en segundo plano"):
-        commands.run(f"exec {sys.executable} -c 'import time; time.sleep(600)'", tmp_path, key="undo", timeout=0.1)
+        commands.run_fault_command(
+            f"exec {sys.executable} -c 'import time; time.sleep(600)'", tmp_path, key="undo", timeout=0.1
+        )
 
 
 @pytest.mark.parametrize(
@@ -220,7 +224,7 @@ def test_the_check_notices_a_key_that_the_monitor_lacks(tmp_path, monkeypatch, d
         f"name = 'a'\n[put]\nurl = 'http://127.0.0.1/'\n{faults}"
         "[monitor]\nurl = 'http://127.0.0.1/'\nwhere = { '/{component}/state' = 'down' }\n"
     )
-    passed, text = detection.check(Scope.of_file(Settings(), str(file)), seconds=0)
+    passed, text = detection.check_monitor(FaultScope.of_file(Settings(), str(file)), seconds=0)
     assert (passed, message in text) == (message == "se puede leer", True)
 
 
@@ -230,6 +234,6 @@ def test_no_part_of_a_secret_survives_the_shortening_of_outside_text(tmp_path, p
     secrets.register(canary)
     (tmp_path / "line").write_text(line := f"{'x' * padding} {canary} {'y' * padding}")
     with pytest.raises(SuiteError) as raised:
-        commands.run("cat line; exit 1", tmp_path, key="inject")
-    page = classify(Response(500, {}, line.encode()), Monitor(url="http://127.0.0.1/", down="DOWN"))
+        commands.run_fault_command("cat line; exit 1", tmp_path, key="inject")
+    page = classify_response(Response(500, {}, line.encode()), Monitor(url="http://127.0.0.1/", down="DOWN"))
     assert "canary" not in f"{raised.value} {page.text} {PATTERNS.match(line).text}"

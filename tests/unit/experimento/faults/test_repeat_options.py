@@ -7,7 +7,7 @@ import pytest
 
 from comun.errors import ConfigurationError
 from experimento.cli import load
-from experimento.judgement.requirements import Kind, parse
+from experimento.judgement.requirements import MetricKind, parse_requirement
 from tests.unit.experimento.faults.test_fault_verdicts import describe, order_of, show
 from tests.unit.experimento.workload.test_load_options import planned
 
@@ -22,16 +22,16 @@ def plan_of(*words):
 @pytest.mark.parametrize(
     ("text", "kind", "value", "share"),
     [
-        ("detection_p95<5s", Kind.TIME, 5e6, 0.95),
-        ("recovery_detection_p99.9 <= 500ms", Kind.TIME, 5e5, 0.999),
-        ("misses==0", Kind.COUNT, 0, 1),
-        ("misses<5%", Kind.RATIO, 0.05, 0.95),
-        ("false_alarms<=2", Kind.COUNT, 2, 1),
-        ("false_alarms<6/min", Kind.RATE, 0.1, 1),
+        ("detection_p95<5s", MetricKind.TIME, 5e6, 0.95),
+        ("recovery_detection_p99.9 <= 500ms", MetricKind.TIME, 5e5, 0.999),
+        ("misses==0", MetricKind.COUNT, 0, 1),
+        ("misses<5%", MetricKind.RATIO, 0.05, 0.95),
+        ("false_alarms<=2", MetricKind.COUNT, 2, 1),
+        ("false_alarms<6/min", MetricKind.RATE, 0.1, 1),
     ],
 )
 def test_requirements_on_a_monitor(text, kind, value, share):
-    requirement = parse(text)
+    requirement = parse_requirement(text)
     assert (requirement.kind, requirement.value, requirement.share) == (kind, pytest.approx(value), share)
     assert requirement.of_monitor
 
@@ -41,11 +41,11 @@ def test_requirements_on_a_monitor(text, kind, value, share):
 )
 def test_an_invalid_requirement_on_a_monitor_is_refused(text):
     with pytest.raises(ConfigurationError):
-        parse(text)
+        parse_requirement(text)
 
 
 def test_a_hop_named_detection_keeps_its_requirement():
-    assert not parse("detection_p95<5s", ["detection"]).needs_fault
+    assert not parse_requirement("detection_p95<5s", ["detection"]).needs_fault
 
 
 @pytest.mark.parametrize(

@@ -13,7 +13,7 @@ from tests.support.made_run import make_run
 def store(fault):
     folder = records.make_folder(fault, "faults", datetime.now(UTC))
     with (folder / "records.jsonl").open("w", encoding="utf-8") as file:
-        records.write(file, make_run(10).records)
+        records.write_records(file, make_run(10).records)
     return folder
 
 

@@ -2,7 +2,7 @@ import numpy as np
 import pytest
 
 from experimento.judgement.downtime import REPAIRS, Outages, find_outages, judge_time
-from experimento.judgement.measures import share_of_time
+from experimento.judgement.measures import compute_share_by_time
 from experimento.stats.verdict import Verdict
 
 SECOND = 1_000_000
@@ -31,7 +31,7 @@ def test_requests_of_one_moment_share_its_time() -> None:
     served = np.array([True, False, False, True, True, True])
     found = find_outages(times, served)
     assert lengths(found) == [(0.25, 0.5)]
-    assert share_of_time(times, served) == pytest.approx(1 - found.down / found.observed)
+    assert compute_share_by_time(times, served) == pytest.approx(1 - found.down / found.observed)
 
 
 @pytest.mark.parametrize("total", [0, 1])

@@ -1,29 +1,29 @@
 import pytest
 
 from comun.errors import ConfigurationError
-from experimento.judgement.requirements import DEFAULT, Kind, parse
+from experimento.judgement.requirements import DEFAULT, MetricKind, parse_requirement
 
 
 @pytest.mark.parametrize(
     ("text", "read"),
     [
-        ("service>=99%", (Kind.SHARE, "service", ">=", 0.99, 0.99)),
-        ("reported>=85%", (Kind.SHARE, "reported", ">=", 0.85, 0.85)),
-        ("service > 0.995", (Kind.SHARE, "service", ">", 0.995, 0.995)),  # a share, and spaces
-        ("service>=99,9 %", (Kind.SHARE, "service", ">=", 0.999, 0.999)),  # a comma; not 0.9990000000000001
-        ("p99<500ms", (Kind.TIME, "get", "<", 500_000, 0.99)),
-        ("P50<=0.2s", (Kind.TIME, "get", "<=", 200_000, 0.5)),
-        ("p(99.9)<2s", (Kind.TIME, "get", "<", 2_000_000, 0.999)),  # as k6 writes it
-        ("end_to_end_p99<1min", (Kind.TIME, "end_to_end", "<", 60_000_000, 0.99)),
-        ("end_to_end_p99<1m", (Kind.TIME, "end_to_end", "<", 60_000_000, 0.99)),
-        ("relayed_p90<800µs", (Kind.TIME, "relayed", "<", 800, 0.9)),
-        ("lost==0", (Kind.COUNT, "lost", "==", 0, 1)),
-        ("duplicated==0", (Kind.COUNT, "duplicated", "==", 0, 1)),
-        ("in_flight<=3", (Kind.COUNT, "in_flight", "<=", 3, 1)),
+        ("service>=99%", (MetricKind.SHARE, "service", ">=", 0.99, 0.99)),
+        ("reported>=85%", (MetricKind.SHARE, "reported", ">=", 0.85, 0.85)),
+        ("service > 0.995", (MetricKind.SHARE, "service", ">", 0.995, 0.995)),  # a share, and spaces
+        ("service>=99,9 %", (MetricKind.SHARE, "service", ">=", 0.999, 0.999)),  # a comma; not 0.9990000000000001
+        ("p99<500ms", (MetricKind.TIME, "get", "<", 500_000, 0.99)),
+        ("P50<=0.2s", (MetricKind.TIME, "get", "<=", 200_000, 0.5)),
+        ("p(99.9)<2s", (MetricKind.TIME, "get", "<", 2_000_000, 0.999)),  # as k6 writes it
+        ("end_to_end_p99<1min", (MetricKind.TIME, "end_to_end", "<", 60_000_000, 0.99)),
+        ("end_to_end_p99<1m", (MetricKind.TIME, "end_to_end", "<", 60_000_000, 0.99)),
+        ("relayed_p90<800µs", (MetricKind.TIME, "relayed", "<", 800, 0.9)),
+        ("lost==0", (MetricKind.COUNT, "lost", "==", 0, 1)),
+        ("duplicated==0", (MetricKind.COUNT, "duplicated", "==", 0, 1)),
+        ("in_flight<=3", (MetricKind.COUNT, "in_flight", "<=", 3, 1)),
     ],
 )
-def test_a_requirement_is_read_as_it_is_written(text: str, read: tuple[Kind, str, str, float, float]) -> None:
-    found = parse(text)
+def test_a_requirement_is_read_as_it_is_written(text: str, read: tuple[MetricKind, str, str, float, float]) -> None:
+    found = parse_requirement(text)
     assert (found.kind, found.subject, found.operator, found.value, found.share) == read
     assert found.text == text
 
@@ -59,10 +59,10 @@ def test_a_requirement_is_read_as_it_is_written(text: str, read: tuple[Kind, str
 )
 def test_a_wrong_requirement_is_refused_with_what_is_allowed(text: str, says: str) -> None:
     with pytest.raises(ConfigurationError) as caught:
-        parse(text)
+        parse_requirement(text)
     assert f"«{text}»" in str(caught.value)
     assert says in str(caught.value)
 
 
 def test_the_default_requirements_can_be_read() -> None:
-    assert [parse(text).subject for text in DEFAULT] == ["service", "lost"]
+    assert [parse_requirement(text).subject for text in DEFAULT] == ["service", "lost"]

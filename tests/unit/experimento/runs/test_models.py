@@ -10,10 +10,10 @@ from pydantic import TypeAdapter
 from comun.config.settings import ROOT
 from comun.i18n.language import _
 from experimento.judgement.models import Summary
-from experimento.judgement.requirements import parse
+from experimento.judgement.requirements import parse_requirement
 from experimento.judgement.summary import summarize
 from experimento.runs import records, run_folder, shape
-from experimento.runs.models import Plan
+from experimento.runs.models import RunPlan
 from experimento.runs.validation import WrongShape, validate
 
 STORED_RUNS = sorted(path.parent for path in (ROOT / "tests" / "fixtures").glob("*/runs/*/run.json"))
@@ -21,14 +21,16 @@ STORED_RUNS = sorted(path.parent for path in (ROOT / "tests" / "fixtures").glob(
 
 @pytest.mark.parametrize("folder", STORED_RUNS, ids=lambda folder: folder.name)
 def test_the_summary_of_a_stored_run_matches_its_model(folder: Path) -> None:
-    summary = summarize(run_folder.read(folder), [parse(text) for text in ("service>=99%", "p99<1s", "lost==0")])
+    summary = summarize(
+        run_folder.read_run(folder), [parse_requirement(text) for text in ("service>=99%", "p99<1s", "lost==0")]
+    )
     TypeAdapter(Summary).validate_python(summary, extra="forbid")
 
 
 def test_validation_keeps_unknown_keys_and_message_codes() -> None:
     warning = _("no es JSON")
     plan = {"rate": 10, "warnings": [warning], "from_a_later_release": 1}
-    assert validate(plan, Plan) is plan
+    assert validate(plan, RunPlan) is plan
     assert plan["warnings"][0] is warning
 
 
@@ -50,7 +52,7 @@ def test_validation_keeps_unknown_keys_and_message_codes() -> None:
 )
 def test_an_invalid_field_is_named(plan: object, field: str) -> None:
     with pytest.raises(WrongShape, match=f"«{field}»"):
-        validate(plan, Plan)
+        validate(plan, RunPlan)
 
 
 @pytest.mark.parametrize(
@@ -59,9 +61,9 @@ def test_an_invalid_field_is_named(plan: object, field: str) -> None:
 )
 def test_a_plain_shape_still_refuses_other_values(value: object, message: str) -> None:
     allowed = {"a": [shape.NUMBER | None], "b": {str: str}}
-    shape.check({"a": [1, 2.5, None], "b": {"c": "d"}, "other": 1}, allowed)
+    shape.check_shape({"a": [1, 2.5, None], "b": {"c": "d"}, "other": 1}, allowed)
     with pytest.raises(shape.WrongShape, match=message):
-        shape.check(value, allowed)
+        shape.check_shape(value, allowed)
 
 
 def test_a_document_can_be_read_with_a_plain_shape(tmp_path: Path) -> None:

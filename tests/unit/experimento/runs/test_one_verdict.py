@@ -16,12 +16,12 @@ from comun.messages import Status
 from experimento.cli import compare
 from experimento.cli import report as cli_report
 from experimento.exits import Exit
-from experimento.judgement.requirements import parse
+from experimento.judgement.requirements import parse_requirement
 from experimento.judgement.summary import summarize
 from experimento.runs.run_folder import Run
 from experimento.runs.trails import LedgerUnreadable, Trail
-from experimento.system.suite import Elsewhere
-from experimento.workload.run import conclude
+from experimento.system.suite import SuiteNotLocal
+from experimento.workload.run import conclude_run
 from tests.support.made_run import START, make_run, reconcile, write_run
 
 HEADLINES = {"Cumple": 0, "No cumple": 1, "No concluyente": 2, "La contabilidad no cuadra": 3}
@@ -150,7 +150,7 @@ def test_the_cause_of_a_doubt_is_in_every_format(tmp_path: Path) -> None:
     ],
 )
 def test_a_count_is_decided_only_if_the_unknown_requests_cannot_change_it(text: str, verdict: str) -> None:
-    assert summarize(with_ends(HEALTHY, 3, "cut"), [parse(text)])["requirements"][0]["verdict"] == verdict
+    assert summarize(with_ends(HEALTHY, 3, "cut"), [parse_requirement(text)])["requirements"][0]["verdict"] == verdict
 
 
 class Unreadable:
@@ -175,7 +175,7 @@ class Unreadable:
         (ConfigurationError("the cause"), Exit.INCONCLUSIVE),
         (StoreUnavailable("the cause"), Exit.INCONCLUSIVE),
         (LedgerUnreadable("the cause"), Exit.INCONCLUSIVE),
-        (Elsewhere("the cause"), Exit.MET),  # a suite on another machine only ever has the client's view
+        (SuiteNotLocal("the cause"), Exit.MET),  # a suite on another machine only ever has the client's view
     ],
 )
 def test_evidence_that_cannot_be_read_does_not_leave_the_client_to_decide(
@@ -183,7 +183,7 @@ def test_evidence_that_cannot_be_read_does_not_leave_the_client_to_decide(
 ) -> None:
     folder = write_run(replace(make_run(1000), reconciliation=None, trails={}), tmp_path / "run")
     plan = {"started": START, "interrupted": False, "warnings": []}
-    summary = conclude(folder, plan, Unreadable(error), Console(quiet=True), longest=0)
+    summary = conclude_run(folder, plan, Unreadable(error), Console(quiet=True), longest=0)
     code, text = report(folder, "text")
     assert summary["exit"] == code == expected
     assert "the cause" in text
@@ -204,7 +204,7 @@ def without_times(run: Run, every: int) -> Run:
     ],
 )
 def test_a_request_that_finished_at_an_unknown_time_is_not_infinitely_slow(text: str, verdict: str) -> None:
-    summary = summarize(without_times(HEALTHY, 10), [parse(text)])
+    summary = summarize(without_times(HEALTHY, 10), [parse_requirement(text)])
     (item,) = summary["requirements"]
     assert item["verdict"] == verdict
     assert item["observed"] < 1e6
@@ -215,7 +215,7 @@ def test_a_request_that_finished_at_an_unknown_time_is_not_infinitely_slow(text:
 
 
 def test_latency_is_unknown_if_no_request_has_a_time() -> None:
-    summary = summarize(without_times(HEALTHY, 1), [parse("end_to_end_p99<1s")])
+    summary = summarize(without_times(HEALTHY, 1), [parse_requirement("end_to_end_p99<1s")])
     assert (summary["verdict"], summary["latency"]["end_to_end"]["unanswered"]) == ("inconclusive", None)
 
 

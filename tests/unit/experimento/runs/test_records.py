@@ -9,16 +9,16 @@ import pytest
 from comun.errors import ConfigurationError
 from comun.i18n import language
 from experimento.runs import records
-from experimento.runs.records import Outcome, Record, UnreadableRun
+from experimento.runs.records import Record, RequestOutcome, UnreadableRun
 
-RECORD = Record("0190b6c0-0000-7000-8000-000000000001", 1_000, 1_010, 1_200, Outcome.ACCEPTED, 200)
-FAILED = Record(None, 500, None, 700, Outcome.FAILED, None, "conexión rechazada")
+RECORD = Record("0190b6c0-0000-7000-8000-000000000001", 1_000, 1_010, 1_200, RequestOutcome.ACCEPTED, 200)
+FAILED = Record(None, 500, None, 700, RequestOutcome.FAILED, None, "conexión rechazada")
 NOW = datetime(2026, 11, 23, 9, 5, 7).astimezone()
 
 
 def save(path: Path, *what: Record) -> None:
     with path.open("w", encoding="utf-8") as file:
-        records.write(file, what)
+        records.write_records(file, what)
 
 
 def test_a_line_has_exactly_the_published_fields() -> None:
@@ -34,25 +34,25 @@ def test_a_line_has_exactly_the_published_fields() -> None:
 
 def test_records_come_back_as_they_were_written_in_the_order_of_their_intended_times(tmp_path: Path) -> None:
     save(tmp_path / "records.jsonl", RECORD, FAILED)
-    assert records.read(tmp_path) == [FAILED, RECORD]
+    assert records.read_records(tmp_path) == [FAILED, RECORD]
 
 
 def test_the_records_of_several_load_machines_are_merged(tmp_path: Path) -> None:
     save(tmp_path / "records-b.jsonl", FAILED)
     save(tmp_path / "records-a.jsonl", RECORD)
-    assert records.read(tmp_path) == [FAILED, RECORD]
+    assert records.read_records(tmp_path) == [FAILED, RECORD]
 
 
 def test_a_last_line_that_a_killed_writer_left_half_written_is_ignored(tmp_path: Path) -> None:
     (tmp_path / "records.jsonl").write_text(RECORD.to_line() + FAILED.to_line()[:30])
-    assert records.read(tmp_path) == [RECORD]
+    assert records.read_records(tmp_path) == [RECORD]
 
 
 @pytest.mark.parametrize("line", ["nada\n", "[]\n", '{"id": null}\n', RECORD.to_line().replace("accepted", "maybe")])
 def test_a_broken_line_is_named(tmp_path: Path, line: str) -> None:
     (tmp_path / "records.jsonl").write_text(RECORD.to_line() + line)
     with pytest.raises(UnreadableRun, match=r"records\.jsonl, línea 2"):
-        records.read(tmp_path)
+        records.read_records(tmp_path)
 
 
 @pytest.mark.parametrize(
@@ -70,18 +70,18 @@ def test_a_broken_line_is_named(tmp_path: Path, line: str) -> None:
 def test_a_value_that_cannot_be_in_a_record_is_named(tmp_path: Path, name: str, value: object) -> None:
     (tmp_path / "records.jsonl").write_text(json.dumps({**json.loads(RECORD.to_line()), name: value}) + "\n")
     with pytest.raises(UnreadableRun, match=rf"línea 1: no es un registro \(el valor de «{name}» no es válido\)"):
-        records.read(tmp_path)
+        records.read_records(tmp_path)
 
 
 def test_a_broken_line_is_named_in_english_too(tmp_path: Path) -> None:
     (tmp_path / "records.jsonl").write_text("nada\n" + RECORD.to_line())
     with language.speaking("en"), pytest.raises(UnreadableRun, match=r"line 1: is not a record \(is not JSON\)"):
-        records.read(tmp_path)
+        records.read_records(tmp_path)
 
 
 def test_a_folder_without_records_is_no_run(tmp_path: Path) -> None:
     with pytest.raises(UnreadableRun, match="no hay ningún archivo"):
-        records.read(tmp_path)
+        records.read_records(tmp_path)
 
 
 def test_latest_points_at_the_last_run_and_no_run_overwrites_another(tmp_path: Path) -> None:
@@ -143,7 +143,7 @@ def test_what_is_no_file_is_not_read_as_a_runs(tmp_path: Path, make: Callable[[P
     save(tmp_path / "theirs", RECORD)
     make(tmp_path / "records.jsonl")
     with pytest.raises(UnreadableRun, match=r"No se puede leer .*records.jsonl: (es un enlace|no es un archivo)"):
-        records.read(tmp_path)
+        records.read_records(tmp_path)
     make(tmp_path / "run.json")
     with pytest.raises(UnreadableRun, match=r"No se puede leer .*run.json"):
         records.read_plan(tmp_path)

@@ -15,10 +15,10 @@ from comun.errors import StoreUnavailable
 from comun.i18n.figures import count, percent
 from comun.i18n.language import LOCALE, OURS, _, ngettext, speaking
 from experimento.cli import report as cli_report
-from experimento.reports.judge_folder import judge
+from experimento.reports.judge_folder import judge_folder
 from experimento.runs import records, run_folder, stored_messages, trails
-from experimento.runs.records import Outcome, Record, UnreadableRun
-from experimento.workload.client import read_error
+from experimento.runs.records import Record, RequestOutcome, UnreadableRun
+from experimento.workload.client import classify_error
 from monitor.dashboard.runs import Runs
 from tests.support import releases
 from tests.support.releases import FIRST, FIXTURES, SECOND
@@ -47,7 +47,7 @@ def test_a_released_run_keeps_its_fields_and_its_figures(tmp_path, path, languag
     releases.copy(path.parts[0], tmp_path)
     released = json.loads((tmp_path / path / "summary.json").read_text(encoding="utf-8"))
     with speaking(language):
-        summary = judge(tmp_path / path, ())
+        summary = judge_folder(tmp_path / path, ())
     assert fields(released) - fields(json.loads(json.dumps(summary))) == set()
     assert (summary["verdict"], summary["exit"]) == (released["verdict"], released["exit"])
     assert all(summary["latency"][stage].items() >= shown.items() for stage, shown in released["latency"].items())
@@ -60,14 +60,14 @@ def test_the_sentences_of_a_released_run_open_in_both_languages(tmp_path, writte
     (folder,) = (releases.copy(SECOND, tmp_path) / "runs").glob(f"*-{written}")
     for language, start in {"es": "las peticiones de las ventanas", "en": "the requests of the maintenance"}.items():
         with speaking(language):
-            assert judge(folder, ())["run"]["warnings"][0].startswith(start)
+            assert judge_folder(folder, ())["run"]["warnings"][0].startswith(start)
 
 
 def test_the_panel_lists_and_serves_a_run_with_an_accented_name(tmp_path):
     runs = Runs(releases.copy(FIRST, tmp_path) / "runs")
     (listed,) = runs.latest()
     assert unicodedata.normalize("NFC", listed["name"]).endswith("-campaña")
-    judge(runs.folder(listed["name"]), ())
+    judge_folder(runs.folder(listed["name"]), ())
     assert b"<html" in runs.report(listed["name"])
 
 
@@ -89,28 +89,28 @@ def test_a_newer_version_is_refused_by_name_and_left_unchanged(folder, name):
     (folder / name).write_text('{"version": 99, "warnings": {"another": "shape"}}')
     before = {path: path.read_bytes() for path in folder.iterdir()}
     with pytest.raises(UnreadableRun, match=rf"{re.escape(name)}: tiene la versión 99 del formato"):
-        judge(folder, ())
+        judge_folder(folder, ())
     assert {path: path.read_bytes() for path in folder.iterdir()} == before
 
 
 def test_trails_are_not_read_from_a_ledger_of_a_newer_version(tmp_path):
     logs = releases.copy(SECOND, tmp_path) / "logs"
-    assert len(trails.requested_between(logs, 0, 2**52)) == 25
+    assert len(trails.find_ids_between(logs, 0, 2**52)) == 25
     with closing(sqlite3.connect(logs / "ledger.sqlite3")) as ledger:
         ledger.execute("PRAGMA user_version = 99")
     with pytest.raises(trails.LedgerUnreadable, match=r"ledger\.sqlite3: tiene la versión 99"):
-        trails.requested_between(logs, 0, 2**52)
+        trails.find_ids_between(logs, 0, 2**52)
 
 
 def messages():
-    one, many = stored_messages.sources()["load.unsent"]
+    one, many = stored_messages.load_sources()["load.unsent"]
     return [
-        read_error(TimeoutError(), 2.5, reached=True)[1],
-        read_error(ConnectionRefusedError(111, "refused"), 1, reached=False)[1],
+        classify_error(TimeoutError(), 2.5, reached=True)[1],
+        classify_error(ConnectionRefusedError(111, "refused"), 1, reached=False)[1],
         ngettext(one, many, 1, n=count(1)),
         ngettext(one, many, 1234, n=count(1234)),
-        _(stored_messages.sources()["load.generator_busy"], share=percent(0.975, 1)),
-        _(stored_messages.sources()["load.not_reconciled"], why=StoreUnavailable(_("disco lleno"))),
+        _(stored_messages.load_sources()["load.generator_busy"], share=percent(0.975, 1)),
+        _(stored_messages.load_sources()["load.not_reconciled"], why=StoreUnavailable(_("disco lleno"))),
     ]
 
 
@@ -119,7 +119,7 @@ def write_messages(folder):
     records.write_document(folder / records.PLAN, {"warnings": said})
     records.write_document(folder / records.RECONCILIATION, {"notes": said})
     with (folder / records.RECORDS).open("w", encoding="utf-8") as file:
-        records.write(file, (Record(None, 1, 1, 2, Outcome.FAILED, None, reason) for reason in said))
+        records.write_records(file, (Record(None, 1, 1, 2, RequestOutcome.FAILED, None, reason) for reason in said))
     return {path.name: path.read_text(encoding="utf-8") for path in folder.iterdir()}
 
 
@@ -134,7 +134,7 @@ def test_a_run_stores_the_same_codes_in_both_languages_and_opens_in_either(tmp_p
     }
     for language in ("es", "en"):
         with speaking(language):
-            run = run_folder.read(tmp_path)
+            run = run_folder.read_run(tmp_path)
             assert run.plan["warnings"] == run.reconciliation["notes"] == messages()
             assert [record.reason for record in run.records] == messages()
 
@@ -163,4 +163,4 @@ def test_an_unknown_code_or_unfit_arguments_are_shown_as_they_are(code, args):
 def test_every_code_names_one_message_of_the_catalogue():
     with (LOCALE / "en" / "LC_MESSAGES" / f"{OURS}.mo").open("rb") as file:
         known = {each.id if isinstance(each.id, str) else tuple(each.id) for each in mofile.read_mo(file)}
-    assert [code for code, source in stored_messages.sources().items() if source not in known] == []
+    assert [code for code, source in stored_messages.load_sources().items() if source not in known] == []

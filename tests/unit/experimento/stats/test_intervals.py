@@ -5,10 +5,10 @@ import numpy as np
 import pytest
 
 from experimento.stats.intervals import (
+    count_failure_runs,
     design_effect,
     dispersion_p_value,
     exact,
-    failure_runs,
     is_clustered,
     lower_bounds,
     runs_p_value,
@@ -48,12 +48,12 @@ def test_many_bounds_at_once_are_the_bounds_one_by_one() -> None:
 
 @pytest.mark.parametrize(("text", "runs"), [("", 0), ("..", 0), ("x", 1), ("x.x", 2), ("xx.xxx.", 2), (".x", 1)])
 def test_runs_of_failures_are_counted(text: str, runs: int) -> None:
-    assert failure_runs(flags(text)) == runs
+    assert count_failure_runs(flags(text)) == runs
 
 
 def test_the_runs_test_is_exact() -> None:
     total, failures = 9, 4
-    found = [failure_runs(some(total, *places)) for places in combinations(range(total), failures)]
+    found = [count_failure_runs(some(total, *places)) for places in combinations(range(total), failures)]
     for runs in range(1, failures + 1):
         chance = sum(number <= runs for number in found) / comb(total, failures)
         assert runs_p_value(total, failures, runs) == pytest.approx(chance)

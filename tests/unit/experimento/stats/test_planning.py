@@ -1,10 +1,10 @@
 import pytest
 
-from experimento.stats.planning import Aim
-from experimento.stats.verdict import Verdict, judge
+from experimento.stats.planning import PlanningGoal
+from experimento.stats.verdict import Verdict, judge_rate
 from tests.unit.experimento.stats.test_verdict import spread
 
-NINETY_NINE = Aim(0.99, alpha=0.025)
+NINETY_NINE = PlanningGoal(0.99, alpha=0.025)
 
 
 def test_a_thousand_requests_prove_99_per_cent_despite_three_failures_and_a_hundred_never_do() -> None:
@@ -16,9 +16,9 @@ def test_a_thousand_requests_prove_99_per_cent_despite_three_failures_and_a_hund
 
 @pytest.mark.parametrize("outage", [1, 5, 20])
 def test_a_planned_run_is_judged_as_it_was_planned(outage: int) -> None:
-    aim = Aim(0.99, 0.025, outage)
+    aim = PlanningGoal(0.99, 0.025, outage)
     needed = aim.needed(0)
-    assert judge(spread(needed, 0), 0.99, outage=outage).verdict is Verdict.MET
+    assert judge_rate(spread(needed, 0), 0.99, outage=outage).verdict is Verdict.MET
     assert aim.allowed(needed) == 0
     assert aim.allowed(needed - 1) is None
 
@@ -28,7 +28,7 @@ def test_a_planned_run_is_judged_as_it_was_planned(outage: int) -> None:
 )
 def test_one_outage_is_allowed_for_where_99_9_per_cent_are_expected(outage: int, alpha: float, requests: int) -> None:
     """At 100 requests a second against outages of 5 s: 40 minutes, or 46."""
-    aim = Aim(0.99, alpha, outage)
+    aim = PlanningGoal(0.99, alpha, outage)
     assert aim.outages_to_expect(0.999, power=0.8) == 1
     assert aim.needed(1) == requests
 

@@ -4,7 +4,7 @@ from pathlib import Path
 import pytest
 
 from comun.config.settings import Settings
-from experimento.runs.models import Plan
+from experimento.runs.models import RunPlan
 from experimento.runs.validation import validate
 from experimento.supervision import provenance
 
@@ -39,7 +39,7 @@ def test_outside_a_repository_there_is_no_commit(tmp_path: Path) -> None:
 
 def test_what_is_told_has_the_shape_that_a_runs_plan_may_have() -> None:
     told = {"of": "suite", **provenance.of_machine(), **provenance.of_suite(Settings(monitor_port=8080))}
-    validate({"made_with": told}, Plan)
+    validate({"made_with": told}, RunPlan)
     assert told["settings"] == {"MONITOR_PORT": "8080"}
     assert {"python", "celery", "kombu", "redis"} <= told["versions"].keys()
     assert told["machine"]["cores"] >= 1
@@ -52,4 +52,4 @@ def test_a_broker_that_does_not_answer_has_no_version() -> None:
 @pytest.mark.parametrize("made_with", [[], {"versions": {"python": 3}}, {"settings": []}, {"machine": {"cores": "2"}}])
 def test_what_has_another_shape_is_refused(made_with: object) -> None:
     with pytest.raises(TypeError, match="no es válido"):
-        validate({"made_with": made_with}, Plan)
+        validate({"made_with": made_with}, RunPlan)

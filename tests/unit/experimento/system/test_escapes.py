@@ -9,19 +9,19 @@ import pytest
 
 from comun.inputs.variables import escape_literal, substitute
 from experimento.system import reading
-from experimento.system.http_request import Template
-from experimento.workload.transports.command_and_task import CommandLine
+from experimento.system.http_request import RequestTemplate
+from experimento.workload.transports.command_and_task import CommandTransport
 
 VARIABLES = {"X": "5", "KEY": "a/{id}+"}
 
 
 def read_put(**keys):
     lines = [f"put.{key} = {json.dumps(value)}" for key, value in keys.items()]
-    return reading.parse("\n".join(["name = 'a'", *lines]), Path("a.toml"), VARIABLES.get).tables.put
+    return reading.parse_system("\n".join(["name = 'a'", *lines]), Path("a.toml"), VARIABLES.get).tables.put
 
 
 def send_body(body):
-    return Template(read_put(url="http://a/", body=body), Path()).build({"id": "7"}).body
+    return RequestTemplate(read_put(url="http://a/", body=body), Path()).build({"id": "7"}).body
 
 
 @pytest.mark.parametrize(
@@ -56,4 +56,4 @@ def test_escapes_do_not_count_as_variables_or_as_the_id():
 
 def test_a_command_passes_escaped_text_to_its_shell():
     put = read_put(command="""A=b; echo ${'${A}'} '${'{id}'} ${KEY}' {id}; sh -c 'echo ${X}${'{id}'}'""")
-    assert asyncio.run(CommandLine(put.command, Path()).ask("7")).body == b"b {id} a/{id}+ 7\n5{id}\n"
+    assert asyncio.run(CommandTransport(put.command, Path()).ask("7")).body == b"b {id} a/{id}+ 7\n5{id}\n"

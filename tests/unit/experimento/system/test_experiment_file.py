@@ -8,11 +8,11 @@ import pytest
 
 from comun.config.settings import ROOT
 from comun.errors import ConfigurationError
-from experimento.runs.records import Outcome
+from experimento.runs.records import RequestOutcome
 from experimento.system.answers import Answer, at, read_answer
-from experimento.system.reading import System, read
-from experimento.system.scaffold import Operation, Worker, operation_of, written
-from experimento.system.schema import Experiment, Request, hop_name, hop_names
+from experimento.system.reading import System, read_system
+from experimento.system.scaffold import Operation, RunningWorker, pick_operation, render_starter_file
+from experimento.system.schema import Experiment, Request, derive_hop_name, derive_hop_names
 from tests.support.monitored import monitor_at
 
 EXPERIMENTS = [path for folder in ("system", "faults") for path in (ROOT / "experimento" / folder).rglob("*.toml")]
@@ -29,7 +29,7 @@ ONE = "hace falta una de estas claves, y solo una: "
 def read_text(tmp_path: Path, text: str, **variables: str) -> System:
     path = tmp_path / "experiment.toml"
     path.write_text(text)
-    return read(path, variables.get)
+    return read_system(path, variables.get)
 
 
 def refusal(tmp_path: Path, text: str) -> str:
@@ -41,7 +41,7 @@ def refusal(tmp_path: Path, text: str) -> str:
 @pytest.mark.parametrize("path", FILES, ids=lambda path: str(path.relative_to(ROOT)))
 def test_every_file_of_the_project_is_one(path: Path) -> None:
     known = {"SUITE_URL": "http://suite", "SUITE_STATUS": "http://suite/status", "SUITE_LOGS": "logs"}
-    assert read(path, {**known, "SUITE_BROKER": "redis://broker"}.get).tables.name
+    assert read_system(path, {**known, "SUITE_BROKER": "redis://broker"}.get).tables.name
 
 
 def test_the_published_schema_is_that_of_the_program() -> None:
@@ -143,21 +143,21 @@ def test_what_a_file_says_of_the_load_goes_before_the_options_own_defaults(tmp_p
 @pytest.mark.parametrize(
     ("request_", "answer", "made", "outcome", "request_id"),
     [
-        ({}, Answer(201), "7", Outcome.ACCEPTED, "7"),
-        ({}, Answer(None), "7", Outcome.ACCEPTED, "7"),  # a task that the broker has
-        ({}, Answer(500), "7", Outcome.REFUSED, "7"),  # the request may still have been made
-        ({"status": [0]}, Answer(1), "7", Outcome.REFUSED, "7"),
-        ({"id": {"json": "/order/id"}}, Answer(200, b'{"order": {"id": 7}}'), "", Outcome.ACCEPTED, "7"),
-        ({"id": {"json": "/0/a~1b"}}, Answer(200, b'[{"a/b": "7"}]'), "", Outcome.ACCEPTED, "7"),
-        ({"id": {"json": "/id"}}, Answer(200, b'{"id": true}'), "", Outcome.REFUSED, None),
-        ({"id": {"json": "/id", "like": "[a-z]+"}}, Answer(200, b'{"id": "a7"}'), "", Outcome.REFUSED, None),
-        ({"id": {"header": "X-Id"}}, Answer(200, b"", {"x-id": "7"}), "", Outcome.ACCEPTED, "7"),
-        ({"id": {"text": "order (\\d+)"}}, Answer(200, b"your order 7 is placed"), "", Outcome.ACCEPTED, "7"),
-        ({"where": {"/ok": True}}, Answer(200, b'{"ok": false}'), "7", Outcome.REFUSED, "7"),
+        ({}, Answer(201), "7", RequestOutcome.ACCEPTED, "7"),
+        ({}, Answer(None), "7", RequestOutcome.ACCEPTED, "7"),  # a task that the broker has
+        ({}, Answer(500), "7", RequestOutcome.REFUSED, "7"),  # the request may still have been made
+        ({"status": [0]}, Answer(1), "7", RequestOutcome.REFUSED, "7"),
+        ({"id": {"json": "/order/id"}}, Answer(200, b'{"order": {"id": 7}}'), "", RequestOutcome.ACCEPTED, "7"),
+        ({"id": {"json": "/0/a~1b"}}, Answer(200, b'[{"a/b": "7"}]'), "", RequestOutcome.ACCEPTED, "7"),
+        ({"id": {"json": "/id"}}, Answer(200, b'{"id": true}'), "", RequestOutcome.REFUSED, None),
+        ({"id": {"json": "/id", "like": "[a-z]+"}}, Answer(200, b'{"id": "a7"}'), "", RequestOutcome.REFUSED, None),
+        ({"id": {"header": "X-Id"}}, Answer(200, b"", {"x-id": "7"}), "", RequestOutcome.ACCEPTED, "7"),
+        ({"id": {"text": "order (\\d+)"}}, Answer(200, b"your order 7 is placed"), "", RequestOutcome.ACCEPTED, "7"),
+        ({"where": {"/ok": True}}, Answer(200, b'{"ok": false}'), "7", RequestOutcome.REFUSED, "7"),
     ],
 )  # fmt: skip
 def test_a_file_says_what_is_accepted_and_which_id_it_has(
-    request_: dict[str, Any], answer: Answer, made: str, outcome: Outcome, request_id: str | None
+    request_: dict[str, Any], answer: Answer, made: str, outcome: RequestOutcome, request_id: str | None
 ) -> None:
     assert read_answer(answer, Request.model_validate(request_), made)[:2] == (outcome, request_id)
 
@@ -170,11 +170,11 @@ def test_nothing_stands_where_a_pointer_leads_nowhere() -> None:
 
 
 def test_a_task_has_a_name_that_requirements_can_use() -> None:
-    assert [hop_name(task) for task in ("shop.tasks.charge", "Ship-It2", "9")] == ["charge", "ship_it", "task"]
+    assert [derive_hop_name(task) for task in ("shop.tasks.charge", "Ship-It2", "9")] == ["charge", "ship_it", "task"]
 
 
 def test_tasks_that_no_file_names_are_told_apart() -> None:
-    assert hop_names(["shop.charge", "a.send", "b.send", "weather.get"]) == {
+    assert derive_hop_names(["shop.charge", "a.send", "b.send", "weather.get"]) == {
         "shop.charge": "charge",
         **{task: task for task in ("a.send", "b.send", "weather.get")},
     }
@@ -213,12 +213,12 @@ OPENAPI = {
 
 
 def test_the_first_file_of_an_application_has_what_its_openapi_and_its_workers_say(tmp_path: Path) -> None:
-    operation = operation_of(OPENAPI)
+    operation = pick_operation(OPENAPI)
     assert operation is not None
     assert operation[:2] == ("POST", "/orders")
     assert (operation.status, operation.pointer) == (201, "/order_id")
-    worker = Worker("command", "celery -A shop", "journals")
-    text = written("shop", "http://shop:80/", "${BROKER_URL}", operation, [worker, worker])
+    worker = RunningWorker("command", "celery -A shop", "journals")
+    text = render_starter_file("shop", "http://shop:80/", "${BROKER_URL}", operation, [worker, worker])
     tables = read_text(tmp_path, text, BROKER_URL="redis://there").tables
     assert (tables.put.url, tables.put.method) == ("http://shop:80/orders", "POST")
     assert isinstance(tables.put.body, dict)
@@ -230,11 +230,13 @@ def test_the_first_file_of_an_application_has_what_its_openapi_and_its_workers_s
     assert [process.name for process in tables.process] == ["worker", "worker2"]
 
 
-@pytest.mark.parametrize(("operation", "workers"), [(None, []), (Operation("GET", "/"), [Worker("pid_file", "a.pid")])])
+@pytest.mark.parametrize(
+    ("operation", "workers"), [(None, []), (Operation("GET", "/"), [RunningWorker("pid_file", "a.pid")])]
+)
 def test_a_first_file_can_be_read_however_little_was_seen(
-    tmp_path: Path, operation: Operation | None, workers: list[Worker]
+    tmp_path: Path, operation: Operation | None, workers: list[RunningWorker]
 ) -> None:
-    tables = read_text(tmp_path, written("a", "http://b", "redis://c", operation, workers)).tables
+    tables = read_text(tmp_path, render_starter_file("a", "http://b", "redis://c", operation, workers)).tables
     assert tables.put.url.startswith("http://b")
     assert tables.app is None  # no journal was seen
 
@@ -244,4 +246,4 @@ def test_unquoted_text_is_named_as_the_cause(value, tmp_path):
     path = tmp_path / "experiment.toml"
     path.write_text(f'name = "shop"\n[put]\ntask = {value}\n')
     with pytest.raises(ConfigurationError, match="línea 3: no es TOML; un texto va entre comillas"):
-        read(path, {}.get)
+        read_system(path, {}.get)

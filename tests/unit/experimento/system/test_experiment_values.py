@@ -11,8 +11,8 @@ import pytest
 
 from comun.errors import ConfigurationError
 from experimento.account.witnesses.databases import query_rows
-from experimento.system.reading import read
-from experimento.system.scaffold import Operation, written
+from experimento.system.reading import read_system
+from experimento.system.scaffold import Operation, render_starter_file
 from experimento.system.schema import Experiment
 
 LEAST = 'name = "shop"\n[put]\nurl = "http://shop/orders/{id}"\n'
@@ -24,7 +24,7 @@ SHELLS = [shell for shell in ("sh", "bash") if shutil.which(shell)]
 def load(tmp_path):
     def load(text, encoding="utf-8", **variables):
         (tmp_path / "experiment.toml").write_bytes(text.encode(encoding))
-        return read(tmp_path / "experiment.toml", variables.get)
+        return read_system(tmp_path / "experiment.toml", variables.get)
 
     return load
 
@@ -228,5 +228,5 @@ def test_a_variable_does_not_break_sql_or_a_regular_expression(load):
 
 def test_init_writes_any_example_as_valid_toml(load):
     body = {'a"\x7f': ["\x7f\n\ud800", float("inf")]}
-    text = written("a", "http://shop", "redis://b", Operation("POST", "/orders", body), [])
+    text = render_starter_file("a", "http://shop", "redis://b", Operation("POST", "/orders", body), [])
     assert load(text).tables.put.body == {'a"\x7f': ["\x7f\n?", float("inf")]}

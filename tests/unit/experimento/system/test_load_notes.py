@@ -5,7 +5,7 @@ from comun.config.settings import Settings
 from experimento.account.accounting import build_account
 from experimento.account.outcomes import BrokerSnapshot
 from experimento.system.application import ApplicationEvidence
-from experimento.system.reading import read
+from experimento.system.reading import read_system
 
 
 def test_earlier_loads_of_other_tasks_cause_no_warning(tmp_path):
@@ -18,7 +18,7 @@ def test_earlier_loads_of_other_tasks_cause_no_warning(tmp_path):
     (tmp_path / "celery-accounting").mkdir()
     lines = (compose("7.a", number, 1_000 + number, *event) for number, event in enumerate(events, 1))
     (tmp_path / "celery-accounting" / "host.1.tsv").write_bytes(b"".join(lines))
-    evidence = ApplicationEvidence(read(tmp_path / "experiment.toml", {}.get), Settings.load())
+    evidence = ApplicationEvidence(read_system(tmp_path / "experiment.toml", {}.get), Settings.load())
     journals, _asked = evidence.question(["ship"], 0)
     journals.read()
     found = build_account(

@@ -7,8 +7,8 @@ from yarl import URL
 from comun.errors import ConfigurationError
 from experimento.system import env_file
 from experimento.system.answers import Answer, read_answer
-from experimento.system.cookies import Jar
-from experimento.system.reading import parse
+from experimento.system.cookies import CookieJar
+from experimento.system.reading import parse_system
 from experimento.system.schema import Request
 
 PUT = "name = 'a'\n[put]\nurl = 'http://a/'\n"
@@ -33,13 +33,13 @@ STEP = "[[setup]]\nurl = 'http://a/login'\n"
 )
 def test_errors_name_their_cause(tmp_path, text, said):
     with pytest.raises(ConfigurationError) as caught:
-        parse(text, tmp_path / "a.toml", {}.get)
+        parse_system(text, tmp_path / "a.toml", {}.get)
     assert said in str(caught.value)
 
 
 def test_journals_are_one_folder_or_several(tmp_path):
     for given, names in (("'a'", "a"), ("['a', 'b', 'a']", "ab")):
-        system = parse(f"{PUT}body = '{{id}}'\n[app]\njournals = {given}", tmp_path / "a.toml", {}.get)
+        system = parse_system(f"{PUT}body = '{{id}}'\n[app]\njournals = {given}", tmp_path / "a.toml", {}.get)
         assert system.journals == tuple(tmp_path / name for name in names)
 
 
@@ -47,10 +47,10 @@ def test_journals_are_one_folder_or_several(tmp_path):
 def test_the_env_file_supplies_what_the_environment_lacks(tmp_path, encoding):
     values = {"A": 'it\'s "$HOME" `a` \\n\r\n#ñ ', "B": " a # b\\", "C": "stored"}
     by_hand = '\n# a comment\nexport D = a#b c  # note\nE=\nF="a\\"b" # note'
-    (tmp_path / "a.env").write_text(env_file.written(values) + by_hand, encoding, newline="\r\n")
+    (tmp_path / "a.env").write_text(env_file.format_variables(values) + by_hand, encoding, newline="\r\n")
     assert env_file.read(tmp_path / "a.env") == {**values, "D": "a#b c", "E": "", "F": 'a"b'}
     text = f"env_file = 'a.env'\n{PUT}form = {{ a = '${{A}}', c = '${{C}}' }}"
-    assert parse(text, tmp_path / "a.toml", {"C": "set"}.get).tables.put.form == {"a": values["A"], "c": "set"}
+    assert parse_system(text, tmp_path / "a.toml", {"C": "set"}.get).tables.put.form == {"a": values["A"], "c": "set"}
 
 
 def test_a_bad_line_of_the_env_file_is_not_quoted(tmp_path):
@@ -60,7 +60,10 @@ def test_a_bad_line_of_the_env_file_is_not_quoted(tmp_path):
 
 
 def test_cookies_go_only_where_their_scope_allows():
-    jar, lines = Jar(), ["host=1; Path=/", "wide=2; Domain=.shop.test; Path=/", "here=3", "safe=4; Secure; Path=/"]
+    jar, lines = (
+        CookieJar(),
+        ["host=1; Path=/", "wide=2; Domain=.shop.test; Path=/", "here=3", "safe=4; Secure; Path=/"],
+    )
     lines += ["foreign=5; Domain=other.test", "gone=6; Path=/", "gone=; Path=/; Expires=Thu, 01 Jan 1970 00:00:00 GMT"]
     jar.update(URL("https://shop.test/account/login"), CIMultiDict(("Set-Cookie", line) for line in lines))
     for url, names in {

@@ -18,8 +18,8 @@ from experimento.cli.options.requirements import requirements, service_target
 from experimento.exits import Exit
 from experimento.runs import records
 from experimento.workload.arrivals import Arrivals
-from experimento.workload.load import Closed, Open
-from experimento.workload.run import Order
+from experimento.workload.load import ClosedModel, OpenModel
+from experimento.workload.run import RunSpec
 
 NOW = datetime(2026, 11, 23, tzinfo=UTC)
 
@@ -93,11 +93,11 @@ def test_a_wrong_order_ends_with_64_before_anything_starts(
     assert capsys.readouterr().err
 
 
-def planned(monkeypatch: pytest.MonkeyPatch, *words: str) -> Order:
+def planned(monkeypatch: pytest.MonkeyPatch, *words: str) -> RunSpec:
     """Return the load that a command line asks for."""
-    orders: list[Order] = []
+    orders: list[RunSpec] = []
 
-    def note(order: Order, *_args: object, **_how: object) -> Any:
+    def note(order: RunSpec, *_args: object, **_how: object) -> Any:
         orders.append(order)
         return SimpleNamespace(exit=Exit.MET)
 
@@ -118,20 +118,20 @@ def test_what_is_typed_goes_before_what_the_file_of_a_system_says(
     """)
     monkeypatch.setenv("EXPERIMENT", str(path))
     order = planned(monkeypatch)
-    assert order.model == Open(20, 5, Arrivals.CONSTANT, 0)
+    assert order.model == OpenModel(20, 5, Arrivals.CONSTANT, 0)
     assert (order.timeout, order.maintenance) == (3, ((1, 2),))
     assert [requirement.text for requirement in order.requirements] == ["service>=90%"]
     assert order.outage
     assert order.outage.text == "10s"
     order = planned(monkeypatch, "--rate", "7/s", "--timeout", "1s", "--require", "service>=95%")
-    assert order.model == Open(7, 5, Arrivals.CONSTANT, 0)
+    assert order.model == OpenModel(7, 5, Arrivals.CONSTANT, 0)
     assert order.timeout == 1
     assert [requirement.text for requirement in order.requirements] == ["service>=95%"]
     path.write_text(path.read_text().replace('rate = "20/s", duration = "5s"', 'shape = "5/s 2s"'))
     order = planned(monkeypatch, "--rate", "7/s", "--duration", "1s")
-    assert order.model == Open(7, 1, Arrivals.CONSTANT, 0)
-    assert planned(monkeypatch, "--threads", "3").model == Closed(3, 10, 1, lockstep=False, seed=0)
-    assert planned(monkeypatch, "--shape", "10/s 2s, 20/s 1s").model == Open(
+    assert order.model == OpenModel(7, 1, Arrivals.CONSTANT, 0)
+    assert planned(monkeypatch, "--threads", "3").model == ClosedModel(3, 10, 1, lockstep=False, seed=0)
+    assert planned(monkeypatch, "--shape", "10/s 2s, 20/s 1s").model == OpenModel(
         40 / 3, 3, Arrivals.CONSTANT, 0, "10/s 2s, 20/s 1s"
     )
 

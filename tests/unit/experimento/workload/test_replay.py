@@ -5,12 +5,12 @@ import random
 import pytest
 
 from comun.errors import ConfigurationError
-from experimento.workload.load import recorded
+from experimento.workload.load import read_arrival_times
 
 
 def replay(tmp_path, text, encoding="utf-8"):
     (path := tmp_path / "times.txt").write_bytes(text.encode(encoding))
-    return recorded(path)
+    return read_arrival_times(path)
 
 
 @pytest.mark.parametrize(
