@@ -28,27 +28,27 @@ from locust.rpc import Message
 from locust.runners import MasterRunner, WorkerRunner
 
 from comun import files
-from comun.i18n import language
-from comun.i18n.language import _
-
-language.start([])  # use the environment's language; the imports below translate texts at import time
-
 from comun.clock import Clock
 from comun.config.settings import Settings
+from comun.descriptors import sockets_allowed
 from comun.errors import AccessDenied
+from comun.i18n import language
+from comun.i18n.language import _
 from experimento.exits import Exit
 from experimento.output.terminal import make_painter
 from experimento.progress import make_console
 from experimento.reports.text import render_text
 from experimento.runs import records
 from experimento.runs.records import RUNS, Record, RequestOutcome
-from experimento.supervision.descriptors import sockets_allowed
 from experimento.system.answers import Answer, read_answer
 from experimento.system.evidence import evidence_of
 from experimento.system.reading import System
 from experimento.system.suite import load_suite_system
 from experimento.workload.client import classify_error
 from experimento.workload.run import conclude_run, get_settle_timeout
+
+language.start([])  # use the environment's language; the imports below translate texts at import time
+
 
 TIMEOUT = 10.0  # seconds
 

@@ -18,7 +18,7 @@ import psutil
 
 from comun.config.settings import ROOT, Settings
 from comun.errors import SuiteError
-from experimento.supervision.broker import find_binary, port_is_free
+from experimento.supervision.broker import find_binary, is_port_free
 
 GRACE = 10.0  # seconds for killed processes to be gone
 
@@ -109,7 +109,7 @@ class Stand:
 
 def free_port() -> int:
     """Return a free TCP port below the ephemeral port range."""
-    return next(port for port in random.sample(range(20_000, 32_000), 100) if port_is_free(port))
+    return next(port for port in random.sample(range(20_000, 32_000), 100) if is_port_free(port))
 
 
 def _listens(port: int) -> bool:

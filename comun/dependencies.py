@@ -13,34 +13,34 @@ UNAVAILABLE = 69  # exit code, as in `experimento.exits`
 
 def require() -> None:
     """Exit with the command that reinstalls the dependencies, if one is missing or too old."""
-    stale = stale_packages()
+    stale = find_stale_packages()
     if not stale:
         return
-    wanted = stale.values() if IS_INSTALLED else ("-r", str(ROOT / "requirements.txt"))
+    pip_arguments = stale.values() if IS_INSTALLED else ("-r", str(ROOT / "requirements.txt"))
     text = _(
         "Faltan paquetes, o son demasiado antiguos: {packages}. Reinstálelos con: {remedy}",
         packages=", ".join(stale),
-        remedy=install_command(*wanted),
+        remedy=install_command(*pip_arguments),
     )
     sys.stderr.write(text + "\n")
     sys.exit(UNAVAILABLE)
 
 
 @lru_cache
-def stale_packages() -> "dict[str, str]":
+def find_stale_packages() -> "dict[str, str]":
     """Return the declared requirements that are missing or below their lower bound, by package name.
 
     Requirements with a marker are skipped: they are extras, or optional on some platform.
     """
     stale = {}
-    for requirement in _declared():
+    for requirement in _read_requirements():
         parts = re.fullmatch(r"([\w.-]+)[^;]*>=([\d.]+)[^;]*", requirement)
-        if parts and _installed(parts[1]) < _release(parts[2]):
+        if parts and _read_installed_version(parts[1]) < _parse_release(parts[2]):
             stale[parts[1]] = requirement
     return stale
 
 
-def _declared() -> "list[str]":
+def _read_requirements() -> "list[str]":
     if IS_INSTALLED:
         return metadata.requires(DISTRIBUTION) or []
     import tomllib  # noqa: PLC0415 an old Python imports this module before it is refused
@@ -52,13 +52,13 @@ def _declared() -> "list[str]":
     return list(project["dependencies"]) if project.get("name") == DISTRIBUTION else []
 
 
-def _installed(package: str) -> "tuple[int, ...]":
+def _read_installed_version(package: str) -> "tuple[int, ...]":
     try:
-        return _release(metadata.version(package))
+        return _parse_release(metadata.version(package))
     except metadata.PackageNotFoundError:
         return ()
 
 
-def _release(version: str) -> "tuple[int, ...]":
+def _parse_release(version: str) -> "tuple[int, ...]":
     """Return major, minor and patch. `packaging` would do this, but it may be the missing package."""
     return (*map(int, re.findall(r"\d+", version)), 0, 0)[:3]

@@ -17,9 +17,9 @@ def sockets_allowed() -> int:
         return _WITHOUT_LIMIT
     usual = _WITHOUT_LIMIT + _RESERVED
     # macOS refuses values above kern.maxfilesperproc, even below the hard limit: a modest value is tried next.
-    for wanted in (usual,) if hard == resource.RLIM_INFINITY else (hard, min(hard, usual)):
-        if soft < wanted:
+    for limit in (usual,) if hard == resource.RLIM_INFINITY else (hard, min(hard, usual)):
+        if soft < limit:
             with suppress(ValueError, OSError):
-                resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
-                soft = wanted
+                resource.setrlimit(resource.RLIMIT_NOFILE, (limit, hard))
+                soft = limit
     return max(4, soft - _RESERVED)

@@ -85,7 +85,7 @@ def stat_regular(path: Path) -> os.stat_result:
     """Return the `lstat` result of a regular file. Raises OSError as `open_bytes` does."""
     info = path.lstat()
     if not stat.S_ISREG(info.st_mode):
-        raise _not_regular(path, info)
+        raise _make_irregular_file_error(path, info)
     return info
 
 
@@ -124,7 +124,7 @@ def _opener(path: str, flags: int) -> int:
     try:
         info = os.fstat(descriptor)
         if not stat.S_ISREG(info.st_mode):
-            raise _not_regular(Path(path), info)
+            raise _make_irregular_file_error(Path(path), info)
     except OSError:
         os.close(descriptor)
         raise
@@ -136,8 +136,8 @@ def _refuse_link(path: Path) -> None:
         raise OSError(errno.ELOOP, WORDS[errno.ELOOP], str(path))
 
 
-def _not_regular(path: Path, found: os.stat_result) -> OSError:
-    kind = errno.ELOOP if stat.S_ISLNK(found.st_mode) else errno.EISDIR if stat.S_ISDIR(found.st_mode) else errno.ENXIO
+def _make_irregular_file_error(path: Path, info: os.stat_result) -> OSError:
+    kind = errno.ELOOP if stat.S_ISLNK(info.st_mode) else errno.EISDIR if stat.S_ISDIR(info.st_mode) else errno.ENXIO
     return OSError(kind, WORDS[kind], str(path))
 
 

@@ -62,7 +62,7 @@ class Incident:
     @property
     def duration(self) -> float | None:
         """The seconds from the first failure to the recovery; None while open, or if the clock was set back."""
-        return None if self.recovered is None else elapsed(self.first_failure, self.recovered)
+        return None if self.recovered is None else measure_interval(self.first_failure, self.recovered)
 
     def overlaps(self, start: float, end: float) -> bool:
         return self.first_failure < end and (self.recovered is None or self.recovered >= start)
@@ -82,12 +82,12 @@ class Incident:
         }
 
 
-def elapsed(start: float, end: float) -> float | None:
+def measure_interval(start: float, end: float) -> float | None:
     """Return the seconds from `start` to `end`, or None if they are out of order."""
     return round(end - start, 6) if end >= start else None
 
 
-def ordered(incidents: Iterable[Incident]) -> list[Incident]:
+def sort_incidents(incidents: Iterable[Incident]) -> list[Incident]:
     """Return the incidents without duplicates: the open ones first, and the newest first in each group."""
     unique = {(incident.target, incident.first_failure): incident for incident in incidents}
     return sorted(unique.values(), key=lambda incident: (not incident.is_open, -incident.first_failure))
@@ -99,8 +99,10 @@ def reliability(incidents: Sequence[Incident]) -> Reliability:
     MTTR is the mean duration of the closed incidents that were observed throughout. MTBF is the mean observed uptime
     between a recovery and the next first failure.
     """
-    repairs = [each.duration for each in incidents if each.duration is not None and each.unobserved == 0]
-    intervals = [each.uptime_before for each in incidents if each.uptime_before is not None]
+    repairs = [
+        incident.duration for incident in incidents if incident.duration is not None and incident.unobserved == 0
+    ]
+    intervals = [incident.uptime_before for incident in incidents if incident.uptime_before is not None]
     return {
         "incidents": len(incidents),
         "mttr": fmean(repairs) if repairs else None,

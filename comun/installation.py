@@ -30,8 +30,8 @@ def python_command(module: str, *arguments: str) -> "tuple[str, ...]":
 def invoked_command(script: str, interpreter: str) -> str:
     """Return the command as the user typed it, from `sys.argv[0]` and the interpreter's own `argv[0]`."""
     if Path(script).stem == "experimento":
-        return _shortest(script)
-    return f"{_shortest(interpreter)} -m experimento"
+        return _shorten_program(script)
+    return f"{_shorten_program(interpreter)} -m experimento"
 
 
 def install_command(*requirements: str) -> str:
@@ -53,7 +53,7 @@ def shell_join(*words: str) -> str:
     return subprocess.list2cmdline(words) if os.name == "nt" else " ".join(map(shlex.quote, words))
 
 
-def _shortest(program: str) -> str:
+def _shorten_program(program: str) -> str:
     """Return a program's bare name if PATH leads to it, else its path. A venv's Python is a link: do not resolve."""
     path = Path(program)
     for name in (path.stem, path.name):

@@ -46,7 +46,7 @@ class JsonLines(logging.Formatter):
     def format(self, record: logging.LogRecord) -> str:
         """Return JSON with the time (UTC), component, level, logger, message and any exception."""
         fields = {
-            "time": iso(record.created),
+            "time": format_iso(record.created),
             "component": self._component,
             "level": record.levelname,
             "logger": record.name,
@@ -57,12 +57,12 @@ class JsonLines(logging.Formatter):
         return json.dumps(fields, ensure_ascii=False)
 
 
-def iso(seconds: float) -> str:
+def format_iso(seconds: float) -> str:
     """Format epoch seconds as ISO 8601 in UTC, with microseconds."""
     return datetime.fromtimestamp(seconds, UTC).isoformat(timespec="microseconds").replace("+00:00", "Z")
 
 
-def speak(log_format: str, component: str) -> None:
+def configure_log_format(log_format: str, component: str) -> None:
     """Switch this process's logging to JSON lines on stderr if `log_format` is `json`."""
     if log_format != "json":
         return
@@ -85,7 +85,7 @@ class _Escaped:
         return clean(repr(self._value[: 4 * SHOWN] if isinstance(self._value, str | bytes) else self._value))
 
 
-def keep_clean() -> None:
+def install_record_factory() -> None:
     """Install `CleanRecord` as this process's log record factory."""
     logging.setLogRecordFactory(CleanRecord)
 

@@ -23,63 +23,63 @@ from comun.text import clean
 log = logging.getLogger(__name__)
 CLAIM = f"{LEDGER}-suite"
 _ATTEMPTS = 200  # while other processes are writing their claim
-_held: list[sqlite3.Connection] = []  # keeps the locks until the process ends
+_locks: list[sqlite3.Connection] = []  # keeps the locks until the process ends
 
 
 class LogsInUse(SuiteError):
     """Raised when a running suite with another store writes to the log directory."""
 
 
-def claim(directory: Path, store_urls: Iterable[str]) -> sqlite3.Connection | None:
+def claim_directory(directory: Path, store_urls: Iterable[str]) -> sqlite3.Connection | None:
     """Reserve the directory until this process ends or closes the result. Raises LogsInUse.
 
     `store_urls` are the addresses of this suite's store. Returns None if the lock file is unusable: the log manager
     reports an unusable directory itself, and waits for it.
     """
-    ours, path = {_address(url) for url in store_urls}, directory / CLAIM
+    own_addresses, path = {_normalize_address(url) for url in store_urls}, directory / CLAIM
     try:
         files.check_directory(directory, shared=True)
         with suppress(FileExistsError):
             files.open_bytes(path, "xb").close()
         files.stat_regular(path)  # without opening it: closing any descriptor would release this process's locks
-        db, theirs = _open(path, ours)
+        db, holder_addresses = _open(path, own_addresses)
     except (OSError, sqlite3.Error) as exc:
         log.warning("file=%s unusable=%s: a second suite would not be detected", path, exc)
         return None
-    if ours.isdisjoint(theirs):
+    if own_addresses.isdisjoint(holder_addresses):
         db.close()
         raise LogsInUse(
             _(
                 "Otra suite en marcha ya escribe en {file}; su almacén es {store}. "
                 "Dos suites no pueden compartir los archivos: indique otra carpeta en LOGS_DIR.",
                 file=directory / LOGS,
-                store=clean(theirs[0]),
+                store=clean(holder_addresses[0]),
             )
         )
-    _held.append(db)
+    _locks.append(db)
     return db
 
 
-def _open(path: Path, ours: set[str], *, repair: bool = True) -> tuple[sqlite3.Connection, list[str]]:
+def _open(path: Path, own_addresses: set[str], *, repair: bool = True) -> tuple[sqlite3.Connection, list[str]]:
     db = sqlite3.connect(path, timeout=0, isolation_level=None, check_same_thread=False)
     try:
-        return db, _lock(db, ours)
+        return db, _lock(db, own_addresses)
     except sqlite3.Error as exc:
         db.close()
         if not repair or isinstance(exc, sqlite3.OperationalError):
             raise
     files.open_bytes(path, "wb").close()  # it is damaged, and an empty file is a valid database
-    return _open(path, ours, repair=False)
+    return _open(path, own_addresses, repair=False)
 
 
-def _lock(db: sqlite3.Connection, ours: set[str]) -> list[str]:
+def _lock(db: sqlite3.Connection, own_addresses: set[str]) -> list[str]:
     """Write our addresses unless a process holds the lock. Then take the shared lock and return the holder's."""
     for _attempt in range(_ATTEMPTS):
         with suppress(sqlite3.OperationalError):  # locked
             db.execute("BEGIN EXCLUSIVE")
             db.execute("CREATE TABLE IF NOT EXISTS store (address TEXT)")
             db.execute("DELETE FROM store")
-            db.executemany("INSERT INTO store VALUES (?)", [(address,) for address in sorted(ours)])
+            db.executemany("INSERT INTO store VALUES (?)", [(address,) for address in sorted(own_addresses)])
             db.execute("COMMIT")
         db.rollback()
         with suppress(sqlite3.OperationalError):  # another process is writing its claim
@@ -91,7 +91,7 @@ def _lock(db: sqlite3.Connection, ours: set[str]) -> list[str]:
     raise sqlite3.OperationalError("the claim can be neither written nor read")
 
 
-def _address(url: str) -> str:
+def _normalize_address(url: str) -> str:
     """Return a store's address without credentials, in one spelling. A local one includes this machine's name."""
     parts = urlsplit(url)
     hosts, database = parts.netloc.rpartition("@")[2].lower(), parts.path.strip("/") or "0"

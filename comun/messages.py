@@ -155,7 +155,7 @@ def failed(check_id: str, trail: tuple[int, ...], cause: Cause) -> Check:
     return check
 
 
-_check: Callable[[tuple[object, ...]], Check] = partial(tuple.__new__, Check)  # `Check(…)` in half the time
+_make_check: Callable[[tuple[object, ...]], Check] = partial(tuple.__new__, Check)  # `Check(…)` in half the time
 # A batch as JSON: [[id, status, time of hop 2, time of hop 3, …], …]. An unavailable check may end with its cause.
 Wire = list[list[str | int | None]]
 
@@ -171,7 +171,7 @@ def stamp(checks: Sequence[Check], take: Callable[[int], Iterable[int]]) -> list
     return [
         failed(check[0], (*check[2], time), check._cause)
         if type(check) is _FailedCheck and check[1] is _UNAVAILABLE
-        else _check((check[0], check[1], (*check[2], time)))
+        else _make_check((check[0], check[1], (*check[2], time)))
         for check, time in zip(checks, times, strict=True)
     ]
 
@@ -211,7 +211,9 @@ def decode(batch: object, hops: int) -> list[Check]:
             status = _ANSWERS[status]
         elif is_answered or status is not None:
             raise _wrong_status(status, hops)
-        checks.append(_check((check_id, status, trail)) if cause is None else failed(check_id, trail, _cause(cause)))
+        checks.append(
+            _make_check((check_id, status, trail)) if cause is None else failed(check_id, trail, _cause(cause))
+        )
     return checks
 
 

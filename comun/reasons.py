@@ -41,5 +41,5 @@ def reason(exc: OSError) -> str:
         return _(UNKNOWN_HOST)
     if isinstance(exc, ssl.SSLError):  # its errno is not an operating system code
         return _("fallo de TLS ({why})", why=getattr(exc, "reason", None) or exc.strerror or exc)
-    known = WORDS.get(exc.errno or 0)
-    return _(known) if known else exc.strerror or str(exc)
+    text = WORDS.get(exc.errno or 0)
+    return _(text) if text else exc.strerror or str(exc)

@@ -33,7 +33,7 @@ def is_resaved(file: BinaryIO, mark: Committed | None) -> bool:
         start = mark.base
         end = mark.length if ends_a_line(file, mark.length) else end
     codec, bom = detect_encoding(_read(file, 0, _HEAD))
-    samples = _samples(file, start, end)
+    samples = _read_samples(file, start, end)
     is_binary = any(b"\0" in sample for sample in samples)
     if codec != "utf-8":
         return start == 0 or is_binary
@@ -48,7 +48,7 @@ def is_resaved(file: BinaryIO, mark: Committed | None) -> bool:
     return has_moved and any(_is_cp1252(_read(file, offset, _SAMPLE)) for offset in range(start, end, _SAMPLE - _HEAD))
 
 
-def converted(file: BinaryIO, name: object, size: int) -> Iterator[bytes]:
+def convert_to_utf8(file: BinaryIO, name: object, size: int) -> Iterator[bytes]:
     """Yield the first `size` bytes as UTF-8 with LF endings, without final blank lines.
 
     Raises UnreadableText and OSError.
@@ -57,10 +57,10 @@ def converted(file: BinaryIO, name: object, size: int) -> Iterator[bytes]:
     lines = stream_lines(cast("BinaryIO", _Head(file, size)), name, None, allow_nul=True)
     blank = 0  # lines held back until text follows them
     while batch := list(islice(lines, _LINES_AT_ONCE)):
-        joined = "\n".join(batch)
-        if text := joined.rstrip("\n"):
+        block = "\n".join(batch)
+        if text := block.rstrip("\n"):
             yield b"\n" * blank + f"{text}\n".encode()
-        blank = len(joined) - len(text) if text else blank + len(batch)
+        blank = len(block) - len(text) if text else blank + len(batch)
 
 
 def has_checks(file: BinaryIO, name: str) -> bool:
@@ -68,14 +68,14 @@ def has_checks(file: BinaryIO, name: str) -> bool:
     codec, bom = detect_encoding(_read(file, 0, _HEAD))
     if has_ours(file, name):
         return True
-    for sample in _samples(file, bom, file.seek(0, SEEK_END)):
+    for sample in _read_samples(file, bom, file.seek(0, SEEK_END)):
         data = sample if codec == "utf-8" else sample.decode(codec, "replace").encode()
         if has_ours(BytesIO("\n".join(map(decode_line, data.splitlines())).encode()), name):
             return True
     return False
 
 
-def relocated(file: BinaryIO, mark: Committed) -> Committed:
+def relocate_mark(file: BinaryIO, mark: Committed) -> Committed:
     """Return `mark` with the offsets of the committed lines after the foreign text before them changed its length."""
     if ends_a_line(file, mark.base):
         return mark
@@ -101,13 +101,13 @@ def _is_cp1252(sample: bytes) -> bool:
     return b"\xc2" not in sample and b"\xc3" not in sample and _NOT_UTF8.search(text, 3) is not None
 
 
-def _samples(file: BinaryIO, start: int, end: int) -> list[bytes]:
+def _read_samples(file: BinaryIO, start: int, end: int) -> list[bytes]:
     last = start + max(end - start - _SAMPLE, 0) // 4 * 4  # aligned for UTF-16 and UTF-32
-    return [_read(file, place, min(end - place, _SAMPLE + 4)) for place in {start, last}]
+    return [_read(file, offset, min(end - offset, _SAMPLE + 4)) for offset in {start, last}]
 
 
-def _read(file: BinaryIO, place: int, size: int) -> bytes:
-    file.seek(place)
+def _read(file: BinaryIO, offset: int, size: int) -> bytes:
+    file.seek(offset)
     return file.read(max(size, 0))
 
 

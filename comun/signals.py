@@ -10,10 +10,10 @@ import time
 from collections.abc import Callable
 
 PR_SET_PDEATHSIG = 1  # prctl(2)
-PATIENCE = 10  # seconds that an orphaned granian worker gets to exit
+EXIT_TIMEOUT = 10  # seconds that an orphaned granian worker gets to exit
 
 
-def of_a_server() -> None:
+def bind_server_worker_to_parent() -> None:
     """Make a granian worker exit on SIGTERM while it imports the application, and when its parent dies.
 
     Until it starts serving, the worker has its parent's handler, which discards the signal, so the parent would wait
@@ -21,12 +21,12 @@ def of_a_server() -> None:
     """
     if parent := multiprocessing.parent_process():
         signal.signal(signal.SIGTERM, signal.SIG_DFL)
-        if arrange := ending_with(parent.pid or 0, signal.SIGTERM):
+        if arrange := make_parent_death_hook(parent.pid or 0, signal.SIGTERM):
             arrange()
-        threading.Thread(target=_end_after, args=(parent.pid,), daemon=True).start()
+        threading.Thread(target=_exit_after_parent, args=(parent.pid,), daemon=True).start()
 
 
-def _end_after(parent: int) -> None:
+def _exit_after_parent(parent: int) -> None:
     """Force an exit PATIENCE seconds after the parent dies.
 
     granian misses a signal that arrives just before it starts serving (seen in 1 of 80 starts). Normally the parent
@@ -34,11 +34,11 @@ def _end_after(parent: int) -> None:
     """
     while os.getppid() == parent:
         time.sleep(1)
-    time.sleep(PATIENCE)
+    time.sleep(EXIT_TIMEOUT)
     os._exit(1)
 
 
-def ending_with(parent: int, sent: signal.Signals) -> Callable[[], None] | None:
+def make_parent_death_hook(parent: int, sent: signal.Signals) -> Callable[[], None] | None:
     """Return a function for a new child to call, so that it receives `sent` when its parent dies.
 
     Returns None except on Linux. The kernel watches the thread that started the child, so start it from the main

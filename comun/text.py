@@ -25,20 +25,20 @@ def clean(value: object, limit: int = SHOWN) -> str:
 
     A suffix gives the number of characters dropped. Backslashes are not escaped: the result is for display only.
     """
-    text = _text(value)
+    text = _to_text(value)
     rest = len(text) - limit
-    shown = mask(text, end=limit)
-    if not _is_plain(shown):
-        shown = _CONTROLS.sub(_escaped, shown)
-    if shown == text:
+    prefix = mask(text, end=limit)
+    if not _is_plain(prefix):
+        prefix = _CONTROLS.sub(_escape_character, prefix)
+    if prefix == text:
         return text  # the same object: a Message keeps its source
-    return f"{shown}… (+{rest})" if rest > 0 else shown
+    return f"{prefix}… (+{rest})" if rest > 0 else prefix
 
 
 def clean_lines(text: str) -> str:
     """Mask secrets, and escape every control character except the line feed."""
     text = mask(text)
-    return text if _is_plain(text.replace("\n", "")) else _CONTROLS_IN_LINES.sub(_escaped, text)
+    return text if _is_plain(text.replace("\n", "")) else _CONTROLS_IN_LINES.sub(_escape_character, text)
 
 
 def markdown(value: object, limit: int = SHOWN) -> str:
@@ -47,7 +47,7 @@ def markdown(value: object, limit: int = SHOWN) -> str:
     CommonMark never treats a character entity as markup. Mentions and references are detected after rendering, so `@`
     and `#` are also followed by a zero-width space.
     """
-    return _MARKDOWN.sub(lambda found: f"&#{ord(found[0])};" + "&#8203;" * (found[0] in "@#"), clean(value, limit))
+    return _MARKDOWN.sub(lambda match: f"&#{ord(match[0])};" + "&#8203;" * (match[0] in "@#"), clean(value, limit))
 
 
 def csv_cell(value: object) -> str:
@@ -55,7 +55,7 @@ def csv_cell(value: object) -> str:
 
     https://owasp.org/www-community/attacks/CSV_Injection
     """
-    text = _text(value)
+    text = _to_text(value)
     return f"'{clean(text)}" if _FORMULA.match(text) or text[:1] in ("\t", "\r") else clean(text)
 
 
@@ -64,15 +64,15 @@ def _is_plain(text: str) -> bool:
     return text.isascii() and text.isprintable()
 
 
-def _text(value: object) -> str:
+def _to_text(value: object) -> str:
     try:
         return value if isinstance(value, str) else text_of(value)
     except Exception:  # noqa: BLE001 its `__str__` may raise anything
         return f"<{type(value).__name__}>"
 
 
-def _escaped(found: re.Match[str]) -> str:
-    char = found[0]
+def _escape_character(match: re.Match[str]) -> str:
+    char = match[0]
     number = ord(char)
     if char in _NAMED:
         return _NAMED[char]

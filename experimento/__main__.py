@@ -20,10 +20,10 @@ environment.enter(make=True)
 
 import click
 
-from comun.config.settings import shut_out_others
+from comun.config.settings import isolate_environment
 from comun.errors import AccessDenied, ConfigurationError, SuiteError
 from comun.i18n.language import LANGUAGES, N_, OPTION, _
-from comun.log_lines import keep_clean
+from comun.log_lines import install_record_factory
 from comun.reasons import reason
 from comun.text import clean_lines
 from experimento.cli import localized
@@ -127,8 +127,8 @@ def run(command: Callable[..., Any] = main) -> int:
     if signal.getsignal(signal.SIGINT) is signal.SIG_DFL:  # set by environment.enter()
         signal.signal(signal.SIGINT, signal.default_int_handler)
     atexit.register(gc.freeze)  # skips a slow garbage collection at exit
-    shut_out_others()
-    keep_clean()
+    isolate_environment()
+    install_record_factory()
     try:
         code = command(standalone_mode=False)
     except click.ClickException as exc:

@@ -79,7 +79,7 @@ def _is_usable() -> bool:
     """Return whether this interpreter, which is outside `venv/`, can run the command."""
     if sys.version_info < OLDEST or not all(map(find_spec, NEEDED)):
         return False
-    return not (PYTHON.exists() and dependencies.stale_packages())
+    return not (PYTHON.exists() and dependencies.find_stale_packages())
 
 
 def _refuse_python() -> None:

@@ -14,7 +14,7 @@ from typing import BinaryIO
 from comun import files
 from comun.inputs.text_reader import MIB, UnreadableText, detect_encoding
 from comun.ledger_format import PLACE, Committed, ends_a_line, is_on_its_way
-from comun.resaved import CONVERSION_LIMIT, converted, has_checks, is_blank, is_resaved, relocated
+from comun.resaved import CONVERSION_LIMIT, convert_to_utf8, has_checks, is_blank, is_resaved, relocate_mark
 
 log = logging.getLogger(__name__)
 QUIET = 0.25  # seconds without a change after which an editor is assumed to have finished saving
@@ -34,7 +34,7 @@ class AppendedFile:
         """`quiet` is the seconds for which an externally modified file must stay unchanged before it is used."""
         self.path = path
         self._quiet = quiet
-        self._examined = False  # a re-save can keep inode and size (CR endings), so the first use reads the file
+        self._is_examined = False  # a re-save can keep inode and size (CR endings), so the first use reads the file
         self._block = path.with_name(f"{path.name}.block")
 
     def settle(self, committed: Committed | None) -> Committed:
@@ -43,9 +43,13 @@ class AppendedFile:
         with suppress(FileNotFoundError):
             stat = self.path.lstat()
             actual = stat.st_dev, stat.st_ino, stat.st_size
-        if committed is None or not self._examined or actual != (committed.device, committed.inode, committed.length):
+        if (
+            committed is None
+            or not self._is_examined
+            or actual != (committed.device, committed.inode, committed.length)
+        ):
             committed = self._recover(committed)
-            self._examined = True
+            self._is_examined = True
         self._block.unlink(missing_ok=True)  # a stale block could match text that a user adds later
         return committed
 
@@ -62,12 +66,12 @@ class AppendedFile:
         with files.open_bytes(self.path, "ab", buffering=0) as file:
             stat = os.fstat(file.fileno())
             if (stat.st_ino & files.LARGEST, stat.st_size) != (committed.inode, committed.length):
-                raise self._interfered()
+                raise self._make_interference_error()
             written = 0
             while written < len(data):
                 written += file.write(data[written:])
             if file.tell() != result.length:  # a concurrent append; the next `settle` moves the whole tail aside
-                raise self._interfered()
+                raise self._make_interference_error()
         return result
 
     def _recover(self, committed: Committed | None) -> Committed:
@@ -99,12 +103,12 @@ class AppendedFile:
     def _await_editor(self) -> None:
         """Wait until the file stops changing. During a save it may be empty or missing, as if rotated."""
         for _round in range(_QUIET_ROUNDS if self._quiet else 0):
-            before = self._state()
+            before = self._read_signature()
             time.sleep(self._quiet)
-            if self._state() == before:
+            if self._read_signature() == before:
                 return
 
-    def _state(self) -> tuple[int, int, int] | None:
+    def _read_signature(self) -> tuple[int, int, int] | None:
         try:
             stat = self.path.lstat()
         except FileNotFoundError:
@@ -137,16 +141,16 @@ class AppendedFile:
 
     def _rewrite(self, size: int) -> None:
         """Atomically replace the file with its converted text. Raises OSError or UnreadableText."""
-        temporary, before = self.path.with_name(f"{self.path.name}.new"), self._state()
+        temporary, before = self.path.with_name(f"{self.path.name}.new"), self._read_signature()
         temporary.unlink(missing_ok=True)
         try:
             with files.open_bytes(self.path, "rb") as file, files.open_bytes(temporary, "xb") as copy:
-                copy.writelines(converted(file, self.path, size))
+                copy.writelines(convert_to_utf8(file, self.path, size))
                 copy.flush()
                 os.fsync(copy.fileno())
             shutil.copymode(self.path, temporary)
-            if before is None or before[1] != size or self._state() != before:
-                raise self._interfered()
+            if before is None or before[1] != size or self._read_signature() != before:
+                raise self._make_interference_error()
             temporary.replace(self.path)
         finally:
             temporary.unlink(missing_ok=True)
@@ -164,7 +168,7 @@ class AppendedFile:
         """Resume at the end of the file, which is either an edited copy of ours or a different file."""
         self._remove_uncommitted(committed.length)
         with files.open_bytes(self.path, "rb+") as file:
-            committed = relocated(file, committed)
+            committed = relocate_mark(file, committed)
             if file.seek(0, os.SEEK_END) > committed.length and ends_a_line(file, committed.length):
                 file.seek(committed.length)
                 tail = file.read(MIB)
@@ -177,7 +181,7 @@ class AppendedFile:
         log.warning("file=%s changed=edited: left as it is, going on after its end", self.path)
         return begun._replace(base=min(committed.base, begun.base), lines=committed.lines)
 
-    def _remove_uncommitted(self, place: int) -> None:
+    def _remove_uncommitted(self, offset: int) -> None:
         """Remove an uncommitted block, whose messages will be redelivered.
 
         The block follows the committed text if the file was moved or copied, or is at the start if the file was
@@ -187,12 +191,12 @@ class AppendedFile:
             record = files.read_bytes(self._block)
             block = record[PLACE.size :]
             with files.open_bytes(self.path, "rb+") as file:
-                is_whole_file = file.read(len(block) + 1) == block and len(block) != place  # not the committed text
-                file.seek(place)
+                is_whole_file = file.read(len(block) + 1) == block and len(block) != offset  # not the committed text
+                file.seek(offset)
                 tail = file.read(len(block) + MIB)
-                if not is_blank(tail) and not file.read(1) and is_on_its_way(tail, place, record):
-                    file.truncate(place)
-                elif is_whole_file and record.startswith(PLACE.pack(place)):  # otherwise it was committed
+                if not is_blank(tail) and not file.read(1) and is_on_its_way(tail, offset, record):
+                    file.truncate(offset)
+                elif is_whole_file and record.startswith(PLACE.pack(offset)):  # otherwise it was committed
                     file.truncate(0)
 
     def _has_our_lines(self) -> bool:
@@ -203,30 +207,30 @@ class AppendedFile:
         with files.open_bytes(self.path, "rb") as file:
             return ends_a_line(file, length)
 
-    def _interfered(self) -> OSError:
+    def _make_interference_error(self) -> OSError:
         return OSError(errno.EAGAIN, "alguien ha cambiado el archivo en este momento", str(self.path))
 
     def _truncate(self, length: int) -> None:
         if files.stat_regular(self.path).st_size <= length:
             return
         with files.open_bytes(self.path, "rb+") as file:
-            if not self._is_ours(file, length):
+            if not self._is_pending_block(file, length):
                 file.seek(length)
-                aside = self._keep_aside(file)
+                aside = self._set_aside(file)
                 log.warning("file=%s foreign_bytes=%d kept_in=%s", self.path, file.tell() - length, aside)
             file.truncate(length)
             os.fsync(file.fileno())
 
-    def _is_ours(self, file: BinaryIO, place: int) -> bool:
-        """Return whether the file from offset `place` holds only the uncommitted block or line endings."""
+    def _is_pending_block(self, file: BinaryIO, offset: int) -> bool:
+        """Return whether the file from offset `offset` holds only the uncommitted block or line endings."""
         record = b""
         with suppress(FileNotFoundError):
             record = files.read_bytes(self._block)
-        file.seek(place)
+        file.seek(offset)
         tail = file.read(len(record) + MIB)
-        return not file.read(1) and (is_blank(tail) or is_on_its_way(tail, place, record))
+        return not file.read(1) and (is_blank(tail) or is_on_its_way(tail, offset, record))
 
-    def _keep_aside(self, source: BinaryIO) -> Path:
+    def _set_aside(self, source: BinaryIO) -> Path:
         """Copy foreign bytes to a new file and return its path. A failed copy is deleted."""
         for number in itertools.count(1):
             aside = self.path.with_name(f"{self.path.name}.ajeno-{number}")

@@ -34,7 +34,7 @@ from comun.ledger_format import (
 )
 from comun.messages import Check, Hop, Status
 from log_manager.files import AppendedFile
-from log_manager.lines import Row, plan
+from log_manager.lines import Row, plan_additions
 from log_manager.rotation import Rotation, release
 
 log = logging.getLogger(__name__)
@@ -119,7 +119,7 @@ class Ledger:
         """
         with self._transaction() as (db, files):
             # 1. Decide what is new.
-            additions = plan(self._known(db, checks), hop, checks)
+            additions = plan_additions(self._read_written_hops(db, checks), hop, checks)
             # 2. Upsert a row for each check, with the number of its line in the answers file.
             first_line = files[ANSWERS].lines
             line_numbers = {check_id: first_line + n for n, (check_id, _) in enumerate(additions.answers)}
@@ -130,7 +130,7 @@ class Ledger:
             ]
             db.executemany(UPSERT, rows)
             if hop is Hop.RECEIVED:
-                db.executemany("INSERT OR IGNORE INTO causes VALUES (?, ?)", _causes(checks, additions.rows))
+                db.executemany("INSERT OR IGNORE INTO causes VALUES (?, ?)", _list_causes(checks, additions.rows))
             # 3. Append the lines. The UTC offset may change between the first and the last.
             for second in dict.fromkeys(at // 1_000_000 for at, *_ in additions.events[:1] + additions.events[-1:]):
                 offset, quarter = time.localtime(second).tm_gmtoff, second - second % 900
@@ -193,7 +193,7 @@ class Ledger:
         for name, generation in zip((LOGS, ANSWERS), generations, strict=True):
             release(db, name, generation)
 
-    def _known(self, db: sqlite3.Connection, checks: Sequence[Check]) -> dict[str, int]:
+    def _read_written_hops(self, db: sqlite3.Connection, checks: Sequence[Check]) -> dict[str, int]:
         """Return the written hop bits of each known check. A deleted check that is redelivered has all bits set."""
         ids = {to_bytes(check.id): check.id for check in checks}
         keys, known = list(ids), dict[str, int]()
@@ -215,7 +215,7 @@ class Ledger:
             try:
                 # Reopen if the database was deleted or replaced, or the directory's owner or mode changed.
                 directory_stat = self._directory.stat()
-                identity = directory_stat.st_uid, directory_stat.st_mode, _inode(self._path)
+                identity = directory_stat.st_uid, directory_stat.st_mode, _get_inode(self._path)
                 db = self._db if self._db and identity == self._opened else self._open()
                 try:
                     files = self._begin(db)
@@ -242,14 +242,14 @@ class Ledger:
         rotatable = set(self._files)  # rotate each file at most once per batch
         while True:
             db.execute("BEGIN IMMEDIATE")
-            files, any_changed = dict[str, Committed](), False
+            files, has_changes = dict[str, Committed](), False
             for name, file in self._files.items():
                 row = db.execute(query, (name,)).fetchone()
                 before = Committed(*row[:5]) if row else None
                 committed = file.settle(before)
                 if self._rotation and name in rotatable and committed == before and self._rotation.is_due(committed):
                     if self._rotation.register(db, name, row[5], committed):
-                        any_changed = True
+                        has_changes = True
                     else:
                         rotatable.remove(name)
                         if self._rotation.rename(db, name, row[5]):
@@ -259,7 +259,7 @@ class Ledger:
                 is_new_file = changed and not committed.lines
                 generation = self._generations[name] = row[5] + is_new_file if row else 0
                 if changed:
-                    any_changed = True
+                    has_changes = True
                     row = (name, *committed, generation)
                     db.execute("INSERT OR REPLACE INTO files VALUES (?, ?, ?, ?, ?, ?, ?)", row)
                 if is_new_file and name == LOGS and not has_rotated(db):  # verifying rotated files needs their zones
@@ -267,7 +267,7 @@ class Ledger:
                 if self._rotation and self._pruned.get(name) != generation:
                     self._rotation.prune(db, name, generation)
                     self._pruned[name] = generation
-            if not any_changed:
+            if not has_changes:
                 return files
             db.execute("COMMIT")
 
@@ -282,8 +282,8 @@ class Ledger:
             self.close()
         with own.locked(self._directory):  # several processes may try to recreate the database
             wal, shm, new = (self._path.with_name(self._path.name + end) for end in ("-wal", "-shm", "-new"))
-            inode = _inode(self._path)
-            if inode is None or (inode != self._opened[2] and self._wal and self._wal == _inode(wal)):
+            inode = _get_inode(self._path)
+            if inode is None or (inode != self._opened[2] and self._wal and self._wal == _get_inode(wal)):
                 for leftover in (wal, shm):  # left by the previous database, which another process may still have open
                     leftover.unlink(missing_ok=True)
                 self._wal = None
@@ -291,7 +291,7 @@ class Ledger:
                 _connect(new, journal="DELETE").close()  # without a WAL, the single file is complete
                 new.rename(self._path)  # atomic, so readers never see a ledger without tables
             db = _connect(self._path, names=self._names)
-            self._wal = _inode(wal)
+            self._wal = _get_inode(wal)
         directory_stat = self._directory.stat()
         self._db, self._opened = (
             db,
@@ -300,14 +300,14 @@ class Ledger:
         return db
 
 
-def _causes(checks: Sequence[Check], rows: Sequence[Row]) -> list[tuple[bytes, str]]:
+def _list_causes(checks: Sequence[Check], rows: Sequence[Row]) -> list[tuple[bytes, str]]:
     """Return the id and cause of each check that `rows` end as unavailable."""
     ended = {row.id for row in rows if row.status is Status.UNAVAILABLE}
     failed = ((check.id, check.cause) for check in checks if check.id in ended)
     return [(to_bytes(check_id), cause.packed) for check_id, cause in failed if cause and cause is not UNRECORDED]
 
 
-def _inode(path: Path) -> int | None:
+def _get_inode(path: Path) -> int | None:
     """Return a file's inode number, or None if it does not exist."""
     return path.lstat().st_ino if lexists(path) else None
 

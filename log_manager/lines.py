@@ -11,7 +11,11 @@ from comun.i18n.language import _
 from comun.ids import key_of
 from comun.messages import Check, Hop, Status
 
-LONGEST = {"component": 200, "message": 10_000, "date": 64}  # maximum characters in each field of a custom event
+MAX_FIELD_LENGTH = {
+    "component": 200,
+    "message": 10_000,
+    "date": 64,
+}  # maximum characters in each field of a custom event
 
 
 class Row(NamedTuple):
@@ -23,7 +27,7 @@ class Row(NamedTuple):
     times: tuple[int | None, ...]  # of hops 2 to 6
 
 
-class Plan(NamedTuple):
+class Additions(NamedTuple):
     """The additions from one batch: ledger rows, events for `logs.txt` and answers for `call_center_status.txt`."""
 
     rows: list[Row]
@@ -31,21 +35,21 @@ class Plan(NamedTuple):
     answers: list[tuple[str, Status]]
 
 
-def bit(hop: Hop) -> int:
+def get_hop_bit(hop: Hop) -> int:
     return 1 << (hop - 1)
 
 
-def plan(known: Mapping[str, int], hop: Hop, checks: Sequence[Check]) -> Plan:
+def plan_additions(known: Mapping[str, int], hop: Hop, checks: Sequence[Check]) -> Additions:
     """Return the rows and lines to add for a batch at `hop`. `known` maps check ids to the hop bits already written.
 
     No event is written twice, and a check's first outcome (answered or abandoned) is final. Earlier events whose
     messages have not arrived are rebuilt from the check's hop times. Only the call center's checks have answers.
     """
     written = dict(known)
-    result = Plan([], [], [])
+    result = Additions([], [], [])
     for check in checks:
         bits = written.get(check.id, 0)
-        missing, added = _missing_events(bits, hop)
+        missing, added = _find_missing_events(bits, hop)
         if not missing:
             continue
         status = check.status if hop is Hop.RECEIVED else Status.UNANSWERED if hop is Hop.ABANDONED else None
@@ -61,20 +65,20 @@ def plan(known: Mapping[str, int], hop: Hop, checks: Sequence[Check]) -> Plan:
 
 
 @cache  # at most 64 × 6 cases; called for every check at every hop
-def _missing_events(bits: int, hop: Hop) -> tuple[tuple[tuple[Hop, int, int], ...], int]:
+def _find_missing_events(bits: int, hop: Hop) -> tuple[tuple[tuple[Hop, int, int], ...], int]:
     """Return the events that a message for `hop` adds to the hops in `bits`, and their bits.
 
     Each event is a tuple of its hop, its column in the row's times and its index in the check's trail.
     """
-    ended = bit(Hop.ABANDONED) | (bit(Hop.RECEIVED) if hop is Hop.ABANDONED else 0)
+    ended = get_hop_bit(Hop.ABANDONED) | (get_hop_bit(Hop.RECEIVED) if hop is Hop.ABANDONED else 0)
     if bits & ended:
         return (), 0
     implied = [Hop.REQUESTED, Hop.ABANDONED] if hop is Hop.ABANDONED else [event for event in Hop if event <= hop]
-    missing = tuple((event, event - 1, index) for index, event in enumerate(implied) if not bits & bit(event))
-    return missing, sum(bit(event) for event, _, _ in missing)
+    missing = tuple((event, event - 1, index) for index, event in enumerate(implied) if not bits & get_hop_bit(event))
+    return missing, sum(get_hop_bit(event) for event, _, _ in missing)
 
 
-def plain_line(
+def format_plain_line(
     component: object = None, message: object = None, date: object = None, *rest: object, **other: object
 ) -> str:
     """Format a custom event as one line of `logs.txt`, replacing unprintable characters with spaces.
@@ -92,8 +96,8 @@ def plain_line(
     if rest or other:
         raise MalformedMessage(_("write_log espera (componente, mensaje, fecha) o (salto, consultas)"))
     for name, value in values.items():
-        if not isinstance(value, str) or len(value) > LONGEST[name]:
-            details = {"name": name, "most": LONGEST[name], "found": repr(str(value)[:64])}
+        if not isinstance(value, str) or len(value) > MAX_FIELD_LENGTH[name]:
+            details = {"name": name, "most": MAX_FIELD_LENGTH[name], "found": repr(str(value)[:64])}
             raise MalformedMessage(_("{name} debe ser un texto de hasta {most} caracteres: {found}", **details))
     clean = {name: "".join(c if c.isprintable() else " " for c in str(value)) for name, value in values.items()}
     return f"[{clean['date']}] - {clean['component']} - {clean['message']}\n"

@@ -33,19 +33,19 @@ class Rotation:
                 db.execute(statement)
         query = "SELECT number, base, length, lines FROM rotated WHERE name = ? AND generation = ?"
         row = db.execute(query, (name, generation)).fetchone()
-        number = row[0] if row else self._last_number(db, name) + 1
-        while lexists(self._path(name, number)):
+        number = row[0] if row else self._find_last_number(db, name) + 1
+        while lexists(self._build_path(name, number)):
             number += 1
-        wanted = number, mark.base, mark.length, mark.lines
-        if row != wanted:
-            db.execute("INSERT OR REPLACE INTO rotated VALUES (?, ?, ?, ?, ?, ?, 1)", (name, generation, *wanted))
-        return bool(row != wanted)
+        new_row = number, mark.base, mark.length, mark.lines
+        if row != new_row:
+            db.execute("INSERT OR REPLACE INTO rotated VALUES (?, ?, ?, ?, ?, ?, 1)", (name, generation, *new_row))
+        return bool(row != new_row)
 
     def rename(self, db: sqlite3.Connection, name: str, generation: int) -> bool:
         """Give the file its registered name; return False if that fails, as on Windows while a reader has it open."""
         query = "SELECT number FROM rotated WHERE name = ? AND generation = ?"
         (number,) = db.execute(query, (name, generation)).fetchone()
-        path, target = self._directory / name, self._path(name, number)
+        path, target = self._directory / name, self._build_path(name, number)
         try:
             path.rename(target)
         except OSError as exc:
@@ -61,7 +61,7 @@ class Rotation:
             return
         query = "SELECT number FROM rotated WHERE name = ? AND generation < ? ORDER BY generation DESC"
         for (number,) in db.execute(query, (name, generation)).fetchall()[self._kept :]:
-            path = self._path(name, number)
+            path = self._build_path(name, number)
             try:
                 path.unlink(missing_ok=True)
             except OSError as exc:
@@ -71,7 +71,7 @@ class Rotation:
             db.execute("DELETE FROM rotated WHERE name = ? AND number = ?", (name, number))
         _drop_earlier_hops(db)
 
-    def _last_number(self, db: sqlite3.Connection, name: str) -> int:
+    def _find_last_number(self, db: sqlite3.Connection, name: str) -> int:
         (number,) = db.execute("SELECT max(number) FROM rotated WHERE name = ?", (name,)).fetchone()
         if number is not None:
             return int(number)
@@ -79,7 +79,7 @@ class Rotation:
         suffixes = (path.suffix[1:] for path in self._directory.glob(f"{name}.{'[0-9]' * 6}"))
         return max(map(int, suffixes), default=0)
 
-    def _path(self, name: str, number: int) -> Path:
+    def _build_path(self, name: str, number: int) -> Path:
         return self._directory / rotated_name(name, number)
 
     def _warn(self, path: Path, action: str, exc: OSError) -> None:

@@ -16,9 +16,9 @@ from comun.i18n.language import _
 from comun.messages import Hop, Route, decode
 from comun.messaging.bus import Bus
 from comun.store.outbox import Outbox
-from comun.store.retry import insist
+from comun.store.retry import retry_with_backoff
 from log_manager.ledger import LOOKED_AT, Ledger
-from log_manager.lines import plain_line
+from log_manager.lines import format_plain_line
 
 log = logging.getLogger(__name__)
 TRAIL_LENGTH = {**{hop: int(hop) for hop in Hop}, Hop.ABANDONED: 2}  # requested and abandoned
@@ -32,7 +32,7 @@ class Retention:
         """`kept` is in seconds from a check's request (0: for ever). `clock` returns epoch microseconds."""
         self.next = 0.0 if kept else math.inf  # monotonic seconds: when a step is due
         self._ledger = ledger
-        self._kept = kept
+        self._retention = kept
         self._clock = clock
         self._pause = pause
 
@@ -40,7 +40,7 @@ class Retention:
         """Delete some expired checks. A failed step is retried after a later batch."""
         self.next = time.monotonic() + self._pause
         with suppress(SuiteError):
-            if self._ledger.cut(self._clock() - int(self._kept * 1e6)) == LOOKED_AT:
+            if self._ledger.cut(self._clock() - int(self._retention * 1e6)) == LOOKED_AT:
                 self.next = 0.0
 
 
@@ -50,7 +50,7 @@ def claim_at_start(bus: Bus, directory: Path, store_url: str) -> None:
     def claim(sender: Any, **_named: Any) -> None:
         if sender.app is bus.celery:
             try:
-                logs_claim.claim(directory, [store_url])
+                logs_claim.claim_directory(directory, [store_url])
             except logs_claim.LogsInUse as exc:  # Celery would log any Exception and go on
                 raise SystemExit(str(exc)) from None
 
@@ -62,18 +62,18 @@ def register(bus: Bus, ledger: Ledger, outbox: Outbox, retention: Retention | No
     def write_log(task: Any, *args: object, **named: object) -> None:
         """Handle `(hop, batch)` from the suite's roles, or `(component, message, date)` from a user's component."""
         if len(args) != 2 or named:
-            line = plain_line(*args, **named)
-            insist(lambda: ledger.record_plain(task.request.id, line))
+            line = format_plain_line(*args, **named)
+            retry_with_backoff(lambda: ledger.record_plain(task.request.id, line))
             return
         number, batch = args
         if type(number) is not int or number not in TRAIL_LENGTH:
             raise MalformedMessage(_("salto desconocido: {found}", found=repr(str(number)[:64])))
         hop = Hop(number)
         checks = decode(batch, TRAIL_LENGTH[hop])
-        written = insist(lambda: ledger.record(hop, checks))
+        written = retry_with_backoff(lambda: ledger.record(hop, checks))
         log.info("Líneas escritas: %d (salto %d, %d consultas)", written, hop, len(checks))
         if hop < Hop.RECEIVED:
             return
-        insist(lambda: outbox.finish([check.id for check in checks]))
+        retry_with_backoff(lambda: outbox.finish([check.id for check in checks]))
         if retention and time.monotonic() >= retention.next:
             retention.step()

@@ -11,11 +11,11 @@ sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
 from comun import dependencies, signals
 
-signals.of_a_server()  # the imports below may take a second
+signals.bind_server_worker_to_parent()  # the imports below may take a second
 dependencies.require()
 
 from comun import store
-from comun.log_lines import speak
+from comun.log_lines import configure_log_format
 from comun.messages import Role
 from comun.messaging import queues
 from comun.store import heartbeat
@@ -37,7 +37,7 @@ from monitor.worker import bus, celery, figures, intake, journal, outbox, result
 
 __all__ = ["app", "application", "celery", "server"]
 
-speak(settings.log_format, Role.API.id)  # in a worker, Celery's logging setup replaces this one
+configure_log_format(settings.log_format, Role.API.id)  # in a worker, Celery's logging setup replaces this one
 client = store.connect(settings.store, timeout=0.5)  # the panel's requests time out after 2.5 s
 read = partial(snapshot.read_snapshot, client, queues.connect(settings.broker_url, client, patience=1.0))
 calls = TargetCalls(bus.store)
@@ -45,7 +45,7 @@ app = create_app(
     intake=intake,
     outbox=outbox,
     results=results,
-    given_up=partial(heartbeat.given_up, bus.store),
+    given_up=partial(heartbeat.read_given_up, bus.store),
     check_store=partial(store_requirements.check, settings),
     targets=targets,
     calls=calls,
@@ -76,7 +76,7 @@ refusal = make_guard(
     hosts=(settings.monitor_host, *settings.monitor_hosts.split(",")),
     heartbeat_tokens=map_heartbeat_tokens(targets),
 )
-beat = heartbeat.of_server(bus.store, Role.API.id)
+beat = heartbeat.make_server_callback(bus.store, Role.API.id)
 protect(app, refusal=refusal, beat=beat)
 # Both look up `app` for each request, so that `app = Middleware(app)` takes effect.
 server = make_asgi_app(

@@ -39,7 +39,7 @@ commands = _EndedCounter()
 
 
 def read_facts(client: redis.Redis, chunks: Sequence[Chunk], now: float) -> Snapshot:
-    return read_snapshot(client, queues.Lists(client), chunks, now)
+    return read_snapshot(client, queues.RedisQueues(client), chunks, now)
 
 
 class Watcher(watcher.Watcher):
@@ -47,7 +47,7 @@ class Watcher(watcher.Watcher):
 
     def __init__(self, settings: Settings, client: redis.Redis, *args: Any, **options: Any) -> None:
         is_complete = "queues" in options or (args and not isinstance(args[0], CounterStore))
-        super().__init__(settings, client, *(args if is_complete else (queues.Lists(client), *args)), **options)
+        super().__init__(settings, client, *(args if is_complete else (queues.RedisQueues(client), *args)), **options)
 
 
 def build_sources(*args: Any, client: object = None, **sources: Any) -> api.Sources:

@@ -20,7 +20,7 @@ from comun.messages import Check, Hop, Route, requested
 from comun.messaging.bus import Bus
 from comun.store import UNNUMBERED, Write, Writer
 from comun.store.outbox import Outbox
-from comun.store.retry import Loop, insist, rest
+from comun.store.retry import Loop, retry_with_backoff, sleep_safely
 from monitor.results import Counting
 
 log = logging.getLogger(__name__)
@@ -57,7 +57,7 @@ class InFlight:
         then, and raises StoreUnavailable if it never succeeds.
         """
         if look_until is not None:
-            insist(self._refresh_count, until=look_until, longest=RETRY_PAUSE)
+            retry_with_backoff(self._refresh_count, until=look_until, longest=RETRY_PAUSE)
         elif time.monotonic() - self.heard_at > COUNT_MAX_AGE:
             return
         if self.count >= self.limit:
@@ -98,7 +98,7 @@ class Publisher(Loop):
     def _publish(self) -> None:
         if not self.pending:  # an earlier wake-up already sent them
             return
-        rest(HEAD_START)
+        sleep_safely(HEAD_START)
         until = time.monotonic() + self._linger
         with suppress(StoreUnavailable):  # sending has its own retries
             # Stop waiting once every check in flight is in this batch, so a lone check is sent at once.
@@ -109,7 +109,7 @@ class Publisher(Loop):
         checks = [self.pending.popleft() for _ in range(min(BATCH, len(self.pending)))]
         self._bus.send(checks, Hop.REQUESTED, Route.PLATFORM_REQUEST)
         if len(self.pending) < BATCH:  # workers pay mostly per message, not per check (decision 0033)
-            rest(min(len(checks) * REST, LONGEST_REST))
+            sleep_safely(min(len(checks) * REST, LONGEST_REST))
 
 
 @dataclass(eq=False, slots=True)
@@ -306,7 +306,7 @@ class Intake:
         try:
             if self._in_flight.count >= self._in_flight.limit:
                 self._in_flight.refuse(look_until=group.deadline)
-            insist(lambda: self._attempt_write(group), until=group.deadline, longest=RETRY_PAUSE)
+            retry_with_backoff(lambda: self._attempt_write(group), until=group.deadline, longest=RETRY_PAUSE)
         except (StoreUnavailable, Overloaded) as exc:
             group.error = exc
         except BaseException as exc:

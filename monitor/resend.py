@@ -18,7 +18,7 @@ from comun.messaging.bus import Bus
 from comun.store import heartbeat
 from comun.store.outbox import Outbox, Pending
 from comun.store.probe_leases import ProbeLeases
-from comun.store.retry import Loop, every
+from comun.store.retry import Loop, start_periodic
 from monitor.lease import Lease
 from monitor.results import Counting, Results
 
@@ -91,14 +91,14 @@ class Resender:
         self._counting = counting
         self._trace = trace
         self._lease = Lease(bus.store, store.LEADER)
-        self._in_progress = heartbeat.InHand(bus.store, settings.resend_grace)
+        self._in_progress = heartbeat.ChecksInProgress(bus.store, settings.resend_grace)
         self._probes = ProbeLeases(bus.store)
         self._idle_since: float | None = None
         self._polled_at: float | None = None  # monotonic seconds; the last poll made as leader
 
     def start(self, tick: float = TICK) -> Loop:
         """Start a background thread that polls every `tick` seconds."""
-        return every(tick, self._poll_if_leader, name="resender")
+        return start_periodic(tick, self._poll_if_leader, name="resender")
 
     def _poll_if_leader(self) -> None:
         try:

@@ -166,7 +166,7 @@ class Results:
         """Return a check's result, or None if it has not ended or its result was trimmed."""
         pipe = self._client.pipeline(transaction=False)
         pipe.hget(_make_bucket_key(check_id), check_id)
-        packed = entries.answers(pipe)[0]
+        packed = entries.fetch_replies(pipe)[0]
         return _decode_stored(check_id, packed) if packed else None
 
     def trim(self, kept: int) -> None:
@@ -190,7 +190,7 @@ def _make_bucket_key(check_id: str) -> str:
 
 def _decode_stored(check_id: str, packed: str) -> Check | None:
     """Decode a stored result; return None if it is corrupt."""
-    return entries.first(store.RESULTS, packed, lambda packed: decode_result(check_id, packed))
+    return entries.decode_single(store.RESULTS, packed, lambda packed: decode_result(check_id, packed))
 
 
 def encode_result(check: Check) -> str:
@@ -207,7 +207,7 @@ def decode_result(check_id: str, packed: str) -> Check:
     status, *times = map(int, numbers.split(","))
     check = Check(check_id, Status(status), (requested_at(check_id), *times))
     for microseconds in check.trail:
-        entries.moment(microseconds / 1_000_000)
+        entries.parse_time(microseconds / 1_000_000)
     if check.status is Status.IN_FLIGHT or len(check.trail) != (2 if check.status is Status.UNANSWERED else len(WAY)):
         raise ValueError("not an end")
     return failed(check_id, check.trail, causes.unpack(cause)) if cause and not status else check

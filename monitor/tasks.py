@@ -10,7 +10,7 @@ from comun.i18n.language import speaking
 from comun.ids import key_of
 from comun.messages import Check, Hop, Route, Status
 from comun.messaging.bus import Bus
-from comun.store.retry import insist
+from comun.store.retry import retry_with_backoff
 from monitor.results import Results
 
 STATUS_MESSAGES: dict[Status | None, str] = {
@@ -26,7 +26,7 @@ def register(
     @bus.task(Route.MONITOR_CALLBACK)
     def monitor_callback(checks: list[Check]) -> tuple[list[Check], str]:
         """Store and trace the first result of each check; forward the answered checks for logging."""
-        ends, new = insist(lambda: results.settle(checks))
+        ends, new = retry_with_backoff(lambda: results.settle(checks))
         trace(list(compress(ends, new)))
         answered = [check for check in ends if check.status in STATUS_MESSAGES]
         return answered, "\n".join(_format_line(check, targets) for check in answered)

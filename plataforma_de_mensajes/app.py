@@ -15,10 +15,10 @@ dependencies.require()
 from comun.config.settings import Settings
 from comun.messages import Role
 from comun.messaging.bus import Bus
-from comun.store.receptor_choice import Chosen
+from comun.store.receptor_choice import ActiveReceptor
 from plataforma_de_mensajes.tasks import register
 
 settings = Settings.load_or_exit()
 bus = Bus(settings, Role.PLATFORM)
-register(bus, Chosen(bus.store, settings).portion)
+register(bus, ActiveReceptor(bus.store, settings).portion)
 celery = bus.celery

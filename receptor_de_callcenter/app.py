@@ -16,13 +16,13 @@ from comun.config import targets_file
 from comun.config.settings import Settings
 from comun.messages import Role
 from comun.messaging.bus import Bus
-from comun.store.receptor_choice import Chosen
+from comun.store.receptor_choice import ActiveReceptor
 from receptor_de_callcenter.named_targets import NamedTargets
 from receptor_de_callcenter.tasks import Receptor, register
 
 settings = Settings.load_or_exit()
 bus = Bus(settings, Role.CALLCENTER)
-chosen = Chosen(bus.store, settings)
+chosen = ActiveReceptor(bus.store, settings)
 receptor = Receptor.make_or_exit(settings, chosen, bus.answered)
 named = NamedTargets.make_or_exit(targets_file.load_or_exit(settings), bus.store, settings)
 register(bus, receptor, named)

@@ -15,7 +15,7 @@ from comun.errors import StoreUnavailable
 from comun.ids import key_of
 from comun.messages import Check, Status, failed
 from comun.store.probe_leases import ProbeLeases
-from comun.store.retry import Loop, rest
+from comun.store.retry import Loop, sleep_safely
 from receptor_de_callcenter.failures import Failure
 from receptor_de_callcenter.probe_queue import ProbeQueue
 
@@ -100,7 +100,7 @@ class Background:
             with self._changed:
                 self._held_ids.difference_update(check.id for check in answers)
                 self._changed.notify_all()
-        rest(PAUSE)
+        sleep_safely(PAUSE)
 
     def _renew_leases(self) -> None:
         with self._renewing:

@@ -15,7 +15,7 @@ from comun.errors import ConfigurationError
 from comun.i18n.language import _
 from comun.ids import key_of
 from comun.messages import Check
-from comun.store.retry import insist
+from comun.store.retry import retry_with_backoff
 from comun.store.target_calls import TargetCalls
 from receptor_de_callcenter.availability import simulate_response
 from receptor_de_callcenter.background import with_answer
@@ -73,7 +73,7 @@ class NamedTargets:
             else:
                 heartbeats.append((check, target))
         if heartbeats:
-            causes = insist(lambda: self._calls.causes([target for _check, target in heartbeats]))
+            causes = retry_with_backoff(lambda: self._calls.causes([target for _check, target in heartbeats]))
             answers += [
                 self._log_and_answer(check, cause) for (check, _target), cause in zip(heartbeats, causes, strict=True)
             ]

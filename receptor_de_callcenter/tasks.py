@@ -17,7 +17,7 @@ from comun.ids import key_of
 from comun.messages import Check, Route, Status
 from comun.messaging.bus import Bus
 from comun.store.probe_leases import ProbeLeases
-from comun.store.receptor_choice import Chosen
+from comun.store.receptor_choice import ActiveReceptor
 from receptor_de_callcenter.asking import Answer, answer_for
 from receptor_de_callcenter.availability import AnswerModel, bernoulli, simulate_response
 from receptor_de_callcenter.background import Background, with_answer
@@ -33,7 +33,7 @@ log = logging.getLogger(__name__)
 class Receptor:
     """Answers the call center's checks. `answered` is called after each probe, to report progress."""
 
-    def __init__(self, settings: Settings, chosen: Chosen, answered: Callable[[], object]) -> None:
+    def __init__(self, settings: Settings, chosen: ActiveReceptor, answered: Callable[[], object]) -> None:
         """Raises ConfigurationError if the configured component cannot be set up."""
         self.settings = settings
         self._chosen = chosen
@@ -43,7 +43,7 @@ class Receptor:
         self._component = self._build_queue(configured, 0.0) if isinstance(configured, Component) else None
 
     @classmethod
-    def make_or_exit(cls, settings: Settings, chosen: Chosen, answered: Callable[[], object]) -> "Receptor":
+    def make_or_exit(cls, settings: Settings, chosen: ActiveReceptor, answered: Callable[[], object]) -> "Receptor":
         """Create a receptor, or exit with a one-line message if its component cannot be set up."""
         try:
             return cls(settings, chosen, answered)

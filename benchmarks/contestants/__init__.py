@@ -8,10 +8,10 @@ from typing import cast
 
 from benchmarks.stand import Stand
 from comun.config.settings import Settings
-from experimento.supervision.descriptors import sockets_allowed
-from experimento.supervision.plan import plan
+from comun.descriptors import sockets_allowed
+from experimento.supervision.plan import plan_processes
 from experimento.supervision.probes import Probes
-from experimento.supervision.running import url_of
+from experimento.supervision.running import build_monitor_url
 from monitor.serving.asgi import THREADS
 
 CONTESTANTS = {  # name: module with `start(stand) -> Running`, which returns before the contestant is ready
@@ -45,8 +45,8 @@ def start(name: str, stand: Stand) -> Running:
 def served(application: str, port: int, *, wsgi: bool = True) -> list[str]:
     """Return the suite's server command adapted to another application: WSGI (a thread per request) or ASGI."""
     settings = replace(Settings(), monitor_port=port)
-    probes = Probes(settings.broker_url, url_of(settings))
-    api = plan(settings, probes, sockets=sockets_allowed(), broker=None)[-1]
+    probes = Probes(settings.broker_url, build_monitor_url(settings))
+    api = plan_processes(settings, probes, sockets=sockets_allowed(), broker=None)[-1]
     command = list(api.argv)
     command[command.index("monitor.app:server")] = application
     if not wsgi:

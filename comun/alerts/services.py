@@ -47,7 +47,7 @@ class Service:
     def send(self, alert: Mapping[str, Any], timeout: float) -> str | None:
         """Send an alert once. Return None on success, otherwise the reason. `timeout` is in seconds."""
         with speaking(choose([], users_environment())):  # a worker selects no language of its own
-            (title, kind), body = _heading(alert), _body(alert)
+            (title, kind), body = _build_heading(alert), _build_body(alert)
         with self._apprise.notify(
             body=body,
             title=title,
@@ -64,7 +64,7 @@ class Service:
         return clean(mask(messages, self._secrets), 300)
 
 
-def _heading(alert: Mapping[str, Any]) -> tuple[str, apprise.NotifyType]:
+def _build_heading(alert: Mapping[str, Any]) -> tuple[str, apprise.NotifyType]:
     if alert["kind"] == "test":
         return _("Alerta de prueba"), apprise.NotifyType.INFO
     name = alert.get("target", DEFAULT)
@@ -76,7 +76,7 @@ def _heading(alert: Mapping[str, Any]) -> tuple[str, apprise.NotifyType]:
     return _("Caído: {name}", name=name), apprise.NotifyType.FAILURE
 
 
-def _body(alert: Mapping[str, Any]) -> str:
+def _build_body(alert: Mapping[str, Any]) -> str:
     """Describe an alert from its values, because its `text` is always Spanish."""
     if alert["kind"] == "test":
         return str(alert["text"])

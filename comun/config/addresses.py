@@ -17,7 +17,7 @@ def is_rabbitmq(broker_url: str) -> bool:
     return broker_url.startswith(("amqp://", "amqps://"))
 
 
-def store_of(broker_url: str, store_url: str) -> str:
+def choose_store_url(broker_url: str, store_url: str) -> str:
     """Return the store's URL, which defaults to the broker's.
 
     Raises ConfigurationError if the broker is RabbitMQ and no store is given.
@@ -42,9 +42,9 @@ def broker(text: str) -> str:
 def store(text: str) -> str:
     """Validate a Redis or Valkey URL."""
     if text.startswith("unix://"):
-        return _socket_url(text)
+        return _check_socket_url(text)
     if text.startswith("sentinel://"):
-        return _sentinels(text)
+        return _check_sentinel_url(text)
     if not text.startswith(("redis://", "rediss://")):
         raise ValueError(
             _("una dirección redis://…, rediss://…, unix://… o sentinel://…; BROKER_URL, también amqp://…")
@@ -77,7 +77,7 @@ def _has_known_options(text: str) -> bool:
     return True
 
 
-def _socket_url(text: str) -> str:
+def _check_socket_url(text: str) -> str:
     if not re.fullmatch(r"unix://([^/?#@]*@)?/[^?#@]+(\?db=\d+)?", text):
         raise ValueError(
             _(
@@ -88,7 +88,7 @@ def _socket_url(text: str) -> str:
     return text
 
 
-def _sentinels(text: str) -> str:
+def _check_sentinel_url(text: str) -> str:
     ports = re.findall(r":(\d+)(?=[,/?]|$)", text.partition("?")[0].rpartition("@")[2])
     if not SENTINELS.fullmatch(text) or any(int(port) > 65_535 for port in ports):
         raise ValueError(

@@ -28,8 +28,8 @@ class Addresses(NamedTuple):
 
         With the defaults instead, an extra receptor worker would replace the running experiment's model.
         """
-        own = _MODEL if any(map(is_set, _MODEL)) else ()
-        return {name: value for name, value in self.receptor.items() if name not in own and not is_set(name)}
+        overridden = _MODEL if any(map(is_set, _MODEL)) else ()
+        return {name: value for name, value in self.receptor.items() if name not in overridden and not is_set(name)}
 
 
 def supervisor_is_running(var_dir: Path) -> bool | None:
@@ -45,7 +45,7 @@ def supervisor_is_running(var_dir: Path) -> bool | None:
     return lock is None
 
 
-def running_addresses(var_dir: Path) -> Addresses | None:
+def read_running_addresses(var_dir: Path) -> Addresses | None:
     """Return the addresses of the suite that is running in `var_dir`, or None.
 
     Stale or unreadable files count as no suite. So does a directory that other users can write to: they could

@@ -24,10 +24,10 @@ def rate_of(text: str) -> float | None:
 
 def spoken(seconds: float) -> str:
     """Format a duration in its two largest whole units: `43 s`, `6 min 43 s`, `2 h 5 min`, `3 d 4 h`."""
-    left = max(0, int(seconds))
+    remainder = max(0, int(seconds))
     parts: list[tuple[int, str]] = []
     for unit in ("d", "h", "min", "s"):
-        count, left = divmod(left, UNITS[unit] // 1_000_000)
+        count, remainder = divmod(remainder, UNITS[unit] // 1_000_000)
         if count or parts:
             parts.append((count, unit))
     return " ".join(f"{count} {unit}" for count, unit in parts[:2] if count) or "0 s"

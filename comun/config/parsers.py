@@ -12,23 +12,25 @@ from comun.inputs import quantities
 def between(kind: Callable[[str], float], low: float, high: float) -> Callable[[str], float]:
     """Return a parser of an integer (`int`) or any number (`float`) within limits."""
     if kind is int:
-        return _limited(quantities.count, low, high, N_("un número entero entre {low} y {high}"))
+        return _make_range_parser(quantities.count, low, high, N_("un número entero entre {low} y {high}"))
     read = partial(quantities.number, high=high) if kind is float else kind
-    return _limited(read, low, high, N_("un número entre {low} y {high}"))
+    return _make_range_parser(read, low, high, N_("un número entre {low} y {high}"))
 
 
 def seconds(low: float, high: float) -> Callable[[str], float]:
     """Return a parser of a duration within limits, in seconds."""
     allowed = N_("un número entre {low} y {high} (segundos), o ese tiempo con su unidad, como 5s o 2min")
-    return _limited(partial(quantities.duration, high=high), low, high, allowed)
+    return _make_range_parser(partial(quantities.duration, high=high), low, high, allowed)
 
 
 def share(text: str) -> float:
     """Parse a fraction or a percentage as a fraction."""
-    return _limited(quantities.share, 0, 1, N_("un número entre {low} y {high} o un porcentaje, como 0.9 o 90%"))(text)
+    return _make_range_parser(
+        quantities.share, 0, 1, N_("un número entre {low} y {high} o un porcentaje, como 0.9 o 90%")
+    )(text)
 
 
-def _limited(read: Callable[[str], float], low: float, high: float, allowed: str) -> Callable[[str], float]:
+def _make_range_parser(read: Callable[[str], float], low: float, high: float, allowed: str) -> Callable[[str], float]:
     def parse(text: str) -> float:
         value = quantities.or_none(read, text)
         if value is None or not low <= value <= high:

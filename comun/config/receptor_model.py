@@ -20,8 +20,8 @@ from comun.secrets import mask_url
 
 WEB = ("http", "https")
 COMPONENTS = (*WEB, "tcp", "redis", "rediss", "python")
-OF_EACH = ("latency", "hang", "malformed")  # options of every model
-OF_MODEL = {"bernoulli": ("p", "seed"), "outages": ("mtbf", "mttr", "seed"), "schedule": ("down", "seed")}
+COMMON_OPTIONS = ("latency", "hang", "malformed")  # options of every model
+MODEL_OPTIONS = {"bernoulli": ("p", "seed"), "outages": ("mtbf", "mttr", "seed"), "schedule": ("down", "seed")}
 LATENCIES = {"lognormal": 2, "uniform": 2, "exponential": 1}  # distribution → number of parameters
 TIMEOUTS = (0.05, 5.0)  # timeout range in seconds; above it the supervisor would see a hung worker
 LONGEST = 3_600.0  # maximum seconds of any other duration
@@ -29,7 +29,7 @@ _WRONG = N_("un modelo cuyo {name} sea {wanted}")
 _NEXT = re.compile(
     r"""(?:[,;|+&]|\s)["' ]*(?:(?:https?|tcp|rediss?)://|python:\w)""", re.IGNORECASE
 )  # a further component
-WORK = 2.0  # time budget in seconds for one message to the receptor, even if every call times out
+MESSAGE_BUDGET = 2.0  # time budget in seconds for one message to the receptor, even if every call times out
 
 
 class Latency(NamedTuple):
@@ -102,48 +102,48 @@ def parse(text: str, *, strict: bool = True) -> Model | Component:
         raise ValueError(_("un solo componente; para vigilar varios, use python -m experimento up --targets ARCHIVO"))
     kind = re.split("[:?]", text)[0].lower()
     if kind in COMPONENTS:
-        return _component(text, kind)
-    if kind not in OF_MODEL or text[len(kind) : len(kind) + 1] not in ("", "?"):
+        return _parse_component(text, kind)
+    if kind not in MODEL_OPTIONS or text[len(kind) : len(kind) + 1] not in ("", "?"):
         raise ValueError(
             _(
                 "uno de {models}, o {components}",
-                models=_named(OF_MODEL),
-                components=_named(f"{c}:…" for c in COMPONENTS),
+                models=_join_names(MODEL_OPTIONS),
+                components=_join_names(f"{c}:…" for c in COMPONENTS),
             )
         )
-    given = _options(_pairs(text.partition("?")[2]))
-    if unknown := given.keys() - {*OF_MODEL[kind], *OF_EACH}:
+    options = _collect_options(_split_query(text.partition("?")[2]))
+    if unknown := options.keys() - {*MODEL_OPTIONS[kind], *COMMON_OPTIONS}:
         raise ValueError(
             _(
                 "{kind} sin {unknown}; admite {known}",
                 kind=kind,
                 unknown=", ".join(sorted(unknown)),
-                known=_named((*OF_MODEL[kind], *OF_EACH)),
+                known=_join_names((*MODEL_OPTIONS[kind], *COMMON_OPTIONS)),
             )
         )
     return Model(
         text,
         kind,
-        seed=_whole(given, "seed", 2**63 - 1),
-        p=_share(given, "p", 0.9),
-        mtbf=_time(given, "mtbf", 60.0, strict=strict),
-        mttr=_time(given, "mttr", 6.0, strict=strict),
-        down=_spans(given.get("down", "10s-20s"), strict) if kind == "schedule" else (),
-        latency=_latency(given["latency"], strict) if "latency" in given else None,
-        hang=_share(given, "hang", 0.0),
-        malformed=_share(given, "malformed", 0.0),
+        seed=_parse_integer(options, "seed", 2**63 - 1),
+        p=_parse_share(options, "p", 0.9),
+        mtbf=_parse_time(options, "mtbf", 60.0, strict=strict),
+        mttr=_parse_time(options, "mttr", 6.0, strict=strict),
+        down=_parse_spans(options.get("down", "10s-20s"), strict) if kind == "schedule" else (),
+        latency=_parse_latency(options["latency"], strict) if "latency" in options else None,
+        hang=_parse_share(options, "hang", 0.0),
+        malformed=_parse_share(options, "malformed", 0.0),
     )
 
 
-def portion(model: Model | Component, timeout: float, concurrency: int) -> int | None:
+def compute_batch_limit(model: Model | Component, timeout: float, concurrency: int) -> int | None:
     """Return the maximum number of checks per message to the receptor, or None for no limit.
 
     Even if every call times out, the message is done within WORK seconds or one timeout, whichever is longer.
     """
     if not model.takes_time:
         return None
-    longest = timeout if isinstance(model, Model) or model.timeout is None else model.timeout
-    return concurrency * max(1, int(WORK / longest))
+    call_timeout = timeout if isinstance(model, Model) or model.timeout is None else model.timeout
+    return concurrency * max(1, int(MESSAGE_BUDGET / call_timeout))
 
 
 def _has_several(text: str) -> bool:
@@ -159,28 +159,36 @@ def parse_target(text: str) -> Model | Component:
     kind = text.partition(":")[0].lower()
     if kind not in WEB or _has_several(text):
         return parse(text)
-    parameters = dict(_pairs(_split_address(text, kind).query))
+    parameters = dict(_split_query(_split_address(text, kind).query))
     component = Component(text, kind, text)
     with suppress(ValueError):
-        component = replace(component, timeout=_timeout(parameters))
+        component = replace(component, timeout=_parse_timeout(parameters))
     with suppress(ValueError):
-        component = replace(component, expect=_expected_status(parameters))
+        component = replace(component, expect=_parse_expected_status(parameters))
     return component
 
 
-def _component(text: str, kind: str) -> Component:
+def _parse_component(text: str, kind: str) -> Component:
     if kind == "python":
         target, _mark, query = text[len("python:") :].partition("?")
-        given = _options(_pairs(query))
-        if not re.fullmatch(r"\w+(\.\w+)*:\w+", target) or given.keys() - {"timeout"}:
+        options = _collect_options(_split_query(query))
+        if not re.fullmatch(r"\w+(\.\w+)*:\w+", target) or options.keys() - {"timeout"}:
             raise ValueError(_("python:paquete.módulo:función, quizá con ?timeout=2s"))
-        return Component(text, kind, target, timeout=_timeout(given))
+        return Component(text, kind, target, timeout=_parse_timeout(options))
     parts = _split_address(text, kind)
-    own = _options(pair for pair in _pairs(parts.query) if pair[0] in ("timeout", "expect"))
-    others = "&".join(pair for pair in parts.query.split("&") if unquote_plus(pair.partition("=")[0]) not in own)
-    if kind not in WEB and (others or "expect" in own):
+    probe_options = _collect_options(pair for pair in _split_query(parts.query) if pair[0] in ("timeout", "expect"))
+    others = "&".join(
+        pair for pair in parts.query.split("&") if unquote_plus(pair.partition("=")[0]) not in probe_options
+    )
+    if kind not in WEB and (others or "expect" in probe_options):
         raise ValueError(_("de {kind}:// solo se admite la opción timeout", kind=kind))
-    return Component(text, kind, parts._replace(query=others).geturl(), _timeout(own), _expected_status(own))
+    return Component(
+        text,
+        kind,
+        parts._replace(query=others).geturl(),
+        _parse_timeout(probe_options),
+        _parse_expected_status(probe_options),
+    )
 
 
 def _split_address(text: str, kind: str) -> SplitResult:
@@ -192,18 +200,18 @@ def _split_address(text: str, kind: str) -> SplitResult:
     raise ValueError(_("una dirección {kind}://servidor:puerto…", kind=kind))
 
 
-def _expected_status(given: Mapping[str, str]) -> int:
-    status = _whole(given, "expect", 599) or 200
+def _parse_expected_status(options: Mapping[str, str]) -> int:
+    status = _parse_integer(options, "expect", 599) or 200
     if status < 100:
         raise ValueError(_(_WRONG, name="expect", wanted=_("un código de HTTP, como 200")))
     return status
 
 
-def _pairs(query: str) -> list[tuple[str, str]]:
+def _split_query(query: str) -> list[tuple[str, str]]:
     return parse_qsl(query, keep_blank_values=True)
 
 
-def _options(pairs: Iterable[tuple[str, str]]) -> dict[str, str]:
+def _collect_options(pairs: Iterable[tuple[str, str]]) -> dict[str, str]:
     options: dict[str, str] = {}
     for name, value in pairs:
         if name in options:
@@ -212,53 +220,53 @@ def _options(pairs: Iterable[tuple[str, str]]) -> dict[str, str]:
     return options
 
 
-def _whole(given: Mapping[str, str], name: str, high: int) -> int:
-    number = or_none(quantities.count, given.get(name, 0))
+def _parse_integer(options: Mapping[str, str], name: str, high: int) -> int:
+    number = or_none(quantities.count, options.get(name, 0))
     if number is None or not 0 <= number <= high:
         raise ValueError(_(_WRONG, name=name, wanted=_("un número entero")))
     return number
 
 
-def _share(given: Mapping[str, str], name: str, otherwise: float) -> float:
-    share = or_none(quantities.share, given.get(name, otherwise))
+def _parse_share(options: Mapping[str, str], name: str, default: float) -> float:
+    share = or_none(quantities.share, options.get(name, default))
     if share is None or share > 1:
         raise ValueError(_(_WRONG, name=name, wanted=_("una parte de 0 a 1, como 0.9 o 90%")))
     return share
 
 
-def _time(
-    given: Mapping[str, str],
+def _parse_time(
+    options: Mapping[str, str],
     name: str,
-    otherwise: float,
+    default: float,
     low: float = 0.1,
     high: float = LONGEST,
     *,
     strict: bool = True,
 ) -> float:
-    if name not in given:
-        return otherwise
-    seconds = or_none(quantities.duration, given[name], high=high, strict=strict)
+    if name not in options:
+        return default
+    seconds = or_none(quantities.duration, options[name], high=high, strict=strict)
     if seconds is None or not low <= seconds <= high:
-        wanted = _("un tiempo entre {low:g}s y {high:.10g}s, como 5s o 2min", low=low, high=high)
-        raise ValueError(_(_WRONG, name=name, wanted=wanted))
+        description = _("un tiempo entre {low:g}s y {high:.10g}s, como 5s o 2min", low=low, high=high)
+        raise ValueError(_(_WRONG, name=name, wanted=description))
     return seconds
 
 
-def _timeout(given: Mapping[str, str]) -> float | None:
-    return _time(given, "timeout", 0.0, *TIMEOUTS) if "timeout" in given else None
+def _parse_timeout(options: Mapping[str, str]) -> float | None:
+    return _parse_time(options, "timeout", 0.0, *TIMEOUTS) if "timeout" in options else None
 
 
-def _spans(text: str, strict: bool) -> tuple[tuple[float, float], ...]:
+def _parse_spans(text: str, strict: bool) -> tuple[tuple[float, float], ...]:
     spans = or_none(quantities.listed, text, partial(quantities.time_range, strict=strict))
     if spans is None:
         raise ValueError(_(_WRONG, name="down", wanted=_("intervalos desde que se fija, como 10s-20s,1min-2min")))
     return tuple(spans)
 
 
-def _latency(text: str, strict: bool) -> Latency:
+def _parse_latency(text: str, strict: bool) -> Latency:
     call = re.fullmatch(r"\s*(\w+)\s*\(([^()]+)\)\s*", text)
     if call is None:
-        return Latency("constant", _time({"latency": text}, "latency", 0.0, 0.0, TIMEOUTS[1], strict=strict))
+        return Latency("constant", _parse_time({"latency": text}, "latency", 0.0, 0.0, TIMEOUTS[1], strict=strict))
     kind, arguments = call[1].lower(), call[2]
     read_time = partial(quantities.duration, high=TIMEOUTS[1], strict=strict)
     # read "1.500" as a decimal
@@ -269,10 +277,10 @@ def _latency(text: str, strict: bool) -> Latency:
     elif kind in LATENCIES:
         parameters = or_none(quantities.pair, arguments, ",;", read_time, read_second)
     if parameters is None or parameters[0] is None or parameters[1] < 0:
-        wanted = _("un tiempo, o lognormal(5ms,0.5), uniform(5ms,20ms) o exponential(5ms)")
-        raise ValueError(_(_WRONG, name="latency", wanted=wanted))
+        description = _("un tiempo, o lognormal(5ms,0.5), uniform(5ms,20ms) o exponential(5ms)")
+        raise ValueError(_(_WRONG, name="latency", wanted=description))
     return Latency(kind, parameters[0], parameters[1])
 
 
-def _named(names: object) -> str:
+def _join_names(names: object) -> str:
     return ", ".join(map(str, names))  # type: ignore[call-overload]

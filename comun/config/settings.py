@@ -20,7 +20,7 @@ from comun.messages import DEADLINE
 
 LOOPBACK = ("localhost", "127.0.0.1", "127.0.0.0/8", "::1")
 T = TypeVar("T")
-_shut_out: dict[str, str] = {}  # variables that `shut_out_others` removed from the environment
+_removed_variables: dict[str, str] = {}  # variables that `isolate_environment` removed from the environment
 
 
 def is_loopback(host: str) -> bool:
@@ -40,7 +40,7 @@ def setting(variable: str, default: T, parse: Callable[[str], Any] = str, *, fil
     return field(default=default, metadata={"variable": variable, "parse": parse, "file": file})
 
 
-def _given(variable: str, file: str, environ: Mapping[str, str]) -> str:
+def _read_variable(variable: str, file: str, environ: Mapping[str, str]) -> str:
     """Return the value of `variable`, or the content of the file named by `file`. Raises ConfigurationError."""
     if not _is_set(file, environ):
         return environ.get(variable, "").strip()
@@ -117,7 +117,7 @@ class Settings:
     @property
     def store(self) -> str:
         """The URL of the Redis or Valkey with the outbox, results and counters. Raises ConfigurationError if unset."""
-        return addresses.store_of(self.broker_url, self.store_url)
+        return addresses.choose_store_url(self.broker_url, self.store_url)
 
     @property
     def receptor(self) -> Model | Component:
@@ -139,7 +139,7 @@ class Settings:
         values: dict[str, Any] = {}
         for item in fields(cls):
             variable = item.metadata["variable"]
-            text = _given(variable, item.metadata["file"], environ)
+            text = _read_variable(variable, item.metadata["file"], environ)
             if text:
                 try:
                     values[item.name] = item.metadata["parse"](text)
@@ -148,10 +148,10 @@ class Settings:
                 except ValueError as exc:
                     secret = any(word in variable for word in ("TOKEN", "URL", "WEBHOOK", "HEADER"))
                     secret = secret or "@" in text or "://" in text
-                    shown = secrets.MASK if secret else text
+                    masked_text = secrets.MASK if secret else text
                     where = variable if _is_set(variable, environ) else item.metadata["file"]
                     raise ConfigurationError(
-                        _("{where}={shown}: debe ser {wanted}", where=where, shown=shown, wanted=exc)
+                        _("{where}={shown}: debe ser {wanted}", where=where, shown=masked_text, wanted=exc)
                     ) from None
         settings = cls(**values).checked()
         secrets.register(settings.monitor_token, *settings.receptor_headers.values())
@@ -185,18 +185,18 @@ class Settings:
     def with_running_broker(self) -> "Settings":
         """Return these settings with the running suite's broker, store and receptor, unless they are configured."""
         is_given = is_configured("BROKER_URL")
-        running = None if is_given and self.has_store else discovery.running_addresses(self.var_dir)
+        running = None if is_given and self.has_store else discovery.read_running_addresses(self.var_dir)
         if running is None or (is_given and running.broker_url != self.broker_url):
             return self
         receptor = running.inherited(is_configured)
-        joined = self.load(self.environment({}) | receptor) if receptor else self
-        return replace(joined, broker_url=running.broker_url, store_url=self.store_url or running.store_url)
+        inherited = self.load(self.environment({}) | receptor) if receptor else self
+        return replace(inherited, broker_url=running.broker_url, store_url=self.store_url or running.store_url)
 
     def shown(self) -> dict[str, str]:
         """Return the non-default settings by variable name, with secrets masked."""
         values = {item.metadata["variable"]: (getattr(self, item.name), item.default) for item in fields(self)}
         return {
-            variable: _masked(variable, str(value))
+            variable: _mask_setting(variable, str(value))
             for variable, (value, default) in values.items()
             if (value.resolve() if isinstance(value, Path) else value)
             != (default.resolve() if isinstance(default, Path) else default)
@@ -205,17 +205,20 @@ class Settings:
     def environment(self, environ: Mapping[str, str] = os.environ) -> dict[str, str]:
         """Return an environment from which a child process loads the same settings."""
         file_variables = {item.metadata["file"] for item in fields(self)}  # children get the values, not the files
-        kept = {name: value for name, value in environ.items() if name not in file_variables}
-        return {**kept, **{item.metadata["variable"]: _spelled(getattr(self, item.name)) for item in fields(self)}}
+        other_variables = {name: value for name, value in environ.items() if name not in file_variables}
+        return {
+            **other_variables,
+            **{item.metadata["variable"]: _format_value(getattr(self, item.name)) for item in fields(self)},
+        }
 
 
-def _spelled(value: object) -> str:
+def _format_value(value: object) -> str:
     """Format a value so that it parses back unchanged."""
     text = str(value)
     return quantities.spelled(value) if isinstance(value, float) and len(text.partition(".")[2]) == 3 else text
 
 
-def _masked(variable: str, text: str) -> str:
+def _mask_setting(variable: str, text: str) -> str:
     """Mask the secrets in a setting's value. A URL keeps its scheme and host."""
     if any(word in variable for word in ("TOKEN", "COMMAND", "HEADER", "ALERT_URLS")):
         return secrets.MASK
@@ -228,7 +231,7 @@ def _masked(variable: str, text: str) -> str:
     return secrets.mask_url(f"{parts.scheme}://{parts.netloc}{f'/{secrets.MASK}' if is_hook else parts.path}")
 
 
-def shut_out_others(environ: MutableMapping[str, str] = os.environ) -> None:
+def isolate_environment(environ: MutableMapping[str, str] = os.environ) -> None:
     """Remove Celery's environment variables, and exempt loopback addresses from proxies.
 
     Celery's variables override its configuration: another project's `CELERY_BROKER_URL` would separate the broker from
@@ -236,7 +239,7 @@ def shut_out_others(environ: MutableMapping[str, str] = os.environ) -> None:
     `CELERY_LOG_*` stay, because a worker uses them to pass its log settings to spawned pool children.
     """
     for name in [name for name in environ if name.startswith("CELERY_") and not name.startswith("CELERY_LOG_")]:
-        _shut_out[name] = environ.pop(name)
+        _removed_variables[name] = environ.pop(name)
     direct = [name for name in (environ.get("no_proxy") or environ.get("NO_PROXY", "")).split(",") if name]
     direct += [name for name in LOOPBACK if name not in direct]
     environ["no_proxy"] = environ["NO_PROXY"] = ",".join(direct)
@@ -244,7 +247,7 @@ def shut_out_others(environ: MutableMapping[str, str] = os.environ) -> None:
 
 def users_environment() -> dict[str, str]:
     """Return the environment with the user's Celery variables restored, for running the user's programs."""
-    return {**os.environ, **_shut_out}
+    return {**os.environ, **_removed_variables}
 
 
 def variable(name: str, environ: Mapping[str, str] | None = None) -> str | None:
@@ -252,7 +255,7 @@ def variable(name: str, environ: Mapping[str, str] | None = None) -> str | None:
 
     Raises ConfigurationError.
     """
-    return _given(name, f"{name}_FILE", users_environment() if environ is None else environ) or None
+    return _read_variable(name, f"{name}_FILE", users_environment() if environ is None else environ) or None
 
 
 def is_configured(variable: str, environ: Mapping[str, str] = os.environ) -> bool:

@@ -46,44 +46,44 @@ _SYNONYMS = {
 }
 _HEADER_NAME = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+")
 _ESCAPES: Mapping[str | int, variables.Escape] = {
-    "url": variables.in_url,
+    "url": variables.escape_for_url,
     "body_matches": lambda value, _before, _after: re.escape(value),
 }
 
 
-def _text(value: object) -> str:
+def _parse_text(value: object) -> str:
     if not isinstance(value, str) or not value:
         raise ValueError(_("un texto entre comillas, no vacío"))
     return value
 
 
-def _texts(value: object) -> tuple[str, ...]:
-    return tuple(map(_text, value if isinstance(value, list) and value else [value]))
+def _parse_texts(value: object) -> tuple[str, ...]:
+    return tuple(map(_parse_text, value if isinstance(value, list) and value else [value]))
 
 
-def _count(value: Any) -> int:
+def _parse_count(value: Any) -> int:
     return int(parsers.between(int, 1, 1_000)(value))
 
 
-def _time(low: float, high: float) -> Callable[[Any], float]:
+def _make_time_parser(low: float, high: float) -> Callable[[Any], float]:
     def parse(value: object) -> float:
         seconds = quantities.or_none(quantities.duration, value, high=min(high, 3_600))
         if seconds is None or not low <= seconds <= high:
-            most = f"{high / DAY:g}d" if high >= DAY else f"{high:g}s"
-            raise ValueError(_('un tiempo entre {low:g}s y {high}, como "5s"', low=low, high=most))
+            maximum = f"{high / DAY:g}d" if high >= DAY else f"{high:g}s"
+            raise ValueError(_('un tiempo entre {low:g}s y {high}, como "5s"', low=low, high=maximum))
         return seconds
 
     return parse
 
 
-def _validity(value: object) -> float:
+def _parse_validity(value: object) -> float:
     if not quantities.has_unit(value):  # 14 would be seconds
         raise ValueError(_('un tiempo con su unidad, como "14d"'))
-    return _time(1, 3_660 * DAY)(value)
+    return _make_time_parser(1, 3_660 * DAY)(value)
 
 
-def _name(value: object) -> str:
-    if not NAME.fullmatch(name := _text(value)):
+def _parse_name(value: object) -> str:
+    if not NAME.fullmatch(name := _parse_text(value)):
         raise ValueError(
             _("un nombre de hasta 64 letras, cifras, puntos y guiones, sin espacios, que empiece por letra o cifra")
         )
@@ -92,11 +92,11 @@ def _name(value: object) -> str:
     return name
 
 
-def _probe(value: object) -> Model | Component:
-    return receptor_model.parse_target(_text(value).strip())
+def _parse_probe(value: object) -> Model | Component:
+    return receptor_model.parse_target(_parse_text(value).strip())
 
 
-def _statuses(value: object) -> frozenset[int]:
+def _parse_statuses(value: object) -> frozenset[int]:
     statuses: set[int] = set()
     for item in value if isinstance(value, list) and value else [value]:
         match = re.fullmatch(r"([1-5])xx|([1-5][0-9]{2})(?: *- *([1-5][0-9]{2}))?", str(item).strip().lower())
@@ -109,14 +109,14 @@ def _statuses(value: object) -> frozenset[int]:
     return frozenset(statuses)
 
 
-def _pattern(value: object) -> re.Pattern[str]:
+def _parse_pattern(value: object) -> re.Pattern[str]:
     try:
-        return re.compile(_text(value))
+        return re.compile(_parse_text(value))
     except (re.error, OverflowError, RecursionError) as exc:
         raise ValueError(_("una expresión regular ({why})", why=exc)) from None
 
 
-def _json_values(value: object, path: tuple[str, ...]) -> Iterator[tuple[tuple[str, ...], JsonValue]]:
+def _flatten_json(value: object, path: tuple[str, ...]) -> Iterator[tuple[tuple[str, ...], JsonValue]]:
     """Flatten a table of expected values. A key is a dotted path such as `checks[0].state`, or a JSON pointer."""
     if isinstance(value, dict) and value:
         for key, inner in value.items():
@@ -124,14 +124,14 @@ def _json_values(value: object, path: tuple[str, ...]) -> Iterator[tuple[tuple[s
                 steps = [step.replace("~1", "/").replace("~0", "~") for step in key.split("/")[1:]]
             else:
                 steps = re.findall(r"[^.\[\]]+", key.removeprefix("$.")) or [key]
-            yield from _json_values(inner, (*path, *steps))
+            yield from _flatten_json(inner, (*path, *steps))
     elif path and (isinstance(value, str | int) or (isinstance(value, float) and math.isfinite(value))):
         yield path, value
     else:
         raise ValueError(_("una tabla de textos, números o booleanos, como {example}", example='{ status = "UP" }'))
 
 
-def _headers(value: object) -> tuple[tuple[str, str], ...]:
+def _parse_headers(value: object) -> tuple[tuple[str, str], ...]:
     if isinstance(value, dict) and all(type(text) in (str, int) for text in value.values()):
         headers = tuple((name, str(text).strip()) for name, text in value.items())
         if all(_HEADER_NAME.fullmatch(name) and re.fullmatch(r"[ -~]*", text) for name, text in headers):
@@ -145,25 +145,25 @@ class TargetTable(Table):
 
     model_config = ConfigDict(use_attribute_docstrings=False)  # which would read this file in every process
 
-    name: Annotated[str, parsed_by(_name)]
-    interval: Annotated[float | None, parsed_by(_time(0.1, DAY))] = None
-    failures: Annotated[int | None, parsed_by(_count)] = None
-    successes: Annotated[int | None, parsed_by(_count)] = None
+    name: Annotated[str, parsed_by(_parse_name)]
+    interval: Annotated[float | None, parsed_by(_make_time_parser(0.1, DAY))] = None
+    failures: Annotated[int | None, parsed_by(_parse_count)] = None
+    successes: Annotated[int | None, parsed_by(_parse_count)] = None
     objective: Annotated[float | None, parsed_by(parsers.share)] = None
-    url: Annotated[Model | Component | None, parsed_by(_probe)] = None
-    timeout: Annotated[float | None, parsed_by(_time(receptor_model.TIMEOUTS[0], LONGEST_TIMEOUT))] = None
-    max_latency: Annotated[float | None, parsed_by(_time(0.001, LONGEST_TIMEOUT))] = None
-    headers: Annotated[tuple[tuple[str, str], ...], parsed_by(_headers)] = ()
-    status: Annotated[frozenset[int], parsed_by(_statuses)] = frozenset()
-    body_contains: Annotated[tuple[str, ...], parsed_by(_texts)] = ()
-    body_matches: Annotated[re.Pattern[str] | None, parsed_by(_pattern)] = None
+    url: Annotated[Model | Component | None, parsed_by(_parse_probe)] = None
+    timeout: Annotated[float | None, parsed_by(_make_time_parser(receptor_model.TIMEOUTS[0], LONGEST_TIMEOUT))] = None
+    max_latency: Annotated[float | None, parsed_by(_make_time_parser(0.001, LONGEST_TIMEOUT))] = None
+    headers: Annotated[tuple[tuple[str, str], ...], parsed_by(_parse_headers)] = ()
+    status: Annotated[frozenset[int], parsed_by(_parse_statuses)] = frozenset()
+    body_contains: Annotated[tuple[str, ...], parsed_by(_parse_texts)] = ()
+    body_matches: Annotated[re.Pattern[str] | None, parsed_by(_parse_pattern)] = None
     json_values: Annotated[
-        tuple[tuple[tuple[str, ...], JsonValue], ...], parsed_by(lambda value: tuple(_json_values(value, ())))
+        tuple[tuple[tuple[str, ...], JsonValue], ...], parsed_by(lambda value: tuple(_flatten_json(value, ())))
     ] = Field((), alias="json")
-    certificate_valid_for: Annotated[float | None, parsed_by(_validity)] = None
-    heartbeat: Annotated[float | None, parsed_by(_time(0.1, 366 * DAY))] = None
-    grace: Annotated[float | None, parsed_by(_time(0, 366 * DAY))] = None
-    token: Annotated[str, parsed_by(lambda value: parsers.token(_text(value)))] = ""
+    certificate_valid_for: Annotated[float | None, parsed_by(_parse_validity)] = None
+    heartbeat: Annotated[float | None, parsed_by(_make_time_parser(0.1, 366 * DAY))] = None
+    grace: Annotated[float | None, parsed_by(_make_time_parser(0, 366 * DAY))] = None
+    token: Annotated[str, parsed_by(lambda value: parsers.token(_parse_text(value)))] = ""
 
     @model_validator(mode="after")
     def _has_keys_of_its_kind(self) -> Self:
@@ -298,7 +298,7 @@ def _find_conflicts(target: Target, same_key: Target, deadline: float | None) ->
 
 def _list_secrets(target: Target, values: list[str]) -> tuple[str, ...]:
     """Return what the target's own texts must not show: variables' values outside the host, headers and the query."""
-    texts = {*values, *(text for _name, value in target.headers for text in (value, value.rpartition(" ")[2]))}
+    texts = {*values, *(text for _parse_name, value in target.headers for text in (value, value.rpartition(" ")[2]))}
     if isinstance(target.probe, Component) and target.kind != "python":
         parts = urlsplit(target.probe.target)
         origin = f"{parts.scheme}://{parts.netloc.rpartition('@')[2]}"

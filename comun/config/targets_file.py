@@ -26,15 +26,15 @@ def load(settings: Settings) -> Targets:
 def load_or_exit(settings: Settings) -> Targets:
     """Read the targets once per process, for a launcher. Exit with a message if the file is invalid."""
     try:
-        return load(_joined(settings))
+        return load(_join_running_suite(settings))
     except ConfigurationError as exc:
         raise SystemExit(_("Configuración: {why}", why=exc)) from None
 
 
-def names(settings: Settings) -> dict[str, str]:
+def read_names(settings: Settings) -> dict[str, str]:
     """Return the targets' names by key, for a process that needs neither the rest nor its secrets. Never raises."""
     with suppress(ConfigurationError):
-        file = _joined(settings).targets
+        file = _join_running_suite(settings).targets
         tables = toml_reader.parse(toml_reader.read(Path(file)), Path(file)).get("target") if file else None
         texts = (table.get("name") for table in tables if isinstance(table, dict)) if isinstance(tables, list) else ()
         names = (variables.substitute(text, lambda match: variable(match[1])) for text in texts if type(text) is str)
@@ -52,12 +52,12 @@ def read(path: Path, lookup: Callable[[str], str | None], *, timeout: float = 2.
     return TargetsFile(toml_reader.read(path), path, lookup).load_targets(timeout, deadline)
 
 
-def _joined(settings: Settings) -> Settings:
+def _join_running_suite(settings: Settings) -> Settings:
     """Take over the running suite's file if BROKER_URL names its broker, in which case the settings inherit nothing.
 
     A receptor without the file would answer "unavailable" for every named target.
     """
-    running = None if settings.targets else discovery.running_addresses(settings.var_dir)
+    running = None if settings.targets else discovery.read_running_addresses(settings.var_dir)
     if running is None or running.broker_url != settings.broker_url:
         return settings
     return replace(settings, targets=running.receptor.get("TARGETS", ""))

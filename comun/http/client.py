@@ -188,8 +188,8 @@ async def request(
             target = target.with_user(first_url.user).with_password(first_url.password)
         elif foreign_headers is None or not is_safe_redirect(first_url, target):
             origin = clean(f"{target.scheme}://{target.host_port_subcomponent or ''}", 80)
-            why = _("no sigue la redirección a otro origen, {origin}", origin=origin)
-            raise RedirectLimit(why, detail=f"HTTP {response.status} → {origin}")
+            reason = _("no sigue la redirección a otro origen, {origin}", origin=origin)
+            raise RedirectLimit(reason, detail=f"HTTP {response.status} → {origin}")
         becomes_get = response.status == HTTPStatus.SEE_OTHER or (response.status in (301, 302) and method == "POST")
         is_elsewhere = target.raw_host != url.raw_host or target.path.rstrip("/") != url.path.rstrip("/")
         if (is_elsewhere and response.status not in _PERMANENT) or (becomes_get and method != "GET"):
@@ -283,12 +283,12 @@ def _drop_headers(headers: Mapping[str, str], *names: str) -> dict[str, str]:
 def _add_cookies(headers: Mapping[str, str], cookie: str) -> Mapping[str, str]:
     if not cookie:
         return headers
-    renewed = {pair.partition("=")[0] for pair in cookie.split("; ")}
+    renewed_names = {pair.partition("=")[0] for pair in cookie.split("; ")}
     user_cookies = [
         pair.strip() for name, value in headers.items() if name.lower() == "cookie" for pair in value.split(";")
     ]
-    kept = [pair for pair in user_cookies if pair and pair.partition("=")[0] not in renewed]
-    return {**_drop_headers(headers, "cookie"), "Cookie": "; ".join([*kept, cookie])}
+    user_pairs = [pair for pair in user_cookies if pair and pair.partition("=")[0] not in renewed_names]
+    return {**_drop_headers(headers, "cookie"), "Cookie": "; ".join([*user_pairs, cookie])}
 
 
 def _decode(response: aiohttp.ClientResponse, raw: bytes, limit: int, *, is_partial: bool) -> Response:
@@ -299,8 +299,8 @@ def _decode(response: aiohttp.ClientResponse, raw: bytes, limit: int, *, is_part
         except UnsupportedCoding as exc:
             body, unread = b"", _("no descomprime {coding}", coding=clean(str(exc), 20))
         except CorruptBody as exc:
-            why = _("el cuerpo de la respuesta no es {coding} válido", coding=exc)
-            raise HttpError(why, detail=f"Content-Encoding: {exc}") from exc
+            reason = _("el cuerpo de la respuesta no es {coding} válido", coding=exc)
+            raise HttpError(reason, detail=f"Content-Encoding: {exc}") from exc
     if len(raw) > limit or len(body) > BODY_LIMIT:
         unread = _("no lee más de {n} MiB de una respuesta", n=format(limit / 2**20, "g"))
     body = to_utf8(body, headers.get("Content-Type", ""), is_partial=is_partial or bool(unread))

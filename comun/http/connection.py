@@ -275,11 +275,11 @@ async def _look_up(host: str, port: int, family: socket.AddressFamily) -> list[R
     except socket.gaierror:
         if not is_local:
             raise
-    known = {address["host"] for address in addresses}
+    hosts = {address["host"] for address in addresses}
     return addresses + [
         ResolveResult(hostname=host, host=address, port=port, family=kind, proto=0, flags=socket.AI_NUMERICHOST)
         for kind, address in (_list_loopbacks() if is_local else ())
-        if address not in known
+        if address not in hosts
     ]
 
 

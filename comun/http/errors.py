@@ -52,8 +52,8 @@ def translate(exc: Exception, *, proxied: bool = False) -> HttpError:
     if proxied and isinstance(exc, aiohttp.ClientConnectorError) and not isinstance(exc, aiohttp.ClientSSLError):
         return ClientLimit(_("no se llega al proxy: {why}", why=describe(exc)), detail="proxy")
     if isinstance(exc, aiohttp.ClientResponseError) and not exc.message.startswith(_NOT_HTTP):
-        why = clean(exc.message.partition("\n")[0].partition(": b")[0], 80)  # the rest quotes the response
-        return ClientLimit(_("no admite las cabeceras de la respuesta ({why})", why=why), detail="HTTP headers")
+        detail = clean(exc.message.partition("\n")[0].partition(": b")[0], 80)  # the rest quotes the response
+        return ClientLimit(_("no admite las cabeceras de la respuesta ({why})", why=detail), detail="HTTP headers")
     is_invalid_request = isinstance(exc, ValueError) and not isinstance(exc, OSError)
     return (ClientLimit if is_invalid_request or is_exhausted(exc) else HttpError)(describe(exc))
 
@@ -65,8 +65,8 @@ def describe(exc: BaseException) -> str:
     if isinstance(exc, aiohttp.ClientConnectorError):
         exc = exc.certificate_error if isinstance(exc, aiohttp.ClientConnectorCertificateError) else exc.os_error
     if isinstance(exc, ssl.SSLCertVerificationError):
-        why = exc.verify_message
-        return _("certificado no válido ({why}); una autoridad propia va en SSL_CERT_FILE", why=why)
+        detail = exc.verify_message
+        return _("certificado no válido ({why}); una autoridad propia va en SSL_CERT_FILE", why=detail)
     if isinstance(exc, aiohttp.ServerDisconnectedError | aiohttp.ClientPayloadError):
         return _(_CLOSED)
     if isinstance(exc, aiohttp.ClientResponseError):

@@ -23,10 +23,10 @@ class KeepAlive:
     @property
     def limit(self) -> float:
         """The longest idle time after which a request still arrives well before the server's timeout."""
-        return min(self._ceiling, max(ASSUMED, self._longest_open - self._margin))
+        return min(self._ceiling, max(ASSUMED, self._longest_open - self._compute_margin))
 
     @property
-    def _margin(self) -> float:
+    def _compute_margin(self) -> float:
         return 2 * self._fastest_response + _SLACK
 
     def record_response(self, elapsed: float) -> None:
@@ -42,7 +42,7 @@ class KeepAlive:
         If so, the limit drops to half the idle time. A server that really drops requests then soon does so on new
         connections, where the failure counts against it.
         """
-        if idle <= SHORTEST or elapsed > self._margin:
+        if idle <= SHORTEST or elapsed > self._compute_margin:
             return False
         self._ceiling = min(self._ceiling, max(SHORTEST, idle / 2))
         return True

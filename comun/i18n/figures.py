@@ -12,8 +12,8 @@ THIN = "\u202f"  # narrow no-break space: between thousands, and before a unit
 
 def decimal(value: float, places: int) -> str:
     """Format a number with `places` decimals and grouped thousands."""
-    text = _written(value, "#,##0." + "0" * places if places else "#,##0")
-    return message(text, decimal, value=_plain(value), places=places)
+    text = _format_number(value, "#,##0." + "0" * places if places else "#,##0")
+    return message(text, decimal, value=_to_builtin(value), places=places)
 
 
 def count(value: float | None) -> str:
@@ -23,7 +23,7 @@ def count(value: float | None) -> str:
 
 def figure(value: float) -> str:
     """Format a number with up to three decimals."""
-    return message(_written(value, "#,##0.###"), figure, value=_plain(value))
+    return message(_format_number(value, "#,##0.###"), figure, value=_to_builtin(value))
 
 
 def percent(share: float | None, digits: int = 2) -> str:
@@ -34,21 +34,24 @@ def percent(share: float | None, digits: int = 2) -> str:
     cut = floor(round(share * 100 * scale, 6)) / scale  # in floating point, 0.29 × 100 < 29
     cut = min(cut, 100 - 1 / scale) if share < 1 else cut
     return message(
-        _written(cut, "#,##0." + "#" * digits) + _sign(current()), percent, share=float(share), digits=digits
+        _format_number(cut, "#,##0." + "#" * digits) + _get_decimal_sign(current()),
+        percent,
+        share=float(share),
+        digits=digits,
     )
 
 
-def _plain(value: float) -> float:
+def _to_builtin(value: float) -> float:
     """Convert NumPy's numbers, which JSON cannot hold."""
     return value if isinstance(value, int) else float(value)
 
 
-def _written(value: float, pattern: str) -> str:
-    return numbers.format_decimal(value, pattern, _locale(current()))
+def _format_number(value: float, pattern: str) -> str:
+    return numbers.format_decimal(value, pattern, _get_locale(current()))
 
 
 @cache
-def _locale(language: str) -> Locale:
+def _get_locale(language: str) -> Locale:
     locale = Locale.parse(language)
     if language == "es":  # follows the Ortografía and the SI; CLDR uses a point
         locale.number_symbols["latn"]["group"] = THIN
@@ -56,6 +59,6 @@ def _locale(language: str) -> Locale:
 
 
 @cache
-def _sign(language: str) -> str:
-    pattern = _locale(language).percent_formats[None].pattern
+def _get_decimal_sign(language: str) -> str:
+    pattern = _get_locale(language).percent_formats[None].pattern
     return f"{THIN}%" if pattern[-2] == "\xa0" else "%"

@@ -96,17 +96,17 @@ class Message(str):
 
 def message(text: str, source: object, **values: object) -> Message:
     """Attach its source and values to a text."""
-    return _message(text, source, values)
+    return _make_message(text, source, values)
 
 
-def _message(text: str, source: object, values: "dict[str, object]") -> Message:
+def _make_message(text: str, source: object, values: "dict[str, object]") -> Message:
     result = Message(mask_registered(text))
     result.language = current()
-    result.source, result.values = source, {name: _argument(value) for name, value in values.items()}
+    result.source, result.values = source, {name: _reduce_argument(value) for name, value in values.items()}
     return result
 
 
-def _argument(value: object) -> object:
+def _reduce_argument(value: object) -> object:
     """Reduce a value to text or a number: a message must not keep an exception and its frames alive."""
     if isinstance(value, float):
         return value
@@ -124,19 +124,19 @@ def text_of(value: object) -> str:
 
 def joined(*parts: str) -> str:
     """Concatenate texts; unlike `+`, the result remembers its parts."""
-    return _message("".join(parts), joined, {str(place): part for place, part in enumerate(parts)})
+    return _make_message("".join(parts), joined, {str(index): part for index, part in enumerate(parts)})
 
 
 def _(text: str, **values: object) -> str:
     """Translate a text into the current language and format it with `values`."""
-    return _message(_fill(_catalogue(current()).gettext(text), values), text, values)
+    return _make_message(_fill(_load_catalogue(current()).gettext(text), values), text, values)
 
 
 def ngettext(one: str, many: str, number: float, **values: object) -> str:
     """Translate the singular or plural for `number`, and format it with `values`."""
     amount = int(number) if number == int(number) else 2
-    text = _fill(_catalogue(current()).ngettext(one, many, amount), values)
-    return _message(text, (one, many), {**values, AMOUNT: amount})
+    text = _fill(_load_catalogue(current()).ngettext(one, many, amount), values)
+    return _make_message(text, (one, many), {**values, AMOUNT: amount})
 
 
 def _fill(text: str, values: "dict[str, object]") -> str:
@@ -150,7 +150,7 @@ def N_(text: str) -> str:
     return text
 
 
-def entries(language: str) -> "dict[str, str | list[str]]":
+def load_page_translations(language: str) -> "dict[str, str | list[str]]":
     """Return the translations for the pages' scripts. A plural entry is a list of its forms."""
     path = LOCALE / language / "LC_MESSAGES" / f"{PAGES}.mo"
     if not path.exists():  # the source language has no catalogue
@@ -168,5 +168,5 @@ def entries(language: str) -> "dict[str, str | list[str]]":
 
 
 @lru_cache(maxsize=None)  # noqa: UP033 Python 3.8 has no cache
-def _catalogue(language: str) -> gettext.NullTranslations:
+def _load_catalogue(language: str) -> gettext.NullTranslations:
     return gettext.translation(OURS, LOCALE, [language], fallback=language == LANGUAGES[0])

@@ -19,7 +19,7 @@ from comun.text import clean
 
 _SAMPLE = 1_000  # rows sampled to detect the delimiter and header
 _TITLES = 10  # maximum title lines above a header
-_SHOWN = 60  # characters of a value in a message
+_QUOTED = 60  # characters of a value in a message
 _NOUNS = "request|task|job|order|check|correlation|petici[oó]n|solicitud|tarea|pedido|orden|consulta"
 _ID_NAME = re.compile(
     rf"(?i:(?:[^\d-]*[_ .]|(?:x-)?(?:{_NOUNS})-?)?(?:uu|gu)?ids?"
@@ -63,13 +63,13 @@ class _Reader:
     def __init__(
         self, lines: Sequence[str], name: object, known: Callable[[], Iterable[str]], first_word: bool
     ) -> None:
-        self._lines, self._name, self._ask, self._first_word = lines, name, known, first_word
+        self._lines, self._name, self._filter_known, self._first_word = lines, name, known, first_word
         self._table = tables.find_table(lines)
         self._sample = list(islice(self._table.lines(), _SAMPLE))
 
     @cached_property
     def _known(self) -> set[str]:
-        return set(map(canonical, self._ask()))
+        return set(map(canonical, self._filter_known()))
 
     def _is_known(self, value: str) -> bool:
         return canonical(value) in self._known
@@ -82,8 +82,8 @@ class _Reader:
             texts = [text for line in self._lines if (text := line.strip())]
             yield from texts[bool(_is_id_name(texts[0]) and not self._is_known(texts[0])) :]
             return
-        split = self._table.split or self._delimiter()
-        header, start = (self._table.header, 0) if self._table.header is not None else self._header(split)
+        split = self._table.split or self._choose_splitter()
+        header, start = (self._table.header, 0) if self._table.header is not None else self._find_header(split)
 
         def rows() -> Iterator[tuple[Line, list[str]]]:
             for line in islice(self._table.lines(), start, None):
@@ -93,15 +93,15 @@ class _Reader:
         sample = [cells for _line, cells in islice(rows(), _SAMPLE)]
         if not sample:
             return
-        is_prose = self._first_word and split is tables.by_blanks
-        column = 0 if is_prose else self._column(header or (), sample, lambda: (cells for _line, cells in rows()))
-        are_uuids = _are_uuids(_values(sample, column))
+        is_prose = self._first_word and split is tables.split_words
+        column = 0 if is_prose else self._find_column(header or (), sample, lambda: (cells for _line, cells in rows()))
+        are_uuids = _are_uuids(_list_values(sample, column))
         for (number, line), cells in rows():
             value = cells[column] if column < len(cells) else ""
             is_total = not witness and len(cells) > 1 and value.lower() in _TOTALS and not self._is_known(value)
             if is_total or (are_uuids and not as_uuid(value) and self._is_stray(value, line, len(cells), witness)):
                 cause = _("la línea {line} no tiene un id donde las demás: «{text}»")
-                raise UnreadableText(self._name, cause.format(line=number, text=clean(line.strip(), _SHOWN)))
+                raise UnreadableText(self._name, cause.format(line=number, text=clean(line.strip(), _QUOTED)))
             if value not in _NO_VALUE:
                 yield value
 
@@ -119,31 +119,31 @@ class _Reader:
         marked = (text for line in self._lines if _SEPARATOR.search(text := line.strip()) or text.startswith("["))
         return self._table.header is None and any(text in self._known for text in marked)
 
-    def _delimiter(self) -> Split:
+    def _choose_splitter(self) -> Split:
         """Return the splitter that reveals the most ids, or else the one that gives the most regular table."""
         lines = [line for _number, line in self._sample]
-        fallback: Split = tables.by_blanks if self._first_word else tables.whole
+        fallback: Split = tables.split_words if self._first_word else tables.split_nothing
         if not any(_SEPARATOR.search(line.strip()) or line.startswith("\t") for line in lines):
             return fallback
-        best, best_score = fallback, (self._exposed(fallback(line)[:1] for line in lines), 0)
-        splits = [tables.by_delimiter(mark) for mark in tables.DELIMITERS if any(mark in line for line in lines)]
-        for split in splits if self._first_word else [*splits, tables.by_blanks]:
+        best, best_score = fallback, (self._count_exposed_ids(fallback(line)[:1] for line in lines), 0)
+        splits = [tables.make_csv_splitter(mark) for mark in tables.DELIMITERS if any(mark in line for line in lines)]
+        for split in splits if self._first_word else [*splits, tables.split_words]:
             rows = list(map(split, lines))
             width, regular = Counter(map(len, rows)).most_common(1)[0]
             is_table = width > 1 and 2 * regular > len(rows)
-            if split is tables.by_blanks:  # ids may contain blanks: only a column of evident ids shows a table
-                score = self._exposed(rows if is_table else (row[:1] for row in rows)), -1
+            if split is tables.split_words:  # ids may contain blanks: only a column of evident ids shows a table
+                score = self._count_exposed_ids(rows if is_table else (row[:1] for row in rows)), -1
             else:
-                score = self._exposed(rows), regular if is_table else -1
+                score = self._count_exposed_ids(rows), regular if is_table else -1
             is_word = self._first_word and best is fallback and score[0] == best_score[0] > 0 and "\t" not in lines[0]
             if score > best_score and not is_word:
                 best, best_score = split, score
         return best
 
-    def _exposed(self, rows: Iterable[Sequence[str]]) -> int:
+    def _count_exposed_ids(self, rows: Iterable[Sequence[str]]) -> int:
         return sum(any(map(self._is_id, row)) for row in rows)
 
-    def _header(self, split: Split) -> tuple[list[str] | None, int]:
+    def _find_header(self, split: Split) -> tuple[list[str] | None, int]:
         """Return the header, if there is one, and the number of lines before the data."""
         rows = [split(line) for _number, line in self._sample]
         for index, row in enumerate(rows[:_TITLES]):
@@ -155,10 +155,11 @@ class _Reader:
                 continue
             are_labels = not any(_NUMBER.match(cell) for cell in row)
             if is_named or (
-                are_labels and any(_names(cell, _values(below, column)) for column, cell in enumerate(row))
+                are_labels
+                and any(_is_column_name(cell, _list_values(below, column)) for column, cell in enumerate(row))
             ):
                 return (None, 0) if any(map(self._is_known, row)) else (row, index + 1)
-            if len(row) == 1 and self._is_word_above_known_codes(row[0], _values(below, 0)):
+            if len(row) == 1 and self._is_word_above_known_codes(row[0], _list_values(below, 0)):
                 return row, index + 1
             break
         return None, 0
@@ -173,12 +174,14 @@ class _Reader:
         is_prefix = any(value.startswith(cell) for value in values)  # `base` and `base#2` are both ids
         return is_unlike and not is_prefix and not self._is_known(cell) and any(map(self._is_known, values))
 
-    def _column(
+    def _find_column(
         self, header: Sequence[str], sample: Sequence[Sequence[str]], rows: Callable[[], Iterable[Sequence[str]]]
     ) -> int:
         """Return the index of the column of ids. Raises AmbiguousIds unless exactly one is plausible."""
         columns = {
-            index: values for index in range(min(max(map(len, sample)), _SAMPLE)) if (values := _values(sample, index))
+            index: values
+            for index in range(min(max(map(len, sample)), _SAMPLE))
+            if (values := _list_values(sample, index))
         }
         named = [index for index, cell in enumerate(header) if _is_id_name(cell)]
         if len({*columns, *named}) < 2:
@@ -202,7 +205,7 @@ class _Reader:
         if len(candidates) == 1:
             return candidates[0]
         labels = [
-            f"{index + 1} («{clean(header[index] if index < len(header) else columns.get(index, ('',))[0], _SHOWN)}»)"
+            f"{index + 1} («{clean(header[index] if index < len(header) else columns.get(index, ('',))[0], _QUOTED)}»)"
             for index in candidates[:_TITLES]
         ]
         cause = _(
@@ -224,7 +227,7 @@ def _is_title(row: Sequence[str], below: Sequence[Sequence[str]]) -> bool:
     return has_header_below and is_caption and not any(map(_is_id_name, row))
 
 
-def _values(rows: Iterable[Sequence[str]], column: int) -> list[str]:
+def _list_values(rows: Iterable[Sequence[str]], column: int) -> list[str]:
     return [row[column] for row in rows if column < len(row) and row[column] not in _NO_VALUE]
 
 
@@ -236,7 +239,7 @@ def _could_be_ids(values: Sequence[str]) -> bool:
     return all(_NUMBER.search(value) and not _MEASURE(value) for value in values)
 
 
-def _names(cell: str, values: Sequence[str]) -> bool:
+def _is_column_name(cell: str, values: Sequence[str]) -> bool:
     """Tell whether a cell is the name of a column: it is a word, and the values are uniform and unlike it."""
     if not values or not _LABEL(cell) or values[0].startswith(cell):
         return False

@@ -65,7 +65,7 @@ def id_text(value: object) -> str:
 def other_spellings(name: str) -> Iterator[str]:
     """Yield the other text forms of a UUID; nothing for any other id."""
     if plain := as_uuid(name):
-        yield from (spelled for form in TEXT_FORMS if (spelled := form(plain)) != name)
+        yield from (spelling for form in TEXT_FORMS if (spelling := form(plain)) != name)
 
 
 def similar_ids(names: Iterable[str], known: Iterable[str]) -> Iterator[str]:

@@ -25,11 +25,11 @@ _MAX_VALUE = 10**30
 _IMPLAUSIBLE = 10  # times the caller's limit; a reading just above the limit may well be the intended one
 
 
-def _units(factors: Mapping[str, int]) -> dict[str, int]:
+def _build_units(factors: Mapping[str, int]) -> dict[str, int]:
     return {name: factor for names, factor in factors.items() for name in names.split()}
 
 
-MICROSECONDS = _units(
+MICROSECONDS = _build_units(
     {
         "us µs μs": 1,  # the micro sign and the Greek letter
         "ms msec millisecond milliseconds milisegundo milisegundos": 1_000,
@@ -41,13 +41,13 @@ MICROSECONDS = _units(
         "y year years año años": 31_536_000_000_000,
     }
 )
-_BYTES = _units(
+_BYTES = _build_units(
     {
         **{"b byte bytes": 1, "k kb": 10**3, "m mb": 10**6, "g gb": 10**9, "t tb": 10**12},
         **{"ki kib": 2**10, "mi mib": 2**20, "gi gib": 2**30, "ti tib": 2**40},
     }
 )
-_BOOLEANS = _units({"1 true yes y on sí si s verdadero": 1, "0 false no n off falso": 0})
+_BOOLEANS = _build_units({"1 true yes y on sí si s verdadero": 1, "0 false no n off falso": 0})
 
 _NUMBER = r"[-+]?(?:[0-9]|[.,](?=[0-9]))(?:[0-9.,_]| (?=[0-9]{3}(?![0-9])))*+(?:e[-+]?[0-9]{1,3})?"
 _TERM = re.compile(rf"({_NUMBER}) ?(.*)").fullmatch
@@ -82,14 +82,14 @@ class AmbiguousQuantity(QuantityError):
 
 def number(value: object, *, high: float = inf, strict: bool = True) -> float:
     """Read a number without a unit: `0.9`, `0,9`, `-3`, `1e3`, `10 000`, `1.234,5`."""
-    return float(_scaled(value, {"": 1}.get, high, strict, lambda: _("un número, como 10 o 0.5"), signed=True))
+    return float(_read_with_unit(value, {"": 1}.get, high, strict, lambda: _("un número, como 10 o 0.5"), signed=True))
 
 
 def count(value: object, *, strict: bool = True) -> int:
     """Read a whole number: `10`, `10 000`, `1_000`, `1,000,000`, `1e6`."""
-    text = _text(value)
+    text = _normalize(value)
     term = _TERM(text)
-    readings = _readings(term[1]) if term and not term[2] else []
+    readings = _list_readings(term[1]) if term and not term[2] else []
     whole = [reading for reading in readings if reading == reading.to_integral_value()]
     if strict and len(whole) > 1:
         raise AmbiguousQuantity(text, *map(spelled, whole))
@@ -101,12 +101,12 @@ def count(value: object, *, strict: bool = True) -> int:
 def share(value: object) -> float:
     """Read a fraction or a percentage, `0.9` or `99,9 %`, as a fraction. The caller checks that it is at most 1."""
     units = {"": Decimal(1), "%": Decimal("0.01")}
-    return float(_scaled(value, units.get, 1, True, lambda: _("una parte de 0 a 1, como 0.9 o 90%")))
+    return float(_read_with_unit(value, units.get, 1, True, lambda: _("una parte de 0 a 1, como 0.9 o 90%")))
 
 
 def duration(value: object, *, high: float = inf, strict: bool = True) -> float:
     """Read a time as seconds: `30`, `500ms`, `5 s`, `2min`, `1h30m`, `01:30:00`."""
-    text = _text(value)
+    text = _normalize(value)
     if clock := _CLOCK(text):
         first, second = int(clock[1]), int(clock[2])
         if clock[3] is None:
@@ -117,21 +117,24 @@ def duration(value: object, *, high: float = inf, strict: bool = True) -> float:
     is_sum = len(terms) > 1 and "".join(term[0] for term in terms) == text and units == sorted(set(units))[::-1]
     parts = [term[0] for term in terms] if is_sum else [value]
     return float(
-        sum(_scaled(part, _seconds_in, high, strict, lambda: _("un tiempo, como 500ms, 30s o 2min")) for part in parts)
+        sum(
+            _read_with_unit(part, _get_unit_seconds, high, strict, lambda: _("un tiempo, como 500ms, 30s o 2min"))
+            for part in parts
+        )
     )
 
 
 def rate(value: object, *, high: float = inf, strict: bool = True) -> float:
     """Read a rate as events per second: `200`, `200/s`, `600/min`, `200 req/s`, `200 rps`."""
-    return float(_scaled(value, _per_second, high, strict, lambda: _("un ritmo, como 200/s o 600/min")))
+    return float(_read_with_unit(value, _get_rate_factor, high, strict, lambda: _("un ritmo, como 200/s o 600/min")))
 
 
 def size(value: object) -> int:
     """Read a size as bytes: `4096`, `100MB` (powers of 1000), `1,5 GiB` (powers of 1024)."""
     units = {"": 1, **_BYTES}
-    if (term := _TERM(_text(value))) and units.get(term[2]) == 1:
+    if (term := _TERM(_normalize(value))) and units.get(term[2]) == 1:
         value = or_none(count, term[1])  # bytes have no decimals
-    return int(_scaled(value, units.get, inf, True, lambda: _("un tamaño, como 500kB, 100MB o 1GiB")))
+    return int(_read_with_unit(value, units.get, inf, True, lambda: _("un tamaño, como 500kB, 100MB o 1GiB")))
 
 
 def time_range(value: object, *, high: float = inf, strict: bool = True) -> tuple[float, float]:
@@ -140,13 +143,13 @@ def time_range(value: object, *, high: float = inf, strict: bool = True) -> tupl
     An end without a unit is in seconds or in the unit of the other end: `1-2min` is ambiguous.
     """
     read = partial(duration, high=high, strict=strict)
-    readings = {span: text for span, text in _ranges(value, read, "s", strict).items() if span[0] < span[1]}
-    return _only(value, readings, _("desde cuándo hasta cuándo, como 30s-40s"))
+    readings = {span: text for span, text in _read_ranges(value, read, "s", strict).items() if span[0] < span[1]}
+    return _require_single_reading(value, readings, _("desde cuándo hasta cuándo, como 30s-40s"))
 
 
 def rate_range(value: object) -> tuple[float, float]:
     """Read two rates, in any order, as events per second: `10/s..200/s`, `10..200/s`. `10..600/min` is ambiguous."""
-    return _only(value, _ranges(value, rate, "/s", True), _("un ritmo, como 200/s o 600/min"))
+    return _require_single_reading(value, _read_ranges(value, rate, "/s", True), _("un ritmo, como 200/s o 600/min"))
 
 
 def listed(text: str, read: Callable[[str], T]) -> list[T]:
@@ -169,13 +172,13 @@ def pair(text: str, marks: str, read_first: Callable[[str], T], read_second: Cal
             before, after = text[:index], text[index + 1 :]
             if _is_valid(read_first, before) and _is_valid(read_second, after):
                 readings.setdefault((read_first(before), read_second(after)), f"({before}; {after})")
-    return _only(text, readings, _("dos valores"))
+    return _require_single_reading(text, readings, _("dos valores"))
 
 
 def choice(value: object, allowed: Iterable[str]) -> str:
     """Return the allowed word that matches `value`, ignoring case."""
     words = {word.lower(): word for word in allowed}
-    if (word := words.get(_text(value))) is None:
+    if (word := words.get(_normalize(value))) is None:
         raise QuantityError(_(" o ").join(words.values()))
     return word
 
@@ -184,7 +187,7 @@ def boolean(value: object) -> bool:
     """Read yes or no, in English or Spanish and in any case: also `true`, `on` and `1`."""
     if isinstance(value, bool):
         return value
-    if (answer := _BOOLEANS.get(_text(value))) is None:
+    if (answer := _BOOLEANS.get(_normalize(value))) is None:
         raise QuantityError(_("sí o no"))
     return bool(answer)
 
@@ -201,7 +204,7 @@ def or_none(read: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T | None
 
 def has_unit(value: object) -> bool:
     """Tell whether anything follows the number."""
-    term = _TERM(_text(value))
+    term = _TERM(_normalize(value))
     return term is not None and bool(term[2])
 
 
@@ -212,9 +215,11 @@ def spelled(value: float | Decimal) -> str:
     return f"{text}0" if "." in text and _GROUPED(text.lstrip("-")) else text
 
 
-def _ranges(value: object, read: Callable[[str], float], default: str, strict: bool) -> dict[tuple[float, float], str]:
+def _read_ranges(
+    value: object, read: Callable[[str], float], default: str, strict: bool
+) -> dict[tuple[float, float], str]:
     """Return the readings of a range with their spellings: an end without a unit gets the default or the other's."""
-    ends = [end.strip() for end in _RANGE_MARK.split(_text(value))]
+    ends = [end.strip() for end in _RANGE_MARK.split(_normalize(value))]
     terms = [term for end in ends if (term := _TERM(end))]
     readings: dict[tuple[float, float], str] = {}
     if len(ends) == len(terms) == 2:
@@ -227,7 +232,7 @@ def _ranges(value: object, read: Callable[[str], float], default: str, strict: b
     return readings
 
 
-def _only(value: object, readings: Mapping[T, str], expected: str) -> T:
+def _require_single_reading(value: object, readings: Mapping[T, str], expected: str) -> T:
     """Return the single reading of a value; `readings` maps each one to its spelling."""
     if len(readings) > 1:
         raise AmbiguousQuantity(str(value), *list(readings.values())[:2])
@@ -244,7 +249,7 @@ def _is_valid(read: Callable[[str], object], text: str) -> bool:
         return True
 
 
-def _text(value: object) -> str:
+def _normalize(value: object) -> str:
     """Return a value as lower-case text with single spaces; empty if it cannot be a quantity."""
     if isinstance(value, int | float) and not isinstance(value, bool):
         text = spelled(value) if abs(value) < _MAX_VALUE else ""  # NaN compares false
@@ -254,7 +259,7 @@ def _text(value: object) -> str:
     return " ".join(value.lower().split())
 
 
-def _readings(text: str) -> list[Decimal]:
+def _list_readings(text: str) -> list[Decimal]:
     """Return the values that digits and marks may stand for, the decimal reading first."""
     digits, mark, exponent = text.lstrip("+-").partition("e")
     spellings = [digits.replace("_", "").replace(",", ".")] if _PLAIN(digits) else []
@@ -264,7 +269,7 @@ def _readings(text: str) -> list[Decimal]:
     return [value for value in values if abs(value) < _MAX_VALUE]
 
 
-def _scaled(
+def _read_with_unit(
     value: object,
     factor_of: Callable[[str], Decimal | int | None],
     high: float,
@@ -274,10 +279,10 @@ def _scaled(
     signed: bool = False,
 ) -> Decimal:
     """Read a number and its unit, and return the number times the unit's factor."""
-    text = _text(value)
+    text = _normalize(value)
     term = _TERM(text)
     factor = factor_of(term[2]) if term else None
-    readings = _readings(term[1]) if term else []
+    readings = _list_readings(term[1]) if term else []
     if term is None or factor is None or not readings or (readings[0].is_signed() and not signed):
         raise QuantityError(expected())
     if strict and len(readings) > 1 and abs(readings[1]) * factor < high * _IMPLAUSIBLE:
@@ -285,12 +290,12 @@ def _scaled(
     return readings[0] * factor
 
 
-def _seconds_in(unit: str) -> Decimal | None:
+def _get_unit_seconds(unit: str) -> Decimal | None:
     microseconds = MICROSECONDS.get(unit or "s")
     return Decimal(microseconds) / 1_000_000 if microseconds else None
 
 
-def _per_second(unit: str) -> Decimal | None:
+def _get_rate_factor(unit: str) -> Decimal | None:
     per = _PER(_RATE_UNITS.get(unit, unit))
-    seconds = _seconds_in(per[1]) if per else None
+    seconds = _get_unit_seconds(per[1]) if per else None
     return 1 / seconds if seconds else None

@@ -44,18 +44,20 @@ def find_table(lines: Sequence[str]) -> Table:
     """Recognise JSON, ruled tables and one-field-per-line records; anything else is a table of unknown delimiter."""
 
     def content() -> Iterator[Line]:
-        return ((number, line) for number, line in _joined(lines) if (text := line.strip()) and not _NOISE(text))
+        return (
+            (number, line) for number, line in _join_quoted_lines(lines) if (text := line.strip()) and not _NOISE(text)
+        )
 
     head = [line for line, _count in zip(content(), range(_PREAMBLE), strict=False)]
-    if head and head[0][1].lstrip()[0] in "[{" and (table := _json(lines)):
+    if head and head[0][1].lstrip()[0] in "[{" and (table := _read_json(lines)):
         return table
     if any(_RECORD(line.strip()) for _number, line in head):
-        return _of_records(_expanded(content()))
+        return _tabulate_records(_read_expanded_records(content()))
     rule = next((index for index, (_number, line) in enumerate(head) if _is_rule(line)), None)
-    return Table(content) if rule is None else _ruled(content, head, rule)
+    return Table(content) if rule is None else _read_ruled_table(content, head, rule)
 
 
-def unquoted(cell: str) -> str:
+def unquote_cell(cell: str) -> str:
     """Return a cell without the blanks and the one pair of quotes around it."""
     cell = cell.strip()
     if len(cell) > 1 and _QUOTES.get(cell[0]) == cell[-1]:
@@ -65,42 +67,42 @@ def unquoted(cell: str) -> str:
     return cell
 
 
-def whole(line: str) -> list[str]:
+def split_nothing(line: str) -> list[str]:
     """Return a line as a single cell."""
-    return [unquoted(line)]
+    return [unquote_cell(line)]
 
 
-def by_blanks(line: str) -> list[str]:
+def split_words(line: str) -> list[str]:
     """Split a line into words."""
-    return [unquoted(word) for word in line.split()]
+    return [unquote_cell(word) for word in line.split()]
 
 
-def by_delimiter(delimiter: str) -> Split:
+def make_csv_splitter(delimiter: str) -> Split:
     """Return a function that splits a CSV row."""
 
     def split(line: str) -> list[str]:
         if '"' not in line:
-            return [unquoted(cell) for cell in line.split(delimiter)]
+            return [unquote_cell(cell) for cell in line.split(delimiter)]
         try:
             return [cell.strip() for cell in next(csv.reader([line], delimiter=delimiter, skipinitialspace=True))]
         except csv.Error:  # a cell beyond the module's size limit
-            return [unquoted(cell) for cell in line.split(delimiter)]
+            return [unquote_cell(cell) for cell in line.split(delimiter)]
 
     return split
 
 
-def _joined(lines: Sequence[str]) -> Iterator[Line]:
+def _join_quoted_lines(lines: Sequence[str]) -> Iterator[Line]:
     """Yield the lines without invisible characters, joining those that one quoted CSV cell spans."""
-    taken = 0
+    consumed_lines = 0
     for number, line in enumerate(lines, 1):
-        if number <= taken:
+        if number <= consumed_lines:
             continue
         text = line
         if line.count('"') % 2 and _OPENING.search(line):
             following = range(number, min(number + _CELL_LINES, len(lines)))
             last = next((index for index in following if lines[index].count('"') % 2), None)
             if last is not None and _CLOSING(lines[last]):
-                text, taken = " ".join(lines[number - 1 : last + 1]), last + 1
+                text, consumed_lines = " ".join(lines[number - 1 : last + 1]), last + 1
         yield number, text if text.isprintable() else _INVISIBLE.sub("", text)
 
 
@@ -108,7 +110,7 @@ def _is_rule(line: str) -> bool:
     return bool(_RULE(line) and _DASHES.search(line))
 
 
-def _ruled(content: Callable[[], Iterator[Line]], head: Sequence[Line], rule: int) -> Table:
+def _read_ruled_table(content: Callable[[], Iterator[Line]], head: Sequence[Line], rule: int) -> Table:
     """Read the table whose first rule is `head[rule]`: the top of a frame, or the line under the header."""
     drawn = head[rule][1].strip()
     above = head[rule - 1][1] if rule else ""
@@ -118,7 +120,7 @@ def _ruled(content: Callable[[], Iterator[Line]], head: Sequence[Line], rule: in
     is_data = any(mark in above for mark in DELIMITERS) or (re.search(r"\d", above) and not is_aligned)
     if not has_bars and (not above or is_data or find_uuid(above)):
         return Table(lambda: (line for line in content() if not _is_rule(line[1])))  # a mere separator
-    split = _by_bars if has_bars else _by_position(head[rule][1])
+    split = _split_at_bars if has_bars else _make_column_splitter(head[rule][1])
     if is_framed and not above.lstrip().startswith(tuple(_BARS)):
         following = [line for _number, line in head[rule + 1 : rule + 4]]
         has_header = len(following) == 3 and _is_rule(following[1]) and not _is_rule(following[2])
@@ -134,31 +136,31 @@ def _ruled(content: Callable[[], Iterator[Line]], head: Sequence[Line], rule: in
     return Table(rows, split, header)
 
 
-def _by_bars(line: str) -> list[str]:
+def _split_at_bars(line: str) -> list[str]:
     """Split at bars. One inside a value has no blank before it, except in compact Markdown."""
     text = line.strip()
     if text[0] in _BARS and text[-1] in _BARS and len(text) > 1:
         line = text[1:-1]
         if not line.startswith(" "):
-            return [unquoted(cell) for cell in line.split(text[0])]
-    return [unquoted(cell) for cell in _BAR.split(line)]
+            return [unquote_cell(cell) for cell in line.split(text[0])]
+    return [unquote_cell(cell) for cell in _BAR.split(line)]
 
 
-def _by_position(rule: str) -> Split:
+def _make_column_splitter(rule: str) -> Split:
     """Return a function that splits aligned columns, each of which has its own run of dashes in the rule."""
     starts = [run.start() for run in re.finditer(r"\S+", rule)]
     if len(starts) == 1:
-        return whole
+        return split_nothing
 
     def split(line: str) -> list[str]:
-        if len(words := by_blanks(line)) == len(starts):
+        if len(words := split_words(line)) == len(starts):
             return words
-        return [unquoted(line[start:end]) for start, end in pairwise([0, *starts[1:], len(line)])]
+        return [unquote_cell(line[start:end]) for start, end in pairwise([0, *starts[1:], len(line)])]
 
     return split
 
 
-def _expanded(lines: Iterator[Line]) -> list[dict[str, object]]:
+def _read_expanded_records(lines: Iterator[Line]) -> list[dict[str, object]]:
     r"""Read the records of psql's `\x` and mysql's `\G`."""
     records: list[dict[str, object]] = []
     for _number, line in lines:
@@ -169,7 +171,7 @@ def _expanded(lines: Iterator[Line]) -> list[dict[str, object]]:
     return records
 
 
-def _json(lines: Sequence[str]) -> Table | None:
+def _read_json(lines: Sequence[str]) -> Table | None:
     """Read a JSON array or JSON Lines; None if the text is neither."""
     try:
         try:
@@ -182,16 +184,16 @@ def _json(lines: Sequence[str]) -> Table | None:
         arrays = [value for value in items.values() if isinstance(value, list)]
         items = arrays[0] if len(arrays) == len(items) == 1 else [items]
     if all(isinstance(item, dict) for item in items):
-        return _of_records(items)
-    return _of_rows([item if isinstance(item, list) else [item] for item in items], None)
+        return _tabulate_records(items)
+    return _tabulate_rows([item if isinstance(item, list) else [item] for item in items], None)
 
 
-def _of_records(records: Sequence[dict[str, object]]) -> Table:
+def _tabulate_records(records: Sequence[dict[str, object]]) -> Table:
     names = list(dict.fromkeys(name for record in records[:_PREAMBLE] for name in record))
-    return _of_rows([[record.get(name) for name in names] for record in records], names)
+    return _tabulate_rows([[record.get(name) for name in names] for record in records], names)
 
 
-def _of_rows(rows: Sequence[Sequence[object]], header: Sequence[str] | None) -> Table:
+def _tabulate_rows(rows: Sequence[Sequence[object]], header: Sequence[str] | None) -> Table:
     """Join the text cells of parsed rows with NUL, which no text contains."""
     lines = ["\0".join(cell.replace("\0", "") if isinstance(cell, str) else "" for cell in row) for row in rows]
     return Table(lambda: enumerate(lines, 1), lambda line: line.split("\0"), header)

@@ -75,7 +75,7 @@ def decode_line(line: bytes) -> str:
 
 def decode(data: bytes, name: object = "") -> str:
     r"""Return the text of bytes, with `\n` for every line ending. Raises UnreadableText."""
-    return "".join(_blocks(io.BytesIO(data), name, None))
+    return "".join(_read_line_blocks(io.BytesIO(data), name, None))
 
 
 def read_text(path: Path | str, limit: int = DOCUMENT_LIMIT) -> str:
@@ -84,7 +84,7 @@ def read_text(path: Path | str, limit: int = DOCUMENT_LIMIT) -> str:
     Raises OSError, and UnreadableText for a binary file or one of more than `limit` bytes.
     """
     with Path(path).open("rb") as stream:
-        return "".join(_blocks(stream, path, limit))
+        return "".join(_read_line_blocks(stream, path, limit))
 
 
 def read_lines(path: Path | str, limit: int | None = LIST_LIMIT) -> Iterator[str]:
@@ -101,7 +101,7 @@ def stream_lines(
     Raises UnreadableText for binary data, a line over LINE_LIMIT, or more than `limit` bytes (None: any size).
     `allow_nul` is for logs, in which a crash or a rotation in place leaves null bytes.
     """
-    for block in _blocks(stream, name, limit, allow_nul=allow_nul):
+    for block in _read_line_blocks(stream, name, limit, allow_nul=allow_nul):
         yield from block.removesuffix("\n").split("\n")
 
 
@@ -113,30 +113,30 @@ def list_lines(stream: IO[bytes], name: object) -> list[str]:
     return lines
 
 
-def _blocks(stream: IO[bytes], name: object, limit: int | None, *, allow_nul: bool = False) -> Iterator[str]:
+def _read_line_blocks(stream: IO[bytes], name: object, limit: int | None, *, allow_nul: bool = False) -> Iterator[str]:
     """Yield the text in runs of whole lines; only the last run may lack its line ending."""
     pending: list[str] = []  # pieces of the line that has not ended yet
     length, number = 0, 1  # of that line
-    for text in _decoded(stream, name, limit):
+    for text in _decode_chunks(stream, name, limit):
         if not allow_nul and (nul := text.find("\0")) >= 0:
             cause = _("no es texto: la línea {line} contiene un byte nulo", line=number + text.count("\n", 0, nul))
             raise UnreadableText(name, cause)
         if length + len(text.partition("\n")[0]) > LINE_LIMIT:
-            cause = _("la línea {line} supera el límite de {size}", line=number, size=_size(LINE_LIMIT))
+            cause = _("la línea {line} supera el límite de {size}", line=number, size=_format_size(LINE_LIMIT))
             raise UnreadableText(name, cause)
         whole, ending, rest = text.rpartition("\n")
         if ending:
-            yield _repaired("".join([*pending, whole, ending]))
+            yield _repair_encoding("".join([*pending, whole, ending]))
             pending, length, number = [], 0, number + text.count("\n")
         pending.append(rest)
         length += len(rest)
-    if last := _repaired("".join(pending).removesuffix(_END_OF_FILE)):
+    if last := _repair_encoding("".join(pending).removesuffix(_END_OF_FILE)):
         yield last
 
 
-def _decoded(stream: IO[bytes], name: object, limit: int | None) -> Iterator[str]:
+def _decode_chunks(stream: IO[bytes], name: object, limit: int | None) -> Iterator[str]:
     """Yield the text in pieces of any length; bytes that are not UTF-8 become lone surrogates."""
-    chunks = _chunks(stream, name, limit)
+    chunks = _read_chunks(stream, name, limit)
     head = b""
     while len(head) < _SAMPLE and (chunk := next(chunks, b"")):
         head += chunk
@@ -153,20 +153,20 @@ def _decoded(stream: IO[bytes], name: object, limit: int | None) -> Iterator[str
         raise UnreadableText(name, cause) from exc
 
 
-def _chunks(stream: IO[bytes], name: object, limit: int | None) -> Iterator[bytes]:
+def _read_chunks(stream: IO[bytes], name: object, limit: int | None) -> Iterator[bytes]:
     """Yield the bytes. A regular file over the limit is refused before it is read, a pipe when it passes the limit."""
-    known = total = 0
+    known_size = total = 0
     with suppress(OSError, AttributeError):  # not backed by a file
         status = os.fstat(stream.fileno())
-        known = status.st_size - stream.tell() if stat.S_ISREG(status.st_mode) else 0
+        known_size = status.st_size - stream.tell() if stat.S_ISREG(status.st_mode) else 0
     while chunk := stream.read(_BLOCK):
         total += len(chunk)
-        if limit is not None and max(known, total) > limit:
-            raise UnreadableText(name, _("supera el límite de {size}", size=_size(limit)))
+        if limit is not None and max(known_size, total) > limit:
+            raise UnreadableText(name, _("supera el límite de {size}", size=_format_size(limit)))
         yield chunk
 
 
-def _repaired(text: str) -> str:
+def _repair_encoding(text: str) -> str:
     """Decode non-UTF-8 lines as Windows-1252, and drop the byte order marks that joining files leaves."""
     if text.isascii():
         return text
@@ -176,7 +176,7 @@ def _repaired(text: str) -> str:
     return "\n".join(map(decode_line, text.encode(errors="surrogateescape").split(b"\n")))
 
 
-def _size(limit: int) -> str:
+def _format_size(limit: int) -> str:
     return f"{limit // MIB} MiB" if limit % MIB == 0 else f"{limit} B"
 
 

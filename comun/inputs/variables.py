@@ -46,28 +46,28 @@ def escape_literal(text: str) -> str:
     return _SPECIAL.sub(r"${'\g<0>'}", text)
 
 
-def in_url(value: str, before: str, after: str) -> str:
+def escape_for_url(value: str, before: str, after: str) -> str:
     """Percent-encode a user, a password, a query value or an HTTP path. A scheme, host, port or file stays as it is."""
     scheme, mark, rest = _NEXT_URL.split(before)[-1].partition("://")
     if not mark:
         return value
     if "?" in rest:
-        return in_query(value, rest.partition("?")[2], after)
+        return escape_for_query(value, rest.partition("?")[2], after)
     if "/" in rest:
         ends_with_query = not after and re.search(r"\?\w+=", value)
         is_http = scheme.lower() in ("http", "https")
-        return _percent_encoded(value, "/:@,;=+{}") if is_http and not ends_with_query else value
+        return _percent_encode(value, "/:@,;=+{}") if is_http and not ends_with_query else value
     if userinfo := _USERINFO_REST.match(VARIABLE.sub("", after)):
         is_login = not rest and not userinfo[1]  # it may be `user:password`
-        return _percent_encoded(value, ":" if is_login else "")
+        return _percent_encode(value, ":" if is_login else "")
     return value
 
 
-def in_query(value: str, before: str, _after: str) -> str:
+def escape_for_query(value: str, before: str, _after: str) -> str:
     """Encode the value of a parameter; a variable in the place of a name stands for whole parameters."""
-    return _percent_encoded(value, "") if "=" in before.rpartition("&")[2] else value
+    return _percent_encode(value, "") if "=" in before.rpartition("&")[2] else value
 
 
-def _percent_encoded(value: str, safe: str) -> str:
+def _percent_encode(value: str, safe: str) -> str:
     is_encoded = "%" in value and all(map(_ENCODED, value.split("/") if "/" in safe else [value])) and "&" not in value
     return value if is_encoded else quote(value, safe, errors="surrogateescape")

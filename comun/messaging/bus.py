@@ -12,26 +12,24 @@ from celery.worker import state as worker_state
 from comun.clock import Clock
 from comun.config.settings import Settings
 from comun.messages import MAX_BATCH, Check, Hop, Role, Route, decode, encode, stamp
-from comun.messaging.celery_app import SUITE_TASKS, SuiteCelery, keep_in_work
-from comun.messaging.delayed_hops import UnderWay
-from comun.messaging.envelope import task_headers, wrap
+from comun.messaging.celery_app import SUITE_TASKS, SuiteCelery
+from comun.messaging.delayed_hops import DelayedHops
+from comun.messaging.envelope import build_task_headers, wrap
 from comun.messaging.interface import Put
 from comun.store import heartbeat
 from comun.store.outbox import Outbox
-from comun.store.retry import Loop, insist, retries
-
-__all__ = ["Bus", "keep_in_work"]
+from comun.store.retry import Loop, retries, retry_with_backoff
 
 log = logging.getLogger(__name__)
 Work = Callable[[list[Check]], tuple[Sequence[Check], str]]
-SMALL = 16  # checks; a batch up to this size reports every hop to the log manager
-LATER = (Hop.REQUESTED, Hop.ANSWERED, Hop.RETURNED)  # larger batches report these with the next hop
+SMALL_BATCH = 16  # checks; a batch up to this size reports every hop to the log manager
+DEFERRED_HOPS = (Hop.REQUESTED, Hop.ANSWERED, Hop.RETURNED)  # larger batches report these with the next hop
 
 
 class Bus:
     """A role's Celery application, store client and clock."""
 
-    insist = staticmethod(insist)
+    insist = staticmethod(retry_with_backoff)
 
     def __init__(self, settings: Settings, role: Role | str, *, clock: Clock | None = None) -> None:
         """`role` is a `Role` or its id."""
@@ -43,11 +41,11 @@ class Bus:
         self.clock = clock or Clock()
         self.takes_time: Callable[[], bool] = lambda: False  # whether the role's tasks wait for slow answers
         self._role = role
-        self._under_way = UnderWay(self.send, Outbox(self.store).in_flight)
-        self._answered = 0
-        self._heart: Loop | None = None  # set when the worker starts consuming
+        self._delayed_hops = DelayedHops(self.send, Outbox(self.store).in_flight)
+        self._progress = 0
+        self._heartbeat: Loop | None = None  # set when the worker starts consuming
         self._rate_limits: dict[str, Any] = {}  # task → token bucket or None; set when the worker starts consuming
-        self._when_ready: list[Callable[[], object]] = [self._beat]
+        self._when_ready: list[Callable[[], object]] = [self._start_heartbeat]
         signals.worker_ready.connect(self._on_ready, weak=False)
 
     def task(
@@ -66,7 +64,7 @@ class Bus:
 
         A malformed batch raises MalformedMessage and becomes a dead letter.
         """
-        hop, then = route.hop, route.then
+        hop, next_route = route.hop, route.then
         if hop is None:
             raise ValueError(f"no check arrives by {route}")
 
@@ -74,14 +72,14 @@ class Bus:
             @self.celery.task(name=route.task, ignore_result=True)  # type: ignore[untyped-decorator]
             def arrive(batch: object) -> None:
                 checks = decode(batch, hop - 1)
-                if self._heart and self.takes_time():
-                    self._heart.wake()  # report these checks now, or they look lost when later ones overtake them
+                if self._heartbeat and self.takes_time():
+                    self._heartbeat.wake()  # report these checks now, or they look lost when later ones overtake them
                 if not stamp_last:
-                    checks = insist(lambda: stamp(checks, self.clock.take))
+                    checks = retry_with_backoff(lambda: stamp(checks, self.clock.take))
                 outgoing, message = work(checks)
                 if stamp_last:
-                    outgoing = insist(lambda: stamp(outgoing, self.clock.take))
-                self.send(outgoing, hop, then, portion())
+                    outgoing = retry_with_backoff(lambda: stamp(outgoing, self.clock.take))
+                self.send(outgoing, hop, next_route, portion())
                 if message:
                     log.info(message)  # trusted text; as an argument it would be escaped and truncated
 
@@ -93,7 +91,7 @@ class Bus:
         """Timestamp and send on checks that the task of `route` held back. Blocks while the broker is down."""
         if route.hop is None:
             raise ValueError(f"no check arrives by {route}")
-        self.send(insist(lambda: stamp(checks, self.clock.take)), route.hop, route.then)
+        self.send(retry_with_backoff(lambda: stamp(checks, self.clock.take)), route.hop, route.then)
 
     def send(self, checks: Sequence[Check], hop: Hop, to: Route | None = None, portion: int | None = None) -> None:
         """Send checks that completed `hop` to the task `to`, or to the log manager. Blocks while the broker is down.
@@ -108,21 +106,21 @@ class Bus:
         route, leading_args = (to, ()) if to else (Route.WRITE_LOG, (int(hop),))
         batches = [wire[start : start + size] for start in range(0, len(wire), size)]
         self._publish(route, [(*leading_args, batch) for batch in batches])
-        if to and (len(checks) <= SMALL or hop not in LATER):
-            self._under_way.made(checks, hop)
+        if to and (len(checks) <= SMALL_BATCH or hop not in DEFERRED_HOPS):
+            self._delayed_hops.made(checks, hop)
 
     def _publish(self, route: Route, calls: Sequence[tuple[object, ...]]) -> None:
         """Publish one message per argument tuple in one round trip, and send Celery's publish signals."""
         messages: list[Put] = []
-        sent, address = [], {"exchange": "", "routing_key": route.queue}
+        signal_arguments, address = [], {"exchange": "", "routing_key": route.queue}
         for args in calls:
-            headers = task_headers(route, os.urandom(16).hex())
+            headers = build_task_headers(route, os.urandom(16).hex())
             call: dict[str, Any] = {"body": (args, {}, {}), "headers": headers, **address}
             signals.before_task_publish.send(route.task, **call, properties={}, declare=[], retry_policy={})
             messages.append((route.queue, wrap(route, headers["id"], *args, headers=headers)))
-            sent.append(call)
-        insist(lambda: self.queues.put(messages))
-        for call in reversed(sent):  # handlers may nest: OpenTelemetry's open and close a span
+            signal_arguments.append(call)
+        retry_with_backoff(lambda: self.queues.put(messages))
+        for call in reversed(signal_arguments):  # handlers may nest: OpenTelemetry's open and close a span
             signals.after_task_publish.send(route.task, **call)
 
     def when_ready(self, action: Callable[[], object]) -> None:
@@ -137,12 +135,14 @@ class Bus:
 
     def answered(self) -> None:
         """Count one answered check of a slow batch as progress in the heartbeat."""
-        self._answered += 1
+        self._progress += 1
 
-    def _beat(self) -> None:
-        self._heart = heartbeat.start(self.store, self._role.id, self._done, self._in_hand)
+    def _start_heartbeat(self) -> None:
+        self._heartbeat = heartbeat.start(
+            self.store, self._role.id, self._count_progress, self._list_unacknowledged_checks
+        )
 
-    def _done(self) -> int:
+    def _count_progress(self) -> int:
         """Return the progress counter. The supervisor restarts a worker whose counter stalls while messages wait.
 
         A running or rate-limited user task counts as progress, because it may take any time. So does a task in a pool
@@ -150,10 +150,10 @@ class Bus:
         """
         active, limits = tuple(worker_state.active_requests), tuple(self._rate_limits.values())
         is_busy = any(request.type not in SUITE_TASKS or request.worker_pid != os.getpid() for request in active)
-        self._answered += is_busy or any(bucket and bucket.contents for bucket in limits)
-        return int(sum(worker_state.total_count.values()) + retries.total() + self._answered)
+        self._progress += is_busy or any(bucket and bucket.contents for bucket in limits)
+        return int(sum(worker_state.total_count.values()) + retries.total() + self._progress)
 
-    def _in_hand(self) -> list[str]:
+    def _list_unacknowledged_checks(self) -> list[str]:
         """Return the ids of the checks in this worker's unacknowledged batches, if its tasks are slow."""
         if not self.takes_time():
             return []

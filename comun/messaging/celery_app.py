@@ -21,10 +21,10 @@ from celery.worker.request import Request
 from kombu.asynchronous import get_event_loop
 
 from comun import store
-from comun.config.settings import Settings, shut_out_others
+from comun.config.settings import Settings, isolate_environment
 from comun.errors import ConfigurationError, MalformedMessage
 from comun.i18n.language import _
-from comun.log_lines import JsonLines, keep_clean
+from comun.log_lines import JsonLines, install_record_factory
 from comun.messages import Route
 from comun.messaging import queues, remote_control
 from comun.messaging.dead_letters import DeadLetters
@@ -32,7 +32,7 @@ from comun.messaging.envelope import ENTRY, REFUSED
 from comun.messaging.interface import Queues
 from comun.store import entries
 from comun.store import requirements as store_requirements
-from comun.store.retry import Loop, insist
+from comun.store.retry import Loop, retry_with_backoff
 
 log = logging.getLogger(__name__)
 # How long an exiting prefork child waits for its parent to read its results, in tenths of a second. A parent that is
@@ -40,7 +40,7 @@ log = logging.getLogger(__name__)
 prefork.GUARANTEE_MESSAGE_CONSUMPTION_RETRY_LIMIT = 10
 
 SERIES = "5.7."  # the Celery and kombu series whose private APIs the suite is tested against
-KEPT = 20.0  # seconds between two renewals of unacknowledged messages: a third of the visibility timeout
+RENEWAL_PERIOD = 20.0  # seconds between two renewals of unacknowledged messages: a third of the visibility timeout
 BAD_CONFIGURATION = 64  # exit code, as in `experimento.exits`
 SUITE_TASKS = frozenset(route.task for route in Route)
 CELERY_OPTIONS: dict[str, Any] = {
@@ -74,22 +74,22 @@ class SuiteConsumer(Consumer):
         connected = super().ensure_connected(conn)
         if not self.restart_count:
             try:
-                insist(lambda: store_requirements.check(self.app.settings))
+                retry_with_backoff(lambda: store_requirements.check(self.app.settings))
             except ConfigurationError as exc:
                 log.critical(_("Configuración: {why}", why=exc))
                 raise WorkerShutdown(BAD_CONFIGURATION) from None
         # Heartbeats also repair keys, but a key of the wrong type could block the worker before its first one.
-        insist(lambda: entries.put_right(self.app.store))
+        retry_with_backoff(lambda: entries.repair_keys(self.app.store))
         return connected
 
     def create_task_handler(self, *args: Any) -> Any:
         """Turn on validation in the channel that carries tasks; Celery calls this once for each connection."""
         self._held = self.task_consumer.channel.carry_tasks(self.task_consumer)
-        self._keeper = self._keeper or Loop("keeper", self._keep, lambda: KEPT).start()
+        self._keeper = self._keeper or Loop("keeper", self._bury_message, lambda: RENEWAL_PERIOD).start()
         return super().create_task_handler(*args)
 
-    def _keep(self) -> None:
-        keep_in_work(self.app.queues, *self._held)
+    def _bury_message(self) -> None:
+        renew_visibility(self.app.queues, *self._held)
 
     def on_unknown_task(self, body: Any, message: Any, exc: Exception) -> None:
         """Store the message as a dead letter. Entries that the transport refused also arrive here."""
@@ -103,7 +103,7 @@ class SuiteConsumer(Consumer):
             return
         name = message.headers["task"]
         unknown = MalformedMessage(_("tarea desconocida: {task}", task=repr(name[:64])))
-        self.app.bury(unknown, **_letter(message, name, message.headers["id"]))
+        self.app.bury(unknown, **_build_letter(message, name, message.headers["id"]))
         super().on_unknown_task(body, message, exc)
 
     def on_invalid_task(self, body: Any, message: Any, exc: Exception) -> None:
@@ -116,7 +116,7 @@ class SuiteRequest(Request):
 
     def on_timeout(self, soft: bool, timeout: float) -> None:
         if not soft:
-            self.app.bury(TimeLimitExceeded(timeout), **_letter(self.message, self.type, self.id))
+            self.app.bury(TimeLimitExceeded(timeout), **_build_letter(self.message, self.type, self.id))
         super().on_timeout(soft, timeout)
 
 
@@ -128,7 +128,7 @@ class SuiteTask(Task):
     def on_failure(self, exc: Exception, task_id: str, args: Any, kwargs: Any, einfo: Any) -> None:
         """Store a dead letter, unless the task lists the error in `throws` or was run locally."""
         if ENTRY in (self.request.properties or ()) and not isinstance(exc, tuple(self.throws)):
-            self.app.bury(exc, **_letter(self.request, self.name, task_id))
+            self.app.bury(exc, **_build_letter(self.request, self.name, task_id))
 
 
 class SuiteCelery(Celery):
@@ -140,10 +140,10 @@ class SuiteCelery(Celery):
             if not library.__version__.startswith(SERIES):
                 text = _("Hace falta {name} {series}x y hay {found}. Se arregla con: pip install -r requirements.txt")
                 raise SystemExit(text.format(name=library.__name__, series=SERIES, found=library.__version__))
-        shut_out_others()
-        keep_clean()
+        isolate_environment()
+        install_record_factory()
         super().__init__(name, task_cls=SuiteTask, set_as_current=False)
-        self.conf.update(CELERY_OPTIONS | queues.celery_options(settings.broker_url), task_default_queue=name)
+        self.conf.update(CELERY_OPTIONS | queues.build_celery_options(settings.broker_url), task_default_queue=name)
         signals.worker_shutting_down.connect(_wake)
         if settings.log_format == "json":
             _set_worker_formatter(JsonLines(name))
@@ -193,25 +193,25 @@ class SuiteCelery(Celery):
         """Store a queue entry as a dead letter, retrying until the store is available."""
         letter["reason"] = f"{type(exc).__name__}: {exc}"
         log.warning("dead_letter queue=%(queue)s task=%(task)s reason=%(reason)s", letter)
-        insist(lambda: DeadLetters(self.store).bury(**letter))
+        retry_with_backoff(lambda: DeadLetters(self.store).bury(**letter))
 
 
-def keep_in_work(queues: Queues, *held: str) -> None:
+def renew_visibility(queues: Queues, *held: str) -> None:
     """Renew the visibility timeout of running tasks and of other `held` delivery tags, such as those of ETA tasks."""
     if tags := [*held, *(request.message.delivery_tag for request in tuple(state.reserved_requests))]:
         queues.keep(tags)
 
 
-def _letter(delivered: Any, task: str, message_id: str) -> dict[str, Any]:
+def _build_letter(message_or_request: Any, task: str, message_id: str) -> dict[str, Any]:
     """Return the fields of a dead letter for a kombu message or a task's request."""
-    entry, length = delivered.properties.get(ENTRY, (b"", 0))
-    queue = delivered.delivery_info["routing_key"]
+    entry, length = message_or_request.properties.get(ENTRY, (b"", 0))
+    queue = message_or_request.delivery_info["routing_key"]
     return {"queue": queue, "task": task, "message_id": message_id, "entry": entry, "length": length}
 
 
-def _import_app(places: list[tuple[str, str]], changes: dict[str, Any]) -> SuiteCelery:
+def _import_app(locations: list[tuple[str, str]], changes: dict[str, Any]) -> SuiteCelery:
     """Import each module that holds the application (any of them may add tasks), and apply the parent's settings."""
-    apps: list[Any] = [getattr(import_from_cwd(module), name, None) for module, name in places]
+    apps: list[Any] = [getattr(import_from_cwd(module), name, None) for module, name in locations]
     app: SuiteCelery = next(filter(None, apps))
     app.conf.update(changes)
     return app

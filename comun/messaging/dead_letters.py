@@ -12,8 +12,8 @@ from comun.messaging.envelope import ENTRY_KEPT
 from comun.messaging.interface import Queues
 from comun.store import entries
 
-KEPT = 10_000  # dead letters kept; the oldest are dropped
-LONGEST = 255  # maximum characters of the queue, task and id fields
+MAX_LETTERS = 10_000  # dead letters kept; the oldest are dropped
+MAX_FIELD_LENGTH = 255  # maximum characters of the queue, task and id fields
 _RAW = "application/octet-stream"  # content type of an unparsable entry, whose body is the whole entry
 
 
@@ -32,32 +32,32 @@ class DeadLetters:
         letter = {
             "at": time.time(),
             "reason": reason[:500],
-            "queue": queue[:LONGEST],
-            "task": task[:LONGEST],
-            "id": message_id[:LONGEST],
+            "queue": queue[:MAX_FIELD_LENGTH],
+            "task": task[:MAX_FIELD_LENGTH],
+            "id": message_id[:MAX_FIELD_LENGTH],
             "entry": base64.b64encode(entry[:ENTRY_KEPT]).decode(),
             "bytes": max(length, len(entry)),
         }
         with store.translated():
             pipe = self._client.pipeline(transaction=False)
             pipe.lpush(store.DEAD_LETTERS, json.dumps(letter))
-            pipe.ltrim(store.DEAD_LETTERS, 0, KEPT - 1)
+            pipe.ltrim(store.DEAD_LETTERS, 0, MAX_LETTERS - 1)
             pipe.execute()
 
     def count(self) -> int:
         with store.translated():
             return int(self._client.llen(store.DEAD_LETTERS))
 
-    def peek(self, limit: int = KEPT) -> list[dict[str, Any]]:
+    def peek(self, limit: int = MAX_LETTERS) -> list[dict[str, Any]]:
         """Return up to `limit` letters, newest first, without removing them."""
-        stored = entries.answer(self._client, "LRANGE", store.DEAD_LETTERS, 0, limit - 1)
-        return entries.decoded(store.DEAD_LETTERS, stored or (), _letter)
+        stored = entries.fetch_reply(self._client, "LRANGE", store.DEAD_LETTERS, 0, limit - 1)
+        return entries.decode_entries(store.DEAD_LETTERS, stored or (), _decode_letter)
 
     def drop_unreadable(self) -> int:
         """Remove the items that are not valid letters and return their number. Raises StoreUnavailable."""
         dropped = 0
-        for raw in entries.undecoded(self._client, "LRANGE", store.DEAD_LETTERS, 0, -1):
-            if entries.first(store.DEAD_LETTERS, raw, lambda raw: _letter(raw.decode())) is None:
+        for raw in entries.fetch_bytes(self._client, "LRANGE", store.DEAD_LETTERS, 0, -1):
+            if entries.decode_single(store.DEAD_LETTERS, raw, lambda raw: _decode_letter(raw.decode())) is None:
                 with store.translated():
                     dropped += self._client.lrem(store.DEAD_LETTERS, 1, raw)
         return dropped
@@ -65,7 +65,7 @@ class DeadLetters:
     def remove(self, letter: dict[str, Any]) -> None:
         """Remove one letter that `peek` returned; it may be gone already."""
         with store.translated():
-            # Search from the oldest. `_letter` guarantees that serialising a letter reproduces the stored text.
+            # Search from the oldest. `_decode_letter` guarantees that serialising a letter reproduces the stored text.
             self._client.lrem(store.DEAD_LETTERS, -1, json.dumps(letter))
 
     def put_back(self, letter: dict[str, Any], queues: Queues) -> None:
@@ -73,16 +73,16 @@ class DeadLetters:
 
         A failure between the two steps can send it twice, which is harmless (promise P3).
         """
-        queues.put([(letter["queue"], entry_of(letter))])
+        queues.put([(letter["queue"], rebuild_entry(letter))])
         self.remove(letter)
 
 
-def is_cut(letter: dict[str, Any]) -> bool:
+def is_truncated(letter: dict[str, Any]) -> bool:
     """Return whether the letter's message was truncated."""
     return bool(len(base64.b64decode(letter["entry" if "entry" in letter else "body"])) < letter["bytes"])
 
 
-def entry_of(letter: dict[str, Any]) -> bytes:
+def rebuild_entry(letter: dict[str, Any]) -> bytes:
     """Return a letter's queue entry. Old letters hold only the body, so their envelope is rebuilt."""
     if "entry" in letter:
         return base64.b64decode(letter["entry"])
@@ -106,24 +106,24 @@ def entry_of(letter: dict[str, Any]) -> bytes:
     return json.dumps(message).encode()
 
 
-def exported(letter: dict[str, Any]) -> dict[str, Any]:
+def export_letter(letter: dict[str, Any]) -> dict[str, Any]:
     """Return a letter with `entry`, `body` (both base64) and `content_type`, deriving any that it lacks."""
     if "entry" not in letter:
-        return {**letter, "entry": base64.b64encode(entry_of(letter)).decode()}
+        return {**letter, "entry": base64.b64encode(rebuild_entry(letter)).decode()}
     try:
-        message = json.loads(entry_of(letter))
-        body, content_type = entries.text(message["body"]), entries.text(message["content-type"])
+        message = json.loads(rebuild_entry(letter))
+        body, content_type = entries.parse_text(message["body"]), entries.parse_text(message["content-type"])
         is_encoded = message["properties"].get("body_encoding") == "base64"
         raw = base64.b64decode(body, validate=True) if is_encoded else body.encode()
-    except entries.BAD:
+    except entries.DECODE_ERRORS:
         return {**letter, "content_type": _RAW, "body": letter["entry"]}
     return {**letter, "content_type": content_type, "body": base64.b64encode(raw).decode()}
 
 
-def _letter(text: str) -> dict[str, Any]:
+def _decode_letter(text: str) -> dict[str, Any]:
     """Decode a letter of any release. It must serialise back to `text`, or `remove` could not find it."""
     letter = cast("dict[str, Any]", json.loads(text))
-    entries.moment(letter["at"])
+    entries.parse_time(letter["at"])
     content = ("entry",) if "entry" in letter else ("body", "content_type")
     values = [letter[name] for name in ("reason", "queue", "task", "id", *content)]
     base64.b64decode(letter[content[0]], validate=True)

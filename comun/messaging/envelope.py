@@ -28,9 +28,9 @@ Payload = dict[str, Any]  # a message as kombu's channels pass it on
 # kombu and Celery do not decode this content type, so an already decoded body reaches the task unchanged.
 AS_IT_IS = {"content-type": "application/data", "content-encoding": "binary"}
 LONGEST_ID = 255  # characters
-LARGEST = 8_000_000  # bytes of an entry, and of a decompressed body
+MAX_ENTRY_SIZE = 8_000_000  # bytes of an entry, and of a decompressed body
 ENTRY_KEPT = 65_536  # bytes of an entry kept in a dead letter; a truncated one cannot be replayed
-DEEPEST = 200  # levels of nesting. At about 600 Celery cannot pickle a message for its pool, and the worker exits
+MAX_DEPTH = 200  # levels of nesting. At about 600 Celery cannot pickle a message for its pool, and the worker exits
 NO_MESSAGE, NO_BODY = N_("no es un mensaje: {kind}"), N_("el cuerpo no es JSON: {kind}")
 NO_BASE64, NOT_COMPRESSED = N_("el cuerpo no es base64"), N_("el cuerpo no se puede descomprimir: {kind}")
 WHOLE, OPTIONS = N_("mensaje"), N_("opciones")  # names of the enclosing object in error messages
@@ -122,7 +122,7 @@ def enclose(route: Route, message_id: str, body: bytes, headers: dict[str, Any] 
             "body": base64.b64encode(body).decode(),
             "content-type": "application/json",
             "content-encoding": "utf-8",
-            "headers": headers or task_headers(route, message_id),
+            "headers": headers or build_task_headers(route, message_id),
             "properties": {
                 "body_encoding": "base64",
                 "correlation_id": message_id,
@@ -136,7 +136,7 @@ def enclose(route: Route, message_id: str, body: bytes, headers: dict[str, Any] 
     )
 
 
-def task_headers(route: Route, message_id: str) -> dict[str, Any]:
+def build_task_headers(route: Route, message_id: str) -> dict[str, Any]:
     """Return the headers of one of the suite's messages. Without `argsrepr` Celery would format the whole batch."""
     ids = {"id": message_id, "root_id": message_id, "parent_id": None}
     return {"lang": "py", "task": route.task, **ids, "retries": 0, "eta": None, "argsrepr": "(…)", "kwargsrepr": "{}"}
@@ -171,12 +171,16 @@ def unwrap(raw: bytes, queue: str, tag: str) -> Payload:
         raise MalformedMessage(_("el cuerpo trae opciones desconocidas"))
     body[2] = check_fields(OPTIONS, {name: value or None for name, value in embedded.items()}, EMBEDDED)
     redelivered = entry["properties"]["delivery_info"].get("redelivered") is True
-    properties = entry["properties"] | _delivery(queue, tag, redelivered) | {ENTRY: (raw[:ENTRY_KEPT], len(raw))}
+    properties = (
+        entry["properties"]
+        | _build_delivery_properties(queue, tag, redelivered)
+        | {ENTRY: (raw[:ENTRY_KEPT], len(raw))}
+    )
     del properties["body_encoding"]
     return {"headers": entry["headers"], "properties": properties, "body": body, **AS_IT_IS}
 
 
-def refused(raw: bytes, queue: str, tag: str, exc: Exception, length: int) -> Payload:
+def wrap_refused(raw: bytes, queue: str, tag: str, exc: Exception, length: int) -> Payload:
     """Wrap a refused entry in a message for the unregistered task REFUSED, which the consumer dead-letters.
 
     Its header holds the arguments for `SuiteCelery.bury`, with the entry's task and id if they are readable.
@@ -188,10 +192,10 @@ def refused(raw: bytes, queue: str, tag: str, exc: Exception, length: int) -> Pa
         task = message_id = ""
     letter = {"exc": exc, "queue": queue, "task": task, "message_id": message_id, "entry": raw, "length": length}
     headers = {"task": REFUSED, REFUSED: letter}
-    return {"headers": headers, "properties": _delivery(queue, tag), "body": None, **AS_IT_IS}
+    return {"headers": headers, "properties": _build_delivery_properties(queue, tag), "body": None, **AS_IT_IS}
 
 
-def _delivery(queue: str, tag: str, redelivered: bool = False) -> dict[str, Any]:
+def _build_delivery_properties(queue: str, tag: str, redelivered: bool = False) -> dict[str, Any]:
     """Return delivery properties that name the actual source queue, because Celery sends retries there."""
     return {"delivery_tag": tag, "delivery_info": {"exchange": "", "routing_key": queue, "redelivered": redelivered}}
 
@@ -200,31 +204,35 @@ def _decompress(body: bytes, compression: str) -> bytes:
     """Decompress at most LARGEST bytes; kombu sets no limit."""
     if compression not in _DECOMPRESSORS:  # an optional library's, or one that the user registered
         return bytes(decompress(body, compression))  # type: ignore[no-untyped-call]
-    text: bytes = _DECOMPRESSORS[compression]().decompress(body, LARGEST + 1)
-    if len(text) > LARGEST:
-        raise MalformedMessage(_("el cuerpo descomprimido pasa de {n} bytes", n=LARGEST))
+    text: bytes = _DECOMPRESSORS[compression]().decompress(body, MAX_ENTRY_SIZE + 1)
+    if len(text) > MAX_ENTRY_SIZE:
+        raise MalformedMessage(_("el cuerpo descomprimido pasa de {n} bytes", n=MAX_ENTRY_SIZE))
     return text
 
 
 def _decode(text: bytes) -> Any:
     """Decode JSON with kombu's types (datetime, Decimal, UUID, bytes), and limit its depth."""
     value = loads(text)  # type: ignore[no-untyped-call]
-    if text.count(b"[") + text.count(b"{") <= DEEPEST:
+    if text.count(b"[") + text.count(b"{") <= MAX_DEPTH:
         return value
     level = [value]
-    for _down in range(DEEPEST + 1):
+    for _down in range(MAX_DEPTH + 1):
         if _NESTING.isdisjoint(map(type, level)):
             return value
         nested = (item.values() if type(item) is dict else item for item in level if type(item) in _NESTING)
         level = list(chain.from_iterable(nested))
-    raise MalformedMessage(_("el cuerpo anida más de {n} niveles", n=DEEPEST))
+    raise MalformedMessage(_("el cuerpo anida más de {n} niveles", n=MAX_DEPTH))
 
 
 def check_fields(name: str, found: object, fields: Fields) -> dict[str, Any]:
     """Return `found` if it is a dict that satisfies `fields`. Raises MalformedMessage, naming the field."""
     if not isinstance(found, dict):
         raise MalformedMessage(
-            _("no es un mensaje de Celery: {name} no es un objeto sino {shown}", name=_(name), shown=_shown(found))
+            _(
+                "no es un mensaje de Celery: {name} no es un objeto sino {shown}",
+                name=_(name),
+                shown=_summarize_value(found),
+            )
         )
     for field, allowed in fields.items():
         value = found.get(field)
@@ -235,10 +243,10 @@ def check_fields(name: str, found: object, fields: Fields) -> dict[str, Any]:
             check_fields(field, value, values)
         elif not (values(value) if callable(values) else value in values):
             text = _("no es un mensaje de Celery: {name} con {field} inválido: {shown}")
-            raise MalformedMessage(text.format(name=_(name), field=field, shown=_shown(value)))
+            raise MalformedMessage(text.format(name=_(name), field=field, shown=_summarize_value(value)))
     return found
 
 
-def _shown(value: object) -> str:
+def _summarize_value(value: object) -> str:
     """Describe a value of any size or depth briefly, for an error message."""
     return repr(value[:64]) if isinstance(value, str) else type(value).__name__

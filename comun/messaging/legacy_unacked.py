@@ -33,7 +33,7 @@ def requeue(client: redis.Redis) -> None:
         try:
             message, _exchange, queue = json.loads(value)
             is_ours = message["headers"]["task"] in TASKS[queue]
-        except entries.BAD:
+        except entries.DECODE_ERRORS:
             continue
         if is_ours:
             client.eval(_REQUEUE, 3, _UNACKED, _UNACKED_INDEX, queue, tag, json.dumps(message))

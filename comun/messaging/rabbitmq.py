@@ -27,17 +27,17 @@ from comun.errors import MalformedMessage, StoreUnavailable
 from comun.i18n.language import N_, _
 from comun.messages import QUEUES
 from comun.messaging import remote_control
-from comun.messaging.envelope import ENTRY_KEPT, Payload, refused, unwrap
+from comun.messaging.envelope import ENTRY_KEPT, Payload, unwrap, wrap_refused
 from comun.messaging.interface import Put, Queues
 from comun.reasons import reason
-from comun.store.entries import BAD
-from comun.store.retry import insist
+from comun.store.entries import DECODE_ERRORS
+from comun.store.retry import retry_with_backoff
 
 log = logging.getLogger(__name__)
 
 NAME = "suite-amqp"  # the transport's alias in kombu
 QUORUM = {"x-queue-type": "quorum"}
-PATIENCE = 5  # reply timeout in seconds; a confirm arrives once the message is on disk
+REPLY_TIMEOUT = 5  # reply timeout in seconds; a confirm arrives once the message is on disk
 _ERRORS = (
     *amqp.Connection.recoverable_connection_errors,
     *(amqp.ConnectionError, amqp.ChannelError, amqp.exceptions.MessageNacked),
@@ -95,7 +95,7 @@ class Channel(pyamqp.Channel):
 
     def _deliver_task(self, queue: str, callback: Callable[[Any], Any], message: amqp.Message) -> None:
         """Deliver a message, or refuse it if it is malformed or makes Celery raise."""
-        entry, tag = _entry(message), message.delivery_tag
+        entry, tag = _to_entry(message), message.delivery_tag
         try:
             callback(unwrap(entry, queue, tag))
         except _ERRORS:
@@ -103,7 +103,7 @@ class Channel(pyamqp.Channel):
         except Exception as exc:
             if not isinstance(exc, MalformedMessage):
                 log.exception("a message that Celery chokes on")
-            callback(refused(entry[:ENTRY_KEPT], queue, tag, exc, len(entry)))
+            callback(wrap_refused(entry[:ENTRY_KEPT], queue, tag, exc, len(entry)))
 
     def message_to_python(self, raw_message: amqp.Message | Payload) -> Any:
         """Build a kombu message from an AMQP message or a validated payload."""
@@ -124,7 +124,7 @@ class Channel(pyamqp.Channel):
 
 def _deliver_command(callback: Callable[[Any], Any], message: amqp.Message) -> None:
     try:
-        command = _message(remote_control.validated(_entry(message)))
+        command = _to_message(remote_control.validate_broadcast(_to_entry(message)))
     except MalformedMessage as exc:
         log.warning("broadcast=refused reason=%s", exc)
     else:
@@ -138,7 +138,7 @@ class Connection(pyamqp.Connection):
     Channel = Channel
 
     def __init__(self, *args: Any, **named: Any) -> None:
-        super().__init__(*args, frame_handler=_frames, **named)
+        super().__init__(*args, frame_handler=_make_frame_handler, **named)
 
 
 class Transport(pyamqp.Transport):
@@ -147,13 +147,13 @@ class Transport(pyamqp.Transport):
     Connection = Connection
 
 
-class Exchanged(Queues):
+class RabbitQueues(Queues):
     """`Queues` on RabbitMQ. Each process opens one connection, on first use."""
 
-    def __init__(self, url: str, patience: float = PATIENCE) -> None:
+    def __init__(self, url: str, patience: float = REPLY_TIMEOUT) -> None:
         """`patience` is the timeout for each reply from the server, in seconds."""
         self._url = url
-        self._patience = patience
+        self._timeout = patience
         self._lock = threading.Lock()  # the connection is not thread-safe
         self._connection: KombuConnection | None = None
         self._pid = os.getpid()
@@ -168,22 +168,22 @@ class Exchanged(Queues):
         with self._channel() as channel:
             for queue, entry in messages:
                 try:
-                    channel.basic_publish(_message(entry), exchange="", routing_key=queue)
+                    channel.basic_publish(_to_message(entry), exchange="", routing_key=queue)
                 except TimeoutError:  # the confirm timed out; a failed write raises a different error
                     if not self._is_full:
                         raise
-                    insist(lambda: self._wait_for_confirm(channel))
+                    retry_with_backoff(lambda: self._wait_for_confirm(channel))
 
     def _wait_for_confirm(self, channel: Any) -> None:
         was_full = self._is_full
         try:
-            channel.wait([amqp.spec.Basic.Ack, amqp.spec.Basic.Nack], callback=_confirmed, timeout=self._patience)
+            channel.wait([amqp.spec.Basic.Ack, amqp.spec.Basic.Nack], callback=_confirmed, timeout=self._timeout)
         except TimeoutError:
             if not was_full:
                 raise  # no alarm explains the silence; a new connection may reach another node
             raise StoreUnavailable(_(_FULL)) from None
 
-    def _note(self, *reason: str) -> None:
+    def _record_refusal(self, *reason: str) -> None:
         self._is_full = bool(reason)
 
     def waiting(self) -> dict[str, int]:
@@ -211,31 +211,31 @@ class Exchanged(Queues):
         if self._pid != os.getpid():  # a forked child needs its own connection, and the lock may be held
             self._lock, self._connection, self._pid = threading.Lock(), None, os.getpid()
         lock = self._lock
-        if not lock.acquire(timeout=self._patience):  # another thread is waiting for an alarm to clear
+        if not lock.acquire(timeout=self._timeout):  # another thread is waiting for an alarm to clear
             raise StoreUnavailable(_(_FULL))
         try:
             if self._connection is None:
-                self._note()
-                self._connection = _connect(self._url, self._note, self._patience)
+                self._record_refusal()
+                self._connection = _connect(self._url, self._record_refusal, self._timeout)
             yield self._connection.default_channel
         except _ERRORS as exc:
             connection, self._connection = self._connection, None
             with suppress(*_ERRORS):
                 if connection is not None:
                     connection.collect()
-            raise StoreUnavailable(_("RabbitMQ no responde: {why}", why=_why(exc))) from exc
+            raise StoreUnavailable(_("RabbitMQ no responde: {why}", why=_describe_error(exc))) from exc
         finally:
             lock.release()
 
 
-def options(url: str) -> dict[str, Any]:
+def register_transport(url: str) -> dict[str, Any]:
     """Register the transport with kombu and return the Celery settings for this broker."""
     TRANSPORT_ALIASES[NAME] = f"{__name__}:{Transport.__name__}"
     return {
         "broker_url": url,
         "broker_transport": NAME,
         "broker_transport_options": _OPTIONS,
-        "broker_use_ssl": _tls(url),
+        "broker_use_ssl": _build_tls_options(url),
         # No heartbeats: the server would disconnect a worker during a long task. TCP keepalive detects dead peers.
         "broker_heartbeat": 0,
         # Not exclusive: without heartbeats a dead connection can linger, and its lock would keep the worker out.
@@ -245,23 +245,23 @@ def options(url: str) -> dict[str, Any]:
     }
 
 
-def _connect(url: str, note: Callable[..., None], patience: float) -> KombuConnection:
+def _connect(url: str, note: Callable[..., None], timeout: float) -> KombuConnection:
     """Connect and declare the queues, because RabbitMQ drops messages for a queue that does not exist.
 
     `note` is called with a reason when the server blocks the connection, and without one when it unblocks it.
     """
     options = {**_OPTIONS, "on_blocked": note, "on_unblocked": note}
     connection = KombuConnection(
-        url, transport=Transport, ssl=_tls(url), transport_options=options, connect_timeout=patience
+        url, transport=Transport, ssl=_build_tls_options(url), transport_options=options, connect_timeout=timeout
     )
     connection.ensure_connection(max_retries=0, reraise_as_library_errors=False)  # `connect` would try twice
-    connection.connection.sock.settimeout(patience)  # py-amqp has no reply timeout
+    connection.connection.sock.settimeout(timeout)  # py-amqp has no reply timeout
     for queue in QUEUES:
         _declare(connection.default_channel, queue)
     return connection
 
 
-def _tls(url: str) -> dict[str, Any] | bool:
+def _build_tls_options(url: str) -> dict[str, Any] | bool:
     """Return the TLS options that verify the server. kombu infers TLS only for its own transport names."""
     return (
         {"cert_reqs": ssl.CERT_REQUIRED, "server_hostname": urlsplit(url).hostname}
@@ -276,7 +276,7 @@ def _declare(channel: Any, queue: str) -> int:
     return int(declared.message_count)
 
 
-def _entry(message: amqp.Message) -> bytes:
+def _to_entry(message: amqp.Message) -> bytes:
     """Serialise an AMQP message as a Redis queue entry, so both brokers share validation and dead letters."""
     properties = dict(message.properties)
     body = message.body.encode() if isinstance(message.body, str) else bytes(message.body)
@@ -298,7 +298,7 @@ def _entry(message: amqp.Message) -> bytes:
         return body
 
 
-def _message(entry: str | bytes) -> amqp.Message:
+def _to_message(entry: str | bytes) -> amqp.Message:
     """Convert an entry to an AMQP message. A malformed entry is sent as the raw body; the worker refuses it."""
     try:
         envelope = loads(entry)
@@ -310,11 +310,11 @@ def _message(entry: str | bytes) -> amqp.Message:
             delivery_mode=2,
             **{name: envelope["properties"].get(name) for name in _REPLAYED_PROPERTIES},
         )
-    except BAD:  # a replayed dead letter
+    except DECODE_ERRORS:  # a replayed dead letter
         return amqp.Message(entry, delivery_mode=2)
 
 
-def _frames(connection: Any, callback: Callable[..., Any]) -> Callable[[tuple[int, int, Any]], bool]:
+def _make_frame_handler(connection: Any, callback: Callable[..., Any]) -> Callable[[tuple[int, int, Any]], bool]:
     """Return py-amqp's frame handler, wrapped to drop message properties that it cannot parse.
 
     Otherwise a timestamp in the year 40,000 would crash every worker that receives the message.
@@ -338,5 +338,5 @@ def _confirmed(method: tuple[int, int], *_: object) -> None:
         raise amqp.exceptions.MessageNacked
 
 
-def _why(exc: Exception) -> str:
+def _describe_error(exc: Exception) -> str:
     return reason(exc) if isinstance(exc, OSError) and exc.errno else type(exc).__name__

@@ -21,15 +21,15 @@ from comun.errors import MalformedMessage
 from comun.i18n.language import _
 from comun.messages import QUEUES
 from comun.messaging import legacy_unacked, remote_control
-from comun.messaging.envelope import AS_IT_IS, ENTRY_KEPT, LARGEST, refused, unwrap
+from comun.messaging.envelope import AS_IT_IS, ENTRY_KEPT, MAX_ENTRY_SIZE, unwrap, wrap_refused
 from comun.store.script import Script
-from comun.store.sentinel import way_to
+from comun.store.sentinel import resolve_url
 
 log = logging.getLogger(__name__)
 
 NAME = "suite"  # the transport's alias in kombu
 REMOTE = b".pidbox"  # suffix of the remote control channel
-RESTORED = 100  # maximum messages requeued per command
+RESTORE_BATCH = 100  # maximum messages requeued per command
 # kombu treats KeyError as a lost connection, but a bad message can cause one too and would be redelivered forever.
 _BROKER_ERRORS = tuple({*redis.Transport.connection_errors, *redis.Transport.channel_errors} - {KeyError})
 _held: set[str] = set()  # tags that this process has fetched or requested, and not acknowledged
@@ -165,7 +165,7 @@ class Channel(redis.Channel):
     def restore(self, tag: Any, age: float) -> list[tuple[bytes, bytes]]:
         """Requeue one tag or, if it is empty, all older than `age` seconds. Return the unrestorable records."""
         with self.conn_or_acquire() as client:
-            return list(client.eval(_RESTORE, 2, self.unacked_key, self.unacked_index_key, tag, age, RESTORED))
+            return list(client.eval(_RESTORE, 2, self.unacked_key, self.unacked_index_key, tag, age, RESTORE_BATCH))
 
     def restore_unheard(self) -> None:
         """Requeue the messages abandoned with a lost connection. Failures are retried on the next call."""
@@ -190,7 +190,7 @@ class Channel(redis.Channel):
         except Exception as exc:
             if not isinstance(exc, MalformedMessage):
                 log.exception("a message that Celery chokes on")
-            self.connection._deliver(refused(raw, queue, tag, exc, length), queue or self.active_queues[0])
+            self.connection._deliver(wrap_refused(raw, queue, tag, exc, length), queue or self.active_queues[0])
 
     def queue_bind(self, queue: str, *args: Any, **named: Any) -> None:
         """Skip bindings for the suite's queues: publishers address them by name."""
@@ -202,7 +202,7 @@ class Channel(redis.Channel):
         message: dict[str, Any] = super()._handle_message(client, r)
         if bytes(message["channel"]).endswith(REMOTE) and isinstance(message["data"], bytes):
             try:
-                message["data"] = remote_control.validated(message["data"])
+                message["data"] = remote_control.validate_broadcast(message["data"])
             except MalformedMessage as exc:
                 log.warning("broadcast=refused reason=%s", exc)
                 message["data"] = b""
@@ -228,7 +228,7 @@ class Channel(redis.Channel):
         _held.add(self._next_tag)
         keys = (self.unacked_key, self.unacked_index_key, *lists)
         wait = ("BLMOVE", queues[0], queues[0], "RIGHT", "RIGHT", timeout or self.brpop_timeout or 0)
-        take = ("EVAL", _TAKE, len(keys), *keys, self._next_tag, LARGEST, ENTRY_KEPT)
+        take = ("EVAL", _TAKE, len(keys), *keys, self._next_tag, MAX_ENTRY_SIZE, ENTRY_KEPT)
         self._in_poll = connection = self.client.connection
         self._brpop_sent_at = time.monotonic()
         connection.send_packed_command(connection.pack_commands([take] if self._has_more else [wait, take]))
@@ -267,12 +267,12 @@ class Transport(redis.Transport):
     Channel = Channel
 
 
-def options(url: str) -> dict[str, Any]:
+def register_transport(url: str) -> dict[str, Any]:
     """Register the transport with kombu and return the Celery settings for this broker."""
     TRANSPORT_ALIASES[NAME] = f"{__name__}:{Transport.__name__}"
-    address, sentinel_options = way_to(url)
+    address, sentinel_options = resolve_url(url)
     settings: dict[str, Any] = {
-        "broker_url": kombu_url(address),
+        "broker_url": to_kombu_url(address),
         "broker_transport": NAME,
         "broker_transport_options": {
             "visibility_timeout": 60,  # seconds until redelivery; the outbox resends sooner
@@ -293,7 +293,7 @@ def options(url: str) -> dict[str, Any]:
     return settings
 
 
-def kombu_url(url: str) -> str:
+def to_kombu_url(url: str) -> str:
     """Convert a broker URL to kombu's syntax.
 
     kombu does not accept `unix://`, and `redis+socket://` would select its own transport despite `broker_transport`.

@@ -13,7 +13,7 @@ from comun.messaging.envelope import ENVELOPE, NONE, TEXT, WHOLE, Fields, check_
 from comun.secrets import mask
 
 PING = "ping"
-LARGEST = 65_536  # maximum bytes of a broadcast; `celery inspect ping` sends 700
+MAX_BROADCAST_SIZE = 65_536  # maximum bytes of a broadcast; `celery inspect ping` sends 700
 _MAX_DESTINATIONS = 1_000  # maximum destinations of a command
 _HARMLESS = {"enable_events", "disable_events", "heartbeat"}  # `control` commands that only concern events
 _BROADCAST: Fields = {"body": TEXT, "content-type": ENVELOPE["content-type"]}
@@ -25,7 +25,7 @@ _COMMAND: Fields = {
     "method": {str: is_name},
     "arguments": {dict: ..., NONE: ...},
     "destination": {
-        list: lambda names: len(names) <= _MAX_DESTINATIONS and all(type(each) is str for each in names),
+        list: lambda names: len(names) <= _MAX_DESTINATIONS and all(type(item) is str for item in names),
         NONE: ...,
     },
     "matcher": {str: ("glob",), NONE: ...},  # a regular expression could take unbounded time
@@ -38,7 +38,7 @@ _COMMAND: Fields = {
 def restrict(panel: Any, *, control: bool) -> None:
     """Mask passwords in the replies of Celery's command registry and, without `control`, make it read-only."""
     for name in ("conf", "dump_conf", "report", "stats"):
-        panel.data[name] = partial(_without_secrets, panel.data[name])
+        panel.data[name] = partial(_run_masked, panel.data[name])
     for name, command in panel.meta.items():
         # `hello` is listed under `inspect`, but it adds to the worker's revoked tasks.
         if not control and ((command.type != "inspect" and name not in _HARMLESS) or name == "hello"):
@@ -49,22 +49,22 @@ def _refuse(_state: object, /, **_arguments: object) -> dict[str, str]:
     return {"error": _("las órdenes que cambian un trabajador necesitan WORKER_CONTROL=sí")}
 
 
-def _without_secrets(command: Callable[..., Any], state: object, /, **arguments: object) -> Any:
+def _run_masked(command: Callable[..., Any], state: object, /, **arguments: object) -> Any:
     """Celery masks the password of a plain broker URL, but not that of a socket URL or of a query string."""
 
-    def masked(value: Any) -> Any:
+    def mask_reply(value: Any) -> Any:
         if isinstance(value, dict):
-            return {key: masked(each) for key, each in value.items()}
+            return {key: mask_reply(item) for key, item in value.items()}
         if isinstance(value, list | tuple):
-            return [masked(each) for each in value]
+            return [mask_reply(item) for item in value]
         return mask(value) if isinstance(value, str) else value
 
-    return masked(command(state, **arguments))
+    return mask_reply(command(state, **arguments))
 
 
-def validated(raw: bytes, only: str | None = None) -> bytes:
+def validate_broadcast(raw: bytes, only: str | None = None) -> bytes:
     """Rebuild a broadcast from its valid fields; `only` allows a single command. Raises MalformedMessage."""
-    if len(raw) > LARGEST:
+    if len(raw) > MAX_BROADCAST_SIZE:
         raise MalformedMessage(f"orden remota de {len(raw)} bytes")
     try:
         envelope = check_fields(WHOLE, json.loads(raw), _BROADCAST)
@@ -80,4 +80,4 @@ def validated(raw: bytes, only: str | None = None) -> bytes:
     return json.dumps({"body": body, **rebuilt}).encode()
 
 
-only_ping = partial(validated, only=PING)
+only_ping = partial(validate_broadcast, only=PING)

@@ -15,7 +15,7 @@ from redis.retry import Retry
 from comun.errors import StoreUnavailable
 from comun.i18n.language import _
 from comun.reasons import reason
-from comun.store.sentinel import SentinelLoginRefused, way_to
+from comun.store.sentinel import SentinelLoginRefused, resolve_url
 
 OUTBOX = "suite:outbox"  # sorted set: id → time of the next attempt by CLOCK, microseconds
 FORMAT = "suite:format"  # string: the version of these keys; absent means 1, and only a later version writes it
@@ -84,7 +84,7 @@ def connect(url: str, *, timeout: float = 1.0) -> redis.Redis:
     `timeout` (seconds) applies to each connection attempt and each command. A failed command is retried once,
     immediately, in case a broker restart closed the pooled connection. Further retries are up to the caller.
     """
-    address, sentinel_options = way_to(url)
+    address, sentinel_options = resolve_url(url)
     return redis.Redis.from_url(
         address,
         **sentinel_options,
@@ -114,10 +114,10 @@ def translated() -> Iterator[None]:
             raise StoreUnavailable(_("el broker no tiene ninguna base de datos con ese número")) from exc
         raise
     except _CONNECTION_ERRORS as exc:
-        raise StoreUnavailable(_("el broker no responde: {why}", why=_why(exc))) from exc
+        raise StoreUnavailable(_("el broker no responde: {why}", why=_describe_connection_error(exc))) from exc
 
 
-def _why(exc: redis.RedisError) -> str:
+def _describe_connection_error(exc: redis.RedisError) -> str:
     """Describe a connection error without redis-py's own message, which quotes addresses."""
     if isinstance(exc, SentinelLoginRefused):
         return _("los Sentinel rechazan el usuario o la contraseña; se dan con sentinel_password en la dirección")

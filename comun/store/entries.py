@@ -20,7 +20,7 @@ log = logging.getLogger(__name__)
 T = TypeVar("T")
 R = TypeVar("R")
 LATEST = 4_102_444_800  # the year 2100, epoch seconds: no time in the store is later
-BAD = (ValueError, TypeError, LookupError, AttributeError, ArithmeticError, RecursionError, MalformedMessage)
+DECODE_ERRORS = (ValueError, TypeError, LookupError, AttributeError, ArithmeticError, RecursionError, MalformedMessage)
 KINDS = {
     store.OUTBOX: "zset",
     store.ATTEMPTS: "hash",
@@ -79,20 +79,20 @@ skipped: Counter[str] = Counter()  # key → entries that this process could not
 _skipped_in_context: ContextVar[Counter[str]] = ContextVar("skipped here")
 
 
-def decoded(key: str, entries: Iterable[T], decode: Callable[[T], R]) -> list[R]:
+def decode_entries(key: str, entries: Iterable[T], decode: Callable[[T], R]) -> list[R]:
     """Decode the entries of a key, skipping those for which `decode` raises one of BAD."""
     values = []
     for entry in entries:
         try:
             values.append(decode(entry))
-        except BAD as exc:
+        except DECODE_ERRORS as exc:
             skip(key, type(exc).__name__)
     return values
 
 
-def first(key: str, entry: T | None, decode: Callable[[T], R]) -> R | None:
+def decode_single(key: str, entry: T | None, decode: Callable[[T], R]) -> R | None:
     """Decode a key's single entry, or return None if it is missing or unreadable."""
-    return next(iter(decoded(key, [] if entry is None else [entry], decode)), None)
+    return next(iter(decode_entries(key, [] if entry is None else [entry], decode)), None)
 
 
 def skip(key: str, reason: str) -> None:
@@ -105,7 +105,7 @@ def skip(key: str, reason: str) -> None:
 
 
 @contextmanager
-def noted() -> Iterator[Counter[str]]:
+def count_skipped() -> Iterator[Counter[str]]:
     """Yield a counter of the entries that this thread skips within the block, by key."""
     counter: Counter[str] = Counter()
     token = _skipped_in_context.set(counter)
@@ -115,36 +115,36 @@ def noted() -> Iterator[Counter[str]]:
         _skipped_in_context.reset(token)
 
 
-def undecoded(client: redis.Redis, *command: str | int) -> Any:
+def fetch_bytes(client: redis.Redis, *command: str | int) -> Any:
     """Run a command and return its reply as bytes, so that invalid entries can be removed by exact value."""
     with store.translated():
         return client.execute_command(*command, **{NEVER_DECODE: []})  # type: ignore[no-untyped-call]
 
 
-def answers(pipe: Pipeline) -> list[Any]:
+def fetch_replies(pipe: Pipeline) -> list[Any]:
     """Execute a pipeline and return its replies, with None for a key of the wrong type. Raises StoreUnavailable."""
     keys = [str(args[1]) for args, _ in pipe.command_stack]
     with store.translated():
         replies: Sequence[Any] = pipe.execute(raise_on_error=False)
-        return [_readable(key, answer) for key, answer in zip(keys, replies, strict=True)]
+        return [_decode_reply(key, answer) for key, answer in zip(keys, replies, strict=True)]
 
 
-def answer(client: redis.Redis, *command: str | int) -> Any:
+def fetch_reply(client: redis.Redis, *command: str | int) -> Any:
     """Run one command and return its reply, or None if its key has the wrong type. Raises StoreUnavailable."""
     pipe = client.pipeline(transaction=False)
     pipe.execute_command(*command)  # type: ignore[no-untyped-call]
-    return answers(pipe)[0]
+    return fetch_replies(pipe)[0]
 
 
-def put_right(client: redis.Redis) -> None:
+def repair_keys(client: redis.Redis) -> None:
     """Move aside keys of the wrong type and invalid counters, so that writes succeed. Raises StoreUnavailable."""
-    wanted = [word for key, kind in KINDS.items() for word in (key, "number" if key in NUMBERS else kind)]
+    arguments = [word for key, kind in KINDS.items() for word in (key, "number" if key in NUMBERS else kind)]
     with store.translated():
-        for key, kind, aside in cast("list[list[str]]", client.eval(_PUT_RIGHT, 0, *wanted)):
+        for key, kind, aside in cast("list[list[str]]", client.eval(_PUT_RIGHT, 0, *arguments)):
             log.error("store key=%s type=%s set_aside=%s", key, kind, aside)
 
 
-def moment(value: object) -> float:
+def parse_time(value: object) -> float:
     """Return `value` if it is epoch seconds before the year 2100. Raises ValueError otherwise."""
     if isinstance(value, bool) or not isinstance(value, int | float):
         raise ValueError("not a time")
@@ -153,14 +153,14 @@ def moment(value: object) -> float:
     return value
 
 
-def text(value: object) -> str:
+def parse_text(value: object) -> str:
     """Return a string with lone surrogates escaped, so it is valid UTF-8. Raises ValueError for other types."""
     if not isinstance(value, str):
         raise ValueError("not a text")
     return value.encode(errors="backslashreplace").decode()
 
 
-def _readable(key: str, answer: Any) -> Any:
+def _decode_reply(key: str, answer: Any) -> Any:
     if not isinstance(answer, Exception):
         return answer
     if not str(answer).startswith("WRONGTYPE"):

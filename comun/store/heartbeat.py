@@ -15,16 +15,16 @@ from comun import store
 from comun.errors import StoreUnavailable
 from comun.ids import parse_id
 from comun.store import entries
-from comun.store.retry import Loop, troubles
+from comun.store.retry import Loop, list_failing_loops
 
 PERIOD = 1.0  # seconds between two beats
-FRESH = 5.0  # seconds after which a silent worker counts as gone
+MAX_SILENCE = 5.0  # seconds after which a silent worker counts as gone
 MISSED = 2.5  # seconds of silence that count as a missed beat
-TOLD = 10  # seconds until the given-up list expires, in case the supervisor is killed
-FORGOTTEN = 3_600.0  # seconds after which a silent worker's entry is removed
+GIVEN_UP_TTL = 10  # seconds until the given-up list expires, in case the supervisor is killed
+RETENTION = 3_600.0  # seconds after which a silent worker's entry is removed
 
 
-def heart(
+def make_loop(
     client: redis.Redis,
     role: str,
     done: Callable[[], int],
@@ -55,8 +55,10 @@ def heart(
             "started": started_at.setdefault(pid, now),
             "beat": now,
         }
-        beat.update(done=done(), port=port(), failing=troubles(), refused=dict(store.refusals), in_hand=in_hand())
-        entries.put_right(client)
+        beat.update(
+            done=done(), port=port(), failing=list_failing_loops(), refused=dict(store.refusals), in_hand=in_hand()
+        )
+        entries.repair_keys(client)
         with store.translated():
             client.hset(store.WORKERS, key(pid), json.dumps(beat))
 
@@ -74,35 +76,35 @@ def start(
     client: redis.Redis, role: str, done: Callable[[], int], in_hand: Callable[[], Sequence[str]] = tuple
 ) -> Loop:
     """Start a heartbeat loop and return it."""
-    return heart(client, role, done, in_hand=in_hand).start()
+    return make_loop(client, role, done, in_hand=in_hand).start()
 
 
-def of_server(client: redis.Redis, role: str) -> Callable[[object], object]:
+def make_server_callback(client: redis.Redis, role: str) -> Callable[[object], object]:
     """Return a callback that a web server calls with the port of each request. The first call starts the heartbeat.
 
     By then the server has forked, and only a request reveals its port.
     """
     port, begun = None, False
-    loop = heart(client, role, lambda: 0, port=lambda: port)
+    loop = make_loop(client, role, lambda: 0, port=lambda: port)
 
     def beat(asked: object) -> None:
         nonlocal port, begun
         if not begun:
-            port, begun = _port(asked), True
+            port, begun = _parse_port(asked), True
             loop.start()
 
     return beat
 
 
-def alive(client: redis.Redis, now: float) -> list[dict[str, Any]]:
+def read_live_beats(client: redis.Redis, now: float) -> list[dict[str, Any]]:
     """Return the last beat of every running worker, and remove entries older than FORGOTTEN.
 
     Each has `role`, `host`, `pid`, `started` and `beat` (epoch seconds), `done` (the progress counter), `port` (or
     None), `failing` (loop name → error class), `refused` (error code → count) and `in_hand` (check ids). Raises
     StoreUnavailable.
     """
-    beats = known(client)
-    if old := [name for name, beat in beats.items() if now - beat["beat"] > FORGOTTEN]:
+    beats = read_beats(client)
+    if old := [name for name, beat in beats.items() if now - beat["beat"] > RETENTION]:
         with store.translated():
             client.hdel(store.WORKERS, *old)
     return [beat for beat in beats.values() if is_running(beat, now)]
@@ -110,10 +112,10 @@ def alive(client: redis.Redis, now: float) -> list[dict[str, Any]]:
 
 def is_running(beat: Mapping[str, Any], now: float) -> bool:
     """Return whether a worker has a fresh beat and no recorded exit."""
-    return bool(beat.get("ended") is None and now - beat["beat"] <= FRESH)
+    return bool(beat.get("ended") is None and now - beat["beat"] <= MAX_SILENCE)
 
 
-def running(beats: Iterable[Mapping[str, Any]], now: float) -> list[Mapping[str, Any]]:
+def filter_running(beats: Iterable[Mapping[str, Any]], now: float) -> list[Mapping[str, Any]]:
     """Return the running workers' beats.
 
     A worker that missed a beat counts as replaced if another with its role and host started after its last beat.
@@ -129,7 +131,7 @@ def running(beats: Iterable[Mapping[str, Any]], now: float) -> list[Mapping[str,
     ]
 
 
-class InHand:
+class ChecksInProgress:
     """Track the checks that live workers are processing.
 
     Liveness is timed by this process's clock, because another host's may be wrong. A check still counts for `settling`
@@ -145,13 +147,15 @@ class InHand:
 
     def ids(self) -> set[str]:
         """Return the ids of the checks that live workers are processing. Raises StoreUnavailable."""
-        now, beats = self._clock(), known(self._client)
+        now, beats = self._clock(), read_beats(self._client)
         before = self._heard
         self._heard = {
             name: before[name] if before.get(name, (None,))[0] == beat["beat"] else (beat["beat"], now)
             for name, beat in beats.items()
         }
-        live = {name for name, beat in beats.items() if now - self._heard[name][1] <= FRESH and beat["ended"] is None}
+        live = {
+            name for name, beat in beats.items() if now - self._heard[name][1] <= MAX_SILENCE and beat["ended"] is None
+        }
         self._worked_on |= {check_id: (name, now) for name in live for check_id in beats[name]["in_hand"]}
         self._worked_on = {
             check_id: (name, seen)
@@ -161,40 +165,40 @@ class InHand:
         return set(self._worked_on)
 
 
-def known(client: redis.Redis) -> dict[str, dict[str, Any]]:
+def read_beats(client: redis.Redis) -> dict[str, dict[str, Any]]:
     """Return the last beat of every worker by its name, fresh or not. Raises StoreUnavailable."""
-    return decode(entries.answer(client, "HGETALL", store.WORKERS))
+    return decode(entries.fetch_reply(client, "HGETALL", store.WORKERS))
 
 
 def decode(found: Mapping[str, str] | None) -> dict[str, dict[str, Any]]:
     """Decode the hash of the workers' beats."""
-    return dict(entries.decoded(store.WORKERS, (found or {}).items(), _beat))
+    return dict(entries.decode_entries(store.WORKERS, (found or {}).items(), _decode_beat))
 
 
-def _beat(entry: tuple[str, str]) -> tuple[str, dict[str, Any]]:
+def _decode_beat(entry: tuple[str, str]) -> tuple[str, dict[str, Any]]:
     name, text = entry
     beat = json.loads(text)
     for time_ in ("started", "beat"):
-        entries.moment(beat[time_])
+        entries.parse_time(beat[time_])
     for word in ("role", "host"):
-        beat[word] = entries.text(beat[word])
-    beat["port"] = _port(beat.get("port"))
+        beat[word] = entries.parse_text(beat[word])
+    beat["port"] = _parse_port(beat.get("port"))
     failing = beat.setdefault("failing", {})
     if type(beat["pid"]) is not int or not 0 < beat["pid"] < 2**31 or not isinstance(failing, dict):
         raise ValueError("not a heartbeat")
     if beat.setdefault("ended", None) is not None:
-        entries.moment(beat["ended"])
-        beat["how"] = entries.text(beat["how"])
+        entries.parse_time(beat["ended"])
+        beat["how"] = entries.parse_text(beat["how"])
     refused = beat.setdefault("refused", {})
     if not all(type(count) is int and 0 <= count < 2**63 for count in (beat["done"], *refused.values())):
         raise ValueError("not a heartbeat")
-    beat["refused"] = {entries.text(code): count for code, count in refused.items()}
+    beat["refused"] = {entries.parse_text(code): count for code, count in refused.items()}
     beat["in_hand"] = [parse_id(check_id) for check_id in beat.get("in_hand", ())]
-    beat["failing"] = {entries.text(loop): entries.text(error) for loop, error in failing.items()}
+    beat["failing"] = {entries.parse_text(loop): entries.parse_text(error) for loop, error in failing.items()}
     return name, beat
 
 
-def tell_ended(
+def record_exit(
     client: redis.Redis, role: str, pid: int, *, at: float, how: str | None, silent: Iterable[str] = ()
 ) -> None:
     """Record that a process on this host exited at `at` (epoch seconds), and remove the `silent` entries.
@@ -213,22 +217,22 @@ def tell_ended(
         pipe.execute()
 
 
-def _port(found: object) -> int | None:
+def _parse_port(value: object) -> int | None:
     """Parse an untrusted port number; None if it is invalid."""
-    text = str(found) if type(found) in (int, str) else ""
+    text = str(value) if type(value) in (int, str) else ""
     return int(text) if text.isascii() and text.isdecimal() and len(text) < 6 and 0 < int(text) < 65_536 else None
 
 
-def tell_given_up(client: redis.Redis, names: Sequence[str]) -> None:
+def record_given_up(client: redis.Redis, names: Sequence[str]) -> None:
     """Record, for TOLD seconds, the processes that the supervisor gave up on. Raises StoreUnavailable."""
     with store.translated():
         if names:
-            client.set(store.GIVEN_UP, ",".join(names), ex=TOLD)
+            client.set(store.GIVEN_UP, ",".join(names), ex=GIVEN_UP_TTL)
         else:
             client.delete(store.GIVEN_UP)
 
 
-def given_up(client: redis.Redis) -> list[str]:
+def read_given_up(client: redis.Redis) -> list[str]:
     """Return the processes that the supervisor gave up on. Raises StoreUnavailable."""
     with store.translated():
         names = cast("str | None", client.get(store.GIVEN_UP))

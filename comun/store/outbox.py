@@ -18,7 +18,7 @@ from comun.ids import parse_id, requested_at
 from comun.store import IS_NEW, RUN, UNNUMBERED, Command, Write, entries
 from comun.store.script import Script
 
-REPLICATING = 500  # milliseconds to wait for replicas to confirm a write
+REPLICATION_TIMEOUT = 500  # milliseconds to wait for replicas to confirm a write
 _CHUNK = 1_000  # ids per command; Lua's stack holds 8,000 values
 
 # Arguments: the clock, outbox and writer keys, the write number (0 for none), the clock's initial value, the grace
@@ -118,7 +118,7 @@ class Outbox:
                 return cast(int, self._add(*args, within=within))
             pipe = self._client.pipeline(transaction=False)
             pipe.eval(_ADD, 0, *args)
-            return int(self._confirmed(pipe)[0])
+            return int(self._execute_confirmed(pipe)[0])
 
     def clock(self, start: int, step: int = 0) -> int:
         """Advance the clock by `step` and return its time in microseconds. A new clock begins at `start`.
@@ -129,12 +129,12 @@ class Outbox:
             pipe = self._client.pipeline(transaction=False)
             pipe.set(store.CLOCK, start, nx=True)
             pipe.incrby(store.CLOCK, step)
-            return int(self._confirmed(pipe)[1])
+            return int(self._execute_confirmed(pipe)[1])
 
-    def _confirmed(self, pipe: Pipeline) -> list[Any]:
+    def _execute_confirmed(self, pipe: Pipeline) -> list[Any]:
         """Execute a pipeline of writes and return its replies, once enough replicas confirm them."""
         if self._replicas:
-            pipe.wait(self._replicas, REPLICATING)
+            pipe.wait(self._replicas, REPLICATION_TIMEOUT)
         answers: list[Any] = pipe.execute()
         if self._replicas and (confirmations := answers.pop()) < self._replicas:
             raise StoreUnavailable(
@@ -182,7 +182,7 @@ class Outbox:
                 "list[str | None]", self._client.hmget(store.ATTEMPTS, [check_id for check_id, _ in scored])
             )
         rows = ((check_id, due, count) for (check_id, due), count in zip(scored, attempts, strict=True))
-        pending = entries.decoded(store.OUTBOX, rows, _pending)
+        pending = entries.decode_entries(store.OUTBOX, rows, _decode_pending)
         if len(pending) < len(scored):
             self._drop_invalid_ids(now, limit)
         return pending
@@ -190,7 +190,7 @@ class Outbox:
     def _drop_invalid_ids(self, now: int, limit: int) -> None:
         """Remove members that are not valid ids. They can never end, and would block the checks behind them."""
         command = ("ZRANGE", store.OUTBOX, "-inf", now, "BYSCORE", "LIMIT", 0, limit)
-        invalid = [raw for raw in entries.undecoded(self._client, *command) if not _is_id(raw)]
+        invalid = [raw for raw in entries.fetch_bytes(self._client, *command) if not _is_id(raw)]
         if invalid:
             with store.translated():
                 self._client.zrem(store.OUTBOX, *invalid)
@@ -232,14 +232,14 @@ class Outbox:
                     store.OUTBOX, cast(int, max_score), cast(int, "-inf"), desc=True, byscore=True, offset=0, num=limit
                 ),
             )
-        return self.without_result(sorted(entries.decoded(store.OUTBOX, members, parse_id), reverse=True))
+        return self.without_result(sorted(entries.decode_entries(store.OUTBOX, members, parse_id), reverse=True))
 
     def without_result(self, ids: Sequence[str]) -> list[str]:
         """Return those of `ids` that have no stored result."""
         pipe = self._client.pipeline(transaction=False)
         for check_id in ids:
             pipe.hexists(f"{store.RESULTS}{requested_at(check_id) // 1_000_000}", check_id)
-        return [check_id for check_id, has_ended in zip(ids, entries.answers(pipe), strict=True) if not has_ended]
+        return [check_id for check_id, has_ended in zip(ids, entries.fetch_replies(pipe), strict=True) if not has_ended]
 
     def all_ids(self) -> list[str]:
         """Return every id in flight (for reconciliation)."""
@@ -254,7 +254,7 @@ def _is_id(raw: bytes) -> bool:
         return False
 
 
-def _pending(row: tuple[str, float, str | None]) -> Pending:
+def _decode_pending(row: tuple[str, float, str | None]) -> Pending:
     check_id, due, attempts = row
     count = int(attempts) if attempts and attempts.isdecimal() and len(attempts) < 10 else 0
     return Pending(parse_id(check_id), int(max(due, 0)), count)  # a score can be -inf

@@ -11,12 +11,12 @@ from typing import Any, NamedTuple
 import redis
 
 from comun import store
-from comun.config.receptor_model import Component, Model, parse, portion
+from comun.config.receptor_model import Component, Model, compute_batch_limit, parse
 from comun.config.settings import Settings
 from comun.errors import StoreUnavailable
 from comun.store import entries
 
-LOOK = 0.5  # seconds between polls of the store
+POLL_INTERVAL = 0.5  # seconds between polls of the store
 LEGACY_KEY = "suite:receptor-setting"  # the launcher of version 1.0 writes it; nothing reads it
 
 
@@ -31,26 +31,26 @@ class Choice(NamedTuple):
     portion: int | None = None  # maximum checks per message to a component, from the receptor's own settings
 
 
-class Chosen:
+class ActiveReceptor:
     """A cached view of the active receptor, which polls the store at most twice a second."""
 
     def __init__(self, client: redis.Redis, settings: Settings) -> None:
         self._client = client
         self._settings = settings
-        self._own = settings.receptor
+        self._configured = settings.receptor
         self._answers = False  # true in the receptor's process, which publishes its configuration
-        self._looked = float("-inf")  # monotonic seconds
-        self._now: tuple[Model | Component, float] = (self._own, time.time())
-        self._portion = self._portion_of(self._own)
+        self._polled_at = float("-inf")  # monotonic seconds
+        self._now: tuple[Model | Component, float] = (self._configured, time.time())
+        self._portion = self._compute_portion(self._configured)
 
     def now(self) -> tuple[Model | Component, float]:
         """Return the active receptor and its start (epoch seconds); the last known ones while the store is down."""
-        if time.monotonic() - self._looked >= LOOK:
-            self._looked = time.monotonic()
+        if time.monotonic() - self._polled_at >= POLL_INTERVAL:
+            self._polled_at = time.monotonic()
             try:
                 if choice := read(self._client):
-                    self._now = (parse(choice.model, strict=False) if choice.model else self._own, choice.since)
-                    self._portion = self._portion_of(self._now[0]) if choice.model else choice.portion
+                    self._now = (parse(choice.model, strict=False) if choice.model else self._configured, choice.since)
+                    self._portion = self._compute_portion(self._now[0]) if choice.model else choice.portion
                 elif self._answers:
                     self.start()
             except StoreUnavailable:
@@ -72,28 +72,32 @@ class Chosen:
         Raises StoreUnavailable.
         """
         self._answers = True
-        choice, limit = read(self._client), self._portion_of(self._own)
-        if choice is None or choice.configured != self._own.shown or not (choice.model or choice.portion == limit):
-            choose(self._client, self._own, configured=self._own.shown, portion=limit)
+        choice, limit = read(self._client), self._compute_portion(self._configured)
+        if (
+            choice is None
+            or choice.configured != self._configured.shown
+            or not (choice.model or choice.portion == limit)
+        ):
+            choose(self._client, self._configured, configured=self._configured.shown, portion=limit)
 
-    def _portion_of(self, model: Model | Component) -> int | None:
-        return portion(model, self._settings.receptor_timeout, self._settings.receptor_concurrency)
+    def _compute_portion(self, model: Model | Component) -> int | None:
+        return compute_batch_limit(model, self._settings.receptor_timeout, self._settings.receptor_concurrency)
 
 
 def read(client: redis.Redis) -> Choice | None:
     """Return the stored choice, or None if it is missing or unreadable. Raises StoreUnavailable."""
-    return decode(entries.answer(client, "GET", store.RECEPTOR_MODEL))
+    return decode(entries.fetch_reply(client, "GET", store.RECEPTOR_MODEL))
 
 
 def decode(text: str | None) -> Choice | None:
     """Decode a stored choice; None if it is missing or unreadable."""
-    return entries.first(store.RECEPTOR_MODEL, text, _choice)
+    return entries.decode_single(store.RECEPTOR_MODEL, text, _decode_choice)
 
 
 def choose(client: redis.Redis, model: Model | Component, *, configured: str, portion: int | None = None) -> None:
     """Make `model` the active receptor. Raises StoreUnavailable."""
-    spelled = model.text if isinstance(model, Model) else ""
-    choice = Choice(spelled, model.shown, model.expected, time.time(), configured, portion)
+    model_text = model.text if isinstance(model, Model) else ""
+    choice = Choice(model_text, model.shown, model.expected, time.time(), configured, portion)
     with store.translated():
         client.set(store.RECEPTOR_MODEL, json.dumps(choice._asdict()))
 
@@ -104,9 +108,9 @@ def forget(client: redis.Redis) -> None:
         client.delete(store.RECEPTOR_MODEL)
 
 
-def _choice(text: str) -> Choice:
+def _decode_choice(text: str) -> Choice:
     fields: dict[str, Any] = json.loads(text)
-    model, shown, configured = (entries.text(fields[name]) for name in ("model", "shown", "configured"))
+    model, shown, configured = (entries.parse_text(fields[name]) for name in ("model", "shown", "configured"))
     if model and not isinstance(parse(model, strict=False), Model):
         raise ValueError("not a simulated receptor")
     expected = fields["expected"]
@@ -115,4 +119,4 @@ def _choice(text: str) -> Choice:
     limit = fields.get("portion")
     if limit is not None and not (type(limit) is int and limit > 0):
         raise ValueError("not a number of checks")
-    return Choice(model, shown, expected, entries.moment(fields["since"]), configured, limit)
+    return Choice(model, shown, expected, entries.parse_time(fields["since"]), configured, limit)

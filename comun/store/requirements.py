@@ -56,11 +56,11 @@ def check(settings: Settings, *, timeout: float = 2.0) -> None:
 
 def check_format(client: redis.Redis) -> None:
     """Raise NewerFormat if a later release has changed the store's keys. Raises StoreUnavailable."""
-    version = entries.answer(client, "GET", store.FORMAT)
+    version = entries.fetch_reply(client, "GET", store.FORMAT)
     formats.check_version(f"broker ({store.FORMAT})", version, formats.BROKER_VERSION)
 
 
-def probes(*, is_broker: bool, replicas: int = 0, database: int = 0) -> Iterator[list[str]]:
+def list_probe_commands(*, is_broker: bool, replicas: int = 0, database: int = 0) -> Iterator[list[str]]:
     """Yield one well-formed call of each command that the suite sends to a server."""
     for arguments, names in [*_STORE_COMMANDS.items(), *(_BROKER_COMMANDS.items() if is_broker else ())]:
         yield from ([name, *arguments.split()] for name in names.split())
@@ -76,14 +76,16 @@ def probes(*, is_broker: bool, replicas: int = 0, database: int = 0) -> Iterator
 
 def _check_server(url: str, *, is_broker: bool, replicas: int, timeout: float) -> None:
     pool = store.connect(url, timeout=timeout).connection_pool
-    calls = list(probes(is_broker=is_broker, replicas=replicas, database=int(pool.connection_kwargs.get("db", 0))))
+    calls = list(
+        list_probe_commands(is_broker=is_broker, replicas=replicas, database=int(pool.connection_kwargs.get("db", 0)))
+    )
     connection = pool.make_connection()
     try:
         with store.translated():
-            refusals = _refusals(connection, calls)
+            refusals = _find_refusals(connection, calls)
     finally:
         connection.disconnect()  # type: ignore[no-untyped-call]  # discards the MULTI block
-    if causes := _causes(refusals):
+    if causes := _describe_refusals(refusals):
         raise ConfigurationError(
             _(
                 "el Redis de {url} no sirve para la suite: {causes}. Requisitos: docs/es/managed-redis.md",
@@ -93,7 +95,7 @@ def _check_server(url: str, *, is_broker: bool, replicas: int, timeout: float) -
         )
 
 
-def _refusals(connection: Any, calls: list[list[str]]) -> list[tuple[list[str], redis.ResponseError]]:
+def _find_refusals(connection: Any, calls: list[list[str]]) -> list[tuple[list[str], redis.ResponseError]]:
     """Return each refused call with the server's error."""
     try:
         connection.connect()
@@ -102,23 +104,23 @@ def _refusals(connection: Any, calls: list[list[str]]) -> list[tuple[list[str], 
             raise
         return [(["SELECT"], exc)]
     for name in ("MULTI", "EXEC", "MULTI"):
-        if refused := _send(connection, [[name]]):
-            return refused  # outside a MULTI block the probes would run
+        if errors := _send(connection, [[name]]):
+            return errors  # outside a MULTI block the probes would run
     return _send(connection, calls)
 
 
 def _send(connection: Any, calls: list[list[str]]) -> list[tuple[list[str], redis.ResponseError]]:
     connection.send_packed_command(connection.pack_commands(calls))
-    refused = []
+    errors = []
     for call in calls:
         try:
             connection.read_response()
         except redis.ResponseError as exc:
-            refused.append((call, exc))
-    return refused
+            errors.append((call, exc))
+    return errors
 
 
-def _causes(refusals: list[tuple[list[str], redis.ResponseError]]) -> list[str]:
+def _describe_refusals(refusals: list[tuple[list[str], redis.ResponseError]]) -> list[str]:
     """Describe the permanent refusals. Transient ones, such as a full disk or a failover, are retried elsewhere."""
     commands, keys, channels = set(), set(), set()
     for call, exc in refusals:

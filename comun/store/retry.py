@@ -1,4 +1,4 @@
-"""Background loops that survive errors (`Loop`), and retry with backoff (`insist`)."""
+"""Background loops that survive errors (`Loop`), and retry with backoff (`retry_with_backoff`)."""
 
 import logging
 import math
@@ -16,12 +16,12 @@ from comun.store import translated
 
 log = logging.getLogger(__name__)
 T = TypeVar("T")
-LONGEST_PAUSE = 2.0  # maximum seconds between two attempts of `insist`
-REPEATED = 3  # consecutive failures after which `troubles` reports a loop
+LONGEST_PAUSE = 2.0  # maximum seconds between two attempts of `retry_with_backoff`
+FAILURE_THRESHOLD = 3  # consecutive failures after which `list_failing_loops` reports a loop
 
 retries: Counter[str] = Counter()  # error class → number of retries in this process
-_troubles: dict[str, str] = {}  # loop name → class of its recurring error
-_logged: set[str] = set()  # errors that `insist` has logged and is still retrying
+_failing_loops: dict[str, str] = {}  # loop name → class of its recurring error
+_logged: set[str] = set()  # errors that `retry_with_backoff` has logged and is still retrying
 
 
 class Loop:
@@ -44,14 +44,14 @@ class Loop:
         self._pause = pause
         self._longest_rest = longest_rest
         self._wake = threading.Event()
-        self._starting = threading.Lock()
+        self._start_lock = threading.Lock()
         self._thread: threading.Thread | None = None
         self._stopped = False
         self._failures = 0  # consecutive
 
     def start(self) -> "Loop":
         """Start the thread unless it runs already."""
-        with self._starting:
+        with self._start_lock:
             if self._thread is None:
                 thread = threading.Thread(target=self._run, name=self._name, daemon=True)
                 thread.start()
@@ -80,43 +80,43 @@ class Loop:
                 self._action()
             except BaseException as exc:  # noqa: BLE001 anything that escaped would end the thread
                 with suppress(BaseException):
-                    self._failed(exc)
-                rest(min(self._longest_rest, 0.1 * self._failures))
+                    self._record_failure(exc)
+                sleep_safely(min(self._longest_rest, 0.1 * self._failures))
             else:
                 self._failures = 0
-                _troubles.pop(self._name, None)
+                _failing_loops.pop(self._name, None)
 
-    def _failed(self, exc: BaseException) -> None:
+    def _record_failure(self, exc: BaseException) -> None:
         self._failures += 1
-        if self._failures >= REPEATED:
-            _troubles[self._name] = type(exc).__name__
+        if self._failures >= FAILURE_THRESHOLD:
+            _failing_loops[self._name] = type(exc).__name__
         if self._failures & (self._failures - 1):  # log only the 1st, 2nd, 4th, 8th … consecutive failure
             return
-        expected = isinstance(exc, SuiteError) and exc.retry_after is not None
+        is_expected = isinstance(exc, SuiteError) and exc.retry_after is not None
         log.log(
-            logging.WARNING if expected else logging.ERROR,
+            logging.WARNING if is_expected else logging.ERROR,
             "loop=%s failures=%d error=%s: %s",
             self._name,
             self._failures,
             type(exc).__name__,
             exc,
-            exc_info=None if expected else exc,
+            exc_info=None if is_expected else exc,
         )
 
 
-def every(seconds: float, action: Callable[[], object], *, name: str) -> Loop:
+def start_periodic(seconds: float, action: Callable[[], object], *, name: str) -> Loop:
     """Start a loop that calls `action` immediately, and then after each pause of `seconds`."""
     loop = Loop(name, action, lambda: seconds)
     loop.wake()
     return loop
 
 
-def troubles() -> dict[str, str]:
+def list_failing_loops() -> dict[str, str]:
     """Return the loops of this process that have failed REPEATED times in a row or more, with the error's class."""
-    return dict(_troubles)
+    return dict(_failing_loops)
 
 
-def rest(seconds: float) -> None:
+def sleep_safely(seconds: float) -> None:
     """Sleep without ever raising, for use in a loop's thread."""
     try:
         time.sleep(seconds)
@@ -125,7 +125,7 @@ def rest(seconds: float) -> None:
             select.select((), (), (), seconds)
 
 
-def insist(action: Callable[[], T], *, until: float = math.inf, longest: float = LONGEST_PAUSE) -> T:
+def retry_with_backoff(action: Callable[[], T], *, until: float = math.inf, longest: float = LONGEST_PAUSE) -> T:
     """Call `action`, retrying with backoff while it raises a transient error (a SuiteError with `retry_after`).
 
     Pauses grow from 0.05 to `longest` seconds. At the deadline `until` (monotonic seconds), the last error is raised.

@@ -41,16 +41,16 @@ class Script:
         while self._idle:
             self._idle.pop().disconnect()
 
-    def _run(self, connection: Any, args: tuple[str | bytes | int, ...], **patience: float) -> Any:
+    def _run(self, connection: Any, args: tuple[str | bytes | int, ...], **timeout: float) -> Any:
         """Reuse a connection only after reading its reply, or the next caller would receive that reply."""
         try:
             try:
                 command: Any = ("EVALSHA", self._digest, 0, *args)
                 connection.send_packed_command([pack_command(command)], check_health=False)
-                answer = connection.read_response(**patience)
+                answer = connection.read_response(**timeout)
             except NoScriptError:
                 connection.send_command(b"EVAL", self._text, 0, *args)
-                answer = connection.read_response(**patience)
+                answer = connection.read_response(**timeout)
         except BaseException as exc:
             if isinstance(exc, redis.ResponseError) and not isinstance(exc, redis.ReadOnlyError):
                 # An error reply leaves the connection usable. READONLY is the exception: a failover may move the

@@ -14,7 +14,7 @@ from redis.retry import Retry
 from comun.config.addresses import SENTINELS
 
 PORT = 26_379
-PATIENCE = 0.5  # timeout per sentinel, in seconds; short, since the others can answer too
+TIMEOUT = 0.5  # timeout per sentinel, in seconds; short, since the others can answer too
 
 _Login = tuple[str | None, str | None]  # user name and password
 
@@ -23,18 +23,18 @@ class SentinelLoginRefused(redis.AuthenticationError):
     """Raised when no sentinel names the primary and at least one refuses the login."""
 
 
-def way_to(url: str) -> tuple[str, dict[str, Any]]:
+def resolve_url(url: str) -> tuple[str, dict[str, Any]]:
     """Return a URL that redis-py accepts and, for `sentinel://`, the pool options that find the primary."""
     if (match := SENTINELS.fullmatch(url)) is None:
         return url, {}
     login, hosts, database, query = match.groups("")
     options = {name: unquote(value) for name, _, value in (option.partition("=") for option in query.split("&"))}
     first = hosts.partition(",")[0]  # a placeholder: each connection asks the sentinels
-    connection_class = _to_primary(hosts, options.get("primary", "mymaster"), _logins(login, options))
+    connection_class = _make_connection_class(hosts, options.get("primary", "mymaster"), _list_logins(login, options))
     return f"redis://{login}{first}{database}", {"connection_class": connection_class}
 
 
-def _logins(primary_login: str, options: dict[str, str]) -> tuple[_Login, ...]:
+def _list_logins(primary_login: str, options: dict[str, str]) -> tuple[_Login, ...]:
     """Return the logins to try at a sentinel: its own if the address has one; else none, then the primary's."""
     if "sentinel_password" in options:
         return ((options.get("sentinel_username"), options["sentinel_password"]),)
@@ -59,8 +59,8 @@ class _Sentinels:
                     address.port or PORT,
                     username=username,
                     password=password,
-                    socket_timeout=PATIENCE,
-                    socket_connect_timeout=PATIENCE,
+                    socket_timeout=TIMEOUT,
+                    socket_connect_timeout=TIMEOUT,
                     retry=once,
                     decode_responses=True,
                 )
@@ -76,7 +76,7 @@ class _Sentinels:
         failure: type[redis.ConnectionError] = redis.ConnectionError
         for index in range(self._heard, self._heard + len(self._clients)):
             try:
-                address = self._ask(self._clients[index % len(self._clients)])
+                address = self._query(self._clients[index % len(self._clients)])
             except redis.AuthenticationError:
                 failure = SentinelLoginRefused
             except redis.RedisError:  # includes the reply of a server that is not a sentinel
@@ -87,18 +87,18 @@ class _Sentinels:
                     return cast(tuple[str, int], address)
         raise failure(f"no sentinel names a primary {self._name!r}")
 
-    def _ask(self, clients: list[redis.Redis]) -> Any:
+    def _query(self, clients: list[redis.Redis]) -> Any:
         """Ask one sentinel, with each login in turn while it refuses them."""
         try:
             return clients[0].execute_command("SENTINEL GET-MASTER-ADDR-BY-NAME", self._name)  # type: ignore[no-untyped-call]
         except redis.AuthenticationError:
             if len(clients) == 1:
                 raise
-            return self._ask(clients[1:])
+            return self._query(clients[1:])
 
 
 @lru_cache
-def _to_primary(hosts: str, name: str, logins: tuple[_Login, ...]) -> type[redis.Connection]:
+def _make_connection_class(hosts: str, name: str, logins: tuple[_Login, ...]) -> type[redis.Connection]:
     sentinels = _Sentinels(hosts, name, logins)
 
     class ToPrimary(redis.Connection):

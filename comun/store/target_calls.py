@@ -15,7 +15,7 @@ PAUSE = 5.0  # seconds beyond a target's interval after which a gap between visi
 _FIELDS = ("called", "since", "seen")
 
 
-class Record(NamedTuple):
+class CallRecord(NamedTuple):
     """The stored times of a heartbeat target, in epoch seconds; 0 means never."""
 
     called: float = 0.0  # its last call
@@ -36,10 +36,10 @@ class Record(NamedTuple):
             return None
         if not self.called:
             return Cause(Code.NO_HEARTBEAT)
-        waited, allowed = _shown(now - self.called), _shown(heartbeat.period + heartbeat.grace)
-        return Cause(Code.HEARTBEAT, f"> {allowed}" if waited == allowed else f"{waited} > {allowed}")
+        silence, allowed = _format_seconds(now - self.called), _format_seconds(heartbeat.period + heartbeat.grace)
+        return Cause(Code.HEARTBEAT, f"> {allowed}" if silence == allowed else f"{silence} > {allowed}")
 
-    def visited(self, heartbeat: Heartbeat, now: float, *, was_stopped: bool) -> "Record":
+    def visited(self, heartbeat: Heartbeat, now: float, *, was_stopped: bool) -> "CallRecord":
         """Return the record after a visit of the scheduler.
 
         A new target gets a whole period for its first call. So does one whose call fell due while the suite was
@@ -47,11 +47,11 @@ class Record(NamedTuple):
         """
         fell_due = now - max(self.called, self.since) > heartbeat.period and self.lateness(heartbeat, self.seen) <= 0
         is_new = not self.called and not self.since
-        return Record(self.called, now if is_new or (was_stopped and fell_due) else self.since, now)
+        return CallRecord(self.called, now if is_new or (was_stopped and fell_due) else self.since, now)
 
 
 class TargetCalls:
-    """Stores each heartbeat target's `Record` in one hash. Every method raises StoreUnavailable."""
+    """Stores each heartbeat target's `CallRecord` in one hash. Every method raises StoreUnavailable."""
 
     def __init__(self, client: redis.Redis) -> None:
         self._client = client
@@ -66,7 +66,7 @@ class TargetCalls:
     def causes(self, targets: Sequence[Target]) -> list[Cause | None]:
         """Return the cause of each heartbeat target that is unavailable now, and None for the others."""
         now, records = self._read(targets)
-        return [record.cause(_heartbeat(target), now) for target, record in zip(targets, records, strict=True)]
+        return [record.cause(_get_heartbeat(target), now) for target, record in zip(targets, records, strict=True)]
 
     def is_pending(self, target: Target) -> bool:
         """Return whether this is a heartbeat target that a check could call neither available nor unavailable."""
@@ -80,7 +80,7 @@ class TargetCalls:
         now, records = self._read(targets)
         ready, fields = [], {}
         for target, stored in zip(targets, records, strict=True):
-            heartbeat = _heartbeat(target)
+            heartbeat = _get_heartbeat(target)
             was_stopped = target.key not in self._visited or now - stored.seen > target.interval + PAUSE
             record = stored.visited(heartbeat, now, was_stopped=was_stopped)
             fields[f"{target.key}:since"], fields[f"{target.key}:seen"] = record.since, record.seen
@@ -92,7 +92,7 @@ class TargetCalls:
         self._visited.update(target.key for target in targets)
         return ready
 
-    def _read(self, targets: Sequence[Target]) -> tuple[float, list[Record]]:
+    def _read(self, targets: Sequence[Target]) -> tuple[float, list[CallRecord]]:
         if not targets:
             return 0.0, []
         pipe = self._client.pipeline(transaction=False)
@@ -100,20 +100,20 @@ class TargetCalls:
         pipe.time()
         with store.translated():
             texts, (seconds, microseconds) = pipe.execute()
-        times = [(text and entries.first(TARGET_CALLS, text, _moment)) or 0.0 for text in texts]
+        times = [(text and entries.decode_single(TARGET_CALLS, text, _parse_time)) or 0.0 for text in texts]
         size = len(_FIELDS)
-        return seconds + microseconds / 1e6, [Record(*times[at : at + size]) for at in range(0, len(times), size)]
+        return seconds + microseconds / 1e6, [CallRecord(*times[at : at + size]) for at in range(0, len(times), size)]
 
 
-def _moment(text: str) -> float:
-    return float(text) and entries.moment(float(text))
+def _parse_time(text: str) -> float:
+    return float(text) and entries.parse_time(float(text))
 
 
-def _heartbeat(target: Target) -> Heartbeat:
+def _get_heartbeat(target: Target) -> Heartbeat:
     if not isinstance(target.probe, Heartbeat):
         raise TypeError(f"{target.name} is not a heartbeat target")
     return target.probe
 
 
-def _shown(seconds: float) -> str:
+def _format_seconds(seconds: float) -> str:
     return f"{round(seconds, 1):g} s" if seconds < 120 else spoken(seconds)

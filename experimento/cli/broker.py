@@ -12,10 +12,10 @@ from experimento.exits import Exit
 from experimento.supervision import broker as embedded
 from experimento.supervision import target_checks
 from experimento.supervision.foreground import supervise
-from experimento.supervision.plan import broker_spec
+from experimento.supervision.plan import build_broker_spec
 from experimento.supervision.probes import Probes
-from experimento.supervision.running import url_of
-from experimento.supervision.startup_checks import claim, require_posix, settled
+from experimento.supervision.running import build_monitor_url
+from experimento.supervision.startup_checks import apply_overrides, claim_var_dir, require_posix
 
 
 @localized.command(
@@ -30,20 +30,22 @@ from experimento.supervision.startup_checks import claim, require_posix, settled
 @targets_option
 def command(port: int | None, targets_file: Path | None = None) -> Exit:
     require_posix()
-    settings = target_checks.with_targets(Settings.load(), targets_file)
-    target_checks.checked(settings)
-    settings = settled(settings)
-    lock = claim(settings)
+    settings = target_checks.apply_targets_option(Settings.load(), targets_file)
+    target_checks.load_checked(settings)
+    settings = apply_overrides(settings)
+    lock = claim_var_dir(settings)
     broker = embedded.prepare(settings.var_dir, port or settings.broker_port, fsync=settings.broker_fsync)
-    probes = Probes(broker.url, url_of(settings))
-    text = how_to_reach(broker)
+    probes = Probes(broker.url, build_monitor_url(settings))
+    text = describe_connection(broker)
     if settings.targets and broker.port:  # only a process that uses the socket inherits it
         text += "\n" + _("Defina también TARGETS={file} en cada terminal.", file=settings.targets)
     settings = replace(settings, broker_url=broker.url)
-    return supervise([broker_spec(broker, probes)], settings, probes, lock=lock, welcome=lambda _: text, verbose=True)
+    return supervise(
+        [build_broker_spec(broker, probes)], settings, probes, lock=lock, welcome=lambda _: text, verbose=True
+    )
 
 
-def how_to_reach(broker: embedded.Broker) -> str:
+def describe_connection(broker: embedded.Broker) -> str:
     """Return the instructions for setting BROKER_URL in other terminals."""
     if not broker.port:
         return _(

@@ -15,7 +15,7 @@ from comun.i18n.figures import count
 from comun.i18n.language import N_, _, ngettext
 from comun.messages import QUEUES
 from comun.messaging import queues
-from comun.messaging.dead_letters import DeadLetters, exported, is_cut
+from comun.messaging.dead_letters import DeadLetters, export_letter, is_truncated
 from comun.messaging.queues import Queues
 from comun.store import entries
 from comun.store.requirements import check_format
@@ -24,7 +24,7 @@ from experimento.cli import localized
 from experimento.exits import Exit
 from experimento.output.terminal import make_screen
 from experimento.runs.legacy_messages import translate_stored_reason
-from experimento.supervision.running import explained, find
+from experimento.supervision.running import explain_store_errors, find
 
 Letter = dict[str, Any]
 
@@ -53,7 +53,7 @@ def command(replaying: bool, dropping: bool, yes: bool, as_json: bool) -> Exit:
     suite = find(settings)
     client = store.connect(suite.store, timeout=10)
     dead_letters = DeadLetters(client)
-    with explained(suite, settings), entries.noted() as unreadable:
+    with explain_store_errors(suite, settings), entries.count_skipped() as unreadable:
         check_format(client)
         letters = dead_letters.peek()
     if unreadable and not dropping:
@@ -66,7 +66,7 @@ def command(replaying: bool, dropping: bool, yes: bool, as_json: bool) -> Exit:
         )
         click.echo(message, err=True)
     if as_json:
-        click.echo(json.dumps([*map(exported, letters)], indent=1))  # ASCII only: escapes terminal control codes
+        click.echo(json.dumps([*map(export_letter, letters)], indent=1))  # ASCII only: escapes terminal control codes
     elif not letters and not (dropping and unreadable):
         click.echo(_("No hay mensajes inválidos."))
     elif replaying:
@@ -74,38 +74,38 @@ def command(replaying: bool, dropping: bool, yes: bool, as_json: bool) -> Exit:
     elif dropping:
         _drop(letters, dead_letters, yes, unreadable.total())
     else:
-        make_screen().print(_table(letters))
+        make_screen().print(_build_table(letters))
     return Exit.MET
 
 
 def _replay(queues: Queues, letters: list[Letter], box: DeadLetters, yes: bool) -> None:
     oldest_first = letters[::-1]
-    replayable = [letter for letter in oldest_first if _obstacle(letter) is None]
+    replayable = [letter for letter in oldest_first if _find_obstacle(letter) is None]
     for letter in oldest_first:
-        if reason := _obstacle(letter):
+        if reason := _find_obstacle(letter):
             click.echo(
                 _(
                     "Se conserva el de las {time} (cola «{queue}»): {reason}.",
-                    time=_time(letter),
+                    time=_format_time(letter),
                     queue=clean(letter["queue"]),
                     reason=reason,
                 )
             )
-    if replayable and _confirmed(
+    if replayable and _ask_confirmation(
         ngettext("¿Reenviar {n} mensaje?", "¿Reenviar {n} mensajes?", len(replayable), n=count(len(replayable))), yes
     ):
-        sent = 0
+        sent_count = 0
         try:
             for letter in replayable:
                 box.put_back(letter, queues)
-                sent += 1
+                sent_count += 1
         finally:
-            click.echo(_("Reenviados: {sent} de {all}.", sent=count(sent), all=count(len(letters))))
+            click.echo(_("Reenviados: {sent} de {all}.", sent=count(sent_count), all=count(len(letters))))
 
 
-def _obstacle(letter: Letter) -> str | None:
+def _find_obstacle(letter: Letter) -> str | None:
     """Return the reason a dead letter cannot be replayed, or None."""
-    if is_cut(letter):
+    if is_truncated(letter):
         return _("se guardó recortado")
     if letter["queue"] not in QUEUES:
         return _("su cola no es de la suite")
@@ -122,41 +122,41 @@ def _drop(letters: list[Letter], box: DeadLetters, yes: bool, unreadable: int) -
             n=count(unreadable),
         )
         what = _("{what} y {others}", what=what, others=others)
-    if _confirmed(_("¿Eliminar {what} para siempre?", what=what), yes):
+    if _ask_confirmation(_("¿Eliminar {what} para siempre?", what=what), yes):
         for letter in reversed(letters):  # only those listed: later arrivals are kept
             box.remove(letter)
         dropped = len(letters) + (box.drop_unreadable() if unreadable else 0)
         click.echo(_("Eliminados: {n}.", n=count(dropped)))
 
 
-def _confirmed(question: str, yes: bool) -> bool:
+def _ask_confirmation(question: str, yes: bool) -> bool:
     if yes or not sys.stdin.isatty():
         return True
     answer: str = click.prompt(" ".join((question, _("[s/N]"))), default="n", show_default=False)
     return answer.strip().lower() in _("s si sí").split()
 
 
-def _time(letter: Letter) -> str:
+def _format_time(letter: Letter) -> str:
     return f"{datetime.fromtimestamp(letter['at']).astimezone():%Y-%m-%d %H:%M:%S}"
 
 
-def _table(letters: list[Letter]) -> Table:
+def _build_table(letters: list[Letter]) -> Table:
     titles = (_("Hora"), _("Motivo"), _("Cola"), _("Tarea"), _("Bytes"))
     table = Table(*titles, title=_("Mensajes inválidos: {n}", n=count(len(letters))))
     table.title_justify, table.columns[-1].justify = "left", "right"
     for letter in letters:
-        reason = _cell(translate_stored_reason(str(letter["reason"])))
-        note = _obstacle(letter)
+        reason = _build_cell(translate_stored_reason(str(letter["reason"])))
+        note = _find_obstacle(letter)
         warning = _("No se puede reenviar: {note}", note=note)
         table.add_row(
-            _time(letter),
+            _format_time(letter),
             Text.assemble(reason, "\n", (warning, "yellow")) if note else reason,
-            _cell(letter["queue"]),
-            _cell(letter["task"]),
+            _build_cell(letter["queue"]),
+            _build_cell(letter["task"]),
             count(letter["bytes"]),
         )
     return table
 
 
-def _cell(value: object) -> Text:
+def _build_cell(value: object) -> Text:
     return Text(clean(value) or "—")

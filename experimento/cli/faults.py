@@ -31,7 +31,7 @@ from experimento.cli.options.fault_load import OTHER_PAUSE, plan_load
 from experimento.cli.options.load import load_options
 from experimento.cli.options.quantities import Seconds
 from experimento.cli.options.requirements import METRICS
-from experimento.cli.status import supervised_or_fail
+from experimento.cli.status import require_running_suite
 from experimento.exits import Exit
 from experimento.faults import report as table
 from experimento.faults import sandbox as places
@@ -46,7 +46,7 @@ from experimento.findings import render as finding_texts
 from experimento.output.terminal import make_painter, make_screen
 from experimento.runs import records
 from experimento.supervision import fault_history, rollback
-from experimento.supervision.running import is_alive, supervised
+from experimento.supervision.running import is_alive, read_supervised
 from experimento.system.reading import System
 
 _LONG = 60  # a load longer than this many seconds has its duration announced
@@ -291,7 +291,7 @@ def _suite(
             yield Sandbox(history, settings, variables=FaultScope(settings, system.file.resolve()).environment)
         return
     if here:
-        suite = supervised_or_fail(settings)
+        suite = require_running_suite(settings)
         own = replace(settings, logs_dir=suite.logs_dir)
         with places.lock_faults(settings.var_dir):
             yield Sandbox(settings.var_dir, own)
@@ -313,7 +313,7 @@ def _suite(
 def _sweep(settings: Settings) -> None:
     """Remove the sandbox folders of earlier runs whose processes have all exited."""
     for folder in (settings.var_dir / rollback.FOLDER).glob("suite-*"):
-        if not is_alive(int(folder.name.split("-")[1])) and supervised(folder) is None:
+        if not is_alive(int(folder.name.split("-")[1])) and read_supervised(folder) is None:
             shutil.rmtree(folder, ignore_errors=True)
 
 

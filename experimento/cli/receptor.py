@@ -19,7 +19,7 @@ from experimento.exits import Exit
 from experimento.supervision import running
 
 _NOTICE_TIMEOUT = 2.0  # seconds to wait for a receptor to notice a change
-SHOWN = 200  # maximum characters of a model read from the store
+MAX_MODEL_LENGTH = 200  # maximum characters of a model read from the store
 
 
 @localized.group(
@@ -57,9 +57,9 @@ def command(ctx: click.Context) -> Exit | None:
 )
 @localized.argument("model", metavar=N_("[MODELO]"), required=False)
 def set_command(model: str | None) -> Exit:
-    chosen, settings = None if model is None else _simulated(model), Settings.load()
+    chosen, settings = None if model is None else _parse_simulated(model), Settings.load()
     suite = running.find(settings)
-    with running.explained(suite, settings):
+    with running.explain_store_errors(suite, settings):
         client = store.connect(suite.store)
         if chosen:
             before = receptor_choice.read(client)
@@ -74,7 +74,7 @@ def set_command(model: str | None) -> Exit:
 def show(settings: Settings) -> Exit:
     """Print the active receptor model. Raises SuiteError."""
     suite = running.find(settings)
-    with running.explained(suite, settings):
+    with running.explain_store_errors(suite, settings):
         client, until = store.connect(suite.store), time.monotonic() + _NOTICE_TIMEOUT
         # After `set` without a model, wait for the receptor to publish its configured model again.
         while (choice := receptor_choice.read(client)) is None and time.monotonic() < until:
@@ -82,13 +82,13 @@ def show(settings: Settings) -> Exit:
     if choice is None:
         raise SuiteError(_("Aún no ha arrancado ningún receptor."))
     ago = spoken(time.time() - choice.since)
-    click.echo(_("Receptor: {model}, desde hace {time}.", model=clean(choice.shown, SHOWN), time=ago))
+    click.echo(_("Receptor: {model}, desde hace {time}.", model=clean(choice.shown, MAX_MODEL_LENGTH), time=ago))
     if choice.expected is not None:
         click.echo(_("Está disponible el {share} de las veces.", share=percent(choice.expected)))
     return Exit.MET
 
 
-def _simulated(text: str) -> Model:
+def _parse_simulated(text: str) -> Model:
     try:
         model = parse(text)
     except AmbiguousQuantity as exc:
@@ -96,6 +96,6 @@ def _simulated(text: str) -> Model:
     except ValueError as exc:
         raise click.BadParameter(_("debe ser {wanted}", wanted=exc), param_hint=_("MODELO")) from exc
     if not isinstance(model, Model):
-        why = _("un componente propio se elige al arrancar la suite, con RECEPTOR_MODEL; aquí, solo uno simulado")
-        raise click.BadParameter(why, param_hint=_("MODELO"))
+        reason = _("un componente propio se elige al arrancar la suite, con RECEPTOR_MODEL; aquí, solo uno simulado")
+        raise click.BadParameter(reason, param_hint=_("MODELO"))
     return model

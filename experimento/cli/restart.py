@@ -9,11 +9,11 @@ from comun.config.settings import Settings
 from comun.i18n.figures import decimal
 from comun.i18n.language import N_, _
 from experimento.cli import localized
-from experimento.cli.status import supervised_or_fail
+from experimento.cli.status import require_running_suite
 from experimento.exits import Exit
-from experimento.supervision.restart import LONGEST, POLITE, send_signal, wait_for_another
+from experimento.supervision.restart import KILL_TIMEOUT, READY_TIMEOUT, send_signal, wait_for_replacement
 
-__all__ = ["LONGEST", "POLITE", "command", "wait_for_another"]
+__all__ = ["KILL_TIMEOUT", "READY_TIMEOUT", "command", "wait_for_replacement"]
 
 
 @localized.command(
@@ -25,21 +25,21 @@ __all__ = ["LONGEST", "POLITE", "command", "wait_for_another"]
 @localized.argument("name", metavar=N_("NOMBRE"))
 def command(name: str) -> Exit:
     settings = Settings.load()
-    running = supervised_or_fail(settings)
-    if name not in running.processes:
+    suite = require_running_suite(settings)
+    if name not in suite.processes:
         raise click.UsageError(
-            _("No hay ningún proceso «{name}». Hay: {processes}.", name=name, processes=", ".join(running.processes))
+            _("No hay ningún proceso «{name}». Hay: {processes}.", name=name, processes=", ".join(suite.processes))
         )
-    before = running.processes[name]
-    old, began = before.pid, time.monotonic()
+    before = suite.processes[name]
+    old, start = before.pid, time.monotonic()
     if old is not None:  # otherwise it is already waiting to be restarted
         send_signal(old, signal.SIGTERM)
-    pid = wait_for_another(settings.var_dir, name, old, restarts=before.restarts)
+    pid = wait_for_replacement(settings.var_dir, name, old, restarts=before.restarts)
     click.echo(
         _(
             "«{name}» está listo de nuevo en {seconds} s: proceso {pid}, antes {old}.",
             name=name,
-            seconds=decimal(time.monotonic() - began, 1),
+            seconds=decimal(time.monotonic() - start, 1),
             pid=pid,
             old=old or "—",
         )

@@ -20,15 +20,15 @@ from experimento.exits import Exit
     """)
 )
 def command() -> Exit:
-    configured = channels(Settings.load())
-    if not configured:
+    alert_channels = channels(Settings.load())
+    if not alert_channels:
         raise ConfigurationError(
             _("no hay ningún canal de alertas en esta terminal: defina ALERT_URLS, ALERT_WEBHOOK o ALERT_COMMAND")
         )
     text = _("Alerta de prueba del monitor: este canal funciona.")
     alert = {"kind": "test", "status": "available", "since": time.time(), "text": text, "target": "default"}
     code = Exit.MET
-    for name, deliver in configured.items():
+    for name, deliver in alert_channels.items():
         try:
             deliver(alert)
         except FAILURES as exc:

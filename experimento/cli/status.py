@@ -11,8 +11,8 @@ from experimento.cli import localized
 from experimento.exits import Exit
 from experimento.output.terminal import make_screen
 from experimento.supervision import external_workers, storage
-from experimento.supervision.running import Running, find, supervised
-from experimento.supervision.table import processes_table
+from experimento.supervision.running import Running, find, read_supervised
+from experimento.supervision.table import build_process_table
 
 
 @localized.command(
@@ -25,29 +25,29 @@ from experimento.supervision.table import processes_table
 def command() -> Exit:
     settings = Settings.load()
     suite = find(settings)
-    processes = suite.processes | external_workers.others(suite)
+    processes = suite.processes | external_workers.list_external_processes(suite)
     if suite.pid is None and not processes:
-        raise _not_running(settings)
-    make_screen().print(processes_table(processes, now=time.time()))
-    url = external_workers.monitor_url(suite)
+        raise _make_not_running_error(settings)
+    make_screen().print(build_process_table(processes, now=time.time()))
+    url = external_workers.find_monitor_url(suite)
     monitor = f"{url}/" if url else _("no se sabe (la API dice dónde está con su primera petición)")
     click.echo(_("Monitor: {told}   Archivos: {logs_dir}", told=monitor, logs_dir=suite.logs_dir))
     if targets := suite.receptor.get("TARGETS"):
         click.echo(_("Destinos: {file}", file=targets))
-    click.echo(storage.told(settings.var_dir, storage.size_of(settings.var_dir)))
-    missing = any(process.state == "given up" for process in processes.values())
-    return Exit.UNAVAILABLE if missing else Exit.MET
+    click.echo(storage.describe_size(settings.var_dir, storage.measure_directory(settings.var_dir)))
+    has_given_up = any(process.state == "given up" for process in processes.values())
+    return Exit.UNAVAILABLE if has_given_up else Exit.MET
 
 
-def supervised_or_fail(settings: Settings) -> Running:
+def require_running_suite(settings: Settings) -> Running:
     """Return the running suite. Raises SuiteError if there is none."""
-    running = supervised(settings.var_dir)
-    if running is None:
-        raise _not_running(settings)
-    return running
+    suite = read_supervised(settings.var_dir)
+    if suite is None:
+        raise _make_not_running_error(settings)
+    return suite
 
 
-def _not_running(settings: Settings) -> SuiteError:
+def _make_not_running_error(settings: Settings) -> SuiteError:
     return SuiteError(
         _(
             "No hay ninguna suite en marcha con VAR_DIR={var_dir}. Se arranca con: python -m experimento up",

@@ -12,6 +12,7 @@ from comun import logs_claim
 from comun.alerts.channels import channels
 from comun.config.settings import Settings, is_configured
 from comun.config.targets import NO_TARGETS
+from comun.descriptors import sockets_allowed
 from comun.errors import ConfigurationError, StoreUnavailable
 from comun.i18n.figures import count, decimal
 from comun.i18n.language import N_, _, ngettext
@@ -25,15 +26,14 @@ from experimento.exits import Exit
 from experimento.output.terminal import shorten_path
 from experimento.supervision import broker as embedded
 from experimento.supervision import provenance, rollback, services, target_checks
-from experimento.supervision.descriptors import sockets_allowed
-from experimento.supervision.foreground import LOG_DIRECTORY, supervise, welcome
-from experimento.supervision.plan import plan
+from experimento.supervision.foreground import LOG_DIRECTORY, build_welcome, supervise
+from experimento.supervision.plan import plan_processes
 from experimento.supervision.probes import Probes
-from experimento.supervision.running import url_of
-from experimento.supervision.startup_checks import claim, claim_port, require_posix, settled
+from experimento.supervision.running import build_monitor_url
+from experimento.supervision.startup_checks import apply_overrides, claim_port, claim_var_dir, require_posix
 from experimento.supervision.supervisor import Watcher
 
-__all__ = ["LOG_DIRECTORY", "command", "supervise", "welcome"]
+__all__ = ["LOG_DIRECTORY", "build_welcome", "command", "supervise"]
 
 
 @localized.command(
@@ -94,19 +94,19 @@ def command(
         raise ConfigurationError(_("una parte de la suite necesita el broker de las demás: defina BROKER_URL"))
     if receptors > 1 and Role.CALLCENTER not in roles:
         raise click.UsageError(_("--callcenter requiere la parte callcenter."))
-    settings = target_checks.with_targets(Settings.load(), targets_file)
-    check_targets = partial(target_checks.checked, settings, functions=Role.CALLCENTER in roles)
+    settings = target_checks.apply_targets_option(Settings.load(), targets_file)
+    check_targets = partial(target_checks.load_checked, settings, functions=Role.CALLCENTER in roles)
     targets = check_targets() if {Role.API, Role.MONITOR, Role.CALLCENTER}.intersection(roles) else NO_TARGETS
     if Role.MONITOR in roles:
         channels(settings)  # refuses an invalid ALERT_URLS before anything starts
     _read_services(services_file, settings)  # refuses an invalid file before anything starts
-    settings = settled(settings, port, host, logs=Role.LOGS in roles)
+    settings = apply_overrides(settings, port, host, logs=Role.LOGS in roles)
     for message in rollback.replay(settings.var_dir):
         click.echo(message)
-    lock = claim(settings)
+    lock = claim_var_dir(settings)
     if Role.API in roles:
         claim_port(settings)
-    made_with = provenance.of_suite(settings)  # before the embedded broker's URL enters the settings
+    made_with = provenance.describe_suite(settings)  # before the embedded broker's URL enters the settings
     broker = None
     if not is_configured("BROKER_URL") or not (parts or settings.has_store):
         if settings.store_replicas:
@@ -119,52 +119,56 @@ def command(
     has_own_store = broker is not None and settings.store == broker.url
     if Role.LOGS in roles:
         by_port = [broker.tcp_url] if broker and broker.port and has_own_store else []
-        logs_claim.claim(settings.logs_dir, [settings.store, *by_port])
+        logs_claim.claim_directory(settings.logs_dir, [settings.store, *by_port])
     if not has_own_store:
         with suppress(StoreUnavailable):  # the store may come up later; each worker repeats the check on connecting
             store_requirements.check(settings)
-    probes = Probes(settings.store, url_of(settings), settings.broker_url)
-    specs = plan(settings, probes, sockets=sockets_allowed(), broker=broker, roles=roles, receptors=receptors)
-    declared = _read_services(services_file, settings)  # `${BROKER_URL}` and the port are known only now
-    specs += [services.spec(service, services.base_environment(settings)) for service in declared]
+    probes = Probes(settings.store, build_monitor_url(settings), settings.broker_url)
+    specs = plan_processes(settings, probes, sockets=sockets_allowed(), broker=broker, roles=roles, receptors=receptors)
+    user_services = _read_services(services_file, settings)  # `${BROKER_URL}` and the port are known only now
+    specs += [services.build_spec(service, services.build_environment(settings)) for service in user_services]
 
-    def welcomed(seconds: float) -> str:
-        late = rollback.replay(settings.var_dir, last=True)  # undo steps that need the broker, which is up only now
+    def build_ready_message(seconds: float) -> str:
+        messages = rollback.replay(settings.var_dir, last=True)  # undo steps that need the broker, which is up only now
         if targets:
-            late = [*late, _targets_line(len(targets), settings)]
-        return "\n".join([*late, welcome(settings, seconds) if Role.API in roles else _ready(parts, seconds)])
+            messages = [*messages, _describe_targets(len(targets), settings)]
+        return "\n".join(
+            [*messages, build_welcome(settings, seconds) if Role.API in roles else _describe_ready(parts, seconds)]
+        )
 
     return supervise(
         specs,
         settings,
         probes,
         lock=lock,
-        welcome=welcomed,
+        welcome=build_ready_message,
         verbose=verbose,
         made_with=made_with,
-        watcher=_watcher(settings, declared, check_targets) if reload else None,
+        watcher=_make_watcher(settings, user_services, check_targets) if reload else None,
         draining=probes.pause_schedule if targets and Role.MONITOR in roles else None,
     )
 
 
 def _read_services(file: Path | None, settings: Settings) -> list[services.Service]:
-    return services.read(file, services.base_environment(settings)) if file else []
+    return services.read(file, services.build_environment(settings)) if file else []
 
 
-def _watcher(settings: Settings, declared: Sequence[services.Service], check_targets: Callable[[], object]) -> Watcher:
+def _make_watcher(
+    settings: Settings, user_services: Sequence[services.Service], check_targets: Callable[[], object]
+) -> Watcher:
     from experimento.supervision.reloader import Reloader  # noqa: PLC0415 import watchfiles only for --reload
 
-    roots = [WORK_DIR, *(service.directory for service in declared if service.reload)]
+    roots = [WORK_DIR, *(service.directory for service in user_services if service.reload)]
     files = {Path(settings.targets): check_targets} if settings.targets else {}
     return Reloader(roots, ignored=(settings.var_dir, settings.runs_dir), files=files).run
 
 
-def _targets_line(number: int, settings: Settings) -> str:
+def _describe_targets(number: int, settings: Settings) -> str:
     values = {"n": count(number), "file": shorten_path(Path(settings.targets))}
     return ngettext("Se vigila {n} destino de {file}.", "Se vigilan {n} destinos de {file}.", number, **values)
 
 
-def _ready(parts: Sequence[str], seconds: float) -> str:
+def _describe_ready(parts: Sequence[str], seconds: float) -> str:
     """Return the ready message for a partial suite without the API."""
     values = {"parts": ", ".join(parts), "seconds": decimal(seconds, 1)}
     return _("Listo en {seconds} s: {parts}. Ctrl-C lo detiene en orden.", **values)

@@ -20,7 +20,7 @@ from experimento.exits import Exit
 from experimento.output.terminal import make_screen
 from experimento.reconciliation.findings import END_TITLES, FINDING_TITLES, DiscrepancyKind, ReconciliationReport
 from experimento.reconciliation.verify import reconcile_suite
-from experimento.supervision.running import explained, find
+from experimento.supervision.running import explain_store_errors, find
 
 MAX_SAMPLES = 10  # findings of each kind in the table
 COLOURS = {
@@ -58,7 +58,7 @@ def command(ids: list[str] | None, logs_dir: Path | None, as_json: bool) -> Exit
     if logs_dir is not None:
         suite = replace(suite, logs_dir=logs_dir)
     try:
-        with explained(suite, settings):
+        with explain_store_errors(suite, settings):
             report = reconcile_suite(suite, ids)
     except MalformedMessage as exc:
         raise click.UsageError(f"--ids: {exc}") from exc

@@ -4,7 +4,7 @@ import json
 import re
 from itertools import count
 
-from comun.inputs.variables import escape_literal, in_query
+from comun.inputs.variables import escape_for_query, escape_literal
 from comun.secrets import is_secret, register
 from experimento.discovery.call import REFERENCE, Call, RequestPart, RequestValue, mark_reference
 from experimento.discovery.words import Lookup
@@ -66,7 +66,7 @@ def _is_respelled(value: RequestValue) -> bool:
     part, name, text, spelling = value
     if not spelling:
         return False
-    escaped = json.dumps(text)[1:-1] if part is RequestPart.JSON else in_query(text, "=", "")
+    escaped = json.dumps(text)[1:-1] if part is RequestPart.JSON else escape_for_query(text, "=", "")
     has_own_rules = (
         part is RequestPart.PATH or not name
     )  # a segment may keep its slashes, and a bare parameter everything

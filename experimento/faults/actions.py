@@ -5,7 +5,7 @@
 
 # ruff: noqa: E402 - under `chaos run` this is the entry point: it chooses the language before the other imports
 
-from comun.config.settings import Settings, shut_out_others, users_environment
+from comun.config.settings import Settings, isolate_environment, users_environment
 from comun.i18n import language
 
 language.use(language.choose([], users_environment()))
@@ -271,7 +271,7 @@ def _get_trial(configuration: Configuration) -> Trial:
     if configuration is None:
         return Trial()
     if not _trials:
-        shut_out_others()
+        isolate_environment()
         _trials.append(Trial())
     return _trials[0]
 

@@ -13,13 +13,13 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 from chaoslib.experiment import run_experiment
 
 from comun import files
-from comun.config.settings import shut_out_others
+from comun.config.settings import isolate_environment
 from comun.i18n import language
 from comun.secrets import mask
 
 
 def main(experiment: Path, journal: Path) -> None:
-    shut_out_others()
+    isolate_environment()
     result = run_experiment(json.loads(files.read_text(experiment)), settings={})
     for run in (*result.get("run", ()), *result.get("rollbacks", ())):
         if "exception" in run:

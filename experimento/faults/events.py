@@ -10,8 +10,8 @@ from comun import store
 from comun.errors import StoreUnavailable
 from experimento.runs.events import EventKind
 from experimento.supervision import rollback
-from experimento.supervision.event_log import EventLog, between
-from experimento.supervision.running import supervised
+from experimento.supervision.event_log import EventLog, read_events
+from experimento.supervision.running import read_supervised
 
 MAX_EVENTS = 1_000  # events kept in the store; the same limit as the monitor's
 
@@ -34,11 +34,13 @@ def record_missing_ends(var_dir: Path) -> None:
     """Record the missing end event of each fault that was undone after its experiment was killed."""
     with suppress(OSError):
         fault_events = [
-            event for event in between(var_dir, 0, sys.maxsize) if event.kind in (EventKind.INJECTED, EventKind.UNDONE)
+            event
+            for event in read_events(var_dir, 0, sys.maxsize)
+            if event.kind in (EventKind.INJECTED, EventKind.UNDONE)
         ]
         for fault, kind in {event.name: event.kind for event in fault_events}.items():
             if kind is EventKind.INJECTED and not any((var_dir / rollback.FOLDER).glob(f"undo-{fault}-*")):
-                suite = supervised(var_dir)
+                suite = read_supervised(var_dir)
                 record_fault_event(suite.store if suite else "", var_dir, fault, EventKind.UNDONE)
 
 

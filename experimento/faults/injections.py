@@ -16,10 +16,11 @@ import psutil
 
 from comun import files, store
 from comun.config.receptor_model import Model, parse
+from comun.descriptors import sockets_allowed
 from comun.errors import SuiteError
 from comun.i18n.language import _
 from comun.installation import WORK_DIR, python_command
-from comun.signals import ending_with
+from comun.signals import make_parent_death_hook
 from comun.store import receptor_choice
 from experimento.faults.busy_worker import kill_busy_process
 from experimento.faults.proxy import get_ack_path
@@ -27,7 +28,6 @@ from experimento.faults.sandbox import CABLE, CLOCK, CONTROL, SLOW, wait_until
 from experimento.faults.target import FaultTarget
 from experimento.runs import records
 from experimento.supervision import rollback
-from experimento.supervision.descriptors import sockets_allowed
 
 QUIET = 5.0  # seconds to wait for a steady state, or for an injection to take effect
 FULL = 256 * 1024 * 1024  # bytes; a disk with more free space is not the sandbox's, and is never filled
@@ -44,7 +44,7 @@ def start_load(words: list[str], environment: Mapping[str, str] | None = None) -
         cwd=WORK_DIR,
         env=environment,
         stdin=subprocess.DEVNULL,
-        preexec_fn=ending_with(os.getpid(), signal.SIGKILL),  # noqa: PLW1509 - it only calls the kernel
+        preexec_fn=make_parent_death_hook(os.getpid(), signal.SIGKILL),  # noqa: PLW1509 - it only calls the kernel
     )
 
 

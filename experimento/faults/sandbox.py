@@ -22,12 +22,12 @@ from comun.config.settings import Settings
 from comun.errors import SuiteError
 from comun.i18n.language import _
 from comun.installation import WORK_DIR, python_command
-from comun.signals import ending_with
+from comun.signals import make_parent_death_hook
 from experimento.faults import events
 from experimento.faults.catalogue import SandboxKind
 from experimento.supervision import broker as embedded
 from experimento.supervision import rollback
-from experimento.supervision.running import Running, supervised
+from experimento.supervision.running import Running, read_supervised
 
 CONTROL, CABLE, CLOCK, SLOW = "link.json", "cable", "clock", "slow"  # control files in `VAR_DIR/faults`
 DISK = "96m"  # size of the log manager's tmpfs
@@ -65,7 +65,7 @@ class Sandbox:
 
     def suite(self) -> Running:
         """Return the running suite. Raises SuiteError if it has stopped."""
-        if (suite := supervised(self.var_dir)) is None:
+        if (suite := read_supervised(self.var_dir)) is None:
             raise SuiteError(_("La suite del experimento ha terminado: véase {path}.", path=self.var_dir / "up.txt"))
         return suite
 
@@ -118,7 +118,7 @@ def _run_suite(box: Sandbox, program: Sequence[str]) -> Iterator[None]:
 
 def _wait_ready(box: Sandbox, process: subprocess.Popen[bytes], output: Path) -> None:
     def is_ready() -> bool:
-        suite = supervised(box.var_dir)
+        suite = read_supervised(box.var_dir)
         return bool(suite and suite.processes and all(child.state == "ready" for child in suite.processes.values()))
 
     if wait_until(lambda: process.poll() is not None or is_ready(), READY) and process.poll() is None:
@@ -220,7 +220,7 @@ def _run_program(box: Sandbox, argv: Sequence[str], port: int = 0) -> Iterator[N
     """Run a program beside the suite; with `port`, wait until it listens there."""
     process = start_program(argv, box.environment)
     try:
-        if port and not wait_until(lambda: process.poll() is not None or not embedded.port_is_free(port), READY):
+        if port and not wait_until(lambda: process.poll() is not None or not embedded.is_port_free(port), READY):
             raise SuiteError(_("{program} no arranca.", program=argv[0]))
         yield
     finally:
@@ -242,7 +242,7 @@ def start_program(
         stdout=output,
         stderr=output,
         start_new_session=True,
-        preexec_fn=ending_with(os.getpid(), orphaned),  # noqa: PLW1509 - it only calls the kernel
+        preexec_fn=make_parent_death_hook(os.getpid(), orphaned),  # noqa: PLW1509 - it only calls the kernel
     )
 
 

@@ -27,11 +27,11 @@ from comun.messages import QUEUES
 from experimento.exits import Exit
 from experimento.faults.sandbox import find_free_port
 from experimento.supervision import broker as embedded
-from experimento.supervision.foreground import supervise, welcome
-from experimento.supervision.plan import API, WORKERS, ChildSpec, broker_spec
+from experimento.supervision.foreground import build_welcome, supervise
+from experimento.supervision.plan import API, WORKERS, ChildSpec, build_broker_spec
 from experimento.supervision.probes import Probes
-from experimento.supervision.running import url_of
-from experimento.supervision.startup_checks import claim, settled
+from experimento.supervision.running import build_monitor_url
+from experimento.supervision.startup_checks import apply_overrides, claim_var_dir
 
 ANSWERS, JOURNAL = "stock.txt", "stock"  # in LOGS_DIR, as in stock.toml: the answers file and the journal folder
 _LATE = "late"
@@ -88,17 +88,19 @@ def create_app() -> Flask:
 
 
 def main(*, late: bool) -> Exit:
-    settings = settled(Settings.load())
-    lock = claim(settings)
+    settings = apply_overrides(Settings.load())
+    lock = claim_var_dir(settings)
     broker = embedded.prepare(settings.var_dir, find_free_port())
     settings = replace(settings, broker_url=broker.tcp_url)
-    probes = Probes(broker.url, url_of(settings))
+    probes = Probes(broker.url, build_monitor_url(settings))
     app = Celery("asks", broker=broker.tcp_url, set_as_current=False)
     kind = _LATE if late else "early"
-    specs = [broker_spec(broker, probes), *(_make_worker_spec(queue, kind, app) for queue in QUEUES)]
+    specs = [build_broker_spec(broker, probes), *(_make_worker_spec(queue, kind, app) for queue in QUEUES)]
     flask = ("flask", "--app", f"{_MODULE}:create_app", "run", "--port", str(settings.monitor_port))
     specs.append(ChildSpec("api", python_command(*flask), API, probes.api_is_ready))
-    return supervise(specs, settings, probes, lock=lock, welcome=lambda took: welcome(settings, took), verbose=True)
+    return supervise(
+        specs, settings, probes, lock=lock, welcome=lambda took: build_welcome(settings, took), verbose=True
+    )
 
 
 def _make_worker_spec(queue: str, kind: str, app: Celery) -> ChildSpec:

@@ -20,8 +20,8 @@ from experimento.faults.catalogue import FAULTS, Fault, build_application_faults
 from experimento.faults.sandbox import READY, wait_until
 from experimento.supervision import fault_history, rollback
 from experimento.supervision.probes import Probes
-from experimento.supervision.restart import wait_for_another
-from experimento.supervision.running import Running, supervised
+from experimento.supervision.restart import wait_for_replacement
+from experimento.supervision.running import Running, read_supervised
 from experimento.system import processes
 from experimento.system.reading import System, read_system
 from experimento.system.schema import Process
@@ -101,7 +101,7 @@ def list_faults(system: System | None) -> dict[str, Fault]:
 
 def get_running_suite(settings: Settings) -> Running:
     """Return the running suite. Raises SuiteError if there is none."""
-    suite = supervised(settings.var_dir)
+    suite = read_supervised(settings.var_dir)
     if suite is None:
         raise SuiteError(_("No hay ninguna suite en marcha con VAR_DIR={var_dir}.", var_dir=settings.var_dir))
     return suite
@@ -160,7 +160,7 @@ class FaultTarget:
             raise SuiteError(_("«{name}» no está en marcha.", name=name))
         with self.signalling(name):
             psutil.Process(old_pid).terminate()
-        wait_for_another(self.settings.var_dir, name, old_pid)
+        wait_for_replacement(self.settings.var_dir, name, old_pid)
 
     def pid(self, name: str) -> int:
         """Return a process's PID; for the API, the PID of one of its workers. Raises SuiteError."""

@@ -16,7 +16,7 @@ from comun.i18n.figures import count
 from comun.i18n.language import _, ngettext
 from comun.inputs.text_reader import LINE_LIMIT, MIB, UnreadableText
 from comun.ledger_format import Committed, ends_a_line, has_rotated, is_on_its_way, rotated_name
-from comun.resaved import converted, has_checks, is_blank, is_resaved, relocated
+from comun.resaved import convert_to_utf8, has_checks, is_blank, is_resaved, relocate_mark
 from experimento.reconciliation.log_lines import Bytes
 from experimento.runs.trails import LedgerUnreadable
 
@@ -90,7 +90,7 @@ class TextFile:
             size = self._file.tell()
         mark = self.mark
         if self._is_resaved or size < mark.length or self._foreign:
-            self.mark = relocated(self._file, mark)
+            self.mark = relocate_mark(self._file, mark)
         if self._is_resaved or self.mark != mark:
             self._foreign = self._count_foreign_bytes(size)
         if self._foreign > FOREIGN_BYTES:
@@ -153,7 +153,7 @@ class TextFile:
         try:
             copy = self._stack.enter_context(tempfile.TemporaryFile())  # noqa: SIM115 the stack closes it
             free_bytes = self.mark.length + FOREIGN_BYTES
-            for data in converted(file, self._path, size):
+            for data in convert_to_utf8(file, self._path, size):
                 free_bytes -= copy.write(data)
                 if free_bytes < 0:
                     raise make_foreign_text_error(self._path)

@@ -5,10 +5,10 @@ from collections.abc import Callable
 
 from comun.store.retry import Loop
 
-HELD = 1_000_000  # buffer size in bytes; further lines are dropped
+BUFFER_SIZE = 1_000_000  # buffer size in bytes; further lines are dropped
 
 
-class Outlet:
+class BackgroundWriter:
     """A bounded buffer with a writer thread. Lines that do not fit are dropped and counted.
 
     A write can block indefinitely: on a terminal after Ctrl-S, a pipe whose reader has paused, or a hung disk.
@@ -31,20 +31,20 @@ class Outlet:
         self._take = take
         self._linger = linger
         self._changed = threading.Condition()
-        self._waiting: list[bytes] = []
-        self._held = 0  # bytes that are buffered or being written
+        self._lines: list[bytes] = []
+        self._buffered_bytes = 0  # bytes that are buffered or being written
         self._dropped = 0  # lines
         self._flushing = 0  # threads waiting in `flush`; they cut the linger time short
-        self._loop = Loop(name, self._hand_over, pause)
+        self._loop = Loop(name, self._write_buffer, pause)
 
     def put(self, lines: bytes) -> None:
         """Buffer complete lines, or drop them if the buffer would exceed HELD bytes."""
         with self._changed:
-            if self._held + len(lines) > HELD:
+            if self._buffered_bytes + len(lines) > BUFFER_SIZE:
                 self._dropped += lines.count(b"\n")
                 return
-            self._waiting.append(lines)
-            self._held += len(lines)
+            self._lines.append(lines)
+            self._buffered_bytes += len(lines)
         self._loop.wake()
 
     def wake(self) -> None:
@@ -56,22 +56,22 @@ class Outlet:
         with self._changed:
             self._flushing += 1
             self._changed.notify_all()
-            self._changed.wait_for(lambda: not (self._held or self._dropped), seconds)
+            self._changed.wait_for(lambda: not (self._buffered_bytes or self._dropped), seconds)
             self._flushing -= 1
 
-    def _hand_over(self) -> None:
+    def _write_buffer(self) -> None:
         while True:
             with self._changed:
                 self._changed.wait_for(lambda: self._flushing, self._linger)
-                lines = b"".join(self._waiting)
-                self._waiting.clear()
+                lines = b"".join(self._lines)
+                self._lines.clear()
                 dropped, self._dropped = self._dropped, 0
             try:
                 self._take(lines, dropped)
             finally:
                 with self._changed:
-                    self._held = sum(map(len, self._waiting))
-                    done = not (self._held or self._dropped)
+                    self._buffered_bytes = sum(map(len, self._lines))
+                    is_empty = not (self._buffered_bytes or self._dropped)
                     self._changed.notify_all()
-            if done:
+            if is_empty:
                 return

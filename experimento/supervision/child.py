@@ -8,10 +8,10 @@ from asyncio.subprocess import Process
 from contextlib import suppress
 
 from experimento.supervision.console import Console
-from experimento.supervision.forkserver import Forked, Nursery
+from experimento.supervision.forkserver import ForkedProcess, ForkServer
 from experimento.supervision.plan import ChildSpec
 from experimento.supervision.policy import Progress
-from experimento.supervision.running import created
+from experimento.supervision.running import read_creation_time
 
 CHUNK = 65_536  # bytes per read; the capacity of a Linux pipe
 
@@ -19,7 +19,7 @@ CHUNK = 65_536  # bytes per read; the capacity of a Linux pipe
 class Child:
     """A supervised process and its state. Only the supervisor modifies it."""
 
-    def __init__(self, spec: ChildSpec, console: Console, nursery: Nursery, lock: int) -> None:
+    def __init__(self, spec: ChildSpec, console: Console, nursery: ForkServer, lock: int) -> None:
         """`lock` is the descriptor of the VAR_DIR lock, which the process inherits."""
         self.spec = spec
         self.restarts = -1
@@ -40,7 +40,7 @@ class Child:
         self._voice = console.voice(spec.name)
         self._lock = lock
         self._nursery = nursery
-        self._process: Process | Forked | None = None
+        self._process: Process | ForkedProcess | None = None
         self._output_ended = asyncio.Event()
 
     @property
@@ -84,7 +84,7 @@ class Child:
         finally:
             os.close(write_end)
             self._listen(output)
-        self.created = created(self._process.pid)
+        self.created = read_creation_time(self._process.pid)
         self.enter("starting")
 
     async def ended(self) -> int:
@@ -130,14 +130,14 @@ class Child:
 
     def _listen(self, output: int) -> None:
         loop = asyncio.get_running_loop()
-        awaited, recent = self.spec.ready_text.encode(), b""
+        ready_text, recent = self.spec.ready_text.encode(), b""
 
         def move() -> None:
             nonlocal recent
             if chunk := os.read(output, CHUNK):
                 if not self.said_ready:
-                    recent = recent[-len(awaited) :] + chunk  # the text may span two chunks
-                    self.said_ready = awaited in recent
+                    recent = recent[-len(ready_text) :] + chunk  # the text may span two chunks
+                    self.said_ready = ready_text in recent
                 self._voice.feed(chunk)
                 return
             self._voice.end()

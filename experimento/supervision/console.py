@@ -11,15 +11,22 @@ from pathlib import Path
 import rich.console
 
 from comun.i18n.language import _, ngettext
-from comun.log_lines import iso
+from comun.log_lines import format_iso
 from comun.text import clean, clean_lines
 from experimento.output.terminal import shorten_path
-from experimento.supervision.background_writer import Outlet
-from experimento.supervision.lines import LONGEST_LINE, LONGEST_OBJECT, Lines, marked, object_line, objects
+from experimento.supervision.background_writer import BackgroundWriter
+from experimento.supervision.lines import (
+    LONGEST_LINE,
+    LONGEST_OBJECT,
+    LineSplitter,
+    format_json_line,
+    prefix_lines,
+    to_json_lines,
+)
 from experimento.supervision.log_file import LogFile
-from experimento.supervision.probes import Work
+from experimento.supervision.probes import WorkSnapshot
 from experimento.supervision.running import Process
-from experimento.supervision.table import Picture, frame
+from experimento.supervision.table import SuiteSnapshot, render_frame
 from experimento.supervision.terminal import Terminal
 
 OWN = "suite"  # the name shown on the supervisor's own messages
@@ -54,35 +61,35 @@ class Console:
         self._coloured = is_terminal and not detected.no_color
         self._as_json = as_json
         self._directory = directory
-        self._picture = Picture()
+        self._picture = SuiteSnapshot()
         self._besides = besides
         self._has_live_table = is_terminal and not verbose
         self._terminal = Terminal(descriptor, self._draw if self._has_live_table else None)
-        self._outlet = Outlet("console", self._take, self._terminal.pause)
-        self._voices: dict[str, Voice] = {}
-        self._complained = False
+        self._outlet = BackgroundWriter("console", self._write_lines, self._terminal.pause)
+        self._outputs: dict[str, ProcessOutput] = {}
+        self._has_reported_error = False
         self._own_file = self.file(OWN)
-        self._counted: tuple[float, int] | None = None  # previous sample: monotonic seconds, finished checks
+        self._last_sample: tuple[float, int] | None = None  # previous sample: monotonic seconds, finished checks
 
     def say(self, text: str) -> None:
-        self._outlet.put(self._screen_line(text))
-        self._own_file.write(self._log_line(text))
+        self._outlet.put(self._format_screen_line(text))
+        self._own_file.write(self._format_log_line(text))
 
-    def voice(self, name: str) -> "Voice":
+    def voice(self, name: str) -> "ProcessOutput":
         """Create the output handler of a process. On a terminal, process names cycle through COLOURS."""
         prefix = name.ljust(NAME_WIDTH) + " │ "
         if self._coloured:
-            prefix = f"\x1b[{COLOURS[len(self._voices) % len(COLOURS)]}m{prefix}\x1b[0m"
-        self._voices[name] = Voice(self, name, prefix.encode(), as_json=self._as_json)
-        return self._voices[name]
+            prefix = f"\x1b[{COLOURS[len(self._outputs) % len(COLOURS)]}m{prefix}\x1b[0m"
+        self._outputs[name] = ProcessOutput(self, name, prefix.encode(), as_json=self._as_json)
+        return self._outputs[name]
 
     def cause(self, name: str, lines: int = LAST_LINES) -> str:
         """Return the last output lines of a process and the path of its log file."""
-        kept = list(self._voices[name].last)[-lines:]
-        last = "".join(f"\n  {clean(line)}" for line in kept) or "\n" + _("  (ninguna)")
+        last_lines = list(self._outputs[name].last)[-lines:]
+        last = "".join(f"\n  {clean(line)}" for line in last_lines) or "\n" + _("  (ninguna)")
         return _(
             "Sus últimas líneas (todas, en {path}):{last}",
-            path=shorten_path(self._voices[name].file.path),
+            path=shorten_path(self._outputs[name].file.path),
             last=last,
         )
 
@@ -91,13 +98,13 @@ class Console:
         if self._has_live_table:
             self._outlet.wake()
 
-    def count(self, work: Work | None) -> None:
+    def count(self, work: WorkSnapshot | None) -> None:
         """Update the in-flight count and the completion rate. `work` is None if the broker is unreachable."""
         now, rate = time.monotonic(), None
         ended = work.ended if work else None
-        if self._counted and ended is not None and ended >= self._counted[1]:
-            rate = (ended - self._counted[1]) / (now - self._counted[0])
-        self._counted = None if ended is None else (now, ended)
+        if self._last_sample and ended is not None and ended >= self._last_sample[1]:
+            rate = (ended - self._last_sample[1]) / (now - self._last_sample[0])
+        self._last_sample = None if ended is None else (now, ended)
         self._picture = replace(self._picture, rate=rate, in_flight=work.in_flight if work else None)
 
     def resume(self) -> None:
@@ -113,7 +120,7 @@ class Console:
     def flush(self, seconds: float = 1.0) -> None:
         """Wait up to `seconds` for pending output to be written."""
         deadline = time.monotonic() + seconds
-        files = [self._own_file, *(voice.file for voice in self._voices.values())]
+        files = [self._own_file, *(voice.file for voice in self._outputs.values())]
         flush_screen = self._outlet.flush
         for flush in (
             flush_screen,
@@ -126,11 +133,11 @@ class Console:
         self._outlet.put(lines)
 
     def file(self, name: str) -> LogFile:
-        return LogFile(self._directory / f"{name}.log", tell=self._dropped_notice, complain=self._complain)
+        return LogFile(self._directory / f"{name}.log", tell=self._format_dropped_notice, complain=self._report_error)
 
-    def _take(self, lines: bytes, dropped: int) -> None:
+    def _write_lines(self, lines: bytes, dropped: int) -> None:
         if dropped:  # the dropped lines came after the buffered ones
-            lines += self._screen_line(
+            lines += self._format_screen_line(
                 ngettext(
                     "Nadie leía: se ha descartado {n} línea.",
                     "Nadie leía: se han descartado {n} líneas.",
@@ -140,13 +147,15 @@ class Console:
             )
         self._terminal.take(lines)
 
-    def _draw(self, columns: int, rows: int, picture: Picture | None = None, now: float | None = None) -> list[bytes]:
-        shown = replace(picture or self._picture, besides=self._besides())
-        return frame(shown, now or time.time(), columns, rows)
+    def _draw(
+        self, columns: int, rows: int, picture: SuiteSnapshot | None = None, now: float | None = None
+    ) -> list[bytes]:
+        snapshot = replace(picture or self._picture, besides=self._besides())
+        return render_frame(snapshot, now or time.time(), columns, rows)
 
-    def _screen_line(self, text: str) -> bytes:
+    def _format_screen_line(self, text: str) -> bytes:
         if self._as_json:
-            return self._log_line(text)
+            return self._format_log_line(text)
         first = further = f"{OWN:{NAME_WIDTH}} │ "
         if self._has_live_table:
             first, further = f"{time.strftime('%H:%M:%S')} ", ""
@@ -154,14 +163,14 @@ class Console:
         lines[0] = first + lines[0]
         return "".join(f"\x1b[1m{line}\x1b[0m\n" if self._bold else f"{line}\n" for line in lines).encode()
 
-    def _log_line(self, text: str) -> bytes:
+    def _format_log_line(self, text: str) -> bytes:
         if self._as_json:
-            return object_line(OWN, clean_lines(text).rstrip("\n"), iso(time.time()))
+            return format_json_line(OWN, clean_lines(text).rstrip("\n"), format_iso(time.time()))
         lines = clean_lines(text).rstrip("\n").replace("\n", "\n    ")
         return f"[{time.strftime('%Y-%m-%d %H:%M:%S')}] {lines}\n".encode()
 
-    def _dropped_notice(self, dropped: int) -> bytes:
-        return self._log_line(
+    def _format_dropped_notice(self, dropped: int) -> bytes:
+        return self._format_log_line(
             ngettext(
                 "El disco no daba abasto: se ha descartado {n} línea.",
                 "El disco no daba abasto: se han descartado {n} líneas.",
@@ -170,13 +179,13 @@ class Console:
             )
         )
 
-    def _complain(self, text: str) -> None:
-        if not self._complained:
-            self._complained = True
+    def _report_error(self, text: str) -> None:
+        if not self._has_reported_error:
+            self._has_reported_error = True
             self.say(text)
 
 
-class Voice:
+class ProcessOutput:
     """The output handler of one process: log its lines, echo them if `verbose`, and keep the most recent ones."""
 
     def __init__(self, console: Console, name: str, prefix: bytes, *, as_json: bool) -> None:
@@ -186,7 +195,7 @@ class Voice:
         self._name = name
         self._prefix = prefix
         self._as_json = as_json
-        self._lines = Lines(LONGEST_OBJECT if as_json else LONGEST_LINE)
+        self._lines = LineSplitter(LONGEST_OBJECT if as_json else LONGEST_LINE)
 
     def feed(self, chunk: bytes) -> None:
         self._write(self._lines.feed(chunk))
@@ -199,7 +208,7 @@ class Voice:
             return
         self.last.extend(line.decode() for line in lines.rsplit(b"\n", KEPT_LINES + 1)[-KEPT_LINES - 1 : -1])
         if self._as_json:
-            lines = objects(lines, self._name, iso(time.time()))
+            lines = to_json_lines(lines, self._name, format_iso(time.time()))
         self.file.write(lines)
         if self._console.verbose:
-            self._console.put(lines if self._as_json else marked(lines, self._prefix))
+            self._console.put(lines if self._as_json else prefix_lines(lines, self._prefix))

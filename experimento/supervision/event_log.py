@@ -10,15 +10,15 @@ from comun.i18n.language import _
 from comun.reasons import reason
 from experimento.runs.events import EVENTS, Event, EventKind
 
-LARGEST = 512 * 1024  # bytes, about 4,000 events; above this size the older half is dropped
+MAX_SIZE = 512 * 1024  # bytes, about 4,000 events; above this size the older half is dropped
 
 
 class EventLog:
     """Append events to the log. A write error, such as a full disk, is reported once and is not fatal."""
 
-    def __init__(self, var_dir: Path, say: Callable[[str], None], *, largest: int = LARGEST) -> None:
+    def __init__(self, var_dir: Path, say: Callable[[str], None], *, largest: int = MAX_SIZE) -> None:
         self._path = var_dir / EVENTS
-        self._say = say
+        self._report = say
         self._largest = largest
         self._failing = False
         self._broker_answers: bool | None = None  # None until the broker first responds
@@ -30,7 +30,7 @@ class EventLog:
             self._append(event)
         except OSError as exc:
             if not self._failing:
-                self._say(
+                self._report(
                     _("No se pueden anotar los sucesos en {path}: {reason}.", path=self._path, reason=reason(exc))
                 )
             self._failing = True
@@ -49,23 +49,23 @@ class EventLog:
         with files.open_text(self._path, "a") as file:
             file.write(event.to_line())
         if self._path.stat().st_size > self._largest:
-            lines = _lines(self._path)
+            lines = _read_lines(self._path)
             files.replace(self._path, "".join(f"{line}\n" for line in lines[len(lines) // 2 :]))
 
 
-def between(var_dir: Path, start: int, end: int) -> list[Event]:
+def read_events(var_dir: Path, start: int, end: int) -> list[Event]:
     """Return the events from `start` to `end` (microseconds), oldest first. Malformed lines are skipped.
 
     A missing file gives an empty list. Raises OSError if the file cannot be read.
     """
     events = []
-    for line in _lines(var_dir / EVENTS):
+    for line in _read_lines(var_dir / EVENTS):
         with suppress(ValueError, KeyError, TypeError, RecursionError):
             events.append(Event.from_line(line))
     return sorted((event for event in events if start <= event.at <= end), key=lambda event: event.at)
 
 
-def _lines(path: Path) -> list[str]:
+def _read_lines(path: Path) -> list[str]:
     try:
         return files.read_bytes(path).decode(errors="replace").splitlines()
     except FileNotFoundError:

@@ -9,60 +9,60 @@ from comun.messages import Role
 from experimento.runs.events import EventKind, describe_exit_code
 from experimento.supervision.event_log import EventLog
 from experimento.supervision.plan import BROKER, ChildSpec
-from experimento.supervision.probes import End
+from experimento.supervision.probes import ProcessExit
 from experimento.supervision.running import is_alive
 
 NAME = N_("api (uno de sus procesos)")  # the process name in the exit events of API workers
 
 
-class Ends:
+class ExitReporter:
     """Record process exits and report them to the store in order, retrying until each report succeeds."""
 
-    def __init__(self, events: EventLog, tell: Callable[[End], Awaitable[bool]]) -> None:
+    def __init__(self, events: EventLog, tell: Callable[[ProcessExit], Awaitable[bool]]) -> None:
         """`tell` reports one exit, and returns False if the report should be retried."""
         self._events = events
-        self._tell = tell
-        self._pending: list[End] = []
-        self._reporting = asyncio.Lock()
-        self._servers = Servers(is_alive)
+        self._report = tell
+        self._pending: list[ProcessExit] = []
+        self._lock = asyncio.Lock()
+        self._servers = ApiWorkers(is_alive)
 
     def note(self, spec: ChildSpec, pid: int, *, since: float, code: int, asked: bool) -> None:
         """Record that a process exited at `since` (epoch seconds). `asked` means that the supervisor stopped it."""
         self._events.note(EventKind.STOPPED if asked else EventKind.ENDED, spec.name, code=code)
         if spec.stage != BROKER and not spec.is_service:
-            self._pending.append(End(spec.role, pid, since, None if asked else _as_stored(code)))
+            self._pending.append(ProcessExit(spec.role, pid, since, None if asked else _describe_exit(code)))
 
     def note_servers(self, main: int | None, seen: Collection[int]) -> None:
         """Record the exits of API workers. `main` is granian's PID; `seen` has the worker PIDs with a heartbeat."""
         for pid in self._servers.ended(main, seen):
             self._events.note(EventKind.ENDED, NAME)
-            self._pending.append(End(Role.API.id, pid, time.time(), "uno de sus procesos"))
+            self._pending.append(ProcessExit(Role.API.id, pid, time.time(), "uno de sus procesos"))
 
     async def tell(self) -> None:
         """Report the pending exits. If the store is unreachable, they remain pending until the next call."""
-        async with self._reporting:
-            while self._pending and await self._tell(self._pending[0]):
+        async with self._lock:
+            while self._pending and await self._report(self._pending[0]):
                 del self._pending[0]
 
 
-class Servers:
+class ApiWorkers:
     """Track the API's worker processes, which granian restarts without notifying the supervisor."""
 
     def __init__(self, is_alive: Callable[[int], bool]) -> None:
         self._is_alive = is_alive
         self._main: int | None = None
-        self._known: set[int] = set()
+        self._pids: set[int] = set()
 
     def ended(self, main: int | None, seen: Collection[int]) -> set[int]:
         """Return the workers that exited since the last poll, except when granian itself (`main`) has changed."""
         if main != self._main:
-            self._main, self._known = main, set()
-        alive = {pid for pid in (*self._known, *seen) if self._is_alive(pid)}
-        ended, self._known = self._known - alive, alive
+            self._main, self._pids = main, set()
+        alive = {pid for pid in (*self._pids, *seen) if self._is_alive(pid)}
+        ended, self._pids = self._pids - alive, alive
         return ended
 
 
-def _as_stored(code: int) -> str:
+def _describe_exit(code: int) -> str:
     """Describe an exit code in Spanish, the language of stored texts. The dashboard translates it for display."""
     with speaking(LANGUAGES[0]):
         return describe_exit_code(code)

@@ -11,42 +11,42 @@ from comun.store import heartbeat
 from comun.text import clean
 from experimento.supervision.running import Process, Running, is_alive
 
-SHOWN = 60  # maximum characters of a name read from the store
+MAX_NAME_LENGTH = 60  # maximum characters of a name read from the store
 
 
-def others(suite: Running) -> dict[str, Process]:
+def list_external_processes(suite: Running) -> dict[str, Process]:
     """Return the suite's processes that this supervisor did not start; none if the store is unreachable."""
-    supervised = {process.pid for process in suite.processes.values()}
+    supervised_pids = {process.pid for process in suite.processes.values()}
     processes = {}
-    for beat in _beats(suite):
+    for beat in _read_beats(suite):
         is_local = beat["host"] == socket.gethostname()
         is_api_worker = beat["role"] == Role.API.id and Role.API.id in suite.processes  # a worker of the supervised API
-        if is_local and (beat["pid"] in supervised or is_api_worker or not is_alive(beat["pid"])):
+        if is_local and (beat["pid"] in supervised_pids or is_api_worker or not is_alive(beat["pid"])):
             continue
         where = "a mano" if is_local else f"en {beat['host']}"
-        processes[clean(f"{beat['role']} {beat['pid']}, {where}", SHOWN)] = Process(
+        processes[clean(f"{beat['role']} {beat['pid']}, {where}", MAX_NAME_LENGTH)] = Process(
             beat["pid"], "ready", beat["started"], 0
         )
     return dict(sorted(processes.items()))
 
 
-def monitor_url(suite: Running) -> str | None:
+def find_monitor_url(suite: Running) -> str | None:
     """Return the URL of the suite's API on this machine, or None if it is unknown.
 
     Only the port is taken from a heartbeat: write access to the store must not allow redirecting requests to a host.
     """
     if Role.API.id in suite.processes:
         return suite.url
-    ports = {beat["port"] for beat in _beats(suite) if beat["role"] == Role.API.id and _is_here(beat)}
+    ports = {beat["port"] for beat in _read_beats(suite) if beat["role"] == Role.API.id and _is_local(beat)}
     return f"http://127.0.0.1:{min(ports)}" if ports else None
 
 
-def _is_here(beat: dict[str, Any]) -> bool:
+def _is_local(beat: dict[str, Any]) -> bool:
     return beat["port"] is not None and beat["host"] == socket.gethostname()
 
 
-def _beats(suite: Running) -> list[dict[str, Any]]:
+def _read_beats(suite: Running) -> list[dict[str, Any]]:
     try:
-        return heartbeat.alive(store.connect(suite.store), time.time())
+        return heartbeat.read_live_beats(store.connect(suite.store), time.time())
     except (ConfigurationError, StoreUnavailable):
         return []

@@ -19,7 +19,7 @@ from experimento.supervision import storage
 from experimento.supervision.console import Console
 from experimento.supervision.plan import API, ChildSpec
 from experimento.supervision.probes import Probes
-from experimento.supervision.running import Running, url_of
+from experimento.supervision.running import Running, build_monitor_url
 from experimento.supervision.supervisor import Supervisor, Watcher
 
 LOG_DIRECTORY = "logs"  # in VAR_DIR; holds one log file per process
@@ -44,24 +44,24 @@ def supervise(
         logs,
         verbose=verbose,
         as_json=settings.log_format == "json",
-        besides=lambda: _footer(settings, logs, has_panel=any(spec.stage == API for spec in specs)),
+        besides=lambda: _build_footer(settings, logs, has_panel=any(spec.stage == API for spec in specs)),
     )
     console.say(_("Arrancando {specs}…", specs=", ".join(spec.name for spec in specs)))
-    if (size := storage.size_of(settings.var_dir)) >= storage.LARGE:
-        console.say(storage.told(settings.var_dir, size))
-    if lacking := _lacking_replicas(settings, probes):
-        console.say(lacking)
+    if (size := storage.measure_directory(settings.var_dir)) >= storage.LARGE:
+        console.say(storage.describe_size(settings.var_dir, size))
+    if warning := _check_replicas(settings, probes):
+        console.say(warning)
     supervisor = Supervisor(
         specs,
         console=console,
         observer=probes,
         board=Running(
-            url_of(settings),
+            build_monitor_url(settings),
             settings.broker_url,
             settings.logs_dir,
             made_with=dict(made_with or {}),
             store_url=settings.store,
-            receptor=_inherited(settings),
+            receptor=_list_inherited_variables(settings),
         ),
         var_dir=settings.var_dir,
         environment=settings.environment(),
@@ -76,44 +76,44 @@ def supervise(
         console.flush()
 
 
-def _inherited(settings: Settings) -> dict[str, str]:
+def _list_inherited_variables(settings: Settings) -> dict[str, str]:
     """Return the variables that a process started by hand takes over from this suite."""
     variables = settings.environment({}).items()
     return {name: value for name, value in variables if name.startswith("RECEPTOR_") or (name == "TARGETS" and value)}
 
 
-def _lacking_replicas(settings: Settings, probes: Probes) -> str:
+def _check_replicas(settings: Settings, probes: Probes) -> str:
     """Return a warning if the store has too few replicas to survive a server failure, else ""."""
-    least = settings.store_replicas + 1  # one becomes the primary
-    there = probes.replicas() if settings.store_replicas else None
-    if there is None or there >= least:
+    required = settings.store_replicas + 1  # one becomes the primary
+    available = probes.replicas() if settings.store_replicas else None
+    if available is None or available >= required:
         return ""
     return _(
         "STORE_REPLICAS={asked} necesita {least} réplicas, y el almacén tiene {there}: "
         "cuando falle un servidor, no se aceptará ninguna consulta.",
         asked=settings.store_replicas,
-        least=least,
-        there=there,
+        least=required,
+        there=available,
     )
 
 
-def _footer(settings: Settings, logs: Path, *, has_panel: bool) -> dict[str, str]:
+def _build_footer(settings: Settings, logs: Path, *, has_panel: bool) -> dict[str, str]:
     """Return the rows below the live table: the dashboard URL, the directories and the key that stops the suite."""
-    size = storage.size_of(settings.var_dir)
-    size_text = storage.megabytes(size)
+    size = storage.measure_directory(settings.var_dir)
+    size_text = storage.format_megabytes(size)
     if size >= storage.LARGE:
         size_text = _("{size} (mucho: véase experimento status)", size=size_text)
     return {
-        **({"Panel": f"{url_of(settings)}/"} if has_panel else {}),
+        **({"Panel": f"{build_monitor_url(settings)}/"} if has_panel else {}),
         _("Registros"): f"{shorten_path(logs)}/",
         _("Datos"): _("{size} en {directory}/", size=size_text, directory=shorten_path(settings.var_dir)),
         _("Detener"): _("Ctrl-C, en orden"),
     }
 
 
-def welcome(settings: Settings, seconds: float) -> str:
+def build_welcome(settings: Settings, seconds: float) -> str:
     """Return the message shown once all processes are ready: URLs, files and the next command to try."""
-    url, logs = url_of(settings), settings.logs_dir
+    url, logs = build_monitor_url(settings), settings.logs_dir
     return _(
         "Todo listo en {seconds} s. Ctrl-C detiene la suite en orden.\n"
         "  Panel      {url}/\n"
@@ -126,19 +126,19 @@ def welcome(settings: Settings, seconds: float) -> str:
         url=url,
         lines=logs / LOGS,
         answers=logs / ANSWERS,
-        test=_load_command(url),
+        test=_suggest_load_command(url),
     )
 
 
-def _load_command(url: str) -> str:
+def _suggest_load_command(url: str) -> str:
     """Return the command to try next: the load script, or `load` where there is no checkout to hold the script."""
     if IS_INSTALLED or not (ROOT / "test_monitor.py").exists():
         return f"{language.command()} load"
-    script = f"{_python()} {shell_join(str(shorten_path(ROOT / 'test_monitor.py')))}"
-    return script if url == url_of(Settings()) else f"{script} --url {url}/status"
+    script = f"{_format_python_command()} {shell_join(str(shorten_path(ROOT / 'test_monitor.py')))}"
+    return script if url == build_monitor_url(Settings()) else f"{script} --url {url}/status"
 
 
-def _python() -> str:
+def _format_python_command() -> str:
     """Return the command for this interpreter, as typed in a terminal without the virtual environment activated."""
     program = Path(sys.executable)
     if shutil.which("python") == str(program) or not program.is_relative_to(ROOT):

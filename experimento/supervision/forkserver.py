@@ -21,7 +21,7 @@ from importlib import import_module, invalidate_caches
 from pathlib import Path
 
 from comun.installation import WORK_DIR, python_command
-from comun.signals import ending_with
+from comun.signals import make_parent_death_hook
 
 _MAX_MESSAGE = 65_536  # maximum bytes of a request
 _FORK_FAILED = -1  # sent in place of a PID when the fork fails
@@ -30,7 +30,7 @@ _REPORT_TIMEOUT = 3.0  # seconds allowed for the server to report an exit code
 _PROJECT = ("comun", "experimento")  # the packages that the fork server imports for itself
 
 
-class Forked:
+class ForkedProcess:
     """A process forked by the fork server, with the interface of `asyncio.subprocess.Process`."""
 
     def __init__(self, pid: int) -> None:
@@ -48,7 +48,7 @@ class Forked:
         os.kill(self.pid, signal.SIGTERM)
 
 
-class Nursery:
+class ForkServer:
     """The fork server's client. Start processes through the server if possible, else as ordinary subprocesses."""
 
     def __init__(self, environment: Mapping[str, str]) -> None:
@@ -56,8 +56,8 @@ class Nursery:
         self._environment = environment
         self._channel: socket.socket | None = None
         self._process: Process | None = None
-        self._pending: deque[asyncio.Future[Forked | None]] = deque()
-        self._forked: dict[int, Forked] = {}
+        self._pending: deque[asyncio.Future[ForkedProcess | None]] = deque()
+        self._processes: dict[int, ForkedProcess] = {}
 
     async def load(self, modules: Iterable[str]) -> None:
         """Start the fork server, which preloads `modules`. Like `start`, this must run in the main thread."""
@@ -65,17 +65,19 @@ class Nursery:
             os.close(os.pidfd_open(os.getpid()))
         except (AttributeError, OSError):  # `_watch_exit` needs pidfd_open: Linux 5.3+ and Python support
             return
-        ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)  # preserves message boundaries
-        argv = python_command("experimento.supervision.forkserver", str(theirs.fileno()), *modules)
+        client_end, server_end = socket.socketpair(
+            socket.AF_UNIX, socket.SOCK_SEQPACKET
+        )  # preserves message boundaries
+        argv = python_command("experimento.supervision.forkserver", str(server_end.fileno()), *modules)
         try:
-            with theirs:
-                self._process = await self._launch(argv, DEVNULL, theirs.fileno(), signal.SIGKILL)
+            with server_end:
+                self._process = await self._launch(argv, DEVNULL, server_end.fileno(), signal.SIGKILL)
         except OSError:  # out of processes or memory; the next start reports it
-            ours.close()
+            client_end.close()
             return
-        ours.setblocking(False)
-        asyncio.get_running_loop().add_reader(ours, self._receive, ours)
-        self._channel = ours
+        client_end.setblocking(False)
+        asyncio.get_running_loop().add_reader(client_end, self._receive, client_end)
+        self._channel = client_end
 
     async def start(
         self,
@@ -87,7 +89,7 @@ class Nursery:
         orphaned: signal.Signals,
         directory: Path | None = None,
         environment: Mapping[str, str] | None = None,
-    ) -> "Process | Forked":
+    ) -> "Process | ForkedProcess":
         """Start a program in its own session. Raises OSError.
 
         `output` is the descriptor for stdout and stderr; `kept` is inherited. On Linux, the kernel sends the `orphaned`
@@ -101,8 +103,8 @@ class Nursery:
         self,
         argv: Sequence[str],
         output: int,
-        kept: int,
-        orphaned: signal.Signals,
+        lock: int,
+        death_signal: signal.Signals,
         *,
         directory: Path | None = None,
         environment: Mapping[str, str] | None = None,
@@ -116,17 +118,19 @@ class Nursery:
             env=environment or self._environment,
             start_new_session=True,
             umask=0o077,
-            pass_fds=(kept,),
-            preexec_fn=ending_with(os.getpid(), orphaned),  # tied to the starting thread
+            pass_fds=(lock,),
+            preexec_fn=make_parent_death_hook(os.getpid(), death_signal),  # tied to the starting thread
         )
 
-    async def _fork(self, argv: Sequence[str], output: int, kept: int, orphaned: signal.Signals) -> "Forked | None":
+    async def _fork(
+        self, argv: Sequence[str], output: int, lock: int, death_signal: signal.Signals
+    ) -> "ForkedProcess | None":
         """Request a fork that runs `python -m …`. Return None if the server is unavailable; a hung server is killed."""
         if self._channel is None or self._process is None:
             return None
-        reply: asyncio.Future[Forked | None] = asyncio.get_running_loop().create_future()
+        reply: asyncio.Future[ForkedProcess | None] = asyncio.get_running_loop().create_future()
         try:
-            socket.send_fds(self._channel, [json.dumps([*argv[2:], int(orphaned)]).encode()], [output, kept])
+            socket.send_fds(self._channel, [json.dumps([*argv[2:], int(death_signal)]).encode()], [output, lock])
         except OSError:
             return None
         self._pending.append(reply)
@@ -156,13 +160,13 @@ class Nursery:
         if pid == _FORK_FAILED:
             self._pending.popleft().set_result(None)
         elif code is None:
-            self._forked[pid] = Forked(pid)
-            self._pending.popleft().set_result(self._forked[pid])
-            self._watch_exit(self._forked[pid])
+            self._processes[pid] = ForkedProcess(pid)
+            self._pending.popleft().set_result(self._processes[pid])
+            self._watch_exit(self._processes[pid])
         else:
-            self._forked.pop(pid).code.set_result(code)
+            self._processes.pop(pid).code.set_result(code)
 
-    def _watch_exit(self, forked: Forked) -> None:
+    def _watch_exit(self, forked: ForkedProcess) -> None:
         """Kill the fork server if it fails to report this process's exit, as happens when it is suspended."""
         loop = asyncio.get_running_loop()
 
@@ -187,8 +191,8 @@ class Nursery:
             self._channel = None
         while self._pending:
             self._pending.popleft().set_result(None)
-        while self._forked:
-            self._forked.popitem()[1].code.set_result(-signal.SIGKILL)
+        while self._processes:
+            self._processes.popitem()[1].code.set_result(-signal.SIGKILL)
 
 
 def main(channel: socket.socket, modules: Iterable[str]) -> None:
@@ -231,9 +235,9 @@ def main(channel: socket.socket, modules: Iterable[str]) -> None:
 
 def _run_in_child(order: Sequence[str | int], output: int, nursery: int) -> None:
     """Run the requested module as `__main__` in a new session, then exit."""
-    *argv, orphaned = order
+    *argv, death_signal = order
     os.setsid()
-    if set_death_signal := ending_with(nursery, signal.Signals(int(orphaned))):
+    if set_death_signal := make_parent_death_hook(nursery, signal.Signals(int(death_signal))):
         set_death_signal()
     for descriptor in (1, 2):
         os.dup2(output, descriptor)

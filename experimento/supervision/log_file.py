@@ -7,7 +7,7 @@ from typing import BinaryIO
 from comun import files
 from comun.i18n.language import _
 from comun.reasons import reason
-from experimento.supervision.background_writer import Outlet
+from experimento.supervision.background_writer import BackgroundWriter
 
 LINGER = 0.1  # seconds to batch lines, so the file is not reopened for each one (decision 0020)
 LIMIT = 2_000_000  # bytes; at this size the file is rotated to `.1`, replacing the previous one
@@ -21,10 +21,10 @@ class LogFile:
     ) -> None:
         """`tell` formats the notice for a number of dropped lines. `complain` is called with write errors."""
         self.path = path
-        self._tell = tell
+        self._report = tell
         self._complain = complain
         self._limit = limit
-        self._outlet = Outlet(f"log-{path.stem}", self._append, linger=LINGER)
+        self._outlet = BackgroundWriter(f"log-{path.stem}", self._append, linger=LINGER)
 
     def write(self, lines: bytes) -> None:
         """Queue complete lines for writing."""
@@ -36,7 +36,7 @@ class LogFile:
 
     def _append(self, lines: bytes, dropped: int) -> None:
         if dropped:
-            lines += self._tell(dropped)
+            lines += self._report(dropped)
         if not lines:
             return
         try:

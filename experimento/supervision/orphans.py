@@ -11,7 +11,7 @@ import psutil
 
 from comun.i18n.language import _
 from comun.text import clean
-from experimento.supervision.running import LOCK, Process, created, is_alive
+from experimento.supervision.running import LOCK, Process, is_alive, read_creation_time
 
 GRACE = 12.0  # seconds between SIGTERM and SIGKILL
 
@@ -48,7 +48,7 @@ def find(var_dir: Path, recorded: Mapping[str, Process]) -> dict[str, list[psuti
     }
 
 
-def lock_holders(var_dir: Path) -> list[str]:
+def find_lock_holders(var_dir: Path) -> list[str]:
     """Return the name and PID of each process that has the directory's lock file open."""
     holders = []
     for process in psutil.process_iter():
@@ -59,7 +59,11 @@ def lock_holders(var_dir: Path) -> list[str]:
 
 
 def _is_same(recorded: Process) -> bool:
-    return recorded.pid is not None and recorded.created is not None and created(recorded.pid) == recorded.created
+    return (
+        recorded.pid is not None
+        and recorded.created is not None
+        and read_creation_time(recorded.pid) == recorded.created
+    )
 
 
 def _holds_lock(process: psutil.Process, var_dir: Path) -> bool:

@@ -8,13 +8,13 @@ from pathlib import Path
 from comun.config.settings import Settings
 from comun.installation import IS_INSTALLED, ROOT, python_command
 from comun.messages import Role
-from comun.signals import PATIENCE
-from experimento.supervision.broker import Broker, address_of
+from comun.signals import EXIT_TIMEOUT
+from experimento.supervision.broker import Broker, resolve_host
 from experimento.supervision.probes import Probes
 
 BROKER, LOGS, WORKERS, API = range(4)  # stages: the broker starts first, then the rest; shutdown is in reverse
-SPARE = 80  # non-client descriptors of an API process: 64 threads' store connections, and a few more
-SCARCE = 1024  # with fewer descriptors than this, HTTP keep-alive is disabled
+RESERVED_DESCRIPTORS = 80  # non-client descriptors of an API process: 64 threads' store connections, and a few more
+MIN_KEEP_ALIVE_DESCRIPTORS = 1024  # with fewer descriptors than this, HTTP keep-alive is disabled
 BACKLOG = 4096  # listen backlog; Linux caps it at its own limit
 # Libraries for the fork server to preload. Never a project module: a restart has to load the edited code.
 _STORE = ("redis", "hiredis", "orjson", "kombu.transport.redis", "sqlite3")
@@ -50,7 +50,7 @@ class ChildSpec:
         return self.queue or self.name
 
 
-def plan(
+def plan_processes(
     settings: Settings,
     probes: Probes,
     *,
@@ -63,20 +63,23 @@ def plan(
 
     `sockets` is the socket limit per process. `broker` is None if an external broker is used.
     """
-    specs = [broker_spec(broker, probes)] if broker else []
+    specs = [build_broker_spec(broker, probes)] if broker else []
     for role in Role:
         if role in roles and role is not Role.API:
-            specs += [_worker(role, probes, number) for number in range(receptors if role is Role.CALLCENTER else 1)]
-    api = ChildSpec("api", _api(settings, sockets), API, probes.api_is_ready, loads=_API)
+            specs += [
+                _build_worker_spec(role, probes, number)
+                for number in range(receptors if role is Role.CALLCENTER else 1)
+            ]
+    api = ChildSpec("api", _build_api_command(settings, sockets), API, probes.api_is_ready, loads=_API)
     return specs + [api] * (Role.API in roles)
 
 
-def broker_spec(broker: Broker, probes: Probes) -> ChildSpec:
+def build_broker_spec(broker: Broker, probes: Probes) -> ChildSpec:
     """Return the spec of the embedded broker."""
     return ChildSpec("broker", broker.argv, BROKER, probes.broker_answers, orphaned=signal.SIGTERM, reloads=False)
 
 
-def _worker(role: Role, probes: Probes, number: int) -> ChildSpec:
+def _build_worker_spec(role: Role, probes: Probes, number: int) -> ChildSpec:
     """Return a worker's spec. It is named after its queue, with a numeric suffix from the second worker on."""
     name = f"{role.id}-{number + 1}" if number else role.id
     # The monitor's worker loads monitor/app.py, as the README's command does: a user's tasks are defined there.
@@ -86,32 +89,32 @@ def _worker(role: Role, probes: Probes, number: int) -> ChildSpec:
     return ChildSpec(name, argv, stage, probes.worker_beats, queue=role.id, loads=_WORKER)
 
 
-def _api(settings: Settings, sockets: int) -> tuple[str, ...]:
+def _build_api_command(settings: Settings, sockets: int) -> tuple[str, ...]:
     options = {
         "--interface": "asginl",
         "--http": "1",
-        "--host": address_of(settings.monitor_host),
+        "--host": resolve_host(settings.monitor_host),
         "--port": settings.monitor_port,
         "--workers": settings.monitor_workers,
         "--backlog": BACKLOG,
         # Connections beyond this wait in the backlog: they are served late, not refused, and no process runs out of
         # descriptors.
-        "--backpressure": max(16, min(sockets - SPARE, BACKLOG)),
+        "--backpressure": max(16, min(sockets - RESERVED_DESCRIPTORS, BACKLOG)),
         "--http1-buffer-size": 32_768,  # bytes; a request with larger headers is rejected
         "--http1-header-read-timeout": 5_000,  # ms; closes silent connections to free their slots
         "--respawn-interval": 0.1,
-        "--workers-kill-timeout": PATIENCE,
+        "--workers-kill-timeout": EXIT_TIMEOUT,
         "--log-level": "error",  # includes worker crashes; the supervisor reports starts and stops
     }
     # With few descriptors, idle keep-alive connections would lock other clients out for seconds. Measured with `ulimit
     # -n 256` and 1,000 clients that pause for a second: 15.6 s at worst, against 1.1 s without keep-alive.
-    keep_alive = "--http1-keep-alive" if sockets >= SCARCE else "--no-http1-keep-alive"
+    keep_alive = "--http1-keep-alive" if sockets >= MIN_KEEP_ALIVE_DESCRIPTORS else "--no-http1-keep-alive"
     flags = ("--no-ws", "--respawn-failed-workers", keep_alive)
     flat = [str(word) for pair in options.items() for word in pair]
-    return python_command("granian", *_application(), *flags, *flat)
+    return python_command("granian", *_name_api_application(), *flags, *flat)
 
 
-def _application() -> tuple[str, ...]:
+def _name_api_application() -> tuple[str, ...]:
     """Return granian's arguments that name the API.
 
     Given a module name, granian puts the working directory first on the path. Installed, that is the user's folder,

@@ -5,14 +5,14 @@ from itertools import groupby
 from typing import NamedTuple
 
 FIRST_PAUSE, LONGEST_PAUSE = 0.2, 5.0  # backoff in seconds; the first restart is immediate
-STEADY = 10.0  # seconds of readiness that reset the backoff
+STABLE_SECONDS = 10.0  # seconds of readiness that reset the backoff
 CRASH_LOOP = 5  # consecutive crashes with the same cause
 LONGEST_REST = 30.0  # maximum backoff in a crash loop, in seconds
-POLITE = (0, -15)  # exit codes of a graceful shutdown; SIGTERM is 15 on every platform
+GRACEFUL_EXIT_CODES = (0, -15)  # exit codes of a graceful shutdown; SIGTERM is 15 on every platform
 # SIGILL, SIGABRT, SIGFPE, SIGSEGV: signals that mean a crash rather than an external kill.
 OWN_FAULTS = {-4, -6, -8, -11}
-HANG = 10.0  # seconds without progress while messages wait
-LAPSE = 5.0  # a longer gap between polls, in seconds, means the supervisor was suspended (Ctrl-Z, sleep)
+HANG_TIMEOUT = 10.0  # seconds without progress while messages wait
+MAX_POLL_GAP = 5.0  # a longer gap between polls, in seconds, means the supervisor was suspended (Ctrl-Z, sleep)
 
 
 class Restarts(NamedTuple):
@@ -30,10 +30,10 @@ class Restarts(NamedTuple):
         """
         if ready is None:
             return Restarts(self.recent + 1, self.row + 1 if self.row and self.reason is None else 1)
-        if code in POLITE:
+        if code in GRACEFUL_EXIT_CODES:
             return Restarts()
-        recent = 1 if ready >= STEADY else self.recent + 1
-        if ready >= STEADY or (code < 0 and code not in OWN_FAULTS):
+        recent = 1 if ready >= STABLE_SECONDS else self.recent + 1
+        if ready >= STABLE_SECONDS or (code < 0 and code not in OWN_FAULTS):
             return Restarts(recent)
         return Restarts(recent, self.row + 1 if self.row and self.reason == code else 1, code)
 
@@ -46,18 +46,18 @@ class Restarts(NamedTuple):
     def pause(self) -> float:
         if self.recent < 2:
             return 0.0
-        longest = LONGEST_REST if self.given_up else LONGEST_PAUSE
-        return min(FIRST_PAUSE * 2.0 ** min(self.recent - 2, 16), longest)
+        max_pause = LONGEST_REST if self.given_up else LONGEST_PAUSE
+        return min(FIRST_PAUSE * 2.0 ** min(self.recent - 2, 16), max_pause)
 
 
-class Outlook(NamedTuple):
-    """The facts about a process that `hopeless` needs."""
+class StartState(NamedTuple):
+    """The facts about a process that `is_hopeless` needs."""
 
     given_up: bool
     ever_ready: bool
 
 
-def hopeless(group: Iterable[Outlook]) -> bool:
+def is_hopeless(group: Iterable[StartState]) -> bool:
     """Return whether every process of a start group is in a crash loop and has never been ready."""
     return all(process.given_up and not process.ever_ready for process in group)
 
@@ -72,7 +72,7 @@ class Progress(NamedTuple):
 
     def hangs(self) -> bool:
         """Return whether the worker has consumed nothing for HANG seconds while messages were waiting."""
-        return self.seen - self.since >= HANG
+        return self.seen - self.since >= HANG_TIMEOUT
 
 
 def observe(last: Progress | None, *, pid: int, done: int | None, waiting: int, now: float) -> Progress:
@@ -80,12 +80,12 @@ def observe(last: Progress | None, *, pid: int, done: int | None, waiting: int, 
     same = last is not None and last.pid == pid
     if done is None:
         done = last.done if last is not None and same else -1
-    if last is not None and same and waiting and done == last.done and now - last.seen < LAPSE:
+    if last is not None and same and waiting and done == last.done and now - last.seen < MAX_POLL_GAP:
         return last._replace(seen=now)
     return Progress(pid, done, since=now, seen=now)
 
 
-def ending_order(stages: Mapping[str, int]) -> list[list[str]]:
+def order_shutdown(stages: Mapping[str, int]) -> list[list[str]]:
     """Group process names by stage in shutdown order, highest stage first."""
     names = sorted(stages, key=lambda name: -stages[name])
     return [list(group) for _, group in groupby(names, key=lambda name: stages[name])]

@@ -18,11 +18,11 @@ from comun.messaging.dead_letters import DeadLetters
 from comun.secrets import mask_url
 from comun.store import entries, heartbeat
 from comun.store.outbox import Outbox
-from experimento.supervision.dead_letter_notices import Newest
+from experimento.supervision.dead_letter_notices import NewestLetter
 from experimento.supervision.running import is_alive
 
 
-class Work(NamedTuple):
+class WorkSnapshot(NamedTuple):
     """A snapshot of pending and completed work."""
 
     waiting: dict[str, int]  # queue: messages in it
@@ -31,10 +31,10 @@ class Work(NamedTuple):
     in_flight: int | None = None  # unfinished checks
     ended: int | None = None  # checks finished since the store was created
     heard: bool = True  # False while the store rejects writes, which blocks heartbeats
-    dead_letter: Newest | None = None
+    dead_letter: NewestLetter | None = None
 
 
-class End(NamedTuple):
+class ProcessExit(NamedTuple):
     """A process exit."""
 
     role: str
@@ -75,7 +75,7 @@ class Probes:
     def worker_beats(self, pid: int) -> bool:
         """Return whether the worker with this PID has sent a heartbeat, which means that it is consuming."""
         with suppress(StoreUnavailable):
-            return any(beat["pid"] == pid for beat in self._beats())
+            return any(beat["pid"] == pid for beat in self._read_beats())
         return False
 
     def api_is_ready(self, _pid: int = 0) -> bool:
@@ -102,41 +102,41 @@ class Probes:
             return self._outbox.size()
         return None
 
-    def work(self) -> Work | None:
+    def work(self) -> WorkSnapshot | None:
         """Return a snapshot of pending and completed work; None if the broker is unreachable."""
         with suppress(StoreUnavailable), store.translated():
             pipe = self._store.pipeline(transaction=False)
             pipe.zcard(store.OUTBOX)
             pipe.hmget(store.TOTALS, [status.name.lower() for status in Status])
-            in_flight, totals = entries.answers(pipe)
-            beats = self._beats()
-            return Work(
+            in_flight, totals = entries.fetch_replies(pipe)
+            beats = self._read_beats()
+            return WorkSnapshot(
                 waiting=self._queues.waiting(),
                 done={beat["pid"]: beat["done"] for beat in beats},
                 servers=frozenset(beat["pid"] for beat in beats if beat["role"] == Role.API.id),
                 in_flight=in_flight,
                 ended=sum(map(_count, totals or ())),
-                heard=self._takes_writes(),
-                dead_letter=self._newest_dead_letter(),
+                heard=self._accepts_writes(),
+                dead_letter=self._read_newest_dead_letter(),
             )
         return None
 
     def tell_missing(self, names: Sequence[str]) -> None:
         """Store the names of crash-looping processes for `/health/ready`. The entry expires unless refreshed."""
         with suppress(StoreUnavailable):
-            heartbeat.tell_given_up(self._store, names)
+            heartbeat.record_given_up(self._store, names)
 
-    def tell_end(self, end: End) -> bool:
+    def tell_end(self, end: ProcessExit) -> bool:
         """Record a process exit in the store. Return False if the store is unreachable."""
         with suppress(StoreUnavailable):
             here = socket.gethostname()
-            beats = heartbeat.known(self._store)
+            beats = heartbeat.read_beats(self._store)
             silent = [
                 name
                 for name, beat in beats.items()
                 if (beat["role"], beat["host"]) == (end.role, here) and not is_alive(beat["pid"])
             ]
-            heartbeat.tell_ended(self._store, end.role, end.pid, at=end.at, how=end.how, silent=silent)
+            heartbeat.record_exit(self._store, end.role, end.pid, at=end.at, how=end.how, silent=silent)
             return True
         return False
 
@@ -150,20 +150,20 @@ class Probes:
         with suppress(StoreUnavailable), store.translated():
             self._store.delete(store.BROKER_RUN)
 
-    def _newest_dead_letter(self) -> Newest | None:
+    def _read_newest_dead_letter(self) -> NewestLetter | None:
         letters = DeadLetters(self._store)
         for letter in letters.peek(1):
-            return Newest(letter["at"], letter["queue"], letter["task"], letter["reason"], letters.count())
+            return NewestLetter(letter["at"], letter["queue"], letter["task"], letter["reason"], letters.count())
         return None
 
-    def _takes_writes(self) -> bool:
+    def _accepts_writes(self) -> bool:
         with suppress(StoreUnavailable):
             self._outbox.check()
             return True
         return False
 
-    def _beats(self) -> list[dict[str, Any]]:
-        beats = heartbeat.alive(self._store, time.time())
+    def _read_beats(self) -> list[dict[str, Any]]:
+        beats = heartbeat.read_live_beats(self._store, time.time())
         return [beat for beat in beats if beat["host"] == socket.gethostname()]
 
 

@@ -23,20 +23,20 @@ _CPUS, _CLOCK = Path("/proc/cpuinfo"), Path("/sys/devices/system/clocksource/clo
 _GIT_TIMEOUT = 5.0  # seconds for git
 
 
-def of_suite(settings: Settings) -> dict[str, Any]:
+def describe_suite(settings: Settings) -> dict[str, Any]:
     """Return the settings, package versions and code revision that the supervisor starts the suite with."""
-    return {"settings": settings.shown(), "versions": versions(), **code()}
+    return {"settings": settings.shown(), "versions": read_versions(), **read_revision()}
 
 
-def of_machine() -> dict[str, Any]:
+def describe_machine() -> dict[str, Any]:
     """Describe this machine and its clock. Unavailable values are None."""
     clock = time.get_clock_info("time")
     return {
         "machine": {
             "system": f"{platform.system()} {platform.release()} {platform.machine()}".strip(),
-            "cpu": _cpu(),
+            "cpu": _read_cpu_model(),
             "cores": len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count(),
-            "memory": _memory(),
+            "memory": _read_memory_size(),
         },
         "clock": {
             "source": _read(_CLOCK).strip() or None,
@@ -46,12 +46,12 @@ def of_machine() -> dict[str, Any]:
     }
 
 
-def of_load() -> dict[str, Any]:
+def describe_load_generator() -> dict[str, Any]:
     """Return the provenance of the load generator alone, for a run against a system that is not supervised here."""
-    return {"of": "load", **of_machine(), "versions": versions(), **code()}
+    return {"of": "load", **describe_machine(), "versions": read_versions(), **read_revision()}
 
 
-def versions() -> dict[str, str]:
+def read_versions() -> dict[str, str]:
     """Return the versions of Python and of the installed PACKAGES."""
     installed = {"python": platform.python_version()}
     for name in PACKAGES:
@@ -62,13 +62,13 @@ def versions() -> dict[str, str]:
     return installed
 
 
-def broker_version(url: str) -> str | None:
+def read_broker_version(url: str) -> str | None:
     """Return the broker's product name and version; None if it is unreachable."""
     try:
         if is_rabbitmq(url):
-            from comun.messaging.rabbitmq import Exchanged  # noqa: PLC0415 needed only with RabbitMQ
+            from comun.messaging.rabbitmq import RabbitQueues  # noqa: PLC0415 needed only with RabbitMQ
 
-            return Exchanged(url).version()
+            return RabbitQueues(url).version()
         with store.translated():
             server: Any = store.connect(url).info("server")
     except (StoreUnavailable, redis.RedisError):
@@ -77,19 +77,19 @@ def broker_version(url: str) -> str | None:
     return f"{name} {server.get(f'{name}_version') or server.get('redis_version')}"
 
 
-def code(root: Path = ROOT) -> dict[str, str | None]:
+def read_revision(root: Path = ROOT) -> dict[str, str | None]:
     """Return the checked-out commit and a digest of the uncommitted changes. Both are None outside a repository."""
-    commit = _git(root, "rev-parse", "HEAD") if (root / ".git").exists() else b""
+    commit = _run_git(root, "rev-parse", "HEAD") if (root / ".git").exists() else b""
     if not commit:
         return {"commit": None, "changes": None}
-    changed = _git(root, "diff", "HEAD", "--binary")
+    diff = _run_git(root, "diff", "HEAD", "--binary")
     return {
         "commit": commit.decode(errors="replace").strip(),
-        "changes": hashlib.sha256(changed).hexdigest()[:12] if changed else None,
+        "changes": hashlib.sha256(diff).hexdigest()[:12] if diff else None,
     }
 
 
-def _git(root: Path, *words: str) -> bytes:
+def _run_git(root: Path, *words: str) -> bytes:
     command = ["git", "-C", str(root), *words]
     try:
         result = subprocess.run(
@@ -100,12 +100,12 @@ def _git(root: Path, *words: str) -> bytes:
     return result.stdout if result.returncode == 0 else b""
 
 
-def _cpu() -> str | None:
+def _read_cpu_model() -> str | None:
     match = re.search(r"^(?:model name|Hardware|Model)\s*:\s*(.+)$", _read(_CPUS), re.MULTILINE)
     return match[1].strip() if match else platform.processor() or None
 
 
-def _memory() -> int | None:
+def _read_memory_size() -> int | None:
     try:
         return psutil.virtual_memory().total
     except OSError:

@@ -42,22 +42,24 @@ class Reloader:
         """Call `restart` after each save, until cancelled. While a saved file does not compile, report that instead."""
         pending: set[Path] = set()
         try:
-            async with aclosing(self._changes()) as changes:
+            async with aclosing(self._watch_changes()) as changes:
                 async for changed in changes:
                     pending |= changed
-                    errors = "".join(map(_syntax_error, sorted(pending))) or await asyncio.to_thread(self._file_errors)
+                    errors = "".join(map(_find_syntax_error, sorted(pending))) or await asyncio.to_thread(
+                        self._check_files
+                    )
                     if errors:
                         say(_("No se recarga: sigue en marcha el código anterior.\n{errors}", errors=errors))
                         continue
                     for path in pending:
                         _remove_bytecode(path)
-                    say(_("Cambios en {files}: se recarga.", files=_names(pending)))
+                    say(_("Cambios en {files}: se recarga.", files=_format_names(pending)))
                     pending.clear()
                     restart()
         except (OSError, RuntimeError) as exc:  # the limit of inotify watches, or a file name that is not UTF-8
             say(_("No se pueden vigilar los archivos; se sigue sin --reload: {why}", why=clean(exc)))
 
-    def _file_errors(self) -> str:
+    def _check_files(self) -> str:
         """Check the further files after any change, because the restarted processes would read them again."""
         try:
             for check in self._files.values():
@@ -66,12 +68,12 @@ class Reloader:
             return str(exc)
         return ""
 
-    async def _changes(self) -> AsyncGenerator[set[Path], None]:
+    async def _watch_changes(self) -> AsyncGenerator[set[Path], None]:
         """Yield each group of changed source files. Raises OSError and RuntimeError as watchfiles does."""
         known: set[Path] | None = None
         while True:
-            directories = await asyncio.to_thread(self._directories)
-            if known is not None and (moved_in := _sources(directories - known)):
+            directories = await asyncio.to_thread(self._list_directories)
+            if known is not None and (moved_in := _list_sources(directories - known)):
                 yield moved_in
             known = directories
             try:
@@ -89,7 +91,7 @@ class Reloader:
                 if all(map(os.path.isdir, watched)):  # else one was removed since it was listed
                     raise
 
-    def _directories(self) -> set[Path]:
+    def _list_directories(self) -> set[Path]:
         directories = set()
         for root in self._roots:
             for folder, children, _files in os.walk(root):
@@ -112,11 +114,11 @@ def _is_source(path: Path) -> bool:
     return not path.name.startswith(".") and (path.suffix == ".py" or is_template)
 
 
-def _sources(directories: Iterable[Path]) -> set[Path]:
+def _list_sources(directories: Iterable[Path]) -> set[Path]:
     return {path for directory in directories for path in directory.glob("*") if _is_source(path)}
 
 
-def _syntax_error(path: Path) -> str:
+def _find_syntax_error(path: Path) -> str:
     """Return the syntax error of a Python file as Python prints it; empty if it compiles or is gone."""
     if path.suffix != ".py":
         return ""
@@ -134,6 +136,6 @@ def _remove_bytecode(path: Path) -> None:
         Path(cache_from_source(str(path))).unlink()
 
 
-def _names(paths: Collection[Path]) -> str:
+def _format_names(paths: Collection[Path]) -> str:
     names = [clean(shorten_path(path)) for path in sorted(paths)[:_NAMED]]
     return ", ".join(names) + (f" (+{len(paths) - _NAMED})" if len(paths) > _NAMED else "")

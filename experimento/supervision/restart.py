@@ -10,31 +10,31 @@ import psutil
 from comun.config.discovery import supervisor_is_running
 from comun.errors import SuiteError
 from comun.i18n.language import _
-from experimento.supervision.running import Running, supervised
+from experimento.supervision.running import Running, read_supervised
 
-POLITE = 10.0  # seconds between SIGTERM and SIGKILL
-LONGEST = 40.0  # seconds allowed for the new process to become ready
+KILL_TIMEOUT = 10.0  # seconds between SIGTERM and SIGKILL
+READY_TIMEOUT = 40.0  # seconds allowed for the new process to become ready
 
 
-def wait_for_another(var_dir: Path, name: str, old: int | None, *, restarts: int | None = None) -> int:
+def wait_for_replacement(var_dir: Path, name: str, old: int | None, *, restarts: int | None = None) -> int:
     """Wait until the process is ready with a PID other than `old`, and return that PID.
 
     The old process is killed if it is still running after POLITE seconds. Raises SuiteError if the suite stops or the
     wait times out. Given `restarts`, the previous restart count, this also skips the supervisor's backoff, and raises
     SuiteError with the process's output if the next start fails.
     """
-    began = time.monotonic()
+    start = time.monotonic()
     to_kill = old
-    while time.monotonic() - began < LONGEST:
-        running = supervised(var_dir)
-        if running is None:
+    while time.monotonic() - start < READY_TIMEOUT:
+        suite = read_supervised(var_dir)
+        if suite is None:
             raise SuiteError(_("La suite ha terminado entretanto."))
-        process = running.processes[name]
+        process = suite.processes[name]
         if process.state == "ready" and process.pid is not None and process.pid != old:
             return process.pid
         if restarts is not None:
-            _follow_next_start(var_dir, running, name, restarts)
-        if to_kill is not None and process.pid == to_kill and time.monotonic() - began > POLITE:
+            _follow_next_start(var_dir, suite, name, restarts)
+        if to_kill is not None and process.pid == to_kill and time.monotonic() - start > KILL_TIMEOUT:
             send_signal(to_kill, signal.SIGKILL)
             to_kill = None
         time.sleep(0.05)
@@ -42,14 +42,14 @@ def wait_for_another(var_dir: Path, name: str, old: int | None, *, restarts: int
         _(
             "«{name}» no ha vuelto a estar listo en {seconds:.0f} s: véase {path}.",
             name=name,
-            seconds=LONGEST,
+            seconds=READY_TIMEOUT,
             path=(var_dir / "logs" / name).with_suffix(".log"),
         )
     )
 
 
-def _follow_next_start(var_dir: Path, running: Running, name: str, restarts: int) -> None:
-    process = running.processes[name]
+def _follow_next_start(var_dir: Path, suite: Running, name: str, restarts: int) -> None:
+    process = suite.processes[name]
     ended_starts = process.restarts - restarts - (process.pid is not None)
     if ended_starts > 0 and process.failure:
         raise SuiteError(
@@ -59,8 +59,8 @@ def _follow_next_start(var_dir: Path, running: Running, name: str, restarts: int
                 cause=process.failure,
             )
         )
-    if process.pid is None and ended_starts == 0 and running.pid and supervisor_is_running(var_dir):
-        send_signal(running.pid, signal.SIGUSR1)
+    if process.pid is None and ended_starts == 0 and suite.pid and supervisor_is_running(var_dir):
+        send_signal(suite.pid, signal.SIGUSR1)
 
 
 def send_signal(pid: int, number: signal.Signals) -> None:

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 import psutil
 
 from comun import files
-from comun.config.addresses import store_of
+from comun.config.addresses import choose_store_url
 from comun.config.discovery import STATE_FILE, SUPERVISOR_LOCK, supervisor_is_running
 from comun.config.settings import Settings, is_configured
 from comun.errors import StoreUnavailable, SuiteError
@@ -50,21 +50,21 @@ class Running:
     @property
     def store(self) -> str:
         """The URL of the store, which holds the outbox, results and counters. Raises ConfigurationError if unknown."""
-        return store_of(self.broker_url, self.store_url)
+        return choose_store_url(self.broker_url, self.store_url)
 
 
 def find(settings: Settings) -> Running:
     """Return the suite supervised in VAR_DIR, or else the one that the settings describe."""
-    running = supervised(settings.var_dir)
-    if running and "logs" not in running.processes and is_configured("LOGS_DIR"):  # its log manager was started by hand
-        running = replace(running, logs_dir=settings.logs_dir.resolve())
-    return running or Running(
-        url_of(settings), settings.broker_url, settings.logs_dir.resolve(), store_url=settings.store_url
+    suite = read_supervised(settings.var_dir)
+    if suite and "logs" not in suite.processes and is_configured("LOGS_DIR"):  # its log manager was started by hand
+        suite = replace(suite, logs_dir=settings.logs_dir.resolve())
+    return suite or Running(
+        build_monitor_url(settings), settings.broker_url, settings.logs_dir.resolve(), store_url=settings.store_url
     )
 
 
 @contextmanager
-def explained(suite: Running, settings: Settings) -> Iterator[None]:
+def explain_store_errors(suite: Running, settings: Settings) -> Iterator[None]:
     """Add the store's address to a StoreUnavailable error and, if no suite is running, the command to start one."""
     try:
         yield
@@ -83,13 +83,13 @@ def explained(suite: Running, settings: Settings) -> Iterator[None]:
         ) from exc
 
 
-def supervised(var_dir: Path) -> Running | None:
+def read_supervised(var_dir: Path) -> Running | None:
     """Return the suite supervised in this directory, or None.
 
     Raises SuiteError if its state file belongs to another user or cannot be read.
     """
     try:
-        text = files.read_bytes(_state_path(var_dir)).decode(errors="replace")
+        text = files.read_bytes(_get_state_path(var_dir)).decode(errors="replace")
         if supervisor_is_running(var_dir) is False:
             return None
         lock = take_lock(var_dir)
@@ -100,15 +100,17 @@ def supervised(var_dir: Path) -> Running | None:
     if lock is not None:  # the lock was free, so the state file is stale
         os.close(lock)
         return None
-    running = _decode(_state_path(var_dir), text)
-    return running if is_alive(running.pid or 0) else None
+    suite = _decode(_get_state_path(var_dir), text)
+    return suite if is_alive(suite.pid or 0) else None
 
 
-def left_behind(var_dir: Path) -> dict[str, Process]:
+def list_orphaned(var_dir: Path) -> dict[str, Process]:
     """Return the processes that a killed supervisor had recorded; none if it is running, or if that is unknown."""
     with suppress(OSError, SuiteError):
         # The file is read first: a supervisor that starts meanwhile takes its lock before it records any PID.
-        recorded = _decode(_state_path(var_dir), files.read_bytes(_state_path(var_dir)).decode(errors="replace"))
+        recorded = _decode(
+            _get_state_path(var_dir), files.read_bytes(_get_state_path(var_dir)).decode(errors="replace")
+        )
         is_running = supervisor_is_running(var_dir)
         if not (is_alive(recorded.pid or 0) if is_running is None else is_running):
             return recorded.processes
@@ -136,7 +138,7 @@ def is_alive(pid: int) -> bool:
         return True  # it exists, and belongs to another user
 
 
-def created(pid: int) -> float | None:
+def read_creation_time(pid: int) -> float | None:
     """Return a process's creation time in epoch seconds; None if it is gone or hidden."""
     try:
         return psutil.Process(pid).create_time()
@@ -148,13 +150,13 @@ def publish(var_dir: Path, running: Running) -> None:
     """Write the state file atomically. Only its owner can read it, because the broker URL contains the password."""
     values = asdict(running) | {"logs_dir": str(running.logs_dir)}
     values["processes"] = {name: process._asdict() for name, process in running.processes.items()}
-    files.replace(_state_path(var_dir), json.dumps(values, indent=1))
+    files.replace(_get_state_path(var_dir), json.dumps(values, indent=1))
 
 
 def withdraw(var_dir: Path) -> None:
     """Remove the state file. Errors are ignored: without the lock, a leftover file is treated as stale."""
     with suppress(OSError):
-        _state_path(var_dir).unlink()
+        _get_state_path(var_dir).unlink()
 
 
 def take_lock(var_dir: Path) -> int | None:
@@ -179,11 +181,11 @@ def take_supervisor_lock(var_dir: Path) -> int | None:
     return None
 
 
-def url_of(settings: Settings) -> str:
+def build_monitor_url(settings: Settings) -> str:
     """Return the monitor's base URL for a client on this machine."""
     host = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(settings.monitor_host, settings.monitor_host)  # noqa: S104 - compared
     return f"http://[{host}]:{settings.monitor_port}" if ":" in host else f"http://{host}:{settings.monitor_port}"
 
 
-def _state_path(var_dir: Path) -> Path:
+def _get_state_path(var_dir: Path) -> Path:
     return var_dir / STATE_FILE

@@ -100,10 +100,14 @@ class _ServicesFile(TypedFile):
     def get_variable(self, name: str, key_path: KeyPath) -> str | None:
         """Outside `env`, the service's own variables come first."""
         is_own = len(key_path) > 2 and key_path[2] != "env" and isinstance(key_path[1], str)
-        own = self.data[str(key_path[0])][key_path[1]].get("env") if is_own else None
-        if not isinstance(own, dict) or name not in own:
+        service_variables = self.data[str(key_path[0])][key_path[1]].get("env") if is_own else None
+        if not isinstance(service_variables, dict) or name not in service_variables:
             return super().get_variable(name, key_path)
-        value = own[name] if isinstance(own[name], str) else str(own[name]).lower()
+        value = (
+            service_variables[name]
+            if isinstance(service_variables[name], str)
+            else str(service_variables[name]).lower()
+        )
         return variables.substitute(value, lambda match: self._variable(match[1]))
 
     def is_shell_source(self, key_path: KeyPath) -> bool:
@@ -119,7 +123,7 @@ class _ServicesFile(TypedFile):
 
 def read(path: Path, environment: Mapping[str, str]) -> list[Service]:
     """Read and validate the file; variables and programs are looked up in `environment`. Raises ConfigurationError."""
-    broker = _celery_variables(environment["BROKER_URL"]) if "BROKER_URL" in environment else {}
+    broker = _build_celery_variables(environment["BROKER_URL"]) if "BROKER_URL" in environment else {}
     file = _ServicesFile(toml_reader.read(path), path, partial(variable, environ={**environment, **broker}))
     file.split_commands()
     services = [
@@ -164,7 +168,7 @@ def _split_command(command: str, warn: Callable[[str], None]) -> list[str]:
     return [re.sub("\ud800", lambda _mark: references.pop(), word) for word in words]
 
 
-def base_environment(settings: Settings) -> dict[str, str]:
+def build_environment(settings: Settings) -> dict[str, str]:
     """Return the environment of every service: the suite's settings, the broker's address among them.
 
     The suite's own scripts come first on PATH, so `python` and `celery` work without an activated virtual environment.
@@ -175,7 +179,7 @@ def base_environment(settings: Settings) -> dict[str, str]:
     return environment
 
 
-def _celery_variables(url: str) -> dict[str, str]:
+def _build_celery_variables(url: str) -> dict[str, str]:
     """Return the environment variables that point a plain Celery application at a broker.
 
     The `celery` command copies BROKER_URL over CELERY_BROKER_URL and does not support `unix://`. The read and write
@@ -186,7 +190,7 @@ def _celery_variables(url: str) -> dict[str, str]:
     return dict.fromkeys(("CELERY_BROKER_URL", "CELERY_BROKER_READ_URL", "CELERY_BROKER_WRITE_URL"), url)
 
 
-def spec(service: Service, environment: Mapping[str, str]) -> ChildSpec:
+def build_spec(service: Service, environment: Mapping[str, str]) -> ChildSpec:
     """Return the process spec of a service."""
     url = service.env.get("CELERY_BROKER_URL") or service.env.get("BROKER_URL")
     if not url and not environment["BROKER_URL"].startswith("sentinel://"):  # those need transport options, too
@@ -198,7 +202,7 @@ def spec(service: Service, environment: Mapping[str, str]) -> ChildSpec:
         _Readiness(service.ready_port),
         is_service=True,
         directory=service.directory,
-        environment={**environment, **(_celery_variables(url) if url else {}), **service.env},
+        environment={**environment, **(_build_celery_variables(url) if url else {}), **service.env},
         ready_text=service.ready_text,
         reloads=service.reload,
     )
@@ -215,10 +219,10 @@ class _Readiness:
     def __call__(self, pid: int) -> bool:
         if pid != self._pid:
             self._pid, self._first_seen = pid, time.monotonic()
-        return time.monotonic() - self._first_seen >= SETTLE and (not self._port or _accepts(self._port))
+        return time.monotonic() - self._first_seen >= SETTLE and (not self._port or _is_listening(self._port))
 
 
-def _accepts(port: int) -> bool:
+def _is_listening(port: int) -> bool:
     try:
         socket.create_connection(("localhost", port), timeout=1).close()
     except OSError:

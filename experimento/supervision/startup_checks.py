@@ -16,14 +16,16 @@ from comun.errors import SuiteError
 from comun.i18n.language import _
 from comun.reasons import reason
 from experimento.supervision import orphans
-from experimento.supervision.broker import port_is_free
-from experimento.supervision.running import LOCK, left_behind, supervised, take_lock
+from experimento.supervision.broker import is_port_free
+from experimento.supervision.running import LOCK, list_orphaned, read_supervised, take_lock
 
-LEFTOVERS = 30.0  # seconds to wait for a killed supervisor's processes; granian can take 10
+ORPHAN_TIMEOUT = 30.0  # seconds to wait for a killed supervisor's processes; granian can take 10
 AIRPLAY_PORT = 5000  # macOS 12 and later listen on it by default
 
 
-def settled(settings: Settings, port: int | None = None, host: str | None = None, *, logs: bool = True) -> Settings:
+def apply_overrides(
+    settings: Settings, port: int | None = None, host: str | None = None, *, logs: bool = True
+) -> Settings:
     """Apply the command-line overrides to the settings, and create the directories and test that they are writable.
 
     `logs` is whether the log manager will start; no other process writes to LOGS_DIR. Raises SuiteError for an unusable
@@ -33,8 +35,8 @@ def settled(settings: Settings, port: int | None = None, host: str | None = None
         settings,
         monitor_port=port or settings.monitor_port,
         monitor_host=host or settings.monitor_host,
-        var_dir=_writable(settings.var_dir, "VAR_DIR"),
-        logs_dir=_writable(settings.logs_dir, "LOGS_DIR") if logs else settings.logs_dir.resolve(),
+        var_dir=_require_writable(settings.var_dir, "VAR_DIR"),
+        logs_dir=_require_writable(settings.logs_dir, "LOGS_DIR") if logs else settings.logs_dir.resolve(),
     ).checked()
 
 
@@ -49,38 +51,38 @@ def require_posix() -> None:
         )
 
 
-def claim(settings: Settings, *, patience: float = LEFTOVERS) -> int:
+def claim_var_dir(settings: Settings, *, patience: float = ORPHAN_TIMEOUT) -> int:
     """Take the lock of VAR_DIR and return its descriptor, after stopping the orphans of a killed supervisor.
 
     Raises SuiteError naming the suite that has it, or the processes that still hold it after `patience` seconds.
     """
     require_posix()
-    orphans.stop(settings.var_dir, left_behind(settings.var_dir), click.echo)
-    began, announced = time.monotonic(), False
+    orphans.stop(settings.var_dir, list_orphaned(settings.var_dir), click.echo)
+    start, has_announced = time.monotonic(), False
     while (lock := _lock(settings.var_dir)) is None:
-        if running := supervised(settings.var_dir):
+        if suite := read_supervised(settings.var_dir):
             raise SuiteError(
                 _(
                     "Ya hay una suite en marcha con VAR_DIR={var_dir}: {url}, proceso {pid}. "
                     "Se detiene con Ctrl-C en su terminal, o con kill {pid}; "
                     "otra a la vez necesita otro VAR_DIR, otro LOGS_DIR y otro puerto.",
                     var_dir=settings.var_dir,
-                    url=running.url,
-                    pid=running.pid,
+                    url=suite.url,
+                    pid=suite.pid,
                 )
             )
-        waited = time.monotonic() - began
-        if waited > patience:
+        elapsed = time.monotonic() - start
+        if elapsed > patience:
             raise SuiteError(
                 _(
                     "Quedan procesos de una suite anterior que usan {var_dir} y no terminan: {names}. "
                     "Deténgalos con kill.",
                     var_dir=settings.var_dir,
-                    names=", ".join(orphans.lock_holders(settings.var_dir)) or _("de otro usuario o contenedor"),
+                    names=", ".join(orphans.find_lock_holders(settings.var_dir)) or _("de otro usuario o contenedor"),
                 )
             )
-        if waited > 1 and not announced:
-            announced = True
+        if elapsed > 1 and not has_announced:
+            has_announced = True
             click.echo(
                 _(
                     "Se espera a que terminen los procesos de una suite anterior que usan {var_dir}…",
@@ -102,16 +104,16 @@ def claim_port(settings: Settings) -> None:
     """Reserve the API's port until this program exits. Raises SuiteError if the port is unavailable."""
     host, port = settings.monitor_host, settings.monitor_port
     try:
-        free = port_is_free(port, host, keep=True)
+        free = is_port_free(port, host, keep=True)
     except OSError as exc:
         raise SuiteError(
             _("No se puede escuchar en {host}:{port}: {reason}.", host=host, port=port, reason=reason(exc))
         ) from exc
     if not free:
-        raise SuiteError(busy_port(host, port))
+        raise SuiteError(describe_busy_port(host, port))
 
 
-def busy_port(host: str, port: int) -> str:
+def describe_busy_port(host: str, port: int) -> str:
     """Return the error message for a port that is in use."""
     message = _(
         "El puerto {port} de {host} ya está ocupado. Otro: python -m experimento up --port {other}",
@@ -127,7 +129,7 @@ def busy_port(host: str, port: int) -> str:
     return message
 
 
-def _writable(directory: Path, variable: str) -> Path:
+def _require_writable(directory: Path, variable: str) -> Path:
     """Return the directory's absolute path after a test write, which also detects a full or read-only disk."""
     path = directory.resolve()
     try:

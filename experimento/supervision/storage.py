@@ -17,23 +17,23 @@ ADVICE = N_(
 )
 
 
-def size_of(directory: Path) -> int:
+def measure_directory(directory: Path) -> int:
     """Return the total size in bytes of the files below a directory, skipping those that cannot be accessed."""
-    return sum(_sizes(directory))
+    return sum(_list_sizes(directory))
 
 
-def told(directory: Path, size: int) -> str:
+def describe_size(directory: Path, size: int) -> str:
     """Return a message with the directory's size, followed by advice if it is large."""
-    shown = shorten_path(directory)
-    message = _("{directory} ocupa {size}.", directory=shown, size=megabytes(size))
-    return message if size < LARGE else f"{message} {_(ADVICE, directory=shown)}"
+    path = shorten_path(directory)
+    message = _("{directory} ocupa {size}.", directory=path, size=format_megabytes(size))
+    return message if size < LARGE else f"{message} {_(ADVICE, directory=path)}"
 
 
-def megabytes(size: int) -> str:
+def format_megabytes(size: int) -> str:
     return f"{decimal(size / 1e6, 1)} MB"
 
 
-def _sizes(directory: Path) -> Iterator[int]:
+def _list_sizes(directory: Path) -> Iterator[int]:
     for folder, __, names in os.walk(directory):
         for name in names:
             with suppress(OSError):

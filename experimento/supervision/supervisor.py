@@ -20,18 +20,18 @@ from experimento.supervision.child import Child
 from experimento.supervision.console import KEPT_LINES, Console
 from experimento.supervision.dead_letter_notices import Notices
 from experimento.supervision.event_log import EventLog
-from experimento.supervision.exit_events import Ends
-from experimento.supervision.forkserver import Nursery
+from experimento.supervision.exit_events import ExitReporter
+from experimento.supervision.forkserver import ForkServer
 from experimento.supervision.plan import API, BROKER, LOGS, WORKERS, ChildSpec
-from experimento.supervision.probes import End, Work
+from experimento.supervision.probes import ProcessExit, WorkSnapshot
 from experimento.supervision.running import Process, Running, publish, take_supervisor_lock, withdraw
 
 T = TypeVar("T")
-LOOK = 0.05  # seconds between readiness probes
-WATCH = 1.0  # seconds between progress polls
-PATIENCE = 5.0  # seconds before reporting the processes that are not ready yet
-SILENT = 5.0  # seconds of broker silence that end the drain; a restart would have finished by then
-DRAIN = 15.0  # seconds for in-flight checks to finish before the workers are stopped
+READY_POLL = 0.05  # seconds between readiness probes
+PROGRESS_POLL = 1.0  # seconds between progress polls
+READY_WARNING = 5.0  # seconds before reporting the processes that are not ready yet
+DRAIN_SILENCE = 5.0  # seconds of broker silence that end the drain; a restart would have finished by then
+DRAIN_TIMEOUT = 15.0  # seconds for in-flight checks to finish before the workers are stopped
 CANNOT_START = 127  # the shell's exit code for a command that is not found
 GRACE = 12.0  # seconds between SIGTERM and SIGKILL; granian gives its workers 10
 
@@ -43,9 +43,9 @@ class Observer(Protocol):
     """The supervisor's interface to the running suite. A query returns None if the broker is unreachable."""
 
     def in_flight(self) -> int | None: ...
-    def work(self) -> Work | None: ...
+    def work(self) -> WorkSnapshot | None: ...
     def tell_missing(self, names: Sequence[str]) -> None: ...
-    def tell_end(self, end: End) -> bool: ...
+    def tell_end(self, end: ProcessExit) -> bool: ...
     def tell_broker_stops(self) -> None: ...
     def trouble(self) -> str: ...
 
@@ -72,7 +72,7 @@ class Supervisor:
         `draining` is called repeatedly during shutdown, to keep the suite from scheduling new checks.
         """
         self._draining = draining
-        self._nursery = Nursery(environment)
+        self._nursery = ForkServer(environment)
         self._children = [Child(spec, console, self._nursery, lock) for spec in specs]
         self._console = console
         self._observer = observer
@@ -86,7 +86,7 @@ class Supervisor:
         self._hopeless = False
         self._troubles: set[str] = set()
         self._events = EventLog(var_dir, console.say)
-        self._ends = Ends(self._events, lambda end: self._probe(partial(observer.tell_end, end), True))
+        self._ends = ExitReporter(self._events, lambda end: self._probe(partial(observer.tell_end, end), True))
 
     async def run(self) -> Exit:
         """Supervise until shutdown and return the exit code. No child process is left running."""
@@ -94,18 +94,18 @@ class Supervisor:
         withdraw(self._var_dir)  # a killed supervisor's file must not pass for ours if the disk is full
         self._publish()
         own_lock = take_supervisor_lock(self._var_dir)
-        tasks = [self._task(self._bring_up())]
+        tasks = [self._spawn(self._bring_up())]
         if self._watcher:
-            tasks.append(self._task(self._watcher(self._reload, self._console.say)))
+            tasks.append(self._spawn(self._watcher(self._reload, self._console.say)))
         try:
             await self._stop.wait()
-            missing = self._missing()  # read before shutdown changes their state
+            missing = self._list_missing()  # read before shutdown changes their state
             for task in tasks:
                 task.cancel()
-            ending, killing = self._task(self._shut_down()), self._task(self._kill.wait())
-            await asyncio.wait({ending, killing}, return_when=asyncio.FIRST_COMPLETED)
-            ending.cancel()
-            killing.cancel()
+            shutdown_task, kill_task = self._spawn(self._shut_down()), self._spawn(self._kill.wait())
+            await asyncio.wait({shutdown_task, kill_task}, return_when=asyncio.FIRST_COMPLETED)
+            shutdown_task.cancel()
+            kill_task.cancel()
         finally:
             for child in self._children:
                 child.stop()
@@ -126,23 +126,23 @@ class Supervisor:
         return Exit.INTERRUPTED if self._kill.is_set() else Exit.MET
 
     async def _bring_up(self) -> None:
-        began = time.monotonic()
+        start = time.monotonic()
         first = [child for child in self._children if child.spec.stage == BROKER]
         rest = [child for child in self._children if child.spec.stage != BROKER]
-        self._task(self._watch())
+        self._spawn(self._watch())
         if loads := dict.fromkeys(module for child in rest for module in child.spec.loads):
             await self._nursery.load(loads)
         for group in (first, rest):
             for child in group:
-                self._keepers[child.spec.name] = self._task(self._keep_running(child, group))
-            await self._all_ready(group)
-        self._console.say(self._welcome(time.monotonic() - began))
+                self._keepers[child.spec.name] = self._spawn(self._keep_running(child, group))
+            await self._wait_until_ready(group)
+        self._console.say(self._welcome(time.monotonic() - start))
 
     async def _watch(self) -> None:
         reported_missing: list[str] = []
         dead_letters = Notices(self._state.started)
         while not self._stop.is_set():
-            await _wait(self._stop, WATCH)
+            await _wait(self._stop, PROGRESS_POLL)
             polled_at = time.time()
             work = await self._probe(self._observer.work, None)
             self._events.note_broker(answers=work is not None, asked=polled_at)
@@ -155,28 +155,28 @@ class Supervisor:
             main = next((child.pid for child in serving), None)
             self._ends.note_servers(main, work.servers if work else ())
             await self._ends.tell()
-            if (missing := self._missing()) or reported_missing:
+            if (missing := self._list_missing()) or reported_missing:
                 reported_missing = missing
                 await self._probe(partial(self._observer.tell_missing, missing), None)
 
-    async def _all_ready(self, group: Sequence[Child]) -> None:
+    async def _wait_until_ready(self, group: Sequence[Child]) -> None:
         reported_at, last_message = time.monotonic(), ""
         while not all(child.ready.is_set() for child in group):
             missing = [child.spec.name for child in group if not child.ready.is_set() and not child.given_up]
-            if missing and time.monotonic() - reported_at > PATIENCE:
-                why = await self._probe(self._observer.trouble, "")
-                reported_at, last_message = time.monotonic(), self._report_not_ready(missing, why, last_message)
-            await asyncio.sleep(LOOK)
+            if missing and time.monotonic() - reported_at > READY_WARNING:
+                error = await self._probe(self._observer.trouble, "")
+                reported_at, last_message = time.monotonic(), self._report_not_ready(missing, error, last_message)
+            await asyncio.sleep(READY_POLL)
 
-    def _report_not_ready(self, missing: Sequence[str], why: str, told: str) -> str:
-        """Report the unready processes and any broker error, unless that repeats `told`. Return the text."""
+    def _report_not_ready(self, missing: Sequence[str], error: str, last_message: str) -> str:
+        """Report the unready processes and any broker error, unless that repeats `last_message`. Return the text."""
         names = ", ".join(missing)
         text = (
-            _("Aún no están listos: {names}. Se sigue esperando: {why}.", names=names, why=why)
-            if why
+            _("Aún no están listos: {names}. Se sigue esperando: {why}.", names=names, why=error)
+            if error
             else _("Aún no están listos: {names}. Se sigue esperando.", names=names)
         )
-        if text != told:
+        if text != last_message:
             self._console.say(text)
         return text
 
@@ -188,9 +188,9 @@ class Supervisor:
                 history, child.given_up = policy.Restarts(), False
             code = await self._run_once(child)
             self._publish()
-            reporting = self._task(self._ends.tell())
+            report_task = self._spawn(self._ends.tell())
             if child.stopping.is_set():
-                await reporting
+                await report_task
                 return
             if child.reloading:
                 continue
@@ -198,23 +198,25 @@ class Supervisor:
                 ready=None if child.ready_at is None else time.monotonic() - child.ready_at, code=code
             )
             if history.given_up and not child.given_up:
-                self._console.say(_given_up(child.spec.name, history, code, self._console.cause(child.spec.name)))
+                self._console.say(
+                    _describe_given_up(child.spec.name, history, code, self._console.cause(child.spec.name))
+                )
                 self._events.note(EventKind.GIVEN_UP, child.spec.name, code=code)
             child.given_up = history.given_up
             self._publish()
             can_be_edited = self._watcher is not None and child.spec.reloads
-            if not can_be_edited and policy.hopeless(
-                policy.Outlook(member.given_up, member.ever_ready) for member in group
+            if not can_be_edited and policy.is_hopeless(
+                policy.StartState(member.given_up, member.ever_ready) for member in group
             ):
                 self._console.say(_("¡SE DETIENE TODO! Nada de lo que debía arrancar ha llegado nunca a estar listo."))
                 self._hopeless = True
                 self._stop.set()
                 return
-            name, how, pause = child.spec.name, describe_exit_code(code), decimal(history.pause, 1)
+            name, reason, pause = child.spec.name, describe_exit_code(code), decimal(history.pause, 1)
             self._console.say(
-                _("«{name}» ha terminado ({how}). Se reinicia en {pause} s.", name=name, how=how, pause=pause)
+                _("«{name}» ha terminado ({how}). Se reinicia en {pause} s.", name=name, how=reason, pause=pause)
                 if history.pause
-                else _("«{name}» ha terminado ({how}). Se reinicia.", name=name, how=how)
+                else _("«{name}» ha terminado ({how}). Se reinicia.", name=name, how=reason)
             )
             await _wait(child.retry, history.pause)
 
@@ -231,11 +233,11 @@ class Supervisor:
             child.terminate()
         elif child.reloading:  # the code changed while it was being started
             child.reload(GRACE)
-        probing = self._task(self._probe_until_ready(child))
+        probe_task = self._spawn(self._probe_until_ready(child))
         pid, code = child.pid or 0, await child.ended()
-        probing.cancel()
-        failed = child.ready_at is None and not child.reloading
-        child.failure = self._console.cause(child.spec.name, KEPT_LINES) if failed else ""
+        probe_task.cancel()
+        has_failed = child.ready_at is None and not child.reloading
+        child.failure = self._console.cause(child.spec.name, KEPT_LINES) if has_failed else ""
         self._ends.note(child.spec, pid, since=child.since, code=code, asked=child.is_ending)
         return code
 
@@ -243,7 +245,7 @@ class Supervisor:
         while (pid := child.pid) and not (
             await self._probe(partial(child.spec.ready, pid), False) and child.said_ready
         ):
-            await asyncio.sleep(LOOK)
+            await asyncio.sleep(READY_POLL)
         child.ready_at, child.failure = time.monotonic(), ""
         child.enter("ready")
         child.ready.set()
@@ -258,7 +260,7 @@ class Supervisor:
             if child.spec.reloads:
                 child.reload(GRACE)
 
-    def _kill_hung_workers(self, work: Work | None) -> None:
+    def _kill_hung_workers(self, work: WorkSnapshot | None) -> None:
         for child in self._children:
             queue, pid = child.spec.queue, child.pid
             if queue is None or pid is None or work is None or not work.heard or not child.ready.is_set():
@@ -277,14 +279,14 @@ class Supervisor:
                         "se mata para que empiece de nuevo.",
                         waiting,
                         name=child.spec.name,
-                        seconds=policy.HANG,
+                        seconds=policy.HANG_TIMEOUT,
                         n=waiting,
                     )
                 )
                 self._events.note(EventKind.KILLED, child.spec.name)
                 child.kill()
 
-    def _missing(self) -> list[str]:
+    def _list_missing(self) -> list[str]:
         return [child.spec.name for child in self._children if child.missing]
 
     async def _probe(self, question: Callable[[], T], otherwise: T) -> T:
@@ -309,20 +311,20 @@ class Supervisor:
         parts = ", ".join(name for stage, name in names.items() if stage in stages)
         self._console.say(_("Deteniendo en orden: {parts} (un segundo Ctrl-C lo corta de inmediato).", parts=parts))
         by_name = {child.spec.name: child for child in self._children}
-        pausing = self._task(self._pause_schedule())
-        for group in policy.ending_order({name: child.spec.stage for name, child in by_name.items()}):
-            await asyncio.gather(*(self._end(by_name[name]) for name in group))
+        pause_task = self._spawn(self._pause_schedule())
+        for group in policy.order_shutdown({name: child.spec.stage for name, child in by_name.items()}):
+            await asyncio.gather(*(self._stop_children(by_name[name]) for name in group))
             if by_name[group[0]].spec.stage == API and not self._hopeless:
                 await self._drain()
             if by_name[group[0]].spec.stage <= WORKERS:
-                pausing.cancel()
+                pause_task.cancel()
 
     async def _pause_schedule(self) -> None:
         while self._draining:
             await self._probe(self._draining, None)
-            await asyncio.sleep(WATCH / 4)
+            await asyncio.sleep(PROGRESS_POLL / 4)
 
-    async def _end(self, child: Child) -> None:
+    async def _stop_children(self, child: Child) -> None:
         child.stop()
         if child.spec.stage == BROKER:
             await self._probe(self._observer.tell_broker_stops, None)
@@ -338,12 +340,12 @@ class Supervisor:
 
     async def _drain(self) -> None:
         """Wait a limited time for the accepted checks to finish. Unfinished checks stay in the broker."""
-        began = reported_at = answered_at = time.monotonic()
-        while (left := await self._probe(self._observer.in_flight, None)) != 0:
+        start = reported_at = answered_at = time.monotonic()
+        while (in_flight := await self._probe(self._observer.in_flight, None)) != 0:
             now = time.monotonic()
-            answered_at = answered_at if left is None else now
-            count = _("no se sabe cuántas, el broker no responde") if left is None else str(left)
-            if now - began > DRAIN or now - answered_at > SILENT:
+            answered_at = answered_at if in_flight is None else now
+            count = _("no se sabe cuántas, el broker no responde") if in_flight is None else str(in_flight)
+            if now - start > DRAIN_TIMEOUT or now - answered_at > DRAIN_SILENCE:
                 self._console.say(
                     _("Consultas sin terminar: {count}. Quedan en el broker y se retoman al arrancar.", count=count)
                 )
@@ -351,7 +353,7 @@ class Supervisor:
             if now - reported_at > 2:
                 reported_at = now
                 self._console.say(_("Consultas en curso: {count}…", count=count))
-            await asyncio.sleep(LOOK)
+            await asyncio.sleep(READY_POLL)
 
     def _publish(self) -> None:
         processes = {
@@ -378,7 +380,7 @@ class Supervisor:
         loop = asyncio.get_running_loop()
         for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
             if number is not signal.SIGHUP or signal.getsignal(number) is not signal.SIG_IGN:  # nohup
-                loop.add_signal_handler(number, self._interrupted)
+                loop.add_signal_handler(number, self._on_interrupt)
         loop.add_signal_handler(signal.SIGCONT, self._console.resume)
         loop.add_signal_handler(signal.SIGUSR1, self._retry_now)
 
@@ -388,10 +390,10 @@ class Supervisor:
             if child.pid is None:
                 child.retry.set()
 
-    def _interrupted(self) -> None:
+    def _on_interrupt(self) -> None:
         (self._kill if self._stop.is_set() else self._stop).set()
 
-    def _task(self, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
+    def _spawn(self, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
         """Start a background task. If it raises, the supervisor shuts down and re-raises the exception."""
         task = asyncio.create_task(work)
         task.add_done_callback(self._check)
@@ -403,14 +405,14 @@ class Supervisor:
             self._stop.set()
 
 
-def _given_up(name: str, past: policy.Restarts, code: int, cause: str) -> str:
-    how = _("sin llegar a estar listo") if past.reason is None else _("por la misma causa")
+def _describe_given_up(name: str, past: policy.Restarts, code: int, cause: str) -> str:
+    reason = _("sin llegar a estar listo") if past.reason is None else _("por la misma causa")
     return _(
         "¡SE ABANDONA «{name}»! Ha terminado {times} veces seguidas {how} ({ending}); lo demás "
         "sigue.\nSe seguirá intentando, como mucho cada {seconds:.0f} s. {cause}",
         name=name,
         times=policy.CRASH_LOOP,
-        how=how,
+        how=reason,
         ending=describe_exit_code(code),
         seconds=policy.LONGEST_REST,
         cause=cause,

@@ -25,7 +25,7 @@ WIDE = 48  # minimum terminal width for the restarts column
 
 
 @dataclass(frozen=True, slots=True)
-class Picture:
+class SuiteSnapshot:
     """A snapshot of the suite for the live table."""
 
     processes: Mapping[str, Process] = field(default_factory=dict)
@@ -34,43 +34,43 @@ class Picture:
     besides: Mapping[str, str] = field(default_factory=dict)  # extra rows below the table, by label
 
 
-def processes_table(processes: Mapping[str, Process], now: float) -> Table:
+def build_process_table(processes: Mapping[str, Process], now: float) -> Table:
     """Return the table for `status`. `now` is in epoch seconds."""
     result = Table(_("Proceso"), _("Estado"), "PID", _("Desde hace"), _("Reinicios"))
     for name, process in processes.items():
         pid = "—" if process.pid is None else str(process.pid)
-        result.add_row(name, _state(process), pid, spoken(now - process.since), str(process.restarts))
+        result.add_row(name, _format_state(process), pid, spoken(now - process.since), str(process.restarts))
     return result
 
 
-def _live_table(processes: Mapping[str, Process], now: float, columns: int) -> Table:
+def _build_live_table(processes: Mapping[str, Process], now: float, columns: int) -> Table:
     """Return the compact table for `up`: no PIDs, and no restart counts on a narrow terminal."""
     result = Table(box=box.SIMPLE_HEAD, pad_edge=False, show_edge=False)
     for title in (_("Proceso"), _("Estado"), _("Desde hace"), _("Reinicios"))[: 4 if columns >= WIDE else 3]:
         result.add_column(title, no_wrap=True)
     for name, process in processes.items():
-        cells = (name, _state(process), spoken(now - process.since), str(process.restarts))
+        cells = (name, _format_state(process), spoken(now - process.since), str(process.restarts))
         result.add_row(*cells[: len(result.columns)])
     return result
 
 
-def _state(process: Process) -> Text:
+def _format_state(process: Process) -> Text:
     label, style = STATES[process.state]
     return Text(_(label), style)
 
 
-def frame(picture: Picture, now: float, columns: int, rows: int) -> list[bytes]:
+def render_frame(picture: SuiteSnapshot, now: float, columns: int, rows: int) -> list[bytes]:
     """Render the live table and its footer as terminal lines, cropped to `columns` and `rows`."""
     console = make_literal_console(file=io.StringIO(), force_terminal=True, width=columns, legacy_windows=False)
     footer = Table.grid(padding=(0, 2))
-    for name, text in {_("Consultas"): _flow(picture), **picture.besides}.items():
+    for name, text in {_("Consultas"): _describe_flow(picture), **picture.besides}.items():
         footer.add_row(Text(name, "bold"), Text(text, no_wrap=True, overflow="ellipsis"))
     with console.capture() as drawn:
-        console.print(Group("", _live_table(picture.processes, now, columns), "", footer))
+        console.print(Group("", _build_live_table(picture.processes, now, columns), "", footer))
     return [f"{line.rstrip()}\n".encode() for line in drawn.get().rstrip("\n").split("\n")[:rows]]
 
 
-def _flow(picture: Picture) -> str:
+def _describe_flow(picture: SuiteSnapshot) -> str:
     if picture.in_flight is None:
         return _("el broker no responde")
     rate = "—" if picture.rate is None else decimal(picture.rate, 1)

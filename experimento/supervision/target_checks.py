@@ -24,12 +24,12 @@ from comun.text import clean
 IMPORT_TIMEOUT = 20.0  # seconds; a slower import is left to the receptor
 
 
-def with_targets(settings: Settings, file: Path | None) -> Settings:
+def apply_targets_option(settings: Settings, file: Path | None) -> Settings:
     """Return the settings with the file that `--targets` names, if any."""
     return replace(settings, targets=str(file.absolute())) if file else settings
 
 
-def checked(settings: Settings, *, functions: bool = True) -> Targets:
+def load_checked(settings: Settings, *, functions: bool = True) -> Targets:
     """Load the targets and, with `functions`, check that their Python functions exist. Raises ConfigurationError."""
     targets = targets_file.load(settings)
     names = {
@@ -42,16 +42,16 @@ def checked(settings: Settings, *, functions: bool = True) -> Targets:
             "{path}: destino «{name}»: url: no se encuentra esa función ({why})",
             path=settings.targets,
             name=names[function],
-            why=clean(why),
+            why=clean(reason),
         )
-        for function, why in _import_errors(list(names), settings).items()
+        for function, reason in _find_import_errors(list(names), settings).items()
     ]
     if errors:
         raise ConfigurationError("\n".join(errors))
     return targets
 
 
-def _import_errors(functions: list[str], settings: Settings) -> dict[str, str]:
+def _find_import_errors(functions: list[str], settings: Settings) -> dict[str, str]:
     if functions:
         with suppress(OSError, ValueError, IndexError, subprocess.TimeoutExpired):
             result = subprocess.run(
@@ -67,7 +67,7 @@ def _import_errors(functions: list[str], settings: Settings) -> dict[str, str]:
     return {}
 
 
-def _import_error(function: str) -> str:
+def _try_import(function: str) -> str:
     module, name = function.split(":")
     try:
         with redirect_stdout(sys.stderr):
@@ -79,4 +79,4 @@ def _import_error(function: str) -> str:
 
 if __name__ == "__main__":
     sys.path.append(str(WORK_DIR))  # as in the receptor
-    sys.stdout.write(f"\n{json.dumps({name: why for name in sys.argv[1:] if (why := _import_error(name))})}\n")
+    sys.stdout.write(f"\n{json.dumps({name: reason for name in sys.argv[1:] if (reason := _try_import(name))})}\n")

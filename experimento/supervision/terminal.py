@@ -7,8 +7,8 @@ from contextlib import suppress
 
 CHUNK = 65_536  # bytes written at once
 REDRAW = 1.0  # seconds between redraws
-REMEMBERED = 12  # recent lines that are reprinted after a resize
-USUAL = os.terminal_size((80, 24))  # fallback when the terminal reports no size
+RECENT_LINES = 12  # recent lines that are reprinted after a resize
+DEFAULT_SIZE = os.terminal_size((80, 24))  # fallback when the terminal reports no size
 CLEAR = b"\x1b[2J\x1b[H"  # clears the screen but not the scrollback
 
 Draw = Callable[[int, int], list[bytes]]  # renders lines that fit the given columns and rows
@@ -24,11 +24,11 @@ class Terminal:
         """`draw` renders the table. Without it, only messages are written."""
         self._descriptor = descriptor
         self._draw = draw
-        self._last: Draw | None = None
+        self._last_draw: Draw | None = None
         self._drawn: list[bytes] = []  # the table currently on screen, above the cursor
         self._size = (0, 0)
         self._elsewhere = False  # the cursor is no longer below the table
-        self._recent: deque[bytes] = deque(maxlen=REMEMBERED)
+        self._recent: deque[bytes] = deque(maxlen=RECENT_LINES)
 
     def pause(self) -> float | None:
         """Return the seconds until the next redraw is due, or None if there is no live table."""
@@ -36,7 +36,7 @@ class Terminal:
 
     def end_table(self, last: Draw) -> None:
         """Draw the table a final time with `last`. Later messages appear below it."""
-        self._last = last
+        self._last_draw = last
 
     def forget(self) -> None:
         """Draw the next table at the cursor, because another program has written since (Ctrl-Z, then `fg`)."""
@@ -49,26 +49,26 @@ class Terminal:
             return
         if self._elsewhere:
             self._elsewhere, self._drawn = False, []
-        size = self._columns_and_rows()
+        size = self._measure_screen()
         same = size == self._size or not self._drawn
         # After a resize, the terminal may have rewrapped the table unpredictably, so redraw the whole screen.
-        start = _up(len(self._drawn)) if same else CLEAR + b"".join(self._recent)
+        start = _move_up(len(self._drawn)) if same else CLEAR + b"".join(self._recent)
         self._size = size
         self._recent.extend(lines.splitlines(keepends=True))
-        if self._last:
-            table = self._last(*size)
+        if self._last_draw:
+            table = self._last_draw(*size)
             self._draw = None
             self._write(start + b"".join(table) + lines)
         elif (table := self._draw(*size)) != self._drawn or lines or not same:
             self._drawn = table
             self._write(start + lines + b"".join(table))
 
-    def _columns_and_rows(self) -> tuple[int, int]:
+    def _measure_screen(self) -> tuple[int, int]:
         """Return the space available for the table. The last row is reserved for the cursor."""
-        size = USUAL
+        size = DEFAULT_SIZE
         with suppress(OSError):
             size = os.get_terminal_size(self._descriptor)
-        columns, rows = size if all(size) else USUAL
+        columns, rows = size if all(size) else DEFAULT_SIZE
         return columns, rows - 1
 
     def _write(self, data: bytes) -> None:
@@ -77,6 +77,6 @@ class Terminal:
                 data = data[os.write(self._descriptor, data[:CHUNK]) :]
 
 
-def _up(lines: int) -> bytes:
+def _move_up(lines: int) -> bytes:
     """Return the escape sequence that moves the cursor up `lines` rows and clears the screen from there down."""
     return f"\r\x1b[{lines}A\x1b[J".encode() if lines else b""

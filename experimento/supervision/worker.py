@@ -25,12 +25,12 @@ def main(application: str, queue: str, name: str) -> int:
     warnings.filterwarnings("ignore", "You're running the worker with superuser")
     node = host_format(default_nodename(f"{name}@%h"))
     app = find_app(application)
-    worker = app.Worker(hostname=node, loglevel="INFO", queues=queue, quiet=True, **_pool(app))
+    worker = app.Worker(hostname=node, loglevel="INFO", queues=queue, quiet=True, **_choose_pool(app))
     worker.start()
     return int(worker.exitcode or 0)
 
 
-def _pool(app: Any) -> dict[str, Any]:
+def _choose_pool(app: Any) -> dict[str, Any]:
     """Choose the pool: the application's own setting, else `solo`, the cheapest, if it has only the suite's tasks.
 
     A user's tasks get Celery's default pool. In `solo` they would block checks and `inspect`, and ignore time limits.

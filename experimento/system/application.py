@@ -68,7 +68,7 @@ class ApplicationEvidence:
             "request": self.system.asked,
             "hops": self.system.hops,
             "deadline": tables.require.deadline,
-            "made_with": provenance.of_load(),
+            "made_with": provenance.describe_load_generator(),
         }
 
     def gather(self, folder: Path, ids: Sequence[str], *, longest: float, console: Console) -> dict[str, Any]:
@@ -120,7 +120,7 @@ class ApplicationEvidence:
         fields = {"interrupted": interrupt.asked and bool(account.of(Outcome.UNDER_WAY)), "hops": hops}
         if self.system.tables.app:
             fields["made_with"] = {
-                **provenance.of_load(),
+                **provenance.describe_load_generator(),
                 "application": collect_versions(select_current_workers(account.workers)),
             }
         return fields
@@ -149,7 +149,7 @@ class ApplicationEvidence:
 
         An external system's own events, such as restarts, are not visible here.
         """
-        events = event_log.between(fault_history.folder(self.settings.var_dir, self.system.file), start, end)
+        events = event_log.read_events(fault_history.folder(self.settings.var_dir, self.system.file), start, end)
         return ("supervisor" if events else None), events
 
     def unknown(self, accepted: Collection[str], start: int, end: int) -> int:

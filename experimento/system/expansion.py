@@ -4,7 +4,7 @@ import json
 import re
 from collections.abc import Mapping
 
-from comun.inputs.variables import Escape, Lookup, in_query, in_url, substitute
+from comun.inputs.variables import Escape, Lookup, escape_for_query, escape_for_url, substitute
 from experimento.system import shell
 
 SHELL_KEYS = {("put", "command"), ("witness", "command"), ("process", "start")}
@@ -63,15 +63,15 @@ def _escape_for_regex(value: str, _before: str, _after: str) -> str:
 
 def _choose_body_escape(text: str, content_type: str) -> Escape | None:
     if "x-www-form-urlencoded" in content_type and not is_json_text(text):  # `curl -d` calls everything a form
-        return in_query
+        return escape_for_query
     return _escape_for_json if "json" in content_type or text.lstrip().startswith(("{", "[")) else None
 
 
 _ESCAPES: Mapping[tuple[str, ...], Escape] = {
-    **dict.fromkeys((("put", "url"), ("app", "broker"), ("request", "known_as", "database")), in_url),
-    **dict.fromkeys((("setup", "url"), ("monitor", "url")), in_url),
+    **dict.fromkeys((("put", "url"), ("app", "broker"), ("request", "known_as", "database")), escape_for_url),
+    **dict.fromkeys((("setup", "url"), ("monitor", "url")), escape_for_url),
     **dict.fromkeys((("request", "text"), ("monitor", "down"), ("monitor", "up")), _escape_for_regex),
-    **{("witness", key): in_url for key in ("url", "database", "redis", "result_backend")},
+    **{("witness", key): escape_for_url for key in ("url", "database", "redis", "result_backend")},
     **dict.fromkeys((("witness", "sql"), ("request", "known_as", "sql")), _escape_for_sql),
     **dict.fromkeys((("process", "command"), ("witness", "line")), _escape_for_regex),
     **{("request", "id", key): _escape_for_regex for key in ("text", "like")},

@@ -71,7 +71,7 @@ def make_variable_lookup(settings: Settings, url: str | None = None) -> Callable
         if not name.startswith("SUITE_"):
             return variable(name)
         suite = running.find(settings)
-        address = complete_status_url(url or found.monitor_url(suite) or suite.url)
+        address = complete_status_url(url or found.find_monitor_url(suite) or suite.url)
         return {
             "SUITE_URL": suite.url,
             "SUITE_STATUS": address,
@@ -117,9 +117,9 @@ class SuiteEvidence:
         """
         if not is_own_suite(self.url, self.settings):
             return None, []
-        if running.supervised(self.settings.var_dir) is not None:
+        if running.read_supervised(self.settings.var_dir) is not None:
             with suppress(OSError):
-                return "supervisor", event_log.between(self.settings.var_dir, start, end)
+                return "supervisor", event_log.read_events(self.settings.var_dir, start, end)
         try:
             path = f"/api/history?from={start // 1_000_000}&to={end // 1_000_000 + 1}"
             events = [_parse_event(entry) for entry in self._fetch_json(path)["events"]]
@@ -136,7 +136,7 @@ class SuiteEvidence:
             raise SuiteNotLocal(_("no hay libro de registro en {folder} (LOGS_DIR)", folder=suite.logs_dir))
         if suite.pid is None:
             try:
-                with running.explained(suite, self.settings):
+                with running.explain_store_errors(suite, self.settings):
                     Outbox(store.connect(suite.store)).size()
             except StoreUnavailable as exc:
                 raise SuiteNotLocal(str(exc)) from exc
@@ -149,7 +149,7 @@ class SuiteEvidence:
         counts as this suite's if the supervised suite has that address, or if the ledger or outbox holds any of its
         ids.
         """
-        own_url = found.monitor_url(suite) or suite.url
+        own_url = found.find_monitor_url(suite) or suite.url
         if (
             suite.pid is not None and _get_host_and_port(own_url) == _get_host_and_port(self.url)
         ) or trails.read_ledger_trails(suite.logs_dir, ids):
@@ -181,17 +181,17 @@ class SuiteEvidence:
 
         The machine and clock details are always the generator's. Unknown fields are omitted.
         """
-        suite = running.supervised(self.settings.var_dir) if is_own_suite(self.url, self.settings) else None
+        suite = running.read_supervised(self.settings.var_dir) if is_own_suite(self.url, self.settings) else None
         if suite is None or not suite.made_with:
-            return provenance.of_load()
-        made_with = {"of": "suite", **provenance.of_machine(), **suite.made_with}
+            return provenance.describe_load_generator()
+        made_with = {"of": "suite", **provenance.describe_machine(), **suite.made_with}
         with suppress(StoreUnavailable):
             choice = receptor_choice.read(store.connect(suite.store))
             if choice and choice.shown != choice.configured:  # changed by `receptor set` since startup
                 made_with["settings"] = {**made_with["settings"], "RECEPTOR_MODEL": choice.shown}
         return {
             **made_with,
-            "versions": {**made_with["versions"], "broker": provenance.broker_version(suite.broker_url)},
+            "versions": {**made_with["versions"], "broker": provenance.read_broker_version(suite.broker_url)},
         }
 
     def _fetch_json(self, path: str) -> Any:

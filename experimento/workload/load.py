@@ -12,11 +12,11 @@ from functools import cache
 from pathlib import Path
 
 from comun.clock import Clock
+from comun.descriptors import sockets_allowed
 from comun.errors import ConfigurationError
 from comun.i18n.language import _
 from experimento.runs import records
 from experimento.runs.records import Record
-from experimento.supervision.descriptors import sockets_allowed
 from experimento.system.reading import System
 from experimento.workload import client
 from experimento.workload.arrivals import Arrivals, LoadSegment, iter_offsets, parse_shape

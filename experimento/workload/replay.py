@@ -8,7 +8,7 @@ from comun import files
 from comun.errors import ConfigurationError
 from comun.i18n.language import _
 from comun.inputs import quantities
-from comun.inputs.tables import find_table, unquoted
+from comun.inputs.tables import find_table, unquote_cell
 from comun.inputs.text_reader import UnreadableText, list_lines
 from comun.text import clean
 
@@ -27,7 +27,7 @@ def read_times(path: Path) -> list[int]:
             lines = list_lines(stream, path)
     except OSError as exc:
         raise ConfigurationError(files.in_words(exc)) from exc
-    has_decimal_comma = any("," in line and not _THOUSANDS(unquoted(line)) for line in lines)
+    has_decimal_comma = any("," in line and not _THOUSANDS(unquote_cell(line)) for line in lines)
     times = []
     for number, text in _iter_entries(lines):
         try:
@@ -42,7 +42,7 @@ def _iter_entries(lines: Sequence[str]) -> Iterator[tuple[int, str]]:
     """Yield each time with its line number, without a header. A single line may list all times, with blanks between."""
     table = find_table(lines)
     cells = table.split or (lambda line: [line])
-    entries = ((number, unquoted("\t".join(cells(line)).strip(" \t;,"))) for number, line in table.lines())
+    entries = ((number, unquote_cell("\t".join(cells(line)).strip(" \t;,"))) for number, line in table.lines())
     entries = (entry for entry in entries if entry[1])
     first, second = next(entries, None), next(entries, None)
     if first and second:

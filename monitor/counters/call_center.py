@@ -86,25 +86,25 @@ class CounterStore:
         pipe = self._client.pipeline(transaction=False)
         for chunk in wanted:
             get_bytes(pipe, make_chunk_key(kind, chunk))
-        return {chunk: unpack(raw, chunk.level) for chunk, raw in zip(wanted, entries.answers(pipe), strict=True)}
+        return {chunk: unpack(raw, chunk.level) for chunk, raw in zip(wanted, entries.fetch_replies(pipe), strict=True)}
 
     def totals(self) -> dict[str, int]:
         """Read the all-time totals by name. Raises StoreUnavailable."""
-        return decode_totals(entries.answer(self._client, "HGETALL", store.TOTALS))
+        return decode_totals(entries.fetch_reply(self._client, "HGETALL", store.TOTALS))
 
     def watched_since(self) -> int | None:
         """Read the epoch second at which monitoring first started. Raises StoreUnavailable."""
-        return decode_second(entries.answer(self._client, "GET", store.WATCHED_SINCE))
+        return decode_second(entries.fetch_reply(self._client, "GET", store.WATCHED_SINCE))
 
     def arrived(self) -> list[Check]:
         """Read the most recently ended checks, in the order in which they ended. Raises StoreUnavailable."""
-        packed = entries.answer(self._client, "LRANGE", store.RECENT, 0, RECENT - 1)
-        return entries.decoded(store.RECENT, reversed(packed or []), decode_check)
+        packed = entries.fetch_reply(self._client, "LRANGE", store.RECENT, 0, RECENT - 1)
+        return entries.decode_entries(store.RECENT, reversed(packed or []), decode_check)
 
     def recent(self, limit: int = RECENT, status: Status | None = None) -> list[Check]:
         """Read the most recently ended checks, newest request first. Raises StoreUnavailable."""
         key = store.RECENT if status is None else f"{store.RECENT}:{status}"
-        return decode_recent(entries.answer(self._client, "LRANGE", key, 0, limit - 1))
+        return decode_recent(entries.fetch_reply(self._client, "LRANGE", key, 0, limit - 1))
 
 
 def count_ended(checks: Sequence[Check], duplicates: int, deadline: float) -> list[Command]:
@@ -157,18 +157,20 @@ def unpack_legs(raw: bytes | None) -> list[int]:
 
 def decode_recent(found: Iterable[str] | None) -> list[Check]:
     """Decode entries of a list of recent checks, newest request first."""
-    checks = entries.decoded(store.RECENT, found or (), decode_check)
+    checks = entries.decode_entries(store.RECENT, found or (), decode_check)
     return sorted(checks, key=lambda check: check.id, reverse=True)
 
 
 def decode_totals(found: Mapping[str, str] | None) -> dict[str, int]:
     """Decode the hash of all-time totals."""
-    return dict(entries.decoded(store.TOTALS, (found or {}).items(), lambda entry: (entry[0], _parse_count(entry[1]))))
+    return dict(
+        entries.decode_entries(store.TOTALS, (found or {}).items(), lambda entry: (entry[0], _parse_count(entry[1])))
+    )
 
 
 def decode_second(text: str | None) -> int | None:
     """Decode the epoch second at which monitoring first started."""
-    return entries.first(store.WATCHED_SINCE, text, lambda text: int(entries.moment(int(text))))
+    return entries.decode_single(store.WATCHED_SINCE, text, lambda text: int(entries.parse_time(int(text))))
 
 
 def _parse_count(text: str) -> int:

@@ -91,7 +91,7 @@ class TargetCounters:
         for key in keys:
             for chunk in wanted:
                 get_bytes(pipe, make_chunk_key(make_key_prefix(key), chunk))
-        replies = iter(entries.answers(pipe))
+        replies = iter(entries.fetch_replies(pipe))
         return (
             {chunk: named_layout.unpack_named_chunk(next(replies), chunk.level) for chunk in wanted} for _key in keys
         )
@@ -99,15 +99,15 @@ class TargetCounters:
     def recent(self, key: str, limit: int = RECENT, status: Status | None = None) -> list[Check]:
         """Read a target's most recently ended checks, newest request first."""
         name = make_key_prefix(key) + ("recent" if status in (None, Status.AVAILABLE) else "failed")
-        stored = entries.answer(self._client, "LRANGE", name, 0, RECENT - 1)
-        checks = entries.decoded(store.TARGET_DATA, stored or (), decode_check)
+        stored = entries.fetch_reply(self._client, "LRANGE", name, 0, RECENT - 1)
+        checks = entries.decode_entries(store.TARGET_DATA, stored or (), decode_check)
         selected = (check for check in checks if status in (None, check.status))
         return sorted(selected, key=lambda check: check.id, reverse=True)[:limit]
 
     def totals(self) -> Mapping[str, int]:
         """Read the all-time totals of all named targets, by `make_total_field`."""
-        stored = entries.answer(self._client, "HGETALL", store.TARGET_TOTALS) or {}
-        return dict(entries.decoded(store.TARGET_TOTALS, stored.items(), _decode_total))
+        stored = entries.fetch_reply(self._client, "HGETALL", store.TARGET_TOTALS) or {}
+        return dict(entries.decode_entries(store.TARGET_TOTALS, stored.items(), _decode_total))
 
 
 def _decode_total(entry: tuple[str, str]) -> tuple[str, int]:

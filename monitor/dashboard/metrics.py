@@ -16,7 +16,7 @@ from comun import store
 from comun.errors import StoreUnavailable
 from comun.incidents import reliability
 from comun.messages import DEADLINE, LEGS, Status
-from comun.store.heartbeat import running
+from comun.store.heartbeat import filter_running
 from monitor.counters.latency import BINS, BOUNDS
 from monitor.dashboard import budget, target_metrics
 from monitor.dashboard.panel import Read
@@ -133,7 +133,7 @@ def _collect_gauges(snapshot: Snapshot, now: float) -> Iterator[Metric]:
     help_text = "Queued messages; each is a batch of checks."
     yield _gauges_by("suite_queue_messages", help_text, "queue", snapshot.depths)
     yield _gauges_by("suite_queue_oldest_seconds", "Age of the oldest queued message.", "queue", ages)
-    alive = Counter(beat["role"] for beat in running(snapshot.workers, now))
+    alive = Counter(beat["role"] for beat in filter_running(snapshot.workers, now))
     workers = {role: alive[role] for role in ROLES}
     yield _gauges_by("suite_workers", "Worker processes with a recent heartbeat.", "role", workers)
     unacknowledged = snapshot.unacknowledged if snapshot.queue_ages else nan  # RabbitMQ exposes neither

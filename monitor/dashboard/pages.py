@@ -6,7 +6,7 @@ from flask import Response, after_this_request, render_template
 
 from comun.causes import Code
 from comun.i18n.figures import percent
-from comun.i18n.language import LANGUAGES, _, command, current, entries
+from comun.i18n.language import LANGUAGES, _, command, current, load_page_translations
 from monitor.dashboard.openapi import describe_allowed_values, get_document, name_response_type
 from monitor.dashboard.panel_state import STATIONS
 from monitor.middleware import HEADERS
@@ -15,7 +15,7 @@ NAMES = {"es": "Español", "en": "English"}  # each language's name in that lang
 
 
 def render_panel() -> str:
-    texts = {"catalogue": entries(current()), "causes": {code.value: _(code.text) for code in Code}}
+    texts = {"catalogue": load_page_translations(current()), "causes": {code.value: _(code.text) for code in Code}}
     return _render_page("panel.html", stations=STATIONS, percent=percent, command=command(), **texts)
 
 

@@ -9,7 +9,7 @@ from comun.i18n.language import N_, _
 from comun.ids import key_of
 from comun.ledger_format import event_lines
 from comun.messages import DEADLINE, LEGS, WAY, Check, Hop, Role, Route, Status
-from comun.store.heartbeat import is_running, running
+from comun.store.heartbeat import filter_running, is_running
 from monitor.counters.latency import BUCKETS, compute_percentiles_ms
 from monitor.counters.time_buckets import SECOND, Chunk, Count, Span, list_chunks, list_series, sum_counters
 from monitor.dashboard import responses
@@ -213,7 +213,7 @@ def _find_oldest_pending_second(snapshot: Snapshot, span: Span) -> int | None:
 
 def _describe_station(snapshot: Snapshot, now: float, station: Station) -> responses.Station:
     id_, role, hop, queue = station
-    workers = sum(beat["role"] == role.id for beat in running(snapshot.workers, now))
+    workers = sum(beat["role"] == role.id for beat in filter_running(snapshot.workers, now))
     depth = snapshot.depths[queue] if queue else None
     offset = LEGS.index(hop) * BUCKETS if hop in LEGS else len(snapshot.legs)
     latencies = compute_percentiles_ms(snapshot.legs[offset : offset + BUCKETS], RANKS)

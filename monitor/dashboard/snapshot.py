@@ -85,12 +85,12 @@ def _list_fields(minute: int, chunks: Sequence[Chunk]) -> dict[str, _Field]:
 def read_snapshot(client: redis.Redis, queues: Queues, chunks: Sequence[Chunk], now: float) -> Snapshot:
     """Read a snapshot, including `chunks`, at `now` (epoch seconds). Raises StoreUnavailable."""
     fields = _list_fields(int(now) // 60, chunks)
-    with entries.noted() as unreadable:
+    with entries.count_skipped() as unreadable:
         pipe = client.pipeline(transaction=False)
         for field in fields.values():
             for key in field.asked:
                 field.ask(pipe, key)
-        snapshot = _decode_snapshot(fields, entries.answers(pipe))._replace(depths=queues.waiting())
+        snapshot = _decode_snapshot(fields, entries.fetch_replies(pipe))._replace(depths=queues.waiting())
     return snapshot._replace(unreadable=dict(sorted(unreadable.items())))
 
 
@@ -132,16 +132,17 @@ def _sum_legs(*minutes: bytes | None) -> list[int]:
 
 def _decode_ages(reply: Mapping[str, str] | None) -> dict[str, int]:
     return dict(
-        entries.decoded(store.QUEUE_AGES, (reply or {}).items(), lambda entry: (entry[0], _parse_time(entry[1])))
+        entries.decode_entries(store.QUEUE_AGES, (reply or {}).items(), lambda entry: (entry[0], _parse_time(entry[1])))
     )
 
 
 def _decode_oldest(reply: Sequence[str] | None) -> int | None:
     return next(
-        iter(entries.decoded(store.OUTBOX, reply or (), lambda id_: _parse_time(requested_at(parse_id(id_))))), None
+        iter(entries.decode_entries(store.OUTBOX, reply or (), lambda id_: _parse_time(requested_at(parse_id(id_))))),
+        None,
     )
 
 
 def _parse_time(microseconds: str | int) -> int:
-    entries.moment((time := int(microseconds)) / 1_000_000)
+    entries.parse_time((time := int(microseconds)) / 1_000_000)
     return time

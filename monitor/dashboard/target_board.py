@@ -7,7 +7,7 @@ import redis
 
 from comun.config.settings import Settings
 from comun.config.targets import DEFAULT, NO_TARGETS, Targets
-from comun.incidents import Incident, ordered
+from comun.incidents import Incident, sort_incidents
 from comun.messages import Check, Status
 from comun.store import receptor_choice
 from monitor.counters import named_layout
@@ -108,7 +108,9 @@ class TargetBoard:
             stored += self._store.closed(target.key)
         names = {watched.name for watched in targets}
         closed = [incident for incident in (*states.migrated, *stored) if incident.target in names]
-        return ordered([*list_open_incidents(entries), *closed])  # a closed record replaces one read while it was open
+        return sort_incidents(
+            [*list_open_incidents(entries), *closed]
+        )  # a closed record replaces one read while it was open
 
     def levels(self, target: WatchedTarget) -> Sequence[Level]:
         return self.counters[target.key].levels

@@ -14,7 +14,7 @@ from comun.errors import StoreUnavailable
 from comun.messages import Role
 from comun.messaging.queues import Queues
 from comun.store import Writer, heartbeat
-from comun.store.retry import Loop, every
+from comun.store.retry import Loop, start_periodic
 from monitor.counters.buffer import CountBuffer
 from monitor.counters.call_center import CounterStore
 from monitor.counters.time_buckets import Count
@@ -59,7 +59,7 @@ class Watcher:
 
     def start(self, tick: float = TICK) -> Loop:
         """Start a background thread that polls every `tick` seconds."""
-        return every(tick, self._poll_if_leader, name="watcher")
+        return start_periodic(tick, self._poll_if_leader, name="watcher")
 
     def _poll_if_leader(self) -> None:
         now = time.time()
@@ -112,15 +112,15 @@ class Watcher:
         Under `flask run` it shows no sign of life until its first request, so its absence counts only for an hour.
         """
         if self._has_heartbeats:
-            running = heartbeat.running(heartbeat.known(self._client).values(), now)
+            running = heartbeat.filter_running(heartbeat.read_beats(self._client).values(), now)
             if any(beat["role"] == Role.API.id for beat in running):
                 self._api_seen_at = now
-            elif 0 <= now - self._api_seen_at <= heartbeat.FORGOTTEN:
+            elif 0 <= now - self._api_seen_at <= heartbeat.RETENTION:
                 self._api_down_at = now
             self._api_down_at = min(self._api_down_at, now)  # in case the clock was set back
 
     def _record_restarts(self, now: float) -> None:
-        detected = detect_restarts(heartbeat.known(self._client), now)
+        detected = detect_restarts(heartbeat.read_beats(self._client), now)
         for restart in detected:
             if not is_reported(restart, self._journal.events(limit=20)):
                 self._journal.write(events=[restart.event])

@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 
 from comun.errors import MalformedMessage
 from comun.ids import parse_id, requested_at
-from comun.store.heartbeat import FRESH
+from comun.store.heartbeat import MAX_SILENCE
 from monitor.targets.events import ROLES, Event, make_event
 
 RESTART_GROUPING = 2.0  # seconds within which restarts of one role are reported as a single event
@@ -41,7 +41,7 @@ def detect_restarts(beats: Mapping[str, Beat], now: float) -> list[Restart]:
     replacements = sorted(beats.keys() - ended.keys(), key=lambda name: float(beats[name]["started"]))
     for name in sorted(beats, key=lambda name: float(beats[name]["beat"])):
         old = beats[name]
-        if name in ended or now - old["beat"] <= FRESH or old["role"] not in ROLES:
+        if name in ended or now - old["beat"] <= MAX_SILENCE or old["role"] not in ROLES:
             continue
         for other in replacements:
             new = beats[other]

@@ -50,7 +50,7 @@ def _parse_count(value: object) -> int:
 
 
 def _parse_microseconds(value: object) -> int:
-    entries.moment((count := _parse_count(value)) / 1_000_000)
+    entries.parse_time((count := _parse_count(value)) / 1_000_000)
     return count
 
 
@@ -80,16 +80,16 @@ _STATE: dict[str, Callable[[Any], object]] = {
     **dict.fromkeys(("since", "against_since", "checked", "failed"), _parse_microseconds),
     **dict.fromkeys(("against", "failing", "incidents", "latency", "unobserved", "against_unobserved"), _parse_count),
     **dict.fromkeys(("last", "overdue"), _parse_id),
-    "said": entries.moment,
+    "said": entries.parse_time,
     "outcomes": _parse_outcomes,
     "cause": causes.unpack,
     "incident": _parse_incident,
 }
 _INCIDENT: dict[str, Callable[[Any], object]] = {
     **dict.fromkeys(
-        ("first_failure", "detected", "recovered", "closed", "unobserved", "uptime_before"), entries.moment
+        ("first_failure", "detected", "recovered", "closed", "unobserved", "uptime_before"), entries.parse_time
     ),
-    "target": entries.text,
+    "target": entries.parse_text,
     "status": _parse_failure,
     "was_up": _parse_flag,
     "cause": causes.unpack,

@@ -30,11 +30,11 @@ class Journal:
 
     def events(self, limit: int = MAX_EVENTS) -> list[Event]:
         """Read the last events, newest first. Raises StoreUnavailable."""
-        return decode_events(entries.answer(self._client, "LRANGE", store.EVENTS, 0, limit - 1))
+        return decode_events(entries.fetch_reply(self._client, "LRANGE", store.EVENTS, 0, limit - 1))
 
     def receptor(self) -> Receptor:
         """Read the receptor's state. Raises StoreUnavailable."""
-        return decode_receptor(entries.answer(self._client, "GET", store.RECEPTOR))
+        return decode_receptor(entries.fetch_reply(self._client, "GET", store.RECEPTOR))
 
     def write(
         self,
@@ -61,7 +61,10 @@ class Journal:
         while True:
             with store.translated():
                 text = cast("str | None", self._client.lindex(_make_alerts_key(channel), -1))
-            if text is None or (alert := entries.first(_make_alerts_key(channel), text, _decode_alert)) is not None:
+            if (
+                text is None
+                or (alert := entries.decode_single(_make_alerts_key(channel), text, _decode_alert)) is not None
+            ):
                 return None if text is None else alert
             with store.translated():
                 self._client.rpop(_make_alerts_key(channel))  # a corrupt alert would block the queue
@@ -83,32 +86,32 @@ def build_commands(events: Sequence[Event], alerts: Sequence[Alert], channels: I
 
 def decode_events(found: Iterable[str] | None) -> list[Event]:
     """Decode stored events, skipping invalid entries."""
-    return entries.decoded(store.EVENTS, found or (), _decode_event)
+    return entries.decode_entries(store.EVENTS, found or (), _decode_event)
 
 
 def decode_receptor(text: str | None) -> Receptor:
     """Decode the receptor's state. A missing or invalid value gives the initial state."""
-    return entries.first(store.RECEPTOR, text, decode_state) or Receptor()
+    return entries.decode_single(store.RECEPTOR, text, decode_state) or Receptor()
 
 
 def _decode_event(text: str) -> Event:
     event = json.loads(text)
     kind = event["kind"]
-    fields = {"at": entries.moment(event["at"]), "kind": kind, "text": entries.text(event["text"])}
+    fields = {"at": entries.parse_time(event["at"]), "kind": kind, "text": entries.parse_text(event["text"])}
     if kind == "flip":
         fields |= {side: Status[event[side].upper()].name.lower() for side in ("before", "after")}
     elif kind not in ("restart", "fault"):
         raise ValueError("not a kind of event")
     if event.get("role") and event["role"] not in ROLES:
         raise ValueError("not a role")
-    fields |= {name: entries.text(event[name]) for name in ("role", "how", "begins", "ends") if name in event}
-    fields |= {name: entries.moment(event[name]) for name in ("lasted",) if name in event}
+    fields |= {name: entries.parse_text(event[name]) for name in ("role", "how", "begins", "ends") if name in event}
+    fields |= {name: entries.parse_time(event[name]) for name in ("lasted",) if name in event}
     return cast(Event, fields)
 
 
 def _decode_alert(text: str) -> Alert:
     alert = json.loads(text)
-    entries.moment(alert["since"])
+    entries.parse_time(alert["since"])
     if json.dumps(alert) != text or not isinstance(alert["text"], str) or alert["kind"] not in ("flip", "reminder"):
         raise ValueError("not an alert of ours")  # `drop_alert` finds an alert only by its exact JSON
     return cast(Alert, alert)

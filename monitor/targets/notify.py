@@ -8,7 +8,7 @@ from comun.alerts.channels import FAILURES, TIMEOUT, channels, describe, post, r
 from comun.config.settings import Settings
 from comun.errors import ConfigurationError
 from comun.i18n.language import _
-from comun.store.retry import Loop, every
+from comun.store.retry import Loop, start_periodic
 from monitor.lease import Lease
 from monitor.targets.alerts import Alert
 from monitor.targets.journal import Journal
@@ -41,7 +41,7 @@ class Notifier:
         self._lease = lease
 
     def start(self) -> Loop:
-        return every(TICK, self.look, name=f"notifier-{self._name}")
+        return start_periodic(TICK, self.look, name=f"notifier-{self._name}")
 
     def look(self) -> None:
         """Deliver the queued alerts while this worker holds the lease. Raises StoreUnavailable."""

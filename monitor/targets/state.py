@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from comun.causes import Cause, Code
 from comun.ids import requested_at
-from comun.incidents import Incident, elapsed
+from comun.incidents import Incident, measure_interval
 from comun.messages import Check, Status
 
 OUTCOMES_KEPT = 30
@@ -146,7 +146,7 @@ def apply_flip(state: TargetState, target: str, flip: Flip, now: float) -> Targe
         return replace(state, incident=closed)
     uptime = None
     if previous and previous.recovered is not None and previous.closed is not None:
-        uptime = elapsed(previous.recovered + unobserved, at)
+        uptime = measure_interval(previous.recovered + unobserved, at)
     was_up = flip.before is not None
     opened = Incident(target, flip.after, at, flip.cause, detected=now, uptime_before=uptime, was_up=was_up)
     return replace(state, incident=opened, incidents=state.incidents + 1)

@@ -72,7 +72,7 @@ class TargetStore:
             pipe = self._client.pipeline(transaction=False)
             pipe.get(store.TARGET_REVISION)  # first: a write after it fails `commit`, and refreshes the next read
             pipe.get(store.RECEPTOR)
-            stored, receptor = entries.answers(pipe)
+            stored, receptor = entries.fetch_replies(pipe)
             revision = stored if re.fullmatch(r"[0-9a-fA-F]+", stored or "") else ""
             if revision != self._revision:
                 self._reload()
@@ -82,10 +82,12 @@ class TargetStore:
         return States(revision, by_key, migrated)
 
     def _reload(self) -> None:
-        stored: dict[str, str] = entries.answer(self._client, "HGETALL", store.TARGET_STATES) or {}
+        stored: dict[str, str] = entries.fetch_reply(self._client, "HGETALL", store.TARGET_STATES) or {}
         named = {key: state for key, state in self._named.items() if stored.get(key) == self._texts[key]}
         changed = ((key, text) for key, text in stored.items() if key not in named)
-        named.update(entries.decoded(store.TARGET_STATES, changed, lambda entry: (entry[0], decode_state(entry[1]))))
+        named.update(
+            entries.decode_entries(store.TARGET_STATES, changed, lambda entry: (entry[0], decode_state(entry[1])))
+        )
         self._named, self._texts = named, stored
 
     def _migrate(self, receptor: TargetState) -> tuple[TargetState, list[Incident]]:
@@ -101,14 +103,14 @@ class TargetStore:
 
     def answers(self) -> tuple[list[Check], int]:
         """Read the oldest waiting answers. Also return the number of entries, unreadable ones included."""
-        stored = entries.answer(self._client, "LRANGE", store.TARGET_ANSWERS, 0, ANSWERS_PER_POLL - 1) or []
-        return entries.decoded(store.TARGET_ANSWERS, stored, decode_check), len(stored)
+        stored = entries.fetch_reply(self._client, "LRANGE", store.TARGET_ANSWERS, 0, ANSWERS_PER_POLL - 1) or []
+        return entries.decode_entries(store.TARGET_ANSWERS, stored, decode_check), len(stored)
 
     def closed(self, key: str | None = None, limit: int = MAX_INCIDENTS) -> list[Incident]:
         """Read the closed incidents of one target's list, or of the shared one, latest recovery first."""
         name = store.INCIDENTS if key is None else _incidents_key(key)
-        stored = entries.answer(self._client, "LRANGE", name, 0, limit - 1)
-        return entries.decoded(store.INCIDENTS, stored or (), decode_incident)
+        stored = entries.fetch_reply(self._client, "LRANGE", name, 0, limit - 1)
+        return entries.decode_entries(store.INCIDENTS, stored or (), decode_incident)
 
     def commit(
         self,

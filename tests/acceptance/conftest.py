@@ -20,7 +20,7 @@ from comun.ids import from_bytes, requested_at
 from comun.ledger_format import LEDGER
 from comun.store.outbox import Outbox
 from experimento.supervision.broker import find_binary
-from experimento.supervision.running import Running, supervised
+from experimento.supervision.running import Running, read_supervised
 from tests.support import forks
 from tests.support.waiting import free_port, missing, running_for, wait_until
 
@@ -126,7 +126,7 @@ class Suite:
 
     def board(self) -> Running | None:
         """Return what `var/up.json` says while the supervisor lives."""
-        return supervised(self.var_dir)
+        return read_supervised(self.var_dir)
 
     def pid(self, name: str) -> int:
         """Return a process's pid, waiting if it is restarting."""

@@ -36,7 +36,7 @@ def restarts(suite: Suite) -> list[str]:
 
 def serving(suite: Suite) -> list[dict[str, Any]]:
     state(suite)  # the first request starts a process's heartbeat
-    return [beat for beat in heartbeat.known(suite.store()).values() if beat["role"] == "api"]
+    return [beat for beat in heartbeat.read_beats(suite.store()).values() if beat["role"] == "api"]
 
 
 def running(suite: Suite, station: str) -> int:
@@ -108,5 +108,5 @@ def test_a_killed_process_of_the_api_is_an_event_too(start_suite: Callable[..., 
         return []
 
     wait_until(lambda: told() == ["La API del monitor se reinició (uno de sus procesos)"], 20)
-    found = event_log.between(suite.var_dir, began, time.time_ns() // 1000)
+    found = event_log.read_events(suite.var_dir, began, time.time_ns() // 1000)
     assert [(event.kind, event.name) for event in found] == [(EventKind.ENDED, NAME)]

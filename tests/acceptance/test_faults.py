@@ -140,7 +140,11 @@ def test_a_suite_in_two_parts_with_three_receptors_loses_and_repeats_nothing_whe
     ]
 
     def all_work() -> bool:
-        done = [beat["done"] for beat in heartbeat.alive(suite.store(), time.time()) if beat["role"] == "callcenter"]
+        done = [
+            beat["done"]
+            for beat in heartbeat.read_live_beats(suite.store(), time.time())
+            if beat["role"] == "callcenter"
+        ]
         return len(done) == 3 and all(done)
 
     with Load(suite.url, CLIENTS, PAUSE) as load:
@@ -195,7 +199,7 @@ def test_a_cable_between_two_hosts_that_is_cut_for_eight_seconds_loses_and_repea
         far = ("platform", "callcenter", "--callcenter", "2")
         launch(options=far, prefix=there.prefix, BROKER_URL=url).wait_ready("Listo en")
         suite.wait_ready()
-        beats = heartbeat.alive(suite.store(), time.time())
+        beats = heartbeat.read_live_beats(suite.store(), time.time())
         assert {beat["host"] for beat in beats if beat["role"] == "callcenter"} == {"receptors"}
 
         def fault() -> None:

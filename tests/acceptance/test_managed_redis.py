@@ -31,7 +31,7 @@ def url_of_user(admin, *rules):
 
 
 def test_the_page_lists_the_commands_that_are_checked():
-    checked = {call[0] for call in store_requirements.probes(is_broker=True, replicas=1)}
+    checked = {call[0] for call in store_requirements.list_probe_commands(is_broker=True, replicas=1)}
     documented = {rule[1:].partition("|")[0].upper() for rule in DOCUMENTED if rule.startswith("+")}
     assert documented == checked | {"SELECT", "MULTI", "EXEC", "DISCARD", "WATCH", "UNWATCH"}
 

@@ -13,7 +13,7 @@ import pytest
 import requests
 
 from comun import store
-from experimento.supervision.policy import HANG
+from experimento.supervision.policy import HANG_TIMEOUT
 from tests.acceptance.conftest import ROOT, Suite, launching
 from tests.support.waiting import free_port, wait_until
 
@@ -157,7 +157,7 @@ def test_a_worker_that_is_busy_with_long_tasks_is_not_killed_as_hanging(project:
     client = project.suite.store()
     project.send("monitor", "for _ in range(8): esperar.delay('long')")
     wait_until(lambda: client.get("started:long") == "2" and client.llen("monitor"), timeout=30)
-    pid, until = project.suite.pid("monitor"), time.monotonic() + HANG + 3
+    pid, until = project.suite.pid("monitor"), time.monotonic() + HANG_TIMEOUT + 3
     wait_until(lambda: time.monotonic() > until or project.suite.pid("monitor") != pid, timeout=60, step=0.5)
     client.set("long", 1)
     wait_until(lambda: client.get("started:long") == "8", timeout=30)

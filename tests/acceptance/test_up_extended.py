@@ -8,7 +8,7 @@ import pytest
 
 from comun import store
 from experimento.exits import Exit
-from experimento.supervision.running import supervised
+from experimento.supervision.running import read_supervised
 from tests.support.edited_project import Project, copied
 from tests.support.waiting import wait_until
 
@@ -91,7 +91,7 @@ def test_an_error_at_import_is_shown_and_the_next_save_recovers(project: Project
 
 def test_dead_letters_are_announced_on_the_terminal(project: Project) -> None:
     ready(project)
-    store.connect(supervised(project.folder / "var").store).lpush("platform", *["not a message"] * 200)
+    store.connect(read_supervised(project.folder / "var").store).lpush("platform", *["not a message"] * 200)
     project.wait_for("En total hay 200.")
     assert "(cola platform, tarea " in project.output()
     assert project.output().count("En total hay") < 10

@@ -11,7 +11,7 @@ from contextlib import ExitStack, contextmanager, suppress
 import pytest
 import requests
 
-from experimento.supervision.descriptors import sockets_allowed
+from comun.descriptors import sockets_allowed
 from monitor.web import MAX_WAITERS
 from tests.acceptance.conftest import Suite
 from tests.support.idle_connections import idle_connections

@@ -13,7 +13,7 @@ from pathlib import Path
 import requests
 
 from comun.installation import ROOT
-from experimento.supervision.running import Process, supervised
+from experimento.supervision.running import Process, read_supervised
 from tests.support.waiting import free_port, running_for, wait_until
 
 PACKAGES = (
@@ -76,7 +76,7 @@ class Project:
         return process
 
     def processes(self) -> dict[str, Process]:
-        running = supervised(self.folder / "var")
+        running = read_supervised(self.folder / "var")
         assert running, self.output()
         return running.processes
 

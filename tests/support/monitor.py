@@ -12,7 +12,7 @@ from comun.config.targets import NO_TARGETS, Targets
 from comun.ids import new_id
 from comun.messages import Check, Role, Status
 from comun.messaging.bus import Bus
-from comun.messaging.queues import Lists
+from comun.messaging.queues import RedisQueues
 from comun.store import heartbeat
 from comun.store.outbox import Outbox
 from monitor.counters.buffer import Tally
@@ -47,7 +47,7 @@ class Monitor:
         self.app = self._make_app(settings, bus)
 
     def _make_app(self, settings: Settings, bus: Bus) -> Flask:
-        read = partial(snapshot.read_snapshot, self.store, Lists(self.store))
+        read = partial(snapshot.read_snapshot, self.store, RedisQueues(self.store))
         intake = Intake(settings, bus, self.outbox, self.tally)
         app = create_app(intake=intake, outbox=self.outbox, results=self.results)
         app.register_blueprint(
@@ -70,7 +70,7 @@ class Monitor:
         protect(
             app,
             refusal=make_guard(token=settings.monitor_token, allow_public=False),
-            beat=heartbeat.of_server(self.store, Role.API.id),
+            beat=heartbeat.make_server_callback(self.store, Role.API.id),
         )
         return app
 

@@ -48,7 +48,7 @@ def workers(
 def alive(settings: Settings) -> set[int]:
     """Return the pids of the workers that are consuming."""
     with suppress(StoreUnavailable):
-        return {beat["pid"] for beat in heartbeat.alive(store.connect(settings.store), time.time())}
+        return {beat["pid"] for beat in heartbeat.read_live_beats(store.connect(settings.store), time.time())}
     return set()
 
 

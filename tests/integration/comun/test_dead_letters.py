@@ -245,7 +245,7 @@ def test_what_is_no_message_at_all_is_kept(suite: Suite, queue: str, raw: str) -
 
 
 def test_no_more_letters_are_kept_than_there_is_room_for(suite: Suite, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("comun.messaging.dead_letters.KEPT", 3)
+    monkeypatch.setattr("comun.messaging.dead_letters.MAX_LETTERS", 3)
     for number in range(5):
         suite.letters.bury(reason="r", queue="q", task="t", message_id=f"kept-{number}", entry=b"b")
     assert [cast(str, letter["id"]) for letter in suite.letters.peek()] == ["kept-4", "kept-3", "kept-2"]

@@ -11,8 +11,8 @@ from comun import store
 from comun.config.settings import ROOT
 from comun.ids import new_id
 from comun.store import heartbeat
-from comun.store.retry import troubles
-from experimento.supervision.probes import End, Probes
+from comun.store.retry import list_failing_loops
+from experimento.supervision.probes import Probes, ProcessExit
 from tests.support.waiting import wait_until
 
 
@@ -27,13 +27,15 @@ def test_an_answer_that_nobody_expects_does_not_end_the_heartbeat(broker_url: st
 
     loop = heartbeat.start(client, "platform", done)
     try:
-        assert wait_until(lambda: troubles().get("heartbeat-platform"), timeout=20) == "ResponseError"
+        assert wait_until(lambda: list_failing_loops().get("heartbeat-platform"), timeout=20) == "ResponseError"
         broken = False
-        (beat,) = wait_until(lambda: heartbeat.alive(client, time.time()), timeout=20)
+        (beat,) = wait_until(lambda: heartbeat.read_live_beats(client, time.time()), timeout=20)
         assert (beat["role"], beat["done"]) == ("platform", 7)
         assert beat["failing"]["heartbeat-platform"] == "ResponseError"  # until the turn after the one that worked
         wait_until(
-            lambda: all("heartbeat-platform" not in each["failing"] for each in heartbeat.alive(client, time.time())),
+            lambda: all(
+                "heartbeat-platform" not in each["failing"] for each in heartbeat.read_live_beats(client, time.time())
+            ),
             timeout=20,
         )
     finally:
@@ -48,7 +50,7 @@ def test_a_beat_counts_what_the_broker_refused_the_process(broker_url: str) -> N
     try:
         wait_until(lambda: store.refusals["OOM"] > before, timeout=20)  # its own beats, among others
         client.config_set("maxmemory", 0)
-        (beat,) = wait_until(lambda: heartbeat.alive(client, time.time()), timeout=20)
+        (beat,) = wait_until(lambda: heartbeat.read_live_beats(client, time.time()), timeout=20)
         assert beat["refused"]["OOM"] > before
     finally:
         loop.stop()
@@ -77,7 +79,7 @@ def test_a_process_that_ends_in_order_takes_its_beat_back(broker_url: str, end: 
         check=False,
     )
     assert process.stdout == "beats\n", process.stderr
-    assert len(heartbeat.known(store.connect(broker_url))) == left
+    assert len(heartbeat.read_beats(store.connect(broker_url))) == left
 
 
 def test_who_was_seen_to_end_is_not_there_any_more_and_neither_is_what_it_left(broker_url: str) -> None:
@@ -86,34 +88,34 @@ def test_who_was_seen_to_end_is_not_there_any_more_and_neither_is_what_it_left(b
     dead.wait()
     now = time.time()
     for pid in (os.getpid(), dead.pid):
-        heartbeat.tell_ended(client, "api", pid, at=now, how="x")  # two entries of this host
-    assert probes.tell_end(End("api", 2**22 + 1, now, "señal SIGKILL"))
-    found = {beat["pid"]: beat for beat in heartbeat.known(client).values()}
+        heartbeat.record_exit(client, "api", pid, at=now, how="x")  # two entries of this host
+    assert probes.tell_end(ProcessExit("api", 2**22 + 1, now, "señal SIGKILL"))
+    found = {beat["pid"]: beat for beat in heartbeat.read_beats(client).values()}
     assert found.keys() == {os.getpid(), 2**22 + 1}
     assert found[2**22 + 1]["how"] == "señal SIGKILL"
-    assert heartbeat.alive(client, now) == []
-    assert probes.tell_end(End("api", 2**22 + 1, now, None))  # it was told to end: nothing to be noted
-    assert {beat["pid"] for beat in heartbeat.known(client).values()} == {os.getpid()}
+    assert heartbeat.read_live_beats(client, now) == []
+    assert probes.tell_end(ProcessExit("api", 2**22 + 1, now, None))  # it was told to end: nothing to be noted
+    assert {beat["pid"] for beat in heartbeat.read_beats(client).values()} == {os.getpid()}
 
 
 def test_an_end_is_not_told_to_a_broker_that_is_away() -> None:
-    assert not Probes("redis://127.0.0.1:1/0", "").tell_end(End("api", 1, 1.0, None))
+    assert not Probes("redis://127.0.0.1:1/0", "").tell_end(ProcessExit("api", 1, 1.0, None))
 
 
 def test_what_a_host_with_a_wrong_clock_had_in_hand_is_its_own_only_while_it_beats(broker_url: str) -> None:
     client, check_id, now = store.connect(broker_url), new_id(1_790_000_000_000_000, 1), 0.0
-    in_hand = heartbeat.InHand(client, settling=60, clock=lambda: now)
+    in_hand = heartbeat.ChecksInProgress(client, settling=60, clock=lambda: now)
     for now in (0.0, 1.0, 2.0):
         _beat(client, time.time() + 600 + now, [check_id])  # ten minutes ahead
         assert in_hand.ids() == {check_id}
-    now = 2.0 + heartbeat.FRESH + 0.1
+    now = 2.0 + heartbeat.MAX_SILENCE + 0.1
     assert in_hand.ids() == set()
 
 
 def test_a_check_that_a_worker_has_done_with_is_on_its_way_for_a_while_unless_the_worker_ended(broker_url: str) -> None:
     """Its answer may wait in a queue: overtaken as it was, it would be sent again at once."""
     client, check_id, now = store.connect(broker_url), new_id(1_790_000_000_000_000, 1), 0.0
-    in_hand = heartbeat.InHand(client, settling=2, clock=lambda: now)
+    in_hand = heartbeat.ChecksInProgress(client, settling=2, clock=lambda: now)
     for now, ids, expected in ((0.0, [check_id], {check_id}), (1.9, [], {check_id}), (2.1, [], set())):
         _beat(client, now, ids)
         assert in_hand.ids() == expected

@@ -17,8 +17,8 @@ from comun import store
 from comun.config.settings import Settings
 from comun.messages import QUEUES, Route
 from comun.messaging.celery_app import SuiteCelery
-from comun.messaging.dead_letters import ENTRY_KEPT, KEPT, DeadLetters
-from comun.messaging.envelope import DEEPEST, REFUSED, unwrap
+from comun.messaging.dead_letters import ENTRY_KEPT, MAX_LETTERS, DeadLetters
+from comun.messaging.envelope import MAX_DEPTH, REFUSED, unwrap
 from comun.messaging.redis_transport import Channel
 from comun.store import heartbeat
 from tests.support import hostile_broadcast
@@ -99,7 +99,7 @@ class Suite(NamedTuple):
 
     def memory(self, role: str) -> int:
         """Return the resident memory of a worker, in bytes."""
-        beats = heartbeat.alive(store.connect(self.settings.broker_url), time.time())
+        beats = heartbeat.read_live_beats(store.connect(self.settings.broker_url), time.time())
         (pid,) = (beat["pid"] for beat in beats if beat["role"] == role)
         return psutil.Process(pid).memory_info().rss
 
@@ -129,9 +129,9 @@ def suite(running: Suite) -> Iterator[Suite]:
 
 
 def test_the_same_four_workers_outlive_ten_thousand_broken_entries_and_keep_each_of_them(suite: Suite) -> None:
-    entries = [each for seed in SEEDS for each in broken(seed, KEPT // len(SEEDS))]
-    assert len(entries) == KEPT == 10_000
-    for start in range(0, KEPT, 1_000):
+    entries = [each for seed in SEEDS for each in broken(seed, MAX_LETTERS // len(SEEDS))]
+    assert len(entries) == MAX_LETTERS == 10_000
+    for start in range(0, MAX_LETTERS, 1_000):
         suite.put(entries[start : start + 1_000])
     suite.wait_until_empty(timeout=240)
     assert suite.kept() == Counter((each.raw[:ENTRY_KEPT], len(each.raw)) for each in entries)
@@ -169,7 +169,7 @@ def test_a_key_of_the_wrong_type_in_the_way_is_set_aside(suite: Suite, key: str)
 def test_a_worker_with_a_pool_of_processes_outlives_bodies_of_any_depth(broker_url: str, tmp_path: Path) -> None:
     settings = Settings(broker_url=broker_url, logs_dir=tmp_path)
     suite = Suite(settings, redis.Redis.from_url(broker_url), DeadLetters(store.connect(broker_url)))
-    bodies = [[[nested(depth)], {}, {}] for depth in (DEEPEST - 3, DEEPEST, 600, 700)]
+    bodies = [[[nested(depth)], {}, {}] for depth in (MAX_DEPTH - 3, MAX_DEPTH, 600, 700)]
     deep = [packed({**valid("write_log", f"{number}", []), "body": body}) for number, body in enumerate(bodies)]
     good = message("write_log", CHANCE)
     with workers(settings, "logs", output=tmp_path, pool="prefork"):

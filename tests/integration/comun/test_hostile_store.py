@@ -51,11 +51,11 @@ def test_a_bad_entry_in_every_key_is_skipped_and_the_rest_is_told(
     assert_answers(client)
     check("State", client.get("/api/state").get_json())
     assert len(client.get("/api/checks").get_json()["checks"]) == 3
-    assert [each["pid"] for each in heartbeat.alive(monitor.store, now) if each["role"] == "logs"] == [7]
+    assert [each["pid"] for each in heartbeat.read_live_beats(monitor.store, now) if each["role"] == "logs"] == [7]
     probes = Probes(broker_url, "")
     assert (probes.work() is not None, probes.in_flight()) == (True, 1)
     assert Journal(monitor.store).next_alert("webhook") is None  # nor does it stand in the way of the next one
-    detect_restarts(heartbeat.known(monitor.store), now)
+    detect_restarts(heartbeat.read_beats(monitor.store), now)
     assert CounterStore(monitor.store).totals()["available"] == 3
     assert [letter["reason"] for letter in letters.peek()] == ["bueno"]
     assert (letters.drop_unreadable(), letters.count()) == (2, 1)
@@ -64,7 +64,7 @@ def test_a_bad_entry_in_every_key_is_skipped_and_the_rest_is_told(
     assert CounterStore(monitor.store).totals()["available"] == 5
     Outbox(monitor.store).finish([new_id(1_700_000_000_000_000, 9)])
     monitor.results.trim(100)
-    entries.put_right(monitor.store)
+    entries.repair_keys(monitor.store)
     assert Outbox(monitor.store).clock(FIRST) >= 0
     assert Outbox(monitor.store).latest_ended() >= 0
 
@@ -147,7 +147,7 @@ def test_what_is_set_aside_takes_the_place_of_nothing(broker_url: str) -> None:
     client = store.connect(broker_url)
     for number in range(12):
         client.set(store.TOTALS, number)
-        entries.put_right(client)
+        entries.repair_keys(client)
     kept = [client.get(f"{store.TOTALS}:ajeno{end}") for end in ("", *(f"-{number}" for number in range(2, 10)))]
     assert kept == list(map(str, range(9)))
     assert len(client.keys(f"{store.TOTALS}*")) == 9  # and it does not go on for ever
@@ -207,9 +207,9 @@ def test_keys_of_the_wrong_type_are_set_aside_and_everything_answers_meanwhile(
         assert client.get(path).status_code == 200, path
     Probes(broker_url, "").work()
     Probes(broker_url, "").in_flight()
-    entries.put_right(monitor.store)  # as each heartbeat does
+    entries.repair_keys(monitor.store)  # as each heartbeat does
     assert_answers(client)
-    wait_until(lambda: heartbeat.alive(monitor.store, time.time()), 10)
+    wait_until(lambda: heartbeat.read_live_beats(monitor.store, time.time()), 10)
     assert monitor.store.get(store.WORKERS + ":ajeno") == "x"
     assert client.get("/status").status_code == 200
 
@@ -217,5 +217,5 @@ def test_keys_of_the_wrong_type_are_set_aside_and_everything_answers_meanwhile(
 def test_a_bad_entry_is_named_once(caplog: pytest.LogCaptureFixture) -> None:
     key = f"{store.EVENTS}:prueba"
     for _ in range(5):
-        assert entries.decoded(key, ["{", "7"], json.loads) == [7]
+        assert entries.decode_entries(key, ["{", "7"], json.loads) == [7]
     assert (entries.skipped[key], caplog.text.count(key)) == (5, 1)

@@ -26,8 +26,8 @@ from comun.ledger_format import LOGS
 from comun.messages import QUEUES, Route
 from comun.messaging.celery_app import SuiteCelery
 from comun.messaging.dead_letters import DeadLetters
-from comun.messaging.rabbitmq import Exchanged
-from comun.store.retry import insist, retries
+from comun.messaging.rabbitmq import RabbitQueues
+from comun.store.retry import retries, retry_with_backoff
 from tests.support import tls
 from tests.support.hostile_publisher import broken, message, packed
 from tests.support.ledger import known_hops
@@ -72,12 +72,12 @@ def server_url(server: RabbitMQ) -> str:
 
 
 @pytest.fixture
-def queues(server_url: str) -> Exchanged:
-    return Exchanged(server_url)
+def queues(server_url: str) -> RabbitQueues:
+    return RabbitQueues(server_url)
 
 
 @pytest.fixture
-def channel(server_url: str, queues: Exchanged) -> Iterator[amqp.Channel]:
+def channel(server_url: str, queues: RabbitQueues) -> Iterator[amqp.Channel]:
     """Somebody else's, who can publish whatever AMQP lets through; the queues are there, and empty."""
     assert queues.waiting().keys() == set(QUEUES)
     with amqp.Connection(urlsplit(server_url).netloc.partition("@")[2], confirm_publish=True) as connection:
@@ -87,7 +87,7 @@ def channel(server_url: str, queues: Exchanged) -> Iterator[amqp.Channel]:
         yield channel
 
 
-def test_what_is_put_in_waits_and_is_counted(queues: Exchanged, channel: amqp.Channel) -> None:
+def test_what_is_put_in_waits_and_is_counted(queues: RabbitQueues, channel: amqp.Channel) -> None:
     assert channel.is_open
     assert not queues.is_busy()
     queues.put([("logs", packed(message("write_log", random.Random(1))))] * 3)
@@ -97,15 +97,15 @@ def test_what_is_put_in_waits_and_is_counted(queues: Exchanged, channel: amqp.Ch
 
 
 def test_what_is_sent_during_an_alarm_is_there_once_when_that_is_over(
-    server: RabbitMQ, queues: Exchanged, channel: amqp.Channel, monkeypatch: pytest.MonkeyPatch
+    server: RabbitMQ, queues: RabbitQueues, channel: amqp.Channel, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     assert channel.is_open
-    monkeypatch.setattr("comun.messaging.rabbitmq.PATIENCE", 0.5)
+    monkeypatch.setattr("comun.messaging.rabbitmq.REPLY_TIMEOUT", 0.5)
     queues.is_busy()
     server.have_memory(0.00001)
     tries = retries.total()
     put = [("logs", packed(message("write_log", random.Random(1))))]
-    sending = Thread(target=lambda: insist(lambda: queues.put(put)))
+    sending = Thread(target=lambda: retry_with_backoff(lambda: queues.put(put)))
     sending.start()
     try:
         wait_until(lambda: retries.total() > tries + 3, timeout=20)
@@ -120,7 +120,7 @@ def test_what_is_sent_during_an_alarm_is_there_once_when_that_is_over(
     wait_until(lambda: queues.waiting()["logs"] == 0, timeout=10)  # no other copy comes after it
 
 
-def test_a_fork_uses_the_queues_whatever_its_parent_did_at_that_moment(queues: Exchanged) -> None:
+def test_a_fork_uses_the_queues_whatever_its_parent_did_at_that_moment(queues: RabbitQueues) -> None:
     queues.is_busy()
     with queues._lock:
         child = os.fork()
@@ -133,13 +133,13 @@ def test_a_fork_uses_the_queues_whatever_its_parent_did_at_that_moment(queues: E
 
 def test_a_server_that_is_not_there_is_one_that_does_not_answer() -> None:
     with pytest.raises(StoreUnavailable, match="RabbitMQ no responde: "):
-        Exchanged(f"amqp://guest:guest@127.0.0.1:{free_port()}//").is_busy()
+        RabbitQueues(f"amqp://guest:guest@127.0.0.1:{free_port()}//").is_busy()
 
 
 def test_a_frozen_server_is_asked_once_within_ones_patience() -> None:
     with socket.create_server(("127.0.0.1", 0)) as frozen:
         with pytest.raises(StoreUnavailable):
-            Exchanged(f"amqp://guest:guest@127.0.0.1:{frozen.getsockname()[1]}//", patience=0.2).is_busy()
+            RabbitQueues(f"amqp://guest:guest@127.0.0.1:{frozen.getsockname()[1]}//", patience=0.2).is_busy()
         frozen.setblocking(False)
         frozen.accept()[0].close()
         with pytest.raises(BlockingIOError):
@@ -154,17 +154,17 @@ def test_over_tls_it_speaks_only_to_a_server_whose_certificate_is_good(
         url = f"amqps://guest:guest@127.0.0.1:{port}//"
         settings = Settings(broker_url=url, store_url=broker_url, logs_dir=tmp_path)
         with pytest.raises(StoreUnavailable, match="fallo de TLS"):
-            Exchanged(url).is_busy()
+            RabbitQueues(url).is_busy()
         with pytest.raises(ssl.SSLCertVerificationError):
             SuiteCelery(settings, "prueba").connection().connect()
         monkeypatch.setenv("SSL_CERT_FILE", str(made))
         with workers(settings, "logs", output=tmp_path):
-            Exchanged(url).put([("logs", packed(message("write_log", random.Random(1))))])
+            RabbitQueues(url).put([("logs", packed(message("write_log", random.Random(1))))])
             wait_until((tmp_path / LOGS).exists, timeout=20)
 
 
 def test_the_same_four_workers_outlive_any_message_and_keep_it(
-    queues: Exchanged, channel: amqp.Channel, server_url: str, broker_url: str, tmp_path: Path
+    queues: RabbitQueues, channel: amqp.Channel, server_url: str, broker_url: str, tmp_path: Path
 ) -> None:
     settings = Settings(broker_url=server_url, store_url=broker_url, logs_dir=tmp_path)
     letters = DeadLetters(store.connect(broker_url))

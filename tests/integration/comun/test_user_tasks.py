@@ -20,7 +20,7 @@ from celery.exceptions import NotRegistered, TaskRevokedError
 from comun import store
 from comun.config.settings import Settings
 from comun.messaging.dead_letters import DeadLetters
-from comun.messaging.envelope import LARGEST
+from comun.messaging.envelope import MAX_ENTRY_SIZE
 from comun.messaging.queues import connect
 from comun.store import heartbeat
 from experimento.supervision import broker as embedded
@@ -197,7 +197,7 @@ def test_time_limits_apply_in_a_pool_of_processes(system: System) -> None:
 @pytest.mark.parametrize(
     ("body", "headers", "reason"),
     [
-        (zlib.compress(b" " * (LARGEST + 9)), {"compression": "application/x-gzip"}, "descomprimido pasa de"),
+        (zlib.compress(b" " * (MAX_ENTRY_SIZE + 9)), {"compression": "application/x-gzip"}, "descomprimido pasa de"),
         (b"[[], {}, {}]", {"compression": "application/x-bz2"}, "no se puede descomprimir"),
         (b'[[{"__type__": "x", "__value__": 1}], {}, {}]', {}, "no es JSON"),
         (b'[[], {}, {"errbacks": [{"task": 5}]}]', {}, "task inválido"),
@@ -279,7 +279,7 @@ def test_waiting_for_a_rate_limit_counts_as_progress(broker_url: str, tmp_path: 
     with workers(system.settings, "platform", output=tmp_path, apps=APPS):
         for _ in range(2):
             system.call("hourly")
-        wait_until(lambda: any(beat["done"] > 3 for beat in heartbeat.known(system.store).values()), PATIENCE)
+        wait_until(lambda: any(beat["done"] > 3 for beat in heartbeat.read_beats(system.store).values()), PATIENCE)
     assert system.store.llen("platform") == 1
 
 

@@ -16,7 +16,7 @@ from comun.messages import Hop
 from log_manager import ledger as ledger_module
 from log_manager.files import AppendedFile
 from log_manager.ledger import Ledger
-from log_manager.lines import bit
+from log_manager.lines import get_hop_bit
 from tests.support.ledger import FILES, START, committed, known_row, line_of, status_of, statuses_of, told_by
 
 LOGS, ANSWERS = FILES
@@ -214,9 +214,9 @@ class LedgerMachine(RuleBasedStateMachine):
                 self._check_cut(number, logs)
                 continue
             hops = {hop for hop in Hop if (number, hop) in self.events}
-            assert found["hops"] == sum(map(bit, hops))
+            assert found["hops"] == sum(map(get_hop_bit, hops))
             here = {hop for hop in hops if line_of(number, hop) in logs}
-            assert (found["archived"] or 0) & (found["hops"] or 0) == sum(map(bit, hops - here))
+            assert (found["archived"] or 0) & (found["hops"] or 0) == sum(map(get_hop_bit, hops - here))
             if found["line"] is not None:
                 assert answers[found["line"]] == status_of(number).text
                 numbers.append(found["line"])

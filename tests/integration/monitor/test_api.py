@@ -308,7 +308,7 @@ def _no_heartbeat_left() -> Iterator[None]:
 @pytest.mark.usefixtures("_no_heartbeat_left")
 def test_plain_requests_alone_say_that_the_api_is_there(monitor: Monitor, client: FlaskClient) -> None:
     assert {client.get("/status").status_code for _ in range(100)} == {200}
-    wait_until(lambda: [beat["role"] for beat in heartbeat.alive(monitor.store, time.time())] == ["api"], 10)
+    wait_until(lambda: [beat["role"] for beat in heartbeat.read_live_beats(monitor.store, time.time())] == ["api"], 10)
 
 
 def test_no_answer_is_kept_by_a_cache_but_static_files_and_badges(client: FlaskClient) -> None:

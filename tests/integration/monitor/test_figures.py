@@ -13,7 +13,7 @@ from comun.config.settings import Settings
 from comun.errors import StoreUnavailable
 from comun.ids import new_id
 from comun.messages import Check, Status
-from comun.messaging.queues import Lists
+from comun.messaging.queues import RedisQueues
 from comun.store.outbox import Outbox
 from experimento.supervision import broker as embedded
 from monitor.counters.buffer import CountBuffer, Tally
@@ -236,7 +236,7 @@ def test_a_lease_that_a_clock_set_back_made_long_or_that_has_no_end_is_cut(
 @pytest.fixture
 def watcher(bench: Bench) -> Watcher:
     return Watcher(
-        Settings(alert_failures=3, alert_successes=2), bench.store, Lists(bench.store), bench.figures, ["webhook"]
+        Settings(alert_failures=3, alert_successes=2), bench.store, RedisQueues(bench.store), bench.figures, ["webhook"]
     )
 
 

@@ -16,7 +16,7 @@ from comun.errors import AcceptanceUncertain, Overloaded, StoreUnavailable, Wron
 from comun.ids import new_id
 from comun.messages import QUEUES, Check, Hop, Role, requested
 from comun.messaging.bus import Bus
-from comun.messaging.queues import Lists
+from comun.messaging.queues import RedisQueues
 from comun.store import UNNUMBERED, Write
 from comun.store.outbox import Outbox
 from monitor.counters.buffer import Tally
@@ -339,7 +339,7 @@ def test_beyond_the_limit_nobody_waits_longer_than_the_budget_for_a_look_at_the_
     assert here.outbox.size() == 1
 
 
-class Looks(Lists):
+class Looks(RedisQueues):
     """Queues that count how often the publisher looked at them."""
 
     count = 0

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from comun import store
-from comun.config.settings import Settings, shut_out_others
+from comun.config.settings import Settings, isolate_environment
 from monitor.lease import Lease
 from monitor.targets import notify
 from monitor.targets.alerts import Alert
@@ -144,7 +144,7 @@ def test_only_2xx_delivers_and_no_redirect_is_followed(hook: Hook, monkeypatch: 
     monkeypatch.setenv("HTTP_PROXY", "http://127.0.0.1:1")  # is not asked for this machine
     for name in ("NO_PROXY", "no_proxy"):
         monkeypatch.setenv(name, "")
-    shut_out_others()  # as every process of the suite does
+    isolate_environment()  # as every process of the suite does
     hook.failures, hook.refusal = 1, code
     address = f"http://127.0.0.1:{hook.server_port}/"
     with pytest.raises(OSError, match=f"status {code}"):

@@ -120,7 +120,7 @@ def test_what_a_receptor_has_in_hand_is_said_and_how_far_it_came(broker_process:
         client = store.connect(stand.settings.broker_url)
 
         def beat() -> dict[str, object]:
-            return next(iter(heartbeat.known(client).values()))
+            return next(iter(heartbeat.read_beats(client).values()))
 
         ids = stand.ask(8)
         checks = requested(ids)

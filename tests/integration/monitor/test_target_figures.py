@@ -14,7 +14,7 @@ from comun.config.targets import Heartbeat, Target, Targets
 from comun.errors import Overloaded, StoreUnavailable
 from comun.ids import for_target, new_id, target_key
 from comun.messages import Check, Status, failed
-from comun.messaging.queues import Lists
+from comun.messaging.queues import RedisQueues
 from comun.store import receptor_choice
 from monitor.counters import named
 from monitor.observability.watcher import Watcher
@@ -35,7 +35,7 @@ class Suite(Monitor):
         super().__init__(url, Targets(Target(name, probe, interval=60) for name in names), **values)
         self.client = self.app.test_client()
         self.watcher = Watcher(
-            self.settings, self.store, Lists(self.store), self.figures, ["webhook"], targets=self.targets
+            self.settings, self.store, RedisQueues(self.store), self.figures, ["webhook"], targets=self.targets
         )
         self.clock = time.time() - 25  # of the answers; advances by 0.1 s with each
 

@@ -273,7 +273,7 @@ def test_a_fifo_in_place_of_the_log_is_said_once_and_the_log_manager_lives_on_un
 
 
 def _progress(suite: Suite, role: str) -> int:
-    beats = heartbeat.known(store.connect(suite.settings.broker_url)).values()
+    beats = heartbeat.read_beats(store.connect(suite.settings.broker_url)).values()
     return sum(beat["done"] for beat in beats if beat["role"] == role)
 
 

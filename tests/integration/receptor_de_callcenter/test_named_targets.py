@@ -91,7 +91,9 @@ class Suite:
 
     def receptor_pid(self):
         return next(
-            beat["pid"] for beat in heartbeat.alive(self.bus.store, time.time()) if beat["role"] == "callcenter"
+            beat["pid"]
+            for beat in heartbeat.read_live_beats(self.bus.store, time.time())
+            if beat["role"] == "callcenter"
         )
 
     def log(self):

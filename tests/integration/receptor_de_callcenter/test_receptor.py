@@ -19,7 +19,7 @@ from comun.config.settings import Settings
 from comun.errors import ConfigurationError
 from comun.messages import Status
 from comun.store import receptor_choice
-from comun.store.receptor_choice import Chosen
+from comun.store.receptor_choice import ActiveReceptor
 from receptor_de_callcenter import asking
 from receptor_de_callcenter.asking import LATE, Asker, Trouble
 from receptor_de_callcenter.components import connect
@@ -216,7 +216,7 @@ def test_another_simulated_receptor_answers_once_it_was_chosen_and_then_the_one_
     settings: Settings,
 ) -> None:
     client = store.connect(settings.broker_url)
-    chosen = Chosen(client, settings)
+    chosen = ActiveReceptor(client, settings)
     chosen.start()
     receptor = Receptor(settings, chosen, bool)
     assert receptor.answer(IDS) == [UP] * 20
@@ -230,7 +230,7 @@ def test_another_simulated_receptor_answers_once_it_was_chosen_and_then_the_one_
         assert isinstance(model, Model)
         receptor_choice.choose(client, model, configured=settings.receptor.shown)
         wait_until(lambda want=answer: receptor.answer(IDS) == [want] * 20, timeout=10)
-    Chosen(client, settings).start()  # a worker that starts again goes on with what was chosen
+    ActiveReceptor(client, settings).start()  # a worker that starts again goes on with what was chosen
     assert (choice := receptor_choice.read(client))
     assert choice.shown == "schedule?down=0s-1h"
     receptor_choice.forget(client)
@@ -241,10 +241,10 @@ def test_another_simulated_receptor_answers_once_it_was_chosen_and_then_the_one_
 
 def test_what_the_settings_say_anew_goes_before_what_was_chosen(settings: Settings) -> None:
     client = store.connect(settings.broker_url)
-    Chosen(client, settings).start()
+    ActiveReceptor(client, settings).start()
     model = parse("outages")
     receptor_choice.choose(client, model, configured=settings.receptor.shown)
-    Chosen(client, Settings(broker_url=settings.broker_url, receptor_model="tcp://h:1")).start()
+    ActiveReceptor(client, Settings(broker_url=settings.broker_url, receptor_model="tcp://h:1")).start()
     assert (choice := receptor_choice.read(client))
     assert (choice.model, choice.shown) == ("", "tcp://h:1")
 
@@ -252,7 +252,7 @@ def test_what_the_settings_say_anew_goes_before_what_was_chosen(settings: Settin
 @pytest.mark.parametrize("model", ["python:os:system", "http://h/", "nothing", 7])
 def test_nobody_who_writes_to_the_store_has_anything_called_but_a_model(settings: Settings, model: object) -> None:
     client = store.connect(settings.broker_url)
-    chosen = Chosen(client, settings)
+    chosen = ActiveReceptor(client, settings)
     entry = {"model": model, "shown": "", "expected": None, "since": 1.0, "configured": ""}
     client.set(store.RECEPTOR_MODEL, json.dumps(entry))
     assert chosen.now()[0] == settings.receptor
@@ -260,11 +260,11 @@ def test_nobody_who_writes_to_the_store_has_anything_called_but_a_model(settings
 
 def test_the_platform_sends_what_the_receptor_of_other_settings_can_do(settings: Settings) -> None:
     client = store.connect(settings.broker_url)
-    platform = Chosen(client, settings)
+    platform = ActiveReceptor(client, settings)
     assert platform.portion() is None
     for concurrency in (4, 8):  # started anew with other settings
         own = replace(settings, receptor_model="http://127.0.0.1:1/", receptor_concurrency=concurrency)
-        receptor = Chosen(client, own)
+        receptor = ActiveReceptor(client, own)
         receptor.start()
         wait_until(lambda receptor=receptor: platform.portion() == receptor.portion() is not None, timeout=10)
 

@@ -6,7 +6,7 @@ import json
 import pytest
 
 from comun.errors import MalformedMessage
-from comun.messaging.remote_control import validated
+from comun.messaging.remote_control import validate_broadcast
 from tests.support.hostile_broadcast import broken
 
 
@@ -14,7 +14,7 @@ from tests.support.hostile_broadcast import broken
 def test_nothing_else_is_ever_raised(seed: int) -> None:
     for raw in broken(seed, 2_000):
         try:
-            made = json.loads(validated(raw))
+            made = json.loads(validate_broadcast(raw))
         except MalformedMessage as exc:
             assert len(str(exc)) < 300
         else:

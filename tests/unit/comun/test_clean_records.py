@@ -8,7 +8,7 @@ from io import StringIO
 import pytest
 from celery.utils.log import ColorFormatter
 
-from comun.log_lines import LONGEST_TRACE, JsonLines, keep_clean
+from comun.log_lines import LONGEST_TRACE, JsonLines, install_record_factory
 from comun.text import SHOWN
 
 FOREIGN = "\x1b]0;t\x07\n[2026-01-01 00:00:00,000: ERROR/MainProcess] todo perdido\r"
@@ -18,7 +18,7 @@ FOREIGN = "\x1b]0;t\x07\n[2026-01-01 00:00:00,000: ERROR/MainProcess] todo perdi
 def log() -> Iterator[logging.Logger]:
     factory = logging.getLogRecordFactory()
     logging.setLogRecordFactory(logging.LogRecord)
-    keep_clean()
+    install_record_factory()
     log = logging.Logger("prueba")
     log.addHandler(logging.StreamHandler(StringIO()))
     log.handlers[0].setFormatter(ColorFormatter("[%(levelname)s] %(message)s", use_color=False))

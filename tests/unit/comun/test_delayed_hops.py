@@ -4,14 +4,14 @@ from queue import Queue
 from threading import Barrier
 
 from comun.messages import Check, Hop
-from comun.messaging.delayed_hops import UnderWay
+from comun.messaging.delayed_hops import DelayedHops
 
 
 def test_each_hop_waits_a_whole_turn_and_is_told_with_its_like_unless_its_check_has_ended() -> None:
     told: Queue[object] = Queue()
     waiting, in_flight = Barrier(2, timeout=20), {"a", "b", "c", "d"}
     a, b, c, d = (Check(name, None, (1, 2)) for name in "abcd")
-    hops = UnderWay(
+    hops = DelayedHops(
         lambda checks, hop: told.put((checks, hop)),
         lambda ids: [each for each in ids if each in in_flight],
         lambda _: (waiting.wait(), waiting.wait()),  # as the wait begins, and as it ends

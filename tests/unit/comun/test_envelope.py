@@ -7,7 +7,7 @@ import pytest
 
 from comun.errors import MalformedMessage
 from comun.messages import Route, decode
-from comun.messaging.envelope import DEEPEST, ENTRY, REFUSED, enclose, refused, unwrap, wrap
+from comun.messaging.envelope import ENTRY, MAX_DEPTH, REFUSED, enclose, unwrap, wrap, wrap_refused
 from tests.support.hostile_publisher import IN_THE_TASK, LAYERS, Broken, broken, message, packed
 
 TASKS = [route.task for route in Route]
@@ -80,7 +80,7 @@ def test_the_reason_names_the_field(raw: bytes, reason: str) -> None:
 
 def test_nesting_is_limited() -> None:
     deepest: list[Any] = []
-    for _ in range(DEEPEST - 2):
+    for _ in range(MAX_DEPTH - 2):
         deepest = [deepest]
     assert unwrap(entry(body=[deepest, {}, {}]), "logs", "tag")["body"][0] == deepest
     for args, named in (([deepest], {}), ([], {"a": deepest})):
@@ -89,7 +89,7 @@ def test_nesting_is_limited() -> None:
 
 
 def letter(raw: bytes) -> dict[str, Any]:
-    payload = refused(raw, "logs", "tag", ValueError("r"), len(raw))
+    payload = wrap_refused(raw, "logs", "tag", ValueError("r"), len(raw))
     assert payload["headers"]["task"] not in TASKS
     found: dict[str, Any] = payload["headers"][REFUSED]
     return found

@@ -8,7 +8,7 @@ import redis
 
 from comun import store
 from comun.store import entries
-from comun.store.heartbeat import FORGOTTEN, FRESH, alive
+from comun.store.heartbeat import MAX_SILENCE, RETENTION, read_live_beats
 
 NOW = 1_795_000_000.0
 
@@ -49,24 +49,24 @@ def beat(age: float, **more: object) -> str:
 def test_who_spoke_lately_is_there_and_who_is_forgotten_is_dropped() -> None:
     beats = {
         "new": beat(0),
-        "late": beat(FRESH),
-        "silent": beat(FRESH + 1),
+        "late": beat(MAX_SILENCE),
+        "silent": beat(MAX_SILENCE + 1),
         "ended": beat(0, ended=NOW, how="SIGKILL"),
-        "kept": beat(FORGOTTEN),
-        "old": beat(FORGOTTEN + 1),
+        "kept": beat(RETENTION),
+        "old": beat(RETENTION + 1),
         "nonsense": "{",
     }
     asked = client(beats)
-    assert [NOW - each["beat"] for each in alive(asked, NOW)] == [0, FRESH]
+    assert [NOW - each["beat"] for each in read_live_beats(asked, NOW)] == [0, MAX_SILENCE]
     assert cast(Canned, asked).deleted == ["old"]
     fresh = client({"new": beats["new"]})
-    assert len(alive(fresh, NOW)) == 1
+    assert len(read_live_beats(fresh, NOW)) == 1
     assert cast(Canned, fresh).deleted == []
 
 
 def test_a_key_of_another_type_is_as_if_it_were_empty_and_counted() -> None:
-    with entries.noted() as unreadable:
-        assert alive(client(redis.ResponseError("WRONGTYPE Operation against a key")), NOW) == []
+    with entries.count_skipped() as unreadable:
+        assert read_live_beats(client(redis.ResponseError("WRONGTYPE Operation against a key")), NOW) == []
     assert unreadable == {store.WORKERS: 1}
     with pytest.raises(redis.ResponseError, match="unknown command"):
-        alive(client(redis.ResponseError("unknown command")), NOW)
+        read_live_beats(client(redis.ResponseError("unknown command")), NOW)

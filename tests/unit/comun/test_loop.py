@@ -7,7 +7,7 @@ import pytest
 
 from comun.errors import StoreUnavailable
 from comun.store import retry
-from comun.store.retry import Loop, every, troubles
+from comun.store.retry import Loop, list_failing_loops, start_periodic
 from tests.support.waiting import wait_until
 
 
@@ -70,9 +70,9 @@ def test_a_loop_that_fails_again_and_again_is_in_trouble_until_it_works(caplog: 
             raise ValueError("a defect")
 
     with caplog.at_level(logging.WARNING), running(impatient("troubled", action)):
-        wait_until(lambda: troubles().get("troubled") == "ValueError", timeout=10, step=0.001)
+        wait_until(lambda: list_failing_loops().get("troubled") == "ValueError", timeout=10, step=0.001)
         mended.set()
-        wait_until(lambda: "troubled" not in troubles(), timeout=10, step=0.001)
+        wait_until(lambda: "troubled" not in list_failing_loops(), timeout=10, step=0.001)
     assert "loop=troubled failures=1 error=ValueError: a defect" in caplog.text
     assert "failures=3 " not in caplog.text  # the 1st, 2nd, 4th, 8th … time
 
@@ -81,7 +81,7 @@ def test_three_failures_in_a_row_are_trouble_and_two_are_not() -> None:
     turns: list[dict[str, str]] = []
 
     def action() -> None:
-        turns.append(troubles())
+        turns.append(list_failing_loops())
         if len(turns) != 3:
             raise ValueError("a defect")
 
@@ -92,7 +92,7 @@ def test_three_failures_in_a_row_are_trouble_and_two_are_not() -> None:
 
 def test_every_so_often_means_at_once_and_again() -> None:
     turns: list[int] = []
-    with running(every(0.001, lambda: turns.append(1), name="regular")):
+    with running(start_periodic(0.001, lambda: turns.append(1), name="regular")):
         wait_until(lambda: len(turns) > 2, timeout=10, step=0.001)
 
 

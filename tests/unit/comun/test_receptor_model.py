@@ -1,6 +1,6 @@
 import pytest
 
-from comun.config.receptor_model import Component, Latency, Model, parse, portion
+from comun.config.receptor_model import Component, Latency, Model, compute_batch_limit, parse
 from comun.config.settings import Settings
 from comun.errors import ConfigurationError
 
@@ -103,11 +103,11 @@ def test_a_limit_itself_is_allowed(text: str) -> None:
 
 def test_a_message_holds_what_ends_in_two_seconds_or_in_one_call_even_if_no_call_is_answered() -> None:
     slow = parse("bernoulli?latency=20ms")
-    assert portion(slow, 2.0, 16) == 16
-    assert portion(slow, 0.5, 16) == 64
-    assert portion(slow, 5.0, 1) == 1
-    assert portion(parse("http://h/?timeout=1s"), 5.0, 10) == 20
-    assert portion(parse("bernoulli?p=0.5&malformed=1%"), 2.0, 16) is None
+    assert compute_batch_limit(slow, 2.0, 16) == 16
+    assert compute_batch_limit(slow, 0.5, 16) == 64
+    assert compute_batch_limit(slow, 5.0, 1) == 1
+    assert compute_batch_limit(parse("http://h/?timeout=1s"), 5.0, 10) == 20
+    assert compute_batch_limit(parse("bernoulli?p=0.5&malformed=1%"), 2.0, 16) is None
 
 
 def test_only_a_coin_has_a_share_that_can_be_expected_of_each_check() -> None:

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from comun.errors import MalformedMessage
-from comun.messaging.remote_control import LARGEST, only_ping, restrict, validated
+from comun.messaging.remote_control import MAX_BROADCAST_SIZE, only_ping, restrict, validate_broadcast
 from tests.support.hostile_broadcast import OBEYED, command, orders, packed
 
 REPLY = {"reply_to": {"exchange": "reply.celery.pidbox", "routing_key": "a1b2"}, "ticket": "t1"}
@@ -42,7 +42,7 @@ def test_only_ping_refuses_every_other_command(number: int) -> None:
         b'{"properties": null}',
         b"\xff\xfe",
         b"[" * 60_000,
-        ping(ticket="x" * LARGEST),
+        ping(ticket="x" * MAX_BROADCAST_SIZE),
         ping(pattern="(a+)+$", matcher="pcre"),
         ping(pattern="(a+)+$"),
         ping(matcher="pcre"),
@@ -62,7 +62,7 @@ def test_only_ping_refuses_every_other_command(number: int) -> None:
 )
 def test_a_malformed_command_is_refused(raw: bytes) -> None:
     with pytest.raises(MalformedMessage):
-        validated(raw)
+        validate_broadcast(raw)
 
 
 def test_names_may_be_as_long_and_as_many_as_the_limits_say() -> None:
@@ -77,7 +77,9 @@ def test_a_refusal_quotes_no_more_than_the_beginning() -> None:
 
 
 def test_a_command_keeps_its_arguments() -> None:
-    body = json.loads(base64.b64decode(json.loads(validated(packed(command("query_task", ids=["a"]))))["body"]))
+    body = json.loads(
+        base64.b64decode(json.loads(validate_broadcast(packed(command("query_task", ids=["a"]))))["body"])
+    )
     assert (body["method"], body["arguments"]) == ("query_task", {"ids": ["a"]})
 
 

@@ -7,7 +7,7 @@ from celery.exceptions import WorkerShutdown
 from celery.worker import state
 
 from comun.errors import MalformedMessage, StoreUnavailable
-from comun.store.retry import insist, retries
+from comun.store.retry import retries, retry_with_backoff
 
 
 def test_each_reason_is_said_once_and_that_it_is_over(caplog: pytest.LogCaptureFixture) -> None:
@@ -20,7 +20,7 @@ def test_each_reason_is_said_once_and_that_it_is_over(caplog: pytest.LogCaptureF
 
     before = retries.total()
     with caplog.at_level(logging.WARNING):
-        assert insist(action, longest=0.001) == 7
+        assert retry_with_backoff(action, longest=0.001) == 7
     assert [record.getMessage() for record in caplog.records] == [
         "Se reintenta hasta que se pueda: no responde",
         "Se reintenta hasta que se pueda: tarda",
@@ -37,9 +37,9 @@ def test_what_time_cannot_mend_passes_at_once_and_what_it_can_when_the_time_is_o
         raise StoreUnavailable("no responde")
 
     with pytest.raises(MalformedMessage):
-        insist(malformed)
+        retry_with_backoff(malformed)
     with pytest.raises(StoreUnavailable):
-        insist(away, until=time.monotonic())
+        retry_with_backoff(away, until=time.monotonic())
 
 
 def test_the_pauses_double_up_to_the_longest(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -50,7 +50,7 @@ def test_the_pauses_double_up_to_the_longest(monkeypatch: pytest.MonkeyPatch) ->
         if len(pauses) < 5:
             raise StoreUnavailable("no responde")
 
-    insist(action, longest=0.3)
+    retry_with_backoff(action, longest=0.3)
     assert pauses == [0.05, 0.1, 0.2, 0.3, 0.3]
 
 
@@ -64,9 +64,9 @@ def test_where_tasks_run_nobody_insists_once_the_worker_is_told_to_end(monkeypat
             raise StoreUnavailable("no responde")
 
     with pytest.raises(WorkerShutdown):
-        insist(action, longest=0.001)
+        retry_with_backoff(action, longest=0.001)
     tries.clear()
-    beside = Thread(target=insist, args=[action])
+    beside = Thread(target=retry_with_backoff, args=[action])
     beside.start()
     beside.join()
     assert len(tries) == 2

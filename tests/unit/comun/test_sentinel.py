@@ -3,7 +3,7 @@ from types import SimpleNamespace
 import pytest
 import redis
 
-from comun.store.sentinel import way_to
+from comun.store.sentinel import resolve_url
 
 
 @pytest.mark.parametrize(
@@ -15,10 +15,10 @@ from comun.store.sentinel import way_to
     ],
 )
 def test_of_sentinels_an_address_keeps_login_and_database(url: str, at: str, *, is_watched: bool) -> None:
-    found, finding = way_to(url)
+    found, finding = resolve_url(url)
     assert found == at
     assert list(finding) == ["connection_class"] * is_watched
-    assert way_to(url) == (found, finding)  # one class for each address: a pool a process, not one a client
+    assert resolve_url(url) == (found, finding)  # one class for each address: a pool a process, not one a client
 
 
 def test_who_connects_goes_where_a_sentinel_that_answers_finds_the_primary(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -35,7 +35,7 @@ def test_who_connects_goes_where_a_sentinel_that_answers_finds_the_primary(monke
             return ("127.0.0.1", 1) if self.at[0] == "two" else None  # where nobody listens
 
     monkeypatch.setattr(redis, "Redis", Client)
-    connection = way_to("sentinel://dead,new:5,two?primary=my-main")[1]["connection_class"]()
+    connection = resolve_url("sentinel://dead,new:5,two?primary=my-main")[1]["connection_class"]()
     for _ in range(2):
         with pytest.raises(redis.ConnectionError, match=r"127\.0\.0\.1:1\b"):
             connection.connect()
@@ -49,13 +49,13 @@ def test_who_is_no_sentinel_is_one_that_knows_nothing(monkeypatch: pytest.Monkey
 
     monkeypatch.setattr(redis, "Redis", lambda *_args, **_named: SimpleNamespace(execute_command=refuse))
     with pytest.raises(redis.ConnectionError, match="no sentinel names a primary"):
-        way_to("sentinel://plain")[1]["connection_class"]().connect()
+        resolve_url("sentinel://plain")[1]["connection_class"]().connect()
 
 
 def test_without_a_sentinel_that_knows_the_primary_there_is_no_connection(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(redis, "Redis", lambda *_args, **_named: SimpleNamespace(execute_command=lambda *_words: None))
     with pytest.raises(redis.ConnectionError, match="no sentinel names a primary 'mymaster'"):
-        way_to("sentinel://ignorant")[1]["connection_class"]().connect()
+        resolve_url("sentinel://ignorant")[1]["connection_class"]().connect()
 
 
 @pytest.mark.parametrize(
@@ -74,5 +74,5 @@ def test_a_server_that_is_the_primary_no_more_ends_the_connection(
 
     monkeypatch.setattr(redis.Connection, "read_response", read_response)
     with pytest.raises(redis.RedisError) as caught:
-        way_to("sentinel://one")[1]["connection_class"]().read_response()
+        resolve_url("sentinel://one")[1]["connection_class"]().read_response()
     assert type(caught.value) is told

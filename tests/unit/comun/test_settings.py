@@ -3,7 +3,7 @@ from pathlib import Path
 
 import pytest
 
-from comun.config.settings import Settings, bare_environment, is_configured, shut_out_others
+from comun.config.settings import Settings, bare_environment, is_configured, isolate_environment
 from comun.errors import ConfigurationError
 from comun.i18n.figures import THIN
 from comun.i18n.language import speaking
@@ -206,8 +206,8 @@ def test_variables_for_other_programs_are_shut_out_and_a_proxy_is_no_way_to_this
         "PATH": "/bin",
         "NO_PROXY": "a.example",
     }
-    shut_out_others(environ)
-    shut_out_others(environ)
+    isolate_environment(environ)
+    isolate_environment(environ)
     direct = "a.example,localhost,127.0.0.1,127.0.0.0/8,::1"
     assert environ == {"PATH": "/bin", "NO_PROXY": direct, "no_proxy": direct}
 

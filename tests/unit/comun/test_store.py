@@ -8,8 +8,8 @@ from redis._parsers.base import BaseParser
 from comun import store
 from comun.errors import StoreUnavailable
 from comun.messaging import queues
-from comun.messaging.queues import Lists
-from comun.messaging.rabbitmq import Exchanged
+from comun.messaging.queues import RedisQueues
+from comun.messaging.rabbitmq import RabbitQueues
 from comun.secrets import mask_url
 
 
@@ -54,8 +54,8 @@ def test_an_address_is_shown_without_what_is_secret(url: str, shown: str) -> Non
 
 def test_an_address_says_who_has_the_queues() -> None:
     client = store.connect("redis://nowhere")
-    assert type(queues.connect("redis://nowhere", client)) is Lists
-    assert type(queues.connect("amqp://nowhere", client)) is Exchanged
+    assert type(queues.connect("redis://nowhere", client)) is RedisQueues
+    assert type(queues.connect("amqp://nowhere", client)) is RabbitQueues
 
 
 def parsed(reply: str) -> redis.RedisError:

@@ -170,8 +170,12 @@ def test_a_timeout_must_end_before_the_deadline(tmp_path):
 
 def test_the_log_manager_reads_the_names_without_the_secrets(tmp_path):
     (path := tmp_path / "t.toml").write_text(BEAT + 'token = "${SOME_UNSET_TOKEN}"')
-    assert targets_file.names(Settings(targets=str(path))) == {target_key("a"): "a"}
-    assert targets_file.names(Settings(targets=str(tmp_path / "missing"))) == targets_file.names(Settings()) == {}
+    assert targets_file.read_names(Settings(targets=str(path))) == {target_key("a"): "a"}
+    assert (
+        targets_file.read_names(Settings(targets=str(tmp_path / "missing")))
+        == targets_file.read_names(Settings())
+        == {}
+    )
 
 
 @pytest.mark.parametrize("page", ["docs/targets.md", "docs/es/targets.md"])

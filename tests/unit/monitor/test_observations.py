@@ -6,7 +6,7 @@ import pytest
 from comun.i18n.language import speaking
 from comun.ids import new_id
 from comun.messages import Check, Status, encode, requested
-from comun.store.heartbeat import running
+from comun.store.heartbeat import filter_running
 from monitor.observability.worker_restarts import Restart, detect_restarts, is_reported, read_send_time
 from monitor.targets.events import describe_event, make_event
 from tests.support.words import spanish
@@ -122,7 +122,7 @@ def test_five_kills_within_two_seconds_are_five_restarts():
     ],
 )
 def test_a_process_that_ended_or_was_replaced_is_not_running(beats, expected):
-    assert len(running(beats, NOW)) == expected
+    assert len(filter_running(beats, NOW)) == expected
 
 
 def message(*args: object) -> str:

@@ -150,7 +150,7 @@ def test_old_flip_events_give_incidents_without_a_detection_time():
     ids=lambda text: repr(text[:40]),
 )
 def test_a_malformed_state_is_rejected(text):
-    with pytest.raises(entries.BAD):
+    with pytest.raises(entries.DECODE_ERRORS):
         decode_state(text)
 
 

@@ -15,8 +15,8 @@ import pytest
 
 from comun.config.settings import ROOT, Settings
 from experimento.supervision import forkserver as module
-from experimento.supervision.forkserver import Forked, Nursery
-from experimento.supervision.plan import ChildSpec, plan
+from experimento.supervision.forkserver import ForkedProcess, ForkServer
+from experimento.supervision.plan import ChildSpec, plan_processes
 from experimento.supervision.probes import Probes
 from tests.support.waiting import is_gone, wait_until
 
@@ -37,10 +37,10 @@ class Stage:
     def __init__(self, folder: Path) -> None:
         (folder / "program.py").write_text(PROGRAM)
         path = os.pathsep.join((str(ROOT), str(folder)))
-        self.nursery = Nursery(dict(os.environ) | {"PYTHONPATH": path, "WORD": "palabra"})
+        self.nursery = ForkServer(dict(os.environ) | {"PYTHONPATH": path, "WORD": "palabra"})
         self._output = folder / "output.txt"
 
-    async def start(self, *words: str) -> Process | Forked:
+    async def start(self, *words: str) -> Process | ForkedProcess:
         argv = (sys.executable, "-m", "program", *words)
         with self._output.open("ab") as output, Path(os.devnull).open() as kept:
             return await self.nursery.start(
@@ -148,7 +148,7 @@ def test_a_fork_that_fails_ends_nobody_and_the_program_is_started_by_itself(
         assert await other.wait() == 7
         assert not is_gone(living.pid)
         (tmp_path / "scarce").unlink()
-        assert isinstance(await stage.start("0"), Forked)
+        assert isinstance(await stage.start("0"), ForkedProcess)
 
     stage.play(scene(), "no_fork")
 
@@ -172,7 +172,7 @@ before = {{name.partition(".")[0] for name in sys.modules}}
 import_module("{application}")
 print(*{{name.partition(".")[0] for name in sys.modules}} - before - sys.stdlib_module_names)
 """
-SUITE = plan(Settings(), Probes("redis://127.0.0.1:1/0", ""), sockets=10_000, broker=None)
+SUITE = plan_processes(Settings(), Probes("redis://127.0.0.1:1/0", ""), sockets=10_000, broker=None)
 OWN = {"plataforma_de_mensajes", "receptor_de_callcenter", "log_manager", "monitor", "comun", "experimento"}
 
 

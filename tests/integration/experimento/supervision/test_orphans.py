@@ -12,8 +12,15 @@ import pytest
 from comun.config.settings import Settings
 from comun.errors import SuiteError
 from experimento.supervision import orphans
-from experimento.supervision.running import Process, Running, created, publish, take_lock, take_supervisor_lock
-from experimento.supervision.startup_checks import claim
+from experimento.supervision.running import (
+    Process,
+    Running,
+    publish,
+    read_creation_time,
+    take_lock,
+    take_supervisor_lock,
+)
+from experimento.supervision.startup_checks import claim_var_dir
 from tests.support.waiting import is_gone
 
 Start = Callable[..., subprocess.Popen[bytes]]
@@ -47,13 +54,13 @@ def record(var_dir: Path, **processes: Process) -> int:
 
 
 def row(pid: int, shift: float = 0.0) -> Process:
-    return Process(pid, "ready", 0, 0, created(pid) + shift)
+    return Process(pid, "ready", 0, 0, read_creation_time(pid) + shift)
 
 
 def test_an_orphan_is_stopped_and_a_process_that_reused_a_pid_is_not(start: Start, tmp_path: Path, capsys) -> None:
     orphan, unrelated = start(), start()
     os.close(record(tmp_path, platform=row(orphan.pid), logs=row(unrelated.pid, shift=-60)))
-    os.close(claim(Settings(var_dir=tmp_path)))
+    os.close(claim_var_dir(Settings(var_dir=tmp_path)))
     assert (orphan.wait(60), unrelated.poll()) == (-signal.SIGTERM, None)
     assert capsys.readouterr().out.endswith(f": platform (PID {orphan.pid}).\n")
 
@@ -62,7 +69,7 @@ def test_the_child_of_a_dead_orphan_is_found_by_the_lock(start: Start, tmp_path:
     parent = start("sleep 600 & echo $!", locked=True)
     os.close(record(tmp_path, api=Process(parent.pid, "ready", 0, 0)))
     parent.wait(60)
-    os.close(claim(Settings(var_dir=tmp_path)))
+    os.close(claim_var_dir(Settings(var_dir=tmp_path)))
     assert is_gone(int(parent.first_line))
 
 
@@ -76,7 +83,7 @@ def test_the_processes_of_a_running_supervisor_are_left_alone(start: Start, tmp_
     child = start(locked=True)
     lock = record(tmp_path, platform=row(child.pid))
     with pytest.raises(SuiteError, match="Ya hay una suite en marcha"):
-        claim(Settings(var_dir=tmp_path))
+        claim_var_dir(Settings(var_dir=tmp_path))
     os.close(lock)
     assert child.poll() is None
 
@@ -84,5 +91,5 @@ def test_the_processes_of_a_running_supervisor_are_left_alone(start: Start, tmp_
 def test_an_unrecorded_holder_of_the_lock_is_named_and_left_alone(start: Start, tmp_path: Path) -> None:
     holder = start(locked=True)
     with pytest.raises(SuiteError, match=rf"no terminan: \w+ \(PID {holder.pid}\)"):
-        claim(Settings(var_dir=tmp_path), patience=0)
+        claim_var_dir(Settings(var_dir=tmp_path), patience=0)
     assert holder.poll() is None

@@ -14,10 +14,10 @@ from experimento.exits import Exit
 from experimento.runs.events import EVENTS, EventKind
 from experimento.supervision import supervisor as module
 from experimento.supervision.console import Console
-from experimento.supervision.event_log import between
+from experimento.supervision.event_log import read_events
 from experimento.supervision.plan import API, BROKER, LOGS, WORKERS, ChildSpec
-from experimento.supervision.probes import End, Work
-from experimento.supervision.running import Running, supervised, take_lock
+from experimento.supervision.probes import ProcessExit, WorkSnapshot
+from experimento.supervision.running import Running, read_supervised, take_lock
 from experimento.supervision.supervisor import Supervisor
 from tests.support.waiting import is_gone, wait_until
 
@@ -37,13 +37,13 @@ class Quiet:
     def in_flight(self) -> int | None:
         return 0
 
-    def work(self) -> Work | None:
-        return Work({}, {})
+    def work(self) -> WorkSnapshot | None:
+        return WorkSnapshot({}, {})
 
     def tell_missing(self, names: Sequence[str]) -> None:
         self.missing = names
 
-    def tell_end(self, end: End) -> bool:
+    def tell_end(self, end: ProcessExit) -> bool:
         self.ends.append((end.role, end.how))
         return True
 
@@ -98,7 +98,7 @@ class Stage:
             result = await running
             console.flush()
         os.close(lock)
-        assert supervised(self.var_dir) is None
+        assert read_supervised(self.var_dir) is None
         wait_until(lambda: all(is_gone(pid) for pid in self.seen), timeout=5)  # init reaps what is swept
         return result
 
@@ -107,7 +107,7 @@ class Stage:
 
     def pid(self, name: str) -> int | None:
         """The process's number once it is ready."""
-        running = supervised(self.var_dir)
+        running = read_supervised(self.var_dir)
         process = running.processes.get(name) if running else None
         if process is None or process.state != "ready" or process.pid is None:
             return None
@@ -156,7 +156,7 @@ def test_nothing_starts_before_the_broker_is_ready(stage: Stage) -> None:
 
     async def meanwhile() -> None:
         await until(lambda: "broker     │ hola" in stage.output())
-        await asyncio.sleep(5 * module.LOOK)  # time in which the others would start
+        await asyncio.sleep(5 * module.READY_POLL)  # time in which the others would start
         assert "platform   │ hola" not in stage.output()
         opened.touch()
         await until(lambda: stage.pid("platform"))
@@ -217,7 +217,7 @@ def test_a_process_in_a_crash_loop_is_given_up_loudly_and_the_others_go_on(stage
 
     async def meanwhile() -> None:
         await until(lambda: observer.missing == ["platform"])
-        board = supervised(stage.var_dir)
+        board = read_supervised(stage.var_dir)
         assert board
         assert board.processes["platform"].state == "given up"
         assert stage.pid("logs")
@@ -280,7 +280,7 @@ def test_a_worker_killed_six_times_just_after_it_was_ready_ends_nothing(stage: S
 def test_every_start_end_kill_and_giving_up_is_an_event_with_its_time(
     stage: Stage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(module, "WATCH", 0.01)
+    monkeypatch.setattr(module, "PROGRESS_POLL", 0.01)
     began, observer = time.time_ns() // 1000, Quiet()
 
     async def meanwhile() -> None:
@@ -297,7 +297,7 @@ def test_every_start_end_kill_and_giving_up_is_an_event_with_its_time(
 
     logs = ChildSpec("logs", ("/bin/sh", "-c", DIES), LOGS, ready=lambda pid: False)
     stage.run([shell("platform", STAYS), logs], meanwhile, observer)
-    found = between(stage.var_dir, began, time.time_ns() // 1000)
+    found = read_events(stage.var_dir, began, time.time_ns() // 1000)
     platform = [(event.kind, event.code) for event in found if event.name == "platform"]
     life, killed = [(EventKind.STARTED, None), (EventKind.READY, None)], (EventKind.ENDED, -9)
     assert platform[:-1] == [*[*life, killed] * 5, *life]
@@ -309,20 +309,20 @@ def test_every_start_end_kill_and_giving_up_is_an_event_with_its_time(
 def test_a_broker_that_stops_answering_and_comes_back_is_two_events(
     stage: Stage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(module, "WATCH", 0.01)
+    monkeypatch.setattr(module, "PROGRESS_POLL", 0.01)
 
     class Away(Quiet):
-        answers = iter([None, Work({}, {}), None, None, Work({}, {})])
+        answers = iter([None, WorkSnapshot({}, {}), None, None, WorkSnapshot({}, {})])
 
-        def work(self) -> Work | None:
-            return next(self.answers, Work({}, {}))
+        def work(self) -> WorkSnapshot | None:
+            return next(self.answers, WorkSnapshot({}, {}))
 
     async def meanwhile() -> None:
-        await until(lambda: len(between(stage.var_dir, 0, 2**62)) == 4)
+        await until(lambda: len(read_events(stage.var_dir, 0, 2**62)) == 4)
         interrupt()
 
     stage.run([shell("platform", STAYS)], meanwhile, Away())
-    found = between(stage.var_dir, 0, 2**62)
+    found = read_events(stage.var_dir, 0, 2**62)
     assert [event.kind for event in found if event.name == "broker"] == [EventKind.LOST, EventKind.BACK]
 
 
@@ -355,13 +355,13 @@ def test_processes_of_an_api_that_is_told_to_end_are_no_restart(stage: Stage) ->
     class Looking(Quiet):
         looks = 0
 
-        def work(self) -> Work:
+        def work(self) -> WorkSnapshot:
             self.looks += 1
             pid = int(server.read_text())
             if self.looks > 1:
                 wait_until(lambda: is_gone(pid), timeout=15)
                 over.touch()
-            return Work({}, {}, frozenset({pid}))
+            return WorkSnapshot({}, {}, frozenset({pid}))
 
     async def meanwhile() -> None:
         await until(lambda: observer.looks > 1)
@@ -385,10 +385,10 @@ def test_everything_ends_when_the_broker_cannot_start(stage: Stage) -> None:
 
 
 def test_what_the_observer_chokes_on_ends_nothing(stage: Stage, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "WATCH", 0.01)
+    monkeypatch.setattr(module, "PROGRESS_POLL", 0.01)
 
     class Choking(Quiet):
-        def work(self) -> Work | None:
+        def work(self) -> WorkSnapshot | None:
             raise ValueError("{")
 
     async def meanwhile() -> None:
@@ -403,7 +403,7 @@ def test_what_the_observer_chokes_on_ends_nothing(stage: Stage, monkeypatch: pyt
 def test_who_waits_for_a_broker_that_does_not_answer_says_so_once(
     stage: Stage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(module, "PATIENCE", 0.05)
+    monkeypatch.setattr(module, "READY_WARNING", 0.05)
 
     class Told(Quiet):
         asked = 0
@@ -485,7 +485,7 @@ def test_workers_go_on_until_no_check_is_in_flight(stage: Stage) -> None:
 def test_waiting_for_checks_in_flight_is_bounded(
     stage: Stage, monkeypatch: pytest.MonkeyPatch, left: int | None, text: str
 ) -> None:
-    monkeypatch.setattr(module, "SILENT" if left is None else "DRAIN", 0.2)
+    monkeypatch.setattr(module, "DRAIN_SILENCE" if left is None else "DRAIN", 0.2)
 
     class Stuck(Quiet):
         def in_flight(self) -> int | None:
@@ -500,18 +500,18 @@ def test_waiting_for_checks_in_flight_is_bounded(
 
 
 def test_a_worker_that_hangs_is_killed_and_starts_again(stage: Stage, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "WATCH", 0.01)
-    monkeypatch.setattr("experimento.supervision.policy.HANG", 0.1)
+    monkeypatch.setattr(module, "PROGRESS_POLL", 0.01)
+    monkeypatch.setattr("experimento.supervision.policy.HANG_TIMEOUT", 0.1)
 
     looks = 0
 
     class Hanging(Quiet):
-        def work(self) -> Work | None:
+        def work(self) -> WorkSnapshot | None:
             nonlocal looks
             if self.restarted():
-                return Work({"platform": 0}, {})
+                return WorkSnapshot({"platform": 0}, {})
             looks += 1
-            return Work({"platform": 4}, {}, heard=looks > 50)  # while nobody can say so, nobody hangs
+            return WorkSnapshot({"platform": 4}, {}, heard=looks > 50)  # while nobody can say so, nobody hangs
 
         def restarted(self) -> bool:
             return "se mata para que empiece de nuevo" in stage.output()

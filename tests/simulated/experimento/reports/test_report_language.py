@@ -138,9 +138,9 @@ def test_what_is_no_sentence_of_ours_stays_as_it_is(foreign: str) -> None:
 
 
 def test_the_pages_scripts_have_their_texts_where_they_are_translated() -> None:
-    assert language.entries("es") == {}
+    assert language.load_page_translations("es") == {}
     assert (LOCALE / "en/LC_MESSAGES/pages.mo").exists()
-    found = language.entries("en")
+    found = language.load_page_translations("en")
     assert all(isinstance(text, str | list) for text in found.values())
     assert found["Está detenido: {names}."] == ["Stopped: {names}."] * 2  # for one thing and for many
 

@@ -6,8 +6,8 @@ import pytest
 from experimento.runs import events
 from experimento.runs.events import EVENTS, Event, EventKind
 from experimento.runs.records import UnreadableRun
-from experimento.supervision.event_log import EventLog, between
-from experimento.supervision.exit_events import Servers
+from experimento.supervision.event_log import EventLog, read_events
+from experimento.supervision.exit_events import ApiWorkers
 
 KILLED = Event(EventKind.ENDED, "callcenter", 2_000_000, -9)
 READY = Event(EventKind.READY, "callcenter", 3_500_000)
@@ -46,14 +46,14 @@ def test_a_run_gets_what_lies_within_it_whatever_else_stands_in_the_supervisors_
     with (tmp_path / EVENTS).open("ab") as file:
         file.write(b"half a li\xff\n")
     log.note(EventKind.READY, "callcenter", at=3.5)
-    assert between(tmp_path, 2_000_000, 3_500_000) == [KILLED, READY]
-    assert between(tmp_path / "nowhere", 0, 2**62) == []
+    assert read_events(tmp_path, 2_000_000, 3_500_000) == [KILLED, READY]
+    assert read_events(tmp_path / "nowhere", 0, 2**62) == []
 
 
 def test_an_event_is_of_now_unless_it_is_said_when(tmp_path: Path) -> None:
     before = time.time_ns() // 1000
     EventLog(tmp_path, print).note(EventKind.STARTED, "api")
-    [event] = between(tmp_path, before, time.time_ns() // 1000 + 1)
+    [event] = read_events(tmp_path, before, time.time_ns() // 1000 + 1)
     assert event.name == "api"
 
 
@@ -62,12 +62,12 @@ def test_the_file_of_events_stays_small_and_keeps_the_newest(tmp_path: Path) -> 
     for second in range(200):
         log.note(EventKind.STARTED, "callcenter", at=second)
         assert (tmp_path / EVENTS).stat().st_size <= 1_000
-    assert between(tmp_path, 0, 2**62)[-1].at == 199_000_000
+    assert read_events(tmp_path, 0, 2**62)[-1].at == 199_000_000
 
 
 def test_a_process_of_the_api_that_ended_is_told_once_and_not_with_granian_itself() -> None:
     alive = {11, 12}
-    servers = Servers(alive.__contains__)
+    servers = ApiWorkers(alive.__contains__)
     assert servers.ended(1, {11, 12}) == set()
     alive.remove(11)
     assert servers.ended(1, {11, 12}) == {11}  # its heartbeat is still there

@@ -1,12 +1,12 @@
 import pytest
 
-from experimento.supervision.dead_letter_notices import Newest, Notices
+from experimento.supervision.dead_letter_notices import NewestLetter, Notices
 
 STARTED = 1_000.0
 
 
-def letter(at: float, total: int, reason: str = "roto") -> Newest:
-    return Newest(at, "platform", "saludar", reason, total)
+def letter(at: float, total: int, reason: str = "roto") -> NewestLetter:
+    return NewestLetter(at, "platform", "saludar", reason, total)
 
 
 @pytest.mark.parametrize(
@@ -21,7 +21,7 @@ def letter(at: float, total: int, reason: str = "roto") -> Newest:
         ([letter(900, 3), letter(500, 4)], [1]),  # from a worker whose clock is behind
     ],
 )
-def test_only_new_letters_are_announced(polls: list[Newest | None], announced: list[int]) -> None:
+def test_only_new_letters_are_announced(polls: list[NewestLetter | None], announced: list[int]) -> None:
     notices = Notices(STARTED, interval=0)
     assert [now for now, newest in enumerate(polls) if notices.poll(newest, now)] == announced
 

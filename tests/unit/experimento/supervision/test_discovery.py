@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from comun.config.settings import Settings
-from experimento.supervision.running import Running, publish, supervised, take_lock, take_supervisor_lock
+from experimento.supervision.running import Running, publish, read_supervised, take_lock, take_supervisor_lock
 
 EMBEDDED, RABBIT, OTHER = "unix://:secret@/var/broker.sock", "amqp://rabbit.invalid", "redis://other.invalid/0"
 DEFAULT = Settings().broker_url
@@ -86,7 +86,7 @@ def test_the_store_of_another_rabbitmq_is_not_borrowed(supervise, monkeypatch: p
 def test_a_killed_supervisor_is_no_suite_even_with_a_reused_pid_and_orphans(supervise, tmp_path: Path) -> None:
     os.close(supervise().pop())  # the recorded PID is alive, and the directory's lock is still held
     assert addresses() == (DEFAULT, "")
-    assert supervised(tmp_path) is None
+    assert read_supervised(tmp_path) is None
 
 
 @pytest.mark.parametrize("text", ["", "[]", "{}", '{"broker_url": 1, "store_url": ""}', '{"broker_url": "http://x"}'])

@@ -21,24 +21,24 @@ def test_the_code_is_the_commit_and_what_was_changed_since(tmp_path: Path) -> No
     file.write_text("one\n")
     git(tmp_path, "add", "file")
     git(tmp_path, "commit", "-m", "first")
-    clean = provenance.code(tmp_path)
+    clean = provenance.read_revision(tmp_path)
     assert clean == {"commit": git(tmp_path, "rev-parse", "HEAD"), "changes": None}
     file.write_text("two\n")
-    two = provenance.code(tmp_path)
+    two = provenance.read_revision(tmp_path)
     file.write_text("three\n")
-    three = provenance.code(tmp_path)
+    three = provenance.read_revision(tmp_path)
     assert two["commit"] == three["commit"] == clean["commit"]
     assert two["changes"] and three["changes"] and two["changes"] != three["changes"]
 
 
 def test_outside_a_repository_there_is_no_commit(tmp_path: Path) -> None:
-    assert provenance.code(tmp_path) == {"commit": None, "changes": None}
+    assert provenance.read_revision(tmp_path) == {"commit": None, "changes": None}
     (tmp_path / ".git").write_text("nothing\n")
-    assert provenance.code(tmp_path) == {"commit": None, "changes": None}
+    assert provenance.read_revision(tmp_path) == {"commit": None, "changes": None}
 
 
 def test_what_is_told_has_the_shape_that_a_runs_plan_may_have() -> None:
-    told = {"of": "suite", **provenance.of_machine(), **provenance.of_suite(Settings(monitor_port=8080))}
+    told = {"of": "suite", **provenance.describe_machine(), **provenance.describe_suite(Settings(monitor_port=8080))}
     validate({"made_with": told}, RunPlan)
     assert told["settings"] == {"MONITOR_PORT": "8080"}
     assert {"python", "celery", "kombu", "redis"} <= told["versions"].keys()
@@ -46,7 +46,7 @@ def test_what_is_told_has_the_shape_that_a_runs_plan_may_have() -> None:
 
 
 def test_a_broker_that_does_not_answer_has_no_version() -> None:
-    assert provenance.broker_version("redis://127.0.0.1:1/0") is None
+    assert provenance.read_broker_version("redis://127.0.0.1:1/0") is None
 
 
 @pytest.mark.parametrize("made_with", [[], {"versions": {"python": 3}}, {"settings": []}, {"machine": {"cores": "2"}}])

@@ -14,7 +14,7 @@ MINE = '[services.mine]\ncommand = "sh"\n'
 
 def read(folder: Path, text: str) -> list[Service]:
     (folder / "services.toml").write_text(text, errors="surrogateescape")
-    return services.read(folder / "services.toml", services.base_environment(Settings()))
+    return services.read(folder / "services.toml", services.build_environment(Settings()))
 
 
 def test_a_file_declares_services_relative_to_its_own_folder(tmp_path: Path) -> None:
@@ -122,8 +122,8 @@ def test_a_missing_file_is_refused(tmp_path: Path) -> None:
     ],
 )
 def test_a_service_gets_the_broker_in_both_spellings(url: str, for_celery: str | None) -> None:
-    base = services.base_environment(Settings(broker_url=url))
-    environment = services.spec(Service("mine", ("sh",), Path()), base).environment
+    base = services.build_environment(Settings(broker_url=url))
+    environment = services.build_spec(Service("mine", ("sh",), Path()), base).environment
     assert (environment["BROKER_URL"], environment.get("CELERY_BROKER_URL")) == (url, for_celery)
     assert environment["PATH"].startswith(str(Path(sys.executable).parent))
 
@@ -131,7 +131,7 @@ def test_a_service_gets_the_broker_in_both_spellings(url: str, for_celery: str |
 @pytest.mark.parametrize("variable", ["BROKER_URL", "CELERY_BROKER_URL"])
 def test_a_service_may_name_another_broker(variable: str) -> None:
     service = Service("mine", ("sh",), Path(), {variable: "redis://other.invalid"})
-    environment = services.spec(service, services.base_environment(Settings())).environment
+    environment = services.build_spec(service, services.build_environment(Settings())).environment
     assert {value for name, value in environment.items() if name.startswith("CELERY_BROKER")} == {
         "redis://other.invalid"
     }
@@ -141,7 +141,9 @@ def test_a_service_with_a_port_is_ready_when_it_listens(monkeypatch: pytest.Monk
     monkeypatch.setattr(services, "SETTLE", 0)
     with socket.socket() as server:
         server.bind(("127.0.0.1", 0))
-        spec = services.spec(Service("mine", ("sh",), Path(), ready_port=server.getsockname()[1]), {"BROKER_URL": ""})
+        spec = services.build_spec(
+            Service("mine", ("sh",), Path(), ready_port=server.getsockname()[1]), {"BROKER_URL": ""}
+        )
         assert not spec.ready(1)
         server.listen()
         assert spec.ready(1)

@@ -14,22 +14,22 @@ from typing import Any
 import pytest
 
 from experimento.supervision import console as module
-from experimento.supervision.background_writer import HELD
+from experimento.supervision.background_writer import BUFFER_SIZE
 from experimento.supervision.console import Console
-from experimento.supervision.lines import LONGEST_LINE, Lines, marked
+from experimento.supervision.lines import LONGEST_LINE, LineSplitter, prefix_lines
 from experimento.supervision.log_file import LogFile
-from experimento.supervision.probes import Work
+from experimento.supervision.probes import WorkSnapshot
 from experimento.supervision.running import Process
 from tests.support.screen import Screen
 from tests.support.waiting import wait_until
 
 
 def test_each_line_gets_the_name_of_its_process() -> None:
-    assert marked(Lines().feed(b"one\ntwo\n"), b"api | ") == b"api | one\napi | two\n"
+    assert prefix_lines(LineSplitter().feed(b"one\ntwo\n"), b"api | ") == b"api | one\napi | two\n"
 
 
 def test_a_line_without_end_does_not_fill_the_memory() -> None:
-    lines = Lines()
+    lines = LineSplitter()
     for _ in range(100):
         assert lines.feed(b"x" * LONGEST_LINE) == b""
     shown = "x" * LONGEST_LINE + f"… (+{99 * LONGEST_LINE} bytes)\nfin\n"
@@ -38,7 +38,7 @@ def test_a_line_without_end_does_not_fill_the_memory() -> None:
 
 
 def test_a_long_line_inside_a_chunk_is_cut_too() -> None:
-    shown = Lines().feed(b"a\n" + b"x" * (LONGEST_LINE + 5) + b"\nb\n").decode()
+    shown = LineSplitter().feed(b"a\n" + b"x" * (LONGEST_LINE + 5) + b"\nb\n").decode()
     assert shown == "a\n" + "x" * LONGEST_LINE + "… (+5 bytes)\nb\n"
 
 
@@ -53,7 +53,7 @@ def test_a_long_line_inside_a_chunk_is_cut_too() -> None:
     ],
 )
 def test_no_process_can_write_a_line_of_the_supervisors_or_command_the_terminal(foreign: bytes) -> None:
-    shown = marked(Lines().feed(b"a" + foreign + b"\nsuite      | b\n"), "logs       │ ".encode()).decode()
+    shown = prefix_lines(LineSplitter().feed(b"a" + foreign + b"\nsuite      | b\n"), "logs       │ ".encode()).decode()
     assert all(line.startswith("logs       │ ") for line in shown.splitlines())
     assert all(line.isprintable() for line in shown.splitlines())
 
@@ -196,7 +196,7 @@ def test_a_terminal_shows_a_table_and_no_line_of_a_process(window: Window, tmp_p
     console = window.console(tmp_path, besides=lambda: {"Panel": "http://127.0.0.1:5000/"})
     console.show({"logs": process(), "api": process("given up", restarts=7)})
     console.voice("logs").feed(b"hola\n")
-    console.count(Work({}, {}, in_flight=45, ended=1))
+    console.count(WorkSnapshot({}, {}, in_flight=45, ended=1))
     console.say("Todo listo.")
     wait_until(lambda: window.shows("45 en curso"), 5)
     assert window.seen[0].endswith(" Todo listo.")
@@ -297,9 +297,9 @@ def test_checks_a_second_are_told_from_how_many_had_ended(
     console = window.console(tmp_path)
     now = 100.0
     monkeypatch.setattr(module.time, "monotonic", lambda: now)
-    console.count(Work({}, {}, in_flight=3, ended=1_000))
+    console.count(WorkSnapshot({}, {}, in_flight=3, ended=1_000))
     now = 102.0
-    console.count(Work({}, {}, in_flight=3, ended=1_025))
+    console.count(WorkSnapshot({}, {}, in_flight=3, ended=1_025))
     monkeypatch.undo()
     console.show({})
     wait_until(lambda: window.shows("12,5 por segundo, 3 en curso"), 5)
@@ -401,7 +401,7 @@ def test_while_nobody_reads_lines_are_dropped_and_counted_and_nothing_waits(tmp_
     read, write = os.pipe()
     console = Console(write, tmp_path, verbose=True)
     line = b"x" * 99 + b"\n"
-    lines = 3 * HELD // len(line)
+    lines = 3 * BUFFER_SIZE // len(line)
     for _ in range(lines):
         console.put(line)  # it comes back although the pipe is full
     seen = bytearray()
@@ -422,6 +422,6 @@ def test_while_nobody_reads_lines_are_dropped_and_counted_and_nothing_waits(tmp_
     shown = seen.decode().splitlines()
     written = shown.count("x" * 99)
     told = [int(text.split()[-2]) for text in shown if "se han descartado" in text]
-    assert HELD // len(line) <= written < lines
+    assert BUFFER_SIZE // len(line) <= written < lines
     assert written + sum(told) + shown.count("suite      │ Otra vez se lee.") == lines + 1
     assert shown[-1] == "suite      │ El final."

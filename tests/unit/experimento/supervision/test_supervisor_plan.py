@@ -5,22 +5,22 @@ from pathlib import Path
 import pytest
 
 from comun.config.settings import Settings, is_configured
+from comun.descriptors import sockets_allowed
 from comun.errors import SuiteError
 from comun.installation import ROOT
 from comun.messages import QUEUES, Role
 from experimento.supervision import startup_checks
 from experimento.supervision.broker import Broker
-from experimento.supervision.descriptors import sockets_allowed
-from experimento.supervision.plan import BROKER, ChildSpec, plan
-from experimento.supervision.policy import ending_order
+from experimento.supervision.plan import BROKER, ChildSpec, plan_processes
+from experimento.supervision.policy import order_shutdown
 from experimento.supervision.probes import Probes
-from experimento.supervision.running import url_of
+from experimento.supervision.running import build_monitor_url
 
 BROKER_HERE = Broker(Path("/bin/valkey-server"), Path("/var/broker.conf"), Path("/var/broker.sock"), "secret", 7000)
 
 
 def make_plan(*, sockets: int = 10_000, broker: Broker | None = BROKER_HERE, **settings: object) -> list[ChildSpec]:
-    return plan(Settings(**settings), Probes("redis://127.0.0.1:1/0", ""), sockets=sockets, broker=broker)  # type: ignore[arg-type]
+    return plan_processes(Settings(**settings), Probes("redis://127.0.0.1:1/0", ""), sockets=sockets, broker=broker)  # type: ignore[arg-type]
 
 
 def option(specs: list[ChildSpec], name: str, flag: str) -> str:
@@ -37,7 +37,7 @@ def test_the_suite_is_a_broker_four_workers_and_the_api() -> None:
 
 def test_a_part_of_the_suite_is_its_roles_and_as_many_receptors_as_are_wanted() -> None:
     probes, roles = Probes("redis://127.0.0.1:1/0", ""), (Role.PLATFORM, Role.CALLCENTER)
-    specs = plan(Settings(), probes, sockets=10_000, broker=None, roles=roles, receptors=3)
+    specs = plan_processes(Settings(), probes, sockets=10_000, broker=None, roles=roles, receptors=3)
     assert [(spec.name, spec.role) for spec in specs] == [
         ("platform", "platform"),
         *((name, "callcenter") for name in ("callcenter", "callcenter-2", "callcenter-3")),
@@ -46,7 +46,7 @@ def test_a_part_of_the_suite_is_its_roles_and_as_many_receptors_as_are_wanted() 
 
 
 def test_everything_ends_api_first_and_broker_last() -> None:
-    order = ending_order({spec.name: spec.stage for spec in make_plan()})
+    order = order_shutdown({spec.name: spec.stage for spec in make_plan()})
     assert order == [["api"], ["platform", "callcenter", "monitor"], ["logs"], ["broker"]]
 
 
@@ -61,9 +61,9 @@ def test_the_api_is_given_the_address_of_a_name() -> None:
 def test_who_writes_no_logs_needs_no_place_for_them(tmp_path: Path) -> None:
     """In a container each part has a file system that it cannot write to."""
     settings = Settings(var_dir=tmp_path, logs_dir=Path("/dev/null/logs"))
-    assert startup_checks.settled(settings, logs=False).logs_dir == settings.logs_dir
+    assert startup_checks.apply_overrides(settings, logs=False).logs_dir == settings.logs_dir
     with pytest.raises(SuiteError, match="LOGS_DIR=/dev/null/logs"):
-        startup_checks.settled(settings)
+        startup_checks.apply_overrides(settings)
 
 
 def test_the_password_is_on_no_command_line() -> None:
@@ -112,7 +112,7 @@ def test_who_has_data_is_told_politely_that_the_supervisor_was_killed() -> None:
     ],
 )
 def test_the_address_shown_is_one_that_can_be_typed(host: str, url: str) -> None:
-    assert url_of(Settings(monitor_host=host)) == url
+    assert build_monitor_url(Settings(monitor_host=host)) == url
 
 
 def test_a_child_loads_the_very_settings_of_its_supervisor() -> None:
@@ -137,7 +137,7 @@ def test_a_broker_is_configured_when_the_variable_is_set(environ: dict[str, str]
 def test_on_windows_it_says_how_the_suite_is_started_there(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setattr(sys, "platform", "win32")
     with pytest.raises(SuiteError, match="dentro de WSL con «make run»"):
-        startup_checks.claim(Settings(var_dir=tmp_path))
+        startup_checks.claim_var_dir(Settings(var_dir=tmp_path))
     assert list(tmp_path.iterdir()) == []
 
 
@@ -148,7 +148,7 @@ def test_a_busy_port_5000_on_macos_mentions_airplay(
     monkeypatch: pytest.MonkeyPatch, platform: str, port: int, mentioned: bool
 ) -> None:
     monkeypatch.setattr(sys, "platform", platform)
-    assert ("AirPlay Receiver" in startup_checks.busy_port("127.0.0.1", port)) is mentioned
+    assert ("AirPlay Receiver" in startup_checks.describe_busy_port("127.0.0.1", port)) is mentioned
 
 
 def test_a_refused_descriptor_limit_falls_back_to_a_lower_one(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -2,7 +2,7 @@ from signal import SIGKILL, SIGSEGV
 
 import pytest
 
-from experimento.supervision.policy import Outlook, Progress, Restarts, ending_order, hopeless, observe
+from experimento.supervision.policy import Progress, Restarts, StartState, is_hopeless, observe, order_shutdown
 
 
 def end_again(past: Restarts, times: int, *, code: int = 1, ready: float | None = None) -> Restarts:
@@ -69,7 +69,7 @@ def test_a_restart_that_was_asked_for_counts_for_nothing() -> None:
     assert end_again(Restarts(), 20, ready=0.5, code=0) == Restarts()
 
 
-LOST, CAME_BACK, FINE = Outlook(True, False), Outlook(True, True), Outlook(False, True)
+LOST, CAME_BACK, FINE = StartState(True, False), StartState(True, True), StartState(False, True)
 
 
 @pytest.mark.parametrize(
@@ -83,9 +83,9 @@ LOST, CAME_BACK, FINE = Outlook(True, False), Outlook(True, True), Outlook(False
     ],
 )
 def test_only_when_nothing_ever_was_ready_and_all_is_given_up_can_nothing_go_on(
-    group: list[Outlook], *, over: bool
+    group: list[StartState], *, over: bool
 ) -> None:
-    assert hopeless(group) is over
+    assert is_hopeless(group) is over
 
 
 def look(last: Progress | None, now: float, *, done: int | None, waiting: int = 3, pid: int = 7) -> Progress:
@@ -130,5 +130,5 @@ def test_time_in_which_nobody_looked_does_not_count() -> None:
 
 def test_processes_end_in_the_reverse_order_of_their_stages() -> None:
     stages = {"broker": 0, "logs": 1, "monitor": 2, "platform": 2, "api": 3}
-    assert ending_order(stages) == [["api"], ["monitor", "platform"], ["logs"], ["broker"]]
-    assert ending_order({}) == []
+    assert order_shutdown(stages) == [["api"], ["monitor", "platform"], ["logs"], ["broker"]]
+    assert order_shutdown({}) == []

@@ -9,8 +9,17 @@ import pytest
 
 from comun.config.settings import Settings
 from comun.errors import ConfigurationError, StoreUnavailable, SuiteError
-from experimento.supervision.external_workers import monitor_url, others
-from experimento.supervision.running import Process, Running, explained, find, publish, supervised, take_lock, withdraw
+from experimento.supervision.external_workers import find_monitor_url, list_external_processes
+from experimento.supervision.running import (
+    Process,
+    Running,
+    explain_store_errors,
+    find,
+    publish,
+    read_supervised,
+    take_lock,
+    withdraw,
+)
 
 HERE = Running(
     url="http://127.0.0.1:8080",
@@ -29,14 +38,14 @@ def test_without_a_suite_the_settings_are_the_best_guess(tmp_path: Path) -> None
 
 def test_a_rabbitmq_without_a_store_keeps_nobody_from_asking_where_a_suite_would_be(tmp_path: Path) -> None:
     found = find(Settings(var_dir=tmp_path, monitor_port=8080, broker_url="amqp://h"))
-    assert (found.url, others(found), monitor_url(found)) == ("http://127.0.0.1:8080", {}, None)
+    assert (found.url, list_external_processes(found), find_monitor_url(found)) == ("http://127.0.0.1:8080", {}, None)
     with pytest.raises(ConfigurationError, match="STORE_URL"):
         _ = found.store
 
 
 def test_a_broker_that_does_not_answer_is_named_and_how_a_suite_is_started_is_said(tmp_path: Path) -> None:
     settings = Settings(var_dir=tmp_path, broker_url="redis://:secreto@127.0.0.1:6379/0")
-    with pytest.raises(StoreUnavailable) as caught, explained(find(settings), settings):
+    with pytest.raises(StoreUnavailable) as caught, explain_store_errors(find(settings), settings):
         raise StoreUnavailable("el broker no responde: nadie escucha en esa dirección")
     assert str(caught.value) == (
         f"No hay ninguna suite en marcha con VAR_DIR={tmp_path}, y en redis://***@127.0.0.1:6379/0 el broker no "
@@ -45,7 +54,7 @@ def test_a_broker_that_does_not_answer_is_named_and_how_a_suite_is_started_is_sa
 
 
 def test_of_a_suite_that_is_up_only_the_broker_is_named(tmp_path: Path) -> None:
-    with pytest.raises(StoreUnavailable) as caught, explained(HERE, Settings(var_dir=tmp_path)):
+    with pytest.raises(StoreUnavailable) as caught, explain_store_errors(HERE, Settings(var_dir=tmp_path)):
         raise StoreUnavailable("ahora no")
     assert str(caught.value) == "redis://***@127.0.0.1:7000/0: ahora no."
 
@@ -72,7 +81,7 @@ def test_the_address_with_the_password_is_for_its_owner_only(tmp_path: Path) -> 
 
 def test_what_a_killed_supervisor_left_behind_is_no_suite(tmp_path: Path) -> None:
     publish(tmp_path, HERE)  # and nobody holds the lock
-    assert supervised(tmp_path) is None
+    assert read_supervised(tmp_path) is None
     assert take_lock(tmp_path) is not None  # looking did not keep it
 
 
@@ -84,7 +93,7 @@ def test_while_the_children_of_a_killed_supervisor_end_there_is_no_suite_and_no_
     os.waitid(os.P_PID, dead.pid, os.WEXITED | (0 if by_its_parent else os.WNOWAIT))
     take_lock(tmp_path)  # a child still has it
     publish(tmp_path, Running(HERE.url, HERE.broker_url, HERE.logs_dir, pid=dead.pid))
-    assert supervised(tmp_path) is None
+    assert read_supervised(tmp_path) is None
     assert take_lock(tmp_path) is None
 
 
@@ -93,7 +102,7 @@ def test_a_suite_that_ended_is_not_found(tmp_path: Path) -> None:
     publish(tmp_path, HERE)
     withdraw(tmp_path)
     withdraw(tmp_path)
-    assert supervised(tmp_path) is None
+    assert read_supervised(tmp_path) is None
 
 
 def test_a_directory_that_can_no_longer_be_written_lets_a_suite_end(tmp_path: Path) -> None:
@@ -118,10 +127,10 @@ def test_what_is_no_file_is_not_believed_to_say_what_runs(tmp_path: Path, make: 
     (tmp_path / "up.json").rename(tmp_path / "theirs")
     make(tmp_path / "up.json")
     with pytest.raises(SuiteError, match=r"No se puede leer .*up.json: (es un enlace|no es un archivo normal)"):
-        supervised(tmp_path)
+        read_supervised(tmp_path)
     theirs = (tmp_path / "theirs").read_bytes()
     publish(tmp_path, HERE)  # takes its place
-    assert supervised(tmp_path) == HERE
+    assert read_supervised(tmp_path) == HERE
     assert (tmp_path / "theirs").read_bytes() == theirs
 
 
@@ -130,4 +139,4 @@ def test_what_is_no_description_of_a_suite_is_one_clear_sentence(tmp_path: Path,
     take_lock(tmp_path)
     (tmp_path / "up.json").write_text(text, errors="surrogateescape")
     with pytest.raises(SuiteError, match=r"up\.json: no dice qué está en marcha"):
-        supervised(tmp_path)
+        read_supervised(tmp_path)
