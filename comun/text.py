@@ -37,7 +37,11 @@ def clean(value: object, limit: int = SHOWN) -> str:
 
 def clean_lines(text: str) -> str:
     """Mask secrets, and escape every control character except the line feed."""
-    text = mask(text)
+    return escape_lines(mask(text))
+
+
+def escape_lines(text: str) -> str:
+    """Escape every control character except the line feed, in a text that may show a credential on purpose."""
     return text if _is_plain(text.replace("\n", "")) else _CONTROLS_IN_LINES.sub(_escape_character, text)
 
 

@@ -12,7 +12,7 @@ import rich.console
 
 from comun.i18n.language import _, ngettext
 from comun.log_lines import format_iso
-from comun.text import clean, clean_lines
+from comun.text import clean, escape_lines
 from experimento.output.terminal import shorten_path
 from experimento.supervision.background_writer import BackgroundWriter
 from experimento.supervision.lines import (
@@ -159,14 +159,14 @@ class Console:
         first = further = f"{OWN:{NAME_WIDTH}} │ "
         if self._has_live_table:
             first, further = f"{time.strftime('%H:%M:%S')} ", ""
-        lines = clean_lines(text).rstrip("\n").replace("\n", f"\n{further}").split("\n")
+        lines = escape_lines(text).rstrip("\n").replace("\n", f"\n{further}").split("\n")
         lines[0] = first + lines[0]
         return "".join(f"\x1b[1m{line}\x1b[0m\n" if self._bold else f"{line}\n" for line in lines).encode()
 
     def _format_log_line(self, text: str) -> bytes:
         if self._as_json:
-            return format_json_line(OWN, clean_lines(text).rstrip("\n"), format_iso(time.time()))
-        lines = clean_lines(text).rstrip("\n").replace("\n", "\n    ")
+            return format_json_line(OWN, escape_lines(text).rstrip("\n"), format_iso(time.time()))
+        lines = escape_lines(text).rstrip("\n").replace("\n", "\n    ")
         return f"[{time.strftime('%Y-%m-%d %H:%M:%S')}] {lines}\n".encode()
 
     def _format_dropped_notice(self, dropped: int) -> bytes:

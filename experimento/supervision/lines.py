@@ -3,7 +3,8 @@
 import json
 import re
 
-from comun.text import clean_lines
+from comun.secrets import mask_registered
+from comun.text import escape_lines
 
 LONGEST_LINE = 4_096  # bytes; longer lines are truncated
 LONGEST_OBJECT = 131_072  # the limit for JSON logs, where a whole traceback is one line
@@ -76,8 +77,8 @@ _PLAIN = b"\n" + bytes(range(0x20, 0x7F)) + b"\xc3" + bytes(range(0x80, 0xC0))
 
 
 def _clean(lines: bytes) -> bytes:
-    text = lines.decode(errors="backslashreplace")
-    return (clean_lines(text) if lines.translate(None, _PLAIN) else text).encode()
+    text = mask_registered(lines.decode(errors="backslashreplace"))
+    return (escape_lines(text) if lines.translate(None, _PLAIN) else text).encode()
 
 
 def _truncate(match: re.Match[bytes]) -> bytes:

@@ -7,6 +7,7 @@ import pytest
 from comun.config.settings import Settings
 from comun.errors import ConfigurationError
 from experimento.supervision import services
+from experimento.supervision.lines import LineSplitter
 from experimento.supervision.services import Service
 
 MINE = '[services.mine]\ncommand = "sh"\n'
@@ -104,6 +105,12 @@ def test_variables_are_expanded_and_stay_one_word(tmp_path, monkeypatch):
 def test_an_argument_that_a_shell_would_change_is_passed_with_a_warning(tmp_path, caplog, word, warning):
     assert read(tmp_path, f'[services.mine]\ncommand = "sh {word}"')[0].command == ("sh", word)
     assert warning in caplog.text if warning else not caplog.text
+
+
+def test_a_secret_that_a_service_prints_is_masked(tmp_path, monkeypatch):
+    monkeypatch.setenv("API_KEY", "canary-1")
+    read(tmp_path, MINE + 'env = { KEY = "${API_KEY}" }')
+    assert LineSplitter().feed(b"using canary-1\n") == b"using ***\n"
 
 
 def test_a_missing_file_is_refused(tmp_path: Path) -> None:
