@@ -63,7 +63,7 @@ catalogues: venv/.requirements-dev ## Extrae los textos traducibles a comun/i18n
 	@exec $(BIN)/python -m tools.catalogues
 
 faults: venv/.requirements-dev ## Ejecuta las pruebas largas de inyección de fallos y genera la tabla de fallos| Runs the long fault-injection tests and produces the fault table
-	@exec $(BIN)/python -m pytest -m slow -rP tests/acceptance
+	@exec $(BIN)/python -m pytest -m slow -rP
 
 lock: venv/.requirements-dev ## Regenera los archivos de versiones fijadas, con hashes (UPGRADE=--upgrade las actualiza)| Regenerates the lock files, with hashes (UPGRADE=--upgrade updates the versions)
 	$(LOCK) -o requirements.txt pyproject.toml

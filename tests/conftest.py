@@ -15,6 +15,7 @@ import pytest
 os.environ["LANGUAGE"] = "es"  # tests assert on Spanish messages, whatever the locale
 os.environ["EXPERIMENTO_COMMAND"] = "python -m experimento"  # in hints, wherever the interpreter is
 os.environ["BROKER_URL"] = "redis://127.0.0.1:1/0"  # another test may have a broker at the default URL
+os.environ["OPENBLAS_NUM_THREADS"] = "1"  # its idle threads spin in every process that imports numpy
 
 TIERS = {"acceptance": 0, "integration": 1, "simulated": 2, "project": 3, "unit": 4}  # longest files first
 

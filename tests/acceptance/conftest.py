@@ -58,14 +58,11 @@ class Suite:
         self.var_dir, self.logs_dir = Path(self.env["VAR_DIR"]), Path(self.env["LOGS_DIR"])
         self._console = directory / "console.txt"
         self._begun: dict[Path, int] = {}  # how long each file was when the test began
+        # A fork has no command line to put a prefix on, and has loaded its libraries already.
+        start = subprocess.Popen if prefix or variables.keys() & {"LD_PRELOAD", "PYTHONPATH"} else forks.Fork
         with self._console.open("wb") as console:
-            self.process = subprocess.Popen(
-                [*prefix, *self.command("up", *options)],
-                env=self.env,
-                cwd=ROOT,
-                stdout=terminal or console,
-                stderr=console,
-            )
+            argv = [*prefix, *self.command("up", *options)]
+            self.process = start(argv, env=self.env, cwd=ROOT, stdout=terminal or console, stderr=console)
 
     def command(self, *words: str) -> list[str]:
         """Return one of the program's commands; run it with `env`."""

@@ -86,7 +86,16 @@ def test_a_terminal_shows_the_processes_what_happens_and_how_much_flows(
     assert not any("│" in line for line in terminal.screen.everything)
 
 
-def test_what_is_no_terminal_gets_no_more_lines_however_many_checks_there_are(suite: Suite) -> None:
+def test_status_says_how_much_room_the_suite_takes_and_since_when_in_words(suite: Suite) -> None:
+    shown = suite.run("status").stdout
+    assert f"{suite.var_dir} ocupa " in shown
+    assert " MB." in shown
+    assert re.search(r"\blisto +│ +\d+ +│ \d+ s ", shown)
+
+
+def test_without_a_terminal_checks_add_no_lines_and_after_a_stop_the_commands_say_that_no_suite_is_up(
+    suite: Suite,
+) -> None:
     ask(suite, 200)
     assert suite.interrupt() == Exit.MET
     lines = suite.output().splitlines()
@@ -95,6 +104,12 @@ def test_what_is_no_terminal_gets_no_more_lines_however_many_checks_there_are(su
     for name in WORKERS:
         assert suite.log(name).count("\n") > 10  # checks travel in batches
     assert "La suite se ha detenido." in suite.log("suite")
+
+    for command in ("verify", "dead-letters"):
+        refused = suite.run(command, BROKER_URL="redis://127.0.0.1:1/0")  # as the default, where nobody listens
+        assert refused.returncode == Exit.UNAVAILABLE
+        assert refused.stderr.startswith(f"No hay ninguna suite en marcha con VAR_DIR={suite.var_dir}, y en ")
+        assert refused.stderr.endswith("Se arranca con: python -m experimento up\n")
 
 
 def test_with_verbose_every_line_of_every_process_is_shown(launch_suite: Callable[..., Suite]) -> None:
@@ -134,23 +149,6 @@ def test_a_broker_that_nobody_serves_is_named_without_its_password(launch_suite:
     said = "redis://***@127.0.0.1:1/0: el broker no responde: nadie escucha en esa dirección."
     wait_until(lambda: said in suite.output(), timeout=30)
     assert "secreto" not in suite.output()
-
-
-def test_after_a_stop_the_commands_say_that_no_suite_is_up(suite: Suite) -> None:
-    ask(suite, 1)
-    assert suite.interrupt() == Exit.MET
-    for command in ("verify", "dead-letters"):
-        refused = suite.run(command, BROKER_URL="redis://127.0.0.1:1/0")  # as the default, where nobody listens
-        assert refused.returncode == Exit.UNAVAILABLE
-        assert refused.stderr.startswith(f"No hay ninguna suite en marcha con VAR_DIR={suite.var_dir}, y en ")
-        assert refused.stderr.endswith("Se arranca con: python -m experimento up\n")
-
-
-def test_status_says_how_much_room_the_suite_takes_and_since_when_in_words(suite: Suite) -> None:
-    shown = suite.run("status").stdout
-    assert f"{suite.var_dir} ocupa " in shown
-    assert " MB." in shown
-    assert re.search(r"\blisto +│ +\d+ +│ \d+ s ", shown)
 
 
 def test_up_says_what_can_be_done_where_much_room_is_taken(launch_suite: Callable[..., Suite], tmp_path: Path) -> None:

@@ -4,13 +4,16 @@ import json
 import os
 import re
 import shutil
+import signal
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 import click
+import psutil
 import pytest
 import requests
 import yaml
@@ -148,7 +151,10 @@ def test_the_image_starts_the_suite_as_a_user_who_cannot_write_into_the_program(
             assert subprocess.run(in_image(*python, "status"), check=False).returncode == 0  # what HEALTHCHECK asks
             assert subprocess.run(in_image("touch", "/app/x"), check=False).returncode != 0
         finally:
-            subprocess.run(["pkill", "-INT", "-f", f"experimento up --port {port}"], check=True)
+            for child in psutil.Process(process.pid).children(recursive=True):
+                with suppress(psutil.NoSuchProcess):
+                    if child.cmdline()[:4] == [*python, "up"]:
+                        child.send_signal(signal.SIGINT)
 
 
 def _answers(url: str) -> bool:

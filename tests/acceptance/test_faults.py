@@ -260,31 +260,29 @@ KILLED_ONCE: dict[str, tuple[Callable[[Suite], None], ...]] = {
 
 
 @pytest.mark.parametrize(
-    "victims",
-    [
-        pytest.param("broker", marks=pytest.mark.slow),
-        pytest.param("api worker", marks=pytest.mark.slow),
-        "broker and api worker",
-    ],
+    ("victims", "clients"),
+    [("broker and api worker", 40), *(pytest.param(victims, 100, marks=pytest.mark.slow) for victims in KILLED_ONCE)],
 )
-def test_http_availability_stays_at_99_percent_when_something_is_killed_once(suite: Suite, victims: str) -> None:
+def test_http_availability_stays_at_99_percent_when_something_is_killed_once(
+    suite: Suite, victims: str, clients: int
+) -> None:
     """The run's length is part of the requirement: 12 s, with kills at equal distances.
 
-    A machine that makes fewer than 11,000 requests in that time goes on until it has: each client may lose the one that
-    it had under way at the killed process, and no other.
+    A machine that makes fewer than 110 requests per client in that time goes on until it has: each client may lose the
+    one that it had under way at the killed process, and no other.
     """
     faults = KILLED_ONCE[victims]
-    with Load(suite.url, 100, PAUSE) as load:
+    with Load(suite.url, clients, PAUSE) as load:
         for fault in faults:
             time.sleep(12 / (len(faults) + 1))  # the load's own length, as the requirement has it
             fault(suite)
         time.sleep(12 / (len(faults) + 1))
-        wait_until(lambda: len(load.seen.accepted) > 11_000, timeout=60)
+        wait_until(lambda: len(load.seen.accepted) > 110 * clients, timeout=60)
     settle(suite)
     assert victims == "broker" or load.seen.broken > 0
-    assert load.seen.refused + load.seen.broken <= 100
+    assert load.seen.refused + load.seen.broken <= clients
     assert load.seen.availability >= 0.99
-    report(f"{victims} kill -9, 100 clients", load.seen, account(suite, load.seen), [])
+    report(f"{victims} kill -9, {clients} clients", load.seen, account(suite, load.seen), [])
 
 
 @pytest.mark.slow
@@ -330,9 +328,12 @@ def test_a_check_that_nobody_answers_ends_as_unanswered_and_stays_so(start_suite
     account(suite, Seen(accepted=[check_id, after]), unanswered=frozenset({check_id}))
 
 
-def test_with_the_receptor_stopped_for_a_while_everything_accepted_is_answered_once_it_is_back(suite: Suite) -> None:
+@pytest.mark.parametrize("clients", [10, pytest.param(CLIENTS, marks=pytest.mark.slow)])
+def test_with_the_receptor_stopped_for_a_while_everything_accepted_is_answered_once_it_is_back(
+    suite: Suite, clients: int
+) -> None:
     os.kill(suite.pid("callcenter"), signal.SIGSTOP)
-    with Load(suite.url, CLIENTS, PAUSE) as load:
+    with Load(suite.url, clients, PAUSE) as load:
         time.sleep(8)  # shorter than the supervisor's patience with a worker that makes no progress
     os.kill(suite.pid("callcenter"), signal.SIGCONT)
     settle(suite)

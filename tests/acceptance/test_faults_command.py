@@ -19,6 +19,7 @@ from comun import store
 from experimento.cli.faults import command
 from experimento.supervision import rollback
 from tests.acceptance.conftest import OURS, ROOT, Suite
+from tests.support import forks
 from tests.support.faulty_system import CHAOS
 from tests.support.waiting import running_for, wait_until
 
@@ -38,7 +39,7 @@ def faults(*words: str) -> list[str]:
 
 
 def run(environment: dict[str, str], *words: str) -> subprocess.CompletedProcess[str]:
-    return subprocess.run(faults(*words), cwd=ROOT, env=environment, capture_output=True, text=True, check=False)
+    return forks.run(faults(*words), cwd=ROOT, env=environment)
 
 
 def table(runs: Path) -> list[dict[str, Any]]:

@@ -12,6 +12,7 @@ from experimento.exits import Exit
 from experimento.supervision import broker as embedded
 from tests.support.broker_process import BrokerProcess
 from tests.support.faulty_system import CELERY_APP, CHAOS, Service, Terminal, kill_recorded
+from tests.support.forks import Fork
 from tests.support.waiting import free_port, wait_until
 
 pytestmark = pytest.mark.elsewhere
@@ -63,7 +64,7 @@ def chaos_run(terminal: Terminal, document: dict, *options: str, **variables: st
     folder.mkdir(exist_ok=True)
     (folder / "fault.json").write_text(json.dumps(document))
     words = (CHAOS, "--no-version-check", "--settings", folder / "none.yaml", "run", *options, "fault.json")
-    done = terminal.run(*words, cwd=folder, **variables)
+    done = terminal.fork(*words, cwd=folder, **variables)
     assert (folder / "journal.json").exists(), done.stdout
     return done.returncode, read(folder / "journal.json"), done.stdout
 
@@ -154,7 +155,7 @@ def test_two_files_of_one_name_share_no_fault_history(terminal: Terminal, servic
                 LOAD.replace("4s", "10s") + MET)]
             for fault, each in (("worker-kill", service), ("worker-restart", other))
         }  # fmt: skip
-        at_once = [subprocess.Popen(words, cwd=terminal.folder, env=terminal.env) for words in commands.values()]
+        at_once = [Fork(words, cwd=terminal.folder, env=terminal.env) for words in commands.values()]
         assert [process.wait() for process in at_once] == [Exit.MET, Exit.MET]
     finally:
         other.stop()

@@ -16,6 +16,7 @@ from experimento.exits import Exit
 from experimento.runs import records
 from experimento.runs.records import RequestOutcome
 from tests.acceptance.conftest import OURS, ROOT
+from tests.support import forks
 from tests.support.hosts import HERE, OtherHost, another_host
 from tests.support.stub import serving
 from tests.support.waiting import free_port
@@ -35,15 +36,7 @@ def environment(directory: Path) -> dict[str, str]:
 
 
 def run(directory: Path, *words: str) -> subprocess.CompletedProcess[str]:
-    return subprocess.run(
-        [sys.executable, "-m", "experimento", *words],
-        cwd=directory,
-        env=environment(directory),
-        capture_output=True,
-        text=True,
-        timeout=400,
-        check=False,
-    )
+    return forks.run([sys.executable, "-m", "experimento", *words], cwd=directory, env=environment(directory))
 
 
 def test_an_open_load_keeps_its_rate_and_its_requirements_are_judged(tmp_path: Path) -> None:

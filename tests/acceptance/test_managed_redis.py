@@ -1,7 +1,6 @@
 """The whole suite on a Redis that is restricted as managed services are."""
 
 import re
-import subprocess
 import sys
 
 import pytest
@@ -11,6 +10,7 @@ import requests
 from comun.installation import ROOT
 from comun.store import requirements as store_requirements
 from experimento.exits import Exit
+from tests.support import forks
 from tests.support.packaging import user_environment
 from tests.support.servers import redis_server
 from tests.support.waiting import wait_until
@@ -60,7 +60,7 @@ def test_up_refuses_a_user_without_channels(admin, launch_suite):
 def test_a_worker_of_the_six_terminals_stops_with_the_cause(admin):
     env = user_environment(BROKER_URL=url_of_user(admin, "~*", "&*", "+@all", "-info"))
     argv = [sys.executable, "-m", "celery", "-A", "plataforma_de_mensajes.app.celery", "worker", "-Q", "platform"]
-    done = subprocess.run(argv, cwd=ROOT, env=env, capture_output=True, text=True, check=False, timeout=300)
+    done = forks.run(argv, cwd=ROOT, env=env, timeout=300)
     assert done.returncode != 0
     assert "las órdenes INFO" in done.stdout + done.stderr
     assert "Traceback" not in done.stdout + done.stderr
@@ -73,6 +73,6 @@ def test_the_api_is_not_ready_in_cluster_mode(tmp_path):
         server.execute_command("CLUSTER", "ADDSLOTS", *range(16_384))
         wait_until(lambda: server.execute_command("CLUSTER INFO")["cluster_state"] == "ok", 20)
         env = user_environment(BROKER_URL=f"redis://127.0.0.1:{port}/0")
-        answer = subprocess.check_output([sys.executable, "-c", code], cwd=ROOT, env=env, text=True)
+        answer = forks.run([sys.executable, "-c", code], cwd=ROOT, env=env, check=True).stdout
     assert answer.startswith("503 ")
     assert "modo clúster" in answer

@@ -112,6 +112,7 @@ def test_the_six_terminals_of_the_readme_bring_a_check_from_the_url_to_both_file
     wait_until(lambda: shown in monitor_console.read_text(), timeout=10)
 
     def lines(name: str) -> int:
-        return len((fresh_copy / name).read_text().splitlines())
+        path = fresh_copy / name
+        return len(path.read_text().splitlines()) if path.exists() else 0
 
     wait_until(lambda: lines("logs.txt") == 5 * lines("call_center_status.txt") >= 10, timeout=20)

@@ -14,6 +14,7 @@ import requests
 from experimento.exits import Exit
 from experimento.supervision.broker import find_binary
 from tests.acceptance.conftest import OURS, ROOT
+from tests.support import forks
 from tests.support.waiting import free_port, wait_until
 from tests.support.workers import APPS
 
@@ -36,16 +37,16 @@ class Terminals:
         self._directory = directory
         self._env = {name: value for name, value in os.environ.items() if not name.startswith(OURS)}
         self._env |= {"VAR_DIR": str(directory / "var"), "LOGS_DIR": str(directory)}
-        self._started: list[subprocess.Popen[bytes]] = []
+        self._started: list[subprocess.Popen[bytes] | forks.Fork] = []
+        self._is_simulated = False
         self.port = free_port()
 
     def type(self, name: str, *words: str, folder: Path = ROOT) -> None:
         """Start a command in a terminal of its own."""
         with (self._directory / f"{name}.out").open("wb") as output:
             argv = [sys.executable, "-m", *words]
-            self._started.append(
-                subprocess.Popen(argv, cwd=folder, env=self._env, stdout=output, stderr=subprocess.STDOUT)
-            )
+            start = subprocess.Popen if self._is_simulated else forks.Fork
+            self._started.append(start(argv, cwd=folder, env=self._env, stdout=output, stderr=output))
 
     def output(self, name: str) -> str:
         return (self._directory / f"{name}.out").read_text(errors="replace")
@@ -53,12 +54,13 @@ class Terminals:
     def run(self, *words: str) -> subprocess.CompletedProcess[str]:
         """Type a command in one more terminal and wait for its end."""
         argv = [sys.executable, "-m", *words]
-        return subprocess.run(argv, cwd=ROOT, env=self._env, capture_output=True, text=True, check=False, timeout=400)
+        return forks.run(argv, cwd=ROOT, env=self._env)
 
     def simulate(self, sitecustomize: str) -> None:
         """Have each Python that is started from now on run this code first."""
         (self._directory / "sitecustomize.py").write_text(sitecustomize)
         self._env["PYTHONPATH"] = str(self._directory)
+        self._is_simulated = True
 
     def start(self, apps: Sequence[str], pool: str = "solo") -> None:
         """Start the broker and then the workers, named by nobody, and the API.

@@ -4,7 +4,6 @@ import json
 import os
 import signal
 import socket
-import subprocess
 import sys
 import threading
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -14,6 +13,7 @@ import requests
 
 from comun.ledger_format import ANSWERS, LOGS
 from tests.acceptance.conftest import ROOT
+from tests.support import forks
 from tests.support.waiting import free_port, wait_until
 
 FILE = """
@@ -204,7 +204,7 @@ def test_processes_started_by_hand_inherit_the_targets_and_respect_the_claim(lau
 
     def run(*words, **variables):
         argv, env = [sys.executable, *words], suite.env | variables
-        return subprocess.run(argv, cwd=ROOT, env=env, capture_output=True, text=True, timeout=90, check=False)
+        return forks.run(argv, cwd=ROOT, env=env, timeout=90)
 
     count = ("-c", "from monitor.worker import targets; print(len(targets))")
     assert run(*count).stdout == run(*count, BROKER_URL=suite.board().broker_url).stdout == "3\n"

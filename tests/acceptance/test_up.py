@@ -367,7 +367,7 @@ def test_the_broker_alone_says_what_to_type_in_the_other_terminals(tmp_path: Pat
     port = free_port()
     console = tmp_path / "console.txt"
     with console.open("wb") as output:
-        process = subprocess.Popen(
+        process = forks.Fork(
             [sys.executable, "-m", "experimento", "broker", *(["--port", str(port)] if with_port else [])],
             env=os.environ | {"VAR_DIR": str(tmp_path / "my var"), "LOGS_DIR": str(tmp_path)},
             cwd=ROOT,

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import psutil
 
+from tests.support import forks
 from tests.support.waiting import wait_until
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -45,7 +46,12 @@ class Terminal:
         )  # fmt: skip
 
     def experimento(self, *words: object) -> subprocess.CompletedProcess[str]:
-        return self.run(sys.executable, "-m", "experimento", *words)
+        return self.fork("-m", "experimento", *words)
+
+    def fork(self, *words: object, cwd: Path | None = None, **variables: str) -> subprocess.CompletedProcess[str]:
+        """Like `run`, for the arguments of `python`."""
+        argv = [sys.executable, *words]
+        return forks.run(argv, cwd=cwd or self.folder, env=self.env | variables, stderr=subprocess.STDOUT)
 
 
 class Service(ThreadingHTTPServer):

@@ -6,6 +6,7 @@ must find the process by its command line or environment: the system shows those
 """
 
 import atexit
+import multiprocessing.process
 import os
 import runpy
 import signal
@@ -114,6 +115,7 @@ def _interpret(words, directory, environment, descriptors, start_new_session):
     os.chdir(directory)
     time.tzset()
     tempfile.tempdir = None
+    multiprocessing.process._parent_process = None  # or the monitor takes this process for one of granian's workers
     _open_streams(descriptors)
 
     stale = ROLES if language.choose(list(words), environment) == "es" else ROLES | TRANSLATED

@@ -8,7 +8,11 @@ from comun.i18n import language
 
 language.use("es")  # before click is imported, as in a command
 
-LIBRARIES = ("celery.apps.worker", "celery.bin.celery", "kombu.transport.redis", "scipy.special", "tests.support.forks")
+LIBRARIES = (
+    *("celery.apps.worker", "celery.bin.celery", "celery.concurrency.prefork", "celery.concurrency.solo"),
+    *("celery.worker.autoscale", "celery.worker.components", "celery.worker.consumer", "celery.worker.loops"),
+    *("flask", "prometheus_client", "scipy.special", "tests.support.forks"),
+)
 COMMANDS = [module.name for module in pkgutil.iter_modules(import_module("experimento.cli").__path__)]
 
 gc.disable()

@@ -92,9 +92,16 @@ def good(task: str, check_id: str) -> list[Any]:
 
 
 @pytest.fixture(scope="module")
-def suite(four_workers: tuple[Settings, BrokerProcess]) -> Suite:
+def running(four_workers: tuple[Settings, BrokerProcess]) -> Suite:
     settings, broker = four_workers
     return Suite(settings, broker, DeadLetters(broker.client), stranger(broker.url))
+
+
+@pytest.fixture
+def suite(running: Suite) -> Suite:
+    """The running workers, without the letters of earlier tests: each poll reads them all."""
+    running.broker.client.delete(store.DEAD_LETTERS)
+    return running
 
 
 RELAYS = [route.task for route in Route if route.hop]

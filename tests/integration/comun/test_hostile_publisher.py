@@ -128,10 +128,13 @@ def suite(running: Suite) -> Iterator[Suite]:
     assert alive(running.settings) == before
 
 
-def test_the_same_four_workers_outlive_ten_thousand_broken_entries_and_keep_each_of_them(suite: Suite) -> None:
-    entries = [each for seed in SEEDS for each in broken(seed, MAX_LETTERS // len(SEEDS))]
-    assert len(entries) == MAX_LETTERS == 10_000
-    for start in range(0, MAX_LETTERS, 1_000):
+@pytest.mark.parametrize("count", [1_000, pytest.param(MAX_LETTERS, marks=pytest.mark.slow)])
+def test_the_same_four_workers_outlive_a_flood_of_broken_entries_and_keep_each_of_them(
+    suite: Suite, count: int
+) -> None:
+    entries = [each for seed in SEEDS for each in broken(seed, count // len(SEEDS))]
+    assert len(entries) == count <= MAX_LETTERS == 10_000
+    for start in range(0, count, 1_000):
         suite.put(entries[start : start + 1_000])
     suite.wait_until_empty(timeout=240)
     assert suite.kept() == Counter((each.raw[:ENTRY_KEPT], len(each.raw)) for each in entries)
@@ -190,8 +193,9 @@ def test_the_letters_are_json_that_others_can_read(suite: Suite) -> None:
     assert (letter["queue"], base64.b64decode(letter["entry"]), letter["bytes"]) == ("logs", b"\xff", 1)
 
 
-def test_the_same_four_workers_outlive_two_thousand_broken_broadcasts_and_answer_a_ping(suite: Suite) -> None:
-    for seed in range(4):
+@pytest.mark.parametrize("seeds", [1, pytest.param(4, marks=pytest.mark.slow)])
+def test_the_same_four_workers_outlive_a_flood_of_broken_broadcasts_and_answer_a_ping(suite: Suite, seeds: int) -> None:
+    for seed in range(seeds):
         suite.publish(hostile_broadcast.broken(seed, 500))
     suite.assert_answers()
 

@@ -275,7 +275,7 @@ def test_a_flip_is_kept_as_a_fact_and_told_to_every_channel_once(bench: Bench, w
     assert alert and alert["text"] == "El receptor de call center pasó de «Disponible :)» a «No disponible :(»"
     journal.drop_alert("webhook", alert)
     assert journal.next_alert("webhook") is None
-    watcher.look(bench.now + 3_600)
+    watcher.look(bench.now + 2 * 3_600)  # well after the hour: the alert is dated at the end of its look
     reminder = journal.next_alert("webhook")
     assert reminder and reminder["kind"] == "reminder"
 

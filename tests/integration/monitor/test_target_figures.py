@@ -239,6 +239,7 @@ def test_a_write_based_on_an_outdated_revision_is_refused(suite):
 def test_a_thousand_targets_that_fail_at_once_lose_no_answer_and_no_alert(broker_url):
     names = [f"service-{number}" for number in range(1_100)]
     suite = Suite(broker_url, names)
+    suite.store.connection_pool.connection_kwargs["socket_timeout"] = 60  # a busy machine needs over a second a batch
     for letter in "Auuu":
         suite.answer(names, letter)
     suite.look()

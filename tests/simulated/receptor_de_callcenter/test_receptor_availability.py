@@ -37,10 +37,11 @@ def test_answers_of_neighbouring_ids_are_independent() -> None:
 
 
 @pytest.mark.parametrize(("mtbf", "mttr"), [(60, 6), (30, 30), (300, 5)])
-def test_over_many_days_and_seeds_outages_last_their_share_of_the_time(mtbf: float, mttr: float) -> None:
+@pytest.mark.parametrize("count", [10, pytest.param(40, marks=pytest.mark.slow)])
+def test_over_many_days_and_seeds_outages_last_their_share_of_the_time(mtbf: float, mttr: float, count: int) -> None:
     """MTBF / (MTBF + MTTR), within 3.3 standard errors of the days' means."""
     days = []
-    for seed in range(40):
+    for seed in range(count):
         model = parse(f"outages?mtbf={mtbf}s&mttr={mttr}s&seed={seed}")
         assert isinstance(model, Model)
         start = (20_700 + seed) * 86_400

@@ -1,6 +1,7 @@
 """The process that forks the suite's others, with small programs instead of them."""
 
 import asyncio
+import json
 import os
 import signal
 import subprocess
@@ -16,7 +17,7 @@ import pytest
 from comun.config.settings import ROOT, Settings
 from experimento.supervision import forkserver as module
 from experimento.supervision.forkserver import ForkedProcess, ForkServer
-from experimento.supervision.plan import ChildSpec, plan_processes
+from experimento.supervision.plan import plan_processes
 from experimento.supervision.probes import Probes
 from tests.support.waiting import is_gone, wait_until
 
@@ -164,24 +165,29 @@ def test_closing_it_leaves_nobody(stage: Stage) -> None:
 
 
 LACKING = """
-import sys
+import json, os, sys
 from importlib import import_module
 for module in {loads}:
     import_module(module)
 before = {{name.partition(".")[0] for name in sys.modules}}
-import_module("{application}")
-print(*{{name.partition(".")[0] for name in sys.modules}} - before - sys.stdlib_module_names)
+for application in {applications}:
+    if not os.fork():
+        import_module(application)
+        packages = {{name.partition(".")[0] for name in sys.modules}} - before - sys.stdlib_module_names
+        print(json.dumps([application, sorted(packages)]), flush=True)
+        os._exit(0)
+    os.wait()
 """
 SUITE = plan_processes(Settings(), Probes("redis://127.0.0.1:1/0", ""), sockets=10_000, broker=None)
 OWN = {"plataforma_de_mensajes", "receptor_de_callcenter", "log_manager", "monitor", "comun", "experimento"}
 
 
-@pytest.mark.parametrize("spec", SUITE, ids=lambda spec: spec.name)
-def test_a_new_process_has_every_package_from_the_nursery(spec: ChildSpec, tmp_path: Path) -> None:
+def test_a_new_process_has_every_package_from_the_nursery(tmp_path: Path) -> None:
     """Importing them takes most of a second, in which it serves nobody."""
-    loads = [module for each in SUITE for module in each.loads]
-    application = spec.argv[3].partition(":")[0].removesuffix(".celery")
-    code = LACKING.format(loads=loads, application=application)
+    loads = [module for spec in SUITE for module in spec.loads]
+    applications = [spec.argv[3].partition(":")[0].removesuffix(".celery") for spec in SUITE]
+    code = LACKING.format(loads=loads, applications=applications)
     env = {"LOGS_DIR": str(tmp_path), "VAR_DIR": str(tmp_path)}
-    said = subprocess.run([sys.executable, "-c", code], cwd=ROOT, env=env, capture_output=True, text=True, check=True)
-    assert set(said.stdout.split()) - OWN == set()
+    done = subprocess.run([sys.executable, "-c", code], cwd=ROOT, env=env, capture_output=True, text=True, check=True)
+    lacking = {name: set(packages) - OWN for name, packages in map(json.loads, done.stdout.splitlines())}
+    assert lacking == {name: set() for name in applications}, done.stderr

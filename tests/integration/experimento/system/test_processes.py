@@ -24,6 +24,7 @@ from experimento.faults.sandbox import Sandbox
 from experimento.supervision import rollback
 from experimento.system.processes import find_pids
 from experimento.system.schema import Process
+from tests.support.forks import Fork
 from tests.support.waiting import is_gone, wait_until
 
 PARENT = "import subprocess, sys; subprocess.run([sys.executable, '-c', 'import time; time.sleep(600)', sys.argv[1]])"
@@ -151,9 +152,12 @@ def test_a_worker_that_takes_its_time_to_end_is_started_again_though_its_experim
     (tmp_path / "worker.pid").write_text(str(worker.pid))
     restarts = "from experimento.faults.actions import inject; inject('worker-restart')"
     variables = {"VAR_DIR": str(tmp_path), "EXPERIMENT": str(tmp_path / "experiment.toml")}
-    with subprocess.Popen([sys.executable, "-c", restarts], env=os.environ | variables) as experiment:
+    experiment = Fork([sys.executable, "-c", restarts], env=os.environ | variables)
+    try:
         wait_until((tmp_path / "asked").exists, timeout=20)
+    finally:
         experiment.kill()
+        experiment.wait()
     with ThreadPoolExecutor() as threads:
         undone = threads.submit(rollback.replay, tmp_path)
         worker.communicate("\n")

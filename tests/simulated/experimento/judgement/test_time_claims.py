@@ -20,11 +20,11 @@ def test_a_service_that_hangs_little_is_met():
 
 
 @pytest.mark.parametrize(("share", "least", "most"), [(0.011, 0, 0.05), (0.001, 0.8, 1)])
-def test_a_run_stops_early_only_when_its_time_is_proven(share, least, most):
+@pytest.mark.parametrize("runs", [5, pytest.param(20, marks=pytest.mark.slow)])
+def test_a_run_stops_early_only_when_its_time_is_proven(share, least, most, runs):
     load = {**SHORT, "sequential": True}
-    assert (
-        least <= claimed(np.random.default_rng(2), load, 20_000, share, length=5 * SECOND, hang="end", runs=20) <= most
-    )
+    rate = claimed(np.random.default_rng(2), load, 20_000, share, length=5 * SECOND, hang="end", runs=runs)
+    assert least <= rate <= most
 
 
 def test_an_unproven_duration_is_inconclusive_and_says_how_long_the_run_must_be():

@@ -21,8 +21,9 @@ def some_events(world: World, *hops: Hop) -> list[Event]:
     return world.rng.sample(list(events.values()), min(len(events), world.rng.randint(1, 5)))
 
 
-def test_a_thousand_consistent_pasts_raise_no_alarm() -> None:
-    for seed in range(1_000):
+@pytest.mark.parametrize("count", [200, pytest.param(1_000, marks=pytest.mark.slow)])
+def test_consistent_pasts_raise_no_alarm(count: int) -> None:
+    for seed in range(count):
         world = World(seed, seed % 40)
         report = judged(world)
         assert report.clean, (seed, report.findings)

@@ -102,15 +102,17 @@ def test_the_plain_percentage_is_wrong_in_almost_every_second_run(rng: np.random
 
 
 @pytest.mark.parametrize("share", [0.01, 0.011])
-def test_stopping_early_keeps_the_error(rng: np.random.Generator, share: float) -> None:
-    assert sequential(independent(rng, RUNS, REQUESTS, share)).met <= 0.05
+@pytest.mark.parametrize("runs", [100, pytest.param(RUNS, marks=pytest.mark.slow)])
+def test_stopping_early_keeps_the_error(rng: np.random.Generator, share: float, runs: int) -> None:
+    assert sequential(independent(rng, runs, REQUESTS, share)).met <= 0.05
 
 
 @pytest.mark.parametrize("model", [groups_of(20), scattered_outages, bursts_of(10)], ids=["20", "5 of 10", "geometric"])
+@pytest.mark.parametrize("runs", [25, pytest.param(100, marks=pytest.mark.slow)])
 def test_stopping_early_keeps_the_error_if_no_outage_is_larger_than_declared(
-    rng: np.random.Generator, model: Model
+    rng: np.random.Generator, model: Model, runs: int
 ) -> None:
-    rates = sequential(model(rng, 100, 20_000, 0.011), outage=20)
+    rates = sequential(model(rng, runs, 20_000, 0.011), outage=20)
     assert rates.met <= 0.12  # 5 %: thirteen or more of 100 have a chance of 0.2 %
 
 
