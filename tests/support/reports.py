@@ -4,29 +4,31 @@ from collections import Counter
 
 from comun.ids import requested_at
 from comun.messages import Hop
-from experimento.reconciliation.findings import Kind, Report, Witness
-from experimento.reconciliation.id_columns import Ids
+from experimento.reconciliation.findings import DiscrepancyKind, DiscrepancySource, ReconciliationReport
+from experimento.reconciliation.id_columns import IdColumns
 from experimento.reconciliation.reconcile import reconcile
 from tests.support.witnesses import Row, World
 
 SEEDS = range(20)
 
 
-def judged(world: World, ids: list[str] | None = None) -> Report:
-    report = reconcile(world.evidence(), None if ids is None else Ids.from_texts(ids))
+def judged(world: World, ids: list[str] | None = None) -> ReconciliationReport:
+    report = reconcile(world.evidence(), None if ids is None else IdColumns.from_texts(ids))
     ends = report.available + report.unavailable + report.unanswered + report.in_flight + report.lost_checks
     assert ends == report.checks  # every check ends in exactly one class
     return report
 
 
-def named(report: Report, kind: Kind, witness: Witness, hop: Hop | None, owner: str) -> bool:
+def named(
+    report: ReconciliationReport, kind: DiscrepancyKind, witness: DiscrepancySource, hop: Hop | None, owner: str
+) -> bool:
     """Tell whether a finding names this owner, certainly or as a candidate."""
     name = f"write_log {owner}" if owner.startswith("task-") else owner
     what = (kind, witness, hop)
     return any((f.kind, f.witness, f.hop) == what and name in f.ids for f in report.findings)
 
 
-def counted(report: Report, **kinds: int) -> None:
+def counted(report: ReconciliationReport, **kinds: int) -> None:
     """Assert exactly these finding counts, and no findings of other kinds."""
     assert {kind.value: count for kind, count in report.counts.items() if count} == kinds
     assert report.clean == (not kinds)

@@ -156,7 +156,7 @@ def test_what_is_set_aside_takes_the_place_of_nothing(broker_url: str) -> None:
 def test_what_is_skipped_is_on_the_panel_and_in_the_metrics(
     monitor: Monitor, client: FlaskClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(entries, "put_right", lambda _client: None)  # or the next heartbeat sets the totals aside
+    monkeypatch.setattr(entries, "repair_keys", lambda _client: None)  # or the next heartbeat sets the totals aside
     assert client.get("/api/state").get_json()["unreadable"] == []
     assert "suite_unreadable_entries 0.0" in client.get("/metrics").text
     monitor.store.lpush(store.EVENTS, "{", "}")

@@ -13,7 +13,7 @@ from comun.ledger_format import LEDGER
 from comun.messages import Hop
 from comun.store import connect
 from comun.store.outbox import Outbox
-from experimento.reconciliation.findings import Report
+from experimento.reconciliation.findings import ReconciliationReport
 from experimento.reconciliation.verify import reconcile_directory
 from log_manager.ledger import LOOKED_AT, Ledger
 from log_manager.tasks import Retention
@@ -43,7 +43,7 @@ class Stand:
     def known(self, numbers: range) -> list[int]:
         return [number for number in numbers if known_row(self.directory, number)]
 
-    def verify(self, ids: list[str] | None = None) -> Report:
+    def verify(self, ids: list[str] | None = None) -> ReconciliationReport:
         return reconcile_directory(self.directory, lambda: self.outbox, ids)
 
 

@@ -13,7 +13,7 @@ import pytest
 from comun.errors import FilesUnavailable
 from comun.ledger_format import ANSWERS, LEDGER, LOGS, VERSION
 from comun.messages import Hop
-from experimento.reconciliation.findings import Report
+from experimento.reconciliation.findings import ReconciliationReport
 from experimento.reconciliation.verify import reconcile_directory
 from experimento.runs.trails import LedgerUnreadable
 from log_manager.ledger import Ledger
@@ -30,7 +30,7 @@ def all_lines(directory: Path, name: str) -> list[str]:
     return [line for path in (*rotated(directory, name), directory / name) for line in read_lines(path)]
 
 
-def clean(directory: Path, ids: list[str] | None = None) -> Report:
+def clean(directory: Path, ids: list[str] | None = None) -> ReconciliationReport:
     report = reconcile_directory(directory, list, ids)
     assert report.clean, report.findings
     return report

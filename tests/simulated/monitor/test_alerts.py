@@ -1,13 +1,16 @@
-"""Alerts over a hundred thousand answers."""
+"""Alerts over long series of answers."""
 
 import random
+
+import pytest
 
 from monitor.targets.alerts import Receptor, apply_answers
 from tests.unit.monitor.test_alerts import DEFAULT, answers
 
 
-def test_a_receptor_of_90_percent_never_flaps_with_the_default_thresholds():
+@pytest.mark.parametrize("count", [10_000, pytest.param(100_000, marks=pytest.mark.slow)])
+def test_a_receptor_of_90_percent_never_flaps_with_the_default_thresholds(count):
     chance = random.Random(0)
-    text = "A" + "".join("A" if chance.random() < 0.9 else "u" for _ in range(100_000))
+    text = "A" + "".join("A" if chance.random() < 0.9 else "u" for _ in range(count))
     _, flips = apply_answers(Receptor(), answers(text), DEFAULT)
     assert flips == []

@@ -117,7 +117,7 @@ def test_every_table_of_a_file_sends_its_address_and_escapes_as_written(server, 
     """
     system = reading.parse_system(text, tmp_path / "a.toml", {"KEY": "a/{token}="}.get)
     send_one_request(system)
-    assert sources.effects_of(system.tables.witness[0], tmp_path, system.session)(["7"]) == {"7": 1}
+    assert sources.make_effects_reader(system.tables.witness[0], tmp_path, system.session)(["7"]) == {"7": 1}
     StateUrl(system.tables.monitor).read()
     _step, put, witness, _monitor = server.received
     paths = [f"{target}&e={literal}{rest}" for rest in ("", "&t=new%2F%7Bid%7D", "&id=7", "")]

@@ -16,7 +16,7 @@ from comun.ids import new_id
 from comun.ledger_format import ANSWERS, LEDGER, LOGS
 from comun.messages import Check, Hop, Status, stamp
 from experimento.reconciliation import ledger_files
-from experimento.reconciliation.findings import Kind, Report
+from experimento.reconciliation.findings import DiscrepancyKind, ReconciliationReport
 from experimento.reconciliation.verify import reconcile_directory
 from experimento.runs.trails import LedgerUnreadable
 from log_manager.ledger import Ledger
@@ -25,7 +25,7 @@ from tests.support.log_manager import Change, Writer, edit
 from tests.support.witnesses import World
 
 
-def counts(report: Report) -> dict[str, int]:
+def counts(report: ReconciliationReport) -> dict[str, int]:
     return {kind.value: count for kind, count in report.counts.items() if count}
 
 
@@ -58,7 +58,7 @@ def test_what_holds_in_memory_holds_for_files(tmp_path: Path, seed: int) -> None
 
 @pytest.mark.parametrize("piece", [90, 1000, 65536])
 def test_a_file_is_read_in_pieces_of_any_size(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, piece: int) -> None:
-    monkeypatch.setattr("experimento.reconciliation.text_file.PIECE", piece)
+    monkeypatch.setattr("experimento.reconciliation.text_file.READ_SIZE", piece)
     world = World(3, 60)
     world.write(tmp_path)
     assert reconcile_directory(tmp_path, lambda: world.outbox).clean
@@ -95,7 +95,7 @@ def test_the_log_managers_own_past_is_clean_whatever_became_of_its_files(tmp_pat
     writer.plain("t1", "[ayer] - Otro - lo mismo\n")
     writer.plain("t2", "[ayer] - Otro - lo mismo\n")
 
-    def clean() -> Report:
+    def clean() -> ReconciliationReport:
         report = reconcile_directory(tmp_path, lambda: writer.outbox, writer.accepted)
         assert report.clean, report.findings
         assert reconcile_directory(tmp_path, lambda: writer.outbox).clean
@@ -144,7 +144,7 @@ def test_a_batch_appended_but_not_committed_is_no_finding_and_a_foreign_end_is(t
     assert report.in_flight == 2
     with (tmp_path / LOGS).open("a") as file:
         file.write("hola\n")
-    assert reconcile_directory(tmp_path, lambda: writer.outbox).counts[Kind.UNEXPECTED] == 3
+    assert reconcile_directory(tmp_path, lambda: writer.outbox).counts[DiscrepancyKind.UNEXPECTED] == 3
 
 
 def test_a_copy_of_the_directory_is_judged_by_what_is_in_it(tmp_path: Path, writer: Writer) -> None:
@@ -171,7 +171,7 @@ def test_a_file_that_is_emptied_while_it_is_looked_at_has_lost_nothing(
     ledger: Ledger, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     receive(ledger, *range(10))
-    read_rows, looks = ledger_files._rows, []
+    read_rows, looks = ledger_files._read_rows, []
 
     def copytruncate(*args: Any) -> Any:
         if not looks:
@@ -179,7 +179,7 @@ def test_a_file_that_is_emptied_while_it_is_looked_at_has_lost_nothing(
         looks.append(1)
         return read_rows(*args)
 
-    monkeypatch.setattr(ledger_files, "_rows", copytruncate)
+    monkeypatch.setattr(ledger_files, "_read_rows", copytruncate)
     report = reconcile_directory(tmp_path, nothing_in_flight)
     assert (report.clean, report.archived, len(looks)) == (True, 50, 2)
 
