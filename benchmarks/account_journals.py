@@ -34,9 +34,9 @@ class Application:
     def __init__(self, workload: str = "single", *, hosts: int = 1, failing: float = 0, retrying: float = 0) -> None:
         self._random = random.Random(1)
         self._canvases, self._failing, self._retrying = WORKLOADS[workload], failing, retrying
-        self._api = [self._process("api" if hosts > 1 else "worker1") for _ in range(4)]
+        self._api = [self._make_process("api" if hosts > 1 else "worker1") for _ in range(4)]
         self._workers = [
-            (self._process(f"worker{number}"), [self._process(f"worker{number}") for _ in range(_CHILDREN)])
+            (self._make_process(f"worker{number}"), [self._make_process(f"worker{number}") for _ in range(_CHILDREN)])
             for number in range(1, max(2, hosts))
         ]
         self.tasks = self.requests = self.failed = 0
@@ -51,7 +51,7 @@ class Application:
             while self.tasks < tasks:
                 requests: list[list[_Line]] = []
                 while len(requests) < _CONCURRENT and self.tasks < tasks:
-                    request, lines, is_done = self._request()
+                    request, lines, is_done = self._make_request()
                     requests.append(lines)
                     accepted.write(f"{request}\n")
                     effects.write(f"{request}\n" if is_done else "")
@@ -64,45 +64,45 @@ class Application:
                         segment.write("".join(host_lines).encode())
                         segments[host] += segment.tell() >= SEGMENT_SIZE
 
-    def _process(self, host: str) -> _Process:
+    def _make_process(self, host: str) -> _Process:
         pid, token = self._random.randrange(5_000_000, 6_000_000), self._random.getrandbits(32)  # above any real PID
         return _Process(host, f"{pid}.123456-4026531836-{token:08x}")
 
-    def _id(self) -> str:
+    def _make_id(self) -> str:
         text = f"{self._random.getrandbits(128):032x}"
         return f"{text[:8]}-{text[8:12]}-4{text[13:16]}-a{text[17:20]}-{text[20:]}"
 
-    def _request(self) -> tuple[str, list[_Line], bool]:
+    def _make_request(self) -> tuple[str, list[_Line], bool]:
         """Return a request's id, its lines, and whether it succeeds. Any failure or retry is in its last task."""
         canvas, api = self._random.choice(self._canvases), self._random.choice(self._api)
-        request, draw = self._id(), self._random.random()
+        request, draw = self._make_id(), self._random.random()
         lines: list[_Line] = []
         publisher, parent, root = api, "", request
         if canvas != "single":
             is_chain = canvas == "chain"
             names = ("shop.reserve", "shop.charge") if is_chain else ("shop.pack",) * 3
-            ids = [self._id() for _ in names]
+            ids = [self._make_id() for _ in names]
             root = ids[0]
             steps = [*zip(ids, names, strict=True), (request, "shop.ship")]
-            for place, (task, name) in enumerate(steps[:-1]):
-                successor = Successor(Role.CHAIN, *steps[place + 1]) if is_chain else Successor(Role.CHORD, *steps[-1])
+            for index, (task, name) in enumerate(steps[:-1]):
+                successor = Successor(Role.CHAIN, *steps[index + 1]) if is_chain else Successor(Role.CHORD, *steps[-1])
                 columns = f"{task}\t{request}\t{parent if is_chain else ''}\t{root}\t{name}"
-                publisher = self._run(lines, publisher if is_chain else api, columns, 1, successor)
+                publisher = self._add_run(lines, publisher if is_chain else api, columns, 1, successor)
                 lines.append((publisher, f"finished\t{columns}\t"))
                 parent = task
             self.tasks += len(ids)
         columns = f"{request}\t{request}\t{parent}\t{root}\tshop.ship"
-        runner = self._run(lines, publisher, columns, 1)
+        runner = self._add_run(lines, publisher, columns, 1)
         if self._failing <= draw < self._failing + self._retrying:
             lines.append((runner, f"retried\t{columns}\tTimeoutError: no answer for order {self.requests}"))
             columns = f"{request}\t{request}\t{request}\t{root}\tshop.ship"
-            runner = self._run(lines, runner, columns, 2)
+            runner = self._add_run(lines, runner, columns, 2)
         fails = draw < self._failing
         lines.append((runner, f"failed\t{columns}\tValueError: declined" if fails else f"finished\t{columns}\t"))
         self.tasks, self.requests, self.failed = self.tasks + 1, self.requests + 1, self.failed + fails
         return request, lines, not fails
 
-    def _run(
+    def _add_run(
         self, lines: list[_Line], publisher: _Process, columns: str, attempt: int, successor: Successor | None = None
     ) -> _Process:
         """Add the lines of a message up to the start of its run, and return the process that runs it."""

@@ -79,10 +79,10 @@ class Shop:
         """SIGKILL the main process, a pool child or all processes; start a new worker if the main process died."""
         main = psutil.Process(self._stand.processes()[self._name])
         children = main.children(recursive=True)
-        whom = chance.choice(["main", "child", "all"]) if children else "main"
-        for process in {"main": [main], "child": [chance.choice(children or [main])], "all": [main, *children]}[whom]:
+        victim = chance.choice(["main", "child", "all"]) if children else "main"
+        for process in {"main": [main], "child": [chance.choice(children or [main])], "all": [main, *children]}[victim]:
             process.kill()
-        if whom != "child":
+        if victim != "child":
             self.start()
 
     def run(self, *words: str) -> str:
@@ -99,18 +99,18 @@ class Shop:
 @contextmanager
 def application(setup: str) -> Iterator[tuple[Shop, str]]:
     """Start a broker and a worker; yield the shop and the broker URL. Acks are late unless `setup` says `early`."""
-    kind, how, pool = setup.split()
+    kind, mode, pool = setup.split()
     with Stand("shop") as stand:
         results = stand.broker()
-        variables = {"BROKER_URL": results, "RESULT_BACKEND": results, "ACKS": "early" if how == "early" else "late"}
+        variables = {"BROKER_URL": results, "RESULT_BACKEND": results, "ACKS": "early" if mode == "early" else "late"}
         if kind == "redis":
             yield Shop(stand, variables, pool), results
             return
         with rabbitmq(stand.directory) as server:
-            yield Shop(stand, {**variables, "BROKER_URL": server.url, "QUEUES": how}, pool), server.url
+            yield Shop(stand, {**variables, "BROKER_URL": server.url, "QUEUES": mode}, pool), server.url
 
 
-def play(setup: str, *, orders: int, kills: int, seed: int) -> Result:
+def run_with_kills(setup: str, *, orders: int, kills: int, seed: int) -> Result:
     """Submit orders, kill the worker repeatedly, wait until it is idle and account for each order."""
     chance = random.Random(seed)
     with application(setup) as (shop, url):
@@ -123,34 +123,34 @@ def play(setup: str, *, orders: int, kills: int, seed: int) -> Result:
         _wait_until_still(shop.journal, url)
         journals = Journals((shop.journal,))
         witness = f"{sys.executable} {SHOP} shipped"
-        asked = AccountQuery(
+        query = AccountQuery(
             url, witness=make_command_witness(f"SHOP={shop.variables['SHOP']} {witness}"), accepted=accepted
         )
-        account = wait_for_account(journals, asked)
+        account = wait_for_account(journals, query)
         shipped = Counter(shop.run("shipped").split())
-        return Result(kills, account, dict(_disagreements(account, accepted, shipped, url)))
+        return Result(kills, account, dict(_find_disagreements(account, accepted, shipped, url)))
 
 
-def _disagreements(
+def _find_disagreements(
     account: Account, accepted: Sequence[str], shipped: Mapping[str, int], url: str
 ) -> Iterator[tuple[str, str]]:
     """Yield each order whose accounted outcome contradicts the application's rows or the broker's raw messages."""
-    waiting = _raw_messages(url)
+    waiting = _read_raw_messages(url)
     if account.endings.keys() != set(accepted):
         yield "", f"{len(account.endings)} requests of {len(accepted)} orders"
     for order in accepted:
-        fate, rows = account.endings[order].fate, shipped.get(order, 0)
+        outcome, rows = account.endings[order].fate, shipped.get(order, 0)
         expected: tuple[Outcome, ...] = (Outcome.EFFECT_TWICE,) if rows > 1 else DONE if rows else NOT_DONE
         if rows == 1 and order in waiting:  # killed before the acknowledgement: a task of it will run again
             expected = (*expected, Outcome.UNDER_WAY)
         if rows == 1 and order in account.contradictions:  # a pool's child was killed after its task had taken effect
             ending = account.endings[order]
             expected = (Outcome.FAILED,) if account.tasks[ending.task].why.startswith("WorkerLostError") else ()
-        if fate not in expected or (fate is Outcome.LOST and order in waiting):
-            yield order, f"{fate.value} ({account.endings[order].cause.value}) with {rows} rows"
+        if outcome not in expected or (outcome is Outcome.LOST and order in waiting):
+            yield order, f"{outcome.value} ({account.endings[order].cause.value}) with {rows} rows"
 
 
-def _raw_messages(url: str) -> str:
+def _read_raw_messages(url: str) -> str:
     """Return the raw queued and unacknowledged messages in Redis. RabbitMQ is empty by now, so it is not read."""
     if not url.startswith("redis"):
         return ""
@@ -160,8 +160,8 @@ def _raw_messages(url: str) -> str:
 
 def _wait_for_work(journal: Path) -> None:
     """Wait until the journal grows, or for `STARTED` seconds if no work is left."""
-    before, since = _size(journal), time.monotonic()
-    while _size(journal) == before and time.monotonic() - since < STARTED:
+    before, since = _measure_journal(journal), time.monotonic()
+    while _measure_journal(journal) == before and time.monotonic() - since < STARTED:
         time.sleep(0.02)
 
 
@@ -170,13 +170,17 @@ def _wait_until_still(journal: Path, url: str) -> None:
     began = since = time.monotonic()
     before = -1
     while time.monotonic() - since < STILL and time.monotonic() - began < LONGEST:
-        held = broker.read_snapshot(url, ["celery"])
-        if (now := _size(journal)) != before or any(held.counts.values()) or Stage.QUEUED in held.ids.values():
+        snapshot = broker.read_snapshot(url, ["celery"])
+        if (
+            (now := _measure_journal(journal)) != before
+            or any(snapshot.counts.values())
+            or Stage.QUEUED in snapshot.ids.values()
+        ):
             before, since = now, time.monotonic()
         time.sleep(0.2)
 
 
-def _size(journal: Path) -> int:
+def _measure_journal(journal: Path) -> int:
     return sum(path.stat().st_size for path in journal.glob("*.tsv"))
 
 
@@ -190,9 +194,9 @@ def main(setups: Sequence[str], runs: int, orders: int, kills: int) -> None:
     print("| setup | runs | kills | orders | done | again | failed | lost | under way | twice | unknown | disagree |")
     print("| --- |" + " ---: |" * 11)
     for setup in setups or SETUPS:
-        found = [play(setup, orders=orders, kills=kills, seed=seed) for seed in range(runs)]
-        fates = Counter(ending.fate for result in found for ending in result.account.endings.values())
-        wrong = {order: why for result in found for order, why in result.wrong.items()}
+        results = [run_with_kills(setup, orders=orders, kills=kills, seed=seed) for seed in range(runs)]
+        outcomes = Counter(ending.fate for result in results for ending in result.account.endings.values())
+        wrong = {order: why for result in results for order, why in result.wrong.items()}
         order = (
             Outcome.DONE,
             Outcome.STARTED_TWICE,
@@ -202,7 +206,13 @@ def main(setups: Sequence[str], runs: int, orders: int, kills: int) -> None:
             Outcome.EFFECT_TWICE,
             Outcome.INCOMPLETE,
         )
-        cells = [setup, runs, sum(result.kills for result in found), fates.total(), *(fates[fate] for fate in order)]
+        cells = [
+            setup,
+            runs,
+            sum(result.kills for result in results),
+            outcomes.total(),
+            *(outcomes[outcome] for outcome in order),
+        ]
         print(f"| {' | '.join(map(str, cells))} | {len(wrong)} |", flush=True)
         for wrong_order, why in list(wrong.items())[:5]:
             print(f"  {wrong_order} {why}", file=sys.stderr)

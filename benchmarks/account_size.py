@@ -76,16 +76,18 @@ def main(
         arguments += ["--ids", folder / "accepted.txt"] if ids else []
         arguments += ["--witness", shlex.join(["cat", str(folder / "effects.txt")])] if witness else []
         arguments += ["--out", folder / "account.json"] if writes_json else []
-        costs = list(zip(*([measure(each, arguments) for each in checkouts] for _ in range(rounds)), strict=True))
+        costs = list(
+            zip(*([measure(checkout, arguments) for checkout in checkouts] for _ in range(rounds)), strict=True)
+        )
     requests, failed = application.requests, application.failed
     expected = (requests, requests - failed, *([failed] if failed else []))
     click.echo(f"{application.tasks:,} tasks, {requests:,} requests, {size / 1e6:,.0f} MB of journals\n")
     click.echo("| checkout | CPU | per task | peak memory |\n| --- | ---: | ---: | ---: |")
-    medians = [median(cost.seconds for cost in own) for own in costs]
-    for checkout, own, seconds in zip(checkouts, costs, medians, strict=True):
-        if wrong := next((cost.totals for cost in own if cost.totals != expected), None):
+    medians = [median(cost.seconds for cost in checkout_costs) for checkout_costs in costs]
+    for checkout, checkout_costs, seconds in zip(checkouts, costs, medians, strict=True):
+        if wrong := next((cost.totals for cost in checkout_costs if cost.totals != expected), None):
             raise click.ClickException(f"{checkout} counted {wrong} instead of {expected}")
-        memory = max(cost.megabytes for cost in own)
+        memory = max(cost.megabytes for cost in checkout_costs)
         click.echo(f"| {checkout} | {seconds:.1f} s | {seconds / application.tasks * 1e6:.1f} µs | {memory:,.0f} MB |")
     if against:
         click.echo(f"\nCPU time ratio: {medians[0] / medians[1]:.2f}")

@@ -106,7 +106,7 @@ def one_round(url: str, loader: Mapping[str, str], tasks: int) -> list[list[floa
         costs = []
         for task, count in (("nothing", tasks // TURNS), ("work", tasks // TURNS // 10)):
             turns = [[side.cost(task, count) for side in sides] for _ in range(TURNS + 1)]
-            costs.append([min(each) for each in zip(*turns[1:], strict=True)])  # the first turn is for warming up
+            costs.append([min(samples) for samples in zip(*turns[1:], strict=True)])  # the first turn is for warming up
         return costs
 
 

@@ -12,10 +12,12 @@ from typing import Any
 from comun.config.durations import spoken
 from comun.i18n.figures import count, figure
 from comun.i18n.language import N_, _
-from comun.text import clean, markdown
+from comun.text import clean
 from experimento.account.outcomes import Account, Ending, Outcome
 from experimento.causes.catalogue import DIAGNOSES, FACTS, Diagnosis, Remedy
 from experimento.causes.model import GATHER_EVIDENCE, Case, Context, Fact
+from experimento.output import markdown
+from experimento.output.document import Bullets, Item, Styled, Text, Untrusted
 
 SAMPLES = 20  # request ids stored per finding
 OUTCOME_TITLES = {  # singular and plural, the worst outcome first
@@ -218,12 +220,23 @@ def format_findings(findings: Iterable[FindingDescription]) -> Iterator[str]:
             yield f"  {finding['link']}"
 
 
+def list_finding_items(findings: Iterable[FindingDescription]) -> list[Item]:
+    """Return a nested list for a markup document."""
+    return [
+        Item(
+            [
+                Styled(_mark_code(finding["text"]["headline"]), bold=True),
+                [" (", Styled("Celery", link=finding["link"]), ")"] if finding["link"] else "",
+            ],
+            [[f"{label}: ", _mark_code(text)] for label, text in list_details(finding)],
+        )
+        for finding in findings
+    ]
+
+
 def format_findings_markdown(findings: Iterable[FindingDescription]) -> Iterator[str]:
-    """Yield a nested Markdown list."""
-    for finding in findings:
-        link = f" ([Celery]({finding['link']}))" if finding["link"] else ""
-        yield f"- **{_escape_markdown(finding['text']['headline'])}**{link}"
-        yield from (f"  - {label}: {_escape_markdown(text)}" for label, text in list_details(finding))
+    """Yield the lines of `list_finding_items` in Markdown."""
+    return filter(None, markdown.render([Bullets(list_finding_items(findings))]).split("\n"))
 
 
 def format_versions(numbers: Mapping[str, str | None]) -> str:
@@ -235,11 +248,15 @@ def format_versions(numbers: Mapping[str, str | None]) -> str:
     )
 
 
-def _escape_markdown(text: str) -> str:
-    """Escape everything but code spans that hold a plain name. The application's texts may have backticks too."""
+def _mark_code(text: str) -> Text:
+    """Trust only code spans that hold a plain name. The application's texts may have backticks too."""
     parts = text.split("`")
-    is_code = [index % 2 == 1 and index < len(parts) - 1 and _is_name(part) for index, part in enumerate(parts)]
-    return "".join(f"`{part}`" if code else markdown(part, _LONGEST) for part, code in zip(parts, is_code, strict=True))
+    return [
+        Styled(part, code=True)
+        if index % 2 and index < len(parts) - 1 and _is_name(part)
+        else Untrusted(part, _LONGEST)
+        for index, part in enumerate(parts)
+    ]
 
 
 def _is_name(text: str) -> bool:

@@ -9,15 +9,12 @@ from typing import Any
 
 import click
 from click.core import ParameterSource
-from rich.console import Console
-from rich.text import Text
 
 from comun.config.settings import Settings
 from comun.errors import ConfigurationError, SuiteError
 from comun.files import in_words
 from comun.i18n.figures import count
 from comun.i18n.language import _
-from comun.text import clean
 from experimento.account.collect import AccountQuery, wait_for_account
 from experimento.account.effects import CombinedWitness
 from experimento.account.graph import TaskGraph, build_task_graph, render_mermaid
@@ -31,7 +28,8 @@ from experimento.exits import Exit
 from experimento.journal.gaps import Damage
 from experimento.journal.reader import Journals
 from experimento.journal.segments import find_load_folders
-from experimento.output.terminal import make_screen
+from experimento.output.document import join
+from experimento.output.terminal import make_screen, to_rich_text
 from experimento.progress import ProgressBar, make_console
 from experimento.reports import account as render
 from experimento.reports.formats import write_report
@@ -47,7 +45,7 @@ RENDERERS: dict[str, Callable[[Account, TaskGraph], str]] = {  # renderers by fi
     ".json": lambda account, graph: "".join(render.stream_json(account, graph)),
     ".md": render.render_markdown,
     ".mmd": lambda _account, graph: render_mermaid(graph),
-    ".xml": lambda account, _way: render.render_junit(account, datetime.now(UTC)),
+    ".xml": lambda account, _graph: render.render_junit(account, datetime.now(UTC)),
 }
 
 
@@ -183,7 +181,11 @@ def command(
     except OSError as exc:
         raise SuiteError(in_words(exc)) from exc
     task_graph = build_task_graph(account)
-    _print_account(account, task_graph, journals, make_screen())
+    screen = make_screen()
+    screen.print(render.build_hop_table(task_graph))
+    screen.print(
+        to_rich_text(["\n", join("\n", render.list_terminal_lines(account, journals.unreadable))]), soft_wrap=True
+    )
     for path in outs:
         renderer = (
             render.stream_json if path.suffix == ".json" else RENDERERS[path.suffix]
@@ -258,22 +260,3 @@ def _check_extensions(paths: tuple[Path, ...]) -> tuple[Path, ...]:
         if path.suffix not in RENDERERS:
             raise click.BadParameter(_("«{path}» debe terminar en {forms}.", path=path, forms=", ".join(RENDERERS)))
     return paths
-
-
-def _print_account(account: Account, graph: TaskGraph, journals: Journals, screen: Console) -> None:
-    screen.print(render.build_hop_table(graph))
-    screen.print()
-    for outcome, groups in render.group_problems(account):
-        for text, ids in groups:
-            id_text = ", ".join(clean(request_id, 64) for request_id in ids[: render.MAX_LISTED_IDS])
-            more = f", … (+{count(len(ids) - render.MAX_LISTED_IDS)})" if len(ids) > render.MAX_LISTED_IDS else ""
-            screen.print(
-                Text.assemble((render.format_outcome_count(outcome, len(ids)), "bold"), f" · {text}"), soft_wrap=True
-            )
-            screen.print(Text(f"  {id_text}{more}"), soft_wrap=True)
-    for line in render.format_finding_lines(account):
-        screen.print(Text(line), soft_wrap=True)
-    for note in render.list_notes(account, unreadable=journals.unreadable):
-        screen.print(Text(_("Nota: {note}", note=note)), soft_wrap=True)
-    screen.print(Text(render.format_headline(account), "bold"), soft_wrap=True)
-    screen.print(Text(render.format_totals(account), "bold"), soft_wrap=True)

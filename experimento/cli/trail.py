@@ -7,7 +7,6 @@ from pathlib import Path
 from typing import Any
 
 import click
-from rich.table import Table
 
 from comun import store
 from comun.config.settings import Settings
@@ -20,7 +19,8 @@ from comun.store.outbox import Outbox
 from comun.text import clean
 from experimento.cli.options.suite import logs_dir_option
 from experimento.exits import Exit
-from experimento.output.terminal import make_screen
+from experimento.output.document import Table
+from experimento.output.terminal import make_screen, to_rich_table
 from experimento.reconciliation import one_check
 from experimento.reconciliation.one_check import RecordedCheck
 from experimento.supervision.running import Running, find
@@ -76,13 +76,13 @@ def _print_check(check_id: str, check: RecordedCheck) -> None:
         facts[_("Causa")] = check.cause.describe()
     for title, value in facts.items():
         click.echo(f"{title:<{max(map(len, facts))}}  {value}")
-    table = Table(_("Salto"), _("Componente"), _("Desde la solicitud"), _("Línea"))
-    table.columns[2].justify = "right"
+    rows = []
     for step in check.steps:
         elapsed = f"{decimal((step.at - check.steps[0].at) / 1e3, 3)} ms"
         location = f"{clean(step.file)}:{step.number}" if step.file else "—"
-        table.add_row(f"{step.hop:d}", _(step.hop.component), elapsed, location)
-    make_screen().print(table)
+        rows.append((f"{step.hop:d}", _(step.hop.component), elapsed, location))
+    titles = (_("Salto"), _("Componente"), _("Desde la solicitud"), _("Línea"))
+    make_screen().print(to_rich_table(Table(titles, rows, "<<><")))
     for step in check.steps:
         click.echo(step.line)  # not through rich, which would wrap it
     if not all(step.file for step in check.steps):

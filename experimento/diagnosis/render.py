@@ -1,12 +1,11 @@
 """Render a diagnosis, and its comparison with an earlier one, for the terminal and as an HTML page."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime
 from typing import Any, NamedTuple
+from urllib.parse import quote
 
 from rich.console import Console
-from rich.table import Table
-from rich.text import Text
 
 from comun.config.durations import spoken
 from comun.i18n.figures import count, figure
@@ -26,6 +25,8 @@ from experimento.diagnosis.model import (
 )
 from experimento.exits import Exit
 from experimento.faults.proof import COUNTS, Proof
+from experimento.output.document import Styled, Table, Text, Untrusted
+from experimento.output.terminal import to_rich_table, to_rich_text
 from experimento.reports.html import make_environment
 
 _ABSENT = "—"
@@ -68,15 +69,8 @@ class VerdictText(NamedTuple):
     link: str
 
 
-class Grid(NamedTuple):
-    """A table of text whose first column names the rows."""
-
-    titles: Sequence[str]
-    rows: Sequence[Sequence[str]]
-
-
 def print_text(screen: Console, report: DiagnosisReport, before: DiagnosisReport | None) -> None:
-    screen.print(Text(f"{clean(report.name)}: {format_headline(report)}", style="bold"))
+    screen.print(f"{clean(report.name)}: {format_headline(report)}", style="bold")
     screen.print(format_versions(report.versions))
     for note in _list_notes(report):
         screen.print(_("Nota: {note}", note=note))
@@ -86,20 +80,22 @@ def print_text(screen: Console, report: DiagnosisReport, before: DiagnosisReport
         rows += [(_("Remedio"), _("El mismo que el anterior."))] if advice == previous_advice else advice
         previous_advice = advice
         colour = "red" if entry.state is RiskState.DEMONSTRATED else "yellow"
-        screen.print(Text.assemble("\n", (entry.label, f"bold {colour}"), " · ", (entry.title, "bold")))
+        screen.print(
+            to_rich_text(["\n", Styled(entry.label, bold=True, colour=colour), " · ", Styled(entry.title, bold=True)])
+        )
         for label, text in rows:
             screen.print(f"  {label}: {text}", soft_wrap=True)
     if tradeoffs := _describe_tradeoffs(report):
-        screen.print(Text(f"\n{_('Límites de estos ajustes')}", style="bold"))
+        screen.print(f"\n{_('Límites de estos ajustes')}", style="bold")
         for entry in tradeoffs:
             screen.print(f"  - {entry.rows[0][1]}", soft_wrap=True)
     if before:
-        screen.print(Text(f"\n{_('Antes y después')} · {_format_compared_with(before)}", style="bold"))
-    for grid in _tabulate_changes(before, report) if before else ():
-        screen.print(_table(grid))
-    if not before and (grid := _tabulate_faults(report)).rows:
+        screen.print(f"\n{_('Antes y después')} · {_format_compared_with(before)}", style="bold")
+    for table in _tabulate_changes(before, report) if before else ():
+        screen.print(to_rich_table(table))
+    if not before and (table := _tabulate_faults(report)).rows:
         screen.print()
-        screen.print(_table(grid))
+        screen.print(to_rich_table(table))
 
 
 def render_page(report: DiagnosisReport, before: DiagnosisReport | None) -> str:
@@ -116,8 +112,7 @@ def render_page(report: DiagnosisReport, before: DiagnosisReport | None) -> str:
         "compared_with": _format_compared_with(before) if before else "",
         "comparison": _tabulate_changes(before, report) if before else [],
         "faults": _tabulate_faults(report),
-        "reports": {proof.fault: proof.report for proof in report.proofs if proof.report},
-        "settings": Grid((_("Ajuste"), _("Valor")), list(report.settings.items())),
+        "settings": _make_table((_("Ajuste"), _("Valor")), report.settings.items()),
     }
     return make_environment().get_template("diagnosis.html").render(values)
 
@@ -166,15 +161,21 @@ def _describe_verdict(report: DiagnosisReport, verdict: RiskVerdict) -> VerdictT
     return VerdictText(verdict.state, _(STATES[verdict.state]), verdict.diagnosis.title, rows, verdict.diagnosis.link)
 
 
-def _tabulate_faults(report: DiagnosisReport) -> Grid:
+def _tabulate_faults(report: DiagnosisReport) -> Table:
     """Return one row per fault that ran. Columns without any request are left out, except the losses."""
     completed_proofs = [proof for proof in report.proofs if not proof.error]
     names = [name for name in COUNTS if name == "lost" or any(proof.counts.get(name) for proof in completed_proofs)]
-    rows = [(proof.fault, *(count(proof.counts.get(name, 0)) for name in names)) for proof in completed_proofs]
-    return Grid((_("Fallo"), *(_(COLUMNS[name]) for name in names)), rows)
+    rows: list[list[Text]] = [
+        [
+            Styled(Untrusted(proof.fault), link=quote(proof.report)),
+            *(count(proof.counts.get(name, 0)) for name in names),
+        ]
+        for proof in completed_proofs
+    ]
+    return Table((_("Fallo"), *(_(COLUMNS[name]) for name in names)), rows)
 
 
-def _tabulate_changes(before: DiagnosisReport, after: DiagnosisReport) -> list[Grid]:
+def _tabulate_changes(before: DiagnosisReport, after: DiagnosisReport) -> list[Table]:
     """Return the changed settings, the state of each risk, and the effect of each fault, before and after."""
     sides = (_("Antes"), _("Después"))
     settings = [
@@ -191,7 +192,11 @@ def _tabulate_changes(before: DiagnosisReport, after: DiagnosisReport) -> list[G
     lines = [{proof.fault: format_proof(proof) for proof in report.proofs} for report in (before, after)]
     faults = [(fault, *(side.get(fault, _ABSENT) for side in lines)) for fault in lines[1] | lines[0]]
     tables = ((_("Ajuste"), settings), (_("Riesgo"), risks), (_("Fallo"), faults))
-    return [Grid((title, *sides), rows) for title, rows in tables if rows]
+    return [_make_table((title, *sides), rows) for title, rows in tables if rows]
+
+
+def _make_table(titles: Sequence[str], rows: Iterable[Iterable[str]]) -> Table:
+    return Table(titles, [[*map(Untrusted, row)] for row in rows])
 
 
 def _format_state(report: DiagnosisReport, cause: Diagnosis, *, was_predicted: bool) -> str:
@@ -210,13 +215,6 @@ def _format_compared_with(before: DiagnosisReport) -> str:
 
 def _format_time(report: DiagnosisReport) -> str:
     return f"{datetime.fromtimestamp(report.time).astimezone():%Y-%m-%d %H:%M:%S}"
-
-
-def _table(grid: Grid) -> Table:
-    table = Table(*grid.titles)
-    for row in grid.rows:
-        table.add_row(*map(clean, row))
-    return table
 
 
 def format_headline(report: DiagnosisReport) -> str:

@@ -7,29 +7,46 @@ from dataclasses import replace
 from datetime import datetime
 from functools import lru_cache
 from typing import Any
-from xml.etree import ElementTree as ET
 
-from rich import box
-from rich.table import Table
+import rich.table
 
 from comun.i18n.figures import count
 from comun.i18n.language import N_, _, joined, ngettext
-from comun.text import clean, markdown
+from comun.text import clean
 from experimento.account.graph import BOX_HEIGHT, BOX_WIDTH, Hop, TaskGraph, lay_out_graph
 from experimento.account.outcomes import Account, Ending, Outcome, Reason
-from experimento.causes import findings as finding_texts
-from experimento.causes.findings import diagnose, generalize_error
+from experimento.causes.findings import (
+    OUTCOME_TITLES,
+    describe_finding,
+    diagnose,
+    format_findings,
+    format_versions,
+    generalize_error,
+    list_finding_items,
+)
 from experimento.exits import Exit
 from experimento.journal.gaps import Damage, Gap
 from experimento.journal.lazy import get_loaded
 from experimento.journal.tasks import Stage, Task
 from experimento.journal.workers import collect_versions, select_current_workers
-from experimento.output.junit import serialise_suite
+from experimento.output import junit, markdown, terminal
+from experimento.output.document import (
+    Block,
+    Bullets,
+    Heading,
+    Paragraph,
+    Styled,
+    Table,
+    Text,
+    Untrusted,
+    join,
+    to_plain,
+)
 from experimento.reports.html import make_environment
 
 MAX_LISTED_IDS = 10  # ids listed per cause
 OUTCOME_LABELS = {  # singular and plural labels, worst outcome first
-    **{Outcome(outcome): titles for outcome, titles in finding_texts.OUTCOME_TITLES.items()},
+    **{Outcome(outcome): titles for outcome, titles in OUTCOME_TITLES.items()},
     Outcome.DONE: (N_("{n} hecha"), N_("{n} hechas")),
 }
 _GAP_NOTES = {
@@ -227,20 +244,20 @@ def group_problems(account: Account) -> list[tuple[Outcome, list[tuple[str, list
 
 def describe_findings(account: Account) -> list[dict[str, Any]]:
     """Return the account's findings with their translated texts."""
-    return [finding_texts.describe_finding(finding) for finding in diagnose(account)]
+    return [describe_finding(finding) for finding in diagnose(account)]
 
 
 def format_application(account: Account) -> str:
     """Return a line with the versions of the application's workers."""
     return _(
         "Aplicación: {versions}",
-        versions=finding_texts.format_versions(collect_versions(select_current_workers(account.workers))),
+        versions=format_versions(collect_versions(select_current_workers(account.workers))),
     )
 
 
 def format_finding_lines(account: Account) -> list[str]:
     """Return the findings and the application's versions for a terminal."""
-    lines = list(finding_texts.format_findings(describe_findings(account)))
+    lines = list(format_findings(describe_findings(account)))
     heading = ["", _("Causas y remedios") + ":"]
     return [*([*heading, *lines, ""] if lines else []), format_application(account)]
 
@@ -261,33 +278,36 @@ def format_hop_row(hop: Hop) -> tuple[str, ...]:
     return clean(hop.name), clean(queues), *(count(n) for n in (hop.published, hop.started, *ends))
 
 
-def build_hop_table(path: TaskGraph) -> Table:
+def _tabulate_hops(graph: TaskGraph) -> Table:
+    return Table(list_hop_columns(), [[*map(Untrusted, format_hop_row(hop))] for hop in graph.hops], "<<>")
+
+
+def build_hop_table(path: TaskGraph) -> rich.table.Table:
     """Return the hop table for a terminal."""
-    shown = Table(box=box.SIMPLE_HEAD, pad_edge=False, show_edge=False)
-    for place, title in enumerate(list_hop_columns()):
-        shown.add_column(title, justify="left" if place < 2 else "right")
-    for hop in path.hops:
-        shown.add_row(*format_hop_row(hop))
-    return shown
+    return terminal.to_rich_table(_tabulate_hops(path), boxed=False)
 
 
 def render_markdown(account: Account, path: TaskGraph) -> str:
     """Return the account as Markdown, for a pull request or a CI summary."""
-    rows = [
-        list_hop_columns(),
-        ["---", "---", *["---:"] * 6],
-        *([markdown(cell) for cell in format_hop_row(hop)] for hop in path.hops),
+    items: list[Text] = [
+        [Styled(count(len(ids)), bold=True), " ", Untrusted(text), ": ", _list_ids(ids)]
+        for _outcome, groups in group_problems(account)
+        for text, ids in groups
     ]
-    lines = [f"### {markdown(format_headline(account))}", "", f"**{markdown(format_totals(account))}**", ""]
-    lines += [*(f"| {' | '.join(cells)} |" for cells in rows), ""]
-    for text, ids in (group for _outcome, groups in group_problems(account) for group in groups):
-        id_text = ", ".join(markdown(request, 64) for request in ids[:MAX_LISTED_IDS])
-        lines.append(f"- **{count(len(ids))}** {markdown(text)}: {id_text}")
-    lines += [f"- {markdown(_('Nota: {note}', note=note), 600)}" for note in list_notes(account)]
-    lines.append(f"- {markdown(format_application(account))}")
-    if descriptions := describe_findings(account):
-        lines += ["", f"#### {_('Causas y remedios')}", "", *finding_texts.format_findings_markdown(descriptions)]
-    return "\n".join([*lines, ""])
+    items += [Untrusted(_("Nota: {note}", note=note), 600) for note in list_notes(account)]
+    document: list[Block] = [
+        Heading(Untrusted(format_headline(account)), 3),
+        Paragraph([Styled(Untrusted(format_totals(account)), bold=True)]),
+        _tabulate_hops(path),
+        Bullets([*items, Untrusted(format_application(account))]),
+    ]
+    if findings := describe_findings(account):
+        document += [Heading(_("Causas y remedios"), 4), Bullets(list_finding_items(findings))]
+    return markdown.render(document)
+
+
+def _list_ids(ids: Sequence[str]) -> Text:
+    return join(", ", (Untrusted(request, 64) for request in ids[:MAX_LISTED_IDS]))
 
 
 def build_document(account: Account, path: TaskGraph) -> dict[str, Any]:
@@ -345,38 +365,47 @@ def _build_task_fields(task: Task | None) -> dict[str, Any]:
 
 def render_junit(account: Account, made: datetime) -> str:
     """Return JUnit XML with one test case per invariant. The results agree with the exit code."""
-    suite = ET.Element("testsuite", name="account", timestamp=f"{made:%Y-%m-%dT%H:%M:%S}", time="0")
+    findings, notes = describe_findings(account), list_notes(account)
     unknown = group_by_reason(account, Outcome.UNDER_WAY, Outcome.INCOMPLETE)
     if account.is_partial or not account.endings:
-        unknown.append(("; ".join(list_notes(account)), []))
-    descriptions, contradicted = describe_findings(account), replace(account, endings=account.contradictions)
-    for name, element, groups, outcomes in (
-        (_("nada se perdió"), "error", group_by_reason(account, Outcome.LOST), ["lost"]),
-        (_("nada tuvo efecto dos veces"), "error", group_by_reason(account, Outcome.EFFECT_TWICE), ["effect_twice"]),
-        (_("se conocen todos los resultados"), "skipped", unknown, ["under_way", "incomplete"]),
-        (_("las fuentes concuerdan"), "error", group_by_reason(contradicted, Outcome.FAILED), []),
-    ):
-        case = ET.SubElement(suite, "testcase", classname="experimento.account", name=name)
-        if groups:
-            requests = sum(len(ids) for _text, ids in groups)
-            result = ET.SubElement(
-                case, element, message=f"{count(requests)}: {groups[0][0]}" if requests else groups[0][0]
-            )
-            lines = (
-                f"{text}: {', '.join(clean(request, 64) for request in ids[:MAX_LISTED_IDS])}"
-                for text, ids in groups
-                if ids
-            )
-            causes = finding_texts.format_findings(
-                finding for finding in descriptions if finding["outcome"] in outcomes
-            )
-            result.text = "\n".join([*lines, *causes, *list_notes(account)])
-        elif unknown and name == _("nada se perdió"):  # no loss was found, which is no proof that there is none
-            ET.SubElement(case, "skipped", message=_("Aún no se sabe todo"))
-    ET.SubElement(suite, "system-out").text = "\n".join(
-        [format_application(account), *finding_texts.format_findings(descriptions)]
+        unknown.append(("; ".join(notes), []))
+
+    def make_case(name: str, groups: Sequence[tuple[str, list[str]]], *outcomes: str) -> junit.Case:
+        if not groups:
+            return junit.Case(name)
+        requests = sum(len(ids) for _text, ids in groups)
+        message = f"{count(requests)}: {groups[0][0]}" if requests else groups[0][0]
+        lines = [f"{text}: {to_plain(_list_ids(ids))}" for text, ids in groups if ids]
+        lines += format_findings(finding for finding in findings if finding["outcome"] in outcomes)
+        return junit.Case(name, "skipped" if groups is unknown else "error", message, "\n".join([*lines, *notes]))
+
+    losses = make_case(_("nada se perdió"), group_by_reason(account, Outcome.LOST), "lost")
+    if unknown and not losses.result:  # no loss was found, which is no proof that there is none
+        losses = junit.Case(losses.name, "skipped", _("Aún no se sabe todo"))
+    contradictions = group_by_reason(replace(account, endings=account.contradictions), Outcome.FAILED)
+    cases = (
+        losses,
+        make_case(_("nada tuvo efecto dos veces"), group_by_reason(account, Outcome.EFFECT_TWICE), "effect_twice"),
+        make_case(_("se conocen todos los resultados"), unknown, "under_way", "incomplete"),
+        make_case(_("las fuentes concuerdan"), contradictions),
     )
-    return serialise_suite(suite)
+    output = "\n".join([format_application(account), *format_findings(findings)])
+    return junit.render("account", "experimento.account", cases, made, output=output)
+
+
+def list_terminal_lines(account: Account, unreadable: int) -> list[Text]:
+    """Return the lines that follow the hop table. `unreadable` counts the journals' unparsable lines."""
+    lines: list[Text] = []
+    for outcome, groups in group_problems(account):
+        for text, ids in groups:
+            more = f", … (+{count(len(ids) - MAX_LISTED_IDS)})" if len(ids) > MAX_LISTED_IDS else ""
+            lines += [
+                [Styled(format_outcome_count(outcome, len(ids)), bold=True), " · ", text],
+                ["  ", _list_ids(ids), more],
+            ]
+    lines += format_finding_lines(account)
+    lines += [_("Nota: {note}", note=note) for note in list_notes(account, unreadable=unreadable)]
+    return [*lines, Styled(format_headline(account), bold=True), Styled(format_totals(account), bold=True)]
 
 
 def describe_ending(ending: Ending, task: Task | None) -> str:
@@ -412,8 +441,7 @@ def render_page(account: Account, way: TaskGraph) -> str:
             picture=lay_out_graph(way),
             wide=BOX_WIDTH,
             high=BOX_HEIGHT,
-            titles=list_hop_columns(),
-            rows=[format_hop_row(hop) for hop in way.hops],
+            hops=_tabulate_hops(way),
             troubles=[
                 (format_outcome_count(outcome, sum(len(ids) for _text, ids in groups)), groups)
                 for outcome, groups in group_problems(account)

@@ -98,7 +98,7 @@ def test_journals_without_settings_are_a_configuration_error(app):
 def test_a_process_that_the_faults_left_dead_is_named(app, monkeypatch):
     deploy(app, settle=5)
     monkeypatch.chdir(app.folder)
-    monkeypatch.setattr(diagnose_cli, "_run", lambda *_arguments: stop_workers(app) or ())
+    monkeypatch.setattr(diagnose_cli, "_run_proof", lambda *_arguments: stop_workers(app) or ())
     options = ["--experiment", "experiment.toml", "--prove", "--out", str(app.folder / "runs")]
     assert "«worker» ya no está en marcha" in CliRunner().invoke(diagnose_cli.command, options).output
 

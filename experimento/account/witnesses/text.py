@@ -12,15 +12,13 @@ from contextlib import suppress
 from pathlib import Path
 from typing import IO
 
-import psutil
-
 from comun import files
-from comun.config.settings import users_environment
 from comun.errors import ConfigurationError, StoreUnavailable
 from comun.i18n.figures import count
 from comun.i18n.language import _
 from comun.inputs.id_reader import AmbiguousIds, read_ids
 from comun.inputs.text_reader import ENTRY_LIMIT, UnreadableText, decode_line, list_lines, stream_lines
+from comun.shell import running_command
 from comun.text import clean
 from experimento.account.effects import Effects, WitnessReader
 
@@ -38,22 +36,17 @@ def make_command_witness(command: str, folder: Path | None = None, patience: flo
 
 
 def _run_command(command: str, folder: Path | None, timeout: float) -> list[str]:
-    end = time.monotonic() + timeout
-    process = subprocess.Popen(  # noqa: S602 the user's own command
-        command, shell=True, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE, cwd=folder,
-        env=users_environment(),
-    )  # fmt: skip
-    output = _read_in_thread(process.stdout, lambda stream: list_lines(stream, _("la salida del testigo")))
-    errors = _read_in_thread(process.stderr, _last_line)
-    try:
-        lines = output.result(timeout)
-        if code := process.wait(max(0.0, end - time.monotonic())):
-            why = clean(errors.result(max(0.0, end - time.monotonic()))[0])
-            raise ConfigurationError(_("el testigo terminó con {code}: {why}", code=code, why=why or "—"))
-    except (TimeoutError, subprocess.TimeoutExpired):
-        raise StoreUnavailable(_("El testigo no contestó en {n} s.", n=round(timeout))) from None
-    finally:
-        _kill(process)
+    deadline = time.monotonic() + timeout
+    with running_command(command, folder, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:
+        output = _read_in_thread(process.stdout, lambda stream: list_lines(stream, _("la salida del testigo")))
+        errors = _read_in_thread(process.stderr, _read_last_line)
+        try:
+            lines = output.result(timeout)
+            if code := process.wait(max(0.0, deadline - time.monotonic())):
+                why = clean(errors.result(max(0.0, deadline - time.monotonic()))[0])
+                raise ConfigurationError(_("el testigo terminó con {code}: {why}", code=code, why=why or "—"))
+        except (TimeoutError, subprocess.TimeoutExpired):
+            raise StoreUnavailable(_("El testigo no contestó en {n} s.", n=round(timeout))) from None
     return lines
 
 
@@ -73,22 +66,9 @@ def _read_in_thread(pipe: IO[bytes] | None, read: Callable[[IO[bytes]], list[str
     return result
 
 
-def _last_line(stream: IO[bytes]) -> list[str]:
+def _read_last_line(stream: IO[bytes]) -> list[str]:
     tail = b"".join(deque(iter(lambda: stream.read(_ERRORS_KEPT), b""), maxlen=2))
     return [decode_line(tail.replace(b"\0", b"").strip().rpartition(b"\n")[2])]
-
-
-def _kill(process: subprocess.Popen[bytes]) -> None:
-    """Kill a running command and its descendants one by one: it shares our process group to keep the terminal."""
-    if process.poll() is None:
-        descendants = []
-        with suppress(psutil.Error):
-            descendants = psutil.Process(process.pid).children(recursive=True)
-        process.kill()
-        for descendant in descendants:
-            with suppress(psutil.Error):
-                descendant.kill()
-        process.wait()
 
 
 def make_file_witness(path: Path, line: str = ANY_LIST) -> WitnessReader:
