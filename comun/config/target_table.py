@@ -29,7 +29,7 @@ LONGEST_TIMEOUT = 20.0  # seconds; below the default CHECK_DEADLINE
 
 _COMMON = ("name", "interval", "failures", "successes", "objective")
 _OF_PROBES = ("url", "timeout", "max_latency")
-_OF_HTTP = ("headers", "status", "body_contains", "body_matches", "json")
+_OF_HTTP = ("headers", "status", "body_contains", "body_matches", "json", "external_redirects")
 _OF_HTTPS = ("certificate_valid_for",)
 _OF_HEARTBEATS = ("heartbeat", "grace", "token")
 KEYS = (*_COMMON, *_OF_PROBES, *_OF_HTTP, *_OF_HTTPS, *_OF_HEARTBEATS)
@@ -41,6 +41,7 @@ _SYNONYMS = {
     **dict.fromkeys(("pattern", "regex"), "body_matches"),
     **dict.fromkeys(("address", "host", "endpoint"), "url"),
     **dict.fromkeys(("every", "frequency"), "interval"),
+    **dict.fromkeys(("follow_redirects", "redirects"), "external_redirects"),
     "retries": "failures",
     "where": "json",
 }
@@ -160,6 +161,7 @@ class TargetTable(Table):
     json_values: Annotated[
         tuple[tuple[tuple[str, ...], JsonValue], ...], parsed_by(lambda value: tuple(_flatten_json(value, ())))
     ] = Field((), alias="json")
+    external_redirects: Annotated[bool, parsed_by(quantities.boolean)] = False
     certificate_valid_for: Annotated[float | None, parsed_by(_parse_validity)] = None
     heartbeat: Annotated[float | None, parsed_by(_make_time_parser(0.1, 366 * DAY))] = None
     grace: Annotated[float | None, parsed_by(_make_time_parser(0, 366 * DAY))] = None
@@ -189,6 +191,7 @@ class TargetTable(Table):
             failures=self.failures or target.failures,
             successes=self.successes or target.successes,
             objective=self.objective,
+            external_redirects=self.external_redirects,
             secrets=_list_secrets(target, values),
         )
 

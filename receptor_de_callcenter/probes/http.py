@@ -10,7 +10,7 @@ from yarl import URL
 
 from comun.causes import Cause, Code
 from comun.config.receptor_model import Component
-from comun.config.targets import DEFAULT, Conditions, Target
+from comun.config.targets import Conditions, Target
 from comun.http import client, conditions
 from comun.http.body import BODY_LIMIT
 from comun.http.connection import Connection, Destination
@@ -145,14 +145,13 @@ class HttpProbe(Probe):
 
 
 def build_probe(target: Target, component: Component) -> Probe:
-    # The call center is checked at the rate of a load, which no third party should get.
     return HttpProbe(
         component.target,
         dict(target.headers),
         target.conditions,
         UNUSED_BODY_LIMIT,
         timeout=target.timeout,
-        may_leave_origin=target.name != DEFAULT,
+        may_leave_origin=target.external_redirects,
     )
 
 

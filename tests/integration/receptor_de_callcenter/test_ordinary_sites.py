@@ -226,19 +226,20 @@ def test_a_cookie_returns_as_it_came_and_replaces_the_users(cookie, attributes):
         assert cause_of(server.url.replace("127.0.0.1", "localhost"), headers=headers) is None
 
 
-def test_a_named_target_follows_a_redirect_to_another_origin_without_its_credentials():
+def test_a_target_that_opts_in_follows_a_redirect_to_another_origin_without_its_credentials():
     with answering(OK) as other:
         location = other.url.replace("127.0.0.1", "localhost")
         with answering(redirect(location, "Set-Cookie: a=1", status=301)) as server:
             url = server.url.replace("//", "//user:password@")
-            assert cause_of(url, headers={"X-Key": "key", "Cookie": "b=2"}) is None
+            assert (cause_of(url).code, other.received) == (Code.STATUS, [])
+            assert cause_of(url, headers={"X-Key": "key", "Cookie": "b=2"}, external_redirects=True) is None
             with pytest.raises(ClientLimit):  # the call center gets the rate of a load
                 connect(parse(server.url), 5, {})("id")
         (request,) = other.received
         assert not {"authorization", "x-key", "cookie"} & {name.lower() for name in request.headers}
         with answering(redirect(location)) as server:  # temporary, so perhaps a provider's outage page
-            assert cause_of(server.url).code is Code.STATUS
-            assert cause_of(server.url, body_contains=WORD) is None
+            assert cause_of(server.url, external_redirects=True).code is Code.STATUS
+            assert cause_of(server.url, body_contains=WORD, external_redirects=True) is None
 
 
 @pytest.mark.parametrize(
