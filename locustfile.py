@@ -35,13 +35,13 @@ from comun.errors import AccessDenied
 from comun.i18n import language
 from comun.i18n.language import _
 from experimento.exits import Exit
+from experimento.output.progress import make_console
 from experimento.output.terminal import make_painter
-from experimento.progress import make_console
 from experimento.reports.text import render_text
 from experimento.runs import records
 from experimento.runs.records import RUNS, Record, RequestOutcome
 from experimento.system.answers import Answer, read_answer
-from experimento.system.evidence import evidence_of
+from experimento.system.evidence import make_evidence
 from experimento.system.reading import System
 from experimento.system.suite import load_suite_system
 from experimento.workload.client import classify_error
@@ -187,7 +187,7 @@ def stop(environment: Environment, **__: Any) -> None:
     options.run_folder = ""  # the next test started from the web UI gets a new folder
     try:
         settings = Settings.load()
-        evidence = evidence_of(load_suite_system(settings, environment.host), settings)
+        evidence = make_evidence(load_suite_system(settings, environment.host), settings)
         summary = conclude_run(folder, plan, evidence, make_console(), longest=get_settle_timeout(settings))
     except AccessDenied as exc:
         click.echo(str(exc), err=True)

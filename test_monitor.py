@@ -22,9 +22,9 @@ from experimento.__main__ import OPTIONS, lang
 from experimento.__main__ import run as run_command
 from experimento.cli.options import common as common_options
 from experimento.cli.options import system as system_options
-from experimento.cli.options.requirements import outage, requirements
+from experimento.cli.options.requirements import outage, parse_requirements
 from experimento.exits import Exit
-from experimento.progress import ProgressBar
+from experimento.output.progress import ProgressBar
 from experimento.runs.records import Record, RequestOutcome
 from experimento.stats.outage import DeclaredOutage
 from experimento.system.reading import System
@@ -95,14 +95,14 @@ def command(
     """Send the requests, judge the run and print the summary."""
     settings = Settings.load()
     order = RunSpec(
-        system=system_options.system_of(described, url, settings),
+        system=system_options.choose_system(described, url, settings),
         model=ClosedModel(threads, requests, pause, lockstep),
         timeout=timeout,
         outage=outage,
     )
     if described:
         told = described.defaults()
-        wanted = requirements(told.get("texts") or (), described.hops)
+        wanted = parse_requirements(told.get("texts") or (), described.hops)
         order = replace(order, settle=told["settle"], requirements=wanted)
     done = run_and_report(order, settings, out=out, name="monitor", show=Lines())
     if made := done.attack.records:

@@ -18,7 +18,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 from benchmarks.processes import Model, groups_of, independent
 from benchmarks.simulate_verdicts import shown
 from experimento.capacity.search import LoadProbe, search_capacity
-from experimento.cli.capacity import enough
+from experimento.cli.capacity import count_probe_requests
 from experimento.judgement.requirements import parse_requirement
 from experimento.stats.verdict import Verdict, decide_verdict
 
@@ -83,7 +83,7 @@ def searches(system: System, number: int, rng: np.random.Generator) -> Searched:
 
 
 def _planted(system: System, rng: np.random.Generator) -> tuple[Callable[[int], LoadProbe], Callable[[], float]]:
-    requests = enough([parse_requirement("service>=99%")])
+    requests = count_probe_requests([parse_requirement("service>=99%")])
     limit = np.exp(rng.uniform(*np.log(LIMITS)))
     made = 0
 

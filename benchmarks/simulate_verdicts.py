@@ -28,7 +28,6 @@ from experimento.judgement.requirements import parse_requirement
 from experimento.runs.models import RunPlan
 from experimento.runs.run_folder import Run
 from experimento.stats.intervals import ALPHA, Flags, exact
-from experimento.stats.multiple_testing import judge_together, mark_refuting
 from experimento.stats.sequential import OrderedTest, SequentialTest, make_ordered_test
 from experimento.stats.verdict import (
     Verdict,
@@ -38,6 +37,8 @@ from experimento.stats.verdict import (
     estimate_extra_requests,
     estimate_rate,
     failures_p_value,
+    judge_together,
+    mark_refuting,
 )
 from experimento.workload.load import ClosedModel
 from monitor.dashboard.availability import Sample, Share, judge_sample

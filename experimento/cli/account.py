@@ -29,8 +29,8 @@ from experimento.journal.gaps import Damage
 from experimento.journal.reader import Journals
 from experimento.journal.segments import find_load_folders
 from experimento.output.document import join
+from experimento.output.progress import ProgressBar, make_console
 from experimento.output.terminal import make_screen, to_rich_text
-from experimento.progress import ProgressBar, make_console
 from experimento.reports import account as render
 from experimento.reports.formats import write_report
 from experimento.runs import records

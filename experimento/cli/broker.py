@@ -6,8 +6,8 @@ from pathlib import Path
 from comun.config.settings import Settings
 from comun.i18n.language import N_, _
 from experimento.cli import localized
+from experimento.cli.options.common import targets_option
 from experimento.cli.options.quantities import Count
-from experimento.cli.options.suite import targets_option
 from experimento.exits import Exit
 from experimento.supervision import broker as embedded
 from experimento.supervision import target_checks

@@ -27,11 +27,11 @@ from experimento.cli.options import common as common_options
 from experimento.cli.options import load as load_options
 from experimento.cli.options import system as system_options
 from experimento.cli.options.quantities import Choice, Count, Seconds
-from experimento.cli.options.requirements import outage, require, requirements
+from experimento.cli.options.requirements import outage, parse_requirements, require
 from experimento.exits import Exit
 from experimento.judgement.requirements import Requirement
+from experimento.output.progress import make_console
 from experimento.output.terminal import make_painter, make_screen
-from experimento.progress import make_console
 from experimento.reports.judge_folder import get_default_requirements
 from experimento.runs import records
 from experimento.runs.latency import HOPS
@@ -114,34 +114,34 @@ def command(
     if start > highest:
         raise click.UsageError(_("--start {start} es mayor que --highest {highest}.", start=start, highest=highest))
     settings = Settings.load()
-    wanted = requirements(texts, described.hops if described else HOPS)
-    system = system_options.system_of(described, url, settings)
-    by = by or _default_by(system)
+    required = parse_requirements(texts, described.hops if described else HOPS)
+    system = system_options.choose_system(described, url, settings)
+    by = by or _choose_unit(system)
 
-    def model_of(load: int, least: int) -> ClosedModel | OpenModel:
+    def build_model(load: int, least: int) -> ClosedModel | OpenModel:
         if by == "rate":
             return OpenModel(load, max(duration, ceil(least / load)), Arrivals(arrivals), seed)
         return ClosedModel(load, max(ceil(duration / (pause + _ANSWER)), ceil(least / load)), pause, lockstep, seed)
 
-    def order(load: int) -> RunSpec:
-        least = enough(wanted or get_default_requirements())
+    def build_spec(load: int) -> RunSpec:
+        least = count_probe_requests(required or get_default_requirements())
         if outage is not None:
             least = max(
                 least,
                 ceil(
                     _MARGIN
-                    * count_requests_to_prove(wanted or get_default_requirements(), model_of(load, least), outage)
+                    * count_requests_to_prove(required or get_default_requirements(), build_model(load, least), outage)
                 ),
             )
-        model = model_of(load, least)
-        return RunSpec(system=system, model=model, timeout=timeout, settle=settle, requirements=wanted, outage=outage)
+        model = build_model(load, least)
+        return RunSpec(system=system, model=model, timeout=timeout, settle=settle, requirements=required, outage=outage)
 
     console = make_console()
-    probe_seconds = _seconds(order(start).model)
-    PreparedRun(order(start), settings, console)  # fails before the folder is created if the system is unreachable
+    probe_seconds = _estimate_seconds(build_spec(start).model)
+    PreparedRun(build_spec(start), settings, console)  # fails before the folder is created if the system is unreachable
     folder = records.make_folder(out, _("capacidad"), datetime.now().astimezone(), is_run=False)
-    prober = Prober(lambda load: PreparedRun(order(load), settings, console), folder, by, probes, make_painter())
-    click.echo(_forecast(probe_seconds, probes, format_load(by, start)))
+    prober = Prober(lambda load: PreparedRun(build_spec(load), settings, console), folder, by, probes, make_painter())
+    click.echo(_describe_forecast(probe_seconds, probes, format_load(by, start)))
     capacity = None
     try:
         prober.warm_up(start)
@@ -153,39 +153,39 @@ def command(
     except SearchStopped as exc:
         return exc.code
     finally:
-        _report(prober, capacity or Capacity(tuple(prober.probes)), folder, by)
+        _write_reports(prober, capacity or Capacity(tuple(prober.probes)), folder, by)
 
 
-def _default_by(system: System) -> str:
+def _choose_unit(system: System) -> str:
     """Return the load model to search by: the experiment file's, unless the command line implies the other."""
     ctx = click.get_current_context()
-    if load_options.typed(ctx, ("pause", "lockstep")):
+    if load_options.select_typed_options(ctx, ("pause", "lockstep")):
         return "threads"
-    is_open = load_options.typed(ctx, ("arrivals",)) or any(
-        getattr(system.tables.load, way) for way in load_options.WAYS
+    is_open = load_options.select_typed_options(ctx, ("arrivals",)) or any(
+        getattr(system.tables.load, option) for option in load_options.WAYS
     )
     return "rate" if is_open else "threads"
 
 
-def _seconds(model: ClosedModel | OpenModel) -> float:
+def _estimate_seconds(model: ClosedModel | OpenModel) -> float:
     """Estimate a probe's duration in seconds, assuming immediate responses."""
     load = model.duration if isinstance(model, OpenModel) else model.requests * (model.pause + _ANSWER)
     return load + _AFTERWARDS
 
 
-def _forecast(each: float, probes: int, start: str) -> str:
-    """Return a message that estimates the search's duration, given `each` seconds per probe."""
+def _describe_forecast(probe_seconds: float, probes: int, start: str) -> str:
+    """Return a message that estimates the search's duration, given `probe_seconds` seconds per probe."""
     return _(
         "Cada prueba dura unos {each}: con {n} como mucho y el calentamiento, {most}. Duran más si el sistema tarda en "
         "contestar, o por debajo de {start}.",
-        each=spoken(each),
+        each=spoken(probe_seconds),
         n=count(probes),
-        most=spoken(each * (probes + 1)),
+        most=spoken(probe_seconds * (probes + 1)),
         start=start,
     )
 
 
-def enough(wanted: Sequence[Requirement]) -> int:
+def count_probe_requests(wanted: Sequence[Requirement]) -> int:
     """Return the number of requests that proves the strictest required share, with a margin for a few failures.
 
     n consecutive successes prove a share s at level alpha when s^n <= alpha.
@@ -194,12 +194,12 @@ def enough(wanted: Sequence[Requirement]) -> int:
     return max([_LEAST, *(ceil(_RESERVE * log(ALPHA) / log(share)) for share in shares)])
 
 
-def _report(prober: Prober, found: Capacity, folder: Path, by: str) -> None:
-    law = fit_probes(prober.done, found, by)
-    records.write_document(folder / "capacity.json", serialise_search(prober.done, found, law, by))
-    files.replace(folder / "capacity.html", render_page(folder.name, prober.done, found, law, by))
-    if found.probes:
-        make_screen().print(build_table(prober.done, found))
+def _write_reports(prober: Prober, capacity: Capacity, folder: Path, by: str) -> None:
+    law = fit_probes(prober.done, capacity, by)
+    records.write_document(folder / "capacity.json", serialise_search(prober.done, capacity, law, by))
+    files.replace(folder / "capacity.html", render_page(folder.name, prober.done, capacity, law, by))
+    if capacity.probes:
+        make_screen().print(build_table(prober.done, capacity))
     click.echo(
-        "\n".join([*summarize_search(found, by, prober.done), _("Informe: {path}", path=folder / "capacity.html")])
+        "\n".join([*summarize_search(capacity, by, prober.done), _("Informe: {path}", path=folder / "capacity.html")])
     )

@@ -15,27 +15,28 @@ from comun.i18n.figures import count
 from comun.i18n.language import N_, _
 from comun.installation import accounting_install_command
 from comun.text import clean
-from experimento.account import render
-from experimento.account.accounting import Account, Fate, request_of
-from experimento.account.evidence import Source
-from experimento.account.structure import ended
+from experimento.account.evidence import EvidenceSource
+from experimento.account.outcomes import Account, Outcome
+from experimento.account.structure import collect_end_times
 from experimento.cli import localized
 from experimento.cli.options.quantities import Seconds
 from experimento.exits import Exit
-from experimento.judgement.wording import duration
+from experimento.journal.tasks import resolve_request_id
 from experimento.output.terminal import make_painter
+from experimento.reports import account as render
 from experimento.runs import trails
 from experimento.runs.records import Record, RequestOutcome
+from experimento.stats.formatting import format_duration
 from experimento.supervision import running
 from experimento.system import processes, suite
-from experimento.system.application import Evidence
+from experimento.system.application import ApplicationEvidence
 from experimento.system.reading import System, read_system
 from experimento.workload.client import send_one_request
 from experimento.workload.reachability import Unreachable, check_reachable
 
-_SHOWN = 200  # characters of the response body to show
+_MAX_QUOTED = 200  # characters of the response body to show
 _CONNECT_TIMEOUT = 5.0  # connection timeout in seconds
-Said = tuple[bool, str]  # (passed, message)
+CheckResult = tuple[bool, str]  # (passed, message)
 
 
 @localized.command(
@@ -67,14 +68,14 @@ def command(file: Path, wait: float) -> Exit:
     return Exit.MET if all_passed else Exit.NOT_MET
 
 
-def _run_checks(system: System, settings: Settings, wait: float) -> Iterator[Said]:
+def _run_checks(system: System, settings: Settings, wait: float) -> Iterator[CheckResult]:
     yield True, _("{path}: válido", path=system.file)
     _wait_until_reachable(system, wait)
     for number, step in enumerate(system.tables.setup, 1):
         label = f"[[setup]] {number} ({step.method} {clean(urlsplit(step.url).path) or '/'})"
         yield True, _("{step}: captura {names}", step=label, names=", ".join(step.capture)) if step.capture else label
     record, body = send_one_request(system)
-    answer = clean(body.decode(errors="replace"), _SHOWN)
+    answer = clean(body.decode(errors="replace"), _MAX_QUOTED)
     if record.outcome is not RequestOutcome.ACCEPTED or record.id is None:
         why = record.reason or _("no lleva el id donde dice [request.id]")
         yield False, _("[put] {asked}: {why}. Respuesta: {answer}", asked=system.asked, why=why, answer=answer or "—")
@@ -109,7 +110,7 @@ def _wait_until_reachable(system: System, wait: float) -> None:
         time.sleep(0.2)
 
 
-def _follow_in_ledger(system: System, settings: Settings, record: Record, wait: float) -> Iterator[Said]:
+def _follow_in_ledger(system: System, settings: Settings, record: Record, wait: float) -> Iterator[CheckResult]:
     """Follow a request to the suite's own call center through its ledger."""
     running_suite, ids = running.find(settings), [record.id or ""]
     try:
@@ -119,15 +120,15 @@ def _follow_in_ledger(system: System, settings: Settings, record: Record, wait: 
         yield False, f"[[witness]] {system.tables.witness[0].title}: {exc}"
         return
     if trail and trail.complete:
-        took = duration(trail.complete[-1] - record.intended)
-        yield True, _("terminada en {time}, en {n} saltos", time=took, n=len(trail.times))
+        elapsed = format_duration(trail.complete[-1] - record.intended)
+        yield True, _("terminada en {time}, en {n} saltos", time=elapsed, n=len(trail.times))
     else:
         yield False, _("no terminó en {time}", time=spoken(wait))
 
 
-def _follow_in_application(system: System, settings: Settings, record: Record, wait: float) -> Iterator[Said]:
+def _follow_in_application(system: System, settings: Settings, record: Record, wait: float) -> Iterator[CheckResult]:
     """Follow a request to another system through its journals, broker and witnesses."""
-    evidence, tables = Evidence(system, settings), system.tables
+    evidence, tables = ApplicationEvidence(system, settings), system.tables
     if tables.app is None and not tables.witness:
         yield False, _("ni [app] ni [[witness]]: solo se conocerá la respuesta de cada petición")
         return
@@ -140,16 +141,16 @@ def _follow_in_application(system: System, settings: Settings, record: Record, w
         return
     request = account.request(name)
     tasks = account.own_tasks
-    request_tasks = {task_id: task for task_id, task in tasks.items() if request_of(task_id, tasks) == request}
+    request_tasks = {task_id: task for task_id, task in tasks.items() if resolve_request_id(task_id, tasks) == request}
     if tables.app is not None and not request_tasks:
-        given = tables.app.journals
-        journals = given if isinstance(given, str) else ", ".join(given)
+        configured = tables.app.journals
+        journals = configured if isinstance(configured, str) else ", ".join(configured)
         yield False, _("[app] {journals}: ningún diario conoce «{id}»; {instead}", journals=journals,
-                       id=name, instead=_latest_request_hint(account))  # fmt: skip
+                       id=name, instead=_hint_at_latest_request(account))  # fmt: skip
     ending = account.endings[request]
-    is_done = ending.fate in (Fate.DONE, Fate.STARTED_TWICE)
+    is_done = ending.fate in (Outcome.DONE, Outcome.STARTED_TWICE)
     for doubt in account.doubts:
-        if doubt.source is Source.BROKER and (doubt.only is None or not is_done):
+        if doubt.source is EvidenceSource.BROKER and (doubt.only is None or not is_done):
             yield False, f"[app] {doubt.reason}"
     task_names = list(dict.fromkeys(task.name for task in request_tasks.values()))
     for hop in tables.hop:
@@ -164,25 +165,26 @@ def _follow_in_application(system: System, settings: Settings, record: Record, w
                     seen=", ".join(task_names) or "—",
                 ),
             )
-    for witness, trouble in evidence.silent(name, request_tasks):
-        message = trouble or _("la conoce")
-        yield not trouble, f"[[witness]] {witness}: {message}"
-    times = ended(account, task_names).get(request)
-    took = duration(times[-1] - record.intended) if times else "—"
+    for witness, problem in evidence.silent(name, request_tasks):
+        message = problem or _("la conoce")
+        yield not problem, f"[[witness]] {witness}: {message}"
+    times = collect_end_times(account, task_names).get(request)
+    elapsed = format_duration(times[-1] - record.intended) if times else "—"
     if is_done:
-        yield True, _("terminada en {time}, en {n} tareas", time=took, n=count(len(request_tasks)))
+        yield True, _("terminada en {time}, en {n} tareas", time=elapsed, n=count(len(request_tasks)))
     else:
-        yield False, f"{render.said(ending.fate, 1)}: {render.where(ending, account.tasks.get(ending.task))}"
+        cause = render.describe_ending(ending, account.tasks.get(ending.task))
+        yield False, f"{render.format_outcome_count(ending.fate, 1)}: {cause}"
 
 
-def _latest_request_hint(found: Account) -> str:
+def _hint_at_latest_request(account: Account) -> str:
     """Return a hint that names the journals' latest request, which shows the kind of id they use."""
-    latest = max(found.sample.items(), key=lambda item: item[1].at, default=None)
+    latest = max(account.sample.items(), key=lambda item: item[1].at, default=None)
     if latest is None:
         return _(
             "están vacíos: instale celery_accounting en el entorno de la aplicación ({command}) y arranque sus "
             "procesos con CELERY_LOADER=celery_accounting.loader:Loader",
             command=accounting_install_command(),
         )
-    request = request_of(latest[0], found.sample)
+    request = resolve_request_id(latest[0], account.sample)
     return _("la última petición que conocen es «{id}» (véase CELERY_ACCOUNTING_ID, o [request.known_as])", id=request)

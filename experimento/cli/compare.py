@@ -19,8 +19,8 @@ from experimento.comparison.history import MIN_HISTORY, get_latest_changes
 from experimento.comparison.repetition import MIN_RUNS, compare_runs
 from experimento.comparison.two_runs import Change, compare_two_runs, find_undecided
 from experimento.exits import Exit
-from experimento.judgement.gaps import has_unknowns
 from experimento.judgement.measures import measure_run
+from experimento.judgement.summary import has_unknowns
 from experimento.output.terminal import make_painter
 from experimento.reports import formats as report
 from experimento.runs import records, run_folder
@@ -30,7 +30,7 @@ _LONGEST = 4_000  # maximum characters per message
 _AFTER = "experimento.after"  # context key: the number of arguments after `--`
 
 
-class _Aspects(Choice):
+class _AspectChoice(Choice):
     """An aspect name in any supported language, so that scripts keep working when the language changes."""
 
     def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> str:
@@ -42,7 +42,7 @@ class _Aspects(Choice):
         return super().convert(value, param, ctx)
 
 
-class _Sides(localized.Command):
+class _TwoSidedCommand(localized.Command):
     """A command that records how many arguments follow `--`, because click drops the separator."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
@@ -52,7 +52,7 @@ class _Sides(localized.Command):
 
 
 @localized.command(
-    cls=_Sides,
+    cls=_TwoSidedCommand,
     help=N_("""Compara dos ejecuciones, A y B, o varias por lado: disponibilidad y cada percentil, por salto.
 
     Con una ejecución por lado, señala las diferencias que el muestreo no explica, pero no las califica de peores,
@@ -88,7 +88,7 @@ class _Sides(localized.Command):
 @localized.option(
     "--changed",
     multiple=True,
-    type=_Aspects([aspect.text for aspect in Aspect]),
+    type=_AspectChoice([aspect.text for aspect in Aspect]),
     help=N_("Aspecto cambiado adrede entre A y B: se informa, pero no impide comparar. Se puede repetir."),
 )
 @localized.option(
@@ -149,12 +149,12 @@ def _report_history(paths: Sequence[Path], changed: set[Aspect], form: str, out:
     return Exit.NOT_MET if Change.WORSE in get_latest_changes(changes).values() else Exit.MET
 
 
-def _write(formats: Mapping[str, Callable[..., str]], form: str, out: Path | None, *found: object) -> None:
+def _write(formats: Mapping[str, Callable[..., str]], form: str, out: Path | None, *arguments: object) -> None:
     """Write the report to `out`, or to stdout (in colour for the text format)."""
     if out is not None:
-        report.write_report(out, formats[form](*found))
+        report.write_report(out, formats[form](*arguments))
     else:
-        click.echo(formats[form](*found, *([make_painter()] if form == "text" else [])), nl=False)
+        click.echo(formats[form](*arguments, *([make_painter()] if form == "text" else [])), nl=False)
 
 
 def _report_differences(runs: Sequence[Run]) -> set[Aspect]:
@@ -182,8 +182,8 @@ def _warn_unknown(runs: Sequence[Run]) -> None:
         click.echo(clean(_("Sin comprobar, porque no consta del todo: {parts}.", parts=parts), _LONGEST), err=True)
 
 
-def _suggest_overrides(hindering: set[Aspect]) -> None:
-    options = " ".join(f"--changed {aspect.text}" for aspect in Aspect if aspect in hindering)
+def _suggest_overrides(blocking: set[Aspect]) -> None:
+    options = " ".join(f"--changed {aspect.text}" for aspect in Aspect if aspect in blocking)
     message = _("No se comparan. Si eso se cambió adrede: {options}. De todos modos: --anyway", options=options)
     click.echo(message, err=True)
 

@@ -15,7 +15,7 @@ from comun.i18n.language import _
 from experimento.causes.model import Fact, Trial
 from experimento.cli.options import common as common_options
 from experimento.cli.options import system as system_options
-from experimento.cli.options.load import typed
+from experimento.cli.options.load import select_typed_options
 from experimento.cli.options.quantities import Rate, Seconds
 from experimento.diagnosis import history, render
 from experimento.diagnosis.inspection import inspect_settings, read_current_workers
@@ -81,7 +81,7 @@ def command(
 ) -> Exit:
     if described is None or described.is_suite:
         raise click.UsageError(_("Hace falta --experiment con el archivo de su aplicación; «init --curl» lo escribe."))
-    for name in () if prove else typed(ctx, ("rate", "seconds")):
+    for name in () if prove else select_typed_options(ctx, ("rate", "seconds")):
         raise click.UsageError(_("--{option} requiere --prove.", option=name))
     workers = read_current_workers(described)
     report = replace(inspect_settings(described, workers), is_proved=prove)

@@ -13,7 +13,6 @@ from pathlib import Path
 from typing import Any
 
 import click
-from rich.table import Table
 
 from comun import files
 from comun.config.durations import spoken
@@ -23,6 +22,7 @@ from comun.i18n.figures import count, decimal
 from comun.i18n.language import N_, _
 from comun.installation import shell_join
 from comun.secrets import mask
+from experimento.causes import findings as finding_texts
 from experimento.cli import localized
 from experimento.cli.options import common as common_options
 from experimento.cli.options import detection as detection_options
@@ -33,17 +33,17 @@ from experimento.cli.options.quantities import Seconds
 from experimento.cli.options.requirements import METRICS
 from experimento.cli.status import require_running_suite
 from experimento.exits import Exit
-from experimento.faults import report as table
-from experimento.faults import sandbox as places
-from experimento.faults.busy_worker import busy_faults
+from experimento.faults import report
+from experimento.faults import sandbox as sandboxes
+from experimento.faults.busy_worker import list_busy_faults
 from experimento.faults.catalogue import FAULTS, Fault, SandboxKind
 from experimento.faults.detection import estimate_min_seconds
 from experimento.faults.experiment import STOCK_PAUSE, FaultLoad, build_experiment
 from experimento.faults.runner import FaultRun, interruptible, make_unsupported_error, run_fault
 from experimento.faults.sandbox import Sandbox, open_sandbox
 from experimento.faults.target import STOCK, FaultScope, list_faults
-from experimento.findings import render as finding_texts
-from experimento.output.terminal import make_painter, make_screen
+from experimento.output.document import Table
+from experimento.output.terminal import make_painter, make_screen, to_rich_table
 from experimento.runs import records
 from experimento.supervision import fault_history, rollback
 from experimento.supervision.running import is_alive, read_supervised
@@ -78,7 +78,7 @@ def command() -> None:
     """Group the fault injection subcommands."""
 
 
-def _load_options(function: Callable[..., Any]) -> Callable[..., Any]:
+def _add_load_options(function: Callable[..., Any]) -> Callable[..., Any]:
     help_text = _(
         "Duración de la carga de cada fallo. Si tampoco la fijan --requests, --duration ni el archivo, se usa la "
         "necesaria para evaluar los requisitos, con un mínimo de {least}\u202fs.",
@@ -107,7 +107,7 @@ def _load_options(function: Callable[..., Any]) -> Callable[..., Any]:
     return function
 
 
-def _stock_options(function: Callable[..., Any]) -> Callable[..., Any]:
+def _add_stock_options(function: Callable[..., Any]) -> Callable[..., Any]:
     late = localized.option("--acks-late", "late", is_flag=True,
                         help=_("Con --stock: confirmar cada tarea después de ejecutarla."))  # fmt: skip
     help_text = _("Usar el sistema de referencia: Celery estándar, sin outbox, libro de registro ni reenvío.")
@@ -118,28 +118,31 @@ def _stock_options(function: Callable[..., Any]) -> Callable[..., Any]:
 @command.command("list", help=N_("Lista los fallos disponibles y sus requisitos."))
 @system_options.experiment
 def list_command(described: System | None) -> Exit:
-    if (described := _other(described)) is not None:
-        listing = Table(_("Fallo"), _("Qué se hace"))
-        for fault in list_faults(described).values():
-            listing.add_row(fault.name, fault.title)
-        make_screen().print(listing)
-        return Exit.MET
-    listing = Table(_("Fallo"), _("Qué se hace"), _("Suite"), _("Aquí"))
-    for fault in FAULTS.values():
-        listing.add_row(
-            fault.name, fault.title, _(PLACES[fault.place]), places.find_missing_prerequisite(fault.place) or _("sí")
-        )
-    make_screen().print(listing)
+    titles = [_("Fallo"), _("Qué se hace")]
+    if (described := _unless_suite(described)) is not None:
+        rows = [[fault.name, fault.title] for fault in list_faults(described).values()]
+    else:
+        titles += [_("Suite"), _("Aquí")]
+        rows = [
+            [
+                fault.name,
+                fault.title,
+                _(PLACES[fault.place]),
+                sandboxes.find_missing_prerequisite(fault.place) or _("sí"),
+            ]
+            for fault in FAULTS.values()
+        ]
+    make_screen().print(to_rich_table(Table(titles, rows)))
     return Exit.MET
 
 
 @command.command("show",
                  help=N_("Exporta el experimento de un fallo para «chaos run» (Chaos Toolkit)."))  # fmt: skip
 @localized.argument("name", metavar=N_("NOMBRE"))
-@_load_options
+@_add_load_options
 def show_command(ctx: click.Context, *, name: str, described: System | None, out: Path, **_load: Any) -> Exit:
-    system = _other(described)
-    (fault,), load = plan_load(ctx, [_known(name, system)], system)
+    system = _unless_suite(described)
+    (fault,), load = plan_load(ctx, [_find_fault(name, system)], system)
     file = system.file.resolve() if system else None
     folder = out / (f"faults-{name}-{fault_history.key(file)}" if file else f"faults-{name}")
     document = build_experiment(
@@ -157,8 +160,8 @@ def show_command(ctx: click.Context, *, name: str, described: System | None, out
     """), epilog=METRICS)  # fmt: skip
 @localized.argument("names", metavar=N_("NOMBRE..."), nargs=-1, required=True)
 @localized.option("--here", is_flag=True, help=N_("Usar la suite en marcha; el fallo aparece en su panel."))
-@_stock_options
-@_load_options
+@_add_stock_options
+@_add_load_options
 def run_command(
     ctx: click.Context,
     *,
@@ -170,80 +173,79 @@ def run_command(
     out: Path,
     **_load: Any,
 ) -> Exit:
-    program, system = _program(stock=stock, late=late), _other(described)
-    chosen = [_known(name, system) for name in names]
+    program, system = _choose_program(stock=stock, late=late), _unless_suite(described)
+    faults = [_find_fault(name, system) for name in names]
     if system is not None:
         if here or stock:
             raise click.UsageError(_("--experiment no va con --here ni con --stock."))
-        return _run_faults(*plan_load(ctx, chosen, system), out, system=system)
-    for fault in chosen:
+        return _run_faults(*plan_load(ctx, faults, system), out, system=system)
+    for fault in faults:
         if here and not fault.here:
             raise click.UsageError(_("«{name}» pide una suite propia: sin --here.", name=fault.name))
         if stock and not fault.of_any:
             raise click.UsageError(_("«{name}» no se puede hacer con --stock.", name=fault.name))
-        if why := places.find_missing_prerequisite(fault.place):
+        if why := sandboxes.find_missing_prerequisite(fault.place):
             raise make_unsupported_error(fault, why)
     if here and stock:
         raise click.UsageError(_("--here y --stock no van juntas."))
-    return _run_faults(*plan_load(ctx, chosen, None, stock=stock), out, here=here, program=program)
+    return _run_faults(*plan_load(ctx, faults, None, stock=stock), out, here=here, program=program)
 
 
 @command.command("suite",
                  help=N_("Inyecta todos los fallos que admite esta máquina (unos 20 minutos)."))  # fmt: skip
-@_stock_options
-@_load_options
+@_add_stock_options
+@_add_load_options
 def suite_command(
     ctx: click.Context, *, stock: bool, late: bool, described: System | None, out: Path, **_load: Any
 ) -> Exit:
-    program = _program(stock=stock, late=late)
-    if (system := _other(described)) is not None:
+    program = _choose_program(stock=stock, late=late)
+    if (system := _unless_suite(described)) is not None:
         if stock:
             raise click.UsageError(_("--experiment no va con --here ni con --stock."))
         return _run_faults(*plan_load(ctx, list(list_faults(system).values()), system), out, system=system)
-    lacking = {place: places.find_missing_prerequisite(place) for place in SandboxKind}
-    wanted = [fault for fault in FAULTS.values() if fault.of_any or not stock]
-    for fault in wanted:
-        if lacking[fault.place]:
-            click.echo(_("Se omite «{name}»: {why}.", name=fault.name, why=lacking[fault.place]))
-    chosen = [fault for fault in wanted if not lacking[fault.place]]
-    return _run_faults(*plan_load(ctx, chosen, None, stock=stock), out, program=program)
+    missing = {kind: sandboxes.find_missing_prerequisite(kind) for kind in SandboxKind}
+    applicable = [fault for fault in FAULTS.values() if fault.of_any or not stock]
+    for fault in applicable:
+        if missing[fault.place]:
+            click.echo(_("Se omite «{name}»: {why}.", name=fault.name, why=missing[fault.place]))
+    faults = [fault for fault in applicable if not missing[fault.place]]
+    return _run_faults(*plan_load(ctx, faults, None, stock=stock), out, program=program)
 
 
-def _other(described: System | None) -> System | None:
+def _unless_suite(described: System | None) -> System | None:
     """Return the described system, or None if it is the suite itself."""
     return None if described is None or described.is_suite else described
 
 
-def _program(*, stock: bool, late: bool) -> tuple[str, ...]:
+def _choose_program(*, stock: bool, late: bool) -> tuple[str, ...]:
     if late and not stock:
         raise click.UsageError(_("--acks-late solo va con --stock."))
-    return ("experimento.faults.stock", *(["late"] if late else [])) if stock else places.UP
+    return ("experimento.faults.stock", *(["late"] if late else [])) if stock else sandboxes.UP
 
 
-def _known(name: str, described: System | None) -> Fault:
-    known = busy_faults(described) | list_faults(described)
-    if name not in known:
+def _find_fault(name: str, described: System | None) -> Fault:
+    faults_by_name = list_busy_faults(described) | list_faults(described)
+    if name not in faults_by_name:
         raise click.UsageError(_("No hay ningún fallo «{name}»: véase «faults list».", name=name))
-    return known[name]
+    return faults_by_name[name]
 
 
 def _run_faults(
-    chosen: Sequence[Fault],
+    faults: Sequence[Fault],
     load: FaultLoad,
     out: Path,
     *,
     here: bool = False,
-    program: Sequence[str] = places.UP,
+    program: Sequence[str] = sandboxes.UP,
     system: System | None = None,
 ) -> Exit:
-    if why := places.find_missing_prerequisite(
-        SandboxKind.PLAIN
-    ):  # also for another system: the engine needs POSIX sessions and signals
-        raise make_unsupported_error(chosen[0], why)
+    # Also for another system: the engine needs POSIX sessions and signals.
+    if why := sandboxes.find_missing_prerequisite(SandboxKind.PLAIN):
+        raise make_unsupported_error(faults[0], why)
     settings = Settings.load()
     settings = replace(settings, var_dir=settings.var_dir.resolve())  # child processes start in another folder
-    own = fault_history.folder(settings.var_dir, system.file if system else None)
-    for history in dict.fromkeys((settings.var_dir, own)):
+    own_history = fault_history.folder(settings.var_dir, system.file if system else None)
+    for history in dict.fromkeys((settings.var_dir, own_history)):
         for message in rollback.replay(history, experiments=False):
             click.echo(message)
     folder = records.make_folder(out.resolve(), _("fallos"), datetime.now().astimezone(), is_run=False)
@@ -252,55 +254,55 @@ def _run_faults(
         message = _(
             "Duración: al menos {time}, más lo que tarden la detección y la recuperación; el tiempo restante se "
             "calcula con cada repetición.",
-            time=spoken(sum(estimate_min_seconds(load, fault) for fault in chosen)),
+            time=spoken(sum(estimate_min_seconds(load, fault) for fault in faults)),
         )
         click.echo(message)
     elif load.seconds > _LONG:
         click.echo(_("La carga de cada fallo dura unos {time}.", time=spoken(load.seconds)))
     results: list[FaultRun] = []
     with interruptible():
-        for place, group in groupby(chosen, key=lambda fault: fault.place):
-            with _suite(place, settings, here=here, program=program, system=system) as box:
+        for kind, group in groupby(faults, key=lambda fault: fault.place):
+            with _open_target(kind, settings, here=here, program=program, system=system) as box:
                 for fault in group:
                     click.echo(_("{name}: {title}…", name=fault.name, title=fault.title))
                     times = 1 + sum(earlier.fault.name == fault.name for earlier in results)
-                    played = run_fault(
+                    fault_run = run_fault(
                         fault, load, box, folder / (fault.name if times == 1 else f"{fault.name}-{times}")
                     )
-                    results.append(played)
-                    click.echo(f"  {table.format_summary_line(played)}")
+                    results.append(fault_run)
+                    click.echo(f"  {report.format_summary_line(fault_run)}")
                     for line in (
-                        *table.list_detection_lines(played),
-                        *finding_texts.lines(table.get_diagnoses(played)),
+                        *report.list_detection_lines(fault_run),
+                        *finding_texts.format_findings(report.get_diagnoses(fault_run)),
                     ):
                         click.echo(f"    {line}")
                     _write_reports(results, load, folder, system)
     click.echo(_("Tabla: {path}", path=folder / "faults.html"))
-    for played in results:
-        click.echo("\n  ".join([f"{played.fault.name}:", *table.list_requirement_lines(played, make_painter())]))
-    return table.pick_worst_exit(results)
+    for fault_run in results:
+        click.echo("\n  ".join([f"{fault_run.fault.name}:", *report.list_requirement_lines(fault_run, make_painter())]))
+    return report.pick_worst_exit(results)
 
 
 @contextmanager
-def _suite(
-    place: SandboxKind, settings: Settings, *, here: bool, program: Sequence[str], system: System | None
+def _open_target(
+    kind: SandboxKind, settings: Settings, *, here: bool, program: Sequence[str], system: System | None
 ) -> Iterator[Sandbox]:
     if system:  # already running, in its own environment
         history = fault_history.create(settings.var_dir, system.file)
-        with places.lock_faults(history):
+        with sandboxes.lock_faults(history):
             yield Sandbox(history, settings, variables=FaultScope(settings, system.file.resolve()).environment)
         return
     if here:
         suite = require_running_suite(settings)
-        own = replace(settings, logs_dir=suite.logs_dir)
-        with places.lock_faults(settings.var_dir):
-            yield Sandbox(settings.var_dir, own)
+        suite_settings = replace(settings, logs_dir=suite.logs_dir)
+        with sandboxes.lock_faults(settings.var_dir):
+            yield Sandbox(settings.var_dir, suite_settings)
         return
-    folder = settings.var_dir / rollback.FOLDER / f"suite-{os.getpid()}-{place.value}"
-    _sweep(settings)
+    folder = settings.var_dir / rollback.FOLDER / f"suite-{os.getpid()}-{kind.value}"
+    _remove_stale_sandboxes(settings)
     try:
-        with open_sandbox(place, settings, folder, program) as box:
-            if program != places.UP:
+        with open_sandbox(kind, settings, folder, program) as box:
+            if program != sandboxes.UP:
                 box.variables["EXPERIMENT"] = str(STOCK)
             click.echo(_("Suite del experimento: {url}/", url=box.suite().url))
             yield box
@@ -310,21 +312,21 @@ def _suite(
     shutil.rmtree(folder, ignore_errors=True)  # not reached after an error: the folder stays until the next run
 
 
-def _sweep(settings: Settings) -> None:
+def _remove_stale_sandboxes(settings: Settings) -> None:
     """Remove the sandbox folders of earlier runs whose processes have all exited."""
     for folder in (settings.var_dir / rollback.FOLDER).glob("suite-*"):
         if not is_alive(int(folder.name.split("-")[1])) and read_supervised(folder) is None:
             shutil.rmtree(folder, ignore_errors=True)
 
 
-def _write_reports(done: Sequence[FaultRun], load: FaultLoad, folder: Path, system: System | None) -> None:
+def _write_reports(results: Sequence[FaultRun], load: FaultLoad, folder: Path, system: System | None) -> None:
     command_line = mask(f"{language.command()} {shell_join(*sys.argv[1:])}")
     source = {"name": system.tables.name, "file": str(system.file.resolve())} if system else None
-    files.replace(folder / "faults.md", table.render_markdown(done))
+    files.replace(folder / "faults.md", report.render_markdown(results))
     files.replace(
-        folder / "faults.html", table.render_page(done, load, command_line, system.tables.name if system else "")
+        folder / "faults.html", report.render_page(results, load, command_line, system.tables.name if system else "")
     )
-    rows = [table.serialise_fault_run(played) for played in done]
+    rows = [report.serialise_fault_run(fault_run) for fault_run in results]
     records.write_document(
-        folder / "faults.json", {"experiment": source, "exit": table.pick_worst_exit(done), "faults": rows}
+        folder / "faults.json", {"experiment": source, "exit": report.pick_worst_exit(results), "faults": rows}
     )

@@ -26,8 +26,8 @@ from comun.inputs import text_reader
 from comun.installation import accounting_install_command
 from comun.secrets import mask_url
 from experimento.account.brokers import snapshot as brokers
-from experimento.account.brokers.address import BrokerAddress, with_prefix
-from experimento.account.brokers.connection import connected
+from experimento.account.brokers.address import BrokerAddress, add_key_prefix
+from experimento.account.brokers.connection import connect
 from experimento.cli import localized
 from experimento.cli.options import system as system_options
 from experimento.cli.options.quantities import Seconds
@@ -117,13 +117,13 @@ def command(
     if not (url or curls):
         raise click.UsageError(_("falta --curl o una URL"))
     name = re.sub(r"[^\w.-]", "-", out.resolve().parent.name, flags=re.ASCII)
-    name, options = name if NAME.fullmatch(name) else "experiment", with_prefix(transport_options or {}, prefix)
+    name, options = name if NAME.fullmatch(name) else "experiment", add_key_prefix(transport_options or {}, prefix)
     order = DiscoveryRequest((), out, name, wait, journals, broker or "", options)
     for path in (out, order.env_file) if curls else (out,):  # before any request is sent
         if os.path.lexists(path) and not force:
             raise ConfigurationError(_("{path}: ya existe; elija otro con --out, o reemplácelo con --force", path=path))
     if url:
-        _write(out, files.read_text(OWN) if is_own_suite(url, Settings.load()) else _from_url(url, order))
+        _write(out, files.read_text(OWN) if is_own_suite(url, Settings.load()) else _generate_from_url(url, order))
     else:
         paint = make_painter()
         report = Reporter(
@@ -131,7 +131,7 @@ def command(
             lambda text: click.echo(f"{paint('✓', 'green')} {text}"),
             lambda text: click.echo(f"{paint('!', 'yellow')} {text}"),
         )
-        text, secrets = discover(replace(order, commands=[_command_text(curl) for curl in curls]), report)
+        text, secrets = discover(replace(order, commands=[_read_curl_argument(curl) for curl in curls]), report)
         if secrets:
             _write(order.env_file, secrets)
             click.echo(
@@ -142,14 +142,14 @@ def command(
     return Exit.MET
 
 
-def _command_text(argument: str) -> str:
+def _read_curl_argument(argument: str) -> str:
     """Return the text of a `--curl` argument: itself, a file's, or that of standard input."""
     try:
         if argument == "-":
             if sys.stdin.isatty():
                 keys = "Ctrl-Z, Enter" if sys.platform == "win32" else "Ctrl-D"
                 click.echo(_("Pegue el comando curl y termine con {keys} en una línea vacía:", keys=keys), err=True)
-                return _pasted()
+                return _read_pasted_text()
             return "\n".join(text_reader.stream_lines(sys.stdin.buffer, "--curl -", text_reader.DOCUMENT_LIMIT))
         if argument.startswith("@") or os.path.isfile(argument):  # noqa: PTH113 - Path raises for a long name
             return text_reader.read_text(Path(argument.removeprefix("@")).expanduser())
@@ -158,7 +158,7 @@ def _command_text(argument: str) -> str:
     return os.fsencode(argument).decode(errors="surrogateescape")  # UTF-8 also in an ASCII locale
 
 
-def _pasted() -> str:
+def _read_pasted_text() -> str:
     """Read from a terminal. Without readline it would cut lines at 1,024 or 4,096 characters, as cookies often are."""
     with suppress(ImportError):
         import_module("readline")
@@ -177,11 +177,13 @@ def _write(path: Path, text: str) -> None:
         raise ConfigurationError(files.in_words(exc)) from exc
 
 
-def _from_url(url: str, order: DiscoveryRequest) -> str:
+def _generate_from_url(url: str, order: DiscoveryRequest) -> str:
     address = order.broker or variable("BROKER_URL") or "redis://127.0.0.1:6379/0"
-    shown = address if order.broker or variable("BROKER_URL") is None else "${BROKER_URL}"  # may hold a password
-    operation, options = _operation(url), order.transport_options
-    workers = list(_workers(BrokerAddress(address, options), order.file.resolve().parent))
+    written_address = (
+        address if order.broker or variable("BROKER_URL") is None else "${BROKER_URL}"
+    )  # may hold a password
+    operation, options = _fetch_operation(url), order.transport_options
+    workers = list(_find_workers(BrokerAddress(address, options), order.file.resolve().parent))
     if workers and not any(worker.journals for worker in workers):
         _warn(
             _(
@@ -190,10 +192,10 @@ def _from_url(url: str, order: DiscoveryRequest) -> str:
                 command=accounting_install_command(),
             )
         )
-    return render_starter_file(order.name, url, shown, operation, workers, transport_options=options)
+    return render_starter_file(order.name, url, written_address, operation, workers, transport_options=options)
 
 
-def _operation(url: str) -> Operation | None:
+def _fetch_operation(url: str) -> Operation | None:
     """Return an operation from the application's OpenAPI document, or None. Raises SuiteError if unreachable."""
     parts = urlsplit(url)
     try:
@@ -211,12 +213,12 @@ def _warn(text: str) -> None:
     click.echo(_("Nota: {note}", note=text), err=True)
 
 
-def _workers(broker: BrokerAddress, folder: Path) -> Iterator[RunningWorker]:
+def _find_workers(broker: BrokerAddress, folder: Path) -> Iterator[RunningWorker]:
     """Yield the workers on this machine that respond through the broker. Raises ConfigurationError."""
     try:
-        stats = _stats(broker)
+        stats = _fetch_worker_stats(broker)
         if not stats and broker.is_redis:
-            for doubt in brokers.read(broker, ()).doubts:
+            for doubt in brokers.read_snapshot(broker, ()).doubts:
                 _warn(doubt.reason)
     except StoreUnavailable as exc:
         _warn(str(exc))
@@ -229,20 +231,20 @@ def _workers(broker: BrokerAddress, folder: Path) -> Iterator[RunningWorker]:
             command_line = " ".join(process.cmdline())
             # The PID of a worker on another machine or in a container may belong to an unrelated process here.
             if command_line and (node.partition("@")[2] == socket.gethostname() or "celery" in command_line):
-                yield _worker(process, folder)
+                yield _describe_worker(process, folder)
         except (psutil.Error, LookupError, TypeError):
             continue
 
 
-def _stats(broker: BrokerAddress) -> dict[str, Any]:
+def _fetch_worker_stats(broker: BrokerAddress) -> dict[str, Any]:
     """Return the workers' statistics. Uses our own connection, because Celery's would obey CELERY_BROKER_URL."""
-    with connected(broker, _TIMEOUT) as connection:
+    with connect(broker, _TIMEOUT) as connection:
         control = Celery(set_as_current=False).control
         control.mailbox.producer_pool = None
         return control.inspect(timeout=2, connection=connection).stats() or {}
 
 
-def _worker(process: psutil.Process, folder: Path) -> RunningWorker:
+def _describe_worker(process: psutil.Process, folder: Path) -> RunningWorker:
     words, variables, cwd = process.cmdline(), process.environ(), Path(process.cwd())
     journals = cwd / (variables.get("CELERY_ACCOUNTING_DIR") or _JOURNALS)
     has_journals = journals.is_dir() or "celery_accounting" in variables.get(

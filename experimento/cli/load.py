@@ -10,9 +10,9 @@ from comun.i18n.language import N_
 from experimento.cli import localized
 from experimento.cli.options import common as common_options
 from experimento.cli.options import system as system_options
-from experimento.cli.options.load import chosen_way, load_options, model_of
+from experimento.cli.options.load import build_load_model, choose_arrival_option, load_options
 from experimento.cli.options.quantities import Seconds
-from experimento.cli.options.requirements import METRICS, requirements, service_target
+from experimento.cli.options.requirements import METRICS, get_sequential_target, parse_requirements
 from experimento.exits import Exit
 from experimento.reports.judge_folder import get_default_requirements
 from experimento.runs.latency import HOPS
@@ -78,19 +78,19 @@ def command(
     until_stopped: bool = False,
     **model: Any,
 ) -> Exit:
-    way = chosen_way(ctx)
+    arrival_option = choose_arrival_option(ctx)
     settings = Settings.load()
-    wanted = requirements(texts, described.hops if described else HOPS, with_fault=with_fault)
-    order = RunSpec(
-        model=model_of(way, model),
-        system=system_options.system_of(described, url, settings),
+    required = parse_requirements(texts, described.hops if described else HOPS, with_fault=with_fault)
+    spec = RunSpec(
+        model=build_load_model(arrival_option, model),
+        system=system_options.choose_system(described, url, settings),
         timeout=timeout,
         settle=settle,
-        requirements=wanted,
+        requirements=required,
         outage=outage,
-        until_decided=service_target(wanted or get_default_requirements()) if until_decided else None,
+        until_decided=get_sequential_target(required or get_default_requirements()) if until_decided else None,
         maintenance=tuple(map(common_options.parse_window, maintenance)),
         clock_step=clock_step,
         until_stopped=until_stopped,
     )
-    return run_and_report(order, settings, out=out, name=name, told=told).exit
+    return run_and_report(spec, settings, out=out, name=name, told=told).exit

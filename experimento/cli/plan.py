@@ -1,13 +1,11 @@
 """`python -m experimento plan`: compute the sample size for a target, or the targets a sample size can prove."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping, Sequence
 from math import ceil
 from typing import Any
 
 import click
 from click.core import ParameterSource
-from rich import box
-from rich.table import Table
 
 from comun.config.durations import spoken
 from comun.errors import ConfigurationError
@@ -20,7 +18,8 @@ from experimento.cli.options.quantities import Choice, Count, Rate
 from experimento.cli.options.requirements import outage
 from experimento.exits import Exit
 from experimento.judgement.requirements import parse_requirement
-from experimento.output.terminal import make_screen
+from experimento.output.document import Table
+from experimento.output.terminal import make_screen, to_rich_table
 from experimento.stats.outage import DeclaredOutage
 from experimento.stats.planning import PlanningGoal, make_goal
 from experimento.system.reading import System
@@ -121,13 +120,13 @@ def command(
         raise click.UsageError(_("Un corte en tiempo necesita un ritmo: --rate, o una pausa mayor que cero."))
     model = {"rate": rate, "arrivals": arrivals} if rate else {"threads": threads, "pause": pause}
     load = {"outage": outage.text if outage else None, **model}
-    aim = make_goal(target, (1 - confidence) / 2, load)
+    goal = make_goal(target, (1 - confidence) / 2, load)
     if requests is None:
-        requests = _print_sample_sizes(aim, expected or 1 - (1 - target) / 10, power, pace)
+        requests = _print_sample_sizes(goal, expected or 1 - (1 - target) / 10, power, pace)
     else:
-        _print_provable_targets(aim, load, requests, pace)
-    if aim.allowed(requests) is not None:
-        _plot_power(aim, requests)
+        _print_provable_targets(goal, load, requests, pace)
+    if goal.allowed(requests) is not None:
+        _plot_power(goal, requests)
     return Exit.MET
 
 
@@ -142,71 +141,71 @@ def _refuse_mixture(ctx: click.Context, option: str, *others: str) -> None:
         raise click.UsageError(_("--{option} no va con --{other}.", option=given[1], other=option))
 
 
-def _print_sample_sizes(aim: PlanningGoal, expected: float, power: float, pace: float | None) -> int:
+def _print_sample_sizes(goal: PlanningGoal, expected: float, power: float, pace: float | None) -> int:
     """Print the smallest sample sizes that prove the target; return the one with the requested power."""
-    shares = {"target": percent(aim.target, _DIGITS), "expected": percent(expected, _DIGITS)}
-    outages = aim.outages_to_expect(expected, power) if expected > aim.target else None
+    shares = {"target": percent(goal.target, _DIGITS), "expected": percent(expected, _DIGITS)}
+    outages = goal.outages_to_expect(expected, power) if expected > goal.target else None
     if outages is None:
         raise click.UsageError(
             _("Con una disponibilidad del {expected} no hay cantidad razonable que demuestre el {target}.", **shares)
         )
     rows = []
-    for seen in sorted({0, 1, outages}):
-        needed = aim.needed(seen)
+    for outage_count in sorted({0, 1, outages}):
+        needed = goal.needed(outage_count)
         rows.append(
-            (count(seen), count(needed), _duration_text(needed, pace), percent(aim.chance(needed, expected), 0))
+            (
+                count(outage_count),
+                count(needed),
+                _format_duration(needed, pace),
+                percent(goal.chance(needed, expected), 0),
+            )
         )
     titles = (
-        _allowed_heading(aim),
+        _title_allowed_column(goal),
         _("Peticiones"),
-        _duration_heading(pace),
+        _title_duration_column(pace),
         _("«Cumple» con un {expected}", **shares),
     )
-    _show(aim, _("Para demostrar el {target}", **shares), titles, rows)
-    return aim.needed(outages)
+    _print_table(goal, _("Para demostrar el {target}", **shares), titles, rows)
+    return goal.needed(outages)
 
 
-def _print_provable_targets(aim: PlanningGoal, load: Mapping[str, Any], requests: int, pace: float | None) -> None:
+def _print_provable_targets(goal: PlanningGoal, load: Mapping[str, Any], requests: int, pace: float | None) -> None:
     """Print the targets that this number of requests can prove."""
     rows = []
-    for target in sorted({*_TARGETS, aim.target}):
-        target_aim = make_goal(target, aim.alpha, load)
-        needed, allowed = target_aim.needed(0), target_aim.allowed(requests)
+    for target in sorted({*_TARGETS, goal.target}):
+        target_goal = make_goal(target, goal.alpha, load)
+        needed, allowed = target_goal.needed(0), target_goal.allowed(requests)
         proven = _("no bastan") if allowed is None else count(allowed)
-        rows.append((percent(target, _DIGITS), count(needed), _duration_text(needed, pace), proven))
-    titles = (_("Requisito"), _("Mínimo, si nada falla"), _duration_heading(pace), _allowed_heading(aim))
+        rows.append((percent(target, _DIGITS), count(needed), _format_duration(needed, pace), proven))
+    titles = (_("Requisito"), _("Mínimo, si nada falla"), _title_duration_column(pace), _title_allowed_column(goal))
     purpose = ngettext("Lo que demuestra {n} petición", "Lo que demuestran {n} peticiones", requests, n=count(requests))
-    _show(aim, purpose, titles, rows)
+    _print_table(goal, purpose, titles, rows)
 
 
-def _show(aim: PlanningGoal, purpose: str, titles: Iterable[str], rows: Iterable[Iterable[str]]) -> None:
+def _print_table(goal: PlanningGoal, purpose: str, titles: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
     click.echo(
         ngettext(
             "{purpose}, con un {sure} de confianza, si los fallos llegan sueltos:",
             "{purpose}, con un {sure} de confianza y frente a cortes de hasta {n} peticiones:",
-            aim.outage,
+            goal.outage,
             purpose=purpose,
-            sure=percent(1 - 2 * aim.alpha, _DIGITS),
-            n=count(aim.outage),
+            sure=percent(1 - 2 * goal.alpha, _DIGITS),
+            n=count(goal.outage),
         )
     )
-    table = Table(box=box.SIMPLE_HEAD, pad_edge=False, show_edge=False)
-    for title in titles:
-        table.add_column(title, justify="right")
-    for row in rows:
-        table.add_row(*row)
-    make_screen().print(table)
+    make_screen().print(to_rich_table(Table(titles, rows, ">"), boxed=False))
 
 
-def _allowed_heading(aim: PlanningGoal) -> str:
-    return _("Cortes que admite") if aim.outage > 1 else _("Fallos que admite")
+def _title_allowed_column(goal: PlanningGoal) -> str:
+    return _("Cortes que admite") if goal.outage > 1 else _("Fallos que admite")
 
 
-def _duration_heading(pace: float | None) -> str:
+def _title_duration_column(pace: float | None) -> str:
     return _("Duración a {n}/s", n=figure(pace)) if pace else _("Duración")
 
 
-def _duration_text(requests: int, pace: float | None) -> str:
+def _format_duration(requests: int, pace: float | None) -> str:
     if not pace:
         return "—"
     seconds = ceil(requests / pace)
@@ -214,13 +213,13 @@ def _duration_text(requests: int, pace: float | None) -> str:
     return spoken(ceil(seconds / unit) * unit)
 
 
-def _plot_power(aim: PlanningGoal, requests: int) -> None:
+def _plot_power(goal: PlanningGoal, requests: int) -> None:
     """Plot the power curve: the probability of a "met" verdict against the true availability."""
-    values = {"n": count(requests), "target": percent(aim.target, _DIGITS)}
+    values = {"n": count(requests), "target": percent(goal.target, _DIGITS)}
     click.echo(
         _("\nProbabilidad de que {n} peticiones demuestren el {target}, según la disponibilidad real:", **values)
     )
     for part in _PARTS:
-        real = 1 - part * (1 - aim.target)
-        chance = aim.chance(requests, real)
+        real = 1 - part * (1 - goal.target)
+        chance = goal.chance(requests, real)
         click.echo(f"{percent(real, _DIGITS):>10}  {'█' * round(chance * _WIDTH):<{_WIDTH}}{percent(chance, 0):>6}")

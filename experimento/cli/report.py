@@ -7,7 +7,7 @@ import click
 from comun.i18n.language import N_, _
 from experimento.cli import localized
 from experimento.cli.options.quantities import Choice
-from experimento.cli.options.requirements import METRICS, form, outage, require, requirements, written
+from experimento.cli.options.requirements import METRICS, form, outage, parse_requirements, require, written
 from experimento.exits import Exit
 from experimento.output.terminal import make_painter
 from experimento.reports import formats
@@ -47,10 +47,10 @@ from experimento.stats.outage import DeclaredOutage
 def command(
     *, run: Path | None, runs: Path, texts: tuple[str, ...], outage: DeclaredOutage | None, form: str, out: Path | None
 ) -> Exit:
-    folder = _run_folder(run or runs / "latest")
+    folder = _resolve_run_folder(run or runs / "latest")
     plan = records.read_plan(folder)
-    wanted = requirements(texts, (*plan.get("hops", HOPS), *plan.get("declared_hops", ())), with_fault=True)
-    summary = judge_folder(folder, wanted, outage)
+    required = parse_requirements(texts, (*plan.get("hops", HOPS), *plan.get("declared_hops", ())), with_fault=True)
+    summary = judge_folder(folder, required, outage)
     if out is not None:
         formats.write_report(out, formats.render(summary, form))
     else:
@@ -58,15 +58,15 @@ def command(
     return Exit(summary["exit"])
 
 
-def _run_folder(path: Path) -> Path:
+def _resolve_run_folder(path: Path) -> Path:
     """Return the run at a path, which may also be the folder of `faults run` or of one of its faults."""
     folder = records.find_folder(path)
     if any(folder.glob("records*.jsonl")):
         return folder
-    found = list(folder.glob("latest")) or sorted(folder.glob("*/latest"))
-    if len(found) > 1:
-        choices = ", ".join(str(path / each.parent.name) for each in found)
+    links = list(folder.glob("latest")) or sorted(folder.glob("*/latest"))
+    if len(links) > 1:
+        choices = ", ".join(str(path / link.parent.name) for link in links)
         raise records.UnreadableRun(
             _("{path} tiene varias ejecuciones; elija una: {choices}", path=path, choices=choices)
         )
-    return records.find_folder(found[0]) if found else folder
+    return records.find_folder(links[0]) if links else folder

@@ -17,7 +17,7 @@ from comun.ids import parse_id
 from comun.ledger_format import LOGS
 from comun.store.outbox import Outbox
 from comun.text import clean
-from experimento.cli.options.suite import logs_dir_option
+from experimento.cli.options.common import logs_dir_option
 from experimento.exits import Exit
 from experimento.output.document import Table
 from experimento.output.terminal import make_screen, to_rich_table

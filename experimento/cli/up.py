@@ -20,8 +20,8 @@ from comun.installation import WORK_DIR
 from comun.messages import Role
 from comun.store import requirements as store_requirements
 from experimento.cli import localized
+from experimento.cli.options.common import targets_option
 from experimento.cli.options.quantities import Choice, Count
-from experimento.cli.options.suite import targets_option
 from experimento.exits import Exit
 from experimento.output.terminal import shorten_path
 from experimento.supervision import broker as embedded

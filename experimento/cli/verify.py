@@ -14,8 +14,8 @@ from comun.errors import MalformedMessage
 from comun.i18n.figures import count
 from comun.i18n.language import _, ngettext
 from comun.text import clean
+from experimento.cli.options.common import logs_dir_option
 from experimento.cli.options.ids import IdsFile
-from experimento.cli.options.suite import logs_dir_option
 from experimento.exits import Exit
 from experimento.output.terminal import make_screen
 from experimento.reconciliation.findings import END_TITLES, FINDING_TITLES, DiscrepancyKind, ReconciliationReport

@@ -12,8 +12,8 @@ from experimento.comparison import comparability
 from experimento.comparison.comparability import Aspect
 from experimento.comparison.history import MIN_HISTORY, Stretch, split_history
 from experimento.comparison.repetition import Key, collect_figures, select_common_figures
-from experimento.judgement.gaps import has_unknowns
 from experimento.judgement.measures import measure_run
+from experimento.judgement.summary import has_unknowns
 from experimento.runs import records, run_folder
 from experimento.runs.run_folder import Run
 

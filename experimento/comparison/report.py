@@ -8,7 +8,7 @@ from comun.i18n.figures import THIN, count, decimal, percent
 from comun.i18n.language import N_, _, ngettext
 from experimento.comparison.repetition import Key
 from experimento.comparison.two_runs import Change, Figure, find_undecided
-from experimento.judgement.wording import duration, get_stage_title
+from experimento.judgement.wording import get_stage_title
 from experimento.output import markup_renderers, terminal
 from experimento.output.document import (
     Details,
@@ -25,6 +25,7 @@ from experimento.output.document import (
 )
 from experimento.output.terminal import Paint, plain
 from experimento.runs.latency import END_TO_END
+from experimento.stats.formatting import format_duration
 
 _TITLES = {"service": N_("Disponibilidad del servicio"), "reported": N_("Disponible, según el receptor")}
 _PRIMARY_SUBJECTS = ("service", END_TO_END)
@@ -157,7 +158,7 @@ def label_figure(key: Key, request: str = "") -> Text:
 
 
 def format_value(key: Key, figure: float) -> str:
-    return percent(figure) if key[1] is None else duration(figure) if isfinite(figure) else "∞"
+    return percent(figure) if key[1] is None else format_duration(figure) if isfinite(figure) else "∞"
 
 
 def _build_table(figures: Sequence[Figure], interval_title: str, align: str) -> Table:
@@ -182,7 +183,7 @@ def _format_difference(figure: Figure, difference: float) -> str:
     if not isfinite(difference):
         return "-∞" if difference < 0 else "+∞"
     sign = "-" if difference < 0 else "+" if difference > 0 else ""
-    return f"{sign}{format_points(difference) if figure.rank is None else duration(abs(difference))}"
+    return f"{sign}{format_points(difference) if figure.rank is None else format_duration(abs(difference))}"
 
 
 def format_points(difference: float) -> str:

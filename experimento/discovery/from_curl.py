@@ -93,7 +93,8 @@ def discover(order: DiscoveryRequest, report: Reporter) -> tuple[str, str]:
         draft.add_application(trace, observer.folders, observer.given, order.broker, order.transport_options)
         if all(event.parent for event in trace.events(Kind.PUBLISHED)):
             report.missing(_("El servidor no lleva diario, así que no se verá si un mensaje se pierde antes de llegar "
-                             "a un trabajador. {how}", how=_explain_enabling_journals(observer.server[:1])))  # fmt: skip
+                             "a un trabajador. {how}",
+                             how=_explain_enabling_journals(observer.server[:1])))  # fmt: skip
     lines = [_("# Lo escribió «experimento init»; lo comprueba, con una petición, «experimento check».")]
     lines.append(f"name = {toml_text.format_value(order.name)}")
     if vault.values or any("${" in line for line in draft.lines):

@@ -15,7 +15,7 @@ from experimento.discovery.call import Call, RequestPart, RequestValue, iter_jso
 from experimento.discovery.vault import JWT, SCHEME
 from experimento.discovery.words import UNSET
 from experimento.system import cookies
-from experimento.system.captures import parse_html_fields
+from experimento.system.session import parse_html_fields
 
 _CSRF = re.compile(r"csrf|xsrf|authenticity|verification_?token|^_token$", re.IGNORECASE)
 _TOKEN = re.compile(r"token|auth|jwt|session", re.IGNORECASE)

@@ -4,7 +4,7 @@ import os
 import re
 import shlex
 import subprocess
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
@@ -15,7 +15,6 @@ import psutil
 from comun.i18n.language import _
 from comun.inputs.variables import escape_literal
 from comun.secrets import is_secret
-from experimento.discovery import titles
 from experimento.discovery.machine import DENIED, LocalProcess, make_relative
 from experimento.discovery.vault import Vault, holds_secret
 
@@ -57,11 +56,11 @@ def describe_worker(
         return RestartPlan({**keys, "start": start}, "")
     if supervisor:
         return RestartPlan(keys, _("Lo reinicia {supervisor}.", supervisor=supervisor))
-    if title := titles.parse_title(worker.words):
+    if title := parse_title(worker.words):
         # Only an environment that enables the journal is known to be the application's.
         environments = (*(process.environment or {} for process in server), ours)
         environment = next((dict(candidate) for candidate in environments if "CELERY_LOADER" in candidate), None)
-        if environment and (words := titles.rebuild_command(worker.pid, title)):
+        if environment and (words := rebuild_command(worker.pid, title)):
             worker = replace(worker, words=words, environment=environment)
     if why := _explain_no_start_command(worker):
         return RestartPlan({**keys, "start": "…"}, why, is_complete=False)
@@ -72,7 +71,7 @@ def describe_worker(
 
 
 def _build_locator(worker: LocalProcess, folder: Path) -> dict[str, str]:
-    title = titles.parse_title(worker.words)
+    title = parse_title(worker.words)
     arguments = title.arguments if title else worker.words
     line = " ".join(arguments)
     if worker.cwd and (option := re.search(r"--pidfile[= ](\S+)", line)):
@@ -197,4 +196,42 @@ def _build_redirection(worker: LocalProcess) -> str:
         for file in psutil.Process(worker.pid).open_files():
             if file.fd in (1, 2) and os.path.exists(file.path):  # noqa: PTH110
                 return f" >>{shlex.quote(file.path)} 2>&1"
+    return ""
+
+
+# celery.apps.worker.Worker.set_process_status: `[celeryd: NODE:MainProcess] -active- (ARGUMENTS)`
+_TITLE = re.compile(r"(\[celeryd: [^\]]*\])(?: \S+ \((.*)\)$)?")
+
+
+class ProcessTitle(NamedTuple):
+    """A worker's process title. It has no `arguments` if it is truncated, and it keeps no quoting."""
+
+    name: str
+    arguments: tuple[str, ...]
+
+
+def parse_title(words: Iterable[str]) -> ProcessTitle | None:
+    """Return the title that a process shows in place of its command line, if any."""
+    match = _TITLE.match(" ".join(words).strip())
+    return ProcessTitle(match[1], tuple((match[2] or "").split())) if match else None
+
+
+def rebuild_command(pid: int, title: ProcessTitle) -> tuple[str, ...]:
+    """Return a command that is equivalent to the worker's, or () if it cannot be deduced."""
+    python = _find_interpreter(pid)
+    # celery.platforms.strargv drops the first argument if the program's path contains "manage".
+    if "worker" not in title.arguments or not python or "manage" in python:
+        return ()
+    return python, "-m", "celery", *title.arguments
+
+
+def _find_interpreter(pid: int) -> str:
+    """Return the Python of a process's virtual environment. Its executable is only the target of that link."""
+    with suppress(*DENIED, AttributeError):  # macOS has no memory_maps
+        process = psutil.Process(pid)
+        for library in (Path(mapping.path) for mapping in process.memory_maps()):
+            if library.name.startswith("_setproctitle."):  # PREFIX/lib/python3.X/site-packages/setproctitle/…
+                for python in (parent / "bin" / "python" for parent in library.parents[3:5]):
+                    if python.exists() and python.samefile(process.exe()):
+                        return str(python)
     return ""

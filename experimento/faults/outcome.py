@@ -183,8 +183,10 @@ def find_longest_wait(records: Sequence[Record]) -> int:
     It begins with the first request since the client's last acceptance. A load without numbered clients has none.
     """
     longest = 0
-    numbered = sorted((r for r in records if r.user is not None), key=lambda r: (r.user, r.intended))
-    for _user, client_records in groupby(numbered, key=lambda r: r.user):
+    numbered = sorted(
+        (record for record in records if record.user is not None), key=lambda record: (record.user, record.intended)
+    )
+    for _user, client_records in groupby(numbered, key=lambda record: record.user):
         waiting_since = None
         for record in client_records:
             waiting_since = record.intended if waiting_since is None else waiting_since

@@ -1,7 +1,10 @@
 """Render fault results for the terminal and as Markdown, JSON and HTML."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
 from typing import Any, cast
+
+import numpy as np
 
 from comun.i18n.figures import THIN, count, decimal, percent
 from comun.i18n.language import N_, _
@@ -11,10 +14,11 @@ from experimento.exits import Exit
 from experimento.faults.experiment import FaultLoad
 from experimento.faults.outcome import FaultResult, Phase, is_unobserved
 from experimento.faults.runner import FaultRun
-from experimento.faults.timeline import build_timeline
+from experimento.judgement.masking import list_fault_spans
+from experimento.judgement.measures import measure_run
 from experimento.judgement.models import Summary
 from experimento.judgement.requirements import MASKED
-from experimento.judgement.wording import HEADLINES, duration, format_setting
+from experimento.judgement.wording import HEADLINES, format_setting
 from experimento.output import markdown
 from experimento.output.document import (
     Block,
@@ -26,10 +30,53 @@ from experimento.output.document import (
 )
 from experimento.output.terminal import Paint, plain
 from experimento.reports.detection import format_percentile, list_detection_rows
-from experimento.reports.html import make_environment
-from experimento.reports.plots import build_detection_plot
+from experimento.reports.html import build_detection_plot, choose_ticks, make_environment, scale_to_axis
 from experimento.reports.text import finding_items, format_requirement, get_headline, mark_with_verdict
+from experimento.stats.formatting import format_duration
 from experimento.stats.verdict import Verdict
+
+_SLOTS = 120  # most columns
+_PER_SLOT = 8  # least mean requests in a column, so that its height shows the rate and not the rounding
+
+
+def build_timeline(played: FaultRun) -> Mapping[str, Any] | None:
+    """Return the axes, the periods of the fault, and each column's served, unavailable and unserved requests."""
+    if played.run is None or played.result is None:
+        return None
+    measures = measure_run(replace(played.run, plan={**played.run.plan, "maintenance": ()}))
+    start = int(measures.intended[0])
+    span = max(1, int(measures.intended[-1]) - start)
+    columns = min(_SLOTS, max(10, len(measures.intended) // _PER_SLOT))
+    slots = np.minimum((measures.intended - start) * columns // span, columns - 1)
+    unavailable = measures.served & measures.answered & ~measures.available
+    # Each layer is drawn over the one before it, from the axis up.
+    layers = {
+        "served": np.ones(len(slots)),
+        "unavailable": unavailable | ~measures.served,
+        "unserved": ~measures.served,
+    }
+    rates = {name: np.bincount(slots, flags, columns) * columns / (span / 1e6) for name, flags in layers.items()}
+    if not unavailable.any():
+        del rates["unavailable"]
+    high = float(rates["served"].max())
+    is_repeated = played.run.observations is not None
+    spans = (list_fault_spans(played.run) if is_repeated else []) or [(played.result.injected, played.result.undone)]
+    return {
+        "x": [(scale_to_axis(tick, span / 1e6), format_setting(tick)) for tick in choose_ticks(span / 1e6)],
+        "y": [(100 - scale_to_axis(tick, high), format_setting(tick)) for tick in choose_ticks(high, 3)],
+        "columns": [
+            (
+                scale_to_axis(slot, columns),
+                [(name, scale_to_axis(float(rate[slot]), high)) for name, rate in rates.items()],
+            )
+            for slot in range(columns)
+        ],
+        "column": round(90 / columns, 2),
+        "spans": [(scale_to_axis(first - start, span), scale_to_axis(last - start, span)) for first, last in spans],
+        "has_unavailable": "unavailable" in rates,
+        "seconds": round(span / 1e6),
+    }
+
 
 _CLIENT_COLUMNS = (4, 7, 8)  # the columns of accepted requests, checks unknown to the client, and the longest wait
 STATES = {  # the name of each exit code in JSON and HTML, the most serious first
@@ -86,7 +133,7 @@ def format_phase(part: Phase) -> str:
 
 
 def _format_duration(microseconds: int | None) -> str:
-    return duration(microseconds) if microseconds else "—" if microseconds is None else f"0{THIN}s"
+    return format_duration(microseconds) if microseconds else "—" if microseconds is None else f"0{THIN}s"
 
 
 def format_summary_line(played: FaultRun) -> str:
@@ -151,8 +198,13 @@ def describe_verdict(played: FaultRun) -> str:
 
 
 def _iter_reasons(fault_run: FaultRun, result: FaultResult) -> Iterator[str]:
-    figures = {"headline": _name_accounting_problem(fault_run), "share": percent(result.required), "lost": format_count(result.lost),
-               "duplicated": format_count(result.duplicated), "held": count(result.held)}  # fmt: skip
+    figures = {
+        "headline": _name_accounting_problem(fault_run),
+        "share": percent(result.required),
+        "lost": format_count(result.lost),
+        "duplicated": format_count(result.duplicated),
+        "held": count(result.held),
+    }
     failed_conditions = fault_run.shortfalls
     if fault_run.exit is Exit.BROKEN and "accounting" not in failed_conditions:
         yield _name_accounting_problem(fault_run)

@@ -41,7 +41,7 @@ from experimento.faults.target import STOCK, FaultScope
 from experimento.journal.reader import read_deliveries
 from experimento.journal.rotation import pin_segments
 from experimento.judgement.detection import count_sightings
-from experimento.progress import ProgressBar, make_console
+from experimento.output.progress import ProgressBar, make_console
 from experimento.runs import detection, records, run_folder, trails
 from experimento.runs.records import RequestOutcome
 from experimento.runs.run_folder import Run

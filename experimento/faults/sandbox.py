@@ -1,7 +1,7 @@
 """Sandboxes: temporary suites for fault experiments.
 
-Each has its own VAR_DIR and, depending on its `SandboxKind`, a proxy, network namespaces or preloaded libraries. Context
-managers set up each part and tear it down.
+Each has its own VAR_DIR and, depending on its `SandboxKind`, a proxy, network namespaces or preloaded libraries.
+Context managers set up each part and tear it down.
 """
 
 import json
@@ -92,9 +92,11 @@ def open_sandbox(
     logs_dir = folder / "registros"
     for directory in (folder, folder / rollback.FOLDER, logs_dir):
         directory.mkdir(files.OWN_DIRECTORY, parents=True, exist_ok=True)
-    sandbox_settings = replace(settings, var_dir=folder, logs_dir=logs_dir, monitor_host="127.0.0.1", monitor_port=find_free_port(),
-                  monitor_interval=0.0, alert_webhook="", alert_command="", traces_url="", runs_dir=folder / "runs",
-                  broker_port=0, store_url="", store_replicas=0, targets="", alert_urls="")  # fmt: skip
+    sandbox_settings = replace(
+        settings, var_dir=folder, logs_dir=logs_dir, monitor_host="127.0.0.1", monitor_port=find_free_port(),
+        monitor_interval=0.0, alert_webhook="", alert_command="", traces_url="", runs_dir=folder / "runs",
+        broker_port=0, store_url="", store_replicas=0, targets="", alert_urls="",
+    )  # fmt: skip
     box = Sandbox(folder, sandbox_settings)
     with ExitStack() as stack:
         for part in _SETUP_STEPS[place]:

@@ -1,5 +1,7 @@
-"""The target of a fault: the suite running in VAR_DIR, or the system described by the file in EXPERIMENT."""
+"""The target of a fault: the suite in VAR_DIR, or the system of an experiment file with its `[[fault]]` commands."""
 
+import subprocess
+import tempfile
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
@@ -13,8 +15,12 @@ from comun import store
 from comun.config.settings import Settings, users_environment, variable
 from comun.errors import SuiteError
 from comun.i18n.language import _
+from comun.inputs.text_reader import decode_line
+from comun.reasons import reason
+from comun.secrets import mask
+from comun.shell import running_command
+from comun.text import SHOWN, clean
 from experimento.account.brokers.connection import resolve_direct_url
-from experimento.faults import commands
 from experimento.faults.busy_worker import list_busy_faults
 from experimento.faults.catalogue import FAULTS, Fault, build_application_faults, make_command_fault
 from experimento.faults.sandbox import READY, wait_until
@@ -22,7 +28,7 @@ from experimento.supervision import fault_history, rollback
 from experimento.supervision.probes import Probes
 from experimento.supervision.restart import wait_for_replacement
 from experimento.supervision.running import Running, read_supervised
-from experimento.system import processes
+from experimento.system import processes, shell
 from experimento.system.reading import System, read_system
 from experimento.system.schema import Process
 from experimento.system.suite import make_variable_lookup
@@ -223,10 +229,10 @@ class ApplicationTarget(FaultTarget):
         table = self._commands[name]
         if not undo:  # the record stays if the command fails, since it may have had part of its effect
             self.undone_by(rollback.start(table.undo, self._folder))
-            commands.run_fault_command(table.inject, self._folder, key="inject")
+            run_fault_command(table.inject, self._folder, key="inject")
             return
         try:
-            commands.run_fault_command(table.undo, self._folder, key="undo", detached=True)
+            run_fault_command(table.undo, self._folder, key="undo", detached=True)
         except SuiteError as exc:
             raise SuiteError(_("el fallo puede seguir activo: {why}", why=exc)) from exc
         finally:
@@ -261,3 +267,34 @@ def is_process_running(process: Process, folder: Path) -> bool:
         return bool(psutil.Process(processes.find_pids(process, folder)[0]).status() != psutil.STATUS_STOPPED)
     except (SuiteError, psutil.NoSuchProcess):
         return False
+
+
+COMMAND_TIMEOUT = 120.0  # seconds for one command
+_TAIL = 65_536  # bytes of a failed command's output that are searched for its last line
+
+
+def run_fault_command(
+    command: str, folder: Path, *, key: str, detached: bool = False, timeout: float = COMMAND_TIMEOUT
+) -> None:
+    """Run a shell command to completion. Raises SuiteError, which names the table's `key` and not the command.
+
+    With `detached`, the programs that it leaves in the background outlive the experiment.
+    """
+    label = f"{key} ({mask(shell.get_program_name(command))})"
+    # The output goes to a file: a pipe would stay open as long as a program that the command started.
+    with tempfile.TemporaryFile() as output:
+        try:
+            with running_command(command, folder, detached=detached, stdout=output, stderr=output) as process:
+                code = process.wait(timeout)
+        except subprocess.TimeoutExpired:
+            message = _("{command} no terminó en {seconds} s; un servidor se arranca en segundo plano",
+                        command=label, seconds=round(timeout))  # fmt: skip
+            raise SuiteError(message) from None
+        except OSError as exc:
+            raise SuiteError(f"{label}: {reason(exc)}") from exc
+        if code:
+            output.seek(max(0, output.seek(0, 2) - _TAIL))
+            # The tail may begin inside a secret, so only the end of a long line is shown.
+            lines = mask(decode_line(output.read())).strip().splitlines()
+            message = _("«{program}» terminó con el código {code}", program=label, code=code)
+            raise SuiteError(f"{message}: {clean(lines[-1][-SHOWN:])}" if lines else message)

@@ -1,17 +1,51 @@
 """Account for every request of a run: its outcome at the client and the final state of its check."""
 
+import re
 from collections import Counter
+from collections.abc import Iterable
 
-from comun.i18n.language import text_of
+from comun.i18n.language import _, text_of
 from comun.messages import Hop, Status
+from comun.text import clean
 from experimento.causes.findings import describe_finding, from_documents
-from experimento.judgement.models import Accounting, FindingSample, FindingSummary, Requests, TrailSample
-from experimento.judgement.refusals import group_reasons
+from experimento.judgement.models import Accounting, FindingSample, FindingSummary, Reasons, Requests, TrailSample
 from experimento.runs.latency import PERCENTILES
 from experimento.runs.legacy_messages import translate_stored
 from experimento.runs.models import Sample, StoredFinding
-from experimento.runs.records import RequestOutcome
+from experimento.runs.records import Record, RequestOutcome
 from experimento.runs.run_folder import ENDS, FINDINGS, Run
+
+SHOWN = 10  # reasons
+_NUMBER = re.compile(r"\d+(?:[.,]\d+)*")
+
+
+def group_reasons(records: Iterable[Record], shown: int = SHOWN) -> Reasons:
+    """Count unaccepted requests by reason: the `shown` most frequent reasons, and totals for the rest.
+
+    Reasons that differ only in their numbers are merged, with `…` for each number. The status code is kept.
+    """
+    no_reason = _("sin motivo anotado")
+    counts = Counter(
+        (record.code, record.reason or no_reason) for record in records if record.outcome is not RequestOutcome.ACCEPTED
+    )
+    groups: dict[tuple[int | None, str], Counter[str]] = {}
+    for (code, reason), count in counts.items():
+        groups.setdefault((code, _elide_numbers(code, reason)), Counter())[reason] += count
+    ranked = [
+        (next(iter(texts)) if len(texts) == 1 else pattern, texts.total()) for (_code, pattern), texts in groups.items()
+    ]
+    ranked.sort(key=lambda group: -group[1])
+    rest = ranked[shown:]
+    return {
+        "reasons": [{"reason": clean(translate_stored(reason)), "count": count} for reason, count in ranked[:shown]],
+        "more_reasons": {"reasons": len(rest), "count": sum(count for _reason, count in rest)},
+    }
+
+
+def _elide_numbers(code: int | None, reason: str) -> str:
+    head = f"{code}: " if reason.startswith(f"{code}: ") else ""
+    return head + _NUMBER.sub("…", reason.removeprefix(head))
+
 
 _SAMPLES = 20  # maximum samples per kind of finding
 _WRITTEN = (Status.AVAILABLE.text, Status.UNAVAILABLE.text)  # quoted from log files, so never translated

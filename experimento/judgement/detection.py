@@ -13,7 +13,7 @@ from experimento.judgement.models import Detection, FalseAlarms, MissShare, Perc
 from experimento.judgement.requirements import DETECTION, RECOVERY_DETECTION, MetricKind, Requirement
 from experimento.runs.detection import Observations, Obstacle, ObstacleCode, Repetition, Sighting
 from experimento.runs.legacy_messages import MAX_MESSAGE_LENGTH
-from experimento.stats import repetitions
+from experimento.stats import intervals
 from experimento.stats.intervals import Floats, exact
 
 HOUR = 3_600e6  # microseconds
@@ -119,9 +119,9 @@ def estimate_percentile(sightings: Sequence[Sighting], share: float) -> Percenti
     outcomes = np.array([sighting["outcome"] for sighting in sightings], str)
     if not (observed := outcomes != "unobserved").any():
         return None
-    low, high = repetitions.percentile_interval(np.where(outcomes == "missed", inf, lows), highs, share)
+    low, high = intervals.percentile_interval(np.where(outcomes == "missed", inf, lows), highs, share)
     return {
-        "value": _round_finite(repetitions.percentile(highs[observed], share)),
+        "value": _round_finite(intervals.percentile(highs[observed], share)),
         "low": _round_finite(low),
         "high": _round_finite(high),
     }

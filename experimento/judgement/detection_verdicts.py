@@ -11,12 +11,12 @@ from comun.i18n.figures import count, decimal, percent
 from comun.i18n.language import _, ngettext
 from experimento.judgement import detection
 from experimento.judgement.downtime import bound_poisson_mean
-from experimento.judgement.items import COMPLIES, make_result
 from experimento.judgement.models import RequirementResult as Item
-from experimento.judgement.requirements import FALSE_ALARMS, MetricKind, Requirement
-from experimento.judgement.wording import describe_interval, duration
+from experimento.judgement.requirements import COMPLIES, FALSE_ALARMS, MetricKind, Requirement, make_result
+from experimento.judgement.wording import describe_interval
 from experimento.runs.detection import Observations, Sighting
-from experimento.stats import repetitions
+from experimento.stats import intervals
+from experimento.stats.formatting import format_duration
 from experimento.stats.intervals import ALPHA, Interval, exact
 from experimento.stats.verdict import Verdict, compare_with_target
 
@@ -57,7 +57,7 @@ def is_refuted(requirement: Requirement, observations: Observations, tested: int
     if requirement.kind is MetricKind.COUNT:
         return judge_detection(requirement, observations)["verdict"] == Verdict.NOT_MET
     failed = len(sightings) - _count_successes(requirement, sightings)[1]
-    return repetitions.binomial_p_value(planned - failed, planned, requirement.share) < ALPHA / tested
+    return intervals.binomial_p_value(planned - failed, planned, requirement.share) < ALPHA / tested
 
 
 def compute_healthy_time_needed(requirement: Requirement, alarms: int = 0) -> float:
@@ -86,7 +86,7 @@ def _judge_share(requirement: Requirement, sightings: Sequence[Sighting]) -> Ite
     if requirement.kind is MetricKind.TIME:
         figures = detection.estimate_percentile(sightings, requirement.share)
         observed, reported_interval = figures["value"] if figures else None, interval
-        time = duration(requirement.value)
+        time = format_duration(requirement.value)
         parts = [_("{good} de {total} dentro de {time}", good=count(certain), total=count(total), time=time)]
         parts += [_describe_misses(sightings)] if detection.count_sightings(sightings, "missed") else []
     else:
@@ -100,7 +100,7 @@ def _judge_share(requirement: Requirement, sightings: Sequence[Sighting]) -> Ite
     if verdict is Verdict.INCONCLUSIVE:
         uncertain = possible - certain - detection.count_sightings(sightings, "unobserved")
         parts += [_describe_imprecision(uncertain, sightings)] if uncertain > 0 else []
-        needed = repetitions.count_repetitions_needed(certain, total, requirement.share)
+        needed = intervals.count_repetitions_needed(certain, total, requirement.share)
         if needed is not None and certain < possible and certain < requirement.share * total:
             needed = None  # the uncertain repetitions would never refute it
         else:
@@ -113,7 +113,7 @@ def _judge_share(requirement: Requirement, sightings: Sequence[Sighting]) -> Ite
         low=reported_interval.low,
         high=reported_interval.high,
         effect=1.0,
-        chance=repetitions.binomial_p_value(possible, total, requirement.share),
+        chance=intervals.binomial_p_value(possible, total, requirement.share),
         more=needed and needed - total,
     )
 
@@ -132,14 +132,16 @@ def _judge_false_alarms(requirement: Requirement, observations: Observations, fa
     number, seconds = alarms["count"], alarms["healthy"] / 1e6
     if alarms["low"] is None or alarms["high"] is None:
         return make_result(requirement, Verdict.INCONCLUSIVE, _("no se pudo observar el monitor sin fallo"))
-    parts = [_("{n} en {time} sin fallo", n=count(number), time=duration(alarms["healthy"]))]
+    parts = [_("{n} en {time} sin fallo", n=count(number), time=format_duration(alarms["healthy"]))]
     parts.append(describe_hourly_interval(alarms["low"], alarms["high"]))
     doubts = []
     if not number and all(sighting["outcome"] == "unobserved" for sighting in failures):
         doubts = detection.list_obstacles(failures) or [_("ninguna repetición observada")]
     if requirement.kind is MetricKind.COUNT:
         if alarms["blind"]:
-            doubts.append(_("el monitor no se pudo leer durante {time} sin fallo", time=duration(alarms["blind"])))
+            doubts.append(
+                _("el monitor no se pudo leer durante {time} sin fallo", time=format_duration(alarms["blind"]))
+            )
         verdict = _decide_count(requirement, number, inf if doubts else number)
         return make_result(requirement, verdict, "; ".join(parts + doubts), observed=number)
     low, high = alarms["low"] / 3_600, alarms["high"] / 3_600
@@ -148,7 +150,7 @@ def _judge_false_alarms(requirement: Requirement, observations: Observations, fa
     if verdict is Verdict.INCONCLUSIVE and not doubts:
         time = spoken(ceil(compute_healthy_time_needed(requirement, number)))
         parts.append(_("hacen falta {time} sin fallo y sin más falsas alarmas", time=time))
-    chance = repetitions.poisson_p_value(number, requirement.value * seconds)
+    chance = intervals.poisson_p_value(number, requirement.value * seconds)
     reason = "; ".join(parts + doubts)
     return make_result(requirement, verdict, reason, observed=number / seconds, low=low, high=high, chance=chance)
 
@@ -185,8 +187,10 @@ def _describe_imprecision(number: int, sightings: Sequence[Sighting]) -> str:
         "en {n} la medida no dice de qué lado del límite cae el tiempo: la acción tardó hasta {action} y el monitor se "
         "observó hasta {watched} después",
         n=count(number),
-        action=duration(max(sighting["end"] - sighting["start"] for sighting in sightings)),
-        watched=duration(max(0, *((sighting["at"] or sighting["after"]) - sighting["end"] for sighting in sightings))),
+        action=format_duration(max(sighting["end"] - sighting["start"] for sighting in sightings)),
+        watched=format_duration(
+            max(0, *((sighting["at"] or sighting["after"]) - sighting["end"] for sighting in sightings))
+        ),
     )
 
 

@@ -16,8 +16,7 @@ from comun.messages import Status
 from comun.text import clean
 from experimento.judgement.measures import Measures
 from experimento.judgement.models import IncidentEntry, Incidents, Reliability
-from experimento.runs.detection import Observations
-from experimento.runs.incidents import MonitorIncident
+from experimento.runs.detection import MonitorIncident, Observations
 from experimento.runs.latency import END_TO_END
 from experimento.runs.run_folder import Run
 

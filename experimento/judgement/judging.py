@@ -11,9 +11,7 @@ from numpy.typing import NDArray
 from comun.config.durations import spoken
 from comun.i18n.figures import count, percent
 from comun.i18n.language import N_, _, ngettext
-from experimento.judgement.client_limits import discount_client_limits
 from experimento.judgement.detection_verdicts import judge_detection
-from experimento.judgement.items import COMPLIES, make_result
 from experimento.judgement.masking import estimate_masked_share, explain_masking_doubt, select_requests
 from experimento.judgement.measures import (
     Measures,
@@ -21,21 +19,28 @@ from experimento.judgement.measures import (
     compute_time_weights,
     count_as_served,
     count_unknown_outcomes,
+    discount_client_limits,
     flag_untimed,
 )
 from experimento.judgement.models import Accounting, RequirementResult
-from experimento.judgement.requirements import MetricKind, Requirement
-from experimento.judgement.wording import describe_interval, describe_served_counts, duration, explain_small_sample
+from experimento.judgement.requirements import COMPLIES, MetricKind, Requirement, make_result
+from experimento.judgement.wording import describe_interval, describe_served_counts, explain_small_sample
 from experimento.runs.latency import GET
 from experimento.runs.models import RunPlan
 from experimento.runs.run_folder import FINDINGS, Run
-from experimento.stats.intervals import ALPHA, Flags, Floats, longest_failure_run
-from experimento.stats.multiple_testing import mark_refuting
+from experimento.stats.formatting import format_duration
+from experimento.stats.intervals import ALPHA, Flags, Floats, binomial_p_value, longest_failure_run
 from experimento.stats.outage import count_affected_requests, read_declared_outage
-from experimento.stats.repetitions import binomial_p_value
 from experimento.stats.sequential import bound_outage_requests, make_ordered_test
 from experimento.stats.time_claim import add_time_claim
-from experimento.stats.verdict import Judgement, Verdict, compare_with_target, find_unproven_outage, judge_rate
+from experimento.stats.verdict import (
+    Judgement,
+    Verdict,
+    compare_with_target,
+    find_unproven_outage,
+    judge_rate,
+    mark_refuting,
+)
 
 Item = RequirementResult
 
@@ -280,7 +285,9 @@ def _judge_time(requirement: Requirement, measures: Measures, assumption: Outage
     times = np.nan_to_num(measures.stages[requirement.subject], nan=np.inf)
     within = _flag_within_limit(requirement, measures)
     judgement = judge_rate(within, requirement.share, outage=assumption.outage)
-    reason = _("{good} de {total} dentro de {time}", **_format_counts(judgement), time=duration(requirement.value))
+    reason = _(
+        "{good} de {total} dentro de {time}", **_format_counts(judgement), time=format_duration(requirement.value)
+    )
     item = _explain_judgement(requirement, judgement, reason, assumption)
     item["by_time"] = compute_share_by_time(measures.clock, within)
     if len(times):

@@ -11,9 +11,9 @@ import numpy as np
 
 from comun.i18n.language import _
 from experimento.judgement.measures import Measures
-from experimento.judgement.wording import duration
 from experimento.runs.events import EventKind
 from experimento.runs.run_folder import Run
+from experimento.stats.formatting import format_duration
 from experimento.stats.intervals import Flags, Interval, exact
 from experimento.stats.verdict import Estimate, estimate_rate
 
@@ -114,7 +114,8 @@ def explain_masking_doubt(run: Run, measures: Measures, target: float = 0.0) -> 
         if shortest_hold >= (run.observations.get("hold") or DEFAULT_HOLD):
             return ""
         return _(
-            "algún fallo se deshizo a los {time}: una caché o un reintento pudo ocultarlo", time=duration(shortest_hold)
+            "algún fallo se deshizo a los {time}: una caché o un reintento pudo ocultarlo",
+            time=format_duration(shortest_hold),
         )
     if run.injection is not None:
         is_cut = measures.intended.max(initial=0) < min(faults[-1].undoing, run.injection["undoing"] or _NEVER)

@@ -1,16 +1,19 @@
 """Parse requirements, written like k6 thresholds: `service>=99%`, `end_to_end_p99<500ms`, `lost==0`."""
 
 import re
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from enum import Enum
+from typing import cast
 
 from comun.config.durations import UNITS
 from comun.errors import ConfigurationError
 from comun.i18n.figures import percent
 from comun.i18n.language import _
 from comun.inputs import quantities
+from experimento.judgement.models import RequirementResult
 from experimento.runs.latency import END_TO_END, GET, HOPS
+from experimento.stats.verdict import Verdict
 
 DEFAULT = ("service>=99%", "lost==0")
 
@@ -142,3 +145,27 @@ def _parse_value(text: str, kind: MetricKind, amount: str, strict: bool) -> floa
 
 def _make_error(text: str, why: str) -> ConfigurationError:
     return ConfigurationError(_("requisito «{requirement}»: {why}", requirement=text, why=why))
+
+
+COMPLIES: Mapping[str, Callable[[float, float], bool]] = {
+    "==": lambda observed, value: observed == value,
+    "<=": lambda observed, value: observed <= value,
+    "<": lambda observed, value: observed < value,
+}
+_FIGURES = ("observed", "low", "high", "effect", "chance", "more", "groups", "decided_after", "by_time")
+
+
+def make_result(requirement: Requirement, verdict: Verdict, reason: str, **figures: float | None) -> RequirementResult:
+    """Return a result with these figures; the others are None."""
+    item = {
+        "text": requirement.text,
+        "kind": requirement.kind.value,
+        "subject": requirement.subject,
+        "target": requirement.share if requirement.kind is MetricKind.TIME else requirement.value,
+        "limit": requirement.value if requirement.kind is MetricKind.TIME else None,
+        "verdict": verdict.value,
+        "reason": reason,
+        **dict.fromkeys(_FIGURES),
+        **figures,
+    }
+    return cast("RequirementResult", item)

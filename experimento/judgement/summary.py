@@ -10,13 +10,13 @@ import numpy as np
 from numpy.typing import NDArray
 
 from comun import formats
+from comun.i18n.figures import count
+from comun.i18n.language import _, ngettext
 from comun.text import clean
 from experimento.exits import Exit
 from experimento.judgement.accounting import account_for_checks, account_for_requests, sample_trails
-from experimento.judgement.client_limits import flag_client_limited, has_client_limited
 from experimento.judgement.detection import describe_detection, explain_early_end
 from experimento.judgement.downtime import Outages, find_outages, judge_time, list_outages
-from experimento.judgement.gaps import find_gaps
 from experimento.judgement.incidents import CALL_CENTER, find_incidents
 from experimento.judgement.judging import is_closed_model, judge_requirements
 from experimento.judgement.masking import estimate_masked_share, explain_masking_doubt, select_requests
@@ -24,20 +24,75 @@ from experimento.judgement.measures import (
     Measures,
     compute_share_by_time,
     count_unknown_outcomes,
+    flag_client_limited,
     flag_untimed,
+    has_client_limited,
     measure_run,
 )
-from experimento.judgement.models import Downtime, EventEntry, Latency, ReportedShare, RunInfo, Share, Summary, Timeline
+from experimento.judgement.models import (
+    Accounting,
+    Downtime,
+    EventEntry,
+    Latency,
+    ReportedShare,
+    RunInfo,
+    Share,
+    Summary,
+    Timeline,
+)
 from experimento.judgement.requirements import MASKED, Requirement
 from experimento.runs.events import Event
 from experimento.runs.latency import END_TO_END, GET, PERCENTILES, percentile, percentiles
 from experimento.runs.legacy_messages import MAX_MESSAGE_LENGTH, translate_stored
 from experimento.runs.models import RunPlan
+from experimento.runs.records import RequestOutcome
 from experimento.runs.run_folder import Run
 from experimento.stats.intervals import MIN_EFFECTIVE_SIZE, Flags, Floats, exact, lower_bounds, upper_bounds
-from experimento.stats.multiple_testing import judge_together
 from experimento.stats.outage import count_affected_requests, read_declared_outage
-from experimento.stats.verdict import Estimate, Verdict, estimate_rate
+from experimento.stats.verdict import Estimate, Verdict, estimate_rate, judge_together
+
+
+def find_gaps(run: Run, accounting: Accounting | None) -> list[str]:
+    """Return one message per gap. Having only the client's view is not a gap if no other evidence was expected."""
+    gaps = _list_missing_evidence(run, accounting)
+    if (
+        accounting is not None
+        and run.records
+        and not any(record.outcome is RequestOutcome.ACCEPTED for record in run.records)
+    ):
+        gaps.append(_("no se aceptó ninguna petición"))
+    return gaps
+
+
+def has_unknowns(run: Run) -> bool:
+    """Return whether the figures count requests as failed or slow although their outcome or time is unknown."""
+    measures = measure_run(run)
+    is_untimed = flag_untimed(measures, END_TO_END).any() and np.isfinite(measures.stages[END_TO_END]).any()
+    return bool(_list_missing_evidence(run, account_for_checks(run)) or has_client_limited(run) or is_untimed)
+
+
+def _list_missing_evidence(run: Run, accounting: Accounting | None) -> list[str]:
+    gaps = []
+    if missing := run.missing_records:
+        gaps.append(_("faltan los registros de {n} de las peticiones hechas", n=count(missing)))
+    if accounting is None:
+        if run.expects_reconciliation:
+            gaps.append(_("faltan las pruebas de qué fue de las peticiones aceptadas"))
+        return gaps
+    if unknown := accounting["unknown"]:
+        gaps.append(
+            ngettext(
+                "no se sabe cómo terminó {n} petición aceptada; las cifras y los cortes la cuentan como no servida",
+                "no se sabe cómo terminaron {n} peticiones aceptadas; las cifras y los cortes las cuentan como no "
+                "servidas",
+                unknown,
+                n=count(unknown),
+            )
+        )
+    if accounting["partial"]:
+        gaps.append(_("las pruebas de qué fue de las peticiones aceptadas están incompletas"))
+    return gaps
+
 
 VERSION = formats.SUMMARY_VERSION
 
@@ -109,9 +164,8 @@ def summarize(run: Run, requirements: Sequence[Requirement]) -> Summary:
         masked = estimate_masked_share(
             measures.served[requests.counted], count_affected_requests(read_declared_outage(run.plan), measures.clock)
         )
-        summary["masked"] = {
-            **_serialise_share(masked), "bounded": True, "stray": int(requests.stray.sum()), "doubt": explain_masking_doubt(run, measures)
-        }  # fmt: skip
+        stray, doubt = int(requests.stray.sum()), explain_masking_doubt(run, measures)
+        summary["masked"] = {**_serialise_share(masked), "bounded": True, "stray": stray, "doubt": doubt}
     if run.observations is not None:
         summary["detection"] = describe_detection(run.observations, requirements)
     if incidents := find_incidents(run, measures):

@@ -9,7 +9,8 @@ from comun.i18n.language import N_, _, ngettext
 from experimento.judgement.detection_verdicts import describe_hourly_interval
 from experimento.judgement.incidents import CALL_CENTER
 from experimento.judgement.models import Detection, IncidentEntry, Incidents, Percentile, ReportTimes, Summary
-from experimento.judgement.wording import describe_interval, describe_served_counts, duration, format_latency
+from experimento.judgement.wording import describe_interval, describe_served_counts, format_latency
+from experimento.stats.formatting import format_duration
 
 LISTED = 10  # incidents that a text report lists
 _SOURCES = {
@@ -45,7 +46,7 @@ def _iter_detection_rows(detection: Detection) -> Iterator[tuple[str, str]]:
         of_total = _("{n} de {total}", n=count(misses["count"]), total=count(len(detection["repetitions"])))
         yield _("Fallos no detectados"), f"{of_total} ({describe_interval(misses['low'], misses['high'])})"
     if alarms["low"] is not None and alarms["high"] is not None:
-        text = _("{n} en {time} sin fallo", n=count(alarms["count"]), time=duration(alarms["healthy"]))
+        text = _("{n} en {time} sin fallo", n=count(alarms["count"]), time=format_duration(alarms["healthy"]))
         yield _("Falsas alarmas"), f"{text} ({describe_hourly_interval(alarms['low'], alarms['high'])})"
     if detection["causes"]:
         numbers = {side: count(detection[side]["unobserved"]) for side in ("failures", "recoveries")}
@@ -59,7 +60,7 @@ def _format_report_times(times: ReportTimes) -> str:
     parts = [f"{rank} {format_percentile(figures)}" for rank, figures in times["percentiles"].items()]
     if times["seen"]:
         longest = format_latency(None if times["missed"] else times["longest"])
-        parts.append(_("de {shortest} a {longest}", shortest=duration(times["shortest"]), longest=longest))
+        parts.append(_("de {shortest} a {longest}", shortest=format_duration(times["shortest"]), longest=longest))
     return " · ".join(parts)
 
 
@@ -71,20 +72,20 @@ def format_percentile(figures: Percentile) -> str:
 
 def _describe_observer(detection: Detection) -> str:
     source = _(_SOURCES.get(detection["source"], "{name}"), name=detection["monitor"])
-    parts = [_("lee {source} cada {poll}", source=source, poll=duration(detection["poll"]))]
+    parts = [_("lee {source} cada {poll}", source=source, poll=format_duration(detection["poll"]))]
     if (reading := detection["failures"]["reading"]) is not None:
-        parts.append(_("resolución medida: {time}", time=duration(reading)))
+        parts.append(_("resolución medida: {time}", time=format_duration(reading)))
     if (action := detection["failures"]["action"]) is not None:
-        parts.append(_("los tiempos incluyen la inyección, que tardó hasta {time}", time=duration(action)))
-    parts.append(_("plazo para avisar de cada fallo: {time}", time=duration(detection["timeout"])))
+        parts.append(_("los tiempos incluyen la inyección, que tardó hasta {time}", time=format_duration(action)))
+    parts.append(_("plazo para avisar de cada fallo: {time}", time=format_duration(detection["timeout"])))
     return "; ".join(parts)
 
 
 def _describe_phases(detection: Detection) -> str:
     text = _("espera aleatoria de 0 a {spread} antes de cada fallo, semilla {seed}",
-             spread=duration(detection["spread"]), seed=detection["seed"])  # fmt: skip
+             spread=format_duration(detection["spread"]), seed=detection["seed"])  # fmt: skip
     if hold := detection.get("hold"):
-        text += "; " + _("cada fallo se mantiene al menos {time}", time=duration(hold))
+        text += "; " + _("cada fallo se mantiene al menos {time}", time=format_duration(hold))
     if detection["period"] is not None:
         return text
     return _("{phases}; con «period» en [monitor], todas las fases son igual de probables", phases=text)
@@ -113,8 +114,8 @@ def describe_reliability(incidents: Incidents) -> list[str]:
             means["incidents"],
             n=count(means["incidents"]),
             target=get_target_title(means["target"]),
-            mttr=duration(means["mttr"]),
-            mtbf=duration(means["mtbf"]),
+            mttr=format_duration(means["mttr"]),
+            mtbf=format_duration(means["mtbf"]),
         )
         for means in incidents["reliability"]
     ]
@@ -127,7 +128,7 @@ def describe_undetected(incidents: Incidents) -> str:
 
 def _describe_incident(entry: IncidentEntry, incidents: Incidents) -> str:
     def format_with_delay(moment: int) -> str:
-        return f"{format_time_with_tenths(moment)} (+{duration(moment - entry['first_failure'])})"
+        return f"{format_time_with_tenths(moment)} (+{format_duration(moment - entry['first_failure'])})"
 
     detected, recovered = entry["detected"], entry["recovered"]
     line = _(
@@ -149,7 +150,7 @@ def explain_unobserved_time(entry: IncidentEntry) -> str:
     """Explain why an incident is left out of the MTTR; "" if it was observed throughout."""
     if not (unobserved := entry.get("unobserved")):
         return ""
-    return _("{time} sin observar, así que no cuenta en el MTTR", time=duration(unobserved))
+    return _("{time} sin observar, así que no cuenta en el MTTR", time=format_duration(unobserved))
 
 
 def format_time_with_tenths(microseconds: int) -> str:

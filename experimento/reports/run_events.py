@@ -8,10 +8,11 @@ from typing import Any, NamedTuple
 from comun.i18n.figures import count
 from comun.i18n.language import N_, _, ngettext
 from experimento.judgement.models import EventEntry, OutageEntry, Summary
-from experimento.judgement.wording import OUTCOME_TITLES, duration
+from experimento.judgement.wording import OUTCOME_TITLES
 from experimento.runs.events import EventKind, describe_exit_code
 from experimento.runs.legacy_messages import translate_stored
 from experimento.runs.records import RequestOutcome
+from experimento.stats.formatting import format_duration
 
 MAX_LISTED = 10  # maximum timestamps listed per line
 UNKNOWN = N_("de los procesos de la suite no se sabe nada: ni su supervisor ni su monitor lo dicen desde aquí")
@@ -118,7 +119,7 @@ def _describe_outages(summary: Summary) -> Iterator[EventSummary]:
 
 
 def _describe_duration(outage: OutageEntry) -> str:
-    time, requests = duration(outage["to"] - outage["from"]), outage["requests"]
+    time, requests = format_duration(outage["to"] - outage["from"]), outage["requests"]
     return ngettext(
         "durante {time} ({n} petición)", "durante {time} ({n} peticiones)", requests, time=time, n=count(requests)
     )

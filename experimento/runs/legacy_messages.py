@@ -83,7 +83,7 @@ def _translate(sentence: str, language: str, quoted: tuple[str, ...], depth: int
 
 
 def _convert_number(value: str, source_language: str) -> str | None:
-    """Convert a number from the language `source_language` to the current one. Return None for other text or bare digits."""
+    """Convert a number from `source_language` to the current one. Return None for other text or bare digits."""
     figure = _FIGURES[source_language].fullmatch(value[: _MAX_FIGURE_LENGTH + 1])
     if figure is None or len(value) > _MAX_FIGURE_LENGTH or value.isdigit():
         return None

@@ -12,10 +12,13 @@ from comun.errors import AccessDenied, ConfigurationError, SuiteError
 from comun.i18n.language import N_, _
 from comun.reasons import reason
 from comun.text import clean
-from experimento.runs import shape, stored_messages
+from experimento.runs import stored_messages, validation
 from experimento.runs.models import RecordLine, RunPlan
-from experimento.runs.shape import NUMBER  # noqa: F401 public under this module too
-from experimento.runs.validation import WrongShape, validate
+from experimento.runs.validation import (
+    NUMBER,  # noqa: F401 public under this module too
+    WrongShape,
+    validate,
+)
 
 T = TypeVar("T")
 
@@ -192,7 +195,7 @@ def write_document(path: Path, document: Mapping[str, Any]) -> None:
 
 def read_document(path: Path, allowed: Mapping[str, Any]) -> dict[str, Any] | None:
     """Like `read_model`, for a shape as `shape.check` takes it."""
-    return read_model(path, shape.to_model(allowed))
+    return read_model(path, validation.to_model(allowed))
 
 
 def read_model(path: Path, model: type[T]) -> T | None:

@@ -9,10 +9,9 @@ from typing import Any, get_args
 from comun.i18n.figures import count
 from comun.i18n.language import _
 from comun.messages import DEADLINE
-from experimento.runs import detection, events, incidents, records, trails
-from experimento.runs.detection import Injection, Observations
+from experimento.runs import detection, events, records, trails
+from experimento.runs.detection import Injection, MonitorIncident, Observations
 from experimento.runs.events import Event
-from experimento.runs.incidents import MonitorIncident
 from experimento.runs.latency import HOPS
 from experimento.runs.models import End, FindingKind, Reconciliation, RunPlan
 from experimento.runs.records import Record
@@ -104,7 +103,7 @@ def read_run(path: Path) -> Run:
         plan = {**plan, "evidence": not is_merged, "warnings": [*plan.get("warnings", ()), warning]}
     if step := round(plan.get("clock_step", 0) * 1e6):
         run_trails = _remove_clock_steps(run_trails, requests, step)
-    observed = events.read_events(folder), detection.read_observations(folder), incidents.read_incidents(folder)
+    observed = events.read_events(folder), detection.read_observations(folder), detection.read_incidents(folder)
     injection = records.read_model(folder / detection.INJECTION, Injection)
     return Run(folder.name, requests, run_trails, reconciliation, plan, *observed, injection)
 

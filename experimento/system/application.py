@@ -32,7 +32,7 @@ from experimento.journal.gaps import Damage
 from experimento.journal.reader import Journals
 from experimento.journal.tasks import resolve_request_id
 from experimento.journal.workers import collect_versions, select_current_workers
-from experimento.progress import ProgressBar
+from experimento.output.progress import ProgressBar
 from experimento.reports import account as render
 from experimento.reports.account import describe_ending
 from experimento.runs import records, run_folder, trails

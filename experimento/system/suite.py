@@ -6,9 +6,10 @@ import time
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from http import HTTPStatus
 from pathlib import Path
 from typing import Any
-from urllib.parse import parse_qs, urlsplit, urlunsplit
+from urllib.parse import parse_qs, quote, urlsplit, urlunsplit
 
 from rich.console import Console
 
@@ -25,9 +26,10 @@ from comun.store import receptor_choice
 from comun.store.outbox import Outbox
 from comun.text import clean
 from experimento.interrupt import Interrupt
-from experimento.progress import ProgressBar
+from experimento.output.progress import ProgressBar
 from experimento.reconciliation import verify
 from experimento.runs import records, run_folder, trails
+from experimento.runs.detection import MonitorIncident
 from experimento.runs.events import Event, EventKind
 from experimento.supervision import event_log, provenance, running
 from experimento.supervision import external_workers as found
@@ -249,3 +251,73 @@ def _is_local(url: str) -> bool:
         return ipaddress.ip_address(_get_host_and_port(url)[0]).is_loopback
     except ValueError:
         return False
+
+
+_API_TIMEOUT = 2.0  # seconds
+_MAX_INCIDENTS = 1_000  # incidents in one response
+
+
+class NotFound(HttpError):
+    """Raised when the monitor has no such target or route."""
+
+
+@dataclass(frozen=True, slots=True)
+class MonitorApi:
+    """The API of the monitor that serves `url`."""
+
+    url: str
+    token: str = ""
+
+    @classmethod
+    def at(cls, url: str, settings: Settings) -> "MonitorApi":
+        """Return the API behind a URL. The token is sent only to this machine's suite."""
+        parts = urlsplit(url)
+        return cls(f"{parts.scheme}://{parts.netloc}", settings.monitor_token if is_own_suite(url, settings) else "")
+
+    def target(self, name: str) -> dict[str, Any]:
+        """Return a target's `state`, `interval` and other fields. Raises HttpError."""
+        return self._get(f"/api/targets/{quote(name, safe='')}")
+
+    def incidents(self, start: int, end: int) -> list[MonitorIncident] | None:
+        """Return the incidents between two timestamps (microseconds); None if the monitor does not give them."""
+        try:
+            document = self._get(
+                f"/api/incidents?from={start // 1_000_000}&to={end // 1_000_000 + 1}&limit={_MAX_INCIDENTS}"
+            )
+            incidents = [_parse_incident(entry) for entry in document["incidents"]]
+        except (HttpError, KeyError, TypeError, ValueError, OverflowError):
+            return None
+        return [
+            incident
+            for incident in incidents
+            if incident["first_failure"] <= end and (incident["recovered"] or end) >= start
+        ]
+
+    def _get(self, path: str) -> dict[str, Any]:
+        headers = {"Authorization": f"Bearer {self.token}"} if self.token else {}
+        try:
+            response = fetch(self.url + path, timeout=_API_TIMEOUT, headers=headers, follow=False)
+            if response.status != HTTPStatus.OK:
+                raise (NotFound if response.status == HTTPStatus.NOT_FOUND else HttpError)(f"HTTP {response.status}")
+            return dict(json.loads(response.body))
+        except TimeoutError as exc:
+            raise HttpError(_("no responde")) from exc
+        except (ConfigurationError, TypeError, ValueError) as exc:
+            raise HttpError(str(exc)) from exc
+
+
+def _parse_incident(entry: dict[str, Any]) -> MonitorIncident:
+    def read_time(key: str) -> int | None:
+        return None if entry[key] is None else round(float(entry[key]) * 1e6)
+
+    cause = entry["cause"]
+    return {
+        "target": str(entry["target"]),
+        "status": str(entry["status"]),
+        "cause": cause and f"{cause['code']}:{cause['detail']}".removesuffix(":"),
+        "first_failure": round(float(entry["first_failure"]) * 1e6),
+        "detected": read_time("detected"),
+        "recovered": read_time("recovered"),
+        "unobserved": read_time("unobserved"),
+        "uptime_before": read_time("uptime_before"),
+    }

@@ -1,23 +1,89 @@
 """Send one request and turn its response or error into a `Record`."""
 
 import asyncio
+import time
 import uuid
-from collections.abc import Callable
+from bisect import bisect_left
+from collections.abc import Callable, Iterable
+from pathlib import Path
 from types import TracebackType
 from typing import Protocol, Self, cast
 
+from celery_accounting.event import Kind
 from comun.clock import Clock
 from comun.http.errors import ClientLimit, HttpError, describe, is_exhausted
 from comun.i18n.language import _
 from comun.secrets import mask
 from comun.text import clean
-from experimento.judgement.wording import duration
+from experimento.journal.tail import JournalTail
 from experimento.runs.records import Record, RequestOutcome
-from experimento.system.answers import REASON_KEPT, Answer, describe_client_limit, is_accepting, read_answer
+from experimento.stats.formatting import format_duration
+from experimento.system import answers
+from experimento.system.answers import REASON_KEPT, Answer, describe_client_limit, is_accepting
 from experimento.system.reading import System
-from experimento.workload.publications import Publications
-from experimento.workload.stalls import StallMeter
 from experimento.workload.transports.http import HttpTransport, HttpTransportFactory
+
+GRACE = 2.0  # seconds to wait for a service that publishes after it has answered
+_POLL = 0.02  # seconds
+
+
+class Publications:
+    """Give each request of a service that answers without an id the id of a task that it published.
+
+    A request takes the oldest unclaimed publication that appeared in the journals after it was sent. Concurrent
+    requests may exchange their ids, which changes no count. The order of reading decides, so no clocks are compared.
+    """
+
+    def __init__(self, folders: Iterable[Path], task: str) -> None:
+        self._tail, self._task = JournalTail(folders), task
+        self._seen = set[str]()
+        self._unclaimed: list[tuple[int, str]] = []  # (position, request id), sorted
+
+    def position(self) -> int:
+        """Read the journals and return the position of the next publication."""
+        for _folder, _host, event in self._tail.read(Kind.PUBLISHED):
+            request = event.request or event.task
+            if event.name == self._task and not event.parent and request not in self._seen:
+                self._unclaimed.append((len(self._seen), request))
+                self._seen.add(request)
+        return len(self._seen)
+
+    async def claim(self, since: int) -> str:
+        """Return the id of a request that was sent at position `since`, or "" if nothing was published."""
+        end = time.monotonic() + GRACE
+        while True:
+            self.position()
+            if (index := bisect_left(self._unclaimed, (since, ""))) < len(self._unclaimed):
+                return self._unclaimed.pop(index)[1]
+            if time.monotonic() >= end:
+                return ""
+            await asyncio.sleep(_POLL)
+
+
+_BEAT = 0.02  # seconds
+_NOTICEABLE = 0.03  # seconds; shorter delays are timer jitter
+
+
+class StallMeter:
+    """Measure how long the event loop was stalled, from the delays of a periodic timer. Create it inside the loop."""
+
+    def __init__(self) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._total = 0.0
+        self._timer = self._loop.call_later(_BEAT, self._beat)
+
+    def total(self) -> float:
+        """Return the seconds of all stalls so far, including one that the timer has yet to notice."""
+        overdue = self._loop.time() - self._timer.when()
+        return self._total + (overdue if overdue > _NOTICEABLE else 0.0)
+
+    def close(self) -> None:
+        self._timer.cancel()
+
+    def _beat(self) -> None:
+        self._total = self.total()
+        self._timer = self._loop.call_later(_BEAT, self._beat)
+
 
 LATE = 50_000  # a request is late if it starts more than this many microseconds after schedule
 _ERRORS = (HttpError, OSError, ValueError)  # ValueError: an undecodable response
@@ -110,7 +176,7 @@ class LoadClient:
         lag = sent - intended + round((self._stalls.total() - stalled + delay) * 1e6)
         if self._publications and not is_signed_out and is_accepting(answer.code, self._request_table):
             generated_id = await self._publications.claim(position)
-        outcome, request_id, why = read_answer(answer, self._request_table, generated_id, mask)
+        outcome, request_id, why = answers.read_answer(answer, self._request_table, generated_id, mask)
         if is_signed_out and (outcome is not RequestOutcome.ACCEPTED or self._makes_id):
             outcome, why = RequestOutcome.UNKNOWN, self._describe_signed_out(answer)
         limited, lag = outcome is RequestOutcome.UNKNOWN, lag if lag > LATE else 0
@@ -155,8 +221,8 @@ def classify_error(exc: Exception, timeout: float, *, reached: bool) -> tuple[Re
     """
     if isinstance(exc, TimeoutError):
         if reached:
-            return RequestOutcome.UNKNOWN, _("sin respuesta en {time}", time=duration(timeout * 1e6))
-        return RequestOutcome.FAILED, _("no se pudo conectar en {time}", time=duration(timeout * 1e6))
+            return RequestOutcome.UNKNOWN, _("sin respuesta en {time}", time=format_duration(timeout * 1e6))
+        return RequestOutcome.FAILED, _("no se pudo conectar en {time}", time=format_duration(timeout * 1e6))
     why = describe(exc)
     if _is_client_limit(exc):
         return RequestOutcome.UNKNOWN if reached else RequestOutcome.FAILED, describe_client_limit(why)

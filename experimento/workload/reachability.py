@@ -8,7 +8,7 @@ from comun.http.client import parse_url
 from comun.http.connection import Route
 from comun.http.errors import describe
 from comun.i18n.language import _
-from experimento.judgement.wording import duration
+from experimento.stats.formatting import format_duration
 from experimento.system.reading import System
 
 
@@ -41,7 +41,7 @@ def _check_connection(system: System, timeout: float) -> None:
     except OSError as exc:
         why = describe(exc)
         if isinstance(exc, TimeoutError):
-            why = _("sin respuesta en {time}", time=duration(timeout * 1e6))
+            why = _("sin respuesta en {time}", time=format_duration(timeout * 1e6))
         if route.proxy is not None:
             why = _("no se llega al proxy: {why}", why=why)
         if system.is_suite and route.proxy is None and not isinstance(exc, ssl.SSLError):

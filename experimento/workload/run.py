@@ -22,11 +22,11 @@ from experimento.journal.rotation import pin_segments
 from experimento.judgement.models import Summary
 from experimento.judgement.requirements import MetricKind, Requirement
 from experimento.judgement.wording import format_setting
+from experimento.output.progress import make_console
 from experimento.output.terminal import make_painter
-from experimento.progress import make_console
 from experimento.reports.judge_folder import get_default_requirements, judge_folder
 from experimento.reports.text import render_text
-from experimento.runs import detection, events, incidents, records
+from experimento.runs import detection, events, records
 from experimento.runs.records import RequestOutcome
 from experimento.runs.run_folder import RECONCILIATION
 from experimento.runs.trails import LedgerUnreadable
@@ -34,9 +34,8 @@ from experimento.stats.outage import DeclaredOutage, count_affected_requests
 from experimento.stats.sequential import bound_outage_requests, make_ordered_test
 from experimento.stats.verdict import count_requests_needed
 from experimento.system.evidence import Evidence, make_evidence
-from experimento.system.monitor_api import MonitorApi
 from experimento.system.reading import System
-from experimento.system.suite import SuiteEvidence, SuiteNotLocal
+from experimento.system.suite import MonitorApi, SuiteEvidence, SuiteNotLocal
 from experimento.workload.arrivals import Window
 from experimento.workload.execution import BatchCallback, LoadResult, execute_load, list_generator_warnings
 from experimento.workload.load import ClosedModel, LoadGenerator, OpenModel
@@ -165,7 +164,7 @@ def conclude_run(
     if isinstance(evidence, SuiteEvidence) and (plan["events_from"] or plan["evidence"]):  # it is this machine's suite
         recorded = MonitorApi.at(evidence.url, evidence.settings).incidents(start, Clock().now())
         if recorded is not None:
-            incidents.write_incidents(folder, recorded)
+            detection.write_incidents(folder, recorded)
     records.write_document(folder / records.PLAN, plan)
     return judge_folder(folder, requirements)
 

@@ -47,6 +47,21 @@ def test_the_released_locustfile_writes_a_judged_run(project):
     assert latest_accounting(project.folder / "locust-run")["lost"]["count"] == 0
 
 
+def test_the_load_scripts_of_the_first_release_write_reconciled_runs(project):
+    for name in ("test_monitor.py", "locustfile.py"):
+        shutil.copy(FIRST_PROGRAMS / f"{name}.txt", project.folder / f"first_{name}")
+    locust = f"--headless -H http://127.0.0.1:{project.port} -u 4 -r 4 -t 2s --run-folder first-locust"
+    for command, folder in (
+        ("python first_test_monitor.py --threads 5 --requests 4 --pause 0", "runs/latest"),
+        (f"python -m locust -f first_locustfile.py {locust}", "first-locust"),
+    ):
+        done = project.run(command)
+        assert done.returncode == Exit.INCONCLUSIVE, done.stdout + done.stderr
+        accounting = latest_accounting(project.folder / folder)
+        assert accounting["accepted"] > 0
+        assert accounting["clean"]
+
+
 def test_the_released_fault_file_kills_the_platform_and_loses_nothing(project):
     document = (PROGRAMS / "platform-kill.json").read_text().replace("/srv/suite", str(project.folder))
     (project.folder / "fault.json").write_text(document)

@@ -1,4 +1,4 @@
-"""Options shared by the commands that generate load."""
+"""Options shared by several commands: those of a load, and those that name a suite's files."""
 
 from functools import partial
 from pathlib import Path
@@ -85,3 +85,18 @@ def parse_window(text: str) -> Window:
     if window[1] > LONGEST_PART:
         raise ConfigurationError(_("mantenimiento: {why}", why=_("puede ser un año como máximo")))
     return window
+
+
+targets_option = localized.option(
+    "--targets",
+    "targets_file",
+    type=click.Path(path_type=Path),
+    metavar=N_("ARCHIVO"),
+    help=N_("Vigilar también los destinos con nombre de este archivo TOML (TARGETS)."),
+)
+logs_dir_option = localized.option(
+    "--logs-dir",
+    type=click.Path(exists=True, file_okay=False, path_type=Path),
+    metavar=N_("CARPETA"),
+    help=N_("Carpeta del log manager; por omisión, la de la suite que está en marcha, o LOGS_DIR."),
+)

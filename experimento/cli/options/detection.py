@@ -14,8 +14,8 @@ from experimento.faults.experiment import LEAST_REPETITIONS, RepeatPlan
 from experimento.judgement.detection_verdicts import compute_healthy_time_needed
 from experimento.judgement.incidents import CALL_CENTER
 from experimento.judgement.requirements import DETECTION, FALSE_ALARMS, MetricKind, Requirement
-from experimento.judgement.wording import duration
-from experimento.stats.repetitions import count_flawless_needed
+from experimento.stats.formatting import format_duration
+from experimento.stats.intervals import count_flawless_needed
 from experimento.system.fault_tables import MOST_REPETITIONS, Monitor
 from experimento.system.reading import System
 
@@ -51,9 +51,11 @@ def plan_repeat(ctx: click.Context, wanted: Sequence[Requirement], system: Syste
     monitor = monitor or Monitor(target=CALL_CENTER)
     if system is None and monitor.target != CALL_CENTER:
         raise click.UsageError(_('En un archivo de la propia suite, [monitor] solo admite target = "default".'))
-    needed = max((count_flawless_needed(each.share) for each in of_monitor if each.share < 1), default=1)
-    chosen = ctx.params.get("repeat") or monitor.repeat
-    times = chosen or min(max(needed, LEAST_REPETITIONS), MOST_REPETITIONS)
+    needed = max(
+        (count_flawless_needed(requirement.share) for requirement in of_monitor if requirement.share < 1), default=1
+    )
+    explicit_times = ctx.params.get("repeat") or monitor.repeat
+    times = explicit_times or min(max(needed, LEAST_REPETITIONS), MOST_REPETITIONS)
     if times < needed:
         warning = _(
             "Aviso: {n} repeticiones no demostrarán los requisitos aunque todas cumplan: hacen falta {needed}.",
@@ -61,22 +63,25 @@ def plan_repeat(ctx: click.Context, wanted: Sequence[Requirement], system: Syste
             needed=count(needed),
         )
         click.echo(warning, err=True)
-    limits = [each.value / 1e6 for each in of_monitor if each.kind is MetricKind.TIME]
-    if monitor.timeout and any(each.subject == DETECTION and each.value > monitor.timeout * 1e6 for each in of_monitor):
+    limits = [requirement.value / 1e6 for requirement in of_monitor if requirement.kind is MetricKind.TIME]
+    if monitor.timeout and any(
+        requirement.subject == DETECTION and requirement.value > monitor.timeout * 1e6 for requirement in of_monitor
+    ):
         message = _("El timeout de [monitor] ({timeout}) es menor que el tiempo de detección exigido.",
-                    timeout=duration(monitor.timeout * 1e6))  # fmt: skip
+                    timeout=format_duration(monitor.timeout * 1e6))  # fmt: skip
         raise click.UsageError(message)
     healthy = max(
-        (compute_healthy_time_needed(each) for each in of_monitor if each.kind is MetricKind.RATE), default=0.0
+        (compute_healthy_time_needed(requirement) for requirement in of_monitor if requirement.kind is MetricKind.RATE),
+        default=0.0,
     )
     if healthy > _LONGEST_WATCH:
         warning = _(
             "Aviso: demostrar ese ritmo de falsas alarmas pide {time} sin fallo; fije la duración con --duration.",
-            time=duration(healthy * 1e6),
+            time=format_duration(healthy * 1e6),
         )
         click.echo(warning, err=True)
         healthy = 0.0
-    if not chosen and (not wanted or any(each.subject == FALSE_ALARMS for each in of_monitor)):
+    if not explicit_times and (not wanted or any(requirement.subject == FALSE_ALARMS for requirement in of_monitor)):
         healthy = max(healthy, _LEAST_WATCH)
     return RepeatPlan(
         times=times,
@@ -85,5 +90,5 @@ def plan_repeat(ctx: click.Context, wanted: Sequence[Requirement], system: Syste
         timeout=monitor.timeout,
         limit=max(limits, default=None),
         healthy=healthy,
-        stops_early=not chosen,
+        stops_early=not explicit_times,
     )

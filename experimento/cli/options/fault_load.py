@@ -16,14 +16,14 @@ from comun.inputs.quantities import spelled
 from experimento.cli.options import load as load_options
 from experimento.cli.options.common import parse_window
 from experimento.cli.options.detection import plan_repeat
-from experimento.cli.options.requirements import requirements
+from experimento.cli.options.requirements import parse_requirements
 from experimento.faults.catalogue import DEFAULT_DURATION, NOTHING, Fault
 from experimento.faults.detection import choose_timing
 from experimento.faults.experiment import STOCK_PAUSE, FaultLoad, RepeatPlan, compute_excused_window
 from experimento.judgement.requirements import Requirement
-from experimento.judgement.wording import duration
 from experimento.reports.judge_folder import get_default_requirements
 from experimento.runs.latency import HOPS
+from experimento.stats.formatting import format_duration
 from experimento.system.reading import System
 from experimento.workload.load import ClosedModel, OpenModel
 from experimento.workload.run import count_requests_to_prove
@@ -49,63 +49,67 @@ def plan_load(
     Warns if the load is too short to decide. Raises UsageError or ConfigurationError.
     """
     values = dict(ctx.params)
-    way = load_options.chosen_way(ctx)
-    wanted = requirements(values["texts"], system.hops if system else HOPS, with_fault=True)
-    if repeat := plan_repeat(ctx, wanted, system):
-        faults = _repeatable(faults, way, stock=stock)
-        if not wanted:
+    arrival_option = load_options.choose_arrival_option(ctx)
+    required = parse_requirements(values["texts"], system.hops if system else HOPS, with_fault=True)
+    if repeat := plan_repeat(ctx, required, system):
+        faults = _select_repeatable(faults, arrival_option, stock=stock)
+        if not required:
             values["texts"] = _OF_REPEATED
-            wanted = requirements(_OF_REPEATED, with_fault=True)
-    if wanted or repeat or values["maintenance"]:  # explicit requirements or windows disable the built-in exemptions
+            required = parse_requirements(_OF_REPEATED, with_fault=True)
+    if required or repeat or values["maintenance"]:  # explicit requirements or windows disable the built-in exemptions
         faults = [replace(fault, excuse="") for fault in faults]
     if values["pause"] is None:
         values["pause"] = STOCK_PAUSE if stock else OTHER_PAUSE if system else FaultLoad().pause
     interval = max(values["pause"], _ANSWER)
-    length = "duration" if way else "requests"
+    length = "duration" if arrival_option else "requests"
     seconds = values["seconds"]
     if seconds is not None:
-        for name in (*load_options.typed(ctx, [length]), *({way} - {"", "rate"})):
+        for name in (*load_options.select_typed_options(ctx, [length]), *({arrival_option} - {"", "rate"})):
             raise click.UsageError(_("--{option} no va con --{other}.", option="seconds", other=name))
 
-    def model_for(time: float) -> ClosedModel | OpenModel:
+    def build_model(time: float) -> ClosedModel | OpenModel:
         requests = max(1, round(time / interval))
-        return load_options.model_of(way, {**values, "duration": time, "requests": requests})
+        return load_options.build_load_model(arrival_option, {**values, "duration": time, "requests": requests})
 
-    def rate_of(model: ClosedModel | OpenModel) -> float:
+    def get_rate(model: ClosedModel | OpenModel) -> float:
         return model.rate if isinstance(model, OpenModel) else model.threads / interval
 
-    masked = [each for each in wanted if each.needs_fault and not each.of_monitor]
-    of_the_load = [each for each in wanted or get_default_requirements() if each not in masked]
-    is_computed = seconds is None and values[length] is None and way in ("", "rate")
-    sample = model_for(LONGEST)
+    masked = [requirement for requirement in required if requirement.needs_fault and not requirement.of_monitor]
+    load_requirements = [
+        requirement for requirement in required or get_default_requirements() if requirement not in masked
+    ]
+    is_computed = seconds is None and values[length] is None and arrival_option in ("", "rate")
+    sample = build_model(LONGEST)
     to_mask = (
         count_requests_to_prove(masked, sample, values["outage"], _SPARE) if masked and (repeat or is_computed) else 0
     )
-    faults = [_timed(fault, wanted, system, repeat, 1.1 * to_mask / rate_of(sample)) for fault in faults]
+    faults = [_set_hold_time(fault, required, system, repeat, 1.1 * to_mask / get_rate(sample)) for fault in faults]
     windows = [parse_window(text) for text in values["maintenance"]]
     if is_computed:
-        excused = max((end - start for start, end in _excused(faults, FaultLoad())), default=0.0)
+        excused = max((end - start for start, end in _list_excused_windows(faults, FaultLoad())), default=0.0)
         uncounted = excused + sum(end - start for start, end in windows)
-        enough = count_requests_to_prove(of_the_load, sample, values["outage"], _SPARE) / rate_of(sample) + uncounted
+        seconds_needed = (
+            count_requests_to_prove(load_requirements, sample, values["outage"], _SPARE) / get_rate(sample) + uncounted
+        )
         # Poisson arrivals fall short of their mean, and a closed load rounds its requests down.
         least = 1 if repeat else max(FaultLoad().seconds, *(ceil((fault.lasts + _AFTER) / 0.7) for fault in faults))
-        seconds = min(LONGEST, max(least, ceil(1.1 * enough + (0 if way else interval))))
-    model = load_options.model_of(way, values) if seconds is None else model_for(seconds)
+        seconds = min(LONGEST, max(least, ceil(1.1 * seconds_needed + (0 if arrival_option else interval))))
+    model = load_options.build_load_model(arrival_option, values) if seconds is None else build_model(seconds)
     if seconds is None:
         seconds = model.duration if isinstance(model, OpenModel) else model.requests * interval
     if repeat:
         has_target = bool(system and system.tables.monitor and system.tables.monitor.target)
         extra = seconds + max(fault.lasts + fault.recovers for fault in faults) * repeat.times
-        model = _open_ended(model, repeat, extra, has_target=has_target)
-    options = (*_model_options(model), *_judge_options(ctx, values, is_suite=system is None))
+        model = _extend_until_stopped(model, repeat, extra, has_target=has_target)
+    options = (*_iter_model_options(model), *_iter_judge_options(ctx, values, is_suite=system is None))
     pace = model.rate if isinstance(model, OpenModel) else None
     load = FaultLoad(values["threads"], values["pause"], seconds, options, pace, repeat)
-    counted = _counted(model.planned, seconds, [*windows, *_excused(faults, load)])
+    counted = _estimate_counted(model.planned, seconds, [*windows, *_list_excused_windows(faults, load)])
     if not repeat:
-        _warn_if_too_few(counted, count_requests_to_prove(of_the_load, model, values["outage"]))
+        _warn_if_too_few(counted, count_requests_to_prove(load_requirements, model, values["outage"]))
     if masked:
         active = min(fault.lasts or DEFAULT_DURATION for fault in faults) * (repeat.times if repeat else 1)
-        _warn_if_too_few(round(active * rate_of(model)), count_requests_to_prove(masked, model, values["outage"]))
+        _warn_if_too_few(round(active * get_rate(model)), count_requests_to_prove(masked, model, values["outage"]))
     return list(faults), load
 
 
@@ -119,14 +123,14 @@ def _warn_if_too_few(requests: int, needed: int) -> None:
         click.echo(warning, err=True)
 
 
-def _timed(
-    fault: Fault, wanted: Sequence[Requirement], system: System | None, repeat: RepeatPlan | None, to_mask: float
+def _set_hold_time(
+    fault: Fault, required: Sequence[Requirement], system: System | None, repeat: RepeatPlan | None, to_mask: float
 ) -> Fault:
     """Return the fault with the time for which it is held. Proving `masked` takes `to_mask` seconds of faults in all.
 
     A fault that is undone at once can hide behind a cache or a retry, so it is held whenever requests are judged on it.
     """
-    if repeat and all(each.of_monitor for each in wanted):
+    if repeat and all(requirement.of_monitor for requirement in required):
         title = _("{title}; al repetirlo, dura hasta que el monitor avisa", title=fault.title)
         return replace(fault, lasts=0, title=title)
     # A process that its parent or supervisor replaces cannot be kept down, and waiting would only dilute its outage.
@@ -134,26 +138,30 @@ def _timed(
         process.name == fault.arguments["process"] and process.start and process.part != "child"
         for process in (system.tables.process if system else ())
     )
-    if not repeat and not (any(each.needs_fault for each in wanted) and (stays_down or fault.action == "command")):
+    if not repeat and not (
+        any(requirement.needs_fault for requirement in required) and (stays_down or fault.action == "command")
+    ):
         return fault
     lasts = fault.lasts or DEFAULT_DURATION
-    given = [table.name for table in (system.tables.fault if system else ()) if "lasts" in table.model_fields_set]
-    if (fault.lasts or stays_down) and fault.name not in given:
+    explicit_names = [
+        table.name for table in (system.tables.fault if system else ()) if "lasts" in table.model_fields_set
+    ]
+    if (fault.lasts or stays_down) and fault.name not in explicit_names:
         lasts = min(_LONGEST_HOLD, max(lasts, ceil(to_mask / (repeat.times if repeat else 1))))
-    title = _("{title}; se mantiene al menos {time}", title=fault.title, time=duration(lasts * 1e6))
+    title = _("{title}; se mantiene al menos {time}", title=fault.title, time=format_duration(lasts * 1e6))
     return replace(fault, lasts=lasts, title=title)
 
 
-def _repeatable(faults: Sequence[Fault], way: str, *, stock: bool) -> list[Fault]:
+def _select_repeatable(faults: Sequence[Fault], arrival_option: str, *, stock: bool) -> list[Fault]:
     """Return the faults to repeat, without the baseline, in which there is nothing to detect. Raises UsageError."""
-    for option in [*({way} - {"", "rate"}), *(["stock"] if stock else [])]:
+    for option in [*({arrival_option} - {"", "rate"}), *(["stock"] if stock else [])]:
         raise click.UsageError(_("--{option} no va con un fallo repetido (--repeat o detección).", option=option))
     if not (repeatable := [fault for fault in faults if fault.name != NOTHING]):
         raise click.UsageError(_("«{name}» no rompe nada que un monitor pueda detectar.", name=NOTHING))
     return repeatable
 
 
-def _open_ended(
+def _extend_until_stopped(
     model: ClosedModel | OpenModel, repeat: RepeatPlan, extra: float, *, has_target: bool
 ) -> ClosedModel | OpenModel:
     """Return a load that outlasts the repetitions and `extra` seconds. The experiment stops it when they are over."""
@@ -164,11 +172,11 @@ def _open_ended(
     return replace(model, duration=min(_MOST_SECONDS, ceil(longest)))
 
 
-def _excused(faults: Sequence[Fault], load: FaultLoad) -> list[tuple[float, float]]:
+def _list_excused_windows(faults: Sequence[Fault], load: FaultLoad) -> list[tuple[float, float]]:
     return [compute_excused_window(fault, load) for fault in faults if fault.excuse]
 
 
-def _counted(planned: int, seconds: float, windows: Sequence[tuple[float, float]]) -> int:
+def _estimate_counted(planned: int, seconds: float, windows: Sequence[tuple[float, float]]) -> int:
     """Estimate how many of the planned requests lie outside the windows."""
     moments = np.linspace(0, seconds, 1_000, endpoint=False)
     outside = np.ones(len(moments), bool)
@@ -177,7 +185,7 @@ def _counted(planned: int, seconds: float, windows: Sequence[tuple[float, float]
     return round(planned * float(outside.mean()))
 
 
-def _model_options(model: ClosedModel | OpenModel) -> Iterator[str]:
+def _iter_model_options(model: ClosedModel | OpenModel) -> Iterator[str]:
     if isinstance(model, ClosedModel):
         yield from ("--threads", str(model.threads), "--requests", str(model.requests), "--pause", spelled(model.pause))
         yield from ["--lockstep"] if model.lockstep else []
@@ -191,7 +199,7 @@ def _model_options(model: ClosedModel | OpenModel) -> Iterator[str]:
         yield from ("--arrivals", model.arrivals.value)
 
 
-def _judge_options(ctx: click.Context, values: Mapping[str, Any], *, is_suite: bool) -> Iterator[str]:
+def _iter_judge_options(ctx: click.Context, values: Mapping[str, Any], *, is_suite: bool) -> Iterator[str]:
     """Yield the remaining `load` options. Defaults from another system's file are omitted: `load` reads them."""
     sources = (ParameterSource.COMMANDLINE, *([ParameterSource.DEFAULT_MAP] if is_suite else []))
     for name in _PASSED_ON:

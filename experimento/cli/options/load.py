@@ -88,25 +88,29 @@ def load_options(
     return decorate
 
 
-def chosen_way(ctx: click.Context) -> str:
+def choose_arrival_option(ctx: click.Context) -> str:
     """Return the option that schedules the arrivals, or "" for the closed model. Raises UsageError.
 
     The command line overrides the experiment file. Options that would be ignored are refused.
     """
-    candidates = typed(ctx, WAYS) if typed(ctx, (*_CLOSED, *WAYS)) else [way for way in WAYS if ctx.params[way]]
-    if len(ways := typed(ctx, WAYS)) > 1:
+    candidates = (
+        select_typed_options(ctx, WAYS)
+        if select_typed_options(ctx, (*_CLOSED, *WAYS))
+        else [way for way in WAYS if ctx.params[way]]
+    )
+    if len(ways := select_typed_options(ctx, WAYS)) > 1:
         raise click.UsageError(_("--{option} no va con --{other}.", option=ways[0], other=ways[1]))
     way = next((option for option in reversed(candidates) if ctx.params[option]), "")
-    for name in typed(ctx, _CLOSED if way else ()):
+    for name in select_typed_options(ctx, _CLOSED if way else ()):
         raise click.UsageError(
             _("--{option} no va con --rate: en el modelo abierto no hay hilos que pausen.", option=name)
         )
-    for name in typed(ctx, _IGNORED.get(way, ())):
+    for name in select_typed_options(ctx, _IGNORED.get(way, ())):
         raise click.UsageError(_("--{option} requiere --rate.", option=name))
     return way
 
 
-def model_of(way: str, values: Mapping[str, Any]) -> ClosedModel | OpenModel:
+def build_load_model(way: str, values: Mapping[str, Any]) -> ClosedModel | OpenModel:
     """Return the load model for the values of these options. Raises ConfigurationError or UnreadableRun."""
     if not way:
         return ClosedModel(**{name: values[name] for name in (*_CLOSED, "seed")})
@@ -116,6 +120,6 @@ def model_of(way: str, values: Mapping[str, Any]) -> ClosedModel | OpenModel:
     )
 
 
-def typed(ctx: click.Context, names: Iterable[str]) -> list[str]:
+def select_typed_options(ctx: click.Context, names: Iterable[str]) -> list[str]:
     """Return the options among `names` that were given on the command line."""
     return [name for name in names if ctx.get_parameter_source(name) is ParameterSource.COMMANDLINE]

@@ -28,7 +28,7 @@ class Seconds(click.ParamType[float]):
             return value
         seconds = _read(partial(quantities.duration, high=self._high), value)
         if seconds is None or not self._low <= seconds <= self._high:
-            low, high = (f"{_shown(limit)}{THIN}s" for limit in (self._low, self._high))
+            low, high = (f"{_format_limit(limit)}{THIN}s" for limit in (self._low, self._high))
             self.fail(
                 _(
                     "«{value}» debe ser un tiempo entre {low} y {high}, como 500ms, 30s o 2min.",
@@ -50,7 +50,7 @@ class Rate(click.ParamType[float]):
             return value
         rate = _read(partial(quantities.rate, high=FASTEST), value)
         if rate is None or not SLOWEST <= rate <= FASTEST:
-            low, high = _shown(SLOWEST), _shown(FASTEST)
+            low, high = _format_limit(SLOWEST), _format_limit(FASTEST)
             self.fail(
                 _(
                     "«{value}» debe ser un ritmo entre {low}/s y {high}/s, como 200/s o 600/min.",
@@ -85,5 +85,5 @@ def _read(reader: Callable[[Any], T], value: object) -> T | None:
         raise click.BadParameter(f"{exc}.") from None
 
 
-def _shown(limit: float) -> str:
+def _format_limit(limit: float) -> str:
     return count(limit) if limit == int(limit) else decimal(limit, 3 if limit < 0.1 else 1)

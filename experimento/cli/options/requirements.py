@@ -56,7 +56,7 @@ written = localized.option(
 )
 
 
-def requirements(
+def parse_requirements(
     texts: tuple[str, ...], hops: Collection[str] = HOPS, *, with_fault: bool = False
 ) -> tuple[Requirement, ...]:
     """Parse the requirements for a system with the given hops. Raises ConfigurationError or UsageError.
@@ -64,17 +64,17 @@ def requirements(
     Without a fault, those that need one are refused on the command line, and skipped in an experiment file.
     """
     parsed = tuple(parse_requirement(text, hops) for text in texts)
-    if with_fault or not (skipped := ", ".join(each.text for each in parsed if each.needs_fault)):
+    if with_fault or not (skipped := ", ".join(requirement.text for requirement in parsed if requirement.needs_fault)):
         return parsed
     message = _("{requirements}: solo se juzga con un fallo, en python -m experimento faults run", requirements=skipped)
     ctx = click.get_current_context(silent=True)
     if ctx is None or ctx.get_parameter_source("texts") is not ParameterSource.DEFAULT_MAP:
         raise click.UsageError(message)
     click.echo(_("Aviso: {warning}", warning=message), err=True)
-    return tuple(each for each in parsed if not each.needs_fault)
+    return tuple(requirement for requirement in parsed if not requirement.needs_fault)
 
 
-def service_target(wanted: Sequence[Requirement]) -> float:
+def get_sequential_target(wanted: Sequence[Requirement]) -> float:
     """Return the target of the first `service` requirement, which `--until-decided` tests. Raises UsageError."""
     target = next((r.value for r in wanted if r.kind is MetricKind.SHARE and r.subject == "service"), None)
     if target is None:

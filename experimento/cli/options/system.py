@@ -14,7 +14,7 @@ from experimento.system.reading import System, read_system
 from experimento.system.suite import load_suite_system, make_variable_lookup
 
 
-def _read(ctx: click.Context, _param: click.Parameter, path: Path | None) -> System | None:
+def _read_experiment(ctx: click.Context, _param: click.Parameter, path: Path | None) -> System | None:
     """Read the experiment file before the other options, so that its values replace their defaults."""
     if path is None:
         return None
@@ -30,12 +30,12 @@ experiment = localized.option(
     envvar="EXPERIMENT",
     metavar=N_("ARCHIVO"),
     is_eager=True,
-    callback=_read,
+    callback=_read_experiment,
     help=N_("Archivo que describe otro sistema (docs/es/your-own-system.md); por omisión, la propia suite."),
 )
 
 
-def _json_object(_ctx: click.Context, _param: click.Parameter, text: str | None) -> dict[str, Any]:
+def _parse_json_object(_ctx: click.Context, _param: click.Parameter, text: str | None) -> dict[str, Any]:
     with suppress(ValueError):
         if isinstance(options := json.loads(text or "{}"), dict):
             return options
@@ -51,12 +51,12 @@ prefix = localized.option(
 transport_options = localized.option(
     "--transport-options",
     metavar="JSON",
-    callback=_json_object,
+    callback=_parse_json_object,
     help=N_("Las broker_transport_options de la aplicación, como objeto JSON."),
 )
 
 
-def system_of(described: System | None, url: str | None, settings: Settings) -> System:
+def choose_system(described: System | None, url: str | None, settings: Settings) -> System:
     """Return the system under test: `described`, or by default the suite itself. `url` overrides its address."""
     if described is None:
         return load_suite_system(settings, url)

@@ -1,4 +1,4 @@
-"""Poll a URL that shows a monitor's state for one component."""
+"""Poll a monitor over HTTP for the state of one component: any monitor's URL, or a target of the suite's own."""
 
 import hashlib
 import json
@@ -6,7 +6,7 @@ import re
 from http import HTTPStatus
 from urllib.parse import urlsplit
 
-from comun.errors import ConfigurationError
+from comun.errors import ConfigurationError, SuiteError
 from comun.http.client import HttpError, Response, fetch
 from comun.http.conditions import MISSING, decode_text, json_matches, parse_json, value_at
 from comun.i18n.language import _
@@ -14,6 +14,7 @@ from comun.secrets import mask
 from comun.text import clean
 from experimento.faults.observers import CERTAIN, SHOWN, Reading, State
 from experimento.system.fault_tables import Monitor
+from experimento.system.suite import MonitorApi, NotFound
 
 TIMEOUT = 10.0  # seconds for one reading
 
@@ -91,3 +92,39 @@ def _is_down(status: int, body: str, document: object, monitor: Monitor) -> bool
         has_status = not monitor.status or status in monitor.status
         return has_status and json_matches(monitor.where, document) and re.search(monitor.down, body) is not None
     return re.search(monitor.up, body) is None if monitor.up else status >= HTTPStatus.INTERNAL_SERVER_ERROR
+
+
+_TICK = 1.0  # seconds between two evaluations of the monitor's alerts
+
+
+class SuiteTarget:
+    """A target of the suite's monitor. It is down from the moment at which the monitor opens an incident."""
+
+    shows_up = True
+
+    def __init__(self, api: MonitorApi, name: str) -> None:
+        self.name, self._api = name, api
+
+    def period(self) -> float:
+        """Return the seconds between two checks of this target, or between its heartbeats. Raises SuiteError."""
+        try:
+            target = self._api.target(self.name)
+        except NotFound as exc:
+            raise SuiteError(_("El monitor de la suite no tiene ningún destino «{name}».", name=self.name)) from exc
+        except HttpError as exc:
+            raise SuiteError(_("no se pudo leer el monitor: {detail}", detail=exc)) from exc
+        return max(_TICK, *(float(target.get(key) or 0) for key in ("interval", "period")))
+
+    def read(self) -> list[Reading]:
+        try:
+            target = self._api.target(self.name)
+        except HttpError as exc:
+            return [Reading(State.UNREADABLE, str(exc))]
+        if target.get("state") == "up":
+            return [Reading(State.UP, self.name, CERTAIN)]
+        if target.get("state") == "down":
+            return [Reading(State.DOWN, self.name)]
+        return [Reading(State.UNREADABLE, _("aún no conoce el estado de «{name}»", name=self.name))]
+
+    def close(self) -> None:
+        """Each reading has its own connection."""

@@ -13,7 +13,7 @@ from comun.config.settings import Settings
 from comun.errors import ConfigurationError
 from experimento.runs.records import RequestOutcome
 from experimento.system.reading import parse_system
-from experimento.workload import publications
+from experimento.workload import client
 from experimento.workload.client import send_one_request
 from experimento.workload.load import ClosedModel, LoadGenerator
 from experimento.workload.reachability import Unreachable, check_reachable
@@ -193,6 +193,6 @@ def test_requests_without_an_id_take_those_of_their_publications(portal, system,
     portal.publish = lambda: (publish("other"), publish(parent="a task"), publish())[-1]
     text = "[put]\nmethod = 'POST'\nurl = '${URL}/open?answer=none'\n[request]\nid.task = 'work'\n[app]\njournals = '.'"
     assert sorted(record.id for record in load(system(text), 5, 6)) == sorted(portal.jobs)
-    monkeypatch.setattr(publications, "GRACE", 0)
+    monkeypatch.setattr(client, "GRACE", 0)
     portal.publish = lambda: os.urandom(4).hex()
     assert send_one_request(system(text), 60)[0].reason == "201, pero ningún diario vio publicar «work»"

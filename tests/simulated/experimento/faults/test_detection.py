@@ -16,7 +16,7 @@ from experimento.judgement.requirements import parse_requirement
 from experimento.reports import formats
 from experimento.runs import detection, run_folder
 from experimento.runs.events import Event, EventKind
-from experimento.stats import repetitions
+from experimento.stats import intervals as repetitions
 from tests.simulated.experimento.judgement.test_summary import judged, verdicts
 from tests.support.made_run import START, make_run, write_run
 from tests.support.simulated_monitor import SECOND, SimulatedMonitor

@@ -5,7 +5,7 @@ from functools import partial
 
 import pytest
 
-from experimento.faults.live_requests import LiveRequests
+from experimento.faults.detection import LiveRequests
 from experimento.runs import records
 from experimento.runs.events import Event, EventKind
 from tests.simulated.experimento.judgement.test_summary import judged

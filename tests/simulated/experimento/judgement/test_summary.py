@@ -11,9 +11,9 @@ from jsonschema import Draft202012Validator
 from comun.i18n.figures import percent
 from comun.messages import Status
 from experimento.exits import Exit
+from experimento.judgement.accounting import group_reasons
 from experimento.judgement.judging import judge_requirements
 from experimento.judgement.measures import Measures, compute_share_by_time, measure_run
-from experimento.judgement.refusals import group_reasons
 from experimento.judgement.requirements import DEFAULT, parse_requirement
 from experimento.judgement.summary import summarize
 from experimento.reports import formats

@@ -9,8 +9,8 @@ from comun.incidents import Incident, reliability
 from comun.messages import Status
 from experimento.reports import formats
 from experimento.reports.run_events import NONE
-from experimento.runs import incidents, run_folder
-from experimento.system.monitor_api import MonitorApi
+from experimento.runs import detection, run_folder
+from experimento.system.suite import MonitorApi
 from tests.simulated.experimento.judgement.test_summary import judged
 from tests.support.made_run import START, make_run, reconcile, write_run
 
@@ -35,7 +35,7 @@ def recorded(first, detected, recovered, target="default", cause="status:HTTP 50
 
 def test_an_outage_of_the_receptor_is_reported_with_its_cause_and_three_times(tmp_path):
     folder = write_run(with_outages((10, 18)), tmp_path / "run")
-    incidents.write_incidents(folder, [recorded(10, 10.7, 18)])
+    detection.write_incidents(folder, [recorded(10, 10.7, 18)])
     summary = judged(run_folder.read_run(folder))
     (incident,) = summary["incidents"]["list"]
     assert (incident["source"], incident["detected"]) == ("monitor", START + 10_700_000)
@@ -79,7 +79,7 @@ def test_the_report_has_the_mttr_and_mtbf_of_the_panel(tmp_path, monkeypatch):
     listed = [incident(1, 10, unobserved=0), incident(100, 600, unobserved=580, uptime_before=60)]
     monkeypatch.setattr(MonitorApi, "_get", lambda *_path: {"incidents": [each.as_json() for each in listed]})
     folder = write_run(make_run(3_000, gap=10_000, fails=lambda number: number % 500 == 9), tmp_path / "run")
-    incidents.write_incidents(folder, MonitorApi("").incidents(START, START + 1_000 * SECOND))
+    detection.write_incidents(folder, MonitorApi("").incidents(START, START + 1_000 * SECOND))
     summary, panel = judged(run_folder.read_run(folder)), reliability(listed)
     (figures,) = summary["incidents"]["reliability"]
     assert (figures["mttr"] / SECOND, figures["mtbf"] / SECOND) == (panel["mttr"], panel["mtbf"]) == (10, 60)

@@ -18,10 +18,11 @@ import pytest
 from comun.i18n.figures import count, percent
 from experimento.judgement.requirements import parse_requirement
 from experimento.judgement.summary import summarize
-from experimento.judgement.wording import duration, format_setting
+from experimento.judgement.wording import format_setting
 from experimento.reports.formats import FORMATS, render
 from experimento.runs.events import Event, EventKind
 from experimento.runs.run_folder import Run
+from experimento.stats.formatting import format_duration
 from tests.support.made_run import make_run, reconcile
 
 HOSTILE = '<script>alert("1")</script>|\x00\n=cmd()'
@@ -280,20 +281,20 @@ def test_what_was_not_answered_stands_beside_every_percentile(form: str) -> None
         (percent, None, "—"),
         (count, 1_234_567, "1 234 567"),
         (count, None, "—"),
-        (duration, 12, "12 µs"),
-        (duration, 999, "999 µs"),
-        (duration, 1_000, "1 ms"),
-        (duration, 1_234, "1,23 ms"),
-        (duration, 9_996, "10,0 ms"),  # three digits that count, whatever is rounded up
-        (duration, 99_960, "100 ms"),
-        (duration, 999_400, "999 ms"),
-        (duration, 999_500, "1,00 s"),
-        (duration, 500_000, "500 ms"),
-        (duration, 61_000_000, "61 s"),
-        (duration, 119_900_000, "120 s"),
-        (duration, 120_000_000, "2 min"),
-        (duration, -1_500, "-1,50 ms"),  # a difference
-        (duration, None, "—"),
+        (format_duration, 12, "12 µs"),
+        (format_duration, 999, "999 µs"),
+        (format_duration, 1_000, "1 ms"),
+        (format_duration, 1_234, "1,23 ms"),
+        (format_duration, 9_996, "10,0 ms"),  # three digits that count, whatever is rounded up
+        (format_duration, 99_960, "100 ms"),
+        (format_duration, 999_400, "999 ms"),
+        (format_duration, 999_500, "1,00 s"),
+        (format_duration, 500_000, "500 ms"),
+        (format_duration, 61_000_000, "61 s"),
+        (format_duration, 119_900_000, "120 s"),
+        (format_duration, 120_000_000, "2 min"),
+        (format_duration, -1_500, "-1,50 ms"),  # a difference
+        (format_duration, None, "—"),
         (format_setting, 20.0, "20"),  # as somebody would give it to an option
         (format_setting, 0.25, "0,25"),
         (format_setting, 1 / 3, "0,333333"),

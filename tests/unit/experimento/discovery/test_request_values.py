@@ -9,7 +9,7 @@ from urllib.parse import parse_qs, urlsplit
 import pytest
 
 from comun.http.client import Response
-from experimento.discovery import addresses, curl, linking, request_id, toml_text
+from experimento.discovery import addresses, curl, linking, observation, toml_text
 from experimento.discovery.call import Call
 from experimento.discovery.vault import Vault
 from experimento.system import reading
@@ -122,7 +122,7 @@ def test_the_place_of_an_id_also_finds_the_next_one(body, headers, name, key):
             body.replace("@", value).encode(),
         )
 
-    located = request_id.locate_id(Response(*response(name)), ["other-request", name])
+    located = observation.locate_id(Response(*response(name)), ["other-request", name])
     assert (located and next(iter(located[1]))) == key
     if located:
         following = name.replace("7", "8")

@@ -12,11 +12,10 @@ from comun import secrets
 from comun.config.settings import Settings
 from comun.errors import SuiteError
 from comun.http.client import Response
-from experimento.faults import commands, detection
+from experimento.faults import detection, target
 from experimento.faults.observers import State
 from experimento.faults.observers.log import LogCommand, LogFile, StatePatterns
-from experimento.faults.observers.suite import SuiteTarget
-from experimento.faults.observers.url import StateUrl, classify_response
+from experimento.faults.observers.url import StateUrl, SuiteTarget, classify_response
 from experimento.faults.target import FaultScope
 from experimento.system.fault_tables import Monitor
 from tests.support.waiting import free_port, wait_until
@@ -196,13 +195,13 @@ def test_the_period_of_a_target_is_its_check_interval_or_its_heartbeat(row, peri
 
 def test_a_failed_command_is_named_with_its_last_line_and_without_its_arguments(tmp_path):
     with pytest.raises(SuiteError) as raised:
-        commands.run_fault_command("echo first; echo no such service; exit 7 # secret", tmp_path, key="inject")
+        target.run_fault_command("echo first; echo no such service; exit 7 # secret", tmp_path, key="inject")
     assert str(raised.value) == "«inject (echo)» terminó con el código 7: no such service"
 
 
 def test_a_command_that_does_not_exit_is_an_error(tmp_path):
     with pytest.raises(SuiteError, match="en segundo plano"):
-        commands.run_fault_command(
+        target.run_fault_command(
             f"exec {sys.executable} -c 'import time; time.sleep(600)'", tmp_path, key="undo", timeout=0.1
         )
 
@@ -234,6 +233,6 @@ def test_no_part_of_a_secret_survives_the_shortening_of_outside_text(tmp_path, p
     secrets.register(canary)
     (tmp_path / "line").write_text(line := f"{'x' * padding} {canary} {'y' * padding}")
     with pytest.raises(SuiteError) as raised:
-        commands.run_fault_command("cat line; exit 1", tmp_path, key="inject")
+        target.run_fault_command("cat line; exit 1", tmp_path, key="inject")
     page = classify_response(Response(500, {}, line.encode()), Monitor(url="http://127.0.0.1/", down="DOWN"))
     assert "canary" not in f"{raised.value} {page.text} {PATTERNS.match(line).text}"

@@ -5,7 +5,6 @@ import pytest
 
 from comun.errors import ConfigurationError
 from experimento.stats.intervals import Interval
-from experimento.stats.multiple_testing import judge_together, mark_refuting
 from experimento.stats.outage import count_affected_requests, parse_outage
 from experimento.stats.sequential import (
     MinimumSample,
@@ -22,6 +21,8 @@ from experimento.stats.verdict import (
     estimate_rate,
     find_tolerated_outage,
     judge_rate,
+    judge_together,
+    mark_refuting,
 )
 from experimento.workload.arrivals import Arrivals
 from experimento.workload.load import JITTER, ClosedModel, OpenModel

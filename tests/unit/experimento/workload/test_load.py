@@ -9,15 +9,14 @@ import pytest
 from comun.errors import ConfigurationError
 from comun.i18n import language
 from comun.i18n.figures import THIN, percent
-from experimento.judgement.wording import duration
 from experimento.runs.records import Record, RequestOutcome
+from experimento.stats.formatting import format_duration
 from experimento.system.answers import Answer, read_answer
 from experimento.system.schema import Id, Request
 from experimento.system.suite import complete_status_url
 from experimento.workload.arrivals import Arrivals
 from experimento.workload.client import LoadClient, classify_error, make_fifo_pool
-from experimento.workload.execution import list_generator_warnings
-from experimento.workload.live import LiveStats
+from experimento.workload.execution import LiveStats, list_generator_warnings
 from experimento.workload.load import LATE, ClosedModel, MonotonicClock, OpenModel, Tally, read_arrival_times
 from tests.support.monitored import monitor_at
 
@@ -144,7 +143,7 @@ def test_the_live_figures() -> None:
     live.add(
         [record(took=ms * 1_000) for ms in range(1, 100)] + [record(RequestOutcome.REFUSED, took=500_000)], 1_000_000
     )
-    assert live.text() == f"{percent(0.99)} aceptadas · 100/s · p99 {duration(99_000)}"
+    assert live.text() == f"{percent(0.99)} aceptadas · 100/s · p99 {format_duration(99_000)}"
 
 
 def test_one_failure_never_reads_as_a_hundred_per_cent() -> None:

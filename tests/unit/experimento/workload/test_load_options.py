@@ -14,7 +14,7 @@ from experimento.__main__ import main, run
 from experimento.cli import load as cli_load
 from experimento.cli.options.common import Name
 from experimento.cli.options.quantities import Rate, Seconds
-from experimento.cli.options.requirements import requirements, service_target
+from experimento.cli.options.requirements import get_sequential_target, parse_requirements
 from experimento.exits import Exit
 from experimento.runs import records
 from experimento.workload.arrivals import Arrivals
@@ -58,9 +58,9 @@ def test_what_is_no_name_is_refused_as_the_folder_would_be(tmp_path: Path, text:
 
 
 def test_stopping_early_needs_a_requirement_on_the_service() -> None:
-    assert service_target(requirements(("p99<1s", "service>=99.9%"))) == pytest.approx(0.999)
+    assert get_sequential_target(parse_requirements(("p99<1s", "service>=99.9%"))) == pytest.approx(0.999)
     with pytest.raises(click.UsageError, match="necesita un requisito sobre el servicio"):
-        service_target(requirements(("p99<1s",)))
+        get_sequential_target(parse_requirements(("p99<1s",)))
 
 
 @pytest.mark.parametrize(

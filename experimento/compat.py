@@ -1,0 +1,58 @@
+"""Adapters for the scripts of version 1.0, whose calls have other arguments today. Only `aliases.txt` leads here."""
+
+from functools import cache
+from pathlib import Path
+from typing import Any
+
+from rich.console import Console
+
+from comun.config.settings import Settings
+from experimento.judgement.models import Summary
+from experimento.runs.records import RequestOutcome
+from experimento.system import answers
+from experimento.system.evidence import Evidence, make_evidence
+from experimento.system.reading import System
+from experimento.system.schema import Request
+from experimento.system.suite import load_suite_system
+from experimento.workload.run import RunSpec, conclude_run
+
+_FIRST_FIELDS = ("model", "timeout", "settle", "requirements", "until_decided")  # after `url`, in their order
+
+
+class Order(RunSpec):
+    """A `RunSpec` that also takes the suite's `url` in place of a system."""
+
+    def __init__(self, system: System | str = "", *args: Any, url: str = "", **fields: Any) -> None:
+        if isinstance(system, str):
+            fields |= dict(zip(_FIRST_FIELDS, args, strict=False))
+            system, args = load_suite_system(Settings.load(), url or system), ()
+        super().__init__(system, *args, **fields)
+
+    @property
+    def url(self) -> str:
+        return self.system.tables.put.url
+
+
+def target_url(url: str | None, settings: Settings) -> str:
+    """Return the address to put under load: `url`, or else that of this machine's suite."""
+    return load_suite_system(settings, url).tables.put.url
+
+
+def read_answer(code: int, body: bytes) -> tuple[RequestOutcome, str | None, str | None]:
+    """Return the outcome, check id and refusal reason of one of the suite's responses."""
+    return answers.read_answer(answers.Answer(code, body), _load_request_table())
+
+
+@cache
+def _load_request_table() -> Request:
+    return load_suite_system(Settings.load()).tables.request
+
+
+def conclude(
+    folder: Path, plan: dict[str, Any], evidence: Evidence | Settings | None = None, *args: Console, **options: Any
+) -> Summary:
+    """Call `conclude_run`. In place of the evidence it also takes the `settings` of the suite at the plan's URL."""
+    source = options.pop("settings", evidence)
+    if isinstance(source, Settings):
+        source = make_evidence(load_suite_system(source, plan["url"]), source)
+    return conclude_run(folder, plan, source, *args, **options)
