@@ -14,13 +14,14 @@ from comun.config.settings import Settings
 from comun.errors import ConfigurationError, SuiteError
 from comun.files import in_words
 from comun.i18n.figures import count
-from comun.i18n.language import _
+from comun.i18n.language import N_, _
 from experimento.account.collect import AccountQuery, wait_for_account
 from experimento.account.effects import CombinedWitness
 from experimento.account.graph import TaskGraph, build_task_graph, render_mermaid
 from experimento.account.outcomes import Account
 from experimento.account.witnesses.result_backend import ResultBackends
 from experimento.account.witnesses.text import make_command_witness
+from experimento.cli import localized
 from experimento.cli.options import system as system_options
 from experimento.cli.options.ids import IdLines, IdsFile
 from experimento.cli.options.quantities import Seconds
@@ -49,8 +50,8 @@ RENDERERS: dict[str, Callable[[Account, TaskGraph], str]] = {  # renderers by fi
 }
 
 
-@click.command(
-    help=_("""Informa del resultado de cada petición a una aplicación de Celery: hecha, fallida, perdida o en curso.
+@localized.command(
+    help=N_("""Informa del resultado de cada petición a una aplicación de Celery: hecha, fallida, perdida o en curso.
 
     Cruza los diarios que celery_accounting escribe en cada proceso (docs/es/accounting.md) con el contenido del broker,
     que solo lee, y con un testigo opcional. De cada petición perdida indica dónde se perdió. Cada CARPETA es una
@@ -67,63 +68,62 @@ RENDERERS: dict[str, Callable[[Account, TaskGraph], str]] = {  # renderers by fi
     Termina con 0 si no hay pérdidas ni duplicados, con 3 si los hay y con 2 si aún se desconoce algún resultado.
     """)
 )
-@click.argument("folders", metavar=_("[CARPETA]..."), nargs=-1, type=click.Path(path_type=Path))
+@localized.argument("folders", metavar=N_("[CARPETA]..."), nargs=-1, type=click.Path(path_type=Path))
 @system_options.experiment
-@click.option(
+@localized.option(
     "--broker",
     "url",
     envvar="BROKER_URL",
     default="redis://127.0.0.1:6379/0",
     metavar="URL",
-    help=_("URL del broker de la aplicación; por omisión, BROKER_URL."),
+    help=N_("URL del broker de la aplicación; por omisión, BROKER_URL."),
 )
 @system_options.prefix
 @system_options.transport_options
-@click.option(
+@localized.option(
     "--result-backend",
     default="",
     metavar="URL",
-    help=_("Backend de resultados de la aplicación (Redis, db+… o file://): se lee el estado de cada tarea."),
+    help=N_("Backend de resultados de la aplicación (Redis, db+… o file://): se lee el estado de cada tarea."),
 )
-@click.option(
+@localized.option(
     "--witness",
     default="",
-    metavar=_("ORDEN"),
-    help=_("Orden de shell que imprime, por cada efecto, el id de su petición o de una de sus tareas."),
+    metavar=N_("ORDEN"),
+    help=N_("Orden de shell que imprime, por cada efecto, el id de su petición o de una de sus tareas."),
 )
-@click.option(
+@localized.option(
     "--ids",
     type=IdsFile(deferred=True),
-    metavar=_("ARCHIVO"),
-    help=_("Archivo con los ids de las peticiones aceptadas, uno por línea; solo se revisan esas. «-» es stdin."),
+    metavar=N_("ARCHIVO"),
+    help=N_("Archivo con los ids de las peticiones aceptadas, uno por línea; solo se revisan esas. «-» es stdin."),
 )
-@click.option(
+@localized.option(
     "--longest",
     type=Seconds(1, 86_400 * 7),
     default="10min",
-    metavar=_("TIEMPO"),
-    help=_(
+    metavar=N_("TIEMPO"),
+    help=N_(
         "Duración máxima de una tarea, para los procesos de otra máquina, que no se pueden ver. Por omisión, 10min."
     ),
 )
-@click.option(
+@localized.option(
     "--wait",
     type=Seconds(0, 86_400 * 7),
     default="0",
-    metavar=_("TIEMPO"),
-    help=_("Espera máxima a las peticiones en curso; por omisión, no espera."),
+    metavar=N_("TIEMPO"),
+    help=N_("Espera máxima a las peticiones en curso; por omisión, no espera."),
 )
-@click.option(
+@localized.option(
     "--out",
     "outs",
     multiple=True,
     type=click.Path(dir_okay=False, path_type=Path),
     callback=lambda _ctx, _param, paths: _check_extensions(paths),
-    help=_(
-        "Guarda también el informe en este archivo; la extensión elige el formato: {forms}.", forms=", ".join(RENDERERS)
-    ),
+    help=N_("Guarda también el informe en este archivo; la extensión elige el formato: {forms}."),
+    values={"forms": ", ".join(RENDERERS)},
 )
-@click.option("--runs", type=click.Path(path_type=Path), default=records.RUNS, envvar="RUNS_DIR", hidden=True)
+@localized.option("--runs", type=click.Path(path_type=Path), default=records.RUNS, envvar="RUNS_DIR", hidden=True)
 def command(
     *,
     folders: tuple[Path, ...],

@@ -11,8 +11,9 @@ from comun import files
 from comun.config.durations import spoken
 from comun.config.settings import Settings
 from comun.i18n.figures import count
-from comun.i18n.language import _
+from comun.i18n.language import N_, _
 from experimento.causes.model import Fact, Trial
+from experimento.cli import localized
 from experimento.cli.options import common as common_options
 from experimento.cli.options import system as system_options
 from experimento.cli.options.load import select_typed_options
@@ -33,8 +34,8 @@ from experimento.supervision import fault_history, rollback
 from experimento.system.reading import System
 
 
-@click.command(
-    help=_("""Lista los riesgos de los ajustes de una aplicación de Celery, con su remedio y su precio.
+@localized.command(
+    help=N_("""Lista los riesgos de los ajustes de una aplicación de Celery, con su remedio y su precio.
 
     Sin --prove solo lee los diarios y el broker. Con --prove envía peticiones y mata con kill -9 los procesos que
     nombra el archivo: no lo use en producción. Tras cambiar un ajuste, muestra el antes y el después.
@@ -48,24 +49,24 @@ from experimento.system.reading import System
     """)
 )
 @system_options.experiment
-@click.option("--prove", is_flag=True, help=_("Inyecta los fallos que mostrarían cada riesgo."))
-@click.option(
+@localized.option("--prove", is_flag=True, help=N_("Inyecta los fallos que mostrarían cada riesgo."))
+@localized.option(
     "--rate",
     type=Rate(),
     default=f"{proving.DEFAULT_RATE:g}/s",
     show_default=True,
-    help=_("Con --prove: peticiones por segundo."),
+    help=N_("Con --prove: peticiones por segundo."),
 )
-@click.option(
+@localized.option(
     "--seconds",
     type=Seconds(1, 3_600),
-    help=_("Con --prove: duración de la carga de cada fallo; por omisión, de 15 a 120\u202fs según el ritmo."),
+    help=N_("Con --prove: duración de la carga de cada fallo; por omisión, de 15 a 120\u202fs según el ritmo."),
 )
-@click.option(
+@localized.option(
     "--before",
     type=click.Path(path_type=Path, exists=True, file_okay=False),
-    metavar=_("CARPETA"),
-    help=_("Diagnóstico con el que comparar; por omisión, el último anterior al cambio de ajustes."),
+    metavar=N_("CARPETA"),
+    help=N_("Diagnóstico con el que comparar; por omisión, el último anterior al cambio de ajustes."),
 )
 @common_options.out
 @click.pass_context

@@ -12,11 +12,12 @@ from comun import store
 from comun.config.settings import Settings
 from comun.errors import ConfigurationError, MalformedMessage, StoreUnavailable, SuiteError
 from comun.i18n.figures import decimal
-from comun.i18n.language import _
+from comun.i18n.language import N_, _
 from comun.ids import parse_id
 from comun.ledger_format import LOGS
 from comun.store.outbox import Outbox
 from comun.text import clean
+from experimento.cli import localized
 from experimento.cli.options.common import logs_dir_option
 from experimento.exits import Exit
 from experimento.output.document import Table
@@ -26,8 +27,8 @@ from experimento.reconciliation.one_check import RecordedCheck
 from experimento.supervision.running import Running, find
 
 
-@click.command(
-    help=_("""Muestra el recorrido de una consulta: destino, resultado, causa, saltos y sus líneas de logs.txt.
+@localized.command(
+    help=N_("""Muestra el recorrido de una consulta: destino, resultado, causa, saltos y sus líneas de logs.txt.
 
     Lee los archivos del log manager, así que también funciona con la suite detenida. El ID es el que devuelve
     GET /status, o el que muestra el panel.
@@ -38,9 +39,9 @@ from experimento.supervision.running import Running, find
       python -m experimento trail 019b5a3c-7e21-7145-9c0d-52f1a8e4b6d7 --json
     """)
 )
-@click.argument("text", metavar="ID")
+@localized.argument("text", metavar="ID")
 @logs_dir_option
-@click.option("--json", "as_json", is_flag=True, help=_("Escribe el resultado como JSON."))
+@localized.option("--json", "as_json", is_flag=True, help=N_("Escribe el resultado como JSON."))
 def command(text: str, logs_dir: Path | None, as_json: bool) -> Exit:
     try:
         check_id = parse_id(text.strip().rpartition("/")[2].lower())  # also a pasted /status/<id> address

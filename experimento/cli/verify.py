@@ -12,8 +12,9 @@ from rich.text import Text
 from comun.config.settings import Settings
 from comun.errors import MalformedMessage
 from comun.i18n.figures import count
-from comun.i18n.language import _, ngettext
+from comun.i18n.language import N_, _, ngettext
 from comun.text import clean
+from experimento.cli import localized
 from experimento.cli.options.common import logs_dir_option
 from experimento.cli.options.ids import IdsFile
 from experimento.exits import Exit
@@ -31,8 +32,8 @@ COLOURS = {
 }
 
 
-@click.command(
-    help=_("""Concilia outbox, libro de registro y archivos: qué se perdió, se duplicó o sobra, y en qué salto.
+@localized.command(
+    help=N_("""Concilia outbox, libro de registro y archivos: qué se perdió, se duplicó o sobra, y en qué salto.
 
     Termina con 0 si todo cuadra y con 3 si no.
 
@@ -44,14 +45,14 @@ COLOURS = {
       jq -r 'select(.outcome == "accepted").id' runs/latest/records.jsonl | python -m experimento verify --ids -
     """)
 )
-@click.option(
+@localized.option(
     "--ids",
     type=IdsFile(),
-    metavar=_("ARCHIVO"),
-    help=_("Solo estas consultas: un id por línea; «-» es stdin."),
+    metavar=N_("ARCHIVO"),
+    help=N_("Solo estas consultas: un id por línea; «-» es stdin."),
 )
 @logs_dir_option
-@click.option("--json", "as_json", is_flag=True, help=_("Escribe el resultado como JSON."))
+@localized.option("--json", "as_json", is_flag=True, help=N_("Escribe el resultado como JSON."))
 def command(ids: list[str] | None, logs_dir: Path | None, as_json: bool) -> Exit:
     settings = Settings.load()
     suite = find(settings)
