@@ -6,8 +6,7 @@ from datetime import datetime
 from typing import Any
 
 import click
-from rich.table import Table
-from rich.text import Text
+import rich.table
 
 from comun import store
 from comun.config.settings import Settings
@@ -22,7 +21,8 @@ from comun.store.requirements import check_format
 from comun.text import clean
 from experimento.cli import localized
 from experimento.exits import Exit
-from experimento.output.terminal import make_screen
+from experimento.output.document import Styled, Table, Text
+from experimento.output.terminal import make_screen, to_rich_table
 from experimento.runs.legacy_messages import translate_stored_reason
 from experimento.supervision.running import explain_store_errors, find
 
@@ -140,23 +140,18 @@ def _format_time(letter: Letter) -> str:
     return f"{datetime.fromtimestamp(letter['at']).astimezone():%Y-%m-%d %H:%M:%S}"
 
 
-def _build_table(letters: list[Letter]) -> Table:
+def _build_table(letters: list[Letter]) -> rich.table.Table:
     titles = (_("Hora"), _("Motivo"), _("Cola"), _("Tarea"), _("Bytes"))
-    table = Table(*titles, title=_("Mensajes inválidos: {n}", n=count(len(letters))))
-    table.title_justify, table.columns[-1].justify = "left", "right"
-    for letter in letters:
-        reason = _build_cell(translate_stored_reason(str(letter["reason"])))
-        note = _find_obstacle(letter)
-        warning = _("No se puede reenviar: {note}", note=note)
-        table.add_row(
-            _format_time(letter),
-            Text.assemble(reason, "\n", (warning, "yellow")) if note else reason,
-            _build_cell(letter["queue"]),
-            _build_cell(letter["task"]),
-            count(letter["bytes"]),
-        )
-    return table
+    table = Table(titles, [_build_row(letter) for letter in letters], "<<<<>")
+    return to_rich_table(table, title=_("Mensajes inválidos: {n}", n=count(len(letters))))
 
 
-def _build_cell(value: object) -> Text:
-    return Text(clean(value) or "—")
+def _build_row(letter: Letter) -> list[Text]:
+    reason: list[Text] = [_build_cell(translate_stored_reason(str(letter["reason"])))]
+    if note := _find_obstacle(letter):
+        reason += ["\n", Styled(_("No se puede reenviar: {note}", note=note), colour="yellow")]
+    return [_format_time(letter), reason, *map(_build_cell, (letter["queue"], letter["task"])), count(letter["bytes"])]
+
+
+def _build_cell(value: object) -> str:
+    return clean(value) or "—"

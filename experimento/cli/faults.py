@@ -79,23 +79,22 @@ def command() -> None:
 
 
 def _add_load_options(function: Callable[..., Any]) -> Callable[..., Any]:
-    help_text = _(
+    help_text = N_(
         "Duración de la carga de cada fallo. Si tampoco la fijan --requests, --duration ni el archivo, se usa la "
-        "necesaria para evaluar los requisitos, con un mínimo de {least}\u202fs.",
-        least=decimal(FaultLoad().seconds, 0),
+        "necesaria para evaluar los requisitos, con un mínimo de {least}\u202fs."
     )
-    seconds = localized.option("--seconds", type=Seconds(10, 3_600), help=help_text)
+    least = decimal(FaultLoad().seconds, 0)
+    seconds = localized.option("--seconds", type=Seconds(10, 3_600), help=help_text, values={"least": least})
     defaults = {
         "pause": decimal(FaultLoad().pause, 2),
         "stock": decimal(STOCK_PAUSE, 0),
         "other": decimal(OTHER_PAUSE, 0),
     }
-    help_text = _(
+    help_text = N_(
         "Pausa media entre dos peticiones de un hilo; por omisión, {pause}\u202fs, con --stock {stock}\u202fs y con "
-        "otro sistema {other}\u202fs.",
-        **defaults,
+        "otro sistema {other}\u202fs."
     )
-    pause = localized.option("--pause", type=Seconds(0, 3_600), help=help_text)
+    pause = localized.option("--pause", type=Seconds(0, 3_600), help=help_text, values=defaults)
     for decorator in (
         click.pass_context,
         common_options.out,
@@ -108,9 +107,9 @@ def _add_load_options(function: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def _add_stock_options(function: Callable[..., Any]) -> Callable[..., Any]:
-    late = localized.option("--acks-late", "late", is_flag=True,
-                        help=_("Con --stock: confirmar cada tarea después de ejecutarla."))  # fmt: skip
-    help_text = _("Usar el sistema de referencia: Celery estándar, sin outbox, libro de registro ni reenvío.")
+    help_text = N_("Con --stock: confirmar cada tarea después de ejecutarla.")
+    late = localized.option("--acks-late", "late", is_flag=True, help=help_text)
+    help_text = N_("Usar el sistema de referencia: Celery estándar, sin outbox, libro de registro ni reenvío.")
     stock = localized.option("--stock", is_flag=True, help=help_text)
     return stock(late(function))
 

@@ -31,7 +31,7 @@ from experimento.output.document import (
 from experimento.output.terminal import Paint, plain
 from experimento.reports.detection import format_percentile, list_detection_rows
 from experimento.reports.html import build_detection_plot, choose_ticks, make_environment, scale_to_axis
-from experimento.reports.text import finding_items, format_requirement, get_headline, mark_with_verdict
+from experimento.reports.text import format_requirement, get_headline, mark_with_verdict
 from experimento.stats.formatting import format_duration
 from experimento.stats.verdict import Verdict
 
@@ -253,7 +253,7 @@ def render_markdown(all_played: Sequence[FaultRun]) -> str:
         ]
     for fault_run in filter(get_diagnoses, all_played):
         heading = Heading(f"{_('Causas y remedios')}: {fault_run.fault.name}", 3)
-        document += [heading, Bullets(finding_items(get_diagnoses(fault_run)))]
+        document += [heading, Bullets(finding_texts.list_finding_items(get_diagnoses(fault_run)))]
     return markdown.render(document)
 
 

@@ -147,5 +147,6 @@ def _compute_reliability(target: str, entries: Sequence[IncidentEntry]) -> Relia
         )
         for entry in entries
     ]
-    means = {name: None if mean is None else round(mean * 1e6) for name, mean in reliability(incidents).items()}
-    return {"target": target, "incidents": len(entries), "mttr": means["mttr"], "mtbf": means["mtbf"]}
+    means = reliability(incidents)
+    mttr, mtbf = (None if mean is None else round(mean * 1e6) for mean in (means["mttr"], means["mtbf"]))
+    return {"target": target, "incidents": len(entries), "mttr": mttr, "mtbf": mtbf}

@@ -15,7 +15,7 @@ class RequirementResult(TypedDict):
     """The verdict on one requirement. A figure that does not apply is None."""
 
     text: str
-    kind: str  # a `requirements.Kind` value
+    kind: str  # a `MetricKind` value
     subject: str
     target: float  # the required share, or the limit of a count
     limit: float | None  # of a latency
@@ -30,7 +30,7 @@ class RequirementResult(TypedDict):
     groups: int | None  # a "met" holds against outages of up to this many requests
     decided_after: int | None  # requests after which the sequential test decided
     by_time: float | None  # the share weighted by time
-    # `judge_all` adds these two last.
+    # `judge_requirements` adds these two last.
     groups_time: NotRequired[int | None]  # a "met" holds against outages of up to this duration
     refutes: NotRequired[bool]  # it fails the whole run, after the correction for multiple testing
 
@@ -71,7 +71,7 @@ class Reasons(TypedDict):
 
 
 class Requests(Reasons):
-    """Intended requests counted by `Outcome`."""
+    """Intended requests counted by `RequestOutcome`."""
 
     intended: int
     accepted: int
@@ -177,7 +177,7 @@ class Accounting(TypedDict):
     unknown: int  # `cut` plus the accepted requests without an id
     partial: bool  # a source is incomplete in a way that cannot be tied to single requests
     complete: bool  # nothing is unknown, partial or in flight
-    diagnoses: NotRequired[list[dict[str, Any]]]  # as `experimento.findings.render.describe` returns them
+    diagnoses: NotRequired[list[dict[str, Any]]]  # as `experimento.causes.findings.describe_finding` returns them
 
 
 # One stage's latency. A percentile is None if it falls on an unanswered request, and absent if nothing was measured.
@@ -292,7 +292,7 @@ class RepetitionEntry(TypedDict):
     wait: int
     injected: int
     undone: int
-    outcome: str  # a `detection.Outcome`
+    outcome: str  # a `SightingOutcome`
     detection: int | None  # time to detect
     recovery_detection: int | None
     cause: str  # why it was not observed

@@ -95,7 +95,7 @@ def build_document(summary: Summary) -> Document:
         *((title, ": ", quote(text)) for title, text in list_detection_rows(summary)),
         *map(quote, _list_refusal_reasons(summary)),
         *((Styled(_("Aviso:"), bold=True), " ", quote(warning)) for warning in _list_warnings(summary)),
-        *finding_items(finding_texts.get_run_findings(summary)),
+        *finding_texts.list_finding_items(finding_texts.get_run_findings(summary)),
     ]
     return [
         Heading([get_headline(summary), " · ", Untrusted(summary["name"])]),
@@ -104,11 +104,6 @@ def build_document(summary: Summary) -> Document:
         _build_latency_table(summary, Untrusted),
         Bullets([[title, ": ", quote(text)] for title, text in list_provenance_rows(summary["run"])]),
     ]
-
-
-def finding_items(findings: Iterable[finding_texts.FindingDescription]) -> list[Text]:
-    """Return a list item for each finding."""
-    return ["\n".join(finding_texts.format_findings_markdown([finding])).removeprefix("- ") for finding in findings]
 
 
 MARKUP_RENDERERS = markup_renderers(build_document)

@@ -121,7 +121,7 @@ class StoredFact(TypedDict):
 
 
 class StoredDiagnosis(TypedDict):
-    """Requests that share a cause, as codes and values. `experimento.findings.finding.Finding` describes the fields."""
+    """Requests that share a cause, as codes and values. `experimento.causes.findings.Finding` describes the fields."""
 
     diagnosis: Text
     outcome: Text
@@ -160,7 +160,7 @@ class RecordLine(TypedDict):
     intended: Integer
     sent: Integer | None
     done: Integer | None
-    outcome: Unchecked[str]  # checked by its conversion to `Outcome`
+    outcome: Unchecked[str]  # checked by its conversion to `RequestOutcome`
     code: Integer | None
     reason: NotRequired[Text | None]
     user: NotRequired[Integer | None]

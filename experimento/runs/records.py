@@ -194,7 +194,7 @@ def write_document(path: Path, document: Mapping[str, Any]) -> None:
 
 
 def read_document(path: Path, allowed: Mapping[str, Any]) -> dict[str, Any] | None:
-    """Like `read_model`, for a shape as `shape.check` takes it."""
+    """Like `read_model`, for a shape as `check_shape` takes it."""
     return read_model(path, validation.to_model(allowed))
 
 

@@ -45,25 +45,25 @@ def load_options(
         pause,
         common_options.lockstep,
         localized.option(
-            "--rate", type=Rate(), help=_("Modelo abierto: peticiones que llegan por segundo, como 200/s.")
+            "--rate", type=Rate(), help=N_("Modelo abierto: peticiones que llegan por segundo, como 200/s.")
         ),
         localized.option(
             "--shape",
-            metavar=_("PERFIL"),
-            help=_("Ritmos y duraciones, separados por comas: «50/s 30s» es un tramo y «10/s..200/s 30s», una rampa."),
+            metavar=N_("PERFIL"),
+            help=N_("Ritmos y duraciones, separados por comas: «50/s 30s» es un tramo y «10/s..200/s 30s», una rampa."),
         ),
         localized.option(
             "--replay",
             type=click.Path(exists=True),
-            metavar=_("ARCHIVO"),
-            help=_("Repite las llegadas de la carpeta de una ejecución o de un archivo (segundos, uno por línea)."),
+            metavar=N_("ARCHIVO"),
+            help=N_("Repite las llegadas de la carpeta de una ejecución o de un archivo (segundos, uno por línea)."),
         ),
         localized.option(
             "--duration",
             type=Seconds(0.1, 86_400),
             default=duration,
             show_default=True,
-            help=_("Duración de la carga con --rate."),
+            help=N_("Duración de la carga con --rate."),
         ),
         arrivals,
         seed,
@@ -75,8 +75,8 @@ def load_options(
         localized.option(
             "--maintenance",
             multiple=True,
-            metavar=_("DE-A"),
-            help=_("Ventana cuyas peticiones no cuentan, como 30s-40s desde la primera petición; se puede repetir."),
+            metavar=N_("DE-A"),
+            help=N_("Ventana cuyas peticiones no cuentan, como 30s-40s desde la primera petición; se puede repetir."),
         ),
     )
 
