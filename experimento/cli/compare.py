@@ -100,12 +100,12 @@ def command(
     ctx: click.Context, *, runs: tuple[Path, ...], form: str, changed: tuple[str, ...], anyway: bool, out: Path | None
 ) -> Exit:
     allowed = set(Aspect) if anyway else {Aspect(item) for item in changed}
-    if len(runs) == 1 and len(history := _expand(runs)) > 1:
+    if len(runs) == 1 and len(history := _expand_folders(runs)) > 1:
         return _report_history(history, allowed, form, out)
     if len(runs) == 1:
         raise click.UsageError(_("{path}: no hay dos ejecuciones que comparar.", path=runs[0]))
     split = len(runs) - ctx.meta.get(_AFTER, len(runs) // 2)
-    before, after = _expand(runs[:split]), _expand(runs[split:])
+    before, after = _expand_folders(runs[:split]), _expand_folders(runs[split:])
     if _AFTER not in ctx.meta and len(runs) != 2:
         raise click.UsageError(_("Separe los dos lados con --: compare A1 A2 A3 -- B1 B2 B3."))
     single = len(before) == len(after) == 1
@@ -123,7 +123,7 @@ def command(
     (name_a, name_b), ([*one], [*other]) = [", ".join(run.name for run in side) for side in (before, after)], measured
     figures = compare_two_runs(one[0], other[0]) if single else compare_runs(one, other)
     is_cut = _warn_abandoned(all_runs)
-    _write(comparison_report.FORMATS, form, out, name_a, name_b, figures)
+    _write_report(comparison_report.FORMATS, form, out, name_a, name_b, figures)
     if names := [run.name for run in all_runs if has_unknowns(run)]:
         message = _(
             "No concluyente: de algunas peticiones no se sabe cómo o cuándo terminaron en {names}.",
@@ -145,11 +145,11 @@ def _report_history(paths: Sequence[Path], changed: set[Aspect], form: str, out:
         message = _("Hacen falta al menos {n} ejecuciones comparables, y hay {found}.", n=MIN_HISTORY, found=len(runs))
         click.echo(message, err=True)
         return Exit.INCOMPARABLE
-    _write(history_report.FORMATS, form, out, runs, changes)
+    _write_report(history_report.FORMATS, form, out, runs, changes)
     return Exit.NOT_MET if Change.WORSE in get_latest_changes(changes).values() else Exit.MET
 
 
-def _write(formats: Mapping[str, Callable[..., str]], form: str, out: Path | None, *arguments: object) -> None:
+def _write_report(formats: Mapping[str, Callable[..., str]], form: str, out: Path | None, *arguments: object) -> None:
     """Write the report to `out`, or to stdout (in colour for the text format)."""
     if out is not None:
         report.write_report(out, formats[form](*arguments))
@@ -188,7 +188,7 @@ def _suggest_overrides(blocking: set[Aspect]) -> None:
     click.echo(message, err=True)
 
 
-def _expand(paths: tuple[Path, ...]) -> list[Path]:
+def _expand_folders(paths: tuple[Path, ...]) -> list[Path]:
     """Return the run folders, replacing a folder of runs with the runs inside it. Raises UnreadableRun."""
     folders: list[Path] = []
     for folder in map(records.find_folder, paths):

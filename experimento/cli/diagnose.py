@@ -25,7 +25,7 @@ from experimento.exits import Exit
 from experimento.faults import proof as proving
 from experimento.faults.experiment import FaultLoad
 from experimento.faults.proof import Proof
-from experimento.faults.runner import interruptible, run_fault
+from experimento.faults.runner import interrupt_on_signals, run_fault
 from experimento.faults.sandbox import Sandbox, lock_faults
 from experimento.faults.target import FaultScope
 from experimento.output.terminal import make_screen, shorten_path
@@ -138,7 +138,7 @@ def _run_proof(system: System, steps: Sequence[proving.ProofStep], load: FaultLo
     history_folder = fault_history.create(settings.var_dir, system.file)
     for message in rollback.replay(history_folder, experiments=False):
         click.echo(message)
-    with interruptible(), lock_faults(history_folder):
+    with interrupt_on_signals(), lock_faults(history_folder):
         sandbox = Sandbox(history_folder, settings, variables=FaultScope(settings, system.file.resolve()).environment)
         for trial, fault in steps:
             title = _("carga sin ningún fallo") if trial is Trial.BASELINE else fault.title

@@ -39,7 +39,7 @@ from experimento.faults.busy_worker import list_busy_faults
 from experimento.faults.catalogue import FAULTS, Fault, SandboxKind
 from experimento.faults.detection import estimate_min_seconds
 from experimento.faults.experiment import STOCK_PAUSE, FaultLoad, build_experiment
-from experimento.faults.runner import FaultRun, interruptible, make_unsupported_error, run_fault
+from experimento.faults.runner import FaultRun, interrupt_on_signals, make_unsupported_error, run_fault
 from experimento.faults.sandbox import Sandbox, open_sandbox
 from experimento.faults.target import STOCK, FaultScope, list_faults
 from experimento.output.document import Table
@@ -259,7 +259,7 @@ def _run_faults(
     elif load.seconds > _LONG:
         click.echo(_("La carga de cada fallo dura unos {time}.", time=spoken(load.seconds)))
     results: list[FaultRun] = []
-    with interruptible():
+    with interrupt_on_signals():
         for kind, group in groupby(faults, key=lambda fault: fault.place):
             with _open_target(kind, settings, here=here, program=program, system=system) as box:
                 for fault in group:

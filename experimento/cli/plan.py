@@ -31,7 +31,7 @@ _WIDTH = 30  # columns of a full bar
 _DIGITS = 5  # enough to tell 99.995 % from 99.99 % and 100 %
 
 
-class Share(click.ParamType[float]):
+class ShareParam(click.ParamType[float]):
     """A proportion written as in a requirement: `99%` or `0.99`."""
 
     name: Any = localized.Translated(N_("porcentaje"))
@@ -58,19 +58,19 @@ class Share(click.ParamType[float]):
     """)
 )
 @option.experiment
-@localized.option("--target", type=Share(), default="99%", show_default=True, help=N_("Disponibilidad exigida."))
+@localized.option("--target", type=ShareParam(), default="99%", show_default=True, help=N_("Disponibilidad exigida."))
 @localized.option(
-    "--expected", type=Share(), help=N_("Disponibilidad real esperada; por omisión, un nueve más que la exigida.")
+    "--expected", type=ShareParam(), help=N_("Disponibilidad real esperada; por omisión, un nueve más que la exigida.")
 )
 @localized.option(
     "--power",
-    type=Share(),
+    type=ShareParam(),
     default="80%",
     show_default=True,
     help=N_("Potencia: probabilidad de obtener «cumple» con la disponibilidad esperada."),
 )
 @localized.option(
-    "--confidence", type=Share(), default="95%", show_default=True, help=N_("Nivel de confianza del veredicto.")
+    "--confidence", type=ShareParam(), default="95%", show_default=True, help=N_("Nivel de confianza del veredicto.")
 )
 @outage
 @localized.option(
@@ -136,9 +136,9 @@ def _is_given(ctx: click.Context, name: str) -> bool:
 
 def _refuse_mixture(ctx: click.Context, option: str, *others: str) -> None:
     """Raise UsageError if `option` is combined with any of `others`."""
-    given = [name for name in (option, *others) if _is_given(ctx, name)]
-    if given[:1] == [option] and given[1:]:
-        raise click.UsageError(_("--{option} no va con --{other}.", option=given[1], other=option))
+    typed_names = [name for name in (option, *others) if _is_given(ctx, name)]
+    if typed_names[:1] == [option] and typed_names[1:]:
+        raise click.UsageError(_("--{option} no va con --{other}.", option=typed_names[1], other=option))
 
 
 def _print_sample_sizes(goal: PlanningGoal, expected: float, power: float, pace: float | None) -> int:

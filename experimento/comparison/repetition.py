@@ -7,7 +7,7 @@ import numpy as np
 
 from experimento.comparison.two_runs import RANKS, Change, Figure, extract_columns
 from experimento.judgement.measures import Measures
-from experimento.runs.latency import END_TO_END, GET, percentile
+from experimento.runs.latency import END_TO_END, GET, pick_percentile
 from experimento.stats.intervals import Floats, Interval
 
 Key = tuple[str, str | None]  # subject and percentile of a figure; the percentile is None for a rate
@@ -108,7 +108,7 @@ def collect_figures(runs: Iterable[Measures]) -> dict[Key, list[float]]:
         for stage, values in times.items():
             ordered = np.sort(values)
             for rank, share in RANKS.items():
-                figures.setdefault((stage, rank), []).append(float(percentile(ordered, share)))  # type: ignore[arg-type]
+                figures.setdefault((stage, rank), []).append(float(pick_percentile(ordered, share)))  # type: ignore[arg-type]
     return figures
 
 

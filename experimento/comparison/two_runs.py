@@ -11,7 +11,7 @@ from math import inf, isfinite, sqrt
 import numpy as np
 
 from experimento.judgement.measures import Measures
-from experimento.runs.latency import END_TO_END, GET, PERCENTILES, percentile
+from experimento.runs.latency import END_TO_END, GET, PERCENTILES, pick_percentile
 from experimento.stats.intervals import (
     Flags,
     Floats,
@@ -146,7 +146,7 @@ def estimate_share(succeeded: Flags, alpha: float) -> FigureEstimate:
 def estimate_percentiles(values: Floats, alpha: float) -> list[FigureEstimate]:
     """Estimate each percentile in RANKS. `values` must be in time order, to measure their autocorrelation."""
     ordered, shares = np.sort(values), np.array(list(RANKS.values()))
-    estimates = [float(percentile(ordered, share)) for share in RANKS.values()]  # type: ignore[arg-type]
+    estimates = [float(pick_percentile(ordered, share)) for share in RANKS.values()]  # type: ignore[arg-type]
     effects = [design_effect(values > value if isfinite(value) else np.isinf(values)) for value in estimates]
     sizes = (len(ordered) / np.array(effects)).astype(int)
     lows, highs = (binomial_quantile(chance, sizes, shares / 1000) for chance in (alpha, 1 - alpha))

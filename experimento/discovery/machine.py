@@ -64,7 +64,7 @@ def find_server(port: int) -> list[LocalProcess]:
     for pid in _find_listeners(port):
         with suppress(*DENIED):
             process = psutil.Process(pid)
-            while (parent := process.parent()) and _listens(parent, port):
+            while (parent := process.parent()) and _has_listener(parent, port):
                 process = parent
             family |= {member.pid: member for member in (process, *process.children(recursive=True))}
     return [LocalProcess.of(pid) for pid in family]
@@ -94,10 +94,10 @@ def _find_listeners(port: int) -> set[int]:
             if connection.pid and _is_listening(connection, port)
         }
     except DENIED:  # macOS shows the whole table only to root
-        return {process.pid for process in psutil.process_iter() if _listens(process, port)}
+        return {process.pid for process in psutil.process_iter() if _has_listener(process, port)}
 
 
-def _listens(process: psutil.Process, port: int) -> bool:
+def _has_listener(process: psutil.Process, port: int) -> bool:
     with suppress(*DENIED):
         return any(_is_listening(connection, port) for connection in process.net_connections("tcp"))
     return False

@@ -36,7 +36,7 @@ from experimento.faults.injections import FULL, INJECTIONS, QUIET, has_records, 
 from experimento.faults.runner import measure_fault
 from experimento.faults.sandbox import wait_until
 from experimento.faults.target import FaultScope, get_running_suite, is_process_running
-from experimento.faults.trial import Trial
+from experimento.faults.trial import ExperimentState
 from experimento.runs import run_folder
 from experimento.runs.events import EventKind
 from experimento.runs.records import RequestOutcome
@@ -54,7 +54,7 @@ _VERDICT_EXITS = (Exit.MET, Exit.NOT_MET, Exit.INCONCLUSIVE, Exit.BROKEN)  # exi
 _LOAD_START_TIMEOUT = 30.0  # seconds for the load's first record
 _RESTART_TIMEOUT = 60.0  # seconds for a killed process to run again between two repetitions
 _active: set[str] = set()  # faults that are injected and not yet undone
-_trials: list[Trial] = []  # the current one, if any
+_states: list[ExperimentState] = []  # the current one, if any
 
 
 def steady(configuration: Configuration = None, judge: bool = True) -> bool:
@@ -66,21 +66,21 @@ def steady(configuration: Configuration = None, judge: bool = True) -> bool:
     Before the method, this raises SuiteError instead of returning False, which Chaos Toolkit would report as
     "completed". With `judge`, for documents without a `verdict` probe, the verdict must also be "met".
     """
-    trial = _get_trial(configuration)
-    if judge and trial.failure:
+    state = _get_state(configuration)
+    if judge and state.failure:
         verdict(configuration)
     scope = FaultScope.of(configuration)
     if scope.system:
-        trial.steady = wait_until(partial(_is_up, scope.system), QUIET)
+        state.steady = wait_until(partial(_is_up, scope.system), QUIET)
     else:
         suite = get_running_suite(scope.settings)
-        trial.steady = wait_until(lambda: _is_steady(suite, scope.settings), QUIET)
-    if configuration is not None and not trial.steady and not trial.has_begun:
+        state.steady = wait_until(lambda: _is_steady(suite, scope.settings), QUIET)
+    if configuration is not None and not state.steady and not state.has_begun:
         what = _("todos los procesos listos, y nada en curso")
         raise SuiteError(_("antes de empezar no se cumplía: {what}", what=what))
-    if not judge and not trial.steady and trial.is_over:
+    if not judge and not state.steady and state.is_over:
         verdict(configuration)  # Chaos Toolkit skips the probes after a failed one, and the verdict is to be printed
-    return (not judge or verdict(configuration) == Exit.MET) and trial.steady
+    return (not judge or verdict(configuration) == Exit.MET) and state.steady
 
 
 def verdict(configuration: Configuration = None) -> int:
@@ -88,21 +88,21 @@ def verdict(configuration: Configuration = None) -> int:
 
     Raises SuiteError if a step failed.
     """
-    trial = _get_trial(configuration)
-    if not trial.is_over:
+    state = _get_state(configuration)
+    if not state.is_over:
         return int(Exit.MET)
-    _trials.clear()
-    if trial.failure or trial.pointer is None:
-        raise SuiteError(_("no se pudo hacer: {why}", why=trial.failure))
+    _states.clear()
+    if state.failure or state.pointer is None:
+        raise SuiteError(_("no se pudo hacer: {why}", why=state.failure))
     scope = FaultScope.of(configuration)
-    run = run_folder.read_run(Path(files.read_text(trial.pointer)))
+    run = run_folder.read_run(Path(files.read_text(state.pointer)))
     fault_run = measure_fault(
-        scope.fault(trial.fault), run, scope, (trial.injected, trial.undone), back=trial.back, steady=trial.steady
+        scope.fault(state.fault), run, scope, (state.injected, state.undone), back=state.back, steady=state.steady
     )
     click.echo(
         "\n  ".join(
             [
-                f"{trial.fault}: {table.format_summary_line(fault_run)}",
+                f"{state.fault}: {table.format_summary_line(fault_run)}",
                 *table.list_detection_lines(fault_run),
                 *table.list_requirement_lines(fault_run),
             ]
@@ -113,15 +113,15 @@ def verdict(configuration: Configuration = None) -> int:
 
 def loading(seconds: float, told: str, configuration: Configuration = None) -> None:
     """Wait for the load's first record, then for `seconds` more. The file `told` holds the path of the load's run."""
-    trial, pointer = _get_trial(configuration), Path(told)
+    state, pointer = _get_state(configuration), Path(told)
 
     def has_started() -> bool:
-        is_current = configuration is None or trial.load is not None  # until then, `told` may be of an earlier run
+        is_current = configuration is None or state.load is not None  # until then, `told` may be of an earlier run
         return is_current and pointer.exists() and has_records(Path(files.read_text(pointer)))
 
-    with trial.step():
-        if not wait_until(lambda: bool(trial.failure) or has_started(), _LOAD_START_TIMEOUT) or trial.failure:
-            raise SuiteError(trial.failure or _("La carga no ha empezado."))
+    with state.step():
+        if not wait_until(lambda: bool(state.failure) or has_started(), _LOAD_START_TIMEOUT) or state.failure:
+            raise SuiteError(state.failure or _("La carga no ha empezado."))
     time.sleep(seconds)
 
 
@@ -135,10 +135,10 @@ def load(  # noqa: PLR0917 - the first five are positional in released versions
     configuration: Configuration = None,
 ) -> int:
     """Run the `load` command with these options, wait for it and return its exit code. Raises SuiteError."""
-    trial = _get_trial(configuration)
-    with trial.step():
+    state = _get_state(configuration)
+    with state.step():
         scope = FaultScope.of(configuration)
-        trial.pointer = Path(told).resolve()
+        state.pointer = Path(told).resolve()
         closed_model_options = {"--threads": threads, "--requests": requests_each, "--pause": pause}
         arguments = [
             word for name, value in closed_model_options.items() if value is not None for word in (name, str(value))
@@ -148,17 +148,17 @@ def load(  # noqa: PLR0917 - the first five are positional in released versions
             "--out",
             str(Path(out).resolve()),
             "--folder-in",
-            str(trial.pointer),
+            str(state.pointer),
             "--name",
             "faults",
         ]
         arguments.append("--with-fault")
         if scope.system is None:
             arguments += ["--url", f"{get_running_suite(scope.settings).url}/status"]
-        trial.pointer.unlink(missing_ok=True)
-        with start_load(arguments, scope.environment) as trial.load:
-            code = trial.load.wait()
-        if trial.failure:
+        state.pointer.unlink(missing_ok=True)
+        with start_load(arguments, scope.environment) as state.load:
+            code = state.load.wait()
+        if state.failure:
             return int(Exit.INTERRUPTED)  # the step that failed has killed it
         if code not in _VERDICT_EXITS:
             raise SuiteError(_("La carga ha terminado con el código {code}.", code=code))
@@ -167,14 +167,14 @@ def load(  # noqa: PLR0917 - the first five are positional in released versions
 
 def inject(fault: str, configuration: Configuration = None) -> dict[str, int]:
     """Inject a fault and return the time as "at", in microseconds since the epoch. Raises SuiteError."""
-    trial = _get_trial(configuration)
-    with trial.step():
-        if trial.failure:
-            raise SuiteError(trial.failure)
-        trial.fault = fault
-        trial.injected, _done = _inject(FaultScope.of(configuration), fault, Clock().now)
-        trial.record_injection()
-    return {"at": trial.injected}
+    state = _get_state(configuration)
+    with state.step():
+        if state.failure:
+            raise SuiteError(state.failure)
+        state.fault = fault
+        state.injected, _done = _inject(FaultScope.of(configuration), fault, Clock().now)
+        state.record_injection()
+    return {"at": state.injected}
 
 
 def repeat(
@@ -184,11 +184,11 @@ def repeat(
 
     Returns the times of the last injection and undo in microseconds since the epoch. Raises SuiteError.
     """
-    trial = _get_trial(configuration)
-    with trial.step():
-        if trial.failure or trial.pointer is None:
-            raise SuiteError(trial.failure or _("La carga no ha empezado."))
-        trial.fault, scope = fault, FaultScope.of(configuration)
+    state = _get_state(configuration)
+    with state.step():
+        if state.failure or state.pointer is None:
+            raise SuiteError(state.failure or _("La carga no ha empezado."))
+        state.fault, scope = fault, FaultScope.of(configuration)
         definition = scope.fault(fault)
 
         def undo(now: Callable[[], int]) -> tuple[int, int]:
@@ -201,45 +201,45 @@ def repeat(
                     )
             return times
 
-        actions = detection.FaultActions(partial(_inject, scope, fault), undo, lambda: trial.is_loading)
-        folder = Path(files.read_text(trial.pointer))
-        trial.injected, trial.undone = detection.run_detection(
+        actions = detection.FaultActions(partial(_inject, scope, fault), undo, lambda: state.is_loading)
+        folder = Path(files.read_text(state.pointer))
+        state.injected, state.undone = detection.run_detection(
             scope, definition, RepeatPlan(**plan), actions, folder, seconds=seconds
         )
-    return {"injected": trial.injected, "undone": trial.undone}
+    return {"injected": state.injected, "undone": state.undone}
 
 
 def end(fault: str, configuration: Configuration = None) -> dict[str, int | None]:
     """Undo a fault. This is idempotent, because Chaos Toolkit calls it again as the rollback.
 
-    Returns microseconds since the epoch: "at" is the time of the undo, and "back" is `Trial.back`.
+    Returns microseconds since the epoch: "at" is the time of the undo, and "back" is `ExperimentState.back`.
     """
-    trial = _get_trial(configuration if fault in _active else None)
-    with trial.step():
+    state = _get_state(configuration if fault in _active else None)
+    with state.step():
         scope, was_active = FaultScope.of(configuration), fault in _active
-        trial.record_undo()
+        state.record_undo()
         _started, at = _undo(scope, fault, Clock().now)
         if was_active:
-            trial.back, trial.undone = _wait_for_process(scope, scope.fault(fault), trial), at
-    return {"at": at, "back": trial.back}
+            state.back, state.undone = _wait_for_process(scope, scope.fault(fault), state), at
+    return {"at": at, "back": state.back}
 
 
 def before_experiment_control(context: object, **_others: object) -> None:
     """Forget an earlier experiment of this process."""
-    _trials.clear()
+    _states.clear()
 
 
 def after_method_control(context: object, state: object, **_others: object) -> None:
     """End the experiment as interrupted if a step failed, even if the hypothesis is skipped."""
-    for trial in _trials:
-        if trial.failure:
-            raise InterruptExecution(_("no se pudo hacer: {why}", why=trial.failure))
+    for experiment in _states:
+        if experiment.failure:
+            raise InterruptExecution(_("no se pudo hacer: {why}", why=experiment.failure))
 
 
 def _inject(scope: FaultScope, fault: str, now: Callable[[], int]) -> tuple[int, int]:
     """Inject a fault, and return when the injection started and ended."""
     definition, target = scope.fault(fault), scope.target(fault)
-    if _trials and (pointer := _trials[0].pointer) and pointer.exists():  # written before the load's first request
+    if _states and (pointer := _states[0].pointer) and pointer.exists():  # written before the load's first request
         target.load_began = pointer.stat().st_mtime_ns // 1_000
     _active.add(fault)
     events.record_fault_event("" if scope.system else target.broker_url, target.history, fault, EventKind.INJECTED)
@@ -266,23 +266,23 @@ def _undo(scope: FaultScope, fault: str, now: Callable[[], int]) -> tuple[int, i
     return start, end
 
 
-def _get_trial(configuration: Configuration) -> Trial:
+def _get_state(configuration: Configuration) -> ExperimentState:
     """Return the current experiment's state; a direct call has none to share."""
     if configuration is None:
-        return Trial()
-    if not _trials:
+        return ExperimentState()
+    if not _states:
         isolate_environment()
-        _trials.append(Trial())
-    return _trials[0]
+        _states.append(ExperimentState())
+    return _states[0]
 
 
-def _wait_for_process(scope: FaultScope, fault: Fault, trial: Trial) -> int | None:
+def _wait_for_process(scope: FaultScope, fault: Fault, state: ExperimentState) -> int | None:
     """Wait for a killed or restarted process while the load runs, and at least for the fault's recovery time."""
-    if fault.action not in ("kill", "restart") or trial.load is None or trial.failure:
+    if fault.action not in ("kill", "restart") or state.load is None or state.failure:
         return 0
     target, limit = scope.target(fault.name), time.monotonic() + fault.recovers
     while not target.is_running(fault.arguments["process"]):
-        if not trial.is_loading and time.monotonic() > limit:
+        if not state.is_loading and time.monotonic() > limit:
             return None
         time.sleep(0.05)
     return Clock().now()

@@ -18,7 +18,7 @@ from comun.i18n.language import _
 from experimento.faults.catalogue import Fault
 from experimento.faults.experiment import FaultLoad, RepeatPlan
 from experimento.faults.observers import Source
-from experimento.faults.observers.log import LogCommand, LogFile, StatePatterns
+from experimento.faults.observers.log import LogCommand, MonitorLogFile, StatePatterns
 from experimento.faults.observers.observer import StateObserver
 from experimento.faults.observers.url import StateUrl, SuiteTarget
 from experimento.faults.outcome import SPAN, STABLE_TIME
@@ -247,7 +247,7 @@ def open_source(monitor: Monitor, scope: FaultScope) -> Source:
         return StateUrl(monitor)
     patterns = StatePatterns(monitor.down, monitor.up)
     if monitor.log:
-        return LogFile(scope.system.folder / monitor.log, patterns, monitor.log)
+        return MonitorLogFile(scope.system.folder / monitor.log, patterns, monitor.log)
     try:
         return LogCommand(monitor.command, scope.system.folder, patterns)
     except OSError as exc:

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from dataclasses import dataclass
 
-from experimento.faults.observers import State
+from experimento.faults.observers import ReportedState
 from experimento.faults.observers.observer import StateChange, StateObserver
 from experimento.runs.detection import Observations, Obstacle, ObstacleCode, Repetition, Sighting
 
@@ -121,7 +121,7 @@ class Repeater:
         record["healthy"] += end - start - blind
         record["blind"] += blind
         for change in observer.changes[known_changes:]:
-            if change.state is State.DOWN:
+            if change.state is ReportedState.DOWN:
                 record["false_alarms"].append({"at": change.at, "cleared": None})
             elif record["false_alarms"]:
                 record["false_alarms"][-1]["cleared"] = change.at
@@ -159,7 +159,7 @@ class Repeater:
 
     def _repeat(self, wait: int) -> Repetition:
         observer = self._observer
-        failure = self._observe_action(self._controls.inject, State.DOWN, self._observations["timeout"])
+        failure = self._observe_action(self._controls.inject, ReportedState.DOWN, self._observations["timeout"])
         if not self._observations["repetitions"] and failure["obstacle"] and failure["obstacle"]["code"] == "unmatched":
             # A slow monitor and a wrong pattern look alike until the pattern matches.
             if self._poll_until(
@@ -172,7 +172,9 @@ class Repeater:
         if (undo_at := failure["end"] + self._observations.get("hold", 0)) > self._now():
             self._poll_until(lambda: False, undo_at)
         is_visible = failure["outcome"] == "seen" and observer.shows_up
-        recovery = self._observe_action(self._controls.undo, State.UP, self._recovery_timeout if is_visible else 0)
+        recovery = self._observe_action(
+            self._controls.undo, ReportedState.UP, self._recovery_timeout if is_visible else 0
+        )
         if not is_visible:
             code: ObstacleCode = "no_up" if failure["outcome"] == "seen" else "undetected"
             recovery |= {"outcome": "unobserved", "at": None, "obstacle": {"code": code, "detail": ""}}
@@ -182,11 +184,11 @@ class Repeater:
             self._wait_until_up(self._recovery_timeout)
         return {"wait": wait, "failure": failure, "recovery": recovery}
 
-    def _observe_action(self, action: Action, state: State, timeout: int) -> Sighting:
+    def _observe_action(self, action: Action, state: ReportedState, timeout: int) -> Sighting:
         """Run an action, and wait up to `timeout` after its end until the monitor reports `state`."""
         observer = self._observer
         # The monitor may have cleared its alarm before the undo, if a supervisor replaced the process.
-        first = len(observer.changes) - (state is State.UP and bool(observer.changes) and not observer.is_down)
+        first = len(observer.changes) - (state is ReportedState.UP and bool(observer.changes) and not observer.is_down)
 
         def find_report() -> StateChange | None:
             return next((change for change in observer.changes[first:] if change.state is state), None)
@@ -204,7 +206,7 @@ class Repeater:
             return sighting | {"outcome": "unobserved", "after": doubt[0], "obstacle": doubt[1]}
         return sighting
 
-    def _find_doubt(self, state: State, start: int, middle: int) -> tuple[int, Obstacle] | None:
+    def _find_doubt(self, state: ReportedState, start: int, middle: int) -> tuple[int, Obstacle] | None:
         """Return since when and why the lack of a report proves no miss; None if it does."""
         observer = self._observer
         for first, last, cause in observer.blind:
@@ -212,7 +214,7 @@ class Repeater:
                 return first, {"code": "unreadable", "detail": cause}
         if observer.problem:
             return observer.read_at, {"code": "unreadable", "detail": observer.problem}
-        if state is State.UP:
+        if state is ReportedState.UP:
             is_proven = observer.has_said_up or observer.down_at >= middle
             return None if is_proven else (start, {"code": "unmatched_up", "detail": observer.last_text})
         if self._was_down and not self._observations["repetitions"]:

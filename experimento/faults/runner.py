@@ -79,7 +79,7 @@ class FaultRun:
 
 
 @contextmanager
-def interruptible() -> Iterator[None]:
+def interrupt_on_signals() -> Iterator[None]:
     """Treat SIGTERM and SIGHUP like Ctrl-C, so that an injected fault is undone before the program exits."""
 
     def interrupt(_number: int, _frame: object) -> None:

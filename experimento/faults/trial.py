@@ -13,7 +13,7 @@ from experimento.workload.load import MonotonicClock
 
 
 @dataclass
-class Trial:
+class ExperimentState:
     """One experiment so far. Times are microseconds since the epoch."""
 
     load: subprocess.Popen[bytes] | None = None

@@ -121,7 +121,7 @@ def estimate_percentile(sightings: Sequence[Sighting], share: float) -> Percenti
         return None
     low, high = intervals.percentile_interval(np.where(outcomes == "missed", inf, lows), highs, share)
     return {
-        "value": _round_finite(intervals.percentile(highs[observed], share)),
+        "value": _round_finite(intervals.pick_nearest_rank(highs[observed], share)),
         "low": _round_finite(low),
         "high": _round_finite(high),
     }

@@ -42,7 +42,7 @@ from experimento.judgement.models import (
 )
 from experimento.judgement.requirements import MASKED, Requirement
 from experimento.runs.events import Event
-from experimento.runs.latency import END_TO_END, GET, PERCENTILES, percentile, percentiles
+from experimento.runs.latency import END_TO_END, GET, PERCENTILES, compute_percentiles, pick_percentile
 from experimento.runs.legacy_messages import MAX_MESSAGE_LENGTH, translate_stored
 from experimento.runs.models import RunPlan
 from experimento.runs.records import RequestOutcome
@@ -270,7 +270,7 @@ def _summarize_latency(values: Floats, known: bool) -> Latency:
     if not known or not len(values):
         return {"count": 0, "unanswered": None}
     missing = int(np.isnan(values).sum())
-    by_rank = percentiles(np.nan_to_num(values, nan=_NEVER).astype(np.int64).tolist())
+    by_rank = compute_percentiles(np.nan_to_num(values, nan=_NEVER).astype(np.int64).tolist())
     ranks = {rank: None if value == _NEVER else value for rank, value in by_rank.items()}
     return cast("Latency", {"count": len(values) - missing, "unanswered": missing / len(values), **ranks})
 
@@ -331,5 +331,5 @@ def _compute_step_percentiles(values: Floats, slot: NDArray[np.int64], excluded:
 
 
 def _pick_percentile(ordered: Floats, thousandths: int) -> int | None:
-    value = percentile(ordered, thousandths) if len(ordered) else _NEVER  # type: ignore[arg-type]
+    value = pick_percentile(ordered, thousandths) if len(ordered) else _NEVER  # type: ignore[arg-type]
     return int(value) if value < _NEVER else None

@@ -9,12 +9,12 @@ HOPS = tuple(hop.name.lower() for hop in WAY)  # the suite's hops; other systems
 GET, END_TO_END = "get", "end_to_end"
 
 
-def percentile(ordered: Sequence[int], thousandths: int) -> int:
+def pick_percentile(ordered: Sequence[int], thousandths: int) -> int:
     """Return the nearest-rank percentile of a sorted, non-empty sequence. It is always one of the values."""
     return ordered[max(0, -(-len(ordered) * thousandths // 1000) - 1)]
 
 
-def percentiles(values: Iterable[int]) -> dict[str, int]:
+def compute_percentiles(values: Iterable[int]) -> dict[str, int]:
     """Return every percentile in PERCENTILES, or an empty dict if there are no values."""
     ordered = sorted(values)
-    return {name: percentile(ordered, share) for name, share in PERCENTILES.items()} if ordered else {}
+    return {name: pick_percentile(ordered, share) for name, share in PERCENTILES.items()} if ordered else {}

@@ -96,7 +96,7 @@ def read_run(path: Path) -> Run:
     plan = records.read_plan(folder)  # read first: it holds the format version of all files
     reconciliation = records.read_model(folder / RECONCILIATION, Reconciliation)
     run_trails, requests = trails.read_trails(folder, len(plan.get("hops", HOPS))), records.read_records(folder)
-    if reconciliation is not None and not _covers(reconciliation, requests, run_trails):
+    if reconciliation is not None and not _covers_requests(reconciliation, requests, run_trails):
         warning = _("lo conciliado no es de estas peticiones: se juzga solo lo que vio el cliente")
         is_merged = len(list(folder.glob("records*.jsonl"))) > 1 and _is_clean(reconciliation)
         reconciliation, run_trails = None, {}
@@ -122,7 +122,9 @@ def _remove_clock_steps(run_trails: Mapping[str, Trail], requests: Sequence[Reco
     }
 
 
-def _covers(reconciliation: Reconciliation, requests: Sequence[Record], run_trails: Mapping[str, Trail]) -> bool:
+def _covers_requests(
+    reconciliation: Reconciliation, requests: Sequence[Record], run_trails: Mapping[str, Trail]
+) -> bool:
     """Return whether a reconciliation covers these requests. Records of another machine may have been added since."""
     accepted = [record.id for record in requests if record.id and record.outcome is records.RequestOutcome.ACCEPTED]
     ended = (reconciliation.get("available") or 0) + (reconciliation.get("unavailable") or 0)

@@ -144,7 +144,7 @@ def design_effect(values: ArrayLike) -> float:
 _MAX_REPETITIONS = 100_000  # repetitions beyond which no advice is given
 
 
-def percentile(values: Floats, share: float) -> float:
+def pick_nearest_rank(values: Floats, share: float) -> float:
     """Return the nearest-rank percentile of a sample that is not empty and may contain infinity."""
     return float(np.sort(values)[max(1, ceil(round(share * len(values), 9))) - 1])
 

@@ -89,7 +89,7 @@ LATE = 50_000  # a request is late if it starts more than this many microseconds
 _ERRORS = (HttpError, OSError, ValueError)  # ValueError: an undecodable response
 
 
-class Transport(Protocol):
+class RequestTransport(Protocol):
     """A connection to the system that carries one request at a time."""
 
     @property
@@ -109,7 +109,7 @@ class LoadClient:
     Use it as an async context manager, in the event loop that sends the requests.
     """
 
-    def __init__(self, system: System, *, timeout: float, lines: "asyncio.Queue[Transport]", count: int) -> None:
+    def __init__(self, system: System, *, timeout: float, lines: "asyncio.Queue[RequestTransport]", count: int) -> None:
         """Prepare a pool `lines` of `count` connections. `timeout` is in seconds and covers the whole request.
 
         Raises ConfigurationError for an invalid address.
@@ -124,7 +124,7 @@ class LoadClient:
         self._timeout = timeout
         self._idle_transports = lines
         self._count = count
-        self._transports: list[Transport] = []
+        self._transports: list[RequestTransport] = []
         self.latest = Answer(None)
         self.proxy = self._make_transport.proxy if isinstance(self._make_transport, HttpTransportFactory) else ""
 
@@ -202,7 +202,7 @@ def send_one_request(system: System, timeout: float = 10.0) -> tuple[Record, byt
     return cast("tuple[Record, bytes]", asyncio.run(ask()))
 
 
-def make_transport_factory(system: System) -> Callable[[], Transport]:
+def make_transport_factory(system: System) -> Callable[[], RequestTransport]:
     """Return a connection factory for the transport in the system's `[put]` table. Raises ConfigurationError."""
     if system.tables.put.url:
         session = None if system.is_suite else system.session  # the suite's token does not expire
@@ -241,11 +241,11 @@ def _is_client_limit(exc: Exception) -> bool:
     return isinstance(exc, ClientLimit) or is_exhausted(exc)
 
 
-def make_fifo_pool() -> "asyncio.Queue[Transport]":
+def make_fifo_pool() -> "asyncio.Queue[RequestTransport]":
     """Return a FIFO pool, which uses all connections evenly, like users with one connection each."""
     return asyncio.Queue()
 
 
-def make_lifo_pool() -> "asyncio.Queue[Transport]":
+def make_lifo_pool() -> "asyncio.Queue[RequestTransport]":
     """Return a LIFO pool, which opens only as many connections as are needed concurrently."""
     return asyncio.LifoQueue()

@@ -14,7 +14,7 @@ from comun.i18n.language import N_, _, ngettext
 from experimento.interrupt import Interrupt
 from experimento.output.progress import ProgressBar
 from experimento.runs import records
-from experimento.runs.latency import percentile
+from experimento.runs.latency import pick_percentile
 from experimento.runs.records import Record, RequestOutcome, are_refusals
 from experimento.stats.formatting import format_duration
 from experimento.stats.sequential import OrderedTest
@@ -56,7 +56,7 @@ class LiveStats:
     @property
     def p99(self) -> int | None:
         """The p99 latency of recent requests in microseconds, or None before the first."""
-        return percentile(sorted(self._latencies), 990) if self._latencies else None
+        return pick_percentile(sorted(self._latencies), 990) if self._latencies else None
 
     def text(self) -> str:
         if self.availability is None or self.p99 is None:

@@ -245,7 +245,7 @@ class LoadGenerator:
         In-flight requests are awaited for at most the timeout.
         """
         started, cpu_before = time.monotonic(), time.process_time()
-        tally = Tally()
+        tally = DelayCounter()
         self._pending[_DISPATCHER] = self._clock.now()  # lower bound until the first request is scheduled
         thread = threading.Thread(target=self._run_loop, daemon=True)
         thread.start()
@@ -264,7 +264,7 @@ class LoadGenerator:
         health = tally.result(seconds, cpu, self._connections, unsent=self._unsent, stepped=self._clock.is_off())
         return replace(health, proxy=self._client.proxy)
 
-    def _drain(self, thread: threading.Thread, tally: "Tally", collect: Callable[[list[Record]], None]) -> bool:
+    def _drain(self, thread: threading.Thread, tally: "DelayCounter", collect: Callable[[list[Record]], None]) -> bool:
         """Pass the completed records to `collect`; return whether more may follow."""
         running = thread.is_alive()
         # Compute the watermark before draining the queue. A request that completes in between is collected now and
@@ -366,7 +366,7 @@ class LoadGenerator:
             self._unsent += 1
 
 
-class Tally:
+class DelayCounter:
     """Counts of late and client-limited requests."""
 
     def __init__(self) -> None:

@@ -96,18 +96,18 @@ def choose_arrival_option(ctx: click.Context) -> str:
     candidates = (
         select_typed_options(ctx, WAYS)
         if select_typed_options(ctx, (*_CLOSED, *WAYS))
-        else [way for way in WAYS if ctx.params[way]]
+        else [arrival_option for arrival_option in WAYS if ctx.params[arrival_option]]
     )
-    if len(ways := select_typed_options(ctx, WAYS)) > 1:
-        raise click.UsageError(_("--{option} no va con --{other}.", option=ways[0], other=ways[1]))
-    way = next((option for option in reversed(candidates) if ctx.params[option]), "")
-    for name in select_typed_options(ctx, _CLOSED if way else ()):
+    if len(typed_options := select_typed_options(ctx, WAYS)) > 1:
+        raise click.UsageError(_("--{option} no va con --{other}.", option=typed_options[0], other=typed_options[1]))
+    arrival_option = next((option for option in reversed(candidates) if ctx.params[option]), "")
+    for name in select_typed_options(ctx, _CLOSED if arrival_option else ()):
         raise click.UsageError(
             _("--{option} no va con --rate: en el modelo abierto no hay hilos que pausen.", option=name)
         )
-    for name in select_typed_options(ctx, _IGNORED.get(way, ())):
+    for name in select_typed_options(ctx, _IGNORED.get(arrival_option, ())):
         raise click.UsageError(_("--{option} requiere --rate.", option=name))
-    return way
+    return arrival_option
 
 
 def build_load_model(way: str, values: Mapping[str, Any]) -> ClosedModel | OpenModel:

@@ -7,7 +7,7 @@ CERTAIN = "certain"  # the evidence of a reading that says "up" in so many words
 SHOWN = 160  # characters of a line or a response that a report may quote
 
 
-class State(Enum):
+class ReportedState(Enum):
     """The meaning of one reading."""
 
     UP = "up"
@@ -19,7 +19,7 @@ class State(Enum):
 class Reading(NamedTuple):
     """One log line or response."""
 
-    state: State
+    state: ReportedState
     text: str = ""  # an excerpt, or the reason why nothing could be read
     evidence: str = ""  # for UP: CERTAIN, or a value that proves "up" while it stays the same as before the fault
 

@@ -13,7 +13,7 @@ from comun.i18n.language import _
 from comun.inputs.text_reader import MIB, decode_line, detect_encoding
 from comun.secrets import mask
 from comun.shell import end_command, start_command
-from experimento.faults.observers import CERTAIN, SHOWN, Reading, State
+from experimento.faults.observers import CERTAIN, SHOWN, Reading, ReportedState
 from experimento.system import shell
 
 _HISTORY = MIB  # bytes of an existing log that are read for the monitor's initial state
@@ -34,13 +34,13 @@ class StatePatterns:
     def match(self, line: str) -> Reading:
         excerpt = mask(line, end=SHOWN)
         if self._down.search(line):
-            return Reading(State.DOWN, excerpt)
+            return Reading(ReportedState.DOWN, excerpt)
         if self._up and self._up.search(line):
-            return Reading(State.UP, excerpt, CERTAIN)
-        return Reading(State.OTHER, excerpt)
+            return Reading(ReportedState.UP, excerpt, CERTAIN)
+        return Reading(ReportedState.OTHER, excerpt)
 
 
-class LineSplitter:
+class LogDecoder:
     """Split a growing byte stream into lines, in the encodings of `text_reader`."""
 
     def __init__(self, head: bytes = b"") -> None:
@@ -87,14 +87,14 @@ class _OpenLog:
         self.file: BinaryIO = path.open("rb", buffering=0)
         self.status = os.fstat(self.file.fileno())
         self._position = 0 if history is None else max(0, self.status.st_size - history) // 4 * 4  # whole characters
-        self._lines, self._tail = LineSplitter(self.file.read(_FINGERPRINT) if self._position else b""), b""
+        self._lines, self._tail = LogDecoder(self.file.read(_FINGERPRINT) if self._position else b""), b""
 
     def new_lines(self) -> list[str]:
         """Raises OSError."""
         self.file.seek(self._position - len(self._tail))
         data = self.file.read(len(self._tail) + _CHUNK)
         if not data.startswith(self._tail):  # truncated, and perhaps already longer than before
-            self._position, self._lines, self._tail = 0, LineSplitter(), b""
+            self._position, self._lines, self._tail = 0, LogDecoder(), b""
             return self.new_lines()
         new_data = data[len(self._tail) :]
         self._position += len(new_data)
@@ -102,7 +102,7 @@ class _OpenLog:
         return self._lines.feed(new_data)
 
 
-class LogFile:
+class MonitorLogFile:
     """A log file that may be missing, rotated or truncated."""
 
     def __init__(self, path: Path, patterns: StatePatterns, name: str = "") -> None:
@@ -117,12 +117,12 @@ class LogFile:
             if not self._logs or not os.path.samestat(self._path.stat(), self._logs[-1].status):
                 self._logs.append(_OpenLog(self._path, None if self._logs else _HISTORY))
         except OSError as exc:
-            errors = [Reading(State.UNREADABLE, files.in_words(exc))]
+            errors = [Reading(ReportedState.UNREADABLE, files.in_words(exc))]
         try:
             for log in self._logs:
                 lines += log.new_lines()
         except OSError as exc:
-            errors = [Reading(State.UNREADABLE, files.in_words(exc))]
+            errors = [Reading(ReportedState.UNREADABLE, files.in_words(exc))]
         if len(self._logs) > 2:
             self._logs.pop(0).file.close()
         return [*map(self._patterns.match, lines), *errors]
@@ -138,7 +138,7 @@ class LogCommand:
     def __init__(self, command: str, folder: Path, patterns: StatePatterns) -> None:
         """Start the command. Raises OSError."""
         self.name, self.shows_up = mask(shell.get_program_name(command)), patterns.shows_up
-        self._patterns, self._lines, self._last = patterns, LineSplitter(), ""
+        self._patterns, self._lines, self._last = patterns, LogDecoder(), ""
         self._output, writer = os.pipe()
         os.set_blocking(self._output, False)
         try:
@@ -156,7 +156,7 @@ class LogCommand:
         if code is None:
             return readings
         why = _("«{program}» terminó con el código {code}", program=self.name, code=code)
-        return [*readings, Reading(State.UNREADABLE, f"{why}: {self._last}" if self._last else why)]
+        return [*readings, Reading(ReportedState.UNREADABLE, f"{why}: {self._last}" if self._last else why)]
 
     def close(self) -> None:
         end_command(self._process)

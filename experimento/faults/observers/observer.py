@@ -4,7 +4,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from comun.secrets import mask
-from experimento.faults.observers import CERTAIN, Reading, Source, State
+from experimento.faults.observers import CERTAIN, Reading, ReportedState, Source
 
 BLIND = 1_000_000  # microseconds; a shorter failure to read, such as a log rotation, only lowers the resolution
 
@@ -13,7 +13,7 @@ BLIND = 1_000_000  # microseconds; a shorter failure to read, such as a log rota
 class StateChange:
     """A change of the reported state. It happened after `after` and no later than `at` (microseconds)."""
 
-    state: State
+    state: ReportedState
     after: int
     at: int
 
@@ -43,9 +43,11 @@ class StateObserver:
         readings = self._source.read()
         at = self._now()
         for reading in readings:
-            if reading.state is not State.UNREADABLE:
+            if reading.state is not ReportedState.UNREADABLE:
                 self._apply_reading(reading, at)
-        problem = next((mask(reading.text) or "?" for reading in readings if reading.state is State.UNREADABLE), "")
+        problem = next(
+            (mask(reading.text) or "?" for reading in readings if reading.state is ReportedState.UNREADABLE), ""
+        )
         if (cause := problem or self.problem) and at - self.read_at > BLIND:
             if self.blind and self.blind[-1][0] == self.read_at:
                 self.blind.pop()
@@ -64,12 +66,12 @@ class StateObserver:
 
     def _apply_reading(self, reading: Reading, at: int) -> None:
         self.last_text, self.is_live = reading.text, self.is_live or self._has_read
-        if reading.state is State.DOWN:
+        if reading.state is ReportedState.DOWN:
             self.down_at, self.down_text = at, reading.text
-        elif reading.state is State.UP:
+        elif reading.state is ReportedState.UP:
             self.has_said_up, self._evidence = True, reading.evidence
             if reading.evidence and reading.evidence in (CERTAIN, self._baseline):
                 self.confirmed_at = at
-        if reading.state is not State.OTHER and self.is_down != (reading.state is State.DOWN):
+        if reading.state is not ReportedState.OTHER and self.is_down != (reading.state is ReportedState.DOWN):
             self.is_down = not self.is_down
             self.changes.append(StateChange(reading.state, self.read_at, at))

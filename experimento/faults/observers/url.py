@@ -12,7 +12,7 @@ from comun.http.conditions import MISSING, decode_text, json_matches, parse_json
 from comun.i18n.language import _
 from comun.secrets import mask
 from comun.text import clean
-from experimento.faults.observers import CERTAIN, SHOWN, Reading, State
+from experimento.faults.observers import CERTAIN, SHOWN, Reading, ReportedState
 from experimento.system.fault_tables import Monitor
 from experimento.system.suite import MonitorApi, NotFound
 
@@ -34,9 +34,9 @@ class StateUrl:
         try:
             return [classify_response(self._fetch(), self._monitor)]
         except TimeoutError:
-            return [Reading(State.UNREADABLE, _("no responde"))]
+            return [Reading(ReportedState.UNREADABLE, _("no responde"))]
         except (HttpError, ConfigurationError) as exc:
-            return [Reading(State.UNREADABLE, mask(str(exc)))]
+            return [Reading(ReportedState.UNREADABLE, mask(str(exc)))]
 
     def find_missing_key(self) -> str:
         """Describe a pointer of `where` that the response lacks; "" if it has them all or cannot be read."""
@@ -67,23 +67,25 @@ def classify_response(response: Response, monitor: Monitor) -> Reading:
     """Return the state that a response shows."""
     status, body = response.status, decode_text(response.body)
     if status // 100 not in (2, 5) and status not in monitor.status:
-        return Reading(State.UNREADABLE, f"HTTP {status}")
+        return Reading(ReportedState.UNREADABLE, f"HTTP {status}")
     reads_body = bool(monitor.where or monitor.down or monitor.up)
     document = parse_json(response.body, MISSING) if monitor.where else None
     if document is MISSING or (reads_body and response.unread):
-        return Reading(State.UNREADABLE, response.unread or _("la respuesta (HTTP {status}) no es JSON", status=status))
+        return Reading(
+            ReportedState.UNREADABLE, response.unread or _("la respuesta (HTTP {status}) no es JSON", status=status)
+        )
     values = {pointer: value_at(document, pointer) for pointer in monitor.where}
     excerpt = json.dumps(values, ensure_ascii=False) if values else body
     text = " ".join(f"HTTP {status} {mask(excerpt, end=4 * SHOWN)}".split())[:SHOWN]
     if _is_down(status, body, document, monitor):
-        return Reading(State.DOWN, text)
+        return Reading(ReportedState.DOWN, text)
     if monitor.up and re.search(monitor.up, body):
-        return Reading(State.UP, text, CERTAIN)
+        return Reading(ReportedState.UP, text, CERTAIN)
     has_values = bool(values) and None not in values.values()
     if status >= HTTPStatus.MULTIPLE_CHOICES and not has_values:  # an error of the monitor itself
-        return Reading(State.UNREADABLE, text)
+        return Reading(ReportedState.UNREADABLE, text)
     evidence = excerpt if has_values else "" if reads_body else hashlib.sha256(response.body).hexdigest()
-    return Reading(State.OTHER, text) if monitor.up else Reading(State.UP, text, evidence)
+    return Reading(ReportedState.OTHER, text) if monitor.up else Reading(ReportedState.UP, text, evidence)
 
 
 def _is_down(status: int, body: str, document: object, monitor: Monitor) -> bool:
@@ -119,12 +121,12 @@ class SuiteTarget:
         try:
             target = self._api.target(self.name)
         except HttpError as exc:
-            return [Reading(State.UNREADABLE, str(exc))]
+            return [Reading(ReportedState.UNREADABLE, str(exc))]
         if target.get("state") == "up":
-            return [Reading(State.UP, self.name, CERTAIN)]
+            return [Reading(ReportedState.UP, self.name, CERTAIN)]
         if target.get("state") == "down":
-            return [Reading(State.DOWN, self.name)]
-        return [Reading(State.UNREADABLE, _("aún no conoce el estado de «{name}»", name=self.name))]
+            return [Reading(ReportedState.DOWN, self.name)]
+        return [Reading(ReportedState.UNREADABLE, _("aún no conoce el estado de «{name}»", name=self.name))]
 
     def close(self) -> None:
         """Each reading has its own connection."""

@@ -14,7 +14,7 @@ from comun.shell import read_output_async, start_command_async
 from experimento.system.answers import Answer
 from experimento.system.http_request import fill_placeholders
 from experimento.system.reading import System
-from experimento.workload.transports.publisher import Publisher
+from experimento.workload.transports.publisher import TaskPublisher
 
 _THREADS = 64  # publisher threads
 _MAX_OUTPUT = 1 << 20  # bytes of a command's output to keep
@@ -56,7 +56,7 @@ class TaskTransportFactory:
     def __init__(self, system: System) -> None:
         """Raises ConfigurationError for a bad broker address."""
         self._put = system.tables.put
-        self._publisher = Publisher(system.broker, self._put.queue, system.journals)
+        self._publisher = TaskPublisher(system.broker, self._put.queue, system.journals)
         self._threads = ThreadPoolExecutor(_THREADS)
 
     def __call__(self) -> "TaskTransport":

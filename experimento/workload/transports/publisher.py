@@ -32,7 +32,7 @@ class NotPublished(SuiteError):
     """Raised when the broker answers that it has not queued a message."""
 
 
-class Publisher:
+class TaskPublisher:
     """Thread-safe publisher to one queue, with one connection per concurrent call and no retries."""
 
     def __init__(self, address: BrokerAddress, queue: str, journals: Sequence[Path] = ()) -> None:

@@ -21,7 +21,7 @@ from experimento.runs.records import RequestOutcome
 from experimento.system.reading import read_system
 from experimento.workload.client import send_one_request
 from experimento.workload.load import ClosedModel, LoadGenerator
-from experimento.workload.transports.publisher import NotPublished, Publisher
+from experimento.workload.transports.publisher import NotPublished, TaskPublisher
 from tests.support import tls
 from tests.support.accounted import environment, worker
 from tests.support.evidence import DONE, SENT, declare, run_account, send, write_experiment, write_journal
@@ -305,7 +305,7 @@ def test_a_queue_without_the_live_workers_consumer_is_a_namesake(rabbit, tmp_pat
 
 @pytest.mark.elsewhere
 def test_a_task_for_a_deleted_queue_is_not_accepted_and_a_closed_connection_is_replaced(rabbit):
-    publisher = Publisher(BrokerAddress(rabbit), "deleted")
+    publisher = TaskPublisher(BrokerAddress(rabbit), "deleted")
     producer = publisher.acquire()
     publisher.publish(producer, "shop.pay", "first", [], {})
     assert publisher.acquire() is producer

@@ -20,7 +20,7 @@ from experimento.faults import report as table
 from experimento.faults.catalogue import FAULTS, NOTHING, Fault
 from experimento.faults.experiment import FaultLoad, build_experiment, is_steady_after, list_errors, read_fault_times
 from experimento.faults.outcome import FaultResult, find_longest_wait, list_shortfalls, measure_result
-from experimento.faults.runner import FaultRun, interruptible
+from experimento.faults.runner import FaultRun, interrupt_on_signals
 from experimento.faults.sandbox import Sandbox
 from experimento.faults.target import STOCK, load_described_system
 from experimento.runs.records import Record, RequestOutcome
@@ -261,10 +261,10 @@ def test_a_terminal_that_is_closed_interrupts_unless_nohup_was_asked_for() -> No
     before = signal.getsignal(signal.SIGHUP)
     try:
         signal.signal(signal.SIGHUP, signal.SIG_IGN)
-        with interruptible():
+        with interrupt_on_signals():
             signal.raise_signal(signal.SIGHUP)
         signal.signal(signal.SIGHUP, signal.SIG_DFL)
-        with pytest.raises(KeyboardInterrupt), interruptible():
+        with pytest.raises(KeyboardInterrupt), interrupt_on_signals():
             signal.raise_signal(signal.SIGHUP)
     finally:
         signal.signal(signal.SIGHUP, before)

@@ -13,8 +13,8 @@ from comun.config.settings import Settings
 from comun.errors import SuiteError
 from comun.http.client import Response
 from experimento.faults import detection, target
-from experimento.faults.observers import State
-from experimento.faults.observers.log import LogCommand, LogFile, StatePatterns
+from experimento.faults.observers import ReportedState
+from experimento.faults.observers.log import LogCommand, MonitorLogFile, StatePatterns
 from experimento.faults.observers.url import StateUrl, SuiteTarget, classify_response
 from experimento.faults.target import FaultScope
 from experimento.system.fault_tables import Monitor
@@ -31,7 +31,7 @@ def path(tmp_path):
 
 @pytest.fixture
 def log(path):
-    with closing(LogFile(path, PATTERNS)) as source:
+    with closing(MonitorLogFile(path, PATTERNS)) as source:
         yield source
 
 
@@ -51,38 +51,38 @@ def test_lines_that_arrive_byte_by_byte_are_read_in_any_encoding(path, log, enco
     for byte in (DOWN + "otra\n" + UP).replace("\n", ending).encode(encoding):
         append(path, bytes([byte]))
         seen += states(log)
-    assert seen == [State.DOWN, State.OTHER, State.UP]
+    assert seen == [ReportedState.DOWN, ReportedState.OTHER, ReportedState.UP]
 
 
 def test_a_line_without_an_ending_is_read_once_when_it_stops_growing(path, log):
     append(path, DOWN.strip())
-    assert [states(log) for _poll in range(3)] == [[], [State.DOWN], []]
+    assert [states(log) for _poll in range(3)] == [[], [ReportedState.DOWN], []]
     append(path, "\n" + UP)
-    assert states(log) == [State.UP]
+    assert states(log) == [ReportedState.UP]
 
 
 def test_colours_null_bytes_and_binary_lines_do_not_hide_a_report(path, log):
     append(path, b"start\n\xff\x00\xfe\n" + bytes(5_000) + "\x1b[31mréplica caída\x1b[0m\n".encode())
-    assert states(log)[-1] is State.DOWN
+    assert states(log)[-1] is ReportedState.DOWN
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-16"])
 def test_only_the_end_of_a_long_log_is_read(path, log, encoding):
     append(path, UP + ("x" * 999 + "\n") * 1_500 + DOWN, encoding)
-    assert [state for state in states(log) if state is not State.OTHER] == [State.DOWN]
+    assert [state for state in states(log) if state is not ReportedState.OTHER] == [ReportedState.DOWN]
 
 
 def test_a_rotated_log_loses_no_line_of_either_file(path, log):
     append(path, UP)
-    assert states(log) == [State.UP]
+    assert states(log) == [ReportedState.UP]
     old = path.rename(path.with_suffix(".1"))
     append(old, DOWN)
-    assert states(log) == [State.DOWN, State.UNREADABLE]
+    assert states(log) == [ReportedState.DOWN, ReportedState.UNREADABLE]
     append(path, "otra\n")
-    assert states(log) == [State.OTHER]
+    assert states(log) == [ReportedState.OTHER]
     append(old, UP)  # the monitor has not reopened its log yet
     append(path, DOWN, "utf-8")
-    assert states(log) == [State.UP, State.DOWN]
+    assert states(log) == [ReportedState.UP, ReportedState.DOWN]
     assert states(log) == []
 
 
@@ -91,13 +91,13 @@ def test_a_truncated_log_is_read_from_its_start_even_if_it_has_grown(path, log, 
     append(path, UP + UP)
     log.read()
     path.write_text(DOWN + padding, encoding="utf-8")
-    assert states(log)[0] is State.DOWN
+    assert states(log)[0] is ReportedState.DOWN
 
 
 def test_a_missing_log_or_a_folder_is_unreadable_with_its_path(path, log):
     for _attempt in ("missing", "folder"):
         (reading,) = log.read()
-        assert (reading.state, str(path) in reading.text) == (State.UNREADABLE, True)
+        assert (reading.state, str(path) in reading.text) == (ReportedState.UNREADABLE, True)
         path.mkdir(exist_ok=True)
 
 
@@ -105,9 +105,9 @@ def test_the_output_of_a_command_is_followed_until_it_exits(tmp_path):
     seen = []
     command = "echo réplica caída; until [ -e end ]; do sleep 0.05; done; echo no such service >&2; exit 3"
     with closing(LogCommand(command, tmp_path, PATTERNS)) as source:
-        assert wait_until(source.read, 10)[0].state is State.DOWN
+        assert wait_until(source.read, 10)[0].state is ReportedState.DOWN
         (tmp_path / "end").touch()
-        wait_until(lambda: seen.extend(source.read()) or (seen and seen[-1].state is State.UNREADABLE), 10)
+        wait_until(lambda: seen.extend(source.read()) or (seen and seen[-1].state is ReportedState.UNREADABLE), 10)
     assert seen[-1].text == "«echo» terminó con el código 3: no such service"
 
 
@@ -117,22 +117,22 @@ WHERE = {"where": {"/db/up": False}}
 @pytest.mark.parametrize(
     ("table", "status", "body", "state"),
     [
-        ({}, 200, "", State.UP),
-        ({}, 503, "", State.DOWN),
-        ({}, 404, "", State.UNREADABLE),
-        ({"status": [404]}, 404, "", State.DOWN),
-        ({"status": [503]}, 500, "", State.UNREADABLE),  # the monitor itself failed
-        (WHERE, 200, '{"db": {"up": false}}', State.DOWN),
-        (WHERE, 503, '{"db": {"up": false}}', State.DOWN),
-        (WHERE, 503, '{"db": {"up": true}}', State.UP),  # another component is down
-        (WHERE, 502, '{"detail": "bad gateway"}', State.UNREADABLE),
-        (WHERE, 200, "<html>", State.UNREADABLE),
-        (WHERE, 401, '{"db": {"up": false}}', State.UNREADABLE),
-        ({"down": "db: KO"}, 200, "db: KO", State.DOWN),
-        ({"down": "db: KO"}, 200, "db: OK", State.UP),
-        ({"down": "db: KO", "status": [503]}, 200, "db: KO", State.UP),
-        ({"down": "db: KO", "up": "db: OK"}, 200, "db: suspect", State.OTHER),
-        ({"up": "db"}, 200, '["cache"]', State.DOWN),  # a list of the live components
+        ({}, 200, "", ReportedState.UP),
+        ({}, 503, "", ReportedState.DOWN),
+        ({}, 404, "", ReportedState.UNREADABLE),
+        ({"status": [404]}, 404, "", ReportedState.DOWN),
+        ({"status": [503]}, 500, "", ReportedState.UNREADABLE),  # the monitor itself failed
+        (WHERE, 200, '{"db": {"up": false}}', ReportedState.DOWN),
+        (WHERE, 503, '{"db": {"up": false}}', ReportedState.DOWN),
+        (WHERE, 503, '{"db": {"up": true}}', ReportedState.UP),  # another component is down
+        (WHERE, 502, '{"detail": "bad gateway"}', ReportedState.UNREADABLE),
+        (WHERE, 200, "<html>", ReportedState.UNREADABLE),
+        (WHERE, 401, '{"db": {"up": false}}', ReportedState.UNREADABLE),
+        ({"down": "db: KO"}, 200, "db: KO", ReportedState.DOWN),
+        ({"down": "db: KO"}, 200, "db: OK", ReportedState.UP),
+        ({"down": "db: KO", "status": [503]}, 200, "db: KO", ReportedState.UP),
+        ({"down": "db: KO", "up": "db: OK"}, 200, "db: suspect", ReportedState.OTHER),
+        ({"up": "db"}, 200, '["cache"]', ReportedState.DOWN),  # a list of the live components
     ],
 )
 def test_the_state_that_a_response_shows(table, status, body, state):
@@ -145,7 +145,7 @@ def test_a_url_that_refuses_is_unreadable_and_its_name_has_no_secret():
     port = free_port()
     source = StateUrl(Monitor(url=f"http://ana:secret@127.0.0.1:{port}/state?key=secret"))
     (reading,) = source.read()
-    assert (reading.state, source.name) == (State.UNREADABLE, f"http://127.0.0.1:{port}/state")
+    assert (reading.state, source.name) == (ReportedState.UNREADABLE, f"http://127.0.0.1:{port}/state")
     assert "secret" not in reading.text
 
 

@@ -1,6 +1,6 @@
 import pytest
 
-from experimento.runs.latency import percentile, percentiles
+from experimento.runs.latency import compute_percentiles, pick_percentile
 
 
 @pytest.mark.parametrize(
@@ -15,9 +15,9 @@ from experimento.runs.latency import percentile, percentiles
     ],
 )
 def test_a_percentile_is_the_nearest_rank(values: list[int], thousandths: int, expected: int) -> None:
-    assert percentile(values, thousandths) == expected
+    assert pick_percentile(values, thousandths) == expected
 
 
 def test_there_are_no_percentiles_of_nothing() -> None:
-    assert percentiles([]) == {}
-    assert percentiles([3, 1, 2]) == {"p50": 2, "p90": 3, "p95": 3, "p99": 3, "p99.9": 3, "max": 3}
+    assert compute_percentiles([]) == {}
+    assert compute_percentiles([3, 1, 2]) == {"p50": 2, "p90": 3, "p95": 3, "p99": 3, "p99.9": 3, "max": 3}

@@ -17,7 +17,7 @@ from experimento.system.suite import complete_status_url
 from experimento.workload.arrivals import Arrivals
 from experimento.workload.client import LoadClient, classify_error, make_fifo_pool
 from experimento.workload.execution import LiveStats, list_generator_warnings
-from experimento.workload.load import LATE, ClosedModel, MonotonicClock, OpenModel, Tally, read_arrival_times
+from experimento.workload.load import LATE, ClosedModel, DelayCounter, MonotonicClock, OpenModel, read_arrival_times
 from tests.support.monitored import monitor_at
 
 ID = "0190b6c0-0000-7000-8000-000000000001"
@@ -124,7 +124,7 @@ def test_the_planned_number_of_requests() -> None:
     ],
 )
 def test_the_generator_says_when_it_was_the_limit(cpu: float, late: int, busy: bool, tardy: bool) -> None:
-    tally = Tally()
+    tally = DelayCounter()
     tally.add(record(late=LATE + 1 if n < late else LATE) for n in range(100))
     fared = tally.result(10, cpu, 100)
     assert (fared.late, fared.busy, fared.tardy) == (late, busy, tardy)
@@ -169,13 +169,13 @@ def test_the_same_seed_gives_the_same_pauses_and_each_user_has_its_own() -> None
 
 
 def test_a_load_in_lock_step_says_what_its_sample_is_worth() -> None:
-    fared = Tally().result(1, 0.1, 1)
+    fared = DelayCounter().result(1, 0.1, 1)
     assert "vale lo que 10 ráfagas" in list_generator_warnings(fared, ClosedModel(100, 10, 1, lockstep=True))[0]
     assert list_generator_warnings(fared, ClosedModel(100, 10, 1)) == []
 
 
 def test_what_a_load_says_is_said_in_english_too() -> None:
-    fared = Tally().result(1, 0.99, 1, unsent=1)
+    fared = DelayCounter().result(1, 0.99, 1, unsent=1)
     with language.speaking("en"):
         assert read(404, b"")[2] == "answer 404"
         assert classify_error(TimeoutError(), 0.5, reached=True)[1] == f"no answer within 500{THIN}ms"
