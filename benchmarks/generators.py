@@ -2,7 +2,6 @@
 
 import json
 import subprocess
-import sys
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -10,7 +9,7 @@ from pathlib import Path
 from benchmarks import contestants
 from benchmarks.measure import Measured
 from benchmarks.scenarios import Plan, Say
-from benchmarks.stand import BenchmarkFailed, Stand
+from benchmarks.stand import BenchmarkFailed, Stand, prepare_interpreter
 from comun.config.settings import ROOT
 
 SERVERS = ("ceiling", "suite")
@@ -54,7 +53,15 @@ def _drive(server: str, kind: str, tree: Path, users: int, seconds: int) -> dict
         measured.warm_up(stand)
         url = f"http://127.0.0.1:{measured.running.port}/status"
         done = subprocess.run(
-            [sys.executable, "-P", str(_DRIVE), kind, url, str(users), str(max(1, seconds * _PACE // users))],
+            [
+                prepare_interpreter(tree),
+                "-P",
+                str(_DRIVE),
+                kind,
+                url,
+                str(users),
+                str(max(1, seconds * _PACE // users)),
+            ],
             env=stand.environment({"PYTHONPATH": str(tree)}),
             cwd=stand.directory,
             capture_output=True,

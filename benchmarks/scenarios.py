@@ -14,7 +14,7 @@ from benchmarks import contestants, wrk
 from benchmarks.contestants import suite
 from benchmarks.figures import Figures, percentile
 from benchmarks.measure import Loaded, Measured
-from benchmarks.stand import BenchmarkFailed, Stand
+from benchmarks.stand import BenchmarkFailed, Stand, prepare_interpreter
 from benchmarks.status_file import StatusFile
 from comun.installation import ROOT
 
@@ -74,7 +74,7 @@ def paired(other: Path, connections: int, plan: Plan, say: Say) -> Iterator[Figu
     for number in range(1, plan.rounds + 1):
         for name, root in checkouts if number % 2 else checkouts[::-1]:
             say(f"Ronda {number} de {plan.rounds}, conexiones: {connections}, {root}…")
-            with Stand(name) as stand:
+            with Stand(name, prepare_interpreter(root)) as stand:
                 measured = Measured(suite.start(stand, PYTHONPATH=str(root)))
                 measured.warm_up(stand)
                 idle = measured.idle(plan.samples)

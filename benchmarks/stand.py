@@ -30,7 +30,8 @@ class BenchmarkFailed(SuiteError):
 class Stand:
     """Runs processes in a temporary directory and kills them all when the context exits, including on Ctrl-C."""
 
-    def __init__(self, contestant: str) -> None:
+    def __init__(self, contestant: str, interpreter: str = sys.executable) -> None:
+        self.interpreter = interpreter
         self.contestant = contestant
         self._temporary = tempfile.TemporaryDirectory(prefix=f"bench-{contestant}-")
         self.directory = Path(self._temporary.name)
@@ -71,8 +72,8 @@ class Stand:
         return {**mine, "PYTHONPATH": str(ROOT), "TMPDIR": str(self.directory), **more}
 
     def python(self, name: str, *args: str, env: Mapping[str, str] | None = None) -> None:
-        """Start a Python module (`args` as after `python -m`) with the interpreter of the benchmark."""
-        self.spawn(name, sys.executable, "-m", *args, env=env)
+        """Start a Python module (`args` as after `python -m`) with the stand's interpreter."""
+        self.spawn(name, self.interpreter, "-m", *args, env=env)
 
     def broker(self) -> str:
         """Start a Valkey server and return its URL.
@@ -105,6 +106,16 @@ class Stand:
     def _last_words(self, names: Sequence[str]) -> str:
         tails = [(self.directory / f"{name}.out").read_text(errors="replace")[-2000:] for name in names]
         return "\n".join(tails)
+
+
+def prepare_interpreter(checkout: Path) -> str:
+    """Return the Python that runs a checkout. Another release gets its own venv/, because its dependencies differ."""
+    if checkout == ROOT:
+        return sys.executable
+    command = ["make", "-s", "-C", str(checkout), f"PYTHON={sys.executable}", "venv/.requirements"]
+    if subprocess.run(command, stdout=sys.stderr, check=False).returncode:
+        raise BenchmarkFailed(f"{checkout}: no se pudieron instalar sus dependencias.")
+    return str(checkout / "venv" / "bin" / "python")
 
 
 def free_port() -> int:
