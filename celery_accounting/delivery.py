@@ -25,9 +25,7 @@ def describe(consumer: Any) -> dict[str, Any]:
     app, worker, connection = consumer.app, consumer.controller, consumer.connection
     transport, options = connection.transport.driver_type, connection.transport_options
     timeout = _VISIBILITY_TIMEOUTS.get(transport)
-    defaults = _read_task_settings(
-        app.tasks["celery.backend_cleanup"], worker
-    )  # a built-in task that overrides nothing
+    defaults = _read_task_settings(app.tasks["celery.backend_cleanup"], worker)  # this task overrides nothing
     return {
         "node": consumer.hostname,
         "versions": {"celery": celery.__version__, "kombu": kombu.__version__, "python": platform.python_version()},

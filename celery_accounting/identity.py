@@ -61,9 +61,8 @@ def belongs_to(headers: Mapping[str, Any], body: Any, id_from: str = "") -> str:
         )
     if application_id := _find_application_id(body, id_from):
         return application_id
-    return (
-        str(body["id"]) if isinstance(body, dict) else _find_last_task_id(str(headers["id"]), body[2])
-    )  # protocol 1 or 2
+    # Protocol 1 has a dictionary as its body.
+    return str(body["id"]) if isinstance(body, dict) else _find_last_task_id(str(headers["id"]), body[2])
 
 
 def _find_last_task_id(task_id: str, options: Mapping[str, Any]) -> str:

@@ -101,20 +101,20 @@ class Receivers:
         headers[HEADER] = belongs_to(headers, kwargs["body"], self.id_from)
         message = headers if "id" in headers else kwargs["body"]  # protocol 1
         _publishing.set(
-            (os.getpid(), _get_message_columns(headers, message["id"], message["task"]), _find_destination(kwargs))
+            (os.getpid(), _read_columns(headers, message["id"], message["task"]), _find_destination(kwargs))
         )
 
     @_never_raises
     def _after_publish(self, kwargs: _SignalArgs) -> None:
         headers = kwargs["headers"]
         message = headers if "id" in headers else kwargs["body"]  # protocol 1
-        columns, publication = _get_message_columns(headers, message["id"], message["task"]), _publishing.get()
+        columns, publication = _read_columns(headers, message["id"], message["task"]), _publishing.get()
         _publishing.set(None)
         if columns[0] == _running.get()[0][0]:
             _resent.set(True)
             columns = (columns[0], columns[1], columns[0], columns[3], columns[4])
         self.journal.write(
-            Kind.PUBLISHED, *columns, publication[2] if publication else _strip_delay_prefix(kwargs["routing_key"])
+            Kind.PUBLISHED, *columns, publication[2] if publication else _strip_delay(kwargs["routing_key"])
         )
         if limit := message.get("expires"):
             self.journal.write(Kind.EXPIRES, *columns, limit)
@@ -125,7 +125,7 @@ class Receivers:
     @_never_raises
     def _on_received(self, kwargs: _SignalArgs) -> None:
         request = kwargs["request"]
-        queue = _strip_delay_prefix(request.delivery_info["routing_key"])
+        queue = _strip_delay(request.delivery_info["routing_key"])
         self._update_record()  # first, so that a reconnection precedes the receipts that follow it
         self._write_message(Kind.RECEIVED, request.message.headers, request.id, request.type, queue)
 
@@ -247,7 +247,7 @@ class Receivers:
                 self.journal.write(Kind.UNSENT, *columns, queue)
 
     def _write_message(self, kind: Kind, headers: Mapping[str, Any], task_id: str, name: str, detail: str) -> None:
-        self.journal.write(kind, *_get_message_columns(headers, task_id, name), detail)
+        self.journal.write(kind, *_read_columns(headers, task_id, name), detail)
 
     def _describe_rejection(self, task: Any, reject: Reject) -> str:
         if reject.requeue:
@@ -294,7 +294,7 @@ def _describe_attempt(task: Any, request: Any) -> str:
     return f"{attempt} {REDELIVERED}" if delivery.get("redelivered") else attempt
 
 
-def _get_message_columns(headers: Mapping[str, Any], task_id: str, name: str) -> _Columns:
+def _read_columns(headers: Mapping[str, Any], task_id: str, name: str) -> _Columns:
     return task_id, carried_by(headers), headers.get("parent_id") or "", headers.get("root_id") or "", name
 
 
@@ -302,9 +302,9 @@ def _find_destination(kwargs: _SignalArgs) -> str:
     """Return the queue of a message about to be published, which behind an exchange need not be its routing key."""
     exchange = getattr(kwargs["exchange"], "name", kwargs["exchange"])
     bound_queues = (queue.name for queue in kwargs["declare"] or () if exchange and queue.exchange.name == exchange)
-    return next(bound_queues, None) or _strip_delay_prefix(kwargs["routing_key"])
+    return next(bound_queues, None) or _strip_delay(kwargs["routing_key"])
 
 
-def _strip_delay_prefix(routing_key: str) -> str:
+def _strip_delay(routing_key: str) -> str:
     """Strip the prefix that Celery adds to a routing key for RabbitMQ's delayed delivery."""
     return _DELAY.sub("", routing_key) if routing_key[1:2] == "." else routing_key

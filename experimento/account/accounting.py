@@ -7,13 +7,13 @@ from itertools import groupby
 from math import inf
 
 from comun.i18n.language import _
-from experimento.account.evidence import Doubt, EvidenceSource, TaskState
+from experimento.account.evidence import Doubt, Source, TaskState
 from experimento.account.outcomes import Account, BrokerSnapshot, Ending, Outcome, Reason
 from experimento.account.rules import OutcomeRules
 from experimento.account.workflow import Workflow, is_poller
 from experimento.journal.gaps import Damage, Gap, reads_other_queues
 from experimento.journal.lazy import apply_change
-from experimento.journal.tasks import Stage, Task, determine_stage, resolve_request_id
+from experimento.journal.tasks import Stage, Task, determine_stage, find_request
 
 USUAL_SHARE = 0.9  # fraction of a task's runs that must publish a successor for its absence to be reported
 _RIVAL_SHARE = 0.1  # fraction of a queue's messages above which scattered absences suggest another consumer
@@ -45,15 +45,13 @@ def build_account(
     # 1. Group tasks and effects by request.
     requests: dict[str, list[str]] = defaultdict(list)
     for task_id in tasks:
-        requests[resolve_request_id(task_id, tasks)].append(task_id)
+        requests[find_request(task_id, tasks)].append(task_id)
     effect_counts = Counter[str]()
     for name, times in (effects or {}).items():
-        effect_counts[resolve_request_id(name, tasks)] += times
-    request_ids = list(
-        requests if accepted is None else dict.fromkeys(resolve_request_id(name, tasks) for name in accepted)
-    )
+        effect_counts[find_request(name, tasks)] += times
+    request_ids = list(requests if accepted is None else dict.fromkeys(find_request(name, tasks) for name in accepted))
     doubts = [*held.doubts, *doubts]
-    is_explained = effects is not None or any(doubt.source is EvidenceSource.JOURNAL for doubt in doubts)
+    is_explained = effects is not None or any(doubt.source is Source.JOURNAL for doubt in doubts)
     if request_ids and not is_explained and not any(request in requests for request in request_ids):
         doubts += _doubt_unknown_ids(request_ids, states or {}, held)
     # 2. Determine the stage of each task.
@@ -68,11 +66,11 @@ def build_account(
         queues |= _find_scattered_losses(tasks, lives)
     queues |= _apply_queue_lengths(tasks, held.counts)
     # A message whose publisher keeps no journal is known only through its receiver, or as an accepted request.
-    request_tasks = [tasks[task_id] for request in request_ids for task_id in requests.get(request, ())]
+    own_tasks = [tasks[task_id] for request in request_ids for task_id in requests.get(request, ())]
     are_all_known = (
-        all(task.published for task in request_tasks) if accepted is None else requests.keys() >= set(request_ids)
+        all(task.published for task in own_tasks) if accepted is None else requests.keys() >= set(request_ids)
     )
-    relevant_gaps = [gap for gap in gaps if not (are_all_known and reads_other_queues(gap, request_tasks))]
+    relevant_gaps = [gap for gap in gaps if not (are_all_known and reads_other_queues(gap, own_tasks))]
     gaps = gaps if accepted is None else relevant_gaps
     # 3. Determine the outcome of each request.
     rules = OutcomeRules(
@@ -86,31 +84,26 @@ def build_account(
     endings = {request: rules.ending(request) for request in request_ids}
     # 4. A request is not lost while the broker holds any of its messages, even one of a finished task.
     for task_id, stage in held.ids.items():
-        request = resolve_request_id(task_id, tasks)
+        request = find_request(task_id, tasks)
         is_work = task_id not in tasks or not is_poller(tasks[task_id])
         if is_work and request in endings and endings[request].fate in (Outcome.LOST, Outcome.INCOMPLETE):
             endings[request] = Ending(Outcome.UNDER_WAY, stage, task_id)
     _withhold_losses_while_queued(endings, tasks, held)
     _locate_missing_effects(endings, tasks)
     if accepted is None:  # a gap may hide whole requests
-        is_partial = bool(gaps) or any(doubt.source is EvidenceSource.JOURNAL for doubt in doubts)
+        is_partial = bool(gaps) or any(doubt.source is Source.JOURNAL for doubt in doubts)
     else:  # a gap may hide a second run, unless a witness has counted the effects
-        unproved_requests = (request for request in request_ids if not (counts_effects and effect_counts[request]))
-        is_partial = _has_later_gap(
-            [tasks[name] for request in unproved_requests for name in requests.get(request, ())], gaps
-        )
+        unproved = (request for request in request_ids if not (counts_effects and effect_counts[request]))
+        is_partial = _has_later_gap([tasks[name] for request in unproved for name in requests.get(request, ())], gaps)
     strangers = sum(request not in requests for request, times in effect_counts.items() if times)
     return Account(endings, tasks, strangers, tuple(doubts), is_partial, tuple(gaps))
 
 
 def confirm_losses(account: Account, before: Collection[str]) -> Account:
     """Keep LOST and INCOMPLETE only for the requests in `before`; the others were moving during the snapshot."""
-    doubtful_endings = account.of(Outcome.LOST, Outcome.INCOMPLETE)
-    moving_endings = {
-        name: Ending(Outcome.UNDER_WAY, Reason.MOVING, doubtful_endings[name].task)
-        for name in doubtful_endings.keys() - before
-    }
-    return replace(account, endings=apply_change(account.endings, lambda endings: {**endings, **moving_endings}))
+    doubtful = account.of(Outcome.LOST, Outcome.INCOMPLETE)
+    moving = {name: Ending(Outcome.UNDER_WAY, Reason.MOVING, doubtful[name].task) for name in doubtful.keys() - before}
+    return replace(account, endings=apply_change(account.endings, lambda endings: {**endings, **moving}))
 
 
 def _doubt_unknown_ids(
@@ -120,7 +113,7 @@ def _doubt_unknown_ids(
     if all(request in states or request in snapshot.ids for request in request_ids):
         return []
     reason = _("ningún diario conoce ninguno de estos ids: comprueba la carpeta y con qué id se conoce cada petición")
-    return [Doubt(EvidenceSource.JOURNAL, reason)]
+    return [Doubt(Source.JOURNAL, reason)]
 
 
 def _apply_backend_state(task: Task, state: TaskState, *, is_last: bool) -> Stage:
@@ -210,17 +203,17 @@ def _withhold_losses_while_queued(
     """Withhold LOST from requests absent from the journals while the broker holds unexplained messages."""
     queued_counts = Counter(task.queue for task in tasks.values() if task.stage is Stage.QUEUED)
     unexplained_count = sum(max(0, messages - queued_counts[queue]) for queue, messages in snapshot.counts.items())
-    unrecorded_requests = [
+    unrecorded = [
         name
         for name, ending in endings.items()
         if not ending.task and ending.fate in (Outcome.LOST, Outcome.INCOMPLETE)
     ]
-    if unexplained_count >= len(unrecorded_requests):
-        endings.update(dict.fromkeys(unrecorded_requests, Ending(Outcome.UNDER_WAY, Stage.QUEUED)))
+    if unexplained_count >= len(unrecorded):
+        endings.update(dict.fromkeys(unrecorded, Ending(Outcome.UNDER_WAY, Stage.QUEUED)))
     elif unexplained_count:
-        endings.update(dict.fromkeys(unrecorded_requests, Ending(Outcome.INCOMPLETE, Reason.SOME_WAIT)))
+        endings.update(dict.fromkeys(unrecorded, Ending(Outcome.INCOMPLETE, Reason.SOME_WAIT)))
     elif any(task_id not in tasks and task_id not in endings for task_id in snapshot.ids):
-        lost_requests = [name for name in unrecorded_requests if endings[name].fate is Outcome.LOST]
+        lost_requests = [name for name in unrecorded if endings[name].fate is Outcome.LOST]
         endings.update(dict.fromkeys(lost_requests, Ending(Outcome.INCOMPLETE, Reason.OTHER_MESSAGES)))
 
 
@@ -243,18 +236,18 @@ def _locate_missing_effects(endings: dict[str, Ending], tasks: Mapping[str, Task
         runs[task.name] += task.copies
         for name in published_names.get(task_id, ()):
             successor_counts[task.name, name] += task.copies
-    usual_pairs = sorted(pair for pair, times in successor_counts.items() if times >= USUAL_SHARE * runs[pair[0]])
-    task_ids = [task_id for task_id in tasks if resolve_request_id(task_id, tasks) in effectless_requests]
+    usual_links = sorted(pair for pair, times in successor_counts.items() if times >= USUAL_SHARE * runs[pair[0]])
+    task_ids = [task_id for task_id in tasks if find_request(task_id, tasks) in effectless_requests]
     names: dict[str, set[str]] = defaultdict(set)  # request → task names; any chord member may publish the body
     for task_id in task_ids:
-        names[resolve_request_id(task_id, tasks)].add(tasks[task_id].name)
+        names[find_request(task_id, tasks)].add(tasks[task_id].name)
     for task_id in sorted(task_ids, key=lambda task_id: _measure_depth(task_id, tasks)):  # the deepest last task wins
-        if not endings[request := resolve_request_id(task_id, tasks)].missing:
+        if not endings[request := find_request(task_id, tasks)].missing:
             name = tasks[task_id].name
             missing = next(
                 (
                     successor
-                    for predecessor, successor in usual_pairs
+                    for predecessor, successor in usual_links
                     if predecessor == name and successor not in names[request]
                 ),
                 "",

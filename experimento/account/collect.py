@@ -16,7 +16,7 @@ from experimento.account.brokers.address import BrokerAddress, add_key_prefix
 from experimento.account.brokers.snapshot import find_misplaced_tasks, find_unconsumed_queues, read_snapshot
 from experimento.account.directory import RequestDirectory, find_spellings
 from experimento.account.effects import CombinedWitness, WitnessReader
-from experimento.account.evidence import Doubt, EvidenceSource, TaskState
+from experimento.account.evidence import Doubt, Source, TaskState
 from experimento.account.outcomes import Account, BrokerSnapshot, Outcome
 from experimento.account.sampling import Answers, judge_by_sample
 from experimento.account.structure import DeclaredTask, check_declared_tasks
@@ -24,7 +24,7 @@ from experimento.account.witnesses.result_backend import ResultBackends
 from experimento.journal.lazy import get_loaded
 from experimento.journal.reader import Journals
 from experimento.journal.rotation import pin_segments
-from experimento.journal.tasks import Task, resolve_request_id
+from experimento.journal.tasks import Task, find_request
 from experimento.journal.workers import Worker, is_running, read_workers
 
 _POLL_INTERVAL = 3.0  # seconds between polls: longer than a starved worker needs to record a message that it took
@@ -91,24 +91,20 @@ def _poll_until_stable(
                 raise  # a failure of the first poll suggests a wrong address
             time.sleep(_POLL_INTERVAL)
             continue
-        doubtful_endings = account.of(Outcome.LOST, Outcome.INCOMPLETE)
-        has_unrecorded = any(
-            not ending.task for ending in doubtful_endings.values()
-        )  # no journal has it, so it may still arrive
+        doubtful = account.of(Outcome.LOST, Outcome.INCOMPLETE)
+        has_unrecorded = any(not ending.task for ending in doubtful.values())  # it may still arrive
         # A request that is doubtful at another task than before has moved on.
-        stuck_requests = {
-            name
-            for name, ending in doubtful_endings.items()
-            if previous_tasks and previous_tasks.get(name) == ending.task
+        stuck_ids = {
+            name for name, ending in doubtful.items() if previous_tasks and previous_tasks.get(name) == ending.task
         }
-        is_moving = len(stuck_requests) < len(doubtful_endings) or bool(account.of(Outcome.UNDER_WAY))
+        is_moving = len(stuck_ids) < len(doubtful) or bool(account.of(Outcome.UNDER_WAY))
         should_wait = has_time and not is_stopped() and (has_unrecorded or is_moving)
-        if not should_wait and (previous_tasks is not None or not doubtful_endings):
+        if not should_wait and (previous_tasks is not None or not doubtful):
             if has_repeated or not _has_done_without_end(account, journals):
-                return confirm_losses(account, stuck_requests)
+                return confirm_losses(account, stuck_ids)
             has_repeated = True
             continue
-        previous_tasks = {name: ending.task for name, ending in doubtful_endings.items()}
+        previous_tasks = {name: ending.task for name, ending in doubtful.items()}
         on_wait(account)
         time.sleep(_POLL_INTERVAL)
 
@@ -118,7 +114,7 @@ def _has_done_without_end(account: Account, journals: Journals) -> bool:
     done = get_loaded(account.of(Outcome.DONE, Outcome.STARTED_TWICE))
     is_unseen = bool(journals.folders) and any(not ending.task for ending in done.values())
     pending = (task_id for task_id, task in account.sample.items() if task.stage.is_pending)
-    return is_unseen or any(resolve_request_id(task_id, account.sample) in done for task_id in pending)
+    return is_unseen or any(find_request(task_id, account.sample) in done for task_id in pending)
 
 
 @contextmanager
@@ -155,11 +151,7 @@ def take_account(
             )  # fmt: skip
             account = check_declared_tasks(account, asked.parts, account.gaps)
             return replace(
-                account,
-                respelled=respelled,
-                workers=workers,
-                broker=snapshot.details,
-                alive=check_liveness(account),
+                account, respelled=respelled, workers=workers, broker=snapshot.details, alive=check_liveness(account)
             )
 
         if journals.index is None:
@@ -218,27 +210,25 @@ def _query_states(
         requests = set(map(directory.request_of, query.accepted))
         ids = {*query.accepted, *(name for name in directory.task_ids() if directory.request_of(name) in requests)}
     states = query.results(ids, with_children=ids.isdisjoint(directory.task_ids()))
-    return states, [Doubt(EvidenceSource.WITNESS, reason, only=()) for reason in query.results.doubts]
+    return states, [Doubt(Source.WITNESS, reason, only=()) for reason in query.results.doubts]
 
 
 def _find_broker_doubt(account: Account, query: AccountQuery, queues: Collection[str]) -> Doubt | None:
     """Return a doubt if messages that appear lost may be waiting somewhere that was not read."""
-    lost_endings = account.of(Outcome.LOST)
-    if not lost_endings:
+    lost = account.of(Outcome.LOST)
+    if not lost:
         return None
     tasks = account.sample
     missing_ids = {
-        task_id
-        for task_id, task in tasks.items()
-        if task.stage.is_lost and resolve_request_id(task_id, tasks) in lost_endings
+        task_id for task_id, task in tasks.items() if task.stage.is_lost and find_request(task_id, tasks) in lost
     }
     if not query.broker_url:
         return (
-            Doubt(EvidenceSource.BROKER, _("no se leyó ningún broker: sus mensajes pueden seguir en él"))
+            Doubt(Source.BROKER, _("no se leyó ningún broker: sus mensajes pueden seguir en él"))
             if missing_ids
             else None
         )
-    missing_ids.update(request for request, ending in lost_endings.items() if not ending.task)
+    missing_ids.update(request for request, ending in lost.items() if not ending.task)
     if missing_ids and query.broker.is_rabbitmq:
         return find_unconsumed_queues(query.broker, _list_consumed_queues(tasks))
     return find_misplaced_tasks(query.broker, queues, missing_ids) if missing_ids else None
@@ -263,7 +253,7 @@ class _LivenessCheck:
     """Cached check of whether a task's last process is alive. Falls back to the age of the task's last event."""
 
     def __init__(self, longest: float, workers: Sequence[Worker] = ()) -> None:
-        self._rabbitmq_workers = {
+        self._amqp_workers = {
             worker.key: worker for worker in workers if worker.is_alive and worker.transport == "amqp"
         }
         self._hostname = socket.gethostname()
@@ -279,5 +269,5 @@ class _LivenessCheck:
 
     def _is_still_held(self, task: Task) -> bool:
         """Return whether a live worker has the unacknowledged message of its dead child. RabbitMQ does not list it."""
-        worker = self._rabbitmq_workers.get(task.receiver)
+        worker = self._amqp_workers.get(task.receiver)
         return worker is not None and task.is_open and not task.finished and worker.task(task.name).acks_late

@@ -6,7 +6,7 @@ from math import inf
 
 from comun.inputs.id_spelling import Spellings, similar_ids
 from experimento.journal.reader import Journals
-from experimento.journal.tasks import Task, resolve_request_id
+from experimento.journal.tasks import Task, find_request
 
 
 class RequestDirectory:
@@ -18,7 +18,7 @@ class RequestDirectory:
         self._request_named_tasks: list[str] = []  # those other tasks
         self.began: dict[str, float] = {}  # request → the time of its first line, in epoch seconds
         for task_id, task in self._sample.items():
-            request = resolve_request_id(task_id, self._sample)
+            request = find_request(task_id, self._sample)
             self.began[request] = min((task.first or task.at) / 1e6, self.began.get(request, inf))
         for task_id, request, time in journals.index.hidden_ids() if journals.index else ():
             self.began[request] = time / 1e6
@@ -29,7 +29,7 @@ class RequestDirectory:
 
     def request_of(self, name: str) -> str:
         """Return the request of a task; any other id is its own request."""
-        return resolve_request_id(name, self._sample) if name in self._sample else self._hidden.get(name, name)
+        return find_request(name, self._sample) if name in self._sample else self._hidden.get(name, name)
 
     def task_ids(self) -> Iterator[str]:
         """Yield the id of every task."""
@@ -63,4 +63,4 @@ def resolve_requests(
         index.replay(mentions["group"][index.is_hidden(mentions)])
         index.replay_since(since)
     tasks = journals.sample
-    return {name: resolve_request_id(journal_id, tasks) for name, journal_id in journal_ids.items()}, tasks
+    return {name: find_request(journal_id, tasks) for name, journal_id in journal_ids.items()}, tasks

@@ -11,7 +11,7 @@ from operator import ge, truediv
 from comun.i18n.language import _
 from comun.inputs.id_spelling import Spellings
 from comun.text import clean
-from experimento.account.evidence import Doubt, EvidenceSource
+from experimento.account.evidence import Doubt, Source
 
 WitnessReader = Callable[[Collection[str]], Mapping[str, int]]
 _CONTROL_REQUESTS = 50  # control requests to query when a witness knows none of the requested ids
@@ -58,34 +58,32 @@ class CombinedWitness:
         self._spellings = Spellings(
             (), self.journaled, dict.fromkeys(name for name in ids if name not in self.journaled)
         )
-        queried_requests = {self._resolve_request(name) for name in ids}
+        requested_ids = {self._resolve_request(name) for name in ids}
         answers = [
-            (name, effect_count, self._query_witness(read_effects, ids, queried_requests))
-            for name, effect_count, read_effects in self.witnesses
+            (name, times, self._query_witness(read_effects, ids, requested_ids))
+            for name, times, read_effects in self.witnesses
         ]
         self.counts = any(answer.counts for _name, _times, answer in answers)
         self.lacking = {}
         effects = Counter[str]()
         doubted_requests: dict[tuple[str, str], set[str]] = defaultdict(set)
-        strangers = {
-            request for _name, _times, answer in answers for request in answer if request not in queried_requests
-        }
-        for request in chain(queried_requests, strangers):
-            count_pairs = [(answer.get(request, 0), effect_count) for _name, effect_count, answer in answers]
+        strangers = {request for _name, _times, answer in answers for request in answer if request not in requested_ids}
+        for request in chain(requested_ids, strangers):
+            count_pairs = [(answer.get(request, 0), times) for _name, times, answer in answers]
             if all(starmap(ge, count_pairs)):
                 effects[request] = ceil(max(starmap(truediv, count_pairs)))
                 continue
             lacking_witnesses = [
                 (name, self._explain_absence(answer, request))
-                for name, effect_count, answer in answers
-                if answer.get(request, 0) < effect_count
+                for name, times, answer in answers
+                if answer.get(request, 0) < times
             ]
             name, doubt = min(lacking_witnesses, key=lambda pair: bool(pair[1]))  # one reliable witness proves the loss
             self.lacking[request] = name
-            if doubt and request in queried_requests:
+            if doubt and request in requested_ids:
                 doubted_requests[name, doubt].add(request)
         self.doubts = [
-            Doubt(EvidenceSource.WITNESS, _("testigo «{name}»: {why}", name=clean(name), why=reason), requests)
+            Doubt(Source.WITNESS, _("testigo «{name}»: {why}", name=clean(name), why=reason), requests)
             for (name, reason), requests in sorted(doubted_requests.items())
         ]
         return effects
@@ -93,14 +91,14 @@ class CombinedWitness:
     def _resolve_request(self, name: str) -> str:
         return self.request_of(self._spellings(name))
 
-    def _query_witness(self, read_effects: WitnessReader, ids: Collection[str], queried_requests: set[str]) -> Effects:
+    def _query_witness(self, read_effects: WitnessReader, ids: Collection[str], requested_ids: set[str]) -> Effects:
         answer = self._group_by_request(read_effects(ids))
-        if answer.doubt or any(answer.get(request) for request in chain(queried_requests, self.journaled)):
+        if answer.doubt or any(answer.get(request) for request in chain(requested_ids, self.journaled)):
             return answer
-        controls = nlargest(_CONTROL_REQUESTS, self.journaled.keys() - queried_requests, key=self.journaled.__getitem__)
+        controls = nlargest(_CONTROL_REQUESTS, self.journaled.keys() - requested_ids, key=self.journaled.__getitem__)
         if controls and any(map(self._group_by_request(read_effects(controls)).get, controls)):
             return answer
-        if stranger := next((name for name, effect_count in answer.items() if effect_count), None):
+        if stranger := next((name for name, times in answer.items() if times), None):
             answer.doubt = _(
                 "no conoce ninguna de las peticiones, solo otros ids como «{id}»; revise la fuente y la forma del id",
                 id=clean(stranger, 64),
@@ -114,9 +112,9 @@ class CombinedWitness:
         answer = Effects(doubt=limits.doubt, counts=limits.counts, complete_since=limits.complete_since)
         answer.hint = limits.hint
         answer.unanswered = {self._resolve_request(name): reason for name, reason in limits.unanswered.items()}
-        for name, effect_count in effects.items():
+        for name, times in effects.items():
             request = self._resolve_request(name)
-            answer[request] = answer.get(request, 0) + effect_count
+            answer[request] = answer.get(request, 0) + times
         return answer
 
     def _explain_absence(self, answer: Effects, request: str) -> str:

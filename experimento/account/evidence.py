@@ -14,7 +14,7 @@ class TaskState(Enum):
     UNFINISHED = "unfinished"  # RECEIVED, STARTED, RETRY or a custom state: no evidence of an end
 
 
-class EvidenceSource(Enum):
+class Source(Enum):
     """A source of evidence."""
 
     JOURNAL = "journal"
@@ -26,7 +26,7 @@ class EvidenceSource(Enum):
 class Doubt:
     """A reason why absence from a source proves nothing. Records that the source does have remain valid."""
 
-    source: EvidenceSource
+    source: Source
     reason: str  # a translated sentence that names the cause, without credentials
     only: Collection[str] | None = None  # the affected queues (broker) or ids (witness); None: all
 

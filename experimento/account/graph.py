@@ -6,15 +6,11 @@ from dataclasses import dataclass, field
 
 from comun.i18n.figures import count
 from comun.i18n.language import N_, _
-from experimento.account.outcomes import Account, Ending, Outcome, Reason
+from experimento.account.outcomes import Account, Outcome, Reason
 from experimento.journal.lazy import get_loaded
-from experimento.journal.tasks import Stage, Task, resolve_request_id
+from experimento.journal.tasks import Stage, Task, find_request
 
-UNDELIVERED_REASONS = (
-    Stage.HANDED_OVER,
-    Reason.NO_JOURNAL,
-    Reason.SOME_WAIT,
-)  # causes of a loss before any worker received the task
+UNDELIVERED_REASONS = (Stage.HANDED_OVER, Reason.NO_JOURNAL, Reason.SOME_WAIT)  # no worker received the task
 BOX_WIDTH, BOX_HEIGHT = 190, 74  # box size, in SVG units
 _COLUMN_GAP, _ROW_GAP = 80, 46  # gaps between columns and between rows
 LOST_LABEL = N_("perdidas: {n}")
@@ -54,7 +50,7 @@ def build_task_graph(account: Account) -> TaskGraph:
     hops: dict[str, Hop] = {}
     edges = Counter[tuple[str, str]]()
     for task_id, task in tasks.items():
-        if resolve_request_id(task_id, tasks) in endings:
+        if find_request(task_id, tasks) in endings:
             hop = hops.get(task.name) or hops.setdefault(task.name, Hop(task.name))
             hop.queues.add(task.queue)
             hop.stages[task.stage] += task.copies
@@ -63,7 +59,7 @@ def build_task_graph(account: Account) -> TaskGraph:
             edges[_get_name(tasks.get(task.parent)), task.name] += task.copies
     for ending in account.of(Outcome.LOST).values():
         if ending.task:
-            hops[tasks[ending.task].name].vanished[_was_lost_before_delivery(ending)] += 1
+            hops[tasks[ending.task].name].vanished[ending.cause in UNDELIVERED_REASONS] += 1
     _measure_depth(hops, edges)
     inner_edges = {pair: times for pair, times in edges.items() if pair[0] in hops and pair[0] != pair[1]}
     return TaskGraph(tuple(sorted(hops.values(), key=lambda hop: hop.depth)), inner_edges)
@@ -71,10 +67,6 @@ def build_task_graph(account: Account) -> TaskGraph:
 
 def _get_name(task: Task | None) -> str:
     return task.name if task else ""
-
-
-def _was_lost_before_delivery(ending: Ending) -> bool:
-    return ending.cause in UNDELIVERED_REASONS
 
 
 def _measure_depth(hops: Mapping[str, Hop], edges: Mapping[tuple[str, str], int]) -> None:
@@ -123,14 +115,14 @@ class Diagram:
 
 def lay_out_graph(path: TaskGraph) -> Diagram:
     """Place the hops in columns by their depth."""
-    boxes_per_column = Counter[int]()
+    box_counts = Counter[int]()
     boxes: dict[str, Box] = {}
     for hop in path.hops:
         x, y = (
             _MARGIN + hop.depth * (BOX_WIDTH + _COLUMN_GAP),
-            _MARGIN + boxes_per_column[hop.depth] * (BOX_HEIGHT + _ROW_GAP),
+            _MARGIN + box_counts[hop.depth] * (BOX_HEIGHT + _ROW_GAP),
         )
-        boxes_per_column[hop.depth] += 1
+        box_counts[hop.depth] += 1
         boxes[hop.name] = Box(hop, x, y, _split_status_bar(hop))
     max_count = max(path.edges.values(), default=1)
     arrows = [
@@ -142,7 +134,7 @@ def lay_out_graph(path: TaskGraph) -> Diagram:
         tuple(boxes.values()),
         tuple(arrows),
         width,
-        max(boxes_per_column.values(), default=1) * (BOX_HEIGHT + _ROW_GAP) + _MARGIN,
+        max(box_counts.values(), default=1) * (BOX_HEIGHT + _ROW_GAP) + _MARGIN,
     )
 
 

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple, get_args
 from experimento.account.evidence import BrokerDetails, Doubt
 from experimento.journal.gaps import Gap
 from experimento.journal.lazy import LazyMapping, apply_change, get_loaded
-from experimento.journal.tasks import Stage, Task, resolve_request_id
+from experimento.journal.tasks import Stage, Task, find_request
 from experimento.journal.workers import Worker
 from experimento.runs.models import End
 
@@ -112,7 +112,7 @@ class RequestModel(NamedTuple):
 class Account:
     """The outcome of every request, by id.
 
-    For large journals `endings` and `tasks` are `Lazy`: they hide most of the requests that are DONE, and no others.
+    For large journals `endings` and `tasks` are lazy: they hide most of the requests that are DONE, and no others.
     """
 
     endings: Mapping[str, Ending]
@@ -135,7 +135,7 @@ class Account:
 
     def request(self, name: str) -> str:
         """Return the request of an accepted id, as `endings` names it."""
-        return resolve_request_id(self.respelled.get(name, name), self.tasks)
+        return find_request(self.respelled.get(name, name), self.tasks)
 
     @property
     def sample(self) -> Mapping[str, Task]:

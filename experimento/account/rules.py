@@ -5,11 +5,11 @@ from dataclasses import dataclass, replace
 from enum import IntEnum
 
 from celery_accounting.event import Role, Successor
-from experimento.account.evidence import Doubt, EvidenceSource, TaskState
+from experimento.account.evidence import Doubt, Source, TaskState
 from experimento.account.outcomes import BrokerSnapshot, Ending, Outcome, Reason
 from experimento.account.workflow import Workflow, is_poller
 from experimento.journal.gaps import Damage, Gap
-from experimento.journal.tasks import Stage, Task, resolve_request_id
+from experimento.journal.tasks import Stage, Task, find_request
 
 _FAILED_STATES = (TaskState.FAILED, TaskState.REVOKED)
 _EXPLAINED_BY_AN_EFFECT = (Reason.NO_JOURNAL, Reason.IGNORED, Reason.PUBLICATION_FAILED)
@@ -66,16 +66,14 @@ class OutcomeRules:
 
     def _find_duplicate(self, request: str, ids: list[str], effects: int) -> Ending | None:
         """Detect a duplicate: several effects, or two finished runs if no witness counts the effects."""
-        finished_twice = [
-            task_id for task_id in ids if self.tasks[task_id].finished > 1 and self.tasks[task_id].repeated
-        ]
+        twice_ids = [task_id for task_id in ids if self.tasks[task_id].finished > 1 and self.tasks[task_id].repeated]
         if effects > 1:
             repeat = self._find_repeat(ids)
             if repeat and repeat.cause is not Reason.REPEATED:
                 return replace(repeat, fate=Outcome.EFFECT_TWICE)
             return Ending(Outcome.EFFECT_TWICE, Reason.EFFECTS, repeat.task if repeat else ids[0] if ids else "")
         is_counted = self.effects is not None and self.counts_effects and not self._is_witness_doubted(request, ids)
-        if finished_twice and not is_counted and (repeat := self._find_repeat(ids)):
+        if twice_ids and not is_counted and (repeat := self._find_repeat(ids)):
             return replace(repeat, fate=Outcome.EFFECT_TWICE)
         return None
 
@@ -104,7 +102,7 @@ class OutcomeRules:
         """Return the outcome of an accepted request that no source has."""
         if self._is_witness_doubted(request, []):
             return Ending(Outcome.INCOMPLETE, Reason.WITNESS_DOUBTED)
-        if any(doubt.source is EvidenceSource.BROKER and (doubt.only is None or doubt.only) for doubt in self.doubts):
+        if any(doubt.source is Source.BROKER and (doubt.only is None or doubt.only) for doubt in self.doubts):
             return Ending(Outcome.INCOMPLETE, Reason.BROKER_DOUBTED)
         is_hidden = self._are_journals_doubted or any(gap.damage is not Damage.PUBLISHER for gap in self.gaps)
         return Ending(Outcome.INCOMPLETE if is_hidden else Outcome.LOST, Reason.NEVER_SENT)
@@ -154,11 +152,9 @@ class OutcomeRules:
         cause = self.queues.get(task.queue)
         if task.stage is Stage.HANDED_OVER and 0 < task.expires < self.held.dropped:
             cause = Reason.EXPIRED
-        if any(doubt.source is EvidenceSource.BROKER and doubt.covers(task.queue) for doubt in self.doubts):
+        if any(doubt.source is Source.BROKER and doubt.covers(task.queue) for doubt in self.doubts):
             cause = Reason.BROKER_DOUBTED
-        elif task.stage is Stage.BROKEN_OFF and self._is_witness_doubted(
-            resolve_request_id(task_id, self.tasks), [task_id]
-        ):
+        elif task.stage is Stage.BROKEN_OFF and self._is_witness_doubted(find_request(task_id, self.tasks), [task_id]):
             cause = Reason.WITNESS_DOUBTED
         if cause or self._may_hide(task):
             return _Rank.MISSING, Ending(Outcome.INCOMPLETE, cause or task.stage, task_id)
@@ -217,8 +213,8 @@ class OutcomeRules:
             and self._may_hold_more()
         ):
             return Ending(Outcome.INCOMPLETE, Reason.MISSING_LINES)  # its publisher's journal is missing
-        own_request = resolve_request_id(ids[0], self.tasks)
-        others = {resolve_request_id(member, self.tasks) for member in self.workflow.members(body)} - {own_request}
+        own_request = find_request(ids[0], self.tasks)
+        others = {find_request(member, self.tasks) for member in self.workflow.members(body)} - {own_request}
         stages = {self.tasks[other].stage for request in others for other in self.requests[request]}
         if any(stage.is_pending for stage in stages):
             return Ending(Outcome.UNDER_WAY, Reason.HEADER_UNKNOWN)
@@ -226,7 +222,7 @@ class OutcomeRules:
 
     def _may_hold_more(self) -> bool:
         """Return whether the broker may have messages that no journal knows."""
-        if any(doubt.source is EvidenceSource.BROKER for doubt in self.doubts) or any(self.held.counts.values()):
+        if any(doubt.source is Source.BROKER for doubt in self.doubts) or any(self.held.counts.values()):
             return True
         return any(task_id not in self.tasks for task_id in self.held.ids)
 
@@ -259,13 +255,11 @@ class OutcomeRules:
         return any(self.tasks[other].repeated for other in ids if other != task_id)
 
     def _is_witness_doubted(self, request: str, ids: list[str]) -> bool:
-        return any(
-            doubt.source is EvidenceSource.WITNESS and any(map(doubt.covers, (request, *ids))) for doubt in self.doubts
-        )
+        return any(doubt.source is Source.WITNESS and any(map(doubt.covers, (request, *ids))) for doubt in self.doubts)
 
     @property
     def _are_journals_doubted(self) -> bool:
-        return any(doubt.source is EvidenceSource.JOURNAL for doubt in self.doubts)
+        return any(doubt.source is Source.JOURNAL for doubt in self.doubts)
 
     def _may_hide(self, task: Task) -> bool:
         return self._are_journals_doubted or any(gap.may_hide(task) for gap in self.gaps)

@@ -14,7 +14,7 @@ from operator import itemgetter
 import numpy as np
 
 from experimento.account.accounting import find_leaking_queues
-from experimento.account.evidence import Doubt, EvidenceSource, TaskState
+from experimento.account.evidence import Doubt, Source, TaskState
 from experimento.account.outcomes import Account, BrokerSnapshot, Ending, Outcome, RequestModel
 from experimento.journal.folding.digests import (
     Digests,
@@ -31,7 +31,7 @@ from experimento.journal.folding.shapes import OUTSIDE
 from experimento.journal.folding.storage import Table, join_tables, make_table
 from experimento.journal.gaps import Damage, Gap
 from experimento.journal.lazy import LazyMapping
-from experimento.journal.tasks import Task, resolve_request_id
+from experimento.journal.tasks import Task, find_request
 
 _STATES = {state: number for number, state in enumerate(TaskState)}
 _HEAD = np.dtype(
@@ -42,7 +42,7 @@ _CHUNK = 20_000  # requests whose lines are read at once
 
 @dataclass(frozen=True, slots=True)
 class Answers:
-    """The statements of clients and witnesses about single ids. See `account` for the fields."""
+    """The statements of clients and witnesses about single ids. See `build_account` for the fields."""
 
     accepted: Collection[str] | None = None
     effects: Mapping[str, int] | None = None
@@ -63,23 +63,20 @@ def judge_by_sample(
 ) -> Account:
     """Return an account equal to `judge(all tasks, answers)`. The judge uses this broker snapshot, gaps and doubts."""
     effects, states = answers.effects or {}, answers.states or {}
-    accepted, effect_mentions, state_mentions, held_mentions = map(
+    accepted, effect_rows, state_rows, held_rows = map(
         index.locate, (answers.accepted or (), effects, states, held.ids)
     )
     statements: list[tuple[Table, int | Integers]] = [
         (accepted, 0),
-        (effect_mentions, np.fromiter(effects.values(), np.int64, len(effects))),
-        (state_mentions, np.fromiter(map(_STATES.__getitem__, states.values()), np.int64, len(states))),
-        (held_mentions, 0),
-        *((index.locate(doubt.only), 0) for doubt in doubts if doubt.source is EvidenceSource.WITNESS and doubt.only),
+        (effect_rows, np.fromiter(effects.values(), np.int64, len(effects))),
+        (state_rows, np.fromiter(map(_STATES.__getitem__, states.values()), np.int64, len(states))),
+        (held_rows, 0),
+        *((index.locate(doubt.only), 0) for doubt in doubts if doubt.source is Source.WITNESS and doubt.only),
     ]
     classify = _make_classifier(statements, gaps)
     examples = index.examples(classify)
     # The rules count held messages, and an id that is no task of its group is a request of its own.
-    named_groups = [
-        held_mentions["group"],
-        *(names["group"][names["place"] == OUTSIDE] for names, _values in statements),
-    ]
+    named_groups = [held_rows["group"], *(names["group"][names["place"] == OUTSIDE] for names, _values in statements)]
     index.replay(np.concatenate([examples["group"], *(groups[groups != 0] for groups in named_groups)]))
     stand_ins = index.stand_ins(examples)
     while True:
@@ -89,8 +86,8 @@ def judge_by_sample(
             sample |= {task_id: replace(sample[task_id], copies=1 + hidden[key]) for task_id in ids}
         sample_answers = Answers(
             None if answers.accepted is None else list(compress(answers.accepted, _mark_sampled(index, accepted))),
-            None if answers.effects is None else dict(compress(effects.items(), _mark_sampled(index, effect_mentions))),
-            None if answers.states is None else dict(compress(states.items(), _mark_sampled(index, state_mentions))),
+            None if answers.effects is None else dict(compress(effects.items(), _mark_sampled(index, effect_rows))),
+            None if answers.states is None else dict(compress(states.items(), _mark_sampled(index, state_rows))),
         )
         account = judge(sample, sample_answers)
         if not (
@@ -100,7 +97,7 @@ def judge_by_sample(
         ):
             break
         index.replay_classes(classify, unfoldable_classes)
-    models = {key: ids[0] for key, ids in members.items() if resolve_request_id(ids[0], sample) in account.endings}
+    models = {key: ids[0] for key, ids in members.items() if find_request(ids[0], sample) in account.endings}
     done = sum(hidden[key] for key in models)
     tasks, is_hidden = sum(hidden[key] * len(ids) for key, ids in members.items()), index.hides()
     if not tasks:
@@ -134,7 +131,7 @@ def _find_unfoldable_classes(account: Account, members: Mapping[int, list[str]],
     tasks = account.tasks
     leaking = set() if has_witness else find_leaking_queues(tasks)
     for key, ids in members.items():
-        ending = account.endings.get(resolve_request_id(ids[0], tasks))
+        ending = account.endings.get(find_request(ids[0], tasks))
         is_plain = ending in (None, Ending(Outcome.DONE, task=ids[0]))
         if not is_plain or any(tasks[task_id].queue in leaking for task_id in ids):
             yield key
@@ -190,7 +187,7 @@ class RequestListing:
         else:
             ranked_ids = self._rank_by_acceptance(heads, self.accepted)
         for rank, name in ranked_ids:
-            ranks.setdefault(resolve_request_id(name, self.sample), rank)
+            ranks.setdefault(find_request(name, self.sample), rank)
         # The reasons of retries and of other failed attempts vary, so those tasks are built after all.
         retrying = [key for key, name in self.models.items() if self.sample[name].retried + self.sample[name].failures]
         self.index.replay(heads["group"][np.isin(heads["class"], np.array(retrying, np.uint64))])
@@ -212,7 +209,7 @@ class RequestListing:
         return ((rank, name) for rank, name in enumerate(accepted) if not is_hidden[rank])
 
     def _list_hidden(self, heads: Table) -> Iterator[tuple[int, RequestModel]]:
-        models = {key: resolve_request_id(name, self.sample) for key, name in self.models.items()}
+        models = {key: find_request(name, self.sample) for key, name in self.models.items()}
         writers, tasks, by_rank = self.index.lines.writers.listed, self.index.tasks, heads["rank"].argsort()
         for start in range(0, len(heads), _CHUNK):
             rows = heads.take(by_rank[start : start + _CHUNK])

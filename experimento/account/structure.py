@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from experimento.account.outcomes import Account, Ending, Outcome, Reason
 from experimento.journal.gaps import Gap
-from experimento.journal.tasks import Stage, Task, resolve_request_id
+from experimento.journal.tasks import Stage, Task, find_request
 
 _SUCCESSFUL = (Outcome.DONE, Outcome.STARTED_TWICE)
 
@@ -33,14 +33,12 @@ def check_declared_tasks(account: Account, parts: Sequence[DeclaredTask], gaps: 
 
 def _reclassify_requests(account: Account, parts: Sequence[DeclaredTask], gaps: Sequence[Gap]) -> Account:
     completed: dict[str, Counter[str]] = defaultdict(Counter)
-    interrupted: dict[str, Counter[str]] = defaultdict(
-        Counter
-    )  # runs whose worker died; they may have been redelivered
+    interrupted: dict[str, Counter[str]] = defaultdict(Counter)  # by a death; they may have been redelivered
     example_ids: dict[tuple[str, str], str] = {}  # (request, task name) → one task id
     first: dict[str, Task] = {}
     pending, failed = {}, {}
     for task_id, task in account.tasks.items():
-        request = resolve_request_id(task_id, account.tasks)
+        request = find_request(task_id, account.tasks)
         if not task.parent:
             first[request] = task
         if task.finished or task.ignored or task.stage is Stage.FINISHED:
@@ -86,7 +84,7 @@ def _find_misfits(tasks: Mapping[str, Task], parts: Sequence[DeclaredTask]) -> s
     names: dict[str, set[str]] = defaultdict(set)
     starts: dict[str, set[str]] = defaultdict(set)
     for task_id, task in tasks.items():
-        request = resolve_request_id(task_id, tasks)
+        request = find_request(task_id, tasks)
         names[request].add(task.name)
         if not task.parent:
             starts[request].add(task.name)
@@ -114,7 +112,7 @@ def collect_end_times(account: Account, tasks: Sequence[str]) -> Mapping[str, tu
     own_tasks = account.own_tasks
     for task_id, task in own_tasks.items():
         if task.ended and task.name in columns:
-            row = times[resolve_request_id(task_id, own_tasks)]
+            row = times[find_request(task_id, own_tasks)]
             row[columns[task.name]] = max(row[columns[task.name]], task.ended)
     return {request: _fill_missing_times(row) for request, row in times.items()}
 

@@ -5,18 +5,7 @@ from collections.abc import Iterator
 from comun.i18n.language import N_
 from experimento.account.outcomes import Ending, Outcome, Reason
 from experimento.causes import vanished
-from experimento.causes.model import (
-    MAY_RUN_TWICE,
-    NO_SETTINGS,
-    Advice,
-    Case,
-    Cause,
-    Context,
-    Deployment,
-    Fact,
-    Prediction,
-    Trial,
-)
+from experimento.causes.model import MAY_RUN_TWICE, Advice, Case, Cause, Context, Deployment, Fact, Prediction, Trial
 from experimento.journal.tasks import Stage, Task
 from experimento.journal.workers import Worker
 
@@ -156,7 +145,7 @@ def _detect_silent_loss(context: Context, ending: Ending, task: Task) -> Case | 
     if was_running and context.is_alive(task.receiver):
         case = _blame_killed_child(worker, task)  # Celery reports the failure only after `worker_lost_wait`
     elif worker is None:
-        case = Case.undecided((EARLY_ACK, vanished.BROKER_RESTART), Fact("vanished"), NO_SETTINGS)
+        case = Case.undecided((EARLY_ACK, vanished.BROKER_RESTART), Fact("vanished"), Fact("no_settings"))
     else:
         # A message is acknowledged just before it starts, so each pool slot can lose only one that has not started.
         is_too_many = context.dropped[task.receiver] > (worker.concurrency or 1)

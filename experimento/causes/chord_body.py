@@ -7,20 +7,8 @@ from celery_accounting.event import Role
 from comun.i18n.language import N_
 from experimento.account.outcomes import Ending, Outcome, Reason
 from experimento.account.workflow import is_poller
-from experimento.causes.model import (
-    LONG_HOLD,
-    NO_SETTINGS,
-    SECOND,
-    Advice,
-    Case,
-    Cause,
-    Context,
-    Deployment,
-    Fact,
-    Prediction,
-    Rank,
-)
-from experimento.journal.tasks import Stage, Task
+from experimento.causes.model import Advice, Case, Cause, Context, Deployment, Fact, Prediction, Rank
+from experimento.journal.tasks import SECOND, Stage, Task
 from experimento.journal.workers import Worker
 
 _MORE_RESULTS = N_("El backend de resultados ocupa más espacio.")
@@ -83,7 +71,7 @@ def _choose_remedy(worker: Worker, _task: str) -> Advice:
 def _predict(deployment: Deployment) -> Iterator[Prediction]:
     deadline = deployment.expected.deadline
     for worker in deployment.workers:
-        if worker.result_backend and (expires := worker.chord_expires) and expires < max(LONG_HOLD, deadline):
+        if worker.result_backend and (expires := worker.chord_expires) and expires < deployment.acceptable_hold:
             yield Prediction(Fact.of("chord", seconds=expires), worker, is_tradeoff=expires >= deadline)
 
 
@@ -104,7 +92,7 @@ def _detect(context: Context, ending: Ending, task: Task) -> Case | None:
     if worker and worker.chord_expires and idle_time >= worker.chord_expires:
         expiry = Fact.of("header_expired", seconds=idle_time, limit=worker.chord_expires, body=body.name)
         return CHORD_BODY_UNSENT.blame_worker(worker, task, expiry)._replace(weight=idle_time)
-    evidence = (Fact.of("header_finished", body=body.name), *(() if worker else (NO_SETTINGS,)))
+    evidence = (Fact.of("header_finished", body=body.name), *(() if worker else (Fact("no_settings"),)))
     return CHORD_BODY_UNSENT.blame(*evidence, remedy=CHECK_BACKEND)
 
 

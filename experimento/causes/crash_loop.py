@@ -4,16 +4,7 @@ from collections.abc import Iterator
 
 from comun.i18n.language import N_
 from experimento.account.outcomes import Ending
-from experimento.causes.model import (
-    Advice,
-    Case,
-    Cause,
-    Context,
-    Deployment,
-    Fact,
-    Prediction,
-    Rank,
-)
+from experimento.causes.model import Advice, Case, Cause, Context, Deployment, Fact, Prediction, Rank
 from experimento.causes.redelivery import find_timeout
 from experimento.journal.tasks import Task
 
@@ -51,7 +42,7 @@ CRASH_LOOP = Cause(
     },
     settings={"requeued_on_crash": N_("Una tarea que siempre mata su proceso vuelve a la cola sin fin.")},
 )
-CRASH_LOOP.advises(lambda worker, _task: DELIVERY_LIMIT if worker.transport == "amqp" else COUNT_DELIVERIES)
+CRASH_LOOP.advises(lambda worker, _task: DELIVERY_LIMIT if worker.uses_rabbitmq else COUNT_DELIVERIES)
 
 
 @CRASH_LOOP.predicts

@@ -6,18 +6,8 @@ from functools import lru_cache
 
 from comun.i18n.language import N_
 from experimento.account.outcomes import Ending, Reason
-from experimento.causes.model import (
-    SECOND,
-    Advice,
-    Case,
-    Cause,
-    Context,
-    Deployment,
-    Fact,
-    Prediction,
-    Rank,
-)
-from experimento.journal.tasks import Task
+from experimento.causes.model import Advice, Case, Cause, Context, Deployment, Fact, Prediction, Rank
+from experimento.journal.tasks import SECOND, Task
 
 _CONTENT_TYPES = {  # of kombu's serializers; `accept_content` takes either name
     "json": "application/json",
@@ -26,57 +16,54 @@ _CONTENT_TYPES = {  # of kombu's serializers; `accept_content` takes either name
     "msgpack": "application/x-msgpack",
 }
 
+REGISTER_TASK = Advice(
+    "register_task",
+    N_(
+        "Importe el módulo de la tarea en los trabajadores (`imports` o `include`) con el mismo nombre que usa quien la"
+        " publica, y despliegue los trabajadores primero."
+    ),
+    N_("Hay que reiniciar los trabajadores, y enviar otra vez los mensajes descartados."),
+)
 UNREGISTERED = Cause(
     "unregistered_task",
     N_("tarea no registrada"),
     "userguide/tasks.html#task-names",
-    [
-        Advice(
-            "register_task",
-            N_(
-                "Importe el módulo de la tarea en los trabajadores (`imports` o `include`) con el mismo nombre que usa "
-                "quien la publica, y despliegue los trabajadores primero."
-            ),
-            N_("Hay que reiniciar los trabajadores, y enviar otra vez los mensajes descartados."),
-        )
-    ],
+    [REGISTER_TASK],
     evidence={
         "unregistered": N_("Un trabajador descartó el mensaje porque no tiene ninguna tarea llamada `{task}`."),
         "similar_name": N_("Sí tiene `{name}`."),
     },
     settings={"unregistered": N_("El archivo del experimento la nombra, y ningún trabajador con diario la tiene.")},
 )
+ACCEPT_CONTENT = Advice(
+    "accept_content",
+    N_(
+        "Publique con un serializador que los trabajadores acepten (`task_serializer`), o añada este a "
+        "`accept_content`."
+    ),
+    N_(
+        "JSON admite menos tipos de argumentos. Con pickle, quien pueda escribir en el broker puede ejecutar código en "
+        "los trabajadores."
+    ),
+)
 REFUSED_SERIALIZER = Cause(
     "refused_serializer",
     N_("serializador rechazado"),
     "userguide/configuration.html#std-setting-accept_content",
-    [
-        Advice(
-            "accept_content",
-            N_(
-                "Publique con un serializador que los trabajadores acepten (`task_serializer`), o añada este a "
-                "`accept_content`."
-            ),
-            N_(
-                "JSON admite menos tipos de argumentos. Con pickle, quien pueda escribir en el broker puede ejecutar "
-                "código en los trabajadores."
-            ),
-        )
-    ],
+    [ACCEPT_CONTENT],
     evidence={"accepts": N_("Su `accept_content` es {types}.")},
     settings={"serializer": N_("Se publica con `{serializer}`, que no está en el `accept_content` del trabajador.")},
+)
+LONGER_EXPIRY = Advice(
+    "longer_expiry",
+    N_("Suba o quite `expires`, o añada trabajadores para acortar la espera."),
+    N_("Una tarea puede ejecutarse cuando ya nadie espera su resultado."),
 )
 EXPIRED = Cause(
     "expired",
     N_("mensaje caducado"),
     "userguide/calling.html#calling-expiration",
-    [
-        Advice(
-            "longer_expiry",
-            N_("Suba o quite `expires`, o añada trabajadores para acortar la espera."),
-            N_("Una tarea puede ejecutarse cuando ya nadie espera su resultado."),
-        )
-    ],
+    [LONGER_EXPIRY],
     evidence={
         "expired": N_("El mensaje caducó (`expires`) antes de que un trabajador lo empezara."),
         "expired_silently": N_(
@@ -89,21 +76,12 @@ EXPIRED = Cause(
         "expires": N_("El mensaje se descarta si espera más de {seconds}, por ejemplo mientras no hay trabajadores.")
     },
 )
-REVOKED = Cause(
-    "revoked",
-    N_("tarea cancelada"),
-    "userguide/workers.html#worker-stopping",
-    [
-        Advice(
-            "review_revoke",
-            N_(
-                "Si la cancelación no era intencionada, busque la llamada a `revoke` o la parada en frío del "
-                "trabajador."
-            ),
-            N_("Una tarea cancelada hay que enviarla otra vez, con otro id."),
-        )
-    ],
+REVIEW_REVOKE = Advice(
+    "review_revoke",
+    N_("Si la cancelación no era intencionada, busque la llamada a `revoke` o la parada en frío del trabajador."),
+    N_("Una tarea cancelada hay que enviarla otra vez, con otro id."),
 )
+REVOKED = Cause("revoked", N_("tarea cancelada"), "userguide/workers.html#worker-stopping", [REVIEW_REVOKE])
 
 
 @UNREGISTERED.predicts

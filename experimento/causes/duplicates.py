@@ -2,14 +2,7 @@
 
 from comun.i18n.language import N_
 from experimento.account.outcomes import Ending, Outcome, Reason
-from experimento.causes.model import (
-    NO_SETTINGS,
-    Advice,
-    Case,
-    Cause,
-    Context,
-    Fact,
-)
+from experimento.causes.model import Advice, Case, Cause, Context, Fact
 from experimento.causes.redelivery import ETA_BEYOND_TIMEOUT, RUN_BEYOND_TIMEOUT
 from experimento.journal.tasks import Task
 
@@ -46,7 +39,7 @@ def _detect(context: Context, ending: Ending, task: Task) -> Case | None:
     if ending.cause is Reason.REPUBLISHED:
         return PUBLISHED_TWICE.blame(Fact.of("publications", n=task.publications, runs=task.started))
     if ending.cause is Reason.REDELIVERED and not context.worker_of(task):
-        return Case.undecided((ETA_BEYOND_TIMEOUT, RUN_BEYOND_TIMEOUT, NOT_IDEMPOTENT), runs, NO_SETTINGS)
+        return Case.undecided((ETA_BEYOND_TIMEOUT, RUN_BEYOND_TIMEOUT, NOT_IDEMPOTENT), runs, Fact("no_settings"))
     effects = Fact.of("other_tasks", missing=ending.missing) if ending.missing else Fact("several_effects")
     if task.started > 1:
         return NOT_IDEMPOTENT.blame(runs, *([effects] if ending.cause is Reason.EFFECTS else []))

@@ -203,11 +203,7 @@ def describe_finding(finding: Finding) -> dict[str, Any]:
 def list_details(finding: FindingDescription) -> list[tuple[str, str]]:
     """Return the labels and texts that follow a finding's headline. Backticks in the texts enclose code."""
     text = finding["text"]
-    rows = [
-        (_("Evidencia"), text["evidence"]),
-        (_("Remedio"), text["remedy"]),
-        (_("Precio"), text["price"]),
-    ]
+    rows = [(_("Evidencia"), text["evidence"]), (_("Remedio"), text["remedy"]), (_("Precio"), text["price"])]
     return [row for row in rows if row[1]]
 
 

@@ -4,21 +4,8 @@ from collections.abc import Iterator
 
 from comun.i18n.language import N_
 from experimento.account.outcomes import Ending, Outcome
-from experimento.causes.model import (
-    LONG_HOLD,
-    MAY_RUN_TWICE,
-    NO_SETTINGS,
-    SECOND,
-    Advice,
-    Case,
-    Cause,
-    Context,
-    Deployment,
-    Fact,
-    Prediction,
-    Trial,
-)
-from experimento.journal.tasks import Stage, Task
+from experimento.causes.model import MAY_RUN_TWICE, Advice, Case, Cause, Context, Deployment, Fact, Prediction, Trial
+from experimento.journal.tasks import SECOND, Stage, Task
 
 SHORT_VISIBILITY = 120  # seconds: the timeout that SHORTER_VISIBILITY suggests
 EXAMPLE = f'broker_transport_options = {{"visibility_timeout": {SHORT_VISIBILITY}}}'
@@ -79,7 +66,7 @@ HELD = Cause(
 def _predict(deployment: Deployment) -> Iterator[Prediction]:
     for worker in deployment.workers:
         if (timeout := worker.visibility_timeout) is not None:
-            is_short = timeout <= max(LONG_HOLD, deployment.expected.deadline)
+            is_short = timeout <= deployment.acceptable_hold
             yield Prediction(Fact.of("held", timeout=timeout), worker, is_tradeoff=is_short)
 
 
@@ -117,7 +104,7 @@ def _blame_holder(context: Context, taken_at: float | None, holder: Fact) -> Cas
     """Return a case that says when the message returns to its queue."""
     timeout = context.visibility_timeout
     if timeout is None or taken_at is None:
-        return HELD.blame(holder, *(() if timeout else (NO_SETTINGS,)))
+        return HELD.blame(holder, *(() if timeout else (Fact("no_settings"),)))
     until = taken_at + timeout
     remaining = until - context.broker.time
     if remaining > 0:

@@ -12,12 +12,10 @@ from celery_accounting.event import Role, Successor
 from comun.i18n.language import N_
 from experimento.account.outcomes import Account, Ending, Outcome
 from experimento.journal.gaps import Damage
-from experimento.journal.tasks import Stage, Task, resolve_request_id
+from experimento.journal.tasks import SECOND, Stage, Task, find_request
 from experimento.journal.workers import TaskSettings, Worker
 
-SECOND = 1_000_000  # a journal's times are in microseconds
-LONG_HOLD = 300.0  # seconds; a shorter timeout is a trade-off against duplicates rather than a risk
-MIN_VISIBLE_SHARE = 0.5  # of a timeout that the journals must show, since a receipt is recorded after the delivery
+LONG_HOLD = 300.0  # seconds
 _REPLAYED = 50_000  # requests above which the account's sample stands for their tasks
 
 
@@ -111,6 +109,11 @@ class Deployment(NamedTuple):
     expected: Expected
     append_only: bool | None  # of Redis; None if unknown
 
+    @property
+    def acceptable_hold(self) -> float:
+        """The seconds up to which a timeout is a trade-off rather than a risk."""
+        return max(LONG_HOLD, self.expected.deadline)
+
     def list_tasks(self) -> Iterator[tuple[Worker, str, TaskSettings]]:
         """Yield each of the application's tasks in each worker, with its name and settings."""
         return ((worker, *task) for worker in self.workers for task in worker.own_tasks.items())
@@ -172,10 +175,11 @@ class Cause:
 
     def blame_worker(self, worker: Worker | None, task: Task, *evidence: Fact) -> Case:
         """Return a case with the remedy that fits the worker. Without its settings, the evidence says so."""
-        return Case(self, self.choose_remedy(worker, task.name), evidence if worker else (*evidence, NO_SETTINGS))
+        return Case(
+            self, self.choose_remedy(worker, task.name), evidence if worker else (*evidence, Fact("no_settings"))
+        )
 
 
-NO_SETTINGS = Fact("no_settings")
 MAY_RUN_TWICE = N_("La tarea puede entonces ejecutarse dos veces, así que debe ser idempotente.")
 GATHER_EVIDENCE = Advice(
     "gather_evidence",
@@ -274,7 +278,7 @@ class Context:
         if len(self.account.endings) > _REPLAYED:
             return list(self.account.sample.values())
         tasks = self.account.own_tasks
-        return [task for task_id, task in tasks.items() if resolve_request_id(task_id, tasks) in self.account.endings]
+        return [task for task_id, task in tasks.items() if find_request(task_id, tasks) in self.account.endings]
 
     @cached_property
     def members(self) -> dict[Successor, list[Task]]:

@@ -4,29 +4,19 @@ from collections.abc import Iterator
 
 from comun.i18n.language import N_
 from experimento.account.outcomes import Ending, Outcome
-from experimento.causes.model import (
-    NO_SETTINGS,
-    Advice,
-    Case,
-    Cause,
-    Context,
-    Deployment,
-    Fact,
-    Prediction,
-)
+from experimento.causes.model import Advice, Case, Cause, Context, Deployment, Fact, Prediction
 from experimento.journal.tasks import Stage, Task
 
+CONSUME_QUEUE = Advice(
+    "consume_queue",
+    N_("Arranque un trabajador con esa cola en `-Q`, o corrija `task_routes`."),
+    N_("Todos los mensajes acumulados se ejecutan entonces, también los que ya no sirven."),
+)
 NO_CONSUMER = Cause(
     "no_consumer",
     N_("cola sin consumidor"),
     "userguide/workers.html#worker-queues",
-    [
-        Advice(
-            "consume_queue",
-            N_("Arranque un trabajador con esa cola en `-Q`, o corrija `task_routes`."),
-            N_("Todos los mensajes acumulados se ejecutan entonces, también los que ya no sirven."),
-        )
-    ],
+    [CONSUME_QUEUE],
     evidence={
         "not_consumed": N_("Ningún trabajador en marcha que lleve diario consume `{queue}`; consumen {queues}."),
         "no_worker": N_("Los mensajes esperan en `{queue}`, y no hay ningún trabajador en marcha que lleve diario."),
@@ -67,7 +57,7 @@ def _check_queue(context: Context, queue: str) -> Case | None:
     if queue in consumed_queues or queue in context.unrecorded_queues or context.lacks_a_worker:
         return None
     if not context.workers:
-        return Case.undecided((NO_CONSUMER,), Fact.of("no_worker", queue=queue), NO_SETTINGS)
+        return Case.undecided((NO_CONSUMER,), Fact.of("no_worker", queue=queue), Fact("no_settings"))
     if names := ", ".join(f"`{name}`" for name in sorted(consumed_queues)):
         return NO_CONSUMER.blame(Fact.of("not_consumed", queue=queue, queues=names))
     return NO_CONSUMER.blame(Fact.of("no_worker", queue=queue))

@@ -2,28 +2,17 @@
 
 from collections.abc import Iterator
 from contextlib import suppress
-from datetime import UTC, datetime
 from itertools import pairwise
 from typing import NamedTuple
 
 from celery_accounting.event import ETA
 from comun.i18n.language import N_
 from experimento.account.outcomes import Ending, Outcome
-from experimento.causes.model import (
-    MIN_VISIBLE_SHARE,
-    SECOND,
-    Advice,
-    Case,
-    Cause,
-    Context,
-    Deployment,
-    Fact,
-    Prediction,
-    Rank,
-)
-from experimento.journal.tasks import Stage, Task, WorkerEvent
+from experimento.causes.model import Advice, Case, Cause, Context, Deployment, Fact, Prediction, Rank
+from experimento.journal.tasks import SECOND, Stage, Task, WorkerEvent, parse_time
 from experimento.journal.workers import Worker
 
+MIN_VISIBLE_SHARE = 0.5  # of a timeout that the journals must show, since a receipt is recorded after the delivery
 _MIN_CONSUMER_TIMEOUT = 900  # seconds: the shortest default of RabbitMQ's `consumer_timeout`
 _RECONNECTION_DELAY = 3 * SECOND  # a worker records a reconnection at its next heartbeat
 
@@ -98,12 +87,8 @@ RUN_BEYOND_TIMEOUT = Cause(
         ),
     },
 )
-ETA_BEYOND_TIMEOUT.advises(
-    lambda worker, _task: CONSUMER_TIMEOUT if worker.transport == "amqp" else VISIBILITY_ABOVE_ETA
-)
-RUN_BEYOND_TIMEOUT.advises(
-    lambda worker, _task: CONSUMER_TIMEOUT if worker.transport == "amqp" else VISIBILITY_ABOVE_RUN
-)
+ETA_BEYOND_TIMEOUT.advises(lambda worker, _task: CONSUMER_TIMEOUT if worker.uses_rabbitmq else VISIBILITY_ABOVE_ETA)
+RUN_BEYOND_TIMEOUT.advises(lambda worker, _task: CONSUMER_TIMEOUT if worker.uses_rabbitmq else VISIBILITY_ABOVE_RUN)
 
 
 class _Redelivery(NamedTuple):
@@ -165,7 +150,7 @@ def find_timeout(context: Context, task: Task, task_id: str) -> Case | None:
             continue
         delay = max((eta - delivered_at for eta in _list_etas(context, task, task_id)), default=0.0)
         timeout = _find_shortest_timeout(context, worker, delivered_at, delivered_at + hold_time)
-        if timeout is None and worker.transport == "amqp" and hold_time >= _MIN_CONSUMER_TIMEOUT:
+        if timeout is None and worker.uses_rabbitmq and hold_time >= _MIN_CONSUMER_TIMEOUT:
             is_eta = wait_time is None and delay > MIN_VISIBLE_SHARE * hold_time
             evidence = Fact.of("late_redelivery", seconds=hold_time)
             case = Case.undecided((ETA_BEYOND_TIMEOUT if is_eta else RUN_BEYOND_TIMEOUT,), evidence)
@@ -196,16 +181,14 @@ def _find_redeliveries(context: Context, task: Task) -> Iterator[_Redelivery]:
         ends = sum(step.kind not in ("received", "started") for step in steps[:second])
         start = next((step for step in steps[first:second] if step.kind == "started"), None)
         if ends < number and _was_held(context, task, steps[first], steps[second], start):
-            delivered_at, redelivered_at = steps[first].time / SECOND, steps[second].time / SECOND
+            delivered_at, again_at = steps[first].time / SECOND, steps[second].time / SECOND
             wait_time = start.time / SECOND - delivered_at if start else None
-            yield _Redelivery(
-                context.worker(steps[first].process), delivered_at, redelivered_at - delivered_at, wait_time
-            )
+            yield _Redelivery(context.worker(steps[first].process), delivered_at, again_at - delivered_at, wait_time)
 
 
 def _was_held(context: Context, task: Task, first: WorkerEvent, second: WorkerEvent, start: WorkerEvent | None) -> bool:
     worker = context.worker(first.process)
-    if worker and worker.transport == "amqp":
+    if worker and worker.uses_rabbitmq:
         return True  # its timeout closes the channel, which may end the worker
     if worker is None or any(
         first.time < time * SECOND < second.time + _RECONNECTION_DELAY for time in worker.reconnected
@@ -229,7 +212,6 @@ def _list_etas(context: Context, task: Task, task_id: str) -> Iterator[float]:
     for step in task.steps:
         if step.kind == "started" and ETA in step.detail:
             with suppress(ValueError):
-                eta = datetime.fromisoformat(step.detail.partition(ETA)[2].partition(" ")[0])
-                yield (eta if eta.tzinfo else eta.replace(tzinfo=UTC)).timestamp()
+                yield parse_time(step.detail.partition(ETA)[2].partition(" ")[0])
     if task_id in context.broker.etas:
         yield context.broker.etas[task_id]

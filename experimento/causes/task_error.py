@@ -2,15 +2,7 @@
 
 from comun.i18n.language import N_
 from experimento.account.outcomes import Ending, Outcome
-from experimento.causes.model import (
-    MAY_RUN_TWICE,
-    Advice,
-    Case,
-    Cause,
-    Context,
-    Fact,
-    Rank,
-)
+from experimento.causes.model import MAY_RUN_TWICE, Advice, Case, Cause, Context, Fact, Rank
 from experimento.journal.tasks import Task
 
 FIX_OR_RETRY = Advice(

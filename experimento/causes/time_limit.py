@@ -5,36 +5,25 @@ from itertools import pairwise
 
 from comun.i18n.language import N_
 from experimento.account.outcomes import Ending
-from experimento.causes.model import (
-    MIN_VISIBLE_SHARE,
-    SECOND,
-    Advice,
-    Case,
-    Cause,
-    Context,
-    Deployment,
-    Fact,
-    Prediction,
-    Rank,
-)
-from experimento.journal.tasks import Task
+from experimento.causes.model import Advice, Case, Cause, Context, Deployment, Fact, Prediction, Rank
+from experimento.causes.redelivery import MIN_VISIBLE_SHARE
+from experimento.journal.tasks import SECOND, Task
 
 _SETTINGS_BY_ERROR = {"TimeLimitExceeded": "time_limit", "SoftTimeLimitExceeded": "soft_time_limit"}
 
+LONGER_TIME_LIMIT = Advice(
+    "longer_time_limit",
+    N_(
+        "Suba el límite de tiempo (`time_limit` o `soft_time_limit`) por encima de la ejecución más larga, o divida la "
+        "tarea."
+    ),
+    N_("Una tarea bloqueada ocupa su proceso durante más tiempo."),
+)
 TIME_LIMIT = Cause(
     "time_limit",
     N_("límite de tiempo superado"),
     "userguide/workers.html#worker-time-limits",
-    [
-        Advice(
-            "longer_time_limit",
-            N_(
-                "Suba el límite de tiempo (`time_limit` o `soft_time_limit`) por encima de la ejecución más larga, o "
-                "divida la tarea."
-            ),
-            N_("Una tarea bloqueada ocupa su proceso durante más tiempo."),
-        )
-    ],
+    [LONGER_TIME_LIMIT],
     evidence={
         "limit": N_("Su `{setting}` es de {limit}."),
         "requeued_on_timeout": N_(

@@ -8,59 +8,56 @@ from experimento.journal.tasks import Stage, Task
 
 _UNSENT = (Reason.SUCCESSOR_UNSENT, Reason.RETRY_UNSENT, Reason.REPLACEMENT_UNSENT, Reason.IGNORED, Reason.TOO_FEW)
 
+PUBLISH_BEFORE_ANSWER = Advice(
+    "publish_before_answer",
+    N_(
+        "Publique la tarea antes de responder y deje que un error de publicación haga fallar la petición, o guárdela en"
+        " una tabla de pendientes."
+    ),
+    N_("Sin esa tabla, los clientes ven errores mientras el broker no responde."),
+)
 NOT_PUBLISHED = Cause(
     "not_published",
     N_("tarea sin publicar"),
     "userguide/calling.html#calling-retry",
-    [
-        Advice(
-            "publish_before_answer",
-            N_(
-                "Publique la tarea antes de responder y deje que un error de publicación haga fallar la petición, o "
-                "guárdela en una tabla de pendientes."
-            ),
-            N_("Sin esa tabla, los clientes ven errores mientras el broker no responde."),
-        )
-    ],
+    [PUBLISH_BEFORE_ANSWER],
     evidence={
         "unpublished": N_("La petición se aceptó, y ningún diario tiene su publicación."),
         "publisher_unrecorded": N_("Falta el diario de quien publica."),
         "publication_failed": N_("Publicar `{task}` en `{queue}` lanzó una excepción."),
     },
 )
+CONTINUE_WORKFLOW = Advice(
+    "continue_workflow",
+    N_(
+        "Termine la tarea con un resultado o con una excepción: no lance `Ignore` ni `Retry` a mano, ni vacíe "
+        "`request.chain`."
+    ),
+    N_("Los pasos siguientes deben tratar el caso en que no hay nada que hacer."),
+)
 STEP_UNSENT = Cause(
     "step_unsent",
     N_("paso siguiente sin enviar"),
     "userguide/tasks.html#task-semipred-ignore",
-    [
-        Advice(
-            "continue_workflow",
-            N_(
-                "Termine la tarea con un resultado o con una excepción: no lance `Ignore` ni `Retry` a mano, ni vacíe "
-                "`request.chain`."
-            ),
-            N_("Los pasos siguientes deben tratar el caso en que no hay nada que hacer."),
-        )
-    ],
+    [CONTINUE_WORKFLOW],
     evidence={
         "step_unsent": N_("`{task}` terminó sin enviar `{missing}`."),
         "ignored": N_("Lanzó `Ignore`, que detiene el flujo sin guardar ningún resultado."),
     },
 )
+RAISE_ERRORS = Advice(
+    "raise_errors",
+    N_(
+        "Busque en la tarea una excepción silenciada, un `return` anticipado o una transacción sin confirmar, y lance "
+        "una excepción en su lugar."
+    ),
+    N_("Esas peticiones aparecerán como fallidas."),
+)
 NO_EFFECT = Cause(
     "no_effect",
     N_("éxito sin efecto"),
     "",
-    [
-        Advice(
-            "raise_errors",
-            N_(
-                "Busque en la tarea una excepción silenciada, un `return` anticipado o una transacción sin confirmar, y"
-                " lance una excepción en su lugar."
-            ),
-            N_("Esas peticiones aparecerán como fallidas."),
-        )
-    ],
+    [RAISE_ERRORS],
     evidence={"no_effect": N_("Todas las tareas de la petición terminaron bien, y el testigo no tiene su efecto.")},
 )
 

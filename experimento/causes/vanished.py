@@ -5,21 +5,8 @@ from collections.abc import Iterator
 
 from comun.i18n.language import N_
 from experimento.account.outcomes import Ending, Outcome, Reason
-from experimento.causes.model import (
-    GATHER_EVIDENCE,
-    NO_SETTINGS,
-    SECOND,
-    Advice,
-    Case,
-    Cause,
-    Context,
-    Deployment,
-    Fact,
-    Prediction,
-    Rank,
-    Trial,
-)
-from experimento.journal.tasks import Stage, Task
+from experimento.causes.model import UNDECIDED, Advice, Case, Cause, Context, Deployment, Fact, Prediction, Rank, Trial
+from experimento.journal.tasks import SECOND, Stage, Task
 from experimento.journal.workers import Worker
 
 _RESOLUTION = 1.0  # seconds: Redis reports its uptime in whole seconds
@@ -85,20 +72,19 @@ BROKER_RESTART = Cause(
         "transient": N_("Los mensajes o la cola son transitorios, y RabbitMQ los pierde al reiniciarse."),
     },
 )
+ATOMIC_DELIVERY = Advice(
+    "atomic_delivery",
+    N_(
+        "Ningún ajuste de Celery lo evita. Detenga los trabajadores con SIGTERM; para sobrevivir a una caída, use "
+        "RabbitMQ, o guarde cada petición y reenvíe las que no terminen."
+    ),
+    N_("Hay que operar otro broker o mantener una tabla de pendientes, y las tareas deben ser idempotentes."),
+)
 POP_GAP = Cause(
     "pop_gap",
     N_("muerte entre sacar un mensaje de Redis y registrarlo"),
     "userguide/workers.html#worker-stopping",
-    [
-        Advice(
-            "atomic_delivery",
-            N_(
-                "Ningún ajuste de Celery lo evita. Detenga los trabajadores con SIGTERM; para sobrevivir a una caída, "
-                "use RabbitMQ, o guarde cada petición y reenvíe las que no terminen."
-            ),
-            N_("Hay que operar otro broker o mantener una tabla de pendientes, y las tareas deben ser idempotentes."),
-        )
-    ],
+    [ATOMIC_DELIVERY],
     Trial.WORKER_KILL,
     evidence={
         "pop_gap": N_(
@@ -112,24 +98,23 @@ POP_GAP = Cause(
         )
     },
 )
+NO_EVICTION = Advice(
+    "no_eviction",
+    N_("Ponga `maxmemory-policy noeviction` en Redis, y no lo comparta con una caché."),
+    N_("Con la memoria llena, publicar da un error."),
+)
 EVICTED = Cause(
     "evicted",
     N_("claves desalojadas por Redis"),
     "getting-started/backends-and-brokers/redis.html#key-eviction",
-    [
-        Advice(
-            "no_eviction",
-            N_("Ponga `maxmemory-policy noeviction` en Redis, y no lo comparta con una caché."),
-            N_("Con la memoria llena, publicar da un error."),
-        )
-    ],
+    [NO_EVICTION],
     evidence={"evictions": N_("Claves que Redis ha desalojado por falta de memoria: {n}.")},
 )
 REMOVED = Cause(
     "removed",
     N_("purga de la cola u otro consumidor"),
     "",
-    [GATHER_EVIDENCE],
+    UNDECIDED.remedies,
     evidence={
         "removal_unrecorded": N_(
             "Falta el registro del broker o de los trabajadores: una purga, un consumidor sin diario o un mensaje que "
@@ -141,7 +126,7 @@ REMOVED = Cause(
 
 @BROKER_RESTART.advises
 def _choose_remedy(worker: Worker, _task: str) -> Advice:
-    if worker.transport != "amqp":
+    if not worker.uses_rabbitmq:
         return APPEND_ONLY
     return KEEP_BROKER_DATA if worker.persistent_messages and not worker.transient_queues else PERSISTENT_MESSAGES
 
@@ -151,7 +136,7 @@ def _predict_restart(deployment: Deployment) -> Iterator[Prediction]:
     for worker in deployment.workers:
         if worker.transport == "redis" and deployment.append_only is False:
             yield Prediction(Fact("no_append_only"), worker)
-        elif worker.transport == "amqp" and (worker.transient_queues or not worker.persistent_messages):
+        elif worker.uses_rabbitmq and (worker.transient_queues or not worker.persistent_messages):
             yield Prediction(Fact("transient"), worker)
 
 
@@ -219,7 +204,7 @@ def explain_vanished(context: Context, task: Task | None) -> Case:
     if causes:
         return Case.undecided(tuple(causes), *evidence)
     if not context.workers:
-        return Case.undecided((POP_GAP, REMOVED), *evidence, NO_SETTINGS)
+        return Case.undecided((POP_GAP, REMOVED), *evidence, Fact("no_settings"))
     unseen = (POP_GAP,) if any(worker.is_alive is None for worker in context.workers) else ()
     return Case.undecided((*unseen, REMOVED), *evidence, Fact("removal_unrecorded"))
 

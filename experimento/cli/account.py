@@ -187,9 +187,7 @@ def command(
         to_rich_text(["\n", join("\n", render.list_terminal_lines(account, journals.unreadable))]), soft_wrap=True
     )
     for path in outs:
-        renderer = (
-            render.stream_json if path.suffix == ".json" else RENDERERS[path.suffix]
-        )  # it may list millions of requests
+        renderer = render.stream_json if path.suffix == ".json" else RENDERERS[path.suffix]  # JSON may be huge
         write_report(path, renderer(account, task_graph))
     return render.choose_exit_code(account)
 

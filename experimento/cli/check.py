@@ -15,13 +15,13 @@ from comun.i18n.figures import count
 from comun.i18n.language import N_, _
 from comun.installation import accounting_install_command
 from comun.text import clean
-from experimento.account.evidence import EvidenceSource
+from experimento.account.evidence import Source
 from experimento.account.outcomes import Account, Outcome
 from experimento.account.structure import collect_end_times
 from experimento.cli import localized
 from experimento.cli.options.quantities import Seconds
 from experimento.exits import Exit
-from experimento.journal.tasks import resolve_request_id
+from experimento.journal.tasks import find_request
 from experimento.output.terminal import make_painter
 from experimento.reports import account as render
 from experimento.runs import trails
@@ -141,7 +141,7 @@ def _follow_in_application(system: System, settings: Settings, record: Record, w
         return
     request = account.request(name)
     tasks = account.own_tasks
-    request_tasks = {task_id: task for task_id, task in tasks.items() if resolve_request_id(task_id, tasks) == request}
+    request_tasks = {task_id: task for task_id, task in tasks.items() if find_request(task_id, tasks) == request}
     if tables.app is not None and not request_tasks:
         configured = tables.app.journals
         journals = configured if isinstance(configured, str) else ", ".join(configured)
@@ -150,7 +150,7 @@ def _follow_in_application(system: System, settings: Settings, record: Record, w
     ending = account.endings[request]
     is_done = ending.fate in (Outcome.DONE, Outcome.STARTED_TWICE)
     for doubt in account.doubts:
-        if doubt.source is EvidenceSource.BROKER and (doubt.only is None or not is_done):
+        if doubt.source is Source.BROKER and (doubt.only is None or not is_done):
             yield False, f"[app] {doubt.reason}"
     task_names = list(dict.fromkeys(task.name for task in request_tasks.values()))
     for hop in tables.hop:
@@ -174,7 +174,7 @@ def _follow_in_application(system: System, settings: Settings, record: Record, w
         yield True, _("terminada en {time}, en {n} tareas", time=elapsed, n=count(len(request_tasks)))
     else:
         cause = render.describe_ending(ending, account.tasks.get(ending.task))
-        yield False, f"{render.format_outcome_count(ending.fate, 1)}: {cause}"
+        yield False, f"{render.format_outcome(ending.fate, 1)}: {cause}"
 
 
 def _hint_at_latest_request(account: Account) -> str:
@@ -186,5 +186,5 @@ def _hint_at_latest_request(account: Account) -> str:
             "procesos con CELERY_LOADER=celery_accounting.loader:Loader",
             command=accounting_install_command(),
         )
-    request = resolve_request_id(latest[0], account.sample)
+    request = find_request(latest[0], account.sample)
     return _("la última petición que conocen es «{id}» (véase CELERY_ACCOUNTING_ID, o [request.known_as])", id=request)

@@ -19,17 +19,12 @@ from experimento.cli.options.common import logs_dir_option
 from experimento.cli.options.ids import IdsFile
 from experimento.exits import Exit
 from experimento.output.terminal import make_screen
-from experimento.reconciliation.findings import END_TITLES, FINDING_TITLES, DiscrepancyKind, ReconciliationReport
+from experimento.reconciliation.findings import END_TITLES, FINDING_TITLES, Kind, ReconciliationReport
 from experimento.reconciliation.verify import reconcile_suite
 from experimento.supervision.running import explain_store_errors, find
 
 MAX_SAMPLES = 10  # findings of each kind in the table
-COLOURS = {
-    DiscrepancyKind.LOST: "red",
-    DiscrepancyKind.DUPLICATED: "magenta",
-    DiscrepancyKind.UNEXPECTED: "yellow",
-    DiscrepancyKind.ALTERED: "cyan",
-}
+COLOURS = {Kind.LOST: "red", Kind.DUPLICATED: "magenta", Kind.UNEXPECTED: "yellow", Kind.ALTERED: "cyan"}
 
 
 @localized.command(
@@ -46,10 +41,7 @@ COLOURS = {
     """)
 )
 @localized.option(
-    "--ids",
-    type=IdsFile(),
-    metavar=N_("ARCHIVO"),
-    help=N_("Solo estas consultas: un id por línea; «-» es stdin."),
+    "--ids", type=IdsFile(), metavar=N_("ARCHIVO"), help=N_("Solo estas consultas: un id por línea; «-» es stdin.")
 )
 @logs_dir_option
 @localized.option("--json", "as_json", is_flag=True, help=N_("Escribe el resultado como JSON."))

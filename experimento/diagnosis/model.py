@@ -48,7 +48,7 @@ class RiskState(Enum):
     """The evidence for a risk."""
 
     DEMONSTRATED = "demonstrated"  # a fault produced a finding with this cause
-    UNDECIDED = "undecided"  # its fault ran, but the fate or cause of some requests is unknown
+    UNDECIDED = "undecided"  # its fault ran, but the outcome or cause of some requests is unknown
     UNTRIED = "untried"  # `--prove` could not inject its fault
     PREDICTED = "predicted"  # `--prove` was not used
     NOT_SEEN = "not_seen"  # its fault ran, and every request is accounted for
@@ -66,7 +66,7 @@ class RiskVerdict:
     @property
     def counts(self) -> bool:
         """Whether it calls for a change. A trade-off does only once it is demonstrated."""
-        if self.risk is None:  # requests of unknown fate are missing evidence, not harm
+        if self.risk is None:  # requests of unknown outcome are missing evidence, not harm
             return any(finding.outcome != "incomplete" for _proof, finding in self.findings)
         return self.state is RiskState.DEMONSTRATED or not self.risk.is_tradeoff
 

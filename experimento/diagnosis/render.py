@@ -56,7 +56,7 @@ COLUMNS = {
     "pending": N_("En curso"),
     "unknown": N_("Sin saberse"),
 }
-_MAX_NAMED_TASKS = 5  # tasks named per risk
+_MAX_NAMES = 5  # tasks named per risk
 
 
 class VerdictText(NamedTuple):
@@ -246,10 +246,8 @@ def format_setting(fact: Fact, sentences: Mapping[str, str]) -> str:
 
 
 def format_task_names(tasks: Sequence[str]) -> str:
-    names = ", ".join(f"`{clean(name, 200)}`" for name in tasks[:_MAX_NAMED_TASKS])
-    return (
-        f"{names} {_('y {n} más', n=count(len(tasks) - _MAX_NAMED_TASKS))}" if len(tasks) > _MAX_NAMED_TASKS else names
-    )
+    names = ", ".join(f"`{clean(name, 200)}`" for name in tasks[:_MAX_NAMES])
+    return f"{names} {_('y {n} más', n=count(len(tasks) - _MAX_NAMES))}" if len(tasks) > _MAX_NAMES else names
 
 
 def explain_test_outcome(report: DiagnosisReport, risk: Risk, state: RiskState) -> str:

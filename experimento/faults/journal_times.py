@@ -5,7 +5,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from celery_accounting.event import Event, Kind
 from experimento.account.directory import resolve_requests
 from experimento.journal.reader import Journals
-from experimento.journal.tasks import resolve_request_id
+from experimento.journal.tasks import find_request
 from experimento.system.application import ApplicationEvidence
 
 _MIN_QUEUE_TIME = 250_000  # queue time in microseconds that shows a message was waiting for a worker
@@ -21,7 +21,7 @@ def find_end_times(evidence: ApplicationEvidence, journals: Journals, ids: Seque
     last_times: dict[str, int] = {}
     unfinished = set[str]()
     for task_id, task in tasks.items():
-        request = resolve_request_id(task_id, tasks)
+        request = find_request(task_id, tasks)
         last_times[request] = max(last_times.get(request, 0), task.at)
         if not (task.finished or task.failed or task.rejected or task.revoked):
             unfinished.add(request)

@@ -24,7 +24,7 @@ from experimento.system.reading import System
 DEFAULT_RATE = 2.0  # requests per second, unless the file has a rate
 _DURATION_LIMITS = (15.0, 120.0)  # limits of the default load per fault
 _REQUESTS = 8  # per fault, within those limits
-_MAX_AWAITED_TIMEOUT = 120.0  # the longest visibility timeout that is waited out, in seconds
+_MAX_TIMEOUT = 120.0  # the longest visibility timeout that is waited out, in seconds
 _RESTORE_INTERVAL = 110.0  # kombu looks for overdue messages every 100 s
 
 
@@ -107,9 +107,7 @@ def choose_settle_time(system: System, workers: Sequence[Worker]) -> float:
     if system.tables.load.settle is not None:
         return system.tables.load.settle
     timeout = max((worker.visibility_timeout or 0.0 for worker in workers), default=0.0)
-    return system.tables.require.deadline + (
-        timeout + _RESTORE_INTERVAL if 0 < timeout <= _MAX_AWAITED_TIMEOUT else 0.0
-    )
+    return system.tables.require.deadline + (timeout + _RESTORE_INTERVAL if 0 < timeout <= _MAX_TIMEOUT else 0.0)
 
 
 def make_load(rate: float, seconds: float, settle: float) -> FaultLoad:

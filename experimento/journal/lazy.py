@@ -51,7 +51,7 @@ class LazyMapping(Mapping[str, Value]):
 
 
 def get_loaded(items: Mapping[str, Value]) -> Mapping[str, Value]:
-    """Return the items of a mapping that are in memory: all of them, unless it is `Lazy`."""
+    """Return the items of a mapping that are in memory: all of them, unless it is `LazyMapping`."""
     return items.loaded if isinstance(items, LazyMapping) else items
 
 

@@ -46,7 +46,7 @@ _MAX_UNREADABLE_LINES = 100_000  # a file with more lines than this and no event
 class Journals:
     """An incremental reader of all journals under some folders. Each `read` resumes where the last one stopped.
 
-    Journals that have `folded_from` bytes at the first read go to an `Index`, and `tasks` is then `Lazy`.
+    Journals that have `folded_from` bytes at the first read go to a `RequestIndex`, and `tasks` is then `LazyMapping`.
     """
 
     folders: tuple[Path, ...]
@@ -74,7 +74,7 @@ class Journals:
         return sorted(sorted(paths), key=parse_segment_name)  # by number: the lines of one process are read in order
 
     def open(self, path: Path) -> BinaryIO:
-        """Open a segment, also one that was rotated away while `pinned`. Raises OSError."""
+        """Open a segment, also one that was rotated away while pinned. Raises OSError."""
         try:
             return files.open_bytes(path, "rb")
         except FileNotFoundError:

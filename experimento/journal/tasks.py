@@ -14,6 +14,7 @@ from typing import NamedTuple
 from celery_accounting.event import BROADCAST, IGNORED, REDELIVERED, REPLACED, REQUEUED, Event, Kind, Successor
 from comun.secrets import mask
 
+SECOND = 1_000_000  # a journal's times are in microseconds
 _COUNTERS = {  # (kind, detail) → counter; other events use the counter named after their kind
     ("rejected", REQUEUED): "requeued",
     ("finished", REPLACED): "replaced",
@@ -107,8 +108,7 @@ class Task:
         if kind not in _KINDS:
             raise ValueError(kind[:100])
         if kind == "expires":
-            limit = datetime.fromisoformat(event.detail)
-            self.expires = (limit if limit.tzinfo else limit.replace(tzinfo=UTC)).timestamp()
+            self.expires = parse_time(event.detail)
             return
         if kind == "expects":
             if (successor := Successor.parse(event.detail)) not in self.successors:
@@ -206,6 +206,12 @@ class Task:
         return not self.process
 
 
+def parse_time(text: str) -> float:
+    """Convert Celery's ISO 8601 time, by default in UTC, to epoch seconds. Raises ValueError."""
+    time = datetime.fromisoformat(text)
+    return (time if time.tzinfo else time.replace(tzinfo=UTC)).timestamp()
+
+
 def determine_stage(
     task_id: str, task: Task, held: Mapping[str, Stage], went_on: Container[str], lives: Callable[[Task], bool]
 ) -> Stage:
@@ -260,7 +266,7 @@ def _find_pending_copy(
     )
 
 
-def resolve_request_id(task_id: str, tasks: Mapping[str, Task]) -> str:
+def find_request(task_id: str, tasks: Mapping[str, Task]) -> str:
     """Return a task's request id. A task without the request header inherits it from its publisher."""
     if (task := tasks.get(task_id)) and task.request:
         return task.request

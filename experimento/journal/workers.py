@@ -83,6 +83,10 @@ class Worker:
         return self.host, self.node, self.queues
 
     @property
+    def uses_rabbitmq(self) -> bool:
+        return self.transport == "amqp"
+
+    @property
     def was_killed(self) -> bool:
         """Whether it is known to have ended without shutting down."""
         return self.is_alive is False and self.stopped is None

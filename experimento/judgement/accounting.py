@@ -134,17 +134,13 @@ def sample_trails(run: Run, stuck: int = 5) -> list[TrailSample]:
     slowest completed check.
     """
     requests = run.counted
-    traced_requests = [(record, trail) for record in requests if (trail := run.trails.get(record.id or ""))]
-    completed = [
-        (times[-1] - record.intended, record, trail) for record, trail in traced_requests if (times := trail.complete)
-    ]
+    traced = [(record, trail) for record in requests if (trail := run.trails.get(record.id or ""))]
+    completed = [(times[-1] - record.intended, record, trail) for record, trail in traced if (times := trail.complete)]
     completed.sort(key=lambda item: item[0])
     positions = {rank: max(0, -(-len(requests) * share // 1000) - 1) for rank, share in _RANKS.items()}
     positions["max"] = max(0, len(completed) - 1)
     examples = [(rank, *completed[position][1:]) for rank, position in positions.items() if position < len(completed)]
-    incomplete = [
-        (None, record, trail) for record, trail in traced_requests if None in trail.times and any(trail.times)
-    ]
+    incomplete = [(None, record, trail) for record, trail in traced if None in trail.times and any(trail.times)]
     return [
         {
             "id": record.id,

@@ -76,10 +76,8 @@ def _find_furthest_start(reach: list[dict[int, int]], edits: int, diagonal: int)
     """Return the furthest position in `expected` after one more substitution, insertion or deletion."""
     if edits == 0:
         return 0
-    previous_row = reach[edits - 1]
-    return max(
-        previous_row.get(diagonal, -2) + 1, previous_row.get(diagonal - 1, -1), previous_row.get(diagonal + 1, -2) + 1
-    )
+    previous = reach[edits - 1]
+    return max(previous.get(diagonal, -2) + 1, previous.get(diagonal - 1, -1), previous.get(diagonal + 1, -2) + 1)
 
 
 def _trace_back(reach: list[dict[int, int]], diagonal: int, size: int) -> Integers:
@@ -89,25 +87,23 @@ def _trace_back(reach: list[dict[int, int]], diagonal: int, size: int) -> Intege
         start, end = _find_furthest_start(reach, edits, diagonal), reach[edits][diagonal]
         partners[start:end] = np.arange(start + diagonal, end + diagonal)
         if edits:
-            previous_row = reach[edits - 1]
-            if previous_row.get(diagonal, -2) + 1 != start:
-                diagonal += -1 if previous_row.get(diagonal - 1, -1) == start else 1
+            previous = reach[edits - 1]
+            if previous.get(diagonal, -2) + 1 != start:
+                diagonal += -1 if previous.get(diagonal - 1, -1) == start else 1
     return partners
 
 
 def _measure_common_prefix(left: Statuses, right: Statuses) -> int:
     """Return the length of the common prefix, comparing chunks of growing size."""
     # Most prefixes are short, so avoid comparing up to a million remaining items on every call.
-    size, offset, chunk_size = min(len(left), len(right)), 0, 32
+    size, offset, step = min(len(left), len(right)), 0, 32
     while offset < size:
-        different = (
-            left[offset : offset + chunk_size][: size - offset] != right[offset : offset + chunk_size][: size - offset]
-        )
+        different = left[offset : offset + step][: size - offset] != right[offset : offset + step][: size - offset]
         first = int(different.argmax())
         if different[first]:
             return offset + first
         offset += len(different)
-        chunk_size *= 4
+        step *= 4
     return size
 
 

@@ -34,10 +34,10 @@ _COUNT_LABELS = {  # count label for each kind
     "unexpected": N_("inesperados: {n}"),
     "altered": N_("alterados: {n}"),
 }
-_PUBLISHED = ("clean", "accepted", "checks", *END_TITLES, "leaving", "archived")  # fields in `Report.as_dict`
+_PUBLISHED = ("clean", "accepted", "checks", *END_TITLES, "leaving", "archived")  # fields in `as_dict`
 
 
-class DiscrepancyKind(Enum):
+class Kind(Enum):
     """The type of a discrepancy."""
 
     LOST = "lost"  # an expected record is missing
@@ -46,7 +46,7 @@ class DiscrepancyKind(Enum):
     ALTERED = "altered"  # the record has the wrong content
 
 
-class DiscrepancySource(Enum):
+class Witness(Enum):
     """The source in which a discrepancy was found."""
 
     OUTBOX = "outbox"
@@ -59,8 +59,8 @@ class DiscrepancySource(Enum):
 class Discrepancy:
     """A discrepancy in `count` records. `ids` lists the checks that may own them, and is empty if none is known."""
 
-    kind: DiscrepancyKind
-    witness: DiscrepancySource
+    kind: Kind
+    witness: Witness
     hop: Hop | None  # the affected hop or, for a lost check, its last known hop
     ids: tuple[str, ...]
     detail: str
@@ -78,13 +78,13 @@ class Discrepancy:
         return {**sample, "candidates": list(self.ids)} if len(self.ids) > 1 else sample
 
 
-class DiscrepancyCollector:
+class Discrepancies:
     """Collects findings: counts all, keeps the first KEPT of each kind and witness."""
 
     def __init__(self) -> None:
-        self.counts = dict.fromkeys(DiscrepancyKind, 0)
+        self.counts = dict.fromkeys(Kind, 0)
         self.kept: list[Discrepancy] = []
-        self._free_slots: dict[tuple[DiscrepancyKind, DiscrepancySource], int] = {}
+        self._free_slots: dict[tuple[Kind, Witness], int] = {}
 
     def add(self, finding: Discrepancy) -> None:
         self.counts[finding.kind] += finding.count
@@ -92,16 +92,14 @@ class DiscrepancyCollector:
             self._free_slots[finding.kind, finding.witness] = self.room(finding.kind, finding.witness) - 1
             self.kept.append(finding)
 
-    def add_each(
-        self, kind: DiscrepancyKind, witness: DiscrepancySource, counts: Integers, make: Callable[[int], Discrepancy]
-    ) -> None:
+    def add_each(self, kind: Kind, witness: Witness, counts: Integers, make: Callable[[int], Discrepancy]) -> None:
         """Add one finding per entry of `counts`. `make(index)` is called only for the samples that are kept."""
         room = self.room(kind, witness)
         for index in range(min(room, len(counts))):
             self.add(make(index))
         self.counts[kind] += int(counts[room:].sum())
 
-    def room(self, kind: DiscrepancyKind, witness: DiscrepancySource) -> int:
+    def room(self, kind: Kind, witness: Witness) -> int:
         """Return how many more samples of this kind will be kept."""
         return self._free_slots.get((kind, witness), MAX_SAMPLES)
 
@@ -124,7 +122,7 @@ class ReconciliationReport:
     leaving: int  # finished in the ledger but still in the outbox; transient on a running suite
     archived: int  # lines in files that were rotated or deleted since: not compared
     lines: Mapping[str, int]
-    counts: Mapping[DiscrepancyKind, int]
+    counts: Mapping[Kind, int]
     findings: tuple[Discrepancy, ...]
     notes: tuple[str, ...] = field(default=())
     cut: int = 0  # trimmed from the ledger; with a list of ids, too old to distinguish from lost checks
@@ -144,7 +142,7 @@ class ReconciliationReport:
                 "count": self.counts[kind],
                 "samples": [finding.as_dict() for finding in self.findings if finding.kind is kind][:samples],
             }
-            for kind in DiscrepancyKind
+            for kind in Kind
         }
         figures = {name: getattr(self, name) for name in _PUBLISHED}
         return {**figures, **kinds, "lines": dict(self.lines), "notes": list(self.notes)}

@@ -93,7 +93,7 @@ def _try_snapshot(
         notes = (
             *all_logs.notes,
             *all_answers.notes,
-            _describe_set_aside_files(directory),
+            _describe_set_aside(directory),
             _describe_trimming(cut),
             zone_note,
         )
@@ -153,7 +153,7 @@ def _read_trimmed_totals(db: sqlite3.Connection) -> TrimmedTotals:
     return TrimmedTotals(from_bytes(up_to) if up_to else "", *counts)
 
 
-def _describe_set_aside_files(directory: Path) -> str:
+def _describe_set_aside(directory: Path) -> str:
     """Return a note on set-aside files with check lines, which a ledger restored from a backup does not know."""
     names = []
     for name in (LOGS, ANSWERS):

@@ -6,13 +6,7 @@ from comun.i18n.figures import count
 from comun.i18n.language import _, ngettext
 from comun.messages import Hop, Status
 from experimento.reconciliation.evidence import NO_LINE, LedgerRows, Mask, Scope, SuiteSnapshot
-from experimento.reconciliation.findings import (
-    Discrepancy,
-    DiscrepancyCollector,
-    DiscrepancyKind,
-    DiscrepancySource,
-    ReconciliationReport,
-)
+from experimento.reconciliation.findings import Discrepancies, Discrepancy, Kind, ReconciliationReport, Witness
 from experimento.reconciliation.id_columns import IdColumns, Integers
 from experimento.reconciliation.reconcile_answers import compare_answers
 from experimento.reconciliation.reconcile_events import compare_events
@@ -35,7 +29,7 @@ def reconcile(evidence: SuiteSnapshot, wanted: IdColumns | None = None) -> Recon
     3. Each ledger event has its line in `logs.txt`, and each line has its event.
     4. The ledger's answers match the lines of `call_center_status.txt`, in order.
     """
-    scope, findings, rows = Scope(evidence, wanted), DiscrepancyCollector(), evidence.rows
+    scope, findings, rows = Scope(evidence, wanted), Discrepancies(), evidence.rows
     pending = np.zeros(len(rows.ids), dtype=bool)
     positions = rows.ids.positions(evidence.pending)
     pending[positions[positions >= 0]] = True
@@ -49,8 +43,8 @@ def reconcile(evidence: SuiteSnapshot, wanted: IdColumns | None = None) -> Recon
     _check_rows(rows, scope.rows, findings)
     compare_events(evidence, scope, findings)
     compare_answers(evidence, scope, findings)
-    lines = {DiscrepancySource.LOGS: evidence.logs.count if evidence.logs is not None else 0}
-    lines[DiscrepancySource.ANSWERS] = len(evidence.answers) if evidence.answers is not None else 0
+    lines = {Witness.LOGS: evidence.logs.count if evidence.logs is not None else 0}
+    lines[Witness.ANSWERS] = len(evidence.answers) if evidence.answers is not None else 0
     by_status = {status: int((scope.rows & (rows.status == status)).sum()) for status in Status}
     return ReconciliationReport(
         accepted=None if wanted is None else len(wanted),
@@ -84,7 +78,7 @@ def _describe_named_checks(named: int) -> list[str]:
     return [text] if named else []
 
 
-def _report_lost_checks(rows: LedgerRows, lost: Integers, vanished: IdColumns, findings: DiscrepancyCollector) -> None:
+def _report_lost_checks(rows: LedgerRows, lost: Integers, vanished: IdColumns, findings: Discrepancies) -> None:
     def describe_broken_trail(index: int) -> Discrepancy:
         row = int(lost[index])
         hop = Hop(max((int(rows.hops[row]) & 0b111111).bit_length(), 1))
@@ -93,21 +87,17 @@ def _report_lost_checks(rows: LedgerRows, lost: Integers, vanished: IdColumns, f
             hop=hop,
             component=_(hop.component),
         )
-        return Discrepancy(DiscrepancyKind.LOST, DiscrepancySource.LEDGER, hop, (rows.ids.text(row),), detail)
+        return Discrepancy(Kind.LOST, Witness.LEDGER, hop, (rows.ids.text(row),), detail)
 
     def describe_untraced(index: int) -> Discrepancy:
         detail = _("aceptada, pero ni el outbox ni el libro de registro la conocen")
-        return Discrepancy(DiscrepancyKind.LOST, DiscrepancySource.OUTBOX, None, (vanished.text(index),), detail)
+        return Discrepancy(Kind.LOST, Witness.OUTBOX, None, (vanished.text(index),), detail)
 
-    findings.add_each(
-        DiscrepancyKind.LOST, DiscrepancySource.LEDGER, np.ones(len(lost), dtype=np.int64), describe_broken_trail
-    )
-    findings.add_each(
-        DiscrepancyKind.LOST, DiscrepancySource.OUTBOX, np.ones(len(vanished), dtype=np.int64), describe_untraced
-    )
+    findings.add_each(Kind.LOST, Witness.LEDGER, np.ones(len(lost), dtype=np.int64), describe_broken_trail)
+    findings.add_each(Kind.LOST, Witness.OUTBOX, np.ones(len(vanished), dtype=np.int64), describe_untraced)
 
 
-def _check_rows(rows: LedgerRows, in_scope: Mask, findings: DiscrepancyCollector) -> None:
+def _check_rows(rows: LedgerRows, in_scope: Mask, findings: Discrepancies) -> None:
     wrong_bits = np.where(np.isin(rows.status, list(Status)), 0, 0b010000)
     for status in Status:
         bits = (_REQUIRED[status] & ~rows.hops) | (_FORBIDDEN[status] & rows.hops)
@@ -129,11 +119,9 @@ def _check_rows(rows: LedgerRows, in_scope: Mask, findings: DiscrepancyCollector
             hops=rows.hops[row],
             line=rows.line[row],
         )
-        return Discrepancy(DiscrepancyKind.ALTERED, DiscrepancySource.LEDGER, hop, (rows.ids.text(row),), detail)
+        return Discrepancy(Kind.ALTERED, Witness.LEDGER, hop, (rows.ids.text(row),), detail)
 
-    findings.add_each(
-        DiscrepancyKind.ALTERED, DiscrepancySource.LEDGER, np.ones(len(inconsistent), dtype=np.int64), describe_row
-    )
+    findings.add_each(Kind.ALTERED, Witness.LEDGER, np.ones(len(inconsistent), dtype=np.int64), describe_row)
 
 
 def _mask_answered_checks(rows: LedgerRows) -> Mask:

@@ -8,20 +8,14 @@ from comun.i18n.language import N_, _
 from comun.messages import Hop, Status
 from experimento.reconciliation.alignment import Region, find_differences
 from experimento.reconciliation.evidence import NO_LINE, Mask, Scope, SuiteSnapshot
-from experimento.reconciliation.findings import (
-    MAX_CANDIDATES,
-    Discrepancy,
-    DiscrepancyCollector,
-    DiscrepancyKind,
-    DiscrepancySource,
-)
+from experimento.reconciliation.findings import MAX_CANDIDATES, Discrepancies, Discrepancy, Kind, Witness
 from experimento.reconciliation.id_columns import Integers
 from experimento.reconciliation.log_lines import Statuses
 
 GAP = -2  # a line number that the ledger counts but no row has
 
 
-def compare_answers(evidence: SuiteSnapshot, scope: Scope, findings: DiscrepancyCollector) -> None:
+def compare_answers(evidence: SuiteSnapshot, scope: Scope, findings: Discrepancies) -> None:
     """Report every missing, surplus or altered line of the answers file."""
     if evidence.answers is None:
         return
@@ -39,7 +33,7 @@ def compare_answers(evidence: SuiteSnapshot, scope: Scope, findings: Discrepancy
 
 
 def _build_expected_answers(
-    evidence: SuiteSnapshot, scope: Scope, findings: DiscrepancyCollector, line_count: int
+    evidence: SuiteSnapshot, scope: Scope, findings: Discrepancies, line_count: int
 ) -> tuple[Statuses, Integers]:
     """Return the status that each line should show and the row that it belongs to (-1: none)."""
     rows, written = evidence.rows, evidence.answers_written
@@ -63,13 +57,9 @@ def _build_expected_answers(
             line=rows.line[row],
             written=written,
         )
-        return Discrepancy(
-            DiscrepancyKind.ALTERED, DiscrepancySource.LEDGER, Hop.RECEIVED, (rows.ids.text(row),), detail
-        )
+        return Discrepancy(Kind.ALTERED, Witness.LEDGER, Hop.RECEIVED, (rows.ids.text(row),), detail)
 
-    findings.add_each(
-        DiscrepancyKind.ALTERED, DiscrepancySource.LEDGER, np.ones(len(wrong_rows), dtype=np.int64), describe_row
-    )
+    findings.add_each(Kind.ALTERED, Witness.LEDGER, np.ones(len(wrong_rows), dtype=np.int64), describe_row)
     return expected, owners
 
 
@@ -98,22 +88,22 @@ class _RegionClassifier:
         surplus = [value for value, count in balance.items() for _ in range(-count)]
         altered = min(len(missing), len(surplus))
         changed = N_("en lugar de «{wanted}» dice otra cosa ({where})")
-        yield from self._report_by_status(DiscrepancyKind.ALTERED, region, missing[:altered], changed)
+        yield from self._report_by_status(Kind.ALTERED, region, missing[:altered], changed)
         yield from self._report_by_status(
-            DiscrepancyKind.LOST, region, missing[altered:], N_("falta «{wanted}» ({where})"), missing[:altered]
+            Kind.LOST, region, missing[altered:], N_("falta «{wanted}» ({where})"), missing[:altered]
         )
         extra = N_("sobra «{wanted}» ({where})")
         for value in dict.fromkeys(surplus[altered:]):
-            kind = DiscrepancyKind.DUPLICATED if (self._expected[a:b] == value).any() else DiscrepancyKind.UNEXPECTED
+            kind = Kind.DUPLICATED if (self._expected[a:b] == value).any() else Kind.UNEXPECTED
             yield from self._report_by_status(kind, region, [v for v in surplus[altered:] if v == value], extra)
 
     def _report_by_status(
-        self, kind: DiscrepancyKind, region: Region, values: list[int], sentence: str, reported: Sequence[int] = ()
+        self, kind: Kind, region: Region, values: list[int], sentence: str, reported: Sequence[int] = ()
     ) -> Iterable[Discrepancy]:
         a, b, c, d = region
         for value in dict.fromkeys(values):
             candidates, count = np.flatnonzero(self._expected[a:b] == value) + a, values.count(value)
-            if kind in (DiscrepancyKind.LOST, DiscrepancyKind.ALTERED):  # report no more checks than are in scope
+            if kind in (Kind.LOST, Kind.ALTERED):  # report no more checks than are in scope
                 in_scope = candidates[self._in_scope[candidates]]
                 candidates, count = (
                     in_scope if count == len(candidates) else candidates,
@@ -130,7 +120,7 @@ class _RegionClassifier:
             detail = _(sentence, wanted=_format_status(value), where=location)
             if len(ids) > count:
                 detail = _("{detail}; es de una de {n} consultas seguidas", detail=detail, n=len(ids))
-            yield Discrepancy(kind, DiscrepancySource.ANSWERS, Hop.RECEIVED, ids, detail, count)
+            yield Discrepancy(kind, Witness.ANSWERS, Hop.RECEIVED, ids, detail, count)
 
     def _format_line(self, index: int) -> str:
         return self._format_line_number(index + self._first)
@@ -143,16 +133,14 @@ class _RegionClassifier:
                 line=self._format_line(line),
                 shown=actual_text,
             )
-            return Discrepancy(DiscrepancyKind.UNEXPECTED, DiscrepancySource.ANSWERS, Hop.RECEIVED, (), detail)
+            return Discrepancy(Kind.UNEXPECTED, Witness.ANSWERS, Hop.RECEIVED, (), detail)
         detail = _(
             "línea {line}: dice «{shown}» y debería decir «{wanted}»",
             line=self._format_line(line),
             shown=actual_text,
             wanted=_format_status(int(self._expected[index])),
         )
-        return Discrepancy(
-            DiscrepancyKind.ALTERED, DiscrepancySource.ANSWERS, Hop.RECEIVED, (self._ids.text(row),), detail
-        )
+        return Discrepancy(Kind.ALTERED, Witness.ANSWERS, Hop.RECEIVED, (self._ids.text(row),), detail)
 
 
 def _format_status(value: int) -> str:

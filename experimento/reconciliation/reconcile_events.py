@@ -10,13 +10,7 @@ import numpy as np
 from comun.i18n.language import _, ngettext
 from comun.messages import Hop
 from experimento.reconciliation.evidence import Scope, SuiteSnapshot
-from experimento.reconciliation.findings import (
-    MAX_CANDIDATES,
-    Discrepancy,
-    DiscrepancyCollector,
-    DiscrepancyKind,
-    DiscrepancySource,
-)
+from experimento.reconciliation.findings import MAX_CANDIDATES, Discrepancies, Discrepancy, Kind, Witness
 from experimento.reconciliation.id_columns import Integers
 from experimento.reconciliation.log_lines import TEMPLATES, LogLines, parse_log_lines, parse_wall_time
 
@@ -44,7 +38,7 @@ class ForeignLines(NamedTuple):
 T = TypeVar("T", MissingLines, ForeignLines)
 
 
-def compare_events(evidence: SuiteSnapshot, scope: Scope, findings: DiscrepancyCollector) -> None:
+def compare_events(evidence: SuiteSnapshot, scope: Scope, findings: Discrepancies) -> None:
     """Report every missing, duplicated, altered or unexpected line of `logs.txt`."""
     if evidence.logs is not None:
         _EventComparison(evidence, evidence.logs, scope, findings).run()
@@ -53,7 +47,7 @@ def compare_events(evidence: SuiteSnapshot, scope: Scope, findings: DiscrepancyC
 class _EventComparison:
     """A single pass over the templates. Without discrepancies, each costs two sorts and one comparison."""
 
-    def __init__(self, evidence: SuiteSnapshot, lines: LogLines, scope: Scope, findings: DiscrepancyCollector) -> None:
+    def __init__(self, evidence: SuiteSnapshot, lines: LogLines, scope: Scope, findings: Discrepancies) -> None:
         self._rows, self._tasks, self._lines = evidence.rows, [task for task, _ in evidence.plain], lines
         self._scope, self._findings, self._walls = scope, findings, evidence.walls
         self._format_line_number = evidence.logs_place
@@ -68,9 +62,9 @@ class _EventComparison:
         """Compare each template's lines, then classify the differences."""
         missing, foreign = [], []
         for template in range(len(TEMPLATES)):
-            for lacking, unmatched_lines in self._compare(template):
+            for lacking, strays in self._compare(template):
                 missing.append(lacking)
-                foreign.append(unmatched_lines)
+                foreign.append(strays)
         others = compare_plain_lines(self._plain.others, self._tasks, self._lines.others, self._scope, self._findings)
         if others:
             # An unknown line may be an altered check line. Its timestamp, if any, identifies the check.
@@ -78,9 +72,7 @@ class _EventComparison:
             numbers = np.array([number for number, _ in others])
             foreign.append(ForeignLines(np.full(len(others), NOT_OURS), np.where(walls < 0, _NO_TIME, walls), numbers))
         if missing or foreign:
-            self._report(
-                _concatenate_parts(MissingLines, missing), _concatenate_parts(ForeignLines, foreign), dict(others)
-            )
+            self._report(_concatenate(MissingLines, missing), _concatenate(ForeignLines, foreign), dict(others))
 
     def _compare(self, template: int) -> Iterator[tuple[MissingLines, ForeignLines]]:
         hop, status, __ = TEMPLATES[template]
@@ -129,11 +121,9 @@ class _EventComparison:
                 n=extra,
                 lines=lines,
             )
-            return self._make_discrepancy(DiscrepancyKind.DUPLICATED, template, wall, detail, extra)
+            return self._make_discrepancy(Kind.DUPLICATED, template, wall, detail, extra)
 
-        self._findings.add_each(
-            DiscrepancyKind.DUPLICATED, DiscrepancySource.LOGS, surplus[duplicated], describe_duplicate
-        )
+        self._findings.add_each(Kind.DUPLICATED, Witness.LOGS, surplus[duplicated], describe_duplicate)
 
     def _report(self, missing: MissingLines, foreign: ForeignLines, texts: dict[int, bytes]) -> None:
         """Report a missing event and a foreign line of equal time as altered, and the rest as lost or unexpected."""
@@ -145,43 +135,34 @@ class _EventComparison:
             template, wall, __ = (int(column[event[index]]) for column in missing)
             number = self._format_line_number(int(foreign.number[line[index]]))
             detail = _("la línea {number} tiene su hora, pero dice otra cosa", number=number)
-            return self._make_discrepancy(DiscrepancyKind.ALTERED, template, wall, detail, 1)
+            return self._make_discrepancy(Kind.ALTERED, template, wall, detail, 1)
 
-        self._findings.add_each(
-            DiscrepancyKind.ALTERED, DiscrepancySource.LOGS, np.ones(len(event), dtype=np.int64), describe_altered
-        )
+        self._findings.add_each(Kind.ALTERED, Witness.LOGS, np.ones(len(event), dtype=np.int64), describe_altered)
         missing.lacking[event] -= 1
         missing_rows = np.flatnonzero(missing.lacking)
 
         def describe_lost(index: int) -> Discrepancy:
             template, wall, lacking = (int(column[missing_rows[index]]) for column in missing)
             return self._make_discrepancy(
-                DiscrepancyKind.LOST, template, wall, _("el libro la da por escrita, pero falta la línea"), lacking
+                Kind.LOST, template, wall, _("el libro la da por escrita, pero falta la línea"), lacking
             )
 
-        self._findings.add_each(
-            DiscrepancyKind.LOST, DiscrepancySource.LOGS, missing.lacking[missing_rows], describe_lost
-        )
+        self._findings.add_each(Kind.LOST, Witness.LOGS, missing.lacking[missing_rows], describe_lost)
         rest = np.ones(len(foreign.hop), dtype=bool)
         rest[line] = False
         # A line's own timestamp may be wrong or missing, so it is also in scope if the preceding line is.
         nearby_walls = foreign.wall if self._scope.everything else self._find_preceding_times(foreign)
-        unmatched_lines = np.flatnonzero(rest & (self._scope.spans(foreign.wall) | self._scope.spans(nearby_walls)))
+        strays = np.flatnonzero(rest & (self._scope.spans(foreign.wall) | self._scope.spans(nearby_walls)))
 
         def describe_unexpected(index: int) -> Discrepancy:
-            hop, wall, number = (int(column[unmatched_lines[index]]) for column in foreign)
+            hop, wall, number = (int(column[strays[index]]) for column in foreign)
             return self._describe_foreign_line(hop, wall, number, texts.get(number, b""))
 
         self._findings.add_each(
-            DiscrepancyKind.UNEXPECTED,
-            DiscrepancySource.LOGS,
-            np.ones(len(unmatched_lines), dtype=np.int64),
-            describe_unexpected,
+            Kind.UNEXPECTED, Witness.LOGS, np.ones(len(strays), dtype=np.int64), describe_unexpected
         )
 
-    def _make_discrepancy(
-        self, kind: DiscrepancyKind, template: int, wall: int, detail: str, count: int
-    ) -> Discrepancy:
+    def _make_discrepancy(self, kind: Kind, template: int, wall: int, detail: str, count: int) -> Discrepancy:
         """Make a finding about the event or events of a template that share one wall time."""
         walls, owners = self._owners[template]
         start, end = np.searchsorted(walls, (wall, wall + 1))
@@ -189,21 +170,21 @@ class _EventComparison:
         for owner in owners[start : min(end, start + MAX_CANDIDATES)].tolist():
             plain = owner - len(self._rows.ids)
             names.append(self._rows.ids.text(owner) if plain < 0 else f"write_log {self._tasks[plain]}")
-        return Discrepancy(kind, DiscrepancySource.LOGS, TEMPLATES[template].hop, tuple(names), detail, count)
+        return Discrepancy(kind, Witness.LOGS, TEMPLATES[template].hop, tuple(names), detail, count)
 
     def _describe_foreign_line(self, hop: int, wall: int, number: int, text: bytes) -> Discrepancy:
         if hop == NOT_OURS:
             excerpt = text[:120].decode(errors="replace")
             return Discrepancy(
-                DiscrepancyKind.UNEXPECTED,
-                DiscrepancySource.LOGS,
+                Kind.UNEXPECTED,
+                Witness.LOGS,
                 None,
                 (),
                 _("línea {number}, de nadie: «{shown}»", number=self._format_line_number(number), shown=excerpt),
             )
         names = tuple(self._find_claimants(Hop(hop), wall)[:MAX_CANDIDATES])
         detail = _("línea {number}: el libro de registro no la da por escrita", number=self._format_line_number(number))
-        return Discrepancy(DiscrepancyKind.UNEXPECTED, DiscrepancySource.LOGS, Hop(hop), names, detail)
+        return Discrepancy(Kind.UNEXPECTED, Witness.LOGS, Hop(hop), names, detail)
 
     def _find_claimants(self, hop: Hop, wall: int) -> list[str]:
         """Return the checks that made this hop at this time, but for which the ledger expects no line here."""
@@ -241,7 +222,7 @@ def _find_unequal_counts(expected: Integers, logged: Integers) -> tuple[Integers
     return times, required, actual
 
 
-def _concatenate_parts(kind: type[T], parts: list[T]) -> T:
+def _concatenate(kind: type[T], parts: list[T]) -> T:
     columns = zip(*parts, strict=True) if parts else [[np.empty(0, dtype=np.int64)]] * 3
     return kind(*(np.concatenate(column) for column in columns))
 
@@ -251,7 +232,7 @@ def compare_plain_lines(
     tasks: Sequence[str],
     seen: Iterable[NumberedLine],
     scope: Scope,
-    findings: DiscrepancyCollector,
+    findings: Discrepancies,
 ) -> list[NumberedLine]:
     """Compare the lines that match no template with those `sent`, and return the lines without a sender.
 
@@ -264,7 +245,7 @@ def compare_plain_lines(
             names = tuple(f"write_log {tasks[index]}" for index in indices)
             if surplus < 0:
                 detail = _("falta su línea: «{shown}»", shown=_make_excerpt(text))
-                findings.add(Discrepancy(DiscrepancyKind.LOST, DiscrepancySource.LOGS, None, names, detail, -surplus))
+                findings.add(Discrepancy(Kind.LOST, Witness.LOGS, None, names, detail, -surplus))
             elif surplus:
                 detail = ngettext(
                     "su línea está {n} vez de más: «{shown}»",
@@ -273,9 +254,7 @@ def compare_plain_lines(
                     n=surplus,
                     shown=_make_excerpt(text),
                 )
-                findings.add(
-                    Discrepancy(DiscrepancyKind.DUPLICATED, DiscrepancySource.LOGS, None, names, detail, surplus)
-                )
+                findings.add(Discrepancy(Kind.DUPLICATED, Witness.LOGS, None, names, detail, surplus))
     return [(number, text) for text, lines in numbers.items() if text not in senders for number in lines]
 
 

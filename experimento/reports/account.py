@@ -112,7 +112,7 @@ _MAX_PAGE_IDS = 200  # ids listed per cause; account.json has them all
 _CACHED_ENTRIES = 20_000  # encoded entries to remember
 
 
-def format_outcome_count(fate: Outcome, n: int) -> str:
+def format_outcome(fate: Outcome, n: int) -> str:
     """Format the number of requests with one outcome."""
     return _(OUTCOME_LABELS[fate][n != 1], n=count(n))
 
@@ -120,9 +120,7 @@ def format_outcome_count(fate: Outcome, n: int) -> str:
 def format_totals(account: Account) -> str:
     """Return one line that breaks the total number of requests down by outcome."""
     numbers = {outcome: len(account.of(outcome)) for outcome in OUTCOME_LABELS}
-    parts = [
-        format_outcome_count(outcome, n) for outcome, n in reversed(numbers.items()) if n or outcome is Outcome.DONE
-    ]
+    parts = [format_outcome(outcome, n) for outcome, n in reversed(numbers.items()) if n or outcome is Outcome.DONE]
     return _("Peticiones: {n} = {parts}", n=count(len(account.endings)), parts=" + ".join(parts))
 
 
@@ -234,7 +232,7 @@ def group_by_reason(account: Account, *fates: Outcome) -> list[tuple[str, list[s
 
 
 def group_problems(account: Account) -> list[tuple[Outcome, list[tuple[str, list[str]]]]]:
-    """Return the groups from `places` for each outcome other than DONE, worst first."""
+    """Return the groups from `group_by_reason` for each outcome other than DONE, worst first."""
     return [
         (outcome, groups)
         for outcome in OUTCOME_LABELS
@@ -250,8 +248,7 @@ def describe_findings(account: Account) -> list[dict[str, Any]]:
 def format_application(account: Account) -> str:
     """Return a line with the versions of the application's workers."""
     return _(
-        "Aplicación: {versions}",
-        versions=format_versions(collect_versions(select_current_workers(account.workers))),
+        "Aplicación: {versions}", versions=format_versions(collect_versions(select_current_workers(account.workers)))
     )
 
 
@@ -399,10 +396,7 @@ def list_terminal_lines(account: Account, unreadable: int) -> list[Text]:
     for outcome, groups in group_problems(account):
         for text, ids in groups:
             more = f", … (+{count(len(ids) - MAX_LISTED_IDS)})" if len(ids) > MAX_LISTED_IDS else ""
-            lines += [
-                [Styled(format_outcome_count(outcome, len(ids)), bold=True), " · ", text],
-                ["  ", _list_ids(ids), more],
-            ]
+            lines += [[Styled(format_outcome(outcome, len(ids)), bold=True), " · ", text], ["  ", _list_ids(ids), more]]
     lines += format_finding_lines(account)
     lines += [_("Nota: {note}", note=note) for note in list_notes(account, unreadable=unreadable)]
     return [*lines, Styled(format_headline(account), bold=True), Styled(format_totals(account), bold=True)]
@@ -427,27 +421,24 @@ def describe_ending(ending: Ending, task: Task | None) -> str:
 
 def render_page(account: Account, way: TaskGraph) -> str:
     """Return the HTML report."""
-    return (
-        make_environment()
-        .get_template("account.html")
-        .render(
-            name="account",
-            headline=format_headline(account),
-            state=VERDICTS[choose_exit_code(account)],
-            counted=format_totals(account),
-            notes=list_notes(account),
-            findings=describe_findings(account),
-            application=format_application(account),
-            picture=lay_out_graph(way),
-            wide=BOX_WIDTH,
-            high=BOX_HEIGHT,
-            hops=_tabulate_hops(way),
-            troubles=[
-                (format_outcome_count(outcome, sum(len(ids) for _text, ids in groups)), groups)
-                for outcome, groups in group_problems(account)
-            ],
-            named=_MAX_PAGE_IDS,
-        )
+    template = make_environment().get_template("account.html")
+    return template.render(
+        name="account",
+        headline=format_headline(account),
+        state=VERDICTS[choose_exit_code(account)],
+        counted=format_totals(account),
+        notes=list_notes(account),
+        findings=describe_findings(account),
+        application=format_application(account),
+        picture=lay_out_graph(way),
+        wide=BOX_WIDTH,
+        high=BOX_HEIGHT,
+        hops=_tabulate_hops(way),
+        troubles=[
+            (format_outcome(outcome, sum(len(ids) for _text, ids in groups)), groups)
+            for outcome, groups in group_problems(account)
+        ],
+        named=_MAX_PAGE_IDS,
     )
 
 

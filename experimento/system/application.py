@@ -20,7 +20,7 @@ from comun.messages import Status
 from experimento.account.collect import AccountQuery, wait_for_account
 from experimento.account.directory import resolve_requests
 from experimento.account.effects import CombinedWitness, Effects, WitnessReader
-from experimento.account.evidence import EvidenceSource, TaskState
+from experimento.account.evidence import Source, TaskState
 from experimento.account.graph import build_task_graph
 from experimento.account.outcomes import Account, Outcome, store_counts
 from experimento.account.structure import collect_end_times
@@ -30,7 +30,7 @@ from experimento.causes.findings import diagnose, to_document
 from experimento.interrupt import Interrupt
 from experimento.journal.gaps import Damage
 from experimento.journal.reader import Journals
-from experimento.journal.tasks import resolve_request_id
+from experimento.journal.tasks import find_request
 from experimento.journal.workers import collect_versions, select_current_workers
 from experimento.output.progress import ProgressBar
 from experimento.reports import account as render
@@ -126,7 +126,7 @@ class ApplicationEvidence:
         return fields
 
     def account(self, accepted: Collection[str], wait: float, **callbacks: Any) -> Account:
-        """Account for these requests. Raises like `settled`, but ConfigurationError for an unreadable journal."""
+        """Account for these requests. Raises ConfigurationError or StoreUnavailable."""
         journals, query = self.question(accepted, wait)
         try:
             return wait_for_account(journals, query, **callbacks)
@@ -134,7 +134,7 @@ class ApplicationEvidence:
             raise ConfigurationError(in_words(exc)) from exc
 
     def question(self, accepted: Collection[str] | None, wait: float) -> tuple[Journals, AccountQuery]:
-        """Return the journals and query for `settled`. If `accepted` is None, cover every journalled request."""
+        """Return the journals and query for `wait_for_account`. With `accepted` None, cover every request."""
         app, put, broker = self.system.tables.app, self.system.tables.put, self.system.broker
         witness, results = self._build_witnesses()
         if app is None:
@@ -159,7 +159,7 @@ class ApplicationEvidence:
         journals = Journals(self.system.journals, app.ignore)
         journals.read()
         known, tasks = resolve_requests(journals, self.known_as(list(accepted)).values(), start)
-        active = {resolve_request_id(task_id, tasks) for task_id, task in tasks.items() if start <= task.at <= end}
+        active = {find_request(task_id, tasks) for task_id, task in tasks.items() if start <= task.at <= end}
         return len(active.difference(known.values()))
 
     def known_as(
@@ -266,9 +266,7 @@ class ApplicationEvidence:
 
     def _is_misdirected(self, account: Account) -> bool:
         """Return whether our tasks may be queued on a broker the application does not use, which is not an outage."""
-        if not self.system.tables.put.task or not any(
-            doubt.source is EvidenceSource.BROKER for doubt in account.doubts
-        ):
+        if not self.system.tables.put.task or not any(doubt.source is Source.BROKER for doubt in account.doubts):
             return False
         return account.own_tasks.keys().isdisjoint(account.endings)
 
@@ -278,9 +276,7 @@ class ApplicationEvidence:
         # The load generator publishes `[put] task` without a journal, as did earlier loads with other tasks, so those
         # publisher gaps are expected.
         tasks = account.own_tasks
-        task_names = {
-            task.name for task_id, task in tasks.items() if resolve_request_id(task_id, tasks) in account.endings
-        }
+        task_names = {task.name for task_id, task in tasks.items() if find_request(task_id, tasks) in account.endings}
         gaps = [
             gap
             for gap in account.gaps
@@ -290,7 +286,7 @@ class ApplicationEvidence:
         unknown = render.group_by_reason(account, Outcome.INCOMPLETE)[:_MAX_REASONS]
         return [
             *notes,
-            *(joined(render.format_outcome_count(Outcome.INCOMPLETE, len(ids)), ": ", cause) for cause, ids in unknown),
+            *(joined(render.format_outcome(Outcome.INCOMPLETE, len(ids)), ": ", cause) for cause, ids in unknown),
         ]
 
 

@@ -4,7 +4,7 @@ from collections import Counter
 
 from comun.ids import requested_at
 from comun.messages import Hop
-from experimento.reconciliation.findings import DiscrepancyKind, DiscrepancySource, ReconciliationReport
+from experimento.reconciliation.findings import Kind, ReconciliationReport, Witness
 from experimento.reconciliation.id_columns import IdColumns
 from experimento.reconciliation.reconcile import reconcile
 from tests.support.witnesses import Row, World
@@ -19,9 +19,7 @@ def judged(world: World, ids: list[str] | None = None) -> ReconciliationReport:
     return report
 
 
-def named(
-    report: ReconciliationReport, kind: DiscrepancyKind, witness: DiscrepancySource, hop: Hop | None, owner: str
-) -> bool:
+def named(report: ReconciliationReport, kind: Kind, witness: Witness, hop: Hop | None, owner: str) -> bool:
     """Tell whether a finding names this owner, certainly or as a candidate."""
     name = f"write_log {owner}" if owner.startswith("task-") else owner
     what = (kind, witness, hop)

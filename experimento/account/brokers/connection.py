@@ -83,7 +83,7 @@ def close(connection: Connection) -> None:
 
 @contextmanager
 def connect(address: BrokerAddress, timeout: float = TIMEOUT) -> Iterator[Connection]:
-    """Connect to the first server that answers, as the application does. Raises as `opened` does."""
+    """Connect to the first server that answers, as the application does. Raises as `open_connections` does."""
     connection = next(open_connections(address, timeout))
     try:
         with translate_errors():
@@ -103,7 +103,7 @@ def make_redis_client(connection: Connection) -> Any:
 
 
 def resolve_direct_url(address: BrokerAddress) -> str:
-    """Return a `comun.store` address of the Redis server that the application uses now. Raises as `opened` does."""
+    """Return a `comun.store` address of the Redis server that the application uses now. Raises as `connect` does."""
     with connect(address) as connection:
         pool = get_redis_channel(connection).pool
         server, settings = pool.get_connection(), pool.connection_kwargs

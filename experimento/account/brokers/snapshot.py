@@ -5,7 +5,6 @@ import time
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import replace
-from datetime import UTC, datetime
 from typing import Any, NamedTuple
 
 import redis
@@ -26,9 +25,9 @@ from experimento.account.brokers.connection import (
     open_connections,
     translate_errors,
 )
-from experimento.account.evidence import BrokerDetails, Doubt, EvidenceSource
+from experimento.account.evidence import BrokerDetails, Doubt, Source
 from experimento.account.outcomes import BrokerSnapshot
-from experimento.journal.tasks import Stage
+from experimento.journal.tasks import Stage, parse_time
 
 _PRIORITIES = range(1, 10)  # kombu keeps a list for each priority step but 0
 _SLICE = 20_000  # messages per read: more would block the application for a tenth of a second
@@ -78,8 +77,7 @@ def find_misplaced_tasks(address: BrokerAddress, queues: Collection[str], ids: C
                 with suppress(redis.ResponseError):  # keys of another user
                     if not _read_stages(connection, location, queues).keys().isdisjoint(ids):
                         return Doubt(
-                            EvidenceSource.BROKER,
-                            _describe_difference(_read_own_location(connection, queues), location),
+                            Source.BROKER, _describe_difference(_read_own_location(connection, queues), location)
                         )
     return None
 
@@ -91,11 +89,7 @@ def find_unconsumed_queues(address: BrokerAddress, queues: Collection[str]) -> D
         vhost = connection.virtual_host
         with translate_errors():
             idle_queues = {queue for queue in idle_queues if not _read_queue_state(connection, queue).consumers}
-    return (
-        Doubt(EvidenceSource.BROKER, _describe_missing_consumer(vhost, idle_queues), frozenset(idle_queues))
-        if idle_queues
-        else None
-    )
+    return Doubt(Source.BROKER, _describe_idle(vhost, idle_queues), frozenset(idle_queues)) if idle_queues else None
 
 
 def _make_address(url: str | BrokerAddress, prefix: str) -> BrokerAddress:
@@ -135,11 +129,7 @@ def _read_redis(address: BrokerAddress, queues: Collection[str]) -> BrokerSnapsh
         "datos y el prefijo (global_keyprefix), o si se vació",
         queues=_format_queues(undeclared or ["celery"]),
     )
-    doubt = (
-        Doubt(EvidenceSource.BROKER, reason, frozenset(undeclared))
-        if is_used
-        else Doubt(EvidenceSource.BROKER, hint or reason)
-    )
+    doubt = Doubt(Source.BROKER, reason, frozenset(undeclared)) if is_used else Doubt(Source.BROKER, hint or reason)
     return BrokerSnapshot(ids=ids, doubts=(doubt,), details=details)
 
 
@@ -253,23 +243,19 @@ def _read_rabbitmq(address: BrokerAddress, queues: Collection[str]) -> BrokerSna
                 if waiting and not consumers:
                     idle_queues.add(queue)
                 counts[queue] = max(counts[queue], delayed + (waiting or 0))  # cluster nodes report the same count
-    doubts = (
-        [Doubt(EvidenceSource.BROKER, _describe_missing_consumer(vhost, idle_queues), only=())] if idle_queues else []
-    )  # it only explains the wait
+    doubts = [Doubt(Source.BROKER, _describe_idle(vhost, idle_queues), only=())] if idle_queues else []  # only a hint
     if undeclared:
         reason = _(
             "el vhost «{vhost}» del broker no tiene la cola {queues}: revise el servidor y el vhost, o si se borró",
             vhost=clean(vhost),
             queues=_format_queues(undeclared),
         )
-        doubts.append(
-            Doubt(EvidenceSource.BROKER, reason, None if undeclared == set(queues) else frozenset(undeclared))
-        )
+        doubts.append(Doubt(Source.BROKER, reason, None if undeclared == set(queues) else frozenset(undeclared)))
     details = BrokerDetails("amqp", time.time(), waiting=lengths, consumers=consumer_counts)
     return BrokerSnapshot(counts=counts, dropped=details.time, doubts=tuple(doubts), details=details)
 
 
-def _describe_missing_consumer(vhost: str, queues: Iterable[str]) -> str:
+def _describe_idle(vhost: str, queues: Iterable[str]) -> str:
     return _(
         "ningún trabajador consume {queues} en el vhost «{vhost}»: revise el servidor, el vhost y el nombre de la cola",
         queues=_format_queues(queues),
@@ -328,11 +314,5 @@ def _read_deliveries(client: Any, channel: Any) -> Iterator[tuple[str, float, fl
         with suppress(ValueError, LookupError, TypeError, AttributeError):  # not a Celery task
             message = json.loads(text)[0]
             headers = message["headers"]
-            yield str(headers.get("id") or message["properties"]["correlation_id"]), times[tag], _parse_eta(headers)
-
-
-def _parse_eta(headers: dict[str, Any]) -> float | None:
-    if not headers.get("eta"):
-        return None
-    eta = datetime.fromisoformat(headers["eta"])
-    return (eta if eta.tzinfo else eta.replace(tzinfo=UTC)).timestamp()
+            eta = parse_time(headers["eta"]) if headers.get("eta") else None
+            yield str(headers.get("id") or message["properties"]["correlation_id"]), times[tag], eta

@@ -56,44 +56,42 @@ def make_url_witness(
             raise StoreUnavailable(_("El testigo no contesta: {why}.", why=exc)) from None
         return dict(zip(ids, responses, strict=True))
 
-    def confirms_effect(response: "Response") -> bool:
+    def confirms(response: "Response") -> bool:
         is_readable = response.status == HTTPStatus.OK and not response.unread and not response.diverted
         return is_readable and is_there(response.body)
 
     def retry_other_spellings(responses: "dict[str, Response]") -> None:
         """Retry the unconfirmed UUIDs in other spellings, and keep the responses for the spellings in use."""
-        missing = [
-            request for request, response in responses.items() if as_uuid(request) and not confirms_effect(response)
-        ]
+        missing = [request for request, response in responses.items() if as_uuid(request) and not confirms(response)]
         for form in TEXT_FORMS:
             names = {name: request for request in missing if (name := form(canonical(request))) != request}
             answers = {}
             if names and form not in used_forms:
                 answers = fetch(list(names)[:: ceil(len(names) / _PROBES)])
                 # A catch-all route may answer 200 for any id, so check a random one too.
-                if any(map(confirms_effect, answers.values())) and not any(
-                    map(confirms_effect, fetch([form(_make_random_id())]).values())
+                if any(map(confirms, answers.values())) and not any(
+                    map(confirms, fetch([form(_make_random_id())]).values())
                 ):
                     used_forms.add(form)
             if names and form in used_forms:
                 for name, response in (answers | fetch(names.keys() - answers.keys())).items():
                     if (
-                        confirms_effect(response)
+                        confirms(response)
                         or _explain_ambiguity(response)
                         or responses[names[name]].status in _MALFORMED
                     ):
                         responses[names[name]] = response
-                missing = [request for request in missing if not confirms_effect(responses[request])]
+                missing = [request for request in missing if not confirms(responses[request])]
 
     def read_effects(ids: Collection[str]) -> Mapping[str, int]:
         unsendable_ids = set(ids).intersection(_DOT_SEGMENTS) if "/{id}" in url.partition("?")[0] else set()
         responses = fetch([request for request in ids if request not in confirmed and request not in unsendable_ids])
         retry_other_spellings(responses)
-        confirmed_now = {request for request, response in responses.items() if confirms_effect(response)}
+        confirmed_now = {request for request, response in responses.items() if confirms(response)}
         unanswered = {request: _explain_ambiguity(responses[request]) for request in responses.keys() - confirmed_now}
         # A login page or a single-page application answers 200 to every id, even to one that no request has.
         pages = {request for request in confirmed_now if _is_page(responses[request])}
-        if pages and all(map(confirms_effect, fetch([_make_random_id()]).values())):
+        if pages and all(map(confirms, fetch([_make_random_id()]).values())):
             why = _("responde 200 con una página HTML a cualquier id; ¿es una página de inicio de sesión?")
             unanswered |= dict.fromkeys(pages, why)
             confirmed_now -= pages

@@ -27,7 +27,7 @@ LINE = np.dtype(
         ("parent", "u8"),  # 0 if it has none, or names the task itself
         ("successor", "u8"),  # 0 unless it is an `expects` line with an id
         ("code", "u8"),  # everything else that can affect an outcome, apart from the time and the process
-        ("offset", "i8"),  # in the `Text`, which is the order of reading
+        ("offset", "i8"),  # in the `JournalText`, which is the order of reading
         ("time", "i8"),  # 0 if it is not a plain number
         ("writer", "i4"),
         ("is_annotation", "?"),

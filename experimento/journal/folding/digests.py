@@ -13,7 +13,7 @@ Mask = NDArray[np.bool_]
 
 _SLICE = 64  # bytes of each text that one step digests
 PADDING = bytes(_SLICE)
-"""Must follow the data of `digest_ranges` and `windows`, which read past the end of a text."""
+"""Must follow the data of `digest_ranges` and `slice_windows`, which read past the end of a text."""
 _TEXTS = 50_000  # texts encoded at once
 _GOLDEN = np.uint64(0x9E3779B97F4A7C15)
 

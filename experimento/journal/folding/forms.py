@@ -13,7 +13,7 @@ from experimento.journal.folding.lines import LineStore
 from experimento.journal.folding.shapes import IGNORED, UNFOLDABLE
 from experimento.journal.folding.storage import Table
 from experimento.journal.gaps import Damage, Writer, infer_gaps
-from experimento.journal.tasks import Stage, Task, determine_stage, resolve_request_id
+from experimento.journal.tasks import Stage, Task, determine_stage, find_request
 
 EventRecorder = Callable[[dict[str, Task], Event, Writer], None]
 """Records a line in some tasks. Raises ValueError."""
@@ -79,6 +79,6 @@ def find_sole_request(tasks: Mapping[str, Task], *, has_receipts: bool) -> str |
 
     `has_receipts`: whether any task in the journals was received.
     """
-    requests = {resolve_request_id(task_id, tasks) for task_id in tasks}
+    requests = {find_request(task_id, tasks) for task_id in tasks}
     gaps = infer_gaps({**tasks, "": Task(received=int(has_receipts))}, ())
     return requests.pop() if len(requests) == 1 and all(gap.damage is Damage.PUBLISHER for gap in gaps) else None

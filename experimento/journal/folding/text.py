@@ -65,11 +65,9 @@ class JournalText:
         """Yield the line at each of these ascending offsets. It may be wrong if its segment was overwritten."""
         blocks = np.searchsorted(self._starts, offsets, "right") - 1
         bounds = pairwise([*find_run_starts(blocks).tolist(), len(offsets)])
-        return chain.from_iterable(
-            self._read_block_lines(int(blocks[start]), offsets[start:end]) for start, end in bounds
-        )
+        return chain.from_iterable(self._read_lines(int(blocks[start]), offsets[start:end]) for start, end in bounds)
 
-    def _read_block_lines(self, index: int, offsets: Integers) -> list[bytes]:
+    def _read_lines(self, index: int, offsets: Integers) -> list[bytes]:
         block, lines = self._blocks[index], []
         seek, readline = block.file.seek, block.file.readline
         for offset in (offsets + (block.offset - self._starts[index])).tolist():

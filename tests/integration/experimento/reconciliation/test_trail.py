@@ -15,7 +15,7 @@ from comun.ids import for_target, from_bytes, target_key
 from comun.ledger_format import ANSWERS, LEDGER, LOGS
 from comun.messages import Hop, failed
 from experimento.cli.trail import command
-from experimento.reconciliation.findings import DiscrepancyKind
+from experimento.reconciliation.findings import Kind
 from experimento.reconciliation.verify import reconcile_directory
 from experimento.runs.trails import find_ids_between
 from log_manager.ledger import Ledger
@@ -62,7 +62,7 @@ def test_a_named_checks_missing_line_is_found(ledger, tmp_path):
     lines = read_lines(tmp_path / LOGS)
     (tmp_path / LOGS).write_text("".join(f"{line}\n" for line in lines[:7] + lines[8:]))
     (finding,) = reconcile_directory(tmp_path, list).findings
-    assert (finding.kind, finding.hop, finding.ids) == (DiscrepancyKind.LOST, Hop.ANSWERED, (BROKEN.id,))
+    assert (finding.kind, finding.hop, finding.ids) == (Kind.LOST, Hop.ANSWERED, (BROKEN.id,))
 
 
 def test_trail_shows_the_target_the_cause_and_the_five_lines(ledger, tmp_path, trail):

@@ -16,7 +16,7 @@ from comun.ids import new_id
 from comun.ledger_format import ANSWERS, LEDGER, LOGS
 from comun.messages import Check, Hop, Status, stamp
 from experimento.reconciliation import ledger_files
-from experimento.reconciliation.findings import DiscrepancyKind, ReconciliationReport
+from experimento.reconciliation.findings import Kind, ReconciliationReport
 from experimento.reconciliation.verify import reconcile_directory
 from experimento.runs.trails import LedgerUnreadable
 from log_manager.ledger import Ledger
@@ -144,7 +144,7 @@ def test_a_batch_appended_but_not_committed_is_no_finding_and_a_foreign_end_is(t
     assert report.in_flight == 2
     with (tmp_path / LOGS).open("a") as file:
         file.write("hola\n")
-    assert reconcile_directory(tmp_path, lambda: writer.outbox).counts[DiscrepancyKind.UNEXPECTED] == 3
+    assert reconcile_directory(tmp_path, lambda: writer.outbox).counts[Kind.UNEXPECTED] == 3
 
 
 def test_a_copy_of_the_directory_is_judged_by_what_is_in_it(tmp_path: Path, writer: Writer) -> None:

@@ -5,7 +5,7 @@ import random
 import pytest
 
 from experimento.account.accounting import build_account
-from experimento.account.evidence import Doubt, EvidenceSource
+from experimento.account.evidence import Doubt, Source
 from experimento.account.outcomes import BrokerSnapshot, Outcome
 from experimento.exits import Exit
 from experimento.journal.reader import Journals
@@ -88,12 +88,12 @@ def remove_host(chance, folder, _given):
 
 
 def read_wrong_broker(_chance, _folder, given):
-    given["held"] = BrokerSnapshot(doubts=[Doubt(EvidenceSource.BROKER, "no bindings")])
+    given["held"] = BrokerSnapshot(doubts=[Doubt(Source.BROKER, "no bindings")])
 
 
 def lose_witness(_chance, _folder, given):
     given["effects"] = {}
-    given["doubts"].append(Doubt(EvidenceSource.WITNESS, "no such file"))
+    given["doubts"].append(Doubt(Source.WITNESS, "no such file"))
 
 
 def expire_results(chance, _folder, given):

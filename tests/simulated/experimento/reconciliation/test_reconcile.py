@@ -8,7 +8,7 @@ import pytest
 from comun.ids import new_id
 from comun.messages import Hop, Status
 from experimento.reconciliation.evidence import TrimmedTotals
-from experimento.reconciliation.findings import MAX_SAMPLES, DiscrepancyKind, DiscrepancySource
+from experimento.reconciliation.findings import MAX_SAMPLES, Kind, Witness
 from experimento.reconciliation.id_columns import IdColumns
 from experimento.reconciliation.reconcile import reconcile
 from tests.support.reports import SEEDS, counted, judged, named, past
@@ -76,7 +76,7 @@ def test_each_line_dropped_from_the_log_is_lost_at_its_hop(seed: int) -> None:
     dropped = [world.logs.pop(world.rng.randrange(len(world.logs))) for _ in range(world.rng.randint(1, 5))]
     report = judged(world)
     counted(report, lost=len(dropped))
-    assert all(named(report, DiscrepancyKind.LOST, DiscrepancySource.LOGS, event.hop, event.owner) for event in dropped)
+    assert all(named(report, Kind.LOST, Witness.LOGS, event.hop, event.owner) for event in dropped)
 
 
 @pytest.mark.parametrize("seed", SEEDS)
@@ -87,9 +87,7 @@ def test_each_line_repeated_in_the_log_is_duplicated(seed: int) -> None:
         world.logs.insert(world.rng.randrange(len(world.logs) + 1), event)
     report = judged(world)
     counted(report, duplicated=len(repeated))
-    assert all(
-        named(report, DiscrepancyKind.DUPLICATED, DiscrepancySource.LOGS, event.hop, event.owner) for event in repeated
-    )
+    assert all(named(report, Kind.DUPLICATED, Witness.LOGS, event.hop, event.owner) for event in repeated)
 
 
 def test_a_line_of_another_component_that_reads_like_one_of_ours_is_told_by_its_task() -> None:
@@ -137,9 +135,7 @@ def test_each_line_that_keeps_its_time_but_says_something_else_is_altered(
         world.logs[world.logs.index(event)] = event._replace(text=change(event.text))
     report = judged(world)
     counted(report, **{"altered": len(changed)} if changed else {})
-    assert all(
-        named(report, DiscrepancyKind.ALTERED, DiscrepancySource.LOGS, event.hop, event.owner) for event in changed
-    )
+    assert all(named(report, Kind.ALTERED, Witness.LOGS, event.hop, event.owner) for event in changed)
 
 
 @pytest.mark.parametrize("seed", SEEDS)
@@ -159,7 +155,7 @@ def test_each_line_with_another_time_is_lost_and_unexpected(seed: int, time: str
         world.logs[world.logs.index(event)] = event._replace(text=text)
     report = judged(world)
     counted(report, lost=len(changed), unexpected=len(changed))
-    assert all(named(report, DiscrepancyKind.LOST, DiscrepancySource.LOGS, event.hop, event.owner) for event in changed)
+    assert all(named(report, Kind.LOST, Witness.LOGS, event.hop, event.owner) for event in changed)
 
 
 @pytest.mark.parametrize("seed", SEEDS)
@@ -188,9 +184,7 @@ def test_each_answer_dropped_is_lost_among_the_equal_ones_beside_it(seed: int) -
     dropped = [world.answers.pop(world.rng.randrange(len(world.answers))) for _ in range(world.rng.randint(1, 5))]
     report = judged(world)
     counted(report, lost=len(dropped))
-    assert all(
-        named(report, DiscrepancyKind.LOST, DiscrepancySource.ANSWERS, Hop.RECEIVED, owner) for owner, _ in dropped
-    )
+    assert all(named(report, Kind.LOST, Witness.ANSWERS, Hop.RECEIVED, owner) for owner, _ in dropped)
     candidates = {owner for finding in report.findings for owner in finding.ids}
     texts = {text for _, text in dropped}
     assert {Status(world.rows[owner].status or 0).text for owner in candidates} == texts
@@ -203,10 +197,7 @@ def test_each_answer_repeated_is_duplicated(seed: int) -> None:
     world.answers = [answer for one in world.answers for answer in [one] * (1 + (one in repeated))]
     report = judged(world)
     counted(report, duplicated=len(repeated))
-    assert all(
-        named(report, DiscrepancyKind.DUPLICATED, DiscrepancySource.ANSWERS, Hop.RECEIVED, owner)
-        for owner, _ in repeated
-    )
+    assert all(named(report, Kind.DUPLICATED, Witness.ANSWERS, Hop.RECEIVED, owner) for owner, _ in repeated)
 
 
 @pytest.mark.parametrize("seed", SEEDS)

@@ -7,7 +7,7 @@ import pytest
 from comun.errors import MalformedMessage
 from comun.ids import new_id
 from comun.messages import Hop, Status
-from experimento.reconciliation.findings import MAX_SAMPLES, Discrepancy, DiscrepancyKind, DiscrepancySource
+from experimento.reconciliation.findings import MAX_SAMPLES, Discrepancy, Kind, Witness
 from experimento.reconciliation.id_columns import IdColumns
 from tests.support.reports import SEEDS, an_answered, counted, judged, named, past
 from tests.support.witnesses import START, Event, Row, World
@@ -52,9 +52,9 @@ def test_the_lines_of_a_row_dropped_from_the_ledger_are_of_nobody(seed: int) -> 
     counted(report, unexpected=6)
     assert sorted(f.hop for f in report.findings if f.hop) == [1, 2, 3, 4, 5, 5]
     client = judged(world, [*world.rows, row.id])  # whoever holds the id learns that it is gone
-    assert client.counts[DiscrepancyKind.LOST] == client.lost_checks == 1
-    assert named(client, DiscrepancyKind.LOST, DiscrepancySource.OUTBOX, None, row.id)
-    assert named(client, DiscrepancyKind.UNEXPECTED, DiscrepancySource.LOGS, Hop.REQUESTED, row.id)
+    assert client.counts[Kind.LOST] == client.lost_checks == 1
+    assert named(client, Kind.LOST, Witness.OUTBOX, None, row.id)
+    assert named(client, Kind.UNEXPECTED, Witness.LOGS, Hop.REQUESTED, row.id)
 
 
 @pytest.mark.parametrize("seed", SEEDS)
@@ -65,7 +65,7 @@ def test_another_time_in_the_ledger_is_lost_and_unexpected_at_its_hop(seed: int,
     row.times[hop] += 777_777_777
     report = judged(world)
     counted(report, lost=1, unexpected=1)
-    assert named(report, DiscrepancyKind.LOST, DiscrepancySource.LOGS, hop, row.id)
+    assert named(report, Kind.LOST, Witness.LOGS, hop, row.id)
 
 
 @pytest.mark.parametrize("seed", SEEDS)
@@ -76,8 +76,8 @@ def test_a_hop_that_the_ledger_denies_contradicts_the_row_and_the_line_names_it(
     row.hops &= ~(1 << (hop - 1))
     report = judged(world)
     counted(report, altered=1, unexpected=1)
-    assert named(report, DiscrepancyKind.ALTERED, DiscrepancySource.LEDGER, hop, row.id)
-    assert named(report, DiscrepancyKind.UNEXPECTED, DiscrepancySource.LOGS, hop, row.id)
+    assert named(report, Kind.ALTERED, Witness.LEDGER, hop, row.id)
+    assert named(report, Kind.UNEXPECTED, Witness.LOGS, hop, row.id)
 
 
 @pytest.mark.parametrize("seed", SEEDS)
@@ -87,8 +87,8 @@ def test_another_status_in_the_ledger_contradicts_both_files(seed: int) -> None:
     row.status = 1 - (row.status or 0)
     report = judged(world)
     counted(report, altered=2)
-    assert named(report, DiscrepancyKind.ALTERED, DiscrepancySource.LOGS, Hop.RECEIVED, row.id)
-    assert named(report, DiscrepancyKind.ALTERED, DiscrepancySource.ANSWERS, Hop.RECEIVED, row.id)
+    assert named(report, Kind.ALTERED, Witness.LOGS, Hop.RECEIVED, row.id)
+    assert named(report, Kind.ALTERED, Witness.ANSWERS, Hop.RECEIVED, row.id)
 
 
 @pytest.mark.parametrize(
@@ -108,7 +108,7 @@ def test_a_row_that_contradicts_itself_is_altered(change: Callable[[Row], object
         world = past(seed)
         row = an_answered(world)
         change(row)
-        assert named(judged(world), DiscrepancyKind.ALTERED, DiscrepancySource.LEDGER, hop, row.id), seed
+        assert named(judged(world), Kind.ALTERED, Witness.LEDGER, hop, row.id), seed
 
 
 @pytest.mark.parametrize("number", [0, 10**12, -5])
@@ -119,7 +119,7 @@ def test_a_line_number_that_is_taken_or_does_not_exist_is_altered(number: int) -
         if row.line == number:
             continue
         row.line = number
-        assert named(judged(world), DiscrepancyKind.ALTERED, DiscrepancySource.LEDGER, Hop.RECEIVED, row.id), seed
+        assert named(judged(world), Kind.ALTERED, Witness.LEDGER, Hop.RECEIVED, row.id), seed
 
 
 @pytest.mark.parametrize("seed", SEEDS)
@@ -129,7 +129,7 @@ def test_another_id_in_the_ledger_is_noticed_by_whoever_holds_the_true_one(seed:
     truth, row.id = row.id, new_id(START, world.rng.getrandbits(62))
     report = judged(world, [truth])
     assert report.lost_checks == 1
-    assert named(report, DiscrepancyKind.LOST, DiscrepancySource.OUTBOX, None, truth)
+    assert named(report, Kind.LOST, Witness.OUTBOX, None, truth)
 
 
 # --- outbox and the client's list ---
@@ -146,7 +146,7 @@ def test_each_id_dropped_from_the_outbox_is_lost_at_the_last_hop_it_made(seed: i
     assert report.lost_checks == len(dropped)
     for check_id in dropped:
         last = Hop(world.rows[check_id].hops.bit_length())
-        assert named(report, DiscrepancyKind.LOST, DiscrepancySource.LEDGER, last, check_id)
+        assert named(report, Kind.LOST, Witness.LEDGER, last, check_id)
 
 
 def test_an_accepted_id_that_nobody_knows_vanished() -> None:
@@ -154,7 +154,7 @@ def test_an_accepted_id_that_nobody_knows_vanished() -> None:
     vanished = [new_id(START + n, n) for n in range(3)]
     report = judged(world, [*world.ids, *vanished])
     counted(report, lost=3)
-    assert all(named(report, DiscrepancyKind.LOST, DiscrepancySource.OUTBOX, None, check_id) for check_id in vanished)
+    assert all(named(report, Kind.LOST, Witness.OUTBOX, None, check_id) for check_id in vanished)
     assert report.accepted == len(world.ids) + 3
     assert report.as_dict()["lost"]["samples"][0]["hop"] == 0
 
@@ -166,7 +166,7 @@ def test_a_list_of_ids_is_judged_by_what_concerns_them_only() -> None:
     world.logs.insert(3, Event("", None, "una línea de nadie al principio\n"))
     first = judged(world, early)
     counted(first, lost=1, unexpected=1)
-    assert named(first, DiscrepancyKind.LOST, DiscrepancySource.LOGS, Hop.ANSWERED, early[7])
+    assert named(first, Kind.LOST, Witness.LOGS, Hop.ANSWERED, early[7])
     counted(judged(world, late))
 
 
@@ -185,12 +185,12 @@ def test_of_a_great_loss_everything_is_counted_and_a_sample_is_kept() -> None:
     world.answers = world.answers[:1]
     report = judged(world)
     counted(report, lost=lost)
-    assert len([finding for finding in report.findings if finding.witness is DiscrepancySource.LOGS]) == MAX_SAMPLES
+    assert len([finding for finding in report.findings if finding.witness is Witness.LOGS]) == MAX_SAMPLES
     assert len(report.as_dict(samples=20)["lost"]["samples"]) == 20
 
 
 def test_a_finding_tells_a_machine_its_id_hop_and_candidates() -> None:
-    finding = Discrepancy(DiscrepancyKind.LOST, DiscrepancySource.ANSWERS, Hop.RECEIVED, ("a", "b"), "falta", 2)
+    finding = Discrepancy(Kind.LOST, Witness.ANSWERS, Hop.RECEIVED, ("a", "b"), "falta", 2)
     assert finding.as_dict() == {
         "id": "a",
         "hop": 5,

@@ -9,7 +9,7 @@ from celery_accounting.canvas import successors
 from celery_accounting.event import Role, Successor
 from celery_accounting.receivers import Receivers
 from experimento.account.accounting import build_account
-from experimento.account.evidence import Doubt, EvidenceSource, TaskState
+from experimento.account.evidence import Doubt, Source, TaskState
 from experimento.account.outcomes import BrokerSnapshot, Outcome, Reason
 from experimento.exits import Exit
 from experimento.journal.tasks import Stage
@@ -17,8 +17,8 @@ from experimento.reports import account
 from tests.unit.experimento.account.test_account import ALIVE, WHOLE, made, on
 
 RUN, FAILS, KILLED = "received started finished", "published received started failed", "published received started"
-WRONG_BROKER = BrokerSnapshot(doubts=[Doubt(EvidenceSource.BROKER, "no bindings")])
-NO_WITNESS = {"effects": {}, "doubts": [Doubt(EvidenceSource.WITNESS, "401")]}
+WRONG_BROKER = BrokerSnapshot(doubts=[Doubt(Source.BROKER, "no bindings")])
+NO_WITNESS = {"effects": {}, "doubts": [Doubt(Source.WITNESS, "401")]}
 
 
 def account_of(*events, held=None, **sources):
