@@ -4,7 +4,6 @@ import json
 import os
 import shlex
 import signal
-import subprocess
 import sys
 from contextlib import suppress
 
@@ -17,6 +16,7 @@ from experimento.diagnosis import history
 from experimento.diagnosis.model import RiskState, judge_risks
 from experimento.exits import Exit
 from experimento.journal.workers import read_workers
+from tests.support import forks
 from tests.support.flawed import APP, flawed
 from tests.support.waiting import wait_until
 
@@ -40,7 +40,7 @@ start = {start}
 
 @pytest.fixture
 def app(tmp_path, monkeypatch):
-    with flawed(tmp_path, redis_options=("--appendonly", "yes"), **DEFAULTS) as deployment:
+    with flawed(tmp_path, redis_options=("--appendonly", "yes"), forked=True, **DEFAULTS) as deployment:
         monkeypatch.setenv("BROKER_URL", deployment.url)  # the `celery` command prefers it to the configuration
         try:
             yield deployment
@@ -66,7 +66,7 @@ def diagnose(app, *options):
     """Return the finished command and the diagnosis that it stored."""
     argv = [sys.executable, "-m", "experimento", "diagnose", "--experiment", "experiment.toml", *options]
     environment = app.environment(VAR_DIR=str(app.folder / "var"), RUNS_DIR=str(app.folder / "runs"))
-    done = subprocess.run(argv, cwd=app.folder, env=environment, capture_output=True, text=True, check=False)
+    done = forks.run(argv, cwd=app.folder, env=environment)
     stored = [history.read_report(path.parent) for path in app.folder.glob(f"runs/*/{history.DOCUMENT}")]
     return done, max(stored, key=lambda report: report.time, default=None)
 

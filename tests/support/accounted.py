@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from celery_accounting.event import Event, parse
+from tests.support import forks
 
 ROOT = Path(__file__).parents[2]
 
@@ -24,7 +25,8 @@ def worker(app: str, variables: Mapping[str, str], *options: str, output: Path) 
     """Run a worker for the duration of the block; it may exit earlier by itself."""
     argv = [sys.executable, "-m", "celery", "-A", app, "worker", "-l", "info", "-c", "2", *options]
     with output.open("wb") as file:
-        process = subprocess.Popen(argv, env=variables, stdout=file, stderr=subprocess.STDOUT)
+        start = subprocess.Popen if "gevent" in options else forks.Fork  # gevent must patch before any import
+        process = start(argv, env=variables, stdout=file, stderr=file)
         try:
             yield
         finally:
@@ -40,7 +42,7 @@ def produce(code: str, variables: Mapping[str, str], directory: Path) -> Any:
     """Run Python code in a subprocess and return the value of its last line, through JSON."""
     *lines, last = code.splitlines()
     argv = [sys.executable, "-c", "\n".join(["import json", *lines, f"print(json.dumps({last}))"])]
-    return json.loads(subprocess.run(argv, env=variables, cwd=directory, stdout=subprocess.PIPE, check=True).stdout)
+    return json.loads(forks.run(argv, env=variables, cwd=directory, check=True).stdout)
 
 
 def events(journal: Path) -> list[Event]:

@@ -14,7 +14,7 @@ from experimento.account.collect import AccountQuery, take_account
 from experimento.journal.reader import Journals
 from experimento.journal.workers import read_workers
 from experimento.supervision.broker import find_binary
-from tests.support import accounted
+from tests.support import accounted, forks
 from tests.support.waiting import free_port, is_gone, wait_until
 
 APP = "tests.support.flawed_app"
@@ -23,10 +23,10 @@ APP = "tests.support.flawed_app"
 class Flawed:
     """One deployment of the application. `config` holds the Celery settings of the processes started from now on."""
 
-    def __init__(self, folder, config, broker=""):
+    def __init__(self, folder, config, broker="", *, forked=False):
         self.folder, self.config, self.journal = folder, config, folder / "journal"
         self._port, self._redis, self._workers = free_port(), None, []
-        self._killed = set()
+        self._killed, self._start = set(), forks.Fork if forked else subprocess.Popen
         self.url = broker or f"redis://127.0.0.1:{self._port}/0"
         self.backend = "" if broker else self.url
         self.client = redis.Redis("127.0.0.1", self._port)
@@ -52,12 +52,12 @@ class Flawed:
         name = f"w{len(self._workers) + 1}"
         argv = [sys.executable, "-m", "celery", "-A", APP, "worker", "-l", "info", "-c", "2", "-n", f"{name}@test"]
         with (self.folder / f"{name}.log").open("wb") as log:
-            process = subprocess.Popen(
+            process = self._start(
                 [*argv, "--without-mingle", "--without-gossip", *options],
                 env=self.environment(**variables),
                 cwd=self.folder,
                 stdout=log,
-                stderr=subprocess.STDOUT,
+                stderr=log,
                 start_new_session=True,
             )
         self._workers.append(process)
@@ -128,10 +128,13 @@ class Flawed:
 
 
 @contextmanager
-def flawed(folder, broker="", redis_options=(), **config):
-    """Yield a deployment with these Celery settings. Without `broker`, a Redis is started."""
+def flawed(folder, broker="", redis_options=(), *, forked=False, **config):
+    """Yield a deployment with these Celery settings. Without `broker`, a Redis is started.
+
+    `forked` workers start faster, but cannot be found by their command line.
+    """
     folder.mkdir(exist_ok=True)
-    deployment = Flawed(folder, config, broker)
+    deployment = Flawed(folder, config, broker, forked=forked)
     try:
         if not broker:
             deployment.start_redis(*redis_options)

@@ -4,8 +4,10 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from kombu import Connection
+from kombu.transport.native_delayed_delivery import MAX_LEVEL, level_name
 
-from benchmarks.account_kills import play
+from benchmarks.account_kills import run_with_kills
 from experimento.account.brokers import snapshot as broker
 from experimento.account.collect import AccountQuery, wait_for_account
 from experimento.account.outcomes import Account, Ending, Outcome, Reason
@@ -15,6 +17,7 @@ from experimento.journal.tasks import Stage
 from experimento.supervision import broker as embedded
 from tests.support.accounted import environment, produce, worker
 from tests.support.broker_process import BrokerProcess
+from tests.support.rabbitmq import rabbitmq
 from tests.support.waiting import free_port, wait_until
 
 pytestmark = pytest.mark.elsewhere
@@ -62,6 +65,22 @@ def redis_process(tmp_path: Path) -> Iterator[BrokerProcess]:
     process.start()
     yield process
     process.kill()
+
+
+@pytest.fixture(scope="module")
+def shared_rabbitmq(tmp_path_factory):
+    with rabbitmq(tmp_path_factory.mktemp("rabbitmq")) as server:
+        yield server
+
+
+@pytest.fixture
+def rabbitmq_url(shared_rabbitmq):
+    """The module's server, without the queues and the exchange of an earlier test."""
+    with Connection(shared_rabbitmq.url) as connection:
+        for queue in ("celery", *map(level_name, range(MAX_LEVEL + 1))):
+            connection.default_channel.queue_delete(queue)
+        connection.default_channel.exchange_delete("celery")
+    return shared_rabbitmq.url
 
 
 def looked(folder: Path, url: str, accepted: list[str] | None = None) -> Account:
@@ -118,7 +137,7 @@ def test_looks_at_a_sound_application_invent_nothing(redis_process: BrokerProces
 
 @pytest.mark.parametrize("setup", ["redis early prefork", "redis late threads"])
 def test_the_account_agrees_with_the_applications_own_count_through_kills(setup: str) -> None:
-    found = play(setup, orders=60, kills=2, seed=1)
+    found = run_with_kills(setup, orders=60, kills=2, seed=1)
     assert found.wrong == {}
     assert len(found.account.endings) == 60
 

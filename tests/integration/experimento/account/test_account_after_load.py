@@ -2,7 +2,6 @@
 
 import os
 import shutil
-import subprocess
 import sys
 
 import pytest
@@ -17,6 +16,7 @@ from experimento.runs import records
 from experimento.supervision import broker as embedded
 from experimento.system.reading import read_system
 from experimento.workload.client import send_one_request
+from tests.support import forks
 from tests.support.broker_process import BrokerProcess
 from tests.support.evidence import application, declare, run_account, write_experiment, write_journal
 from tests.support.waiting import free_port
@@ -55,20 +55,21 @@ def test_the_shop_is_all_clear_after_a_load(tmp_path, tcp_url):
 
     def run(*words):
         argv = [sys.executable, "-m", "experimento", *words]
-        return subprocess.run(argv, cwd=tmp_path, env=environment, capture_output=True, text=True, check=False)
+        return forks.run(argv, cwd=tmp_path, env=environment)
 
     argv = [sys.executable, "-m", "celery", "-A", "shop", "worker", "--pool=threads"]
     loader = {"CELERY_LOADER": "celery_accounting.loader:Loader"}
-    with subprocess.Popen(argv, cwd=tmp_path, env=environment | loader) as worker:
-        try:  # without waiting for the worker, whose journal folder may not exist yet
-            load = run("load", "--experiment", "experiment.toml", "--rate", "10/s", "--duration", "1s")
-            (tmp_path / "runs").rename(tmp_path / "old runs")
-            accounts = [run("account")]  # from the load's journal
-            (tmp_path / "old runs").rename(tmp_path / "runs")
-            shutil.rmtree(tmp_path / "celery-accounting" / LOAD_FOLDER)
-            accounts.append(run("account", "--experiment", "experiment.toml"))  # from its records
-        finally:
-            worker.terminate()
+    worker = forks.Fork(argv, cwd=tmp_path, env=environment | loader)
+    try:  # without waiting for the worker, whose journal folder may not exist yet
+        load = run("load", "--experiment", "experiment.toml", "--rate", "10/s", "--duration", "1s")
+        (tmp_path / "runs").rename(tmp_path / "old runs")
+        accounts = [run("account")]  # from the load's journal
+        (tmp_path / "old runs").rename(tmp_path / "runs")
+        shutil.rmtree(tmp_path / "celery-accounting" / LOAD_FOLDER)
+        accounts.append(run("account", "--experiment", "experiment.toml"))  # from its records
+    finally:
+        worker.terminate()
+        worker.wait()
     assert load.returncode in (Exit.MET, Exit.INCONCLUSIVE), load.stdout + load.stderr
     for account in accounts:
         assert account.returncode == Exit.MET, account.stdout + account.stderr

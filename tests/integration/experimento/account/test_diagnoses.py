@@ -3,17 +3,19 @@
 import shutil
 import signal
 import time
+from functools import partial
 
 import pytest
 
 from experimento.account.outcomes import Outcome
 from experimento.causes.catalogue import Diagnosis, Remedy
 from experimento.causes.findings import describe_finding, diagnose
-from tests.support.flawed import flawed
+from tests.support.flawed import flawed as deploy
 from tests.support.rabbitmq import rabbitmq
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.elsewhere
+flawed = partial(deploy, forked=True)
 EARLY = {"task_acks_late": False, "task_reject_on_worker_lost": False}
 BLOCKED = "work.delay(gate='gate')"
 

@@ -23,7 +23,7 @@ duration = "12s"
 
 
 def test_a_load_keeps_the_segments_that_rotate_during_it_and_before_it(tmp_path):
-    with flawed(tmp_path) as app:
+    with flawed(tmp_path, forked=True) as app:
         app.start_worker(CELERY_ACCOUNTING_SEGMENTS="3", CELERY_ACCOUNTING_SEGMENT_SIZE="20000")
         (tmp_path / "experiment.toml").write_text(EXPERIMENT)
         terminal = Terminal(tmp_path, BROKER=app.url)
