@@ -19,7 +19,15 @@ from comun.inputs.quantities import or_none
 from comun.secrets import mask_url
 
 WEB = ("http", "https")
-COMPONENTS = (*WEB, "tcp", "redis", "rediss", "python")
+PROBE_MODULES = {  # URL scheme → its module in `receptor_de_callcenter.probes`
+    "http": "http",
+    "https": "http",
+    "tcp": "tcp",
+    "redis": "redis",
+    "rediss": "redis",
+    "python": "function",
+}
+COMPONENTS = tuple(PROBE_MODULES)
 COMMON_OPTIONS = ("latency", "hang", "malformed")  # options of every model
 MODEL_OPTIONS = {"bernoulli": ("p", "seed"), "outages": ("mtbf", "mttr", "seed"), "schedule": ("down", "seed")}
 LATENCIES = {"lognormal": 2, "uniform": 2, "exponential": 1}  # distribution → number of parameters

@@ -1,8 +1,8 @@
-"""The registry of probes. A kind of component is one module with a `build_probe` function, and one row in MODULES."""
+"""The registry of probes. A kind is one module with a `build_probe` function, and one row in PROBE_MODULES."""
 
 from importlib import import_module
 
-from comun.config.receptor_model import Component
+from comun.config.receptor_model import PROBE_MODULES, Component
 from comun.config.targets import Target
 from comun.errors import ConfigurationError
 from comun.i18n.language import _
@@ -14,7 +14,6 @@ from receptor_de_callcenter.probes.tcp import TcpProbe
 
 __all__ = [
     "MALFORMED",
-    "MODULES",
     "BlockingProbe",
     "FunctionProbe",
     "Probe",
@@ -26,23 +25,13 @@ __all__ = [
     "simulated_cause",
 ]
 
-# URL scheme → module of this package. Modules are imported on first use, because aiohttp takes 0.2 s.
-MODULES = {
-    "http": "http",
-    "https": "http",
-    "tcp": "tcp",
-    "redis": "redis",
-    "rediss": "redis",
-    "python": "function",
-}
-
 
 def build_probe(target: Target, component: Component) -> Probe:
     """Return the probe for a target's component.
 
     Raises ConfigurationError for an unknown kind, a missing function, or an invalid proxy or certificate variable.
     """
-    if component.kind not in MODULES:
+    if component.kind not in PROBE_MODULES:
         raise ConfigurationError(_("el receptor no sabe consultar un destino de tipo {kind}", kind=component.kind))
-    probe: Probe = import_module(f"{__name__}.{MODULES[component.kind]}").build_probe(target, component)
+    probe: Probe = import_module(f"{__name__}.{PROBE_MODULES[component.kind]}").build_probe(target, component)
     return probe

@@ -6,18 +6,19 @@ import sys
 import threading
 from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
+from importlib import import_module
 
 import pytest
 import trustme
 
 from comun.causes import Cause, Code
 from comun.config import target_table
-from comun.config.receptor_model import COMPONENTS, Component
+from comun.config.receptor_model import PROBE_MODULES, Component
 from comun.config.targets import Target
 from comun.errors import ConfigurationError
 from receptor_de_callcenter.cause_log import CauseLog
 from receptor_de_callcenter.probe_queue import ProbeQueue
-from receptor_de_callcenter.probes import MODULES, build_probe
+from receptor_de_callcenter.probes import build_probe
 from tests.support.broker_process import BrokerProcess
 from tests.support.raw_server import answering, response
 from tests.support.stub import serving
@@ -83,7 +84,7 @@ def test_an_http_response_gives_its_cause_and_no_secret(raw, keys, cause, caplog
 
 
 def test_every_kind_has_a_probe_and_a_forgotten_one_is_an_error():
-    assert set(MODULES) == set(COMPONENTS)
+    assert all(import_module(f"receptor_de_callcenter.probes.{name}").build_probe for name in PROBE_MODULES.values())
     component = Component("", "smtp", "smtp://mail.invalid")
     with pytest.raises(ConfigurationError, match="smtp"):
         build_probe(Target("mail", component), component)
