@@ -24,11 +24,11 @@ from tests.support.made_run import make_run
 MADE = """
 import json
 from dataclasses import replace
-from comun import language
+from comun.i18n import language
 language.use("en")
-from experimento.judgement import comparison_report
-from experimento.comparison.two_runs import compare
-from experimento.judgement.measures import measure
+from experimento.comparison import report as comparison_report
+from experimento.comparison.two_runs import compare_two_runs as compare
+from experimento.judgement.measures import measure_run as measure
 from experimento.reports.formats import FORMATS, render
 from experimento.comparison.repetition import compare_runs
 from tests.support.made_run import make_run

@@ -129,7 +129,7 @@ def test_capacity_takes_the_files_model_and_outage(tmp_path: Path, monkeypatch: 
         raise LookupError(order)
 
     file = describe(tmp_path, "[load]\nrate = '3/s'\narrivals = 'poisson'\nseed = 4\n[require]\noutage = '20'")
-    monkeypatch.setattr(capacity, "Run", stop)
+    monkeypatch.setattr(capacity, "PreparedRun", stop)
     (order,) = CliRunner().invoke(capacity.command, ["--experiment", str(file)]).exception.args
     assert order.model == OpenModel(25, order.model.duration, Arrivals.POISSON, 4)
     assert order.outage.requests == 20

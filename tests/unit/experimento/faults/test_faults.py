@@ -250,8 +250,8 @@ def test_a_fault_that_is_done_again_has_a_folder_of_its_own(tmp_path: Path, monk
         return FaultRun(fault, failed=("nada",))
 
     monkeypatch.setenv("VAR_DIR", str(tmp_path))
-    monkeypatch.setattr(faults, "play", note)
-    monkeypatch.setattr(faults, "_suite", lambda *_args, **_how: nullcontext())
+    monkeypatch.setattr(faults, "run_fault", note)
+    monkeypatch.setattr(faults, "_open_target", lambda *_args, **_how: nullcontext())
     words = ["run", "nothing", "api-kill", "nothing", "nothing", "--out", str(tmp_path)]
     assert faults.command.main(words, standalone_mode=False) == Exit.UNAVAILABLE
     assert folders == ["nothing", "api-kill", "nothing-2", "nothing-3"]

@@ -101,7 +101,7 @@ def planned(monkeypatch: pytest.MonkeyPatch, *words: str) -> RunSpec:
         orders.append(order)
         return SimpleNamespace(exit=Exit.MET)
 
-    monkeypatch.setattr(cli_load, "run_and_tell", note)
+    monkeypatch.setattr(cli_load, "run_and_report", note)
     assert run(lambda **how: cli_load.command.main([*words], **how)) == Exit.MET
     return orders[0]
 
