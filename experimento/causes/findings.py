@@ -16,8 +16,7 @@ from comun.text import clean
 from experimento.account.outcomes import Account, Ending, Outcome
 from experimento.causes.catalogue import DIAGNOSES, FACTS, Diagnosis, Remedy
 from experimento.causes.model import GATHER_EVIDENCE, Case, Context, Fact
-from experimento.output import markdown
-from experimento.output.document import Bullets, Item, Styled, Text, Untrusted
+from experimento.output.document import Item, Styled, Text, Untrusted
 
 SAMPLES = 20  # request ids stored per finding
 OUTCOME_TITLES = {  # singular and plural, the worst outcome first
@@ -228,11 +227,6 @@ def list_finding_items(findings: Iterable[FindingDescription]) -> list[Item]:
         )
         for finding in findings
     ]
-
-
-def format_findings_markdown(findings: Iterable[FindingDescription]) -> Iterator[str]:
-    """Yield the lines of `list_finding_items` in Markdown."""
-    return filter(None, markdown.render([Bullets(list_finding_items(findings))]).split("\n"))
 
 
 def format_versions(numbers: Mapping[str, str | None]) -> str:

@@ -18,14 +18,16 @@ from experimento.causes.findings import (
     describe_finding,
     diagnose,
     format_fact,
-    format_findings_markdown,
     from_documents,
     generalize_error,
+    list_finding_items,
     to_document,
 )
 from experimento.causes.model import Fact
 from experimento.journal.tasks import Stage, Task
 from experimento.journal.workers import TaskSettings, Worker
+from experimento.output import markdown
+from experimento.output.document import Bullets
 from experimento.reports import account
 from experimento.reports.account import render_page
 
@@ -87,6 +89,10 @@ def only(steps, workers, broker=REDIS, **more):
     (finding,) = diagnose(accounted({"a": task("a", *steps)}, workers, broker, **more))
     assert all(map(format_fact, finding.evidence))
     return finding
+
+
+def render_findings(result):
+    return markdown.render([Bullets(list_finding_items(account.describe_findings(result)))])
 
 
 def codes(finding):
@@ -337,9 +343,9 @@ def test_every_format_shows_the_cause_the_remedy_the_price_and_the_versions():
 def test_an_error_text_forms_no_markup():
     result = accounted({"a": task("a", received(), started(), failed("E: `<b>` `[x](y)` ` <i>"))}, [worker()])
     for report in (
-        "\n".join(format_findings_markdown(account.describe_findings(result))),
+        render_findings(result),
         render_page(result, build_task_graph(result)),
     ):
         assert "<i>" not in report
         assert "`<b>" not in report
-    assert "[x](y)" not in "".join(format_findings_markdown(account.describe_findings(result)))
+    assert "[x](y)" not in render_findings(result)
