@@ -13,7 +13,7 @@ from pydantic import ConfigDict, Field, model_validator
 from comun import formats, secrets
 from comun.config import parsers, receptor_model
 from comun.config.receptor_model import WEB, Component, Model
-from comun.config.targets import DEFAULT, Conditions, Heartbeat, JsonValue, Target, Targets
+from comun.config.targets import DEFAULT, Conditions, Heartbeat, JsonValue, Target, Targets, compose_name
 from comun.i18n.language import _
 from comun.inputs import quantities, variables
 from comun.inputs.toml_reader import KeyPath
@@ -84,7 +84,7 @@ def _parse_validity(value: object) -> float:
 
 
 def _parse_name(value: object) -> str:
-    if not NAME.fullmatch(name := _parse_text(value)):
+    if not NAME.fullmatch(name := compose_name(_parse_text(value))):
         raise ValueError(
             _("un nombre de hasta 64 letras, cifras, puntos y guiones, sin espacios, que empiece por letra o cifra")
         )

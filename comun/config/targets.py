@@ -1,6 +1,7 @@
 """Named targets: the components that the suite checks besides the call center. `targets_file` reads them."""
 
 import re
+import unicodedata
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 
@@ -97,3 +98,8 @@ class Targets:
 
 
 NO_TARGETS = Targets()
+
+
+def compose_name(name: str) -> str:
+    """Return a name with its accents composed: macOS may write `ó` as two characters."""
+    return name if re.fullmatch(r"[\w.-]*", name) else unicodedata.normalize("NFC", name)

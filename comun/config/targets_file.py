@@ -8,7 +8,7 @@ from pathlib import Path
 
 from comun.config import discovery
 from comun.config.settings import Settings, variable
-from comun.config.targets import NO_TARGETS, Targets
+from comun.config.targets import NO_TARGETS, Targets, compose_name
 from comun.errors import ConfigurationError
 from comun.i18n.language import _
 from comun.ids import target_key
@@ -38,7 +38,7 @@ def read_names(settings: Settings) -> dict[str, str]:
         tables = toml_reader.parse(toml_reader.read(Path(file)), Path(file)).get("target") if file else None
         texts = (table.get("name") for table in tables if isinstance(table, dict)) if isinstance(tables, list) else ()
         names = (variables.substitute(text, lambda match: variable(match[1])) for text in texts if type(text) is str)
-        return {target_key(name): name for name in names}
+        return {target_key(name): name for name in map(compose_name, names)}
     return {}
 
 

@@ -62,6 +62,8 @@ def _guess_cause(line: str, error: str) -> str:
     """Name the likely cause of a syntax error if it is hard to see; never quote the line, which may hold a secret."""
     if re.search("Unescaped|hex value", error):
         return _("; una barra invertida va doble, o entre comillas simples")
+    if line.lstrip().startswith("```"):
+        return _("; quite las líneas ``` del bloque que copió")
     if pasted := _PASTED.search(line):
         return _("; lleva un espacio o unas comillas de un procesador de textos (U+{code:04X})", code=ord(pasted[0]))
     if _UNQUOTED_TEXT.search(line) and "Invalid value" in error:

@@ -91,6 +91,10 @@ def test_a_file_saved_on_windows_is_read(read, encoding):
     assert read(WEB.replace('"a"', '"facturación"').replace("\n", "\r\n"), encoding)[0].name == "facturación"
 
 
+def test_a_name_with_decomposed_accents_is_the_same_name(read):
+    assert read(WEB.replace('"a"', '"facturacio\u0301n"'))[0].name == "facturación"
+
+
 def test_secrets_reach_the_probe_and_no_display(read):
     url = "https://user:${SECRET}@${HOST}/hook/${SECRET}?key=${SECRET}"
     (target,) = read(f'[[target]]\nname = "a"\nurl = "{url}"\nheaders = {{ Authorization = "Bearer ${{SECRET}}" }}')
@@ -140,6 +144,7 @@ def test_secrets_reach_the_probe_and_no_display(read):
         (WEB.replace("[[target]]", "[[targets]]"), "targets: is unknown; did you mean “target”?"),
         ("interval = 5\n" + WEB, "line 1: interval: must be below a [[target]] line"),
         ("", "target: the file must have"),
+        (f"```toml\n{WEB}```", "line 1: is not valid TOML; remove the ``` lines"),
         ("version = 2\n" + WEB, "version 2"),
     ],
 )
