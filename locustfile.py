@@ -30,7 +30,7 @@ from locust.runners import MasterRunner, WorkerRunner
 from comun import files
 from comun.clock import Clock
 from comun.config.settings import Settings
-from comun.descriptors import sockets_allowed
+from comun.descriptors import raise_socket_limit
 from comun.errors import AccessDenied
 from comun.i18n import language
 from comun.i18n.language import _
@@ -109,7 +109,7 @@ class Client(FastHttpUser):
     wait_time = between(0.5, 1.5)  # the jitter spreads out users that start together
     # Users share a connection pool, so that thousands of them stay within the file descriptor limit.
     client_pool = HTTPClientPool(
-        concurrency=sockets_allowed(), connection_timeout=TIMEOUT, network_timeout=TIMEOUT, insecure=True
+        concurrency=raise_socket_limit(), connection_timeout=TIMEOUT, network_timeout=TIMEOUT, insecure=True
     )
 
     @task

@@ -20,7 +20,7 @@ from benchmarks.scenarios import Say
 from benchmarks.stand import BenchmarkFailed, Stand, free_port
 from comun.config import targets_file
 from comun.config.targets import Targets
-from comun.descriptors import sockets_allowed
+from comun.descriptors import raise_socket_limit
 from monitor.targets.timetable import Timetable
 
 HANGING = 10  # one target in this many hangs
@@ -156,7 +156,7 @@ def _serving() -> Iterator[tuple[int, Arrivals]]:
                 writer.write(_OK)
         writer.close()
 
-    sockets_allowed()
+    raise_socket_limit()
     port, stop = free_port(), threading.Event()
 
     async def serve() -> None:

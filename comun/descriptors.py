@@ -6,7 +6,7 @@ _RESERVED = 48  # descriptors for the records, the terminal, the ledger, the bro
 _WITHOUT_LIMIT = 2_000  # Windows has no such limit
 
 
-def sockets_allowed() -> int:
+def raise_socket_limit() -> int:
     """Raise the soft limit of open files as far as the system allows, and return how many sockets fit in it."""
     try:
         import resource  # noqa: PLC0415 - Unix only

@@ -68,7 +68,7 @@ def take_lock(path: Path, *, shared: bool = False) -> int | None:
 
 
 @contextmanager
-def locked(directory: Path) -> Iterator[None]:
+def lock_directory(directory: Path) -> Iterator[None]:
     """Hold an exclusive advisory lock on a directory. Does nothing on Windows. Raises OSError."""
     if sys.platform == "win32":
         yield
@@ -108,7 +108,7 @@ def check_directory(path: Path, *, shared: bool = False) -> None:
         raise NotOwned(errno.EPERM, text.format(remedy=remedy), str(path))
 
 
-def in_words(exc: OSError) -> str:
+def describe_error(exc: OSError) -> str:
     """Format an OSError as `path: reason`."""
     path = exc.filename2 or exc.filename  # filename2 is the target of a rename
     return f"{path}: {reason(exc)}" if path else reason(exc)
@@ -147,6 +147,6 @@ open_bytes = cast("Callable[..., BinaryIO]", partial(open, opener=_opener))
 open_text = cast("Callable[..., TextIO]", partial(open, encoding="utf-8", opener=_opener))
 
 
-def identity(found: os.stat_result) -> tuple[int, int]:
+def get_identity(found: os.stat_result) -> tuple[int, int]:
     """Return a file's device and inode, masked to 63 bits for SQLite's signed integers (Windows uses 64)."""
     return found.st_dev & LARGEST, found.st_ino & LARGEST

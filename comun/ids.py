@@ -31,12 +31,12 @@ def target_key(name: str) -> str:
     return hashlib.blake2b(name.encode(), digest_size=4).hexdigest()
 
 
-def for_target(check_id: str, key: str) -> str:
+def add_target_key(check_id: str, key: str) -> str:
     """Turn the result of `new_id` into the id of a named target's check. 30 random bits remain."""
     return f"{check_id[:14]}8{check_id[15:28]}{key}"
 
 
-def key_of(check_id: str) -> str:
+def get_key(check_id: str) -> str:
     """Return the key of a valid id's target; DEFAULT_KEY (empty) for the call center."""
     return DEFAULT_KEY if check_id[14] == "7" else check_id[28:]
 

@@ -93,7 +93,7 @@ def sort_incidents(incidents: Iterable[Incident]) -> list[Incident]:
     return sorted(unique.values(), key=lambda incident: (not incident.is_open, -incident.first_failure))
 
 
-def reliability(incidents: Sequence[Incident]) -> Reliability:
+def compute_reliability(incidents: Sequence[Incident]) -> Reliability:
     """Return the MTTR and MTBF of these incidents.
 
     MTTR is the mean duration of the closed incidents that were observed throughout. MTBF is the mean observed uptime

@@ -25,7 +25,7 @@ ANSWER_LINES = {status: f"{status.text}\n" for status in (Status.UNAVAILABLE, St
 Event = tuple[int, Hop, Status | None]  # time in microseconds, hop, and status (used only for RECEIVED)
 
 
-def event_lines(events: Iterable[Event]) -> str:
+def format_events(events: Iterable[Event]) -> str:
     """Format events as lines of `logs.txt`, in local time."""
     seconds: dict[str, str] = {}  # a batch spans few seconds: format each once
     lines = []
@@ -39,23 +39,23 @@ def event_lines(events: Iterable[Event]) -> str:
     return "".join(lines)
 
 
-def lines_of(check: Check) -> list[str]:
+def format_lines(check: Check) -> list[str]:
     """Return a check's lines of `logs.txt`, in local time and without line endings."""
-    return event_lines((time, hop, check.status) for hop, time in check.events).splitlines()
+    return format_events((time, hop, check.status) for hop, time in check.events).splitlines()
 
 
-def _any_of(texts: Iterable[str], before: str = "") -> re.Pattern[bytes]:
+def _compile_any(texts: Iterable[str], before: str = "") -> re.Pattern[bytes]:
     return re.compile(f"^{before}(?:{'|'.join(map(re.escape, texts))})[ \t\r]*$".encode(), re.MULTILINE)
 
 
 A_LINE = {  # file name → pattern that matches a check's line
-    LOGS: _any_of(set(TEXTS.values()), r"\[\d{4}-\d\d-\d\d \d\d:\d\d:\d\d\.\d{6}\] - "),
-    ANSWERS: _any_of(status.text for status in ANSWER_LINES),
+    LOGS: _compile_any(set(TEXTS.values()), r"\[\d{4}-\d\d-\d\d \d\d:\d\d:\d\d\.\d{6}\] - "),
+    ANSWERS: _compile_any(status.text for status in ANSWER_LINES),
 }
 _SEARCH_BYTES = 1 << 20  # bytes searched at each end of a file that may have been replaced
 
 
-def has_ours(file: BinaryIO, name: str) -> bool:
+def has_check_lines(file: BinaryIO, name: str) -> bool:
     """Return whether a check's line is near either end of the file. A rotation leaves none (decision 0018)."""
     size = file.seek(0, SEEK_END)
     for start in (0, max(size - _SEARCH_BYTES, 0)):
@@ -186,19 +186,21 @@ def has_table(db: Database, name: str) -> bool:
     return any(db.execute(f"SELECT 1 FROM sqlite_master WHERE name = '{name}'"))  # noqa: S608
 
 
-def rotated_name(name: str, number: int) -> str:
+def name_rotated_file(name: str, number: int) -> str:
     """Return the name of a rotated file; the padding keeps names in order and apart from logrotate's."""
     return f"{name}.{number:06d}"
 
 
 # ---- the block -------------------------------------------------------------------------------------------------------
 
-PLACE = struct.Struct(">Q")  # header of the pending-block file: the offset at which its block is appended
+BLOCK_HEADER = struct.Struct(">Q")  # header of the pending-block file: the offset at which its block is appended
 
 
-def is_on_its_way(tail: bytes, place: int, kept: bytes) -> bool:
+def is_pending_block(tail: bytes, place: int, kept: bytes) -> bool:
     """Return whether `tail`, read at offset `place`, is the pending block in `kept` or a prefix of it.
 
     Trailing line endings are ignored, because an editor may have added them.
     """
-    return kept[: PLACE.size] == PLACE.pack(place) and kept[PLACE.size :].startswith(tail.rstrip(b"\r\n"))
+    return kept[: BLOCK_HEADER.size] == BLOCK_HEADER.pack(place) and kept[BLOCK_HEADER.size :].startswith(
+        tail.rstrip(b"\r\n")
+    )

@@ -114,7 +114,7 @@ class Route(Enum):
 
 
 LEGS = tuple(route.hop for route in Route if route.hop is not None)  # each leg is named by the hop that ends it
-WAY = (Hop.REQUESTED, *LEGS)
+PATH_HOPS = (Hop.REQUESTED, *LEGS)
 
 
 class Check(NamedTuple):
@@ -133,7 +133,7 @@ class Check(NamedTuple):
     @property
     def events(self) -> list[tuple[Hop, int]]:
         """The check's hops with their timestamps, in order. An unanswered check has REQUESTED and ABANDONED."""
-        hops = (Hop.REQUESTED, Hop.ABANDONED) if self.status is Status.UNANSWERED else WAY
+        hops = (Hop.REQUESTED, Hop.ABANDONED) if self.status is Status.UNANSWERED else PATH_HOPS
         return list(zip(hops, self.trail, strict=False))
 
     @property
@@ -148,7 +148,7 @@ class _FailedCheck(Check):
     _cause: Cause = UNRECORDED
 
 
-def failed(check_id: str, trail: tuple[int, ...], cause: Cause) -> Check:
+def make_failed(check_id: str, trail: tuple[int, ...], cause: Cause) -> Check:
     """Create a check that is unavailable because of `cause`."""
     check = tuple.__new__(_FailedCheck, (check_id, Status.UNAVAILABLE, trail))
     check._cause = cause
@@ -160,7 +160,7 @@ _make_check: Callable[[tuple[object, ...]], Check] = partial(tuple.__new__, Chec
 Wire = list[list[str | int | None]]
 
 
-def requested(ids: Iterable[str]) -> list[Check]:
+def make_requested(ids: Iterable[str]) -> list[Check]:
     """Create checks at their first hop."""
     return [Check(check_id, None, (requested_at(check_id),)) for check_id in ids]
 
@@ -169,7 +169,7 @@ def stamp(checks: Sequence[Check], take: Callable[[int], Iterable[int]]) -> list
     """Return the checks with a timestamp appended to each trail. `take(n)` returns n timestamps (`Clock.take`)."""
     times = take(len(checks))
     return [
-        failed(check[0], (*check[2], time), check._cause)
+        make_failed(check[0], (*check[2], time), check._cause)
         if type(check) is _FailedCheck and check[1] is _UNAVAILABLE
         else _make_check((check[0], check[1], (*check[2], time)))
         for check, time in zip(checks, times, strict=True)
@@ -212,7 +212,7 @@ def decode(batch: object, hops: int) -> list[Check]:
         elif is_answered or status is not None:
             raise _wrong_status(status, hops)
         checks.append(
-            _make_check((check_id, status, trail)) if cause is None else failed(check_id, trail, _cause(cause))
+            _make_check((check_id, status, trail)) if cause is None else make_failed(check_id, trail, _cause(cause))
         )
     return checks
 

@@ -12,7 +12,7 @@ from itertools import islice
 from typing import BinaryIO, cast
 
 from comun.inputs.text_reader import MIB, decode_line, detect_encoding, stream_lines
-from comun.ledger_format import Committed, ends_a_line, has_ours
+from comun.ledger_format import Committed, ends_a_line, has_check_lines
 
 CONVERSION_LIMIT = 256 * MIB  # largest file converted; a longer conversion could trigger a restart
 _SAMPLE = MIB  # bytes examined at either end: an editor converts the whole file
@@ -66,11 +66,11 @@ def convert_to_utf8(file: BinaryIO, name: object, size: int) -> Iterator[bytes]:
 def has_checks(file: BinaryIO, name: str) -> bool:
     """Tell whether a check's line is near either end of the file, in any encoding and with any line ending."""
     codec, bom = detect_encoding(_read(file, 0, _HEAD))
-    if has_ours(file, name):
+    if has_check_lines(file, name):
         return True
     for sample in _read_samples(file, bom, file.seek(0, SEEK_END)):
         data = sample if codec == "utf-8" else sample.decode(codec, "replace").encode()
-        if has_ours(BytesIO("\n".join(map(decode_line, data.splitlines())).encode()), name):
+        if has_check_lines(BytesIO("\n".join(map(decode_line, data.splitlines())).encode()), name):
             return True
     return False
 

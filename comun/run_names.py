@@ -9,7 +9,7 @@ NAME = re.compile(rf"\w[\w.-]{{0,{LONGEST - 1}}}")
 FOLDER = re.compile(r"\w[\w.-]{0,127}")
 
 
-def normalized(name: str) -> str | None:
+def normalize(name: str) -> str | None:
     """Return a valid name with its accents composed (macOS passes `ñ` as two characters); None for an invalid one."""
     name = unicodedata.normalize("NFC", name)
     return name if NAME.fullmatch(name) and len(name.encode()) <= _LONGEST_BYTES else None

@@ -16,7 +16,7 @@ from pathlib import Path
 from subprocess import DEVNULL, PIPE
 from typing import Any
 
-from comun.config.settings import users_environment
+from comun.config.settings import get_user_environment
 
 
 def start_command(
@@ -62,7 +62,7 @@ async def read_output_async(process: asyncio.subprocess.Process) -> bytes:
 
 def _default_options(folder: Path | None, detached: bool) -> dict[str, Any]:
     streams = dict.fromkeys(("stdin", "stdout", "stderr"), DEVNULL)
-    return {"cwd": folder, "env": users_environment(), "start_new_session": detached, **streams}
+    return {"cwd": folder, "env": get_user_environment(), "start_new_session": detached, **streams}
 
 
 def _kill_tree(pid: int) -> None:

@@ -2,7 +2,7 @@
 
 import re
 
-from comun.i18n.language import text_of
+from comun.i18n.language import get_text
 from comun.secrets import mask
 
 SHOWN = 500  # default limit, in characters
@@ -70,7 +70,7 @@ def _is_plain(text: str) -> bool:
 
 def _to_text(value: object) -> str:
     try:
-        return value if isinstance(value, str) else text_of(value)
+        return value if isinstance(value, str) else get_text(value)
     except Exception:  # noqa: BLE001 its `__str__` may raise anything
         return f"<{type(value).__name__}>"
 

@@ -13,7 +13,7 @@ from typing import BinaryIO
 
 from comun import files
 from comun.inputs.text_reader import MIB, UnreadableText, detect_encoding
-from comun.ledger_format import PLACE, Committed, ends_a_line, is_on_its_way
+from comun.ledger_format import BLOCK_HEADER, Committed, ends_a_line, is_pending_block
 from comun.resaved import CONVERSION_LIMIT, convert_to_utf8, has_checks, is_blank, is_resaved, relocate_mark
 
 log = logging.getLogger(__name__)
@@ -60,7 +60,7 @@ class AppendedFile:
         data = block.encode()
         result = committed._replace(length=committed.length + len(data), lines=committed.lines + block.count("\n"))
         with files.open_bytes(self._block, "xb", buffering=0) as side_file:
-            record = PLACE.pack(committed.length) + data
+            record = BLOCK_HEADER.pack(committed.length) + data
             if side_file.write(record) < len(record):
                 raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC), str(self._block))
         with files.open_bytes(self.path, "ab", buffering=0) as file:
@@ -95,7 +95,7 @@ class AppendedFile:
         """Return whether the file has the same inode and encoding, and a line ends at the committed length."""
         try:
             with files.open_bytes(self.path, "rb") as file:
-                same = files.identity(os.fstat(file.fileno())) == (committed.device, committed.inode)
+                same = files.get_identity(os.fstat(file.fileno())) == (committed.device, committed.inode)
                 return same and ends_a_line(file, committed.length) and not is_resaved(file, committed)
         except FileNotFoundError:
             return False
@@ -162,7 +162,7 @@ class AppendedFile:
             size = stat.st_size
             if size and not self._ends_a_line(size):
                 size += file.write(b"\n")
-        return Committed(*files.identity(stat), size, size, 0)
+        return Committed(*files.get_identity(stat), size, size, 0)
 
     def _resume(self, committed: Committed) -> Committed:
         """Resume at the end of the file, which is either an edited copy of ours or a different file."""
@@ -189,14 +189,14 @@ class AppendedFile:
         """
         with suppress(FileNotFoundError):
             record = files.read_bytes(self._block)
-            block = record[PLACE.size :]
+            block = record[BLOCK_HEADER.size :]
             with files.open_bytes(self.path, "rb+") as file:
                 is_whole_file = file.read(len(block) + 1) == block and len(block) != offset  # not the committed text
                 file.seek(offset)
                 tail = file.read(len(block) + MIB)
-                if not is_blank(tail) and not file.read(1) and is_on_its_way(tail, offset, record):
+                if not is_blank(tail) and not file.read(1) and is_pending_block(tail, offset, record):
                     file.truncate(offset)
-                elif is_whole_file and record.startswith(PLACE.pack(offset)):  # otherwise it was committed
+                elif is_whole_file and record.startswith(BLOCK_HEADER.pack(offset)):  # otherwise it was committed
                     file.truncate(0)
 
     def _has_our_lines(self) -> bool:
@@ -228,7 +228,7 @@ class AppendedFile:
             record = files.read_bytes(self._block)
         file.seek(offset)
         tail = file.read(len(record) + MIB)
-        return not file.read(1) and (is_blank(tail) or is_on_its_way(tail, offset, record))
+        return not file.read(1) and (is_blank(tail) or is_pending_block(tail, offset, record))
 
     def _set_aside(self, source: BinaryIO) -> Path:
         """Copy foreign bytes to a new file and return its path. A failed copy is deleted."""

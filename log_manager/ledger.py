@@ -29,7 +29,7 @@ from comun.ledger_format import (
     UPGRADE,
     VERSION,
     Committed,
-    event_lines,
+    format_events,
     has_rotated,
 )
 from comun.messages import Check, Hop, Status
@@ -137,7 +137,7 @@ class Ledger:
                 since = quarter if time.localtime(quarter - 1).tm_gmtoff != offset else second
                 db.execute(NOTE_ZONE, {"second": second, "offset": offset, "since": since})
             answers = "".join(ANSWER_LINES[status] for _, status in additions.answers)
-            files[LOGS] = self._files[LOGS].append(files[LOGS], event_lines(additions.events))
+            files[LOGS] = self._files[LOGS].append(files[LOGS], format_events(additions.events))
             files[ANSWERS] = self._files[ANSWERS].append(files[ANSWERS], answers)
         return len(additions.events)
 
@@ -228,7 +228,7 @@ class Ledger:
                     if db.in_transaction:
                         db.execute("ROLLBACK")
             except OSError as exc:
-                raise FilesUnavailable(f"no se puede escribir: {own.in_words(exc)}") from exc
+                raise FilesUnavailable(f"no se puede escribir: {own.describe_error(exc)}") from exc
             except sqlite3.Error as exc:
                 raise FilesUnavailable(f"no se puede escribir: {exc}") from exc
 
@@ -280,7 +280,7 @@ class Ledger:
         if self._db is not None:
             log.warning("file=%s changed=deleted, replaced or otherwise protected: opened again", self._path)
             self.close()
-        with own.locked(self._directory):  # several processes may try to recreate the database
+        with own.lock_directory(self._directory):  # several processes may try to recreate the database
             wal, shm, new = (self._path.with_name(self._path.name + end) for end in ("-wal", "-shm", "-new"))
             inode = _get_inode(self._path)
             if inode is None or (inode != self._opened[2] and self._wal and self._wal == _get_inode(wal)):

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from comun.errors import MalformedMessage
 from comun.i18n.language import _
-from comun.ids import key_of
+from comun.ids import get_key
 from comun.messages import Check, Hop, Status
 
 MAX_FIELD_LENGTH = {
@@ -59,7 +59,7 @@ def plan_additions(known: Mapping[str, int], hop: Hop, checks: Sequence[Check]) 
             time = times[column] = check.trail[index]
             result.events.append((time, event, status))
         result.rows.append(Row(check.id, added, status, tuple(times[1:])))
-        if hop is Hop.RECEIVED and status is not None and not key_of(check.id):
+        if hop is Hop.RECEIVED and status is not None and not get_key(check.id):
             result.answers.append((check.id, status))
     return result
 

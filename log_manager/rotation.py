@@ -11,7 +11,7 @@ from os.path import lexists
 from pathlib import Path
 
 from comun import files
-from comun.ledger_format import LOGS, ROTATION_SCHEMA, Committed, has_rotated, rotated_name
+from comun.ledger_format import LOGS, ROTATION_SCHEMA, Committed, has_rotated, name_rotated_file
 
 log = logging.getLogger(__name__)
 
@@ -80,12 +80,12 @@ class Rotation:
         return max(map(int, suffixes), default=0)
 
     def _build_path(self, name: str, number: int) -> Path:
-        return self._directory / rotated_name(name, number)
+        return self._directory / name_rotated_file(name, number)
 
     def _warn(self, path: Path, action: str, exc: OSError) -> None:
         if path not in self._failing:
             self._failing.add(path)
-            log.warning("file=%s postponed=%s reason=%s", path, action, files.in_words(exc))
+            log.warning("file=%s postponed=%s reason=%s", path, action, files.describe_error(exc))
 
 
 def release(db: sqlite3.Connection, name: str, generation: int) -> None:

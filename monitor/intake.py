@@ -15,8 +15,8 @@ from dataclasses import dataclass, field
 
 from comun.config.settings import Settings
 from comun.errors import AcceptanceUncertain, Overloaded, StoreUnavailable, SuiteError
-from comun.ids import for_target, new_id
-from comun.messages import Check, Hop, Route, requested
+from comun.ids import add_target_key, new_id
+from comun.messages import Check, Hop, Route, make_requested
 from comun.messaging.bus import Bus
 from comun.store import UNNUMBERED, Write, Writer
 from comun.store.outbox import Outbox
@@ -163,15 +163,17 @@ class Intake:
         if not keys:
             return []
         deadline = time.monotonic() + self._accept_timeout
-        ids = [for_target(PLACEHOLDER_CHECK.id, key) for key in keys]
+        ids = [add_target_key(PLACEHOLDER_CHECK.id, key) for key in keys]
         try:
             times = self._clock.take(len(keys))
-            ids = [for_target(new_id(now, random.getrandbits(62)), key) for now, key in zip(times, keys, strict=True)]
+            ids = [
+                add_target_key(new_id(now, random.getrandbits(62)), key) for now, key in zip(times, keys, strict=True)
+            ]
             self._in_flight.refuse()
         except SuiteError as exc:
             self._counting.refused(ids, exc)
             raise
-        checks = requested(ids)
+        checks = make_requested(ids)
         with self._group_lock:
             group = self._open
             group.checks += checks

@@ -31,7 +31,7 @@ class Lease:
     def renew(self) -> bool:
         """Acquire or extend the lease, and return whether this process holds it. Raises StoreUnavailable."""
         started = time.monotonic()
-        with store.translated():
+        with store.translate_errors():
             # SET and GET are separate commands because `SET NX GET` needs Redis 7. Only the holder extends the lease.
             taken = self._client.set(self._key, self._name, nx=True, px=DURATION)
             if not taken and self._client.get(self._key) == self._name:

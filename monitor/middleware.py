@@ -17,7 +17,7 @@ from werkzeug.exceptions import Forbidden, HTTPException, InternalServerError, U
 from werkzeug.wrappers import Request
 
 from comun.errors import AcceptanceUncertain, SuiteError
-from comun.i18n.language import LANGUAGES, N_, _, speaking
+from comun.i18n.language import LANGUAGES, N_, _, use_language
 from comun.messages import Hop
 
 log = logging.getLogger(__name__)
@@ -115,7 +115,7 @@ def wrap_wsgi(
             # As Flask does, omit the optional argument: a user's middleware may not accept it.
             return start_response(status, completed, exc_info) if exc_info else start_response(status, completed)
 
-        with speaking(language) if language else nullcontext():  # all text is translated before streaming
+        with use_language(language) if language else nullcontext():  # all text is translated before streaming
             if refusal and (error := refusal(environ)):
                 return build_problem_response(error)(environ, start)
             beat(environ.get("SERVER_PORT"))

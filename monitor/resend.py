@@ -13,7 +13,7 @@ from comun import store
 from comun.config.settings import Settings
 from comun.errors import StoreUnavailable
 from comun.ids import requested_at
-from comun.messages import Check, Hop, Route, Status, requested
+from comun.messages import Check, Hop, Route, Status, make_requested
 from comun.messaging.bus import Bus
 from comun.store import heartbeat
 from comun.store.outbox import Outbox, Pending
@@ -134,7 +134,7 @@ class Resender:
                 ]
             )
             ids = [check.id for check in decision.resend]
-            self._bus.send(requested(ids), Hop.REQUESTED, Route.PLATFORM_REQUEST)
+            self._bus.send(make_requested(ids), Hop.REQUESTED, Route.PLATFORM_REQUEST)
             log.warning("Consultas reenviadas por falta de respuesta: %d", len(ids))
             self._counting.resent(len(ids))
         if decision.abandon:

@@ -9,7 +9,7 @@ import redis
 
 from comun import causes, store
 from comun.ids import requested_at
-from comun.messages import WAY, Check, Status, failed
+from comun.messages import PATH_HOPS, Check, Status, make_failed
 from comun.store import RUN, SET_ASIDE, UNNUMBERED, Command, Write, entries
 from comun.store.script import Script
 
@@ -119,7 +119,7 @@ class Results:
             for check_id, packed in conflicts.items():
                 stored = _decode_stored(check_id, packed) if packed else None
                 if packed and stored is None:
-                    with store.translated():
+                    with store.translate_errors():
                         self._client.hdel(
                             _make_bucket_key(check_id), check_id
                         )  # corrupt, so the new result replaces it
@@ -158,7 +158,7 @@ class Results:
         index: list[Command] = [("ZADD", store.RESULTS_INDEX, second, second) for second in buckets]
         increment: Command = ("INCRBY", store.RESULTS_COUNT, len(checks))
         args.append(orjson.dumps([*index, increment, *self._counting.ended(checks, duplicates)]))
-        with store.translated():
+        with store.translate_errors():
             reply = cast("list[str]", self._settle(*args))
         return {ids[int(position)]: packed for position, packed in zip(reply[::2], reply[1::2], strict=True)}
 
@@ -176,7 +176,7 @@ class Results:
         """
         keys = (store.OUTBOX, store.RESULTS_COUNT, store.RESULTS_INDEX, store.RESULTS)
         pinned = 0
-        with store.translated():
+        with store.translate_errors():
             for _ in range(_MAX_TRIM_STEPS):
                 outcome = cast(str, self._trim(*keys, kept, pinned))
                 if outcome == "enough":
@@ -208,6 +208,8 @@ def decode_result(check_id: str, packed: str) -> Check:
     check = Check(check_id, Status(status), (requested_at(check_id), *times))
     for microseconds in check.trail:
         entries.parse_time(microseconds / 1_000_000)
-    if check.status is Status.IN_FLIGHT or len(check.trail) != (2 if check.status is Status.UNANSWERED else len(WAY)):
+    if check.status is Status.IN_FLIGHT or len(check.trail) != (
+        2 if check.status is Status.UNANSWERED else len(PATH_HOPS)
+    ):
         raise ValueError("not an end")
-    return failed(check_id, check.trail, causes.unpack(cause)) if cause and not status else check
+    return make_failed(check_id, check.trail, causes.unpack(cause)) if cause and not status else check

@@ -6,8 +6,8 @@ from itertools import compress
 
 from comun.causes import Cause
 from comun.config.targets import DEFAULT, NO_TARGETS, Targets
-from comun.i18n.language import speaking
-from comun.ids import key_of
+from comun.i18n.language import use_language
+from comun.ids import get_key
 from comun.messages import Check, Hop, Route, Status
 from comun.messaging.bus import Bus
 from comun.store.retry import retry_with_backoff
@@ -39,12 +39,12 @@ def _format_line(check: Check, targets: Targets) -> str:
     """
     check_id, status, _trail = check
     line = f"{check_id} {STATUS_MESSAGES[status]}"
-    if key := key_of(check_id):
+    if key := get_key(check_id):
         return f"{line} - destino: {targets.name_of(key)}{_format_cause(check.cause)}"
     return line if status else f"{line}\n{check_id} destino: {DEFAULT}{_format_cause(check.cause)}"
 
 
 @lru_cache(maxsize=256)
 def _format_cause(cause: Cause | None) -> str:
-    with speaking("es"):
+    with use_language("es"):
         return f" - causa: {cause.describe()}" if cause else ""

@@ -15,9 +15,9 @@ from werkzeug.exceptions import BadRequest, Conflict, NotFound
 
 from comun.config.targets import DEFAULT, NO_TARGETS, Target, Targets
 from comun.errors import ConfigurationError, MalformedMessage, StoreUnavailable
-from comun.i18n.language import _, speaking
-from comun.ids import key_of, parse_id
-from comun.ledger_format import lines_of
+from comun.i18n.language import _, use_language
+from comun.ids import get_key, parse_id
+from comun.ledger_format import format_lines
 from comun.messages import Check, Status
 from comun.store.outbox import Outbox
 from comun.store.target_calls import TargetCalls
@@ -146,12 +146,12 @@ def _refuse_pending(target: Target, calls: TargetCalls | None) -> None:
 def _build_check_response(check_id: str, check: Check | None, targets: Targets) -> Response:
     status = Status.IN_FLIGHT if check is None else check.status or Status.UNAVAILABLE
     body: dict[str, Any] = {"id": check_id, "status": status.name.lower(), "text": status.text}
-    body["target"] = targets.name_of(key_of(check_id))
+    body["target"] = targets.name_of(get_key(check_id))
     if check is not None:
-        with speaking("es"):
+        with use_language("es"):
             body["cause"] = check.cause.as_json() if check.cause else None
         body["hops"] = {hop.name.lower(): _format_iso(at) for hop, at in check.events}
-        body["lines"] = lines_of(check)
+        body["lines"] = format_lines(check)
     response = jsonify(body)
     response.status_code = 202 if check is None else 200
     response.headers["Location"] = f"/status/{check_id}"

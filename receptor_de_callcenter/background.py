@@ -12,8 +12,8 @@ from functools import partial
 from comun.causes import Cause
 from comun.config.receptor_model import TIMEOUTS
 from comun.errors import StoreUnavailable
-from comun.ids import key_of
-from comun.messages import Check, Status, failed
+from comun.ids import get_key
+from comun.messages import Check, Status, make_failed
 from comun.store.probe_leases import ProbeLeases
 from comun.store.retry import Loop, sleep_safely
 from receptor_de_callcenter.failures import Failure
@@ -28,7 +28,7 @@ _AVAILABLE = Status.AVAILABLE
 
 def with_answer(check: Check, cause: Cause | None) -> Check:
     """Return the check as available, or as unavailable because of `cause`."""
-    return Check(check[0], _AVAILABLE, check[2]) if cause is None else failed(check[0], check[2], cause)
+    return Check(check[0], _AVAILABLE, check[2]) if cause is None else make_failed(check[0], check[2], cause)
 
 
 class Background:
@@ -75,7 +75,7 @@ class Background:
     def wait_for_room(self) -> None:
         """Block while ROOM checks of the call center are held, at most for the time that one message can take."""
         with self._changed:
-            self._changed.wait_for(lambda: sum(not key_of(held) for held in self._held_ids) < ROOM, TIMEOUTS[1] + 1)
+            self._changed.wait_for(lambda: sum(not get_key(held) for held in self._held_ids) < ROOM, TIMEOUTS[1] + 1)
 
     def shut_down(self, timeout: float = DRAIN) -> None:
         """Wait for the answers of the running probes. Release the other checks, so that they are re-sent at once."""

@@ -9,7 +9,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import AsyncExitStack, asynccontextmanager
 from typing import ParamSpec, TypeVar
 
-from comun.descriptors import sockets_allowed
+from comun.descriptors import raise_socket_limit
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -103,5 +103,5 @@ def get_probe_loop() -> ProbeLoop:
     with _creating:
         if os.getpid() not in _loops:
             # A connection attempt can hold two sockets, for IPv6 and IPv4.
-            _loops[os.getpid()] = ProbeLoop(min(MAX_PROBES, sockets_allowed() // 2))
+            _loops[os.getpid()] = ProbeLoop(min(MAX_PROBES, raise_socket_limit() // 2))
         return _loops[os.getpid()]

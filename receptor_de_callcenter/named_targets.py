@@ -13,7 +13,7 @@ from comun.config.settings import Settings
 from comun.config.targets import Target
 from comun.errors import ConfigurationError
 from comun.i18n.language import _
-from comun.ids import key_of
+from comun.ids import get_key
 from comun.messages import Check
 from comun.store.retry import retry_with_backoff
 from comun.store.target_calls import TargetCalls
@@ -62,7 +62,7 @@ class NamedTargets:
         """
         answers, probes, heartbeats = [], [], []
         for check in checks:
-            target = self._targets.get(key := key_of(check.id))
+            target = self._targets.get(key := get_key(check.id))
             if target is None:
                 answers.append(with_answer(check, self._report_unknown(key)))
             elif queue := self._queues.get(key):
@@ -80,7 +80,7 @@ class NamedTargets:
         return answers, probes
 
     def _log_and_answer(self, check: Check, cause: Cause | None) -> Check:
-        self._logs[key_of(check.id)].observe(Failure(cause) if cause else None)
+        self._logs[get_key(check.id)].observe(Failure(cause) if cause else None)
         return with_answer(check, cause)
 
     def _report_unknown(self, key: str) -> Cause:

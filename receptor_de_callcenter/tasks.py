@@ -13,7 +13,7 @@ from comun.config.receptor_model import Component, Model
 from comun.config.settings import Settings
 from comun.errors import ConfigurationError
 from comun.i18n.language import _
-from comun.ids import key_of
+from comun.ids import get_key
 from comun.messages import Check, Route, Status
 from comun.messaging.bus import Bus
 from comun.store.probe_leases import ProbeLeases
@@ -111,8 +111,8 @@ def register(bus: Bus, receptor: Receptor | AnswerModel, named: NamedTargets | N
         Without named targets there is nobody to delay, so the task waits for the call center's probes too.
         """
         answers: list[Check] = []
-        if others := [check for check in checks if key_of(check[0])]:
-            checks = [check for check in checks if not key_of(check[0])]
+        if others := [check for check in checks if get_key(check[0])]:
+            checks = [check for check in checks if not get_key(check[0])]
             answers, probes = targets.split(others)
             background.start(probes)
         if checks and targets and (queue := receptor.queue()):

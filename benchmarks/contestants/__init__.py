@@ -8,7 +8,7 @@ from typing import cast
 
 from benchmarks.stand import Stand
 from comun.config.settings import Settings
-from comun.descriptors import sockets_allowed
+from comun.descriptors import raise_socket_limit
 from experimento.supervision.plan import plan_processes
 from experimento.supervision.probes import Probes
 from experimento.supervision.running import build_monitor_url
@@ -46,7 +46,7 @@ def served(application: str, port: int, *, wsgi: bool = True) -> list[str]:
     """Return the suite's server command adapted to another application: WSGI (a thread per request) or ASGI."""
     settings = replace(Settings(), monitor_port=port)
     probes = Probes(settings.broker_url, build_monitor_url(settings))
-    api = plan_processes(settings, probes, sockets=sockets_allowed(), broker=None)[-1]
+    api = plan_processes(settings, probes, sockets=raise_socket_limit(), broker=None)[-1]
     command = list(api.argv)
     command[command.index("monitor.app:server")] = application
     if not wsgi:

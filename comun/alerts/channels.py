@@ -8,7 +8,7 @@ from functools import partial
 from typing import Any
 
 from comun.config.parsers import split_urls
-from comun.config.settings import Settings, bare_environment
+from comun.config.settings import Settings, get_bare_environment
 from comun.i18n.language import _
 from comun.reasons import reason
 from comun.shell import running_command
@@ -63,7 +63,7 @@ def post(address: str, alert: Mapping[str, Any]) -> None:
 def run(command: str, alert: Mapping[str, Any]) -> None:
     """Run a command without a shell, with the alert as JSON on stdin. Raises if it fails or times out."""
     text = json.dumps(alert, ensure_ascii=False) + "\n"
-    options = {"env": bare_environment(), "stdin": subprocess.PIPE, "stderr": None}
+    options = {"env": get_bare_environment(), "stdin": subprocess.PIPE, "stderr": None}
     with running_command(shlex.split(command), None, **options) as process:
         process.communicate(text.encode(), TIMEOUT)
     if process.returncode:

@@ -11,10 +11,10 @@ from urllib.parse import unquote
 import apprise
 
 from comun.causes import Cause, Code
-from comun.config.settings import users_environment
+from comun.config.settings import get_user_environment
 from comun.config.targets import DEFAULT
 from comun.errors import ConfigurationError
-from comun.i18n.language import _, choose, speaking
+from comun.i18n.language import _, choose, use_language
 from comun.messages import Status
 from comun.secrets import mask
 from comun.text import clean
@@ -46,7 +46,7 @@ class Service:
 
     def send(self, alert: Mapping[str, Any], timeout: float) -> str | None:
         """Send an alert once. Return None on success, otherwise the reason. `timeout` is in seconds."""
-        with speaking(choose([], users_environment())):  # a worker selects no language of its own
+        with use_language(choose([], get_user_environment())):  # a worker selects no language of its own
             (title, kind), body = _build_heading(alert), _build_body(alert)
         with self._apprise.notify(
             body=body,

@@ -245,7 +245,7 @@ def isolate_environment(environ: MutableMapping[str, str] = os.environ) -> None:
     environ["no_proxy"] = environ["NO_PROXY"] = ",".join(direct)
 
 
-def users_environment() -> dict[str, str]:
+def get_user_environment() -> dict[str, str]:
     """Return the environment with the user's Celery variables restored, for running the user's programs."""
     return {**os.environ, **_removed_variables}
 
@@ -255,7 +255,7 @@ def variable(name: str, environ: Mapping[str, str] | None = None) -> str | None:
 
     Raises ConfigurationError.
     """
-    return _read_variable(name, f"{name}_FILE", users_environment() if environ is None else environ) or None
+    return _read_variable(name, f"{name}_FILE", get_user_environment() if environ is None else environ) or None
 
 
 def is_configured(variable: str, environ: Mapping[str, str] = os.environ) -> bool:
@@ -267,6 +267,6 @@ def _is_set(variable: str, environ: Mapping[str, str]) -> bool:
     return bool(environ.get(variable, "").strip())
 
 
-def bare_environment(environ: Mapping[str, str] = os.environ) -> dict[str, str]:
+def get_bare_environment(environ: Mapping[str, str] = os.environ) -> dict[str, str]:
     """Return a minimal environment without secrets, for third-party programs."""
     return {name: environ[name] for name in ("PATH", "HOME", "LANG") if name in environ}

@@ -110,6 +110,7 @@ def check_body(conditions: Conditions, body: bytes) -> Cause | None:
 
 
 def check_latency(conditions: Conditions, seconds: float) -> Cause | None:
+    """Return the cause if the answer took longer than `max_latency`."""
     if conditions.max_latency is None or seconds <= conditions.max_latency:
         return None
     return Cause(Code.LATENCY, f"{math.ceil(seconds * 1000)} ms > {conditions.max_latency * 1000:g} ms")

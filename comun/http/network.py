@@ -8,7 +8,7 @@ from functools import lru_cache
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from comun.config.settings import is_loopback, users_environment
+from comun.config.settings import get_user_environment, is_loopback
 from comun.errors import ConfigurationError
 from comun.i18n.language import _
 from comun.reasons import reason
@@ -24,7 +24,7 @@ def tls_context(*, verify: bool = True) -> ssl.SSLContext:
     """
     if not verify:
         return _make_unverified_context()
-    environment = users_environment()
+    environment = get_user_environment()
     bundles = tuple((name, environment[name]) for name in _BUNDLES if environment.get(name))
     return _load_context(bundles, environment.get("SSL_CERT_DIR", ""))
 
@@ -82,7 +82,7 @@ def proxy_for(scheme: str, host: str, port: int) -> str | None:
     host = host.lower().rstrip(".")
     if is_loopback(host) or host.endswith(".localhost") or host in ("0.0.0.0", "::"):  # noqa: S104 nothing is bound
         return None
-    environment = users_environment()
+    environment = get_user_environment()
     name = f"{scheme}_proxy" if f"{scheme}_proxy" in environment else f"{scheme}_proxy".upper()
     proxy = environment.get(name, "").strip()
     exceptions = environment.get("no_proxy") or environment.get("NO_PROXY", "")

@@ -57,7 +57,7 @@ def use(language: str) -> None:
 
 
 @contextmanager
-def speaking(language: str) -> "Iterator[None]":
+def use_language(language: str) -> "Iterator[None]":
     """Override the language within a `with` block, for the current thread or task."""
     token = _context_language.set(language)
     try:
@@ -112,10 +112,10 @@ def _reduce_argument(value: object) -> object:
         return value
     if isinstance(value, Integral):
         return int(value)
-    return mask_registered(value if isinstance(value, str) else text_of(value))
+    return mask_registered(value if isinstance(value, str) else get_text(value))
 
 
-def text_of(value: object) -> str:
+def get_text(value: object) -> str:
     """Return `str(value)`; for an exception that was raised with a Message, that Message."""
     text = str(value)
     first = value.args[0] if isinstance(value, BaseException) and value.args else value

@@ -40,7 +40,7 @@ def read(path: Path) -> str:
     try:
         return text_reader.read_text(path)
     except OSError as exc:
-        raise ConfigurationError(files.in_words(exc)) from exc
+        raise ConfigurationError(files.describe_error(exc)) from exc
 
 
 def parse(text: str, path: Path) -> dict[str, Any]:

@@ -38,14 +38,14 @@ class DeadLetters:
             "entry": base64.b64encode(entry[:ENTRY_KEPT]).decode(),
             "bytes": max(length, len(entry)),
         }
-        with store.translated():
+        with store.translate_errors():
             pipe = self._client.pipeline(transaction=False)
             pipe.lpush(store.DEAD_LETTERS, json.dumps(letter))
             pipe.ltrim(store.DEAD_LETTERS, 0, MAX_LETTERS - 1)
             pipe.execute()
 
     def count(self) -> int:
-        with store.translated():
+        with store.translate_errors():
             return int(self._client.llen(store.DEAD_LETTERS))
 
     def peek(self, limit: int = MAX_LETTERS) -> list[dict[str, Any]]:
@@ -58,13 +58,13 @@ class DeadLetters:
         dropped = 0
         for raw in entries.fetch_bytes(self._client, "LRANGE", store.DEAD_LETTERS, 0, -1):
             if entries.decode_single(store.DEAD_LETTERS, raw, lambda raw: _decode_letter(raw.decode())) is None:
-                with store.translated():
+                with store.translate_errors():
                     dropped += self._client.lrem(store.DEAD_LETTERS, 1, raw)
         return dropped
 
     def remove(self, letter: dict[str, Any]) -> None:
         """Remove one letter that `peek` returned; it may be gone already."""
-        with store.translated():
+        with store.translate_errors():
             # Search from the oldest. `_decode_letter` guarantees that serialising a letter reproduces the stored text.
             self._client.lrem(store.DEAD_LETTERS, -1, json.dumps(letter))
 

@@ -27,21 +27,21 @@ class RedisQueues(Queues):
 
     def put(self, messages: Sequence[Put]) -> None:
         """Push messages onto their queues, all in one round trip."""
-        with store.translated():
+        with store.translate_errors():
             self._put(*[word for message in messages for word in message])
 
     def waiting(self) -> dict[str, int]:
         return {queue: length or 0 for queue, length in self._query_queues("llen").items()}
 
     def is_busy(self) -> bool:
-        with store.translated():
+        with store.translate_errors():
             return bool(self._client.exists(*QUEUES))  # Redis deletes empty lists
 
     def oldest(self) -> dict[str, str | None]:
         return self._query_queues("lindex", -1)
 
     def keep(self, tags: Sequence[str]) -> None:
-        with store.translated():
+        with store.translate_errors():
             now, _ = self._client.time()
             self._client.zadd(store.UNACKED_INDEX, dict.fromkeys(tags, now), xx=True)
 

@@ -54,7 +54,7 @@ from comun.store.client import (
     counted,
     refusal,
     refusals,
-    translated,
+    translate_errors,
 )
 
 __all__ = [
@@ -111,5 +111,5 @@ __all__ = [
     "counted",
     "refusal",
     "refusals",
-    "translated",
+    "translate_errors",
 ]

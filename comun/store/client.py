@@ -98,12 +98,12 @@ def connect(url: str, *, timeout: float = 1.0) -> redis.Redis:
 
 def command(url: str, *words: str, timeout: float = 1.0) -> Any:
     """Send one command with a new client and return the reply. Raises StoreUnavailable."""
-    with translated():
+    with translate_errors():
         return connect(url, timeout=timeout).execute_command(*words)  # type: ignore[no-untyped-call]
 
 
 @contextmanager
-def translated() -> Iterator[None]:
+def translate_errors() -> Iterator[None]:
     """Translate redis-py's connection errors and transient refusals into StoreUnavailable."""
     try:
         yield

@@ -117,14 +117,14 @@ def count_skipped() -> Iterator[Counter[str]]:
 
 def fetch_bytes(client: redis.Redis, *command: str | int) -> Any:
     """Run a command and return its reply as bytes, so that invalid entries can be removed by exact value."""
-    with store.translated():
+    with store.translate_errors():
         return client.execute_command(*command, **{NEVER_DECODE: []})  # type: ignore[no-untyped-call]
 
 
 def fetch_replies(pipe: Pipeline) -> list[Any]:
     """Execute a pipeline and return its replies, with None for a key of the wrong type. Raises StoreUnavailable."""
     keys = [str(args[1]) for args, _ in pipe.command_stack]
-    with store.translated():
+    with store.translate_errors():
         replies: Sequence[Any] = pipe.execute(raise_on_error=False)
         return [_decode_reply(key, answer) for key, answer in zip(keys, replies, strict=True)]
 
@@ -139,7 +139,7 @@ def fetch_reply(client: redis.Redis, *command: str | int) -> Any:
 def repair_keys(client: redis.Redis) -> None:
     """Move aside keys of the wrong type and invalid counters, so that writes succeed. Raises StoreUnavailable."""
     arguments = [word for key, kind in KINDS.items() for word in (key, "number" if key in NUMBERS else kind)]
-    with store.translated():
+    with store.translate_errors():
         for key, kind, aside in cast("list[list[str]]", client.eval(_PUT_RIGHT, 0, *arguments)):
             log.error("store key=%s type=%s set_aside=%s", key, kind, aside)
 

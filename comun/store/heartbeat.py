@@ -59,13 +59,13 @@ def make_loop(
             done=done(), port=port(), failing=list_failing_loops(), refused=dict(store.refusals), in_hand=in_hand()
         )
         entries.repair_keys(client)
-        with store.translated():
+        with store.translate_errors():
             client.hset(store.WORKERS, key(pid), json.dumps(beat))
 
     def take_back(pid: int) -> None:
         loop.stop()
         if pid == os.getpid():  # forked children inherit this exit handler
-            with suppress(StoreUnavailable), store.translated():
+            with suppress(StoreUnavailable), store.translate_errors():
                 client.hdel(store.WORKERS, key(pid))
 
     loop = Loop(f"heartbeat-{role}", tell, lambda: PERIOD if started_at else 0.0)
@@ -105,7 +105,7 @@ def read_live_beats(client: redis.Redis, now: float) -> list[dict[str, Any]]:
     """
     beats = read_beats(client)
     if old := [name for name, beat in beats.items() if now - beat["beat"] > RETENTION]:
-        with store.translated():
+        with store.translate_errors():
             client.hdel(store.WORKERS, *old)
     return [beat for beat in beats.values() if is_running(beat, now)]
 
@@ -208,7 +208,7 @@ def record_exit(
     """
     host = socket.gethostname()
     name = f"{role}@{host}:{pid}"
-    with store.translated():
+    with store.translate_errors():
         pipe = client.pipeline()
         pipe.hdel(store.WORKERS, name, *silent)
         if how is not None:
@@ -225,7 +225,7 @@ def _parse_port(value: object) -> int | None:
 
 def record_given_up(client: redis.Redis, names: Sequence[str]) -> None:
     """Record, for TOLD seconds, the processes that the supervisor gave up on. Raises StoreUnavailable."""
-    with store.translated():
+    with store.translate_errors():
         if names:
             client.set(store.GIVEN_UP, ",".join(names), ex=GIVEN_UP_TTL)
         else:
@@ -234,6 +234,6 @@ def record_given_up(client: redis.Redis, names: Sequence[str]) -> None:
 
 def read_given_up(client: redis.Redis) -> list[str]:
     """Return the processes that the supervisor gave up on. Raises StoreUnavailable."""
-    with store.translated():
+    with store.translate_errors():
         names = cast("str | None", client.get(store.GIVEN_UP))
     return names.split(",") if names else []

@@ -112,7 +112,7 @@ class Outbox:
         """
         keys = (store.CLOCK, store.OUTBOX, store.WRITERS + write.writer)
         start = requested_at(ids[0])
-        with store.translated():
+        with store.translate_errors():
             args: list[str | bytes | int] = [*keys, write.number, start, grace, len(ids), *ids, orjson.dumps(counting)]
             if not self._replicas:
                 return cast(int, self._add(*args, within=within))
@@ -125,7 +125,7 @@ class Outbox:
 
         Replicas that confirm this write also have every check due by then. Raises StoreUnavailable.
         """
-        with store.translated():
+        with store.translate_errors():
             pipe = self._client.pipeline(transaction=False)
             pipe.set(store.CLOCK, start, nx=True)
             pipe.incrby(store.CLOCK, step)
@@ -144,17 +144,17 @@ class Outbox:
 
     def check(self) -> None:
         """Raise StoreUnavailable unless the store accepts writes. Changes nothing."""
-        with store.translated():
+        with store.translate_errors():
             self._client.setrange(store.CLOCK, 0, "")
 
     def size(self) -> int:
         """Count the checks in flight."""
-        with store.translated():
+        with store.translate_errors():
             return int(self._client.zcard(store.OUTBOX))
 
     def holds(self, check_id: str) -> bool:
         """Tell whether the check is in flight."""
-        with store.translated():
+        with store.translate_errors():
             return self._client.zscore(store.OUTBOX, check_id) is not None
 
     def in_flight(self, ids: Sequence[str]) -> list[str]:
@@ -162,14 +162,14 @@ class Outbox:
         pending: list[str] = []
         for start in range(0, len(ids), _CHUNK):
             chunk = list(ids[start : start + _CHUNK])
-            with store.translated():
+            with store.translate_errors():
                 scores = self._client.zmscore(store.OUTBOX, chunk)
             pending += [check_id for check_id, score in zip(chunk, scores, strict=True) if score is not None]
         return pending
 
     def due(self, now: int, limit: int) -> list[Pending]:
         """Return up to `limit` checks that are due by `now`, with their resend counts."""
-        with store.translated():
+        with store.translate_errors():
             scored = cast(
                 "list[tuple[str, float]]",
                 self._client.zrange(
@@ -192,18 +192,18 @@ class Outbox:
         command = ("ZRANGE", store.OUTBOX, "-inf", now, "BYSCORE", "LIMIT", 0, limit)
         invalid = [raw for raw in entries.fetch_bytes(self._client, *command) if not _is_id(raw)]
         if invalid:
-            with store.translated():
+            with store.translate_errors():
                 self._client.zrem(store.OUTBOX, *invalid)
 
     def postpone(self, checks: Sequence[Pending]) -> None:
         """Store each check's next due time and resend count. Ids that have left the outbox are not added back."""
-        with store.translated():
+        with store.translate_errors():
             args = [value for check in checks for value in (check.id, check.due, check.attempts)]
             self._postpone(store.OUTBOX, store.ATTEMPTS, *args)
 
     def finish(self, ids: Sequence[str]) -> None:
         """Remove the checks whose results are in this store, and update `latest_ended`."""
-        with store.translated():
+        with store.translate_errors():
             for first in range(0, len(ids), _CHUNK):
                 keys = (store.OUTBOX, store.ATTEMPTS, store.LATEST_ENDED, store.RESULTS)
                 self._finish(*keys, *ids[first : first + _CHUNK])
@@ -213,7 +213,7 @@ class Outbox:
 
         Resent checks are excluded, because their score no longer reflects their acceptance time.
         """
-        with store.translated():
+        with store.translate_errors():
             return int(cast("str | None", self._client.get(store.LATEST_ENDED)) or 0)
 
     def latest(self, limit: int, overdue: int | None = None) -> list[str]:
@@ -222,7 +222,7 @@ class Outbox:
         Checks that have a result and only await the log manager are excluded. With `overdue`, only checks overdue by at
         least that many microseconds are considered.
         """
-        with store.translated():
+        with store.translate_errors():
             max_score = "+inf"
             if overdue is not None:
                 max_score = str(int(cast("str | None", self._client.get(store.CLOCK)) or 0) - overdue)
@@ -243,7 +243,7 @@ class Outbox:
 
     def all_ids(self) -> list[str]:
         """Return every id in flight (for reconciliation)."""
-        with store.translated():
+        with store.translate_errors():
             return cast("list[str]", self._client.zrange(store.OUTBOX, 0, -1))
 
 

@@ -38,7 +38,7 @@ class ProbeLeases:
     def renew(self, ids: Sequence[str], seconds: float) -> set[str]:
         """Lease checks for `seconds` from now; 0 releases them. Return those that had no current lease."""
         new: set[str] = set()
-        with store.translated():
+        with store.translate_errors():
             for start in range(0, len(ids), _CHUNK):
                 new.update(self._renew(store.CLOCK, store.PROBING, int(seconds * 1e6), *ids[start : start + _CHUNK]))
         return new
@@ -47,6 +47,6 @@ class ProbeLeases:
         """Return those of `ids` whose lease lasts beyond `now`, in microseconds of the outbox clock."""
         if not ids:
             return set()
-        with store.translated():
+        with store.translate_errors():
             ends = self._client.zmscore(store.PROBING, list(ids))
         return {check_id for check_id, end in zip(ids, ends, strict=True) if end is not None and end > now}

@@ -98,13 +98,13 @@ def choose(client: redis.Redis, model: Model | Component, *, configured: str, po
     """Make `model` the active receptor. Raises StoreUnavailable."""
     model_text = model.text if isinstance(model, Model) else ""
     choice = Choice(model_text, model.shown, model.expected, time.time(), configured, portion)
-    with store.translated():
+    with store.translate_errors():
         client.set(store.RECEPTOR_MODEL, json.dumps(choice._asdict()))
 
 
 def forget(client: redis.Redis) -> None:
     """Revert to the configured receptor. Raises StoreUnavailable."""
-    with store.translated():
+    with store.translate_errors():
         client.delete(store.RECEPTOR_MODEL)
 
 

@@ -81,7 +81,7 @@ def _check_server(url: str, *, is_broker: bool, replicas: int, timeout: float) -
     )
     connection = pool.make_connection()
     try:
-        with store.translated():
+        with store.translate_errors():
             refusals = _find_refusals(connection, calls)
     finally:
         connection.disconnect()  # type: ignore[no-untyped-call]  # discards the MULTI block

@@ -12,7 +12,7 @@ from contextlib import suppress
 from typing import TypeVar
 
 from comun.errors import SuiteError
-from comun.store import translated
+from comun.store import translate_errors
 
 log = logging.getLogger(__name__)
 T = TypeVar("T")
@@ -139,7 +139,7 @@ def retry_with_backoff(action: Callable[[], T], *, until: float = math.inf, long
     try:
         while True:
             try:
-                with translated():
+                with translate_errors():
                     result = action()
                 if logged_here:
                     log.warning("Se pudo, tras insistir: %s", "; ".join(sorted(logged_here)))

@@ -59,7 +59,7 @@ class TargetCalls:
 
     def record(self, target: Target) -> None:
         """Note a call from the target. For the API."""
-        with store.translated():
+        with store.translate_errors():
             seconds, microseconds = self._client.time()
             self._client.hset(TARGET_CALLS, f"{target.key}:called", f"{seconds}.{microseconds:06d}")
 
@@ -87,7 +87,7 @@ class TargetCalls:
             if not record.is_pending(heartbeat, now):
                 ready.append(target)
         if fields:
-            with store.translated():
+            with store.translate_errors():
                 self._client.hset(TARGET_CALLS, mapping=fields)  # type: ignore[arg-type]
         self._visited.update(target.key for target in targets)
         return ready
@@ -98,7 +98,7 @@ class TargetCalls:
         pipe = self._client.pipeline(transaction=False)
         pipe.hmget(TARGET_CALLS, [f"{target.key}:{name}" for target in targets for name in _FIELDS])
         pipe.time()
-        with store.translated():
+        with store.translate_errors():
             texts, (seconds, microseconds) = pipe.execute()
         times = [(text and entries.decode_single(TARGET_CALLS, text, _parse_time)) or 0.0 for text in texts]
         size = len(_FIELDS)

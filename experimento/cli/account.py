@@ -12,7 +12,7 @@ from click.core import ParameterSource
 
 from comun.config.settings import Settings
 from comun.errors import ConfigurationError, SuiteError
-from comun.files import in_words
+from comun.files import describe_error
 from comun.i18n.figures import count
 from comun.i18n.language import N_, _
 from experimento.account.collect import AccountQuery, wait_for_account
@@ -179,7 +179,7 @@ def command(
             gaps = (gap for gap in account.gaps if gap.damage is not Damage.PUBLISHER or gap.name not in explained)
             account = replace(account, gaps=tuple(gaps))
     except OSError as exc:
-        raise SuiteError(in_words(exc)) from exc
+        raise SuiteError(describe_error(exc)) from exc
     task_graph = build_task_graph(account)
     screen = make_screen()
     screen.print(render.build_hop_table(task_graph))

@@ -6,7 +6,7 @@ from pathlib import Path
 import click
 
 from comun.errors import AccessDenied
-from comun.i18n.language import LANGUAGES, N_, _, speaking
+from comun.i18n.language import LANGUAGES, N_, _, use_language
 from comun.text import clean
 from experimento.cli import localized
 from experimento.cli.options.quantities import Choice
@@ -35,7 +35,7 @@ class _AspectChoice(Choice):
 
     def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> str:
         for language in LANGUAGES:
-            with speaking(language):
+            with use_language(language):
                 known = {aspect.text: aspect.value for aspect in Aspect}
             if value in known:
                 return known[value]

@@ -154,7 +154,7 @@ def _read_curl_argument(argument: str) -> str:
         if argument.startswith("@") or os.path.isfile(argument):  # noqa: PTH113 - Path raises for a long name
             return text_reader.read_text(Path(argument.removeprefix("@")).expanduser())
     except OSError as exc:
-        raise ConfigurationError(files.in_words(exc)) from exc
+        raise ConfigurationError(files.describe_error(exc)) from exc
     return os.fsencode(argument).decode(errors="surrogateescape")  # UTF-8 also in an ASCII locale
 
 
@@ -174,7 +174,7 @@ def _write(path: Path, text: str) -> None:
         path.parent.mkdir(parents=True, exist_ok=True)
         files.replace(path, text)
     except OSError as exc:
-        raise ConfigurationError(files.in_words(exc)) from exc
+        raise ConfigurationError(files.describe_error(exc)) from exc
 
 
 def _generate_from_url(url: str, order: DiscoveryRequest) -> str:

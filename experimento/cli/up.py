@@ -12,7 +12,7 @@ from comun import logs_claim
 from comun.alerts.channels import channels
 from comun.config.settings import Settings, is_configured
 from comun.config.targets import NO_TARGETS
-from comun.descriptors import sockets_allowed
+from comun.descriptors import raise_socket_limit
 from comun.errors import ConfigurationError, StoreUnavailable
 from comun.i18n.figures import count, decimal
 from comun.i18n.language import N_, _, ngettext
@@ -124,7 +124,9 @@ def command(
         with suppress(StoreUnavailable):  # the store may come up later; each worker repeats the check on connecting
             store_requirements.check(settings)
     probes = Probes(settings.store, build_monitor_url(settings), settings.broker_url)
-    specs = plan_processes(settings, probes, sockets=sockets_allowed(), broker=broker, roles=roles, receptors=receptors)
+    specs = plan_processes(
+        settings, probes, sockets=raise_socket_limit(), broker=broker, roles=roles, receptors=receptors
+    )
     user_services = _read_services(services_file, settings)  # `${BROKER_URL}` and the port are known only now
     specs += [services.build_spec(service, services.build_environment(settings)) for service in user_services]
 

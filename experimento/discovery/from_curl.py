@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 from urllib.parse import urlsplit
 
 from celery_accounting.event import Kind
-from comun.config.settings import users_environment, variable
+from comun.config.settings import get_user_environment, variable
 from comun.i18n.language import _
 from comun.inputs.variables import escape_literal
 from comun.installation import accounting_install_command, shell_join
@@ -58,7 +58,7 @@ def discover(order: DiscoveryRequest, report: Reporter) -> tuple[str, str]:
 
     Raises ConfigurationError, or StoreUnavailable if the application does not answer.
     """
-    folder, environment, vault = order.file.resolve().parent, users_environment(), Vault(variable)
+    folder, environment, vault = order.file.resolve().parent, get_user_environment(), Vault(variable)
     *steps, put = _read_calls(order.commands, environment, folder, report)
     observer, browser = JournalObserver(put.url, order.journals, environment), Browser(order.file, vault, report.doing)
     for step in steps:

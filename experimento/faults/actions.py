@@ -5,10 +5,10 @@
 
 # ruff: noqa: E402 - under `chaos run` this is the entry point: it chooses the language before the other imports
 
-from comun.config.settings import Settings, isolate_environment, users_environment
+from comun.config.settings import Settings, get_user_environment, isolate_environment
 from comun.i18n import language
 
-language.use(language.choose([], users_environment()))
+language.use(language.choose([], get_user_environment()))
 
 import time
 from collections.abc import Callable, Mapping, Sequence
@@ -24,7 +24,7 @@ from comun import files, store
 from comun.clock import Clock
 from comun.errors import StoreUnavailable, SuiteError
 from comun.i18n.language import _
-from comun.ids import key_of
+from comun.ids import get_key
 from comun.messages import QUEUES
 from comun.store.outbox import Outbox
 from experimento.exits import Exit
@@ -301,9 +301,9 @@ def _is_steady(suite: Running, settings: Settings) -> bool:
         return False
     try:
         answered = requests.get(f"{suite.url}/status?wait=2", headers=_build_auth_headers(settings), timeout=5).ok
-        with store.translated():
+        with store.translate_errors():
             client = store.connect(suite.store)
-            in_flight = [check_id for check_id in Outbox(client).all_ids() if not key_of(check_id)]
+            in_flight = [check_id for check_id in Outbox(client).all_ids() if not get_key(check_id)]
             # Named targets are checked all the time, so with them the queues may never be empty.
             is_drained = "TARGETS" in suite.receptor or not any(client.llen(queue) for queue in QUEUES)
             return answered and not in_flight and is_drained

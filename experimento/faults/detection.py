@@ -251,7 +251,7 @@ def open_source(monitor: Monitor, scope: FaultScope) -> Source:
     try:
         return LogCommand(monitor.command, scope.system.folder, patterns)
     except OSError as exc:
-        raise SuiteError(files.in_words(exc)) from exc
+        raise SuiteError(files.describe_error(exc)) from exc
 
 
 def check_monitor(scope: FaultScope, seconds: float = _CHECK_SECONDS) -> tuple[bool, str]:

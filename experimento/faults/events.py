@@ -23,7 +23,7 @@ def record_fault_event(broker_url: str, var_dir: Path, fault: str, kind: EventKi
         return  # another system has no dashboard
     side = "begins" if kind is EventKind.INJECTED else "ends"
     event = {"at": time.time(), "kind": "fault", "text": fault, side: fault}
-    with suppress(StoreUnavailable), store.translated():
+    with suppress(StoreUnavailable), store.translate_errors():
         pipe = store.connect(broker_url).pipeline()
         pipe.lpush(store.EVENTS, json.dumps(event))
         pipe.ltrim(store.EVENTS, 0, MAX_EVENTS - 1)

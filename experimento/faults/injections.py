@@ -16,7 +16,7 @@ import psutil
 
 from comun import files, store
 from comun.config.receptor_model import Model, parse
-from comun.descriptors import sockets_allowed
+from comun.descriptors import raise_socket_limit
 from comun.errors import SuiteError
 from comun.i18n.language import _
 from comun.installation import WORK_DIR, python_command
@@ -148,7 +148,7 @@ def _set_receptor(target: FaultTarget, model: str) -> None:
         raise SuiteError(_("«{model}» no es un receptor simulado.", model=model))
     client = store.connect(target.suite.store)
     before = receptor_choice.read(client)
-    with store.translated():
+    with store.translate_errors():
         stored = client.get(store.RECEPTOR_MODEL)
     target.undone_by_command("SET", store.RECEPTOR_MODEL, str(stored or ""))
     receptor_choice.choose(client, new_model, configured=before.configured if before else "")
@@ -159,7 +159,7 @@ def _delete_file(target: FaultTarget, name: str) -> None:
     try:
         path.unlink()
     except OSError as exc:
-        raise SuiteError(files.in_words(exc)) from exc
+        raise SuiteError(files.describe_error(exc)) from exc
 
 
 def _fill_disk(target: FaultTarget) -> None:
@@ -174,7 +174,7 @@ def _fill_disk(target: FaultTarget) -> None:
                 file.write(bytes(4_096))
     except OSError as exc:
         if exc.errno != errno.ENOSPC:
-            raise SuiteError(files.in_words(exc)) from exc
+            raise SuiteError(files.describe_error(exc)) from exc
 
 
 def _slow_disk(target: FaultTarget) -> None:
@@ -202,7 +202,7 @@ def _overload(target: FaultTarget, rate: int) -> None:
 
 def _hold_connections(target: FaultTarget, count: int) -> None:
     host, port = target.suite.url.removeprefix("http://").rsplit(":", 1)
-    for _number in range(min(count, sockets_allowed() - 64)):
+    for _number in range(min(count, raise_socket_limit() - 64)):
         connection = socket.create_connection((host.strip("[]"), int(port)), timeout=5)
         connection.sendall(b"GET /status HTTP/1.1\r\n")  # the request is never completed
         _held_connections.append(connection)

@@ -12,7 +12,7 @@ from typing import Any, Self
 import psutil
 
 from comun import store
-from comun.config.settings import Settings, users_environment, variable
+from comun.config.settings import Settings, get_user_environment, variable
 from comun.errors import SuiteError
 from comun.i18n.language import _
 from comun.inputs.text_reader import decode_line
@@ -76,7 +76,7 @@ class FaultScope:
     @property
     def environment(self) -> dict[str, str]:
         """The environment from which `load` finds the same system."""
-        return users_environment() | {"VAR_DIR": str(self.settings.var_dir), "EXPERIMENT": str(self.file or "")}
+        return get_user_environment() | {"VAR_DIR": str(self.settings.var_dir), "EXPERIMENT": str(self.file or "")}
 
     def fault(self, name: str) -> Fault:
         """Return one of its faults. Raises SuiteError."""

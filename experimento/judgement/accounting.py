@@ -4,7 +4,7 @@ import re
 from collections import Counter
 from collections.abc import Iterable
 
-from comun.i18n.language import _, text_of
+from comun.i18n.language import _, get_text
 from comun.messages import Hop, Status
 from comun.text import clean
 from experimento.causes.findings import describe_finding, from_documents
@@ -115,7 +115,7 @@ def _summarize_sample(run: Run, sample: Sample) -> FindingSample:
     return {
         "id": check_id,
         "hop": _name_hop(run, hop),
-        "detail": translate_stored(text_of(sample.get("detail") or ""), _WRITTEN),
+        "detail": translate_stored(get_text(sample.get("detail") or ""), _WRITTEN),
         "witness": str(sample.get("witness") or ""),
         "trail": _get_trail_times(run, check_id),
     }

@@ -11,7 +11,7 @@ import numpy as np
 
 from comun import causes
 from comun.i18n.language import _
-from comun.incidents import Incident, reliability
+from comun.incidents import Incident, compute_reliability
 from comun.messages import Status
 from comun.text import clean
 from experimento.judgement.measures import Measures
@@ -147,6 +147,6 @@ def _compute_reliability(target: str, entries: Sequence[IncidentEntry]) -> Relia
         )
         for entry in entries
     ]
-    means = reliability(incidents)
+    means = compute_reliability(incidents)
     mttr, mtbf = (None if mean is None else round(mean * 1e6) for mean in (means["mttr"], means["mtbf"]))
     return {"target": target, "incidents": len(entries), "mttr": mttr, "mtbf": mtbf}

@@ -334,7 +334,7 @@ class IncidentEntry(TypedDict):
 
 
 class Reliability(TypedDict):
-    """The mean times of one target's incidents, as `comun.incidents.reliability` defines them."""
+    """The mean times of one target's incidents, as `comun.incidents.compute_reliability` defines them."""
 
     target: str
     incidents: int

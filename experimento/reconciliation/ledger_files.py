@@ -16,7 +16,7 @@ from comun import files
 from comun.i18n.figures import count
 from comun.i18n.language import _, ngettext
 from comun.ids import from_bytes, requested_at
-from comun.ledger_format import ANSWERS, LEDGER, LOGS, MARK, VERSION, Committed, has_ours, has_rotated
+from comun.ledger_format import ANSWERS, LEDGER, LOGS, MARK, VERSION, Committed, has_check_lines, has_rotated
 from experimento.reconciliation.evidence import NO_LINE, LedgerRows, SuiteSnapshot, TrimmedTotals
 from experimento.reconciliation.id_columns import IdColumns, Integers
 from experimento.reconciliation.log_lines import (
@@ -159,7 +159,7 @@ def _describe_set_aside(directory: Path) -> str:
     for name in (LOGS, ANSWERS):
         for path in sorted(directory.glob(f"{name}.ajeno-*")):
             with suppress(OSError), files.open_bytes(path, "rb") as file:
-                names += [path.name] if has_ours(file, name) else []
+                names += [path.name] if has_check_lines(file, name) else []
     if not names:
         return ""
     return _(

@@ -11,7 +11,7 @@ from typing import NamedTuple
 from comun import causes, files
 from comun.causes import Cause
 from comun.config.targets import NO_TARGETS
-from comun.ids import key_of, requested_at, to_bytes
+from comun.ids import get_key, requested_at, to_bytes
 from comun.ledger_format import LOGS, TEXTS, has_table
 from comun.messages import Hop, Status
 from experimento.runs.trails import open_known_ledger
@@ -47,9 +47,9 @@ def read_check(logs_dir: Path, check_id: str) -> RecordedCheck | None:
         times = zip(Hop, (requested_at(check_id), *row[1:]), strict=True)
         steps = [RecordedHop(hop, at, _rebuild_line(db, hop, at, status)) for hop, at in times if at is not None]
         packed = _select_optional(db, "causes", "SELECT cause FROM causes WHERE id = ?", raw)
-        name = _select_optional(db, "targets", "SELECT name FROM targets WHERE key = ?", key_of(check_id))
+        name = _select_optional(db, "targets", "SELECT name FROM targets WHERE key = ?", get_key(check_id))
         cause = causes.unpack(str(packed)) if packed else causes.UNRECORDED
-    target = str(name or NO_TARGETS.name_of(key_of(check_id)))
+    target = str(name or NO_TARGETS.name_of(get_key(check_id)))
     return RecordedCheck(
         target, status, cause if status is Status.UNAVAILABLE else None, _locate_steps(logs_dir, steps)
     )

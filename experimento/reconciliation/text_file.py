@@ -15,7 +15,7 @@ from comun import files
 from comun.i18n.figures import count
 from comun.i18n.language import _, ngettext
 from comun.inputs.text_reader import LINE_LIMIT, MIB, UnreadableText
-from comun.ledger_format import Committed, ends_a_line, has_rotated, is_on_its_way, rotated_name
+from comun.ledger_format import Committed, ends_a_line, has_rotated, is_pending_block, name_rotated_file
 from comun.resaved import convert_to_utf8, has_checks, is_blank, is_resaved, relocate_mark
 from experimento.reconciliation.log_lines import Bytes
 from experimento.runs.trails import LedgerUnreadable
@@ -51,7 +51,7 @@ class TextFile:
         except FileNotFoundError:
             self._file = None
         except OSError as exc:
-            raise LedgerUnreadable(_("No se puede leer {what}.", what=files.in_words(exc))) from exc
+            raise LedgerUnreadable(_("No se puede leer {what}.", what=files.describe_error(exc))) from exc
         self._original = self._file  # `_file` becomes a converted copy if an editor saved it in another format
         self.mark, self._size, self._foreign, self._is_replaced = Committed(), 0, 0, False
         self._is_resaved = False
@@ -70,13 +70,13 @@ class TextFile:
             return ("away",) if self._is_replaced else ()
         stat = os.fstat(self._file.fileno())
         self._size = stat.st_size
-        self._is_replaced = files.identity(stat) != (mark.device, mark.inode) and mark != Committed()
+        self._is_replaced = files.get_identity(stat) != (mark.device, mark.inode) and mark != Committed()
         self._is_resaved = is_resaved(self._file, mark)
         is_unchanged = not self._is_replaced and not self._is_resaved and ends_a_line(self._file, mark.length)
         self.is_gone = mark.lines > 0 and not is_unchanged and not has_checks(self._file, self._kind)
         self._foreign = self._count_foreign_bytes(self._size)
         is_anomalous = self._is_replaced or self._foreign or self._size < mark.length
-        return (files.identity(stat), self._size, mark) if is_anomalous else ()
+        return (files.get_identity(stat), self._size, mark) if is_anomalous else ()
 
     def prepare(self) -> None:
         """Undo a re-save, in a temporary copy, and locate the committed lines. Call it before reading lines."""
@@ -161,7 +161,7 @@ class TextFile:
         except UnreadableText as exc:
             raise LedgerUnreadable(_("No se puede leer {what}.", what=exc)) from exc
         except OSError as exc:
-            reason = f"{self._path}: {files.in_words(exc)}"
+            reason = f"{self._path}: {files.describe_error(exc)}"
             raise LedgerUnreadable(_("No se puede leer {what}.", what=reason)) from exc
         return copy
 
@@ -177,7 +177,7 @@ class TextFile:
             return extra
         self._file.seek(self.mark.length)
         tail = self._file.read(extra)
-        return 0 if is_blank(tail) or is_on_its_way(tail, self.mark.length, pending_block) else extra
+        return 0 if is_blank(tail) or is_pending_block(tail, self.mark.length, pending_block) else extra
 
 
 class Generations:
@@ -204,7 +204,9 @@ class Generations:
             if generation == self._generation and not self._present.is_gone:
                 continue
             with ExitStack() as stack:
-                file = TextFile(self._directory / rotated_name(self._present.name, number), stack, self._present.name)
+                file = TextFile(
+                    self._directory / name_rotated_file(self._present.name, number), stack, self._present.name
+                )
                 file.hold_against(Committed(0, 0, *extent))
                 if not file.is_gone:
                     yield from self._read_generation(file, generation, file.name)

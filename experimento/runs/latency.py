@@ -2,10 +2,10 @@
 
 from collections.abc import Iterable, Sequence
 
-from comun.messages import WAY
+from comun.messages import PATH_HOPS
 
 PERCENTILES = {"p50": 500, "p90": 900, "p95": 950, "p99": 990, "p99.9": 999, "max": 1000}  # in thousandths
-HOPS = tuple(hop.name.lower() for hop in WAY)  # the suite's hops; other systems define their own
+HOPS = tuple(hop.name.lower() for hop in PATH_HOPS)  # the suite's hops; other systems define their own
 GET, END_TO_END = "get", "end_to_end"
 
 

@@ -140,7 +140,7 @@ def make_folder(out: Path, name: str, now: datetime, *, is_run: bool = True) -> 
     A second run in the same second gets the suffix `-2`. Without symlink support, `latest` is a file with the folder's
     name. Raises ConfigurationError if the name is invalid or the folder cannot be created.
     """
-    if (valid_name := run_names.normalized(name)) is None:
+    if (valid_name := run_names.normalize(name)) is None:
         raise ConfigurationError(_("«{name}»: {rule}", name=clean(name, 64), rule=_(NAME_RULE)))
     stem = f"{now:%Y%m%d-%H%M%S}-{valid_name}"
     number = 1
@@ -183,7 +183,7 @@ def find_folder(path: Path) -> Path:
             raise UnreadableRun(_("{path}: no existe esa carpeta de ejecución", path=path))
         return path.resolve()
     except OSError as exc:  # such as a name that is too long
-        raise UnreadableRun(_("No se puede leer {what}.", what=files.in_words(exc))) from exc
+        raise UnreadableRun(_("No se puede leer {what}.", what=files.describe_error(exc))) from exc
 
 
 def write_document(path: Path, document: Mapping[str, Any]) -> None:
@@ -231,7 +231,7 @@ def read_text(path: Path) -> str:
     except FileNotFoundError:
         raise
     except OSError as exc:
-        raise UnreadableRun(_("No se puede leer {what}.", what=files.in_words(exc))) from exc
+        raise UnreadableRun(_("No se puede leer {what}.", what=files.describe_error(exc))) from exc
     except UnicodeDecodeError as exc:
         raise UnreadableRun(_("{path}: no es texto en UTF-8", path=path)) from exc
 

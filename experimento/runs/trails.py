@@ -11,7 +11,7 @@ from typing import NamedTuple
 from comun import files, formats
 from comun.errors import SuiteError
 from comun.i18n.language import N_, _
-from comun.ids import from_bytes, key_of, new_id, requested_at, to_bytes
+from comun.ids import from_bytes, get_key, new_id, requested_at, to_bytes
 from comun.ledger_format import LEDGER, VERSION
 from comun.messages import Status
 from experimento.runs import records
@@ -57,7 +57,7 @@ def open_ledger(logs_dir: Path) -> Iterator[sqlite3.Connection]:
             )
         ) from None
     except OSError as exc:
-        raise LedgerUnreadable(_("No se puede leer {what}.", what=files.in_words(exc))) from exc
+        raise LedgerUnreadable(_("No se puede leer {what}.", what=files.describe_error(exc))) from exc
     except (sqlite3.Error, TypeError, ValueError) as exc:  # the last two: unexpected column types
         raise LedgerUnreadable(_("{path}: no se puede leer el libro de registro ({why})", path=path, why=exc)) from exc
 
@@ -96,7 +96,7 @@ def find_ids_between(logs_dir: Path, start: int, end: int) -> set[str]:
     first, last = to_bytes(new_id(start, 0)), to_bytes(new_id(end + 1, 0))
     with open_known_ledger(logs_dir) as ledger:
         rows = ledger.execute("SELECT id FROM checks WHERE id BETWEEN ? AND ?", (first, last))
-        return {check_id for (raw,) in rows if not key_of(check_id := from_bytes(raw))}
+        return {check_id for (raw,) in rows if not get_key(check_id := from_bytes(raw))}
 
 
 def write_trails(run: Path, trails: Mapping[str, Trail]) -> None:

@@ -104,7 +104,7 @@ def prepare(var_dir: Path, port: int = 0, *, fsync: str = "no") -> Broker:
         )
         files.replace(broker.configuration, text)
     except OSError as exc:
-        raise SuiteError(_("No se puede preparar el broker: {what}.", what=files.in_words(exc))) from exc
+        raise SuiteError(_("No se puede preparar el broker: {what}.", what=files.describe_error(exc))) from exc
     return broker
 
 

@@ -4,7 +4,7 @@ import asyncio
 import time
 from collections.abc import Awaitable, Callable, Collection
 
-from comun.i18n.language import LANGUAGES, N_, speaking
+from comun.i18n.language import LANGUAGES, N_, use_language
 from comun.messages import Role
 from experimento.runs.events import EventKind, describe_exit_code
 from experimento.supervision.event_log import EventLog
@@ -64,5 +64,5 @@ class ApiWorkers:
 
 def _describe_exit(code: int) -> str:
     """Describe an exit code in Spanish, the language of stored texts. The dashboard translates it for display."""
-    with speaking(LANGUAGES[0]):
+    with use_language(LANGUAGES[0]):
         return describe_exit_code(code)

@@ -56,7 +56,7 @@ class Probes:
 
     def broker_answers(self, _pid: int = 0) -> bool:
         """Return whether the broker answers PING, which it does once its data is loaded."""
-        with suppress(StoreUnavailable), store.translated():
+        with suppress(StoreUnavailable), store.translate_errors():
             return bool(self._store.ping())
         return False
 
@@ -64,7 +64,7 @@ class Probes:
         """Return the address and error of the store or broker if one is unreachable, else ""."""
         url = self._store_url
         try:
-            with store.translated():
+            with store.translate_errors():
                 self._store.ping()
             url = self._broker_url
             self._queues.is_busy()
@@ -92,7 +92,7 @@ class Probes:
 
     def replicas(self) -> int | None:
         """Count the replicas that the store has; None when it does not answer."""
-        with suppress(StoreUnavailable), store.translated():
+        with suppress(StoreUnavailable), store.translate_errors():
             return int(cast("dict[str, int]", self._store.info("replication"))["connected_slaves"])
         return None
 
@@ -104,7 +104,7 @@ class Probes:
 
     def work(self) -> WorkSnapshot | None:
         """Return a snapshot of pending and completed work; None if the broker is unreachable."""
-        with suppress(StoreUnavailable), store.translated():
+        with suppress(StoreUnavailable), store.translate_errors():
             pipe = self._store.pipeline(transaction=False)
             pipe.zcard(store.OUTBOX)
             pipe.hmget(store.TOTALS, [status.name.lower() for status in Status])
@@ -142,12 +142,12 @@ class Probes:
 
     def pause_schedule(self) -> None:
         """Stop the scheduled checks of named targets for a second."""
-        with suppress(StoreUnavailable), store.translated():
+        with suppress(StoreUnavailable), store.translate_errors():
             self._store.set(store.SCHEDULE_PAUSED, 1, ex=1)
 
     def tell_broker_stops(self) -> None:
         """Record that the broker is being stopped on purpose, so that its next start is not reported as a restart."""
-        with suppress(StoreUnavailable), store.translated():
+        with suppress(StoreUnavailable), store.translate_errors():
             self._store.delete(store.BROKER_RUN)
 
     def _read_newest_dead_letter(self) -> NewestLetter | None:

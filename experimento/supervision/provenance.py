@@ -15,7 +15,7 @@ import redis
 
 from comun import store
 from comun.config.addresses import is_rabbitmq
-from comun.config.settings import ROOT, Settings, bare_environment
+from comun.config.settings import ROOT, Settings, get_bare_environment
 from comun.errors import StoreUnavailable
 
 PACKAGES = ("celery", "kombu", "redis", "flask", "granian")
@@ -69,7 +69,7 @@ def read_broker_version(url: str) -> str | None:
             from comun.messaging.rabbitmq import RabbitQueues  # noqa: PLC0415 needed only with RabbitMQ
 
             return RabbitQueues(url).version()
-        with store.translated():
+        with store.translate_errors():
             server: Any = store.connect(url).info("server")
     except (StoreUnavailable, redis.RedisError):
         return None
@@ -93,7 +93,7 @@ def _run_git(root: Path, *words: str) -> bytes:
     command = ["git", "-C", str(root), *words]
     try:
         result = subprocess.run(
-            command, capture_output=True, check=False, timeout=_GIT_TIMEOUT, env=bare_environment(), cwd=root
+            command, capture_output=True, check=False, timeout=_GIT_TIMEOUT, env=get_bare_environment(), cwd=root
         )
     except (OSError, subprocess.TimeoutExpired):
         return b""

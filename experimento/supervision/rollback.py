@@ -96,7 +96,7 @@ def replay(var_dir: Path, own: str = "", *, last: bool = False, experiments: boo
     except FileNotFoundError:
         return []
     except OSError as exc:
-        return [f"{files.in_words(exc)}."]
+        return [f"{files.describe_error(exc)}."]
     paths = sorted(folder.rglob(_PATTERN))
     if not experiments:
         paths = [path for path in paths if not path.is_relative_to(folder / EXPERIMENTS)]

@@ -96,7 +96,7 @@ def read_supervised(var_dir: Path) -> Running | None:
     except FileNotFoundError:
         return None
     except OSError as exc:
-        raise SuiteError(_("No se puede leer {what}", what=files.in_words(exc))) from exc
+        raise SuiteError(_("No se puede leer {what}", what=files.describe_error(exc))) from exc
     if lock is not None:  # the lock was free, so the state file is stale
         os.close(lock)
         return None

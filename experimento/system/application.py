@@ -12,9 +12,9 @@ from rich.console import Console
 
 from comun.config.settings import Settings
 from comun.errors import ConfigurationError, StoreUnavailable
-from comun.files import in_words
+from comun.files import describe_error
 from comun.i18n.figures import count
-from comun.i18n.language import _, joined, text_of
+from comun.i18n.language import _, get_text, joined
 from comun.inputs.id_spelling import canonical, id_text
 from comun.messages import Status
 from experimento.account.collect import AccountQuery, wait_for_account
@@ -86,7 +86,7 @@ class ApplicationEvidence:
         except (ConfigurationError, StoreUnavailable) as exc:
             unknown = dict.fromkeys(ids, Trail(None, (None,) * len(self.system.hops)))
             trails.write_trails(folder, unknown)
-            document = _build_reconciliation(ids, Counter({Outcome.INCOMPLETE: len(unknown)}), {}, [text_of(exc)])
+            document = _build_reconciliation(ids, Counter({Outcome.INCOMPLETE: len(unknown)}), {}, [get_text(exc)])
             records.write_document(folder / run_folder.RECONCILIATION, document)
             raise
 
@@ -131,7 +131,7 @@ class ApplicationEvidence:
         try:
             return wait_for_account(journals, query, **callbacks)
         except OSError as exc:
-            raise ConfigurationError(in_words(exc)) from exc
+            raise ConfigurationError(describe_error(exc)) from exc
 
     def question(self, accepted: Collection[str] | None, wait: float) -> tuple[Journals, AccountQuery]:
         """Return the journals and query for `wait_for_account`. With `accepted` None, cover every request."""

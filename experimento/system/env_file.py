@@ -26,7 +26,7 @@ def read(path: Path) -> dict[str, str]:
     except FileNotFoundError:
         return {}
     except OSError as exc:
-        raise ConfigurationError(files.in_words(exc)) from exc
+        raise ConfigurationError(files.describe_error(exc)) from exc
     values, offset = {}, 0
     while offset < len(text):
         entry = _ENTRY.match(text, offset)

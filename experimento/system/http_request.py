@@ -130,7 +130,7 @@ def read_upload(path: Path) -> bytes:
         with files.open_bytes(path.resolve(), "rb") as file:
             content = file.read(UPLOAD_LIMIT + 1)
     except OSError as exc:
-        raise ConfigurationError(files.in_words(exc)) from exc
+        raise ConfigurationError(files.describe_error(exc)) from exc
     if len(content) > UPLOAD_LIMIT:
         raise ConfigurationError(
             _("{path}: se envían archivos de {n} MiB como máximo", path=path, n=UPLOAD_LIMIT >> 20)

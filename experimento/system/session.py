@@ -26,7 +26,7 @@ from comun.http.client import (
     request,
 )
 from comun.http.connection import Connection, Destination
-from comun.i18n.language import _, joined, text_of
+from comun.i18n.language import _, get_text, joined
 from comun.secrets import mask, register
 from comun.text import clean
 from experimento.system import cookies
@@ -215,7 +215,7 @@ class Session:
         label = f"[[setup]] {number} ({step.method} {mask(urlsplit(step.url).path) or '/'})"
 
         def label_error(why: object) -> str:
-            return joined(label, ": ", text_of(why))
+            return joined(label, ": ", get_text(why))
 
         try:
             async with asyncio.timeout(STEP_TIMEOUT):

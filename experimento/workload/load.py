@@ -14,7 +14,7 @@ from pathlib import Path
 
 from comun import files
 from comun.clock import Clock
-from comun.descriptors import sockets_allowed
+from comun.descriptors import raise_socket_limit
 from comun.errors import ConfigurationError
 from comun.i18n.language import _
 from comun.inputs import quantities
@@ -42,7 +42,7 @@ def read_times(path: Path) -> list[int]:
         with path.open("rb") as stream:
             lines = list_lines(stream, path)
     except OSError as exc:
-        raise ConfigurationError(files.in_words(exc)) from exc
+        raise ConfigurationError(files.describe_error(exc)) from exc
     has_decimal_comma = any("," in line and not _THOUSANDS(unquote_cell(line)) for line in lines)
     times = []
     for number, text in _iter_entries(lines):
@@ -235,7 +235,7 @@ class LoadGenerator:
         self._unsent = 0
         self._error: BaseException | None = None
         wanted_connections = model.threads if isinstance(model, ClosedModel) else _OPEN_CONNECTIONS
-        self._connections = min(wanted_connections, sockets_allowed())
+        self._connections = min(wanted_connections, raise_socket_limit())
         pool = make_fifo_pool() if isinstance(model, ClosedModel) else make_lifo_pool()
         self._client = LoadClient(system, timeout=timeout, lines=pool, count=self._connections)
 

@@ -7,7 +7,7 @@ from contextlib import suppress
 
 from comun.config.targets import Targets
 from comun.errors import Overloaded, StoreUnavailable, SuiteError
-from comun.ids import DEFAULT_KEY, key_of, requested_at
+from comun.ids import DEFAULT_KEY, get_key, requested_at
 from comun.messages import DEADLINE, Check
 from comun.store import UNNUMBERED, Command, Write, Writer
 from comun.store.retry import Loop
@@ -112,7 +112,7 @@ class Tally:
 
     def refused(self, ids: Iterable[str], why: BaseException, *, unless: Write = UNNUMBERED) -> None:
         """Count checks refused with a 503, by request second. Works while the broker is unavailable."""
-        refusals = Counter((key_of(check_id), requested_at(check_id) // 1_000_000) for check_id in ids)
+        refusals = Counter((get_key(check_id), requested_at(check_id) // 1_000_000) for check_id in ids)
         counters = [Count.REFUSED, *(counter for kind, counter in _REASONS.items() if isinstance(why, kind))]
         increments: Increments = {}
         named: TargetIncrements = Counter()
@@ -148,5 +148,5 @@ def _count_accepted_by_target(checks: Iterable[Check]) -> list[Command]:
 
 def _split_by_layout(checks: Sequence[Check]) -> tuple[Sequence[Check], Sequence[Check]]:
     """Return the call center's checks and the named targets' checks."""
-    named = [check for check in checks if key_of(check.id)]
-    return [check for check in checks if not key_of(check.id)] if named else checks, named
+    named = [check for check in checks if get_key(check.id)]
+    return [check for check in checks if not get_key(check.id)] if named else checks, named

@@ -69,7 +69,7 @@ class CounterStore:
         Idempotent for the same `write`. Raises StoreUnavailable.
         """
         counting = (*increment_chunks(store.BUCKETS, locate_counters(increments)), *_total_commands(totals), *besides)
-        with store.translated():
+        with store.translate_errors():
             self._parse_count(store.WRITERS + write.writer, write.number, orjson.dumps(counting))
 
     def chunks(self, wanted: Sequence[Chunk]) -> dict[Chunk, Sequence[int]]:

@@ -15,6 +15,7 @@ ITEMS_PER_COMMAND = 1_000  # list entries per command, for the same reason
 
 
 def make_chunk_key(prefix: str, chunk: Chunk) -> str:
+    """Return a chunk's key in the store."""
     return f"{prefix}{chunk.level.letter}:{chunk.number}"
 
 
@@ -53,5 +54,6 @@ def encode_check(check: Check) -> str:
 
 
 def decode_check(entry: str) -> Check:
+    """Decode a list entry. Raises one of `entries.DECODE_ERRORS`."""
     check_id, packed = entry.split(",", 1)
     return decode_result(parse_id(check_id), packed)

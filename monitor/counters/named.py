@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping, Sequence
 import redis
 
 from comun import store
-from comun.ids import key_of
+from comun.ids import get_key
 from comun.messages import Check, Status
 from comun.store import Command, entries
 from monitor.counters import named_layout
@@ -35,7 +35,7 @@ def make_key_prefix(key: str) -> str:
 def count_accepted(checks: Iterable[Check]) -> list[Command]:
     """Return the Redis commands that count accepted checks of named targets."""
     return build_count_commands(
-        Counter((key_of(check.id), check.trail[0] // 1_000_000, Count.ACCEPTED) for check in checks)
+        Counter((get_key(check.id), check.trail[0] // 1_000_000, Count.ACCEPTED) for check in checks)
     )
 
 
@@ -45,7 +45,7 @@ def count_ended(checks: Sequence[Check], deadline: float) -> list[Command]:
     lists: dict[str, list[str]] = defaultdict(list)
     answers = []
     for check in sorted(checks, key=lambda check: check.id):
-        key, second, entry = key_of(check.id), check.trail[0] // 1_000_000, encode_check(check)
+        key, second, entry = get_key(check.id), check.trail[0] // 1_000_000, encode_check(check)
         increments[key, second, Count(check.status or 0)] += 1
         lists[f"{make_key_prefix(key)}recent"].append(entry)
         if check.status is not Status.AVAILABLE:

@@ -13,7 +13,7 @@ from comun.config.settings import Settings
 from comun.config.targets import DEFAULT
 from comun.errors import StoreUnavailable
 from comun.i18n.language import _
-from comun.ids import key_of, requested_at
+from comun.ids import get_key, requested_at
 from comun.messages import DEADLINE, Check, Status
 from comun.store.outbox import Outbox
 from monitor.counters.call_center import RECENT, CounterStore
@@ -139,7 +139,7 @@ def _add_figure_routes(api: Blueprint, sources: Sources, board: TargetBoard) -> 
         )
         if status is Status.IN_FLIGHT:
             ids = sources.outbox.latest(IN_FLIGHT_SAMPLE if board.named else limit)
-            checks = [Check(id_, status, (requested_at(id_),)) for id_ in ids if key_of(id_) == target.key][:limit]
+            checks = [Check(id_, status, (requested_at(id_),)) for id_ in ids if get_key(id_) == target.key][:limit]
         else:
             checks = board.recent(target, limit, status)
         return jsonify(checks=[describe_check(check, sources.deadline, board.named) for check in checks])

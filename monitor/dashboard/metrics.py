@@ -14,7 +14,7 @@ from prometheus_client.registry import Collector
 
 from comun import store
 from comun.errors import StoreUnavailable
-from comun.incidents import reliability
+from comun.incidents import compute_reliability
 from comun.messages import DEADLINE, LEGS, Status
 from comun.store.heartbeat import filter_running
 from monitor.counters.latency import BINS, BOUNDS
@@ -75,7 +75,7 @@ class TargetCollector(Collector):
         ]
         if target is not None:
             report = board.budget(target, int(self._now), "reported", target.objective)
-            metrics += target_metrics.collect_details(target.name, report, reliability(board.incidents(target)))
+            metrics += target_metrics.collect_details(target.name, report, compute_reliability(board.incidents(target)))
         return metrics
 
 

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from functools import cache
 from typing import Any
 
-from comun.i18n.language import LANGUAGES, N_, _, current, speaking
+from comun.i18n.language import LANGUAGES, N_, _, current, use_language
 from comun.messages import Status
 from monitor.counters.call_center import RECENT
 from monitor.dashboard import responses, targets_api
@@ -51,7 +51,7 @@ def get_document() -> Json:
 
 @cache
 def _build_document(language: str) -> Json:
-    with speaking(language):
+    with use_language(language):
         return describe_api()
 
 

@@ -6,9 +6,9 @@ from typing import NamedTuple, cast
 
 from comun.config.targets import NO_TARGETS, Targets
 from comun.i18n.language import N_, _
-from comun.ids import key_of
-from comun.ledger_format import event_lines
-from comun.messages import DEADLINE, LEGS, WAY, Check, Hop, Role, Route, Status
+from comun.ids import get_key
+from comun.ledger_format import format_events
+from comun.messages import DEADLINE, LEGS, PATH_HOPS, Check, Hop, Role, Route, Status
 from comun.store.heartbeat import filter_running, is_running
 from monitor.counters.latency import BUCKETS, compute_percentiles_ms
 from monitor.counters.time_buckets import SECOND, Chunk, Count, Span, list_chunks, list_series, sum_counters
@@ -157,13 +157,13 @@ def describe_check(check: Check, deadline: float = DEADLINE, targets: Targets = 
     duration = check.trail[-1] - check.trail[0] if status is not Status.IN_FLIGHT else None
     return {
         "id": check.id,
-        "target": targets.name_of(key_of(check.id)),
+        "target": targets.name_of(get_key(check.id)),
         "status": status.name.lower(),
         "cause": check.cause.as_json() if check.cause else None,
         "late": duration is not None and duration > deadline * 1e6,
         "requested": check.trail[0] / 1e6,
         "total_ms": None if duration is None else duration / 1e3,
-        "hops": [hop_times[hop] / 1e6 if hop in hop_times else None for hop in WAY],
+        "hops": [hop_times[hop] / 1e6 if hop in hop_times else None for hop in PATH_HOPS],
         "lines": format_log_lines([check]),
     }
 
@@ -171,7 +171,7 @@ def describe_check(check: Check, deadline: float = DEADLINE, targets: Targets = 
 def format_log_lines(checks: Sequence[Check]) -> list[str]:
     """Return the last `logs.txt` lines of these checks, in that file's format and local time, newest last."""
     events = [(time, hop, check.status) for check in checks for hop, time in check.events]
-    return event_lines(sorted(events)[-RECENT_ITEMS:]).splitlines()
+    return format_events(sorted(events)[-RECENT_ITEMS:]).splitlines()
 
 
 def _describe_receptor(snapshot: Snapshot, settled: Sequence[Span], now: float, deadline: float) -> responses.Receptor:

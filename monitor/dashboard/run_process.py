@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from comun import files
-from comun.config.settings import Settings, bare_environment
+from comun.config.settings import Settings, get_bare_environment
 from comun.errors import SuiteError
 from comun.i18n.language import COMMAND_VARIABLE, N_, _, command, current
 from comun.installation import WORK_DIR, python_command
@@ -67,7 +67,7 @@ class RunProcess:
             finally:
                 os.close(lock)  # the subprocess has inherited the lock
         except OSError as exc:
-            raise RunRefused(_("No se puede iniciar: {why}.", why=files.in_words(exc))) from exc
+            raise RunRefused(_("No se puede iniciar: {why}.", why=files.describe_error(exc))) from exc
 
     def current(self) -> responses.CurrentRun | None:
         """Return the progress of the most recent run, or None if the panel has never started one."""
@@ -120,7 +120,7 @@ class RunProcess:
             result = subprocess.run(
                 _build_command("compare", "--format", "json", *flags, str(one), str(other)),
                 cwd=WORK_DIR,
-                env={**bare_environment(), **_build_language_variables()},
+                env={**get_bare_environment(), **_build_language_variables()},
                 stdin=subprocess.DEVNULL,
                 capture_output=True,
                 check=False,
@@ -156,7 +156,7 @@ class RunProcess:
             process = subprocess.Popen(
                 _build_command("load", *arguments),
                 cwd=WORK_DIR,
-                env={**self._settings.environment(bare_environment()), **_build_language_variables()},
+                env={**self._settings.environment(get_bare_environment()), **_build_language_variables()},
                 stdin=subprocess.DEVNULL,
                 stdout=output,
                 stderr=output,

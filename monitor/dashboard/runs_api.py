@@ -124,7 +124,7 @@ def _parse_order(body: dict[str, Any]) -> Order:
     if set(body) != set(Order._fields):
         raise BadRequest(_("El cuerpo debe tener threads, requests y name, y nada más."))
     threads, requests = _parse_integer(body, "threads", MAX_THREADS), _parse_integer(body, "requests", MAX_REQUESTS)
-    name = run_names.normalized(body["name"]) if isinstance(body["name"], str) else None
+    name = run_names.normalize(body["name"]) if isinstance(body["name"], str) else None
     if name is None:
         raise BadRequest(_(NAME_RULE))
     return Order(threads, requests, name)

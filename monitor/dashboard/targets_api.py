@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 from flask import Blueprint, Response, jsonify, request
 
-from comun.incidents import reliability
+from comun.incidents import compute_reliability
 from monitor.dashboard import history, query, responses, target_rows
 from monitor.dashboard.panel_state import describe_check, format_log_lines
 from monitor.dashboard.snapshot import RECENT_ITEMS
@@ -51,7 +51,7 @@ def add_routes(api: Blueprint, board: TargetBoard, deadline: float, clock: Calla
             "successes": target.thresholds.successes,
             "objective": target.objective,
             "windows": [_measure_window(board, target, window, int(now)) for window in responses.TARGET_WINDOWS],
-            "reliability": reliability(incidents),
+            "reliability": compute_reliability(incidents),
             "incidents": [incident.as_json() for incident in incidents[: target_rows.PANEL_INCIDENTS]],
             "checks": [describe_check(check, deadline, board.named) for check in checks],
             "logs": format_log_lines(checks),
@@ -71,7 +71,7 @@ def add_routes(api: Blueprint, board: TargetBoard, deadline: float, clock: Calla
             now=clock(),
             open=sum(incident.is_open for incident in incidents),
             incidents=[incident.as_json() for incident in incidents[:limit]],
-            reliability=None if target is None else reliability(incidents),
+            reliability=None if target is None else compute_reliability(incidents),
         )
         return jsonify(body)
 

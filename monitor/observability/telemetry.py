@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Sequence
 from itertools import pairwise
 from typing import Any
 
-from comun.ids import key_of
+from comun.ids import get_key
 from comun.messages import Check, Hop, Route, Status
 from comun.store.retry import Loop
 
@@ -109,8 +109,8 @@ def _build_span(check: Check, number: int, name: str, *, kind: int, start: int, 
     }
     if not number and check.cause:
         span["attributes"].append(_build_attribute("check.cause", check.cause.packed))
-    if not number and key_of(check.id):
-        span["attributes"].append(_build_attribute("check.target_key", key_of(check.id)))
+    if not number and get_key(check.id):
+        span["attributes"].append(_build_attribute("check.target_key", get_key(check.id)))
     return {**span, "parentSpanId": f"0{trace[-15:]}"} if number else span
 
 

@@ -94,7 +94,7 @@ class Watcher:
             seconds = range(self._watched_to + 1, second + 1)
             self._counts.add({at: {Count.WATCHED: 1} for at in seconds}, {"watched": len(seconds)})
             self._watched_to = second
-        with store.translated():
+        with store.translate_errors():
             self._client.set(store.WATCHED_SINCE, second, nx=True)
         self._counts.flush()
 
@@ -133,7 +133,7 @@ class Watcher:
 
         The event is dated no earlier than the last poll, because a promoted replica started long before the failover.
         """
-        with store.translated():
+        with store.translate_errors():
             server = cast("dict[str, str | int]", self._client.info("server"))
             run_id = str(server["run_id"])
             previous = self._client.set(store.BROKER_RUN, run_id, get=True)
@@ -143,7 +143,7 @@ class Watcher:
 
     def _record_queue_ages(self) -> None:
         oldest = self._queues.oldest()
-        with store.translated():
+        with store.translate_errors():
             pipe = self._client.pipeline(transaction=False)
             pipe.delete(store.QUEUE_AGES)
             for queue, raw in oldest.items():

@@ -8,7 +8,7 @@ import redis
 
 from comun.config.settings import Settings
 from comun.config.targets import DEFAULT, Targets
-from comun.ids import DEFAULT_KEY, key_of
+from comun.ids import DEFAULT_KEY, get_key
 from comun.incidents import Incident
 from comun.messages import Check, Status
 from comun.store.outbox import Outbox
@@ -89,7 +89,7 @@ class TargetWatcher:
             # that missed it may have been re-sent, and appear only among the newest.
             overdue = int((settings.check_deadline - settings.resend_grace) * 1e6)
             pending = {*self._outbox.latest(SAMPLE_SIZE), *self._outbox.latest(SAMPLE_SIZE, overdue)}
-            own = [check_id for check_id in pending if key_of(check_id) == DEFAULT_KEY]
+            own = [check_id for check_id in pending if get_key(check_id) == DEFAULT_KEY]
             state, overdue_flips = alerts.apply_overdue_checks(state, own, until, target.thresholds, target.longest_gap)
             flips += overdue_flips
         return state, flips
@@ -99,7 +99,7 @@ class TargetWatcher:
     ) -> Mapping[str, tuple[TargetState, list[Flip]]]:
         updates: dict[str, tuple[TargetState, list[Flip]]] = {}
         for check in answers:
-            key = key_of(check.id)
+            key = get_key(check.id)
             state, flips = updates.get(key) or (states.of(key), [])
             target = self._watched.get(key)
             if target and not target.is_default and not target.is_excused(state, check, api_down_at):

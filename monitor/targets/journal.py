@@ -48,7 +48,7 @@ class Journal:
 
         Not idempotent: a retry after a lost reply adds the entries twice. Raises StoreUnavailable.
         """
-        with store.translated():
+        with store.translate_errors():
             pipe = self._client.pipeline()
             if receptor is not None:
                 pipe.set(store.RECEPTOR, encode_state(receptor))
@@ -59,19 +59,19 @@ class Journal:
     def next_alert(self, channel: str) -> Alert | None:
         """Return a channel's oldest alert without removing it, or None. Raises StoreUnavailable."""
         while True:
-            with store.translated():
+            with store.translate_errors():
                 text = cast("str | None", self._client.lindex(_make_alerts_key(channel), -1))
             if (
                 text is None
                 or (alert := entries.decode_single(_make_alerts_key(channel), text, _decode_alert)) is not None
             ):
                 return None if text is None else alert
-            with store.translated():
+            with store.translate_errors():
                 self._client.rpop(_make_alerts_key(channel))  # a corrupt alert would block the queue
 
     def drop_alert(self, channel: str, alert: Alert) -> None:
         """Remove this alert from a channel's queue, if it is still there. Raises StoreUnavailable."""
-        with store.translated():
+        with store.translate_errors():
             self._client.lrem(_make_alerts_key(channel), -1, json.dumps(alert))
 
 

@@ -86,7 +86,7 @@ class TargetScheduler:
 
     def _is_paused(self) -> bool:
         """Tell whether the suite is shutting down. A check left unfinished would count as late at the next start."""
-        with store.translated():
+        with store.translate_errors():
             return bool(self._client.exists(store.SCHEDULE_PAUSED))
 
     def _drop_saturated(self, targets: Sequence[Target]) -> list[Target]:

@@ -135,7 +135,7 @@ class TargetStore:
         if answers:
             commands.append(("LTRIM", store.TARGET_ANSWERS, answers, -1))
         new_revision = uuid.uuid4().hex
-        with store.translated():
+        with store.translate_errors():
             if not self._commit(store.TARGET_REVISION, revision, new_revision, orjson.dumps([*commands, *besides])):
                 return False
         with self._lock:

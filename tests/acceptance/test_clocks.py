@@ -15,7 +15,7 @@ import requests
 
 from comun.config.settings import Settings
 from comun.ids import new_id
-from comun.messages import Hop, Role, Route, requested
+from comun.messages import Hop, Role, Route, make_requested
 from comun.messaging.bus import Bus
 from comun.store.outbox import Outbox
 from monitor.counters.call_center import CounterStore, count_accepted
@@ -139,8 +139,8 @@ def test_an_id_of_2099_in_a_message_makes_no_backlog_count_as_overtaken(start_su
     assert board
     bus, outbox = Bus(Settings(broker_url=board.broker_url), Role.MONITOR), Outbox(suite.store())
     future = new_id(int(datetime(2099, 1, 1).timestamp() * 1e6), 1)  # noqa: DTZ001 any day of that year
-    outbox.add([future], 500_000, counting=count_accepted(requested([future])))
-    bus.send(requested([future]), Hop.REQUESTED, Route.PLATFORM_REQUEST)
+    outbox.add([future], 500_000, counting=count_accepted(make_requested([future])))
+    bus.send(make_requested([future]), Hop.REQUESTED, Route.PLATFORM_REQUEST)
     settle(suite)
     kill(suite, "callcenter", signal.SIGSTOP)
     ids = []

@@ -11,7 +11,7 @@ from contextlib import ExitStack, contextmanager, suppress
 import pytest
 import requests
 
-from comun.descriptors import sockets_allowed
+from comun.descriptors import raise_socket_limit
 from monitor.web import MAX_WAITERS
 from tests.acceptance.conftest import Suite
 from tests.support.idle_connections import idle_connections
@@ -79,7 +79,7 @@ def test_with_500_that_wait_for_a_frozen_receptor_the_others_are_answered(suite:
     ],
 )
 def test_idle_connections_are_closed_and_meanwhile_others_are_answered(suite: Suite, count: int) -> None:
-    if sockets_allowed() < count:
+    if raise_socket_limit() < count:
         missing(f"{count} connections need as many descriptors")
     with idle_connections(suite.port, count) as idle:
         assert requests.get(f"{suite.url}/status", timeout=20).status_code == 200

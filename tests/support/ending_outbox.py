@@ -11,7 +11,7 @@ class EndingOutbox(Outbox):
     """Stores a result for each check before removing it."""
 
     def finish(self, ids: Sequence[str]) -> None:
-        with store.translated():
+        with store.translate_errors():
             for check_id in ids:
                 self._client.hset(f"{store.RESULTS}{requested_at(check_id) // 1_000_000}", check_id, "1")
         super().finish(ids)

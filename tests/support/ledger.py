@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from comun.ids import new_id, to_bytes
-from comun.ledger_format import ANSWERS, ARCHIVED, LEDGER, LINE, LOGS, MARK, Committed, event_lines
+from comun.ledger_format import ANSWERS, ARCHIVED, LEDGER, LINE, LOGS, MARK, Committed, format_events
 from comun.messages import Check, Hop, Status
 from log_manager.ledger import Ledger
 from tests.support import forks
@@ -35,7 +35,7 @@ def told_by(hop: Hop, number: int) -> Check:
 def line_of(number: int, hop: Hop) -> str:
     """Return the event's line in `logs.txt`, without the newline."""
     time = told_by(hop, number).trail[-1]
-    return event_lines([(time, hop, status_of(number) if hop is Hop.RECEIVED else None)]).removesuffix("\n")
+    return format_events([(time, hop, status_of(number) if hop is Hop.RECEIVED else None)]).removesuffix("\n")
 
 
 def lines_of(*numbers: int) -> list[str]:

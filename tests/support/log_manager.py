@@ -6,7 +6,7 @@ from pathlib import Path
 
 from comun.clock import Clock
 from comun.ids import new_id
-from comun.messages import Check, Hop, Status, requested, stamp
+from comun.messages import Check, Hop, Status, make_requested, stamp
 from log_manager.ledger import Ledger
 
 Change = Callable[[list[str]], list[str]]
@@ -21,7 +21,7 @@ class Writer:
         self.accepted: list[str] = []
 
     def accept(self, size: int) -> list[Check]:
-        checks = requested([new_id(time, self._rng.getrandbits(62)) for time in self._clock.take(size)])
+        checks = make_requested([new_id(time, self._rng.getrandbits(62)) for time in self._clock.take(size)])
         self.outbox = self.outbox | {check.id for check in checks}
         self.accepted += [check.id for check in checks]
         return checks

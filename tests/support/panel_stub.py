@@ -15,7 +15,7 @@ from flask import Flask, Response, jsonify, request
 from werkzeug.serving import BaseWSGIServer, make_server
 
 from comun.causes import SIMULATED, Cause, Code
-from comun.i18n.language import _, current, speaking
+from comun.i18n.language import _, current, use_language
 from comun.ids import new_id
 from comun.messages import Hop, Status
 from monitor.dashboard import badges, pages
@@ -444,7 +444,7 @@ class PanelStub:
             hop.name.lower(): time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(t)) + f".{int(t % 1 * 1e6):06d}Z"
             for hop, t in zip(Hop, check["hops"], strict=False)
         }
-        with speaking("es"):
+        with use_language("es"):
             return as_json({**check, "text": Status[check["status"].upper()].text, "hops": hops})
 
 

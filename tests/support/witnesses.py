@@ -12,7 +12,7 @@ from typing import NamedTuple
 import numpy as np
 
 from comun.ids import new_id, requested_at, to_bytes
-from comun.ledger_format import ANSWERS, LEDGER, LOGS, event_lines
+from comun.ledger_format import ANSWERS, LEDGER, LOGS, format_events
 from comun.messages import Hop, Status
 from experimento.reconciliation.evidence import LedgerRows, SuiteSnapshot
 from experimento.reconciliation.id_columns import IdColumns
@@ -170,4 +170,4 @@ class World:
 
 
 def event_line(hop: Hop, status: int | None, time: int) -> str:
-    return event_lines([(time, hop, Status(status) if status is not None else None)])
+    return format_events([(time, hop, Status(status) if status is not None else None)])

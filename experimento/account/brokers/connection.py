@@ -27,7 +27,7 @@ CLIENT_ERRORS = (redis.RedisError, AMQPError, KombuError, OSError)
 def translate_errors() -> Iterator[None]:
     """Translate client errors, whose messages may contain the URL, to StoreUnavailable or ConfigurationError."""
     try:
-        with store.translated():
+        with store.translate_errors():
             try:
                 yield
             except MasterNotFoundError as exc:

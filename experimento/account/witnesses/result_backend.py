@@ -119,7 +119,7 @@ def make_folder_reader(folder: Path) -> BackendReader:
             paths = {task_id: stored.get(KEY.replace("{id}", task_id)) for task_id in ids}
             return {task_id: _parse_result(files.read_bytes(path)) for task_id, path in paths.items() if path}
         except OSError as exc:
-            raise ConfigurationError(files.in_words(exc)) from exc
+            raise ConfigurationError(files.describe_error(exc)) from exc
 
     return read
 

@@ -89,7 +89,7 @@ def make_file_witness(path: Path, line: str = ANY_LIST) -> WitnessReader:
         except FileNotFoundError:
             return Effects(doubt=_("el archivo {path} no existe", path=path))
         except OSError as exc:
-            raise ConfigurationError(files.in_words(exc)) from exc
+            raise ConfigurationError(files.describe_error(exc)) from exc
         effects.complete_since = _find_last_rotation(path), _("el archivo {path} se rotó", path=path)
         return effects
 

@@ -22,7 +22,7 @@ class Name(click.ParamType[str]):
     name: Any = localized.Translated(N_("nombre"))
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
-        name = run_names.normalized(str(value))
+        name = run_names.normalize(str(value))
         if name is None:
             self.fail(_("«{name}»: {rule}.", name=value, rule=_(NAME_RULE)))
         return name

@@ -5,7 +5,7 @@ from typing import Any
 
 import click
 
-from comun.files import in_words
+from comun.files import describe_error
 from comun.i18n.language import N_, _
 from comun.inputs.id_reader import read_ids
 from comun.inputs.id_spelling import canonical
@@ -53,7 +53,7 @@ class IdsFile(click.ParamType[list[str]]):
             with click.open_file(value, "rb") as stream:
                 lines = IdLines(list_lines(stream, source), source)
         except OSError as exc:
-            self.fail(in_words(exc), param, ctx)
+            self.fail(describe_error(exc), param, ctx)
         except UnreadableText as exc:
             self.fail(str(exc), param, ctx)
         is_deferred = self._deferred and any(map(str.strip, lines))  # an empty list is refused at once

@@ -117,12 +117,12 @@ class MonitorLogFile:
             if not self._logs or not os.path.samestat(self._path.stat(), self._logs[-1].status):
                 self._logs.append(_OpenLog(self._path, None if self._logs else _HISTORY))
         except OSError as exc:
-            errors = [Reading(ReportedState.UNREADABLE, files.in_words(exc))]
+            errors = [Reading(ReportedState.UNREADABLE, files.describe_error(exc))]
         try:
             for log in self._logs:
                 lines += log.new_lines()
         except OSError as exc:
-            errors = [Reading(ReportedState.UNREADABLE, files.in_words(exc))]
+            errors = [Reading(ReportedState.UNREADABLE, files.describe_error(exc))]
         if len(self._logs) > 2:
             self._logs.pop(0).file.close()
         return [*map(self._patterns.match, lines), *errors]

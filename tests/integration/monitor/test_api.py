@@ -12,7 +12,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from comun import store
 from comun.config.receptor_model import parse
 from comun.ids import new_id
-from comun.messages import Check, Status, requested
+from comun.messages import Check, Status, make_requested
 from comun.store import heartbeat, receptor_choice
 from monitor.counters.time_buckets import Count
 from monitor.targets.events import make_event
@@ -123,7 +123,7 @@ def test_an_outage_stays_in_every_figure_when_its_answers_come_at_last(monitor: 
     now = time.time()
     asked = [int((now - 90 + second) * 1e6) for second in range(20)]
     ids = [new_id(at, number) for number, at in enumerate(asked)]
-    monitor.outbox.add(ids, 0, counting=monitor.tally.accepted(requested(ids)))
+    monitor.outbox.add(ids, 0, counting=monitor.tally.accepted(make_requested(ids)))
 
     def told() -> list[object]:
         state = client.get("/api/state").get_json()

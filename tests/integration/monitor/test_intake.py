@@ -14,7 +14,7 @@ from comun import store
 from comun.config.settings import Settings
 from comun.errors import AcceptanceUncertain, Overloaded, StoreUnavailable, WrongClock
 from comun.ids import new_id
-from comun.messages import QUEUES, Check, Hop, Role, requested
+from comun.messages import QUEUES, Check, Hop, Role, make_requested
 from comun.messaging.bus import Bus
 from comun.messaging.queues import RedisQueues
 from comun.store import UNNUMBERED, Write
@@ -350,7 +350,7 @@ class Looks(RedisQueues):
 
 
 def made(count: int) -> list[Check]:
-    return requested(new_id(1_790_000_000_000_000 + n, n) for n in range(count))
+    return make_requested(new_id(1_790_000_000_000_000 + n, n) for n in range(count))
 
 
 @pytest.fixture

@@ -10,7 +10,7 @@ import pytest
 
 from comun import files
 from comun.config.settings import Settings
-from comun.i18n.language import speaking
+from comun.i18n.language import use_language
 from monitor.dashboard.run_process import Order, RunProcess, RunRefused
 from tests.support.waiting import free_port, wait_until
 
@@ -93,7 +93,7 @@ def test_a_run_gets_these_settings_and_nothing_of_other_programs(
     monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "de-otro-programa")
     monkeypatch.setattr("monitor.dashboard.run_process._build_command", lambda *_: ["env"])
     process = RunProcess(settings)
-    with speaking("en"):
+    with use_language("en"):
         process.start(ORDER)
     wait_until(lambda: ended(process), 20)
     output = tmp_path / "var" / "panel-run" / "output.txt"

@@ -9,7 +9,7 @@ import pytest
 
 from comun import store
 from comun.config.settings import Settings
-from comun.messages import Hop, Role, Route, Status, requested
+from comun.messages import Hop, Role, Route, Status, make_requested
 from comun.messaging.bus import Bus
 from comun.store import heartbeat
 from comun.store.outbox import Outbox
@@ -123,7 +123,7 @@ def test_what_a_receptor_has_in_hand_is_said_and_how_far_it_came(broker_process:
             return next(iter(heartbeat.read_beats(client).values()))
 
         ids = stand.ask(8)
-        checks = requested(ids)
+        checks = make_requested(ids)
         relayed = [check._replace(trail=(*check.trail, check.trail[0] + 1)) for check in checks]
         stand.bus.send(relayed, Hop.RELAYED, Route.CALLCENTER_REQUEST)  # a batch as large as it was for a coin
         wait_until(lambda: beat()["in_hand"] == ids, timeout=10)

@@ -12,8 +12,8 @@ from comun.causes import Cause, Code
 from comun.config.receptor_model import parse
 from comun.config.targets import Heartbeat, Target, Targets
 from comun.errors import Overloaded, StoreUnavailable
-from comun.ids import for_target, new_id, target_key
-from comun.messages import Check, Status, failed
+from comun.ids import add_target_key, new_id, target_key
+from comun.messages import Check, Status, make_failed
 from comun.messaging.queues import RedisQueues
 from comun.store import receptor_choice
 from monitor.counters import named
@@ -52,11 +52,11 @@ class Suite(Monitor):
     def _check(self, name, letter):
         at = int(self.clock * 1e6)
         check_id = new_id(at, random.getrandbits(62))
-        check_id = check_id if name == "default" else for_target(check_id, target_key(name))
+        check_id = check_id if name == "default" else add_target_key(check_id, target_key(name))
         if letter == "x":
             return Check(check_id, Status.UNANSWERED, (at, at + 4))
         trail = tuple(range(at, at + 5))
-        return failed(check_id, trail, ERROR) if letter == "u" else Check(check_id, Status.AVAILABLE, trail)
+        return make_failed(check_id, trail, ERROR) if letter == "u" else Check(check_id, Status.AVAILABLE, trail)
 
     def look(self, later=0.0):
         self.watcher.look(time.time() + later)
@@ -117,7 +117,7 @@ def test_each_target_has_its_own_figures_and_the_call_center_keeps_its_own(suite
 
 def test_a_redelivered_answer_is_counted_and_followed_once(suite):
     checks = suite.answer("api", "Auu")
-    suite.results.settle([failed(each.id, (*each.trail[:-1], each.trail[-1] + 1), ERROR) for each in checks])
+    suite.results.settle([make_failed(each.id, (*each.trail[:-1], each.trail[-1] + 1), ERROR) for each in checks])
     suite.look()
     row = suite.get("/api/targets/api", "Target")
     assert (row["recent"], row["state"], row["windows"][0]["reported"]["total"]) == ("100", "up", 3)
@@ -298,7 +298,9 @@ def test_an_open_incident_shows_the_time_in_which_nobody_checked(suite):
 
 
 def test_a_target_that_the_receptor_does_not_know_is_stale_and_not_down(suite):
-    checks = [failed(each.id, each.trail, Cause(Code.UNKNOWN_TARGET)) for each in map(suite._check, ["api"] * 3, "uuu")]
+    checks = [
+        make_failed(each.id, each.trail, Cause(Code.UNKNOWN_TARGET)) for each in map(suite._check, ["api"] * 3, "uuu")
+    ]
     suite.results.settle(checks)
     suite.look()
     row = suite.get("/api/targets/api", "Target")

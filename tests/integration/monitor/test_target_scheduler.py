@@ -11,7 +11,7 @@ from comun.config.receptor_model import parse
 from comun.config.settings import Settings
 from comun.config.targets import Heartbeat, Target, Targets
 from comun.errors import Overloaded
-from comun.ids import key_of, requested_at
+from comun.ids import get_key, requested_at
 from comun.messages import Check, Role, Status
 from comun.messaging.bus import Bus
 from comun.store.outbox import Outbox
@@ -41,7 +41,7 @@ class Scheduled:
         for _ in range(seconds * 2):
             self.scheduler.ask()
             self.now += 0.5
-        return Counter(self.targets.name_of(key_of(check_id)) for check_id in self.outbox.all_ids())
+        return Counter(self.targets.name_of(get_key(check_id)) for check_id in self.outbox.all_ids())
 
 
 def test_unanswered_checks_do_not_pile_up_and_answered_ones_make_room(broker_url):
@@ -49,7 +49,7 @@ def test_unanswered_checks_do_not_pile_up_and_answered_ones_make_room(broker_url
     assert scheduled.run(2) == {"web": 1, "db": 1}
     assert scheduled.run(20) == {"web": 2, "db": 2}
     # Answered, but still in the outbox: a stopped log manager must not stop the monitoring.
-    ids = [check_id for check_id in scheduled.outbox.all_ids() if key_of(check_id) == WEB.key]
+    ids = [check_id for check_id in scheduled.outbox.all_ids() if get_key(check_id) == WEB.key]
     scheduled.results.settle([Check(each, Status.AVAILABLE, (requested_at(each),) * 5) for each in ids])
     assert scheduled.run(2) == {"web": 3, "db": 2}
 

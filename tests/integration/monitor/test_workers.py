@@ -23,7 +23,7 @@ from kombu.asynchronous import Hub, set_event_loop
 from comun import store
 from comun.config.settings import Settings
 from comun.ids import new_id
-from comun.messages import Hop, Role, requested
+from comun.messages import Hop, Role, make_requested
 from comun.messaging import celery_app
 from comun.messaging.bus import Bus
 from comun.messaging.dead_letters import DeadLetters
@@ -359,7 +359,7 @@ def test_a_worker_that_waits_with_a_message_in_hand_ends_when_it_is_told_to(
     console = tmp_path / "logs-0.txt"
     settings = dataclasses.replace(suite.settings, logs_dir=tmp_path / "nowhere")
     with workers(settings, "logs", output=tmp_path):
-        suite.bus.send(requested([new_id(1_790_000_000_000_000, 1)]), Hop.REQUESTED)
+        suite.bus.send(make_requested([new_id(1_790_000_000_000_000, 1)]), Hop.REQUESTED)
         wait_until(lambda: "no se puede escribir" in console.read_text(), timeout=30)
         broker_process.kill()
     broker_process.start()  # the helper waited for the worker's end

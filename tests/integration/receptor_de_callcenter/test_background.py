@@ -8,7 +8,7 @@ from comun import store
 from comun.config.receptor_model import Component
 from comun.config.targets import Target
 from comun.ids import new_id
-from comun.messages import Status, requested
+from comun.messages import Status, make_requested
 from comun.store.outbox import Outbox
 from comun.store.probe_leases import ProbeLeases
 from receptor_de_callcenter.background import Background
@@ -16,7 +16,7 @@ from receptor_de_callcenter.probe_queue import ProbeQueue
 from receptor_de_callcenter.probes import FunctionProbe
 from tests.support.waiting import wait_until
 
-(CHECK,) = requested([new_id(1_700_000_000_000_000, 1)])
+(CHECK,) = make_requested([new_id(1_700_000_000_000_000, 1)])
 
 
 @pytest.fixture

@@ -15,7 +15,7 @@ from comun import ids
 from comun.causes import SIMULATED, Cause, Code
 from comun.config import targets_file
 from comun.config.settings import Settings
-from comun.messages import Hop, Role, Route, Status, requested
+from comun.messages import Hop, Role, Route, Status, make_requested
 from comun.messaging.bus import Bus
 from comun.store import heartbeat
 from comun.store.outbox import Outbox
@@ -68,10 +68,11 @@ class Suite:
         """Send one batch with a check of each target; "" is the call center."""
         made = [ids.new_id(now, random.getrandbits(62)) for now in self.bus.clock.take(len(names))]
         made = [
-            ids.for_target(new, ids.target_key(name)) if name else new for new, name in zip(made, names, strict=True)
+            ids.add_target_key(new, ids.target_key(name)) if name else new
+            for new, name in zip(made, names, strict=True)
         ]
         self.outbox.add(made, int(GRACE * 1e6))
-        self.bus.send(requested(made), Hop.REQUESTED, Route.PLATFORM_REQUEST)
+        self.bus.send(make_requested(made), Hop.REQUESTED, Route.PLATFORM_REQUEST)
         return made
 
     def causes(self, *check_ids):

@@ -8,9 +8,9 @@ import pytest
 
 from comun.causes import MAX_DETAIL, UNRECORDED, Cause, Code, unpack
 from comun.errors import MalformedMessage
-from comun.i18n.language import speaking
-from comun.ids import DEFAULT_KEY, for_target, key_of, new_id, requested_at, target_key
-from comun.messages import Check, Status, decode, encode, failed, stamp
+from comun.i18n.language import use_language
+from comun.ids import DEFAULT_KEY, add_target_key, get_key, new_id, requested_at, target_key
+from comun.messages import Check, Status, decode, encode, make_failed, stamp
 from monitor.results import decode_result, encode_result
 
 NOW = 1_790_000_000_000_999
@@ -20,9 +20,9 @@ CAUSE = Cause(Code.EXCEPTION, 'NameError: name "x"; a, b: ñ')
 
 
 def test_a_named_targets_id_is_a_version_8_uuid_with_the_time_and_the_key():
-    named = for_target(ID, target_key("api"))
-    assert (uuid.UUID(named).version, requested_at(named), key_of(named)) == (8, NOW, target_key("api"))
-    assert key_of(ID) == DEFAULT_KEY
+    named = add_target_key(ID, target_key("api"))
+    assert (uuid.UUID(named).version, requested_at(named), get_key(named)) == (8, NOW, target_key("api"))
+    assert get_key(ID) == DEFAULT_KEY
 
 
 def test_the_key_of_a_name_never_changes():
@@ -30,7 +30,7 @@ def test_the_key_of_a_name_never_changes():
 
 
 def test_a_failed_check_still_has_three_fields():
-    check = failed(ID, TRAIL, CAUSE)
+    check = make_failed(ID, TRAIL, CAUSE)
     check_id, status, trail = check
     assert check == Check(check_id, status, trail) == (ID, Status.UNAVAILABLE, TRAIL)
     assert pickle.loads(pickle.dumps(check)).cause == CAUSE  # noqa: S301 the test's own
@@ -41,11 +41,11 @@ def test_a_failed_check_still_has_three_fields():
 )
 def test_only_an_unavailable_check_has_a_cause(status, cause):
     assert Check(ID, status, TRAIL).cause == cause
-    assert failed(ID, TRAIL, CAUSE)._replace(status=status).cause == cause
+    assert make_failed(ID, TRAIL, CAUSE)._replace(status=status).cause == cause
 
 
 def test_the_cause_survives_the_remaining_hops_and_the_store():
-    checks = [failed(ID, TRAIL, CAUSE), Check(ID, Status.AVAILABLE, TRAIL), Check(ID, Status.UNAVAILABLE, TRAIL)]
+    checks = [make_failed(ID, TRAIL, CAUSE), Check(ID, Status.AVAILABLE, TRAIL), Check(ID, Status.UNAVAILABLE, TRAIL)]
     for hop in (3, 4):
         checks = stamp(decode(orjson.loads(orjson.dumps(encode(checks))), hop), lambda count: [NOW + 9] * count)
     stored = [decode_result(ID, encode_result(check)) for check in checks]
@@ -85,6 +85,6 @@ def test_a_detail_is_one_bounded_line_that_reads_back_unchanged(detail):
 
 
 def test_a_cause_is_described_in_the_current_language():
-    with speaking("en"):
+    with use_language("en"):
         assert Cause(Code.STATUS, "HTTP 500").describe() == "unexpected status code (HTTP 500)"
         assert all(Cause(code).describe() != code.text for code in Code)

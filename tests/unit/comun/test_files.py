@@ -127,7 +127,7 @@ def _will_do(path: Path, *, shared: bool) -> bool:
     ],
 )
 def test_what_the_system_refuses_is_said_in_the_readers_words(error: OSError, said: str) -> None:
-    assert files.in_words(error) == said
+    assert files.describe_error(error) == said
 
 
 def test_what_a_killed_replacement_left_is_in_nobodys_way(tmp_path: Path) -> None:

@@ -32,7 +32,7 @@ def test_the_option_goes_before_the_environment_and_spanish_is_the_rest(
 
 def test_figures_are_written_as_the_language_does() -> None:
     assert (count(15290), decimal(0.5, 2), percent(0.9963)) == (f"15{THIN}290", "0,50", f"99,63{THIN}%")
-    with language.speaking("en"):
+    with language.use_language("en"):
         assert (count(15290), decimal(0.5, 2), percent(0.9963)) == ("15,290", "0.50", "99.63%")
     assert count(None) == "—"
 

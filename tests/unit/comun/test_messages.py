@@ -19,7 +19,7 @@ from comun.messages import (
     Status,
     decode,
     encode,
-    requested,
+    make_requested,
     stamp,
 )
 
@@ -45,18 +45,18 @@ def test_what_is_sent_arrives_unchanged(hops: int) -> None:
 
 
 def test_the_time_of_hop_1_travels_in_the_id_only() -> None:
-    assert encode(requested([ID])) == [[ID, None]]
+    assert encode(make_requested([ID])) == [[ID, None]]
     assert decode([[ID, None]], 1) == [Check(ID, None, (requested_at(ID),))]
 
 
 def test_each_hop_puts_one_time_on_each_trail() -> None:
-    checks = stamp(requested([ID, LAST_ID]), lambda count: range(NOW + 5, NOW + 5 + count))
+    checks = stamp(make_requested([ID, LAST_ID]), lambda count: range(NOW + 5, NOW + 5 + count))
     assert [check.trail for check in checks] == [(NOW, NOW + 5), (LATEST, NOW + 6)]
 
 
 def test_as_many_times_as_checks_are_needed() -> None:
     with pytest.raises(ValueError, match="zip"):
-        stamp(requested([ID]), lambda _: [])
+        stamp(make_requested([ID]), lambda _: [])
 
 
 @pytest.mark.parametrize(

@@ -3,10 +3,10 @@ from pathlib import Path
 
 import pytest
 
-from comun.config.settings import Settings, bare_environment, is_configured, isolate_environment
+from comun.config.settings import Settings, get_bare_environment, is_configured, isolate_environment
 from comun.errors import ConfigurationError
 from comun.i18n.figures import THIN
-from comun.i18n.language import speaking
+from comun.i18n.language import use_language
 
 WHOLE, FRACTION = "un número entero entre", "un número entre"
 
@@ -214,7 +214,7 @@ def test_variables_for_other_programs_are_shut_out_and_a_proxy_is_no_way_to_this
 
 def test_a_foreign_program_is_told_where_programs_are_and_no_secret() -> None:
     environ = {"PATH": "/bin", "LANG": "C", "MONITOR_TOKEN": "secreto"}
-    assert bare_environment(environ) == {"PATH": "/bin", "LANG": "C"}
+    assert get_bare_environment(environ) == {"PATH": "/bin", "LANG": "C"}
 
 
 @pytest.mark.parametrize(
@@ -294,7 +294,7 @@ def test_what_is_shown_of_the_settings_is_what_was_changed_and_no_secret(tmp_pat
 
 
 def test_in_english_a_refusal_is_english() -> None:
-    with speaking("en"), pytest.raises(ConfigurationError) as caught:
+    with use_language("en"), pytest.raises(ConfigurationError) as caught:
         Settings.load({"MONITOR_RESULTS_KEPT": "99"})
     assert str(caught.value) == "MONITOR_RESULTS_KEPT=99: must be a whole number between 100 and 100,000,000"
 

@@ -35,7 +35,7 @@ def failed(cause: Exception) -> redis.ConnectionError:
     ],
 )
 def test_why_a_broker_does_not_answer_is_said_in_words(error: redis.RedisError, why: str) -> None:
-    with pytest.raises(StoreUnavailable, match=f"^el broker no responde: {why}$"), store.translated():
+    with pytest.raises(StoreUnavailable, match=f"^el broker no responde: {why}$"), store.translate_errors():
         raise error
 
 
@@ -87,7 +87,7 @@ def parsed(reply: str) -> redis.RedisError:
     ],
 )
 def test_what_time_can_mend_is_told_as_such(error: Exception) -> None:
-    with pytest.raises(StoreUnavailable, match=r"^el broker no ") as caught, store.translated():
+    with pytest.raises(StoreUnavailable, match=r"^el broker no ") as caught, store.translate_errors():
         raise error
     assert caught.value.retry_after
     assert caught.value.__cause__ is error
@@ -105,19 +105,22 @@ def test_what_time_can_mend_is_told_as_such(error: Exception) -> None:
     ],
 )
 def test_what_trying_again_cannot_mend_stays_what_it_is(error: Exception) -> None:
-    with pytest.raises(type(error)) as caught, store.translated():
+    with pytest.raises(type(error)) as caught, store.translate_errors():
         raise error
     assert caught.value is error
 
 
 def test_a_database_that_the_broker_does_not_have_is_named_as_the_trouble() -> None:
-    with pytest.raises(StoreUnavailable, match="no tiene ninguna base de datos con ese número"), store.translated():
+    with (
+        pytest.raises(StoreUnavailable, match="no tiene ninguna base de datos con ese número"),
+        store.translate_errors(),
+    ):
         raise parsed("ERR DB index is out of range")
 
 
 def test_what_the_broker_refuses_is_counted_by_its_code() -> None:
     before = store.refusals["NOREPLICAS"]
     for _ in range(2):
-        with pytest.raises(StoreUnavailable), store.translated():
+        with pytest.raises(StoreUnavailable), store.translate_errors():
             raise parsed("NOREPLICAS Not enough good replicas to write.")
     assert store.refusals["NOREPLICAS"] == before + 2

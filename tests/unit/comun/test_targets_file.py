@@ -9,7 +9,7 @@ from comun.config import targets_file
 from comun.config.settings import Settings
 from comun.config.targets import Heartbeat
 from comun.errors import ConfigurationError
-from comun.i18n.language import speaking
+from comun.i18n.language import use_language
 from comun.ids import target_key
 
 ROOT = Path(__file__).parents[3]
@@ -23,7 +23,7 @@ def read(tmp_path):
     def read(text, encoding="utf-8"):
         path = tmp_path / "targets.toml"
         path.write_bytes(text.encode(encoding))
-        with speaking("en"):
+        with use_language("en"):
             return list(targets_file.read(path, {"SECRET": SECRET, "HOST": "db.internal", "WAIT": "3s"}.get))
 
     return read

@@ -6,7 +6,7 @@ import pytest
 
 from comun.errors import MalformedMessage
 from comun.ids import new_id
-from comun.ledger_format import ANSWER_LINES, event_lines
+from comun.ledger_format import ANSWER_LINES, format_events
 from comun.messages import Check, Hop, Status
 from log_manager.lines import Additions, format_plain_line, get_hop_bit, plan_additions
 
@@ -104,7 +104,7 @@ def test_a_batch_keeps_the_order_of_its_checks() -> None:
 
 
 def test_the_five_lines_of_a_check_have_the_fixed_format() -> None:
-    text = event_lines(plan_additions({}, Hop.RECEIVED, [check(5, status=Status.UNAVAILABLE)]).events)
+    text = format_events(plan_additions({}, Hop.RECEIVED, [check(5, status=Status.UNAVAILABLE)]).events)
     local = datetime.fromtimestamp(NOW // 1_000_000, UTC).astimezone()
     assert text.splitlines(keepends=True) == [
         f"[{local:%Y-%m-%d %H:%M:%S}.{100 + n:06d}] - {component} - {message}\n"
@@ -130,7 +130,7 @@ def test_the_five_lines_of_a_check_have_the_fixed_format() -> None:
 
 
 def test_nothing_new_is_no_line() -> None:
-    assert event_lines([]) == ""
+    assert format_events([]) == ""
 
 
 @pytest.mark.parametrize(
@@ -194,7 +194,7 @@ def test_what_is_no_event_is_refused(args: tuple[object, ...], named: dict[str, 
 
 
 def test_every_line_looks_like_a_line() -> None:
-    text = event_lines(
+    text = format_events(
         plan_additions({}, Hop.RECEIVED, [check(5)]).events + plan_additions({}, Hop.ABANDONED, [abandoned()]).events
     )
     assert LINE.sub("", text) == ""

@@ -3,9 +3,9 @@ import json
 
 import pytest
 
-from comun.i18n.language import speaking
+from comun.i18n.language import use_language
 from comun.ids import new_id
-from comun.messages import Check, Status, encode, requested
+from comun.messages import Check, Status, encode, make_requested
 from comun.store.heartbeat import filter_running
 from monitor.observability.worker_restarts import Restart, detect_restarts, is_reported, read_send_time
 from monitor.targets.events import describe_event, make_event
@@ -95,7 +95,7 @@ def test_processes_of_one_role_that_restart_together_are_told_once(at, born, rol
 )
 def test_what_happened_is_said_in_the_readers_language_though_it_was_noted_in_spanish(event, text):
     assert spanish([event["text"]])
-    with speaking("en"):
+    with use_language("en"):
         assert describe_event(event) == text
     assert describe_event(event) == event["text"]
 
@@ -131,7 +131,7 @@ def message(*args: object) -> str:
 
 
 def test_the_age_of_a_message_is_that_of_its_last_hop():
-    [new] = requested([new_id(1_795_000_000_000_001, 7)])
+    [new] = make_requested([new_id(1_795_000_000_000_001, 7)])
     answered = Check(new.id, Status.AVAILABLE, (*new.trail, new.trail[0] + 1, new.trail[0] + 2))
     assert read_send_time(message(encode([new]))) == new.trail[0]
     assert read_send_time(message(3, encode([answered, answered]))) == new.trail[0] + 2

@@ -190,7 +190,7 @@ def texts(value: object) -> list[str]:
 
 
 def test_in_english_the_document_and_its_page_have_not_a_word_of_spanish():
-    with language.speaking("en"):
+    with language.use_language("en"):
         described, page = get_document(), make_app().test_client().get("/docs").text
         state = full_state()
     assert described["info"]["title"] == "Monitor of the availability experiment"

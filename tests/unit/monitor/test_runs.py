@@ -9,8 +9,9 @@ from flask import Flask
 from flask.testing import FlaskClient
 
 from experimento.judgement.requirements import MetricKind
+from monitor.dashboard.responses import REQUIREMENT_KINDS
 from monitor.dashboard.run_process import Order, RunProcess, RunRefused
-from monitor.dashboard.runs import KINDS, MAX_RUNS, Runs
+from monitor.dashboard.runs import MAX_RUNS, Runs
 from monitor.dashboard.runs_api import REPORT_POLICY, RunSources, make_runs_api
 from monitor.middleware import make_guard, wrap_wsgi
 from monitor.web import create_app
@@ -83,7 +84,7 @@ def test_a_stored_run_lists_the_figure_of_each_requirement() -> None:
 
 
 def test_the_panel_knows_every_kind_of_requirement() -> None:
-    assert set(KINDS) == {kind.value for kind in MetricKind}
+    assert set(REQUIREMENT_KINDS) == {kind.value for kind in MetricKind}
 
 
 def test_a_fault_run_is_listed_with_each_fault_but_cannot_be_compared(tmp_path: Path) -> None:

@@ -6,15 +6,14 @@ from flask.testing import FlaskClient
 
 from comun.config.settings import Settings
 from comun.errors import ConfigurationError
-from monitor.middleware import is_local, make_guard, wrap_wsgi
-from monitor.web import problem
+from monitor.middleware import build_problem_response, is_local, make_guard, wrap_wsgi
 
 TOKEN = "0123456789abcdef"  # noqa: S105 the tests' own
 
 
 def client(token: str = "", allow_public: bool = False) -> FlaskClient:
     app = Flask(__name__)
-    app.register_error_handler(Exception, problem)
+    app.register_error_handler(Exception, build_problem_response)
     for path in ("/status", "/health/live", "/api/state", "/badge/availability.svg"):
         app.add_url_rule(path, path, lambda: "ok")
     refusal = make_guard(token=token, allow_public=allow_public, hosts=("0.0.0.0", "Monitor.ejemplo.org"))  # noqa: S104

@@ -9,8 +9,8 @@ from comun.causes import Cause, Code
 from comun.config.receptor_model import parse
 from comun.config.targets import Heartbeat, Target, Targets
 from comun.errors import StoreUnavailable
-from comun.ids import for_target, new_id
-from comun.messages import failed
+from comun.ids import add_target_key, new_id
+from comun.messages import make_failed
 from monitor.heartbeats import make_heartbeats, map_heartbeat_tokens
 from monitor.middleware import PROBLEM, make_guard, protect
 from monitor.web import create_app
@@ -21,7 +21,7 @@ OWN, MONITORS = "the-targets-own-token", "the-monitors-token"
 WEB, JOB = Target("web", parse("tcp://127.0.0.1:1")), Target("job", Heartbeat(60, 6))
 GUARDED = Target("facturación", Heartbeat(60, 6, OWN))
 TARGETS = Targets([WEB, JOB, GUARDED])
-ID = for_target(new_id(NOW, 1), WEB.key)
+ID = add_target_key(new_id(NOW, 1), WEB.key)
 
 
 class Api:
@@ -73,7 +73,7 @@ def test_a_heartbeat_target_without_data_is_not_checked():
 @pytest.mark.parametrize("path", [f"/status/{ID}", "/status?target=web&wait=1"])
 def test_a_result_has_its_target_its_cause_and_its_five_lines(path):
     api = Api()
-    api.results.get.return_value = failed(ID, tuple(range(NOW, NOW + 5)), Cause(Code.REFUSED))
+    api.results.get.return_value = make_failed(ID, tuple(range(NOW, NOW + 5)), Cause(Code.REFUSED))
     body = api.client.get(path, headers={"Accept-Language": "en"}).json
     check("Check", body)
     assert (body["target"], body["cause"]) == ("web", {"code": "refused", "detail": "", "text": "conexión rechazada"})

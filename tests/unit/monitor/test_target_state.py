@@ -5,9 +5,9 @@ import random
 import pytest
 
 from comun.causes import Cause, Code
-from comun.ids import for_target, new_id, target_key
-from comun.incidents import Incident, reliability
-from comun.messages import Check, Status, failed
+from comun.ids import add_target_key, new_id, target_key
+from comun.incidents import Incident, compute_reliability
+from comun.messages import Check, Status, make_failed
 from comun.store import entries
 from monitor.counters import named_layout
 from monitor.counters.time_buckets import Count, cover_range, list_chunks, sum_counters
@@ -25,10 +25,10 @@ CAUSES = {"u": Cause(Code.STATUS, "HTTP 500"), "t": Cause(Code.TIMEOUT, "2 s"), 
 def answer(letter, second, took=0):
     """`A` is available, `x` is unanswered, and the keys of CAUSES are unavailable."""
     requested = int((START + second) * 1e6)
-    check_id = for_target(new_id(requested, 0), target_key("api"))
+    check_id = add_target_key(new_id(requested, 0), target_key("api"))
     trail = (*[requested] * 4, requested + int(took * 1e6))
     if letter in CAUSES:
-        return failed(check_id, trail, CAUSES[letter])
+        return make_failed(check_id, trail, CAUSES[letter])
     return Check(check_id, Status.AVAILABLE if letter == "A" else Status.UNANSWERED, trail)
 
 
@@ -110,13 +110,13 @@ def test_an_answer_from_the_future_hides_no_later_failures():
     ],
 )
 def test_mttr_and_mtbf_use_only_observed_time(text, mttr, mtbf):
-    figures = reliability(watch(text)[1])
+    figures = compute_reliability(watch(text)[1])
     assert (figures["mttr"], figures["mtbf"]) == (mttr, mtbf)
 
 
 def test_a_clock_that_is_set_back_gives_no_negative_duration():
     _, (incident,) = watch([*(answer("u", 3_600 + n) for n in range(3)), answer("A", 0), answer("A", 1)])
-    assert (incident.is_open, incident.duration, reliability([incident])["mttr"]) == (False, None, None)
+    assert (incident.is_open, incident.duration, compute_reliability([incident])["mttr"]) == (False, None, None)
 
 
 def test_alerts_name_the_target_and_the_cause():
@@ -135,7 +135,7 @@ def test_old_flip_events_give_incidents_without_a_detection_time():
     events = [build_flip_event(Flip(second * 10**6, before, after)) for second, before, after in reversed(flips)]
     incidents = rebuild_incidents(events, (down, 7.0))
     assert incidents == [Incident("default", down, 2.0, recovered=5.0), Incident("default", down, 7.0)]
-    assert (reliability(incidents)["mttr"], reliability(incidents)["mtbf"]) == (None, None)
+    assert (compute_reliability(incidents)["mttr"], compute_reliability(incidents)["mtbf"]) == (None, None)
 
 
 @pytest.mark.parametrize(

@@ -11,8 +11,8 @@ from werkzeug.test import TestResponse
 
 from comun.errors import AcceptanceUncertain, ConfigurationError, Overloaded, StoreUnavailable
 from comun.ids import new_id
-from comun.ledger_format import event_lines
-from comun.messages import WAY, Check, Hop, Status
+from comun.ledger_format import format_events
+from comun.messages import PATH_HOPS, Check, Hop, Status
 from monitor.intake import Intake
 from monitor.results import Results
 from monitor.web import MAX_WAITERS, create_app
@@ -102,7 +102,7 @@ def test_an_answered_check_shows_its_status_and_its_five_times(
         "text": text,
         "target": "default",
         "cause": None if status else {"code": "unrecorded", "detail": "", "text": "causa no registrada"},
-        "lines": event_lines(zip(TRAIL, WAY, [status] * 5, strict=True)).splitlines(),
+        "lines": format_events(zip(TRAIL, PATH_HOPS, [status] * 5, strict=True)).splitlines(),
         "hops": {
             "requested": "2026-09-21T14:13:20.000000Z",
             "relayed": "2026-09-21T14:13:20.000001Z",
@@ -123,7 +123,7 @@ def test_an_abandoned_check_shows_when_it_was_given_up(fakes: Fakes) -> None:
         "text": "Sin respuesta",
         "target": "default",
         "cause": None,
-        "lines": event_lines([(NOW, Hop.REQUESTED, None), (NOW + 60_000_000, Hop.ABANDONED, None)]).splitlines(),
+        "lines": format_events([(NOW, Hop.REQUESTED, None), (NOW + 60_000_000, Hop.ABANDONED, None)]).splitlines(),
         "hops": {"requested": "2026-09-21T14:13:20.000000Z", "abandoned": "2026-09-21T14:14:20.000000Z"},
     }
 

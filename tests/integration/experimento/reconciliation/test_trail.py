@@ -11,9 +11,9 @@ from click.testing import CliRunner
 
 from comun.causes import Cause, Code
 from comun.errors import SuiteError
-from comun.ids import for_target, from_bytes, target_key
+from comun.ids import add_target_key, from_bytes, target_key
 from comun.ledger_format import ANSWERS, LEDGER, LOGS
-from comun.messages import Hop, failed
+from comun.messages import Hop, make_failed
 from experimento.cli.trail import command
 from experimento.reconciliation.findings import Kind
 from experimento.reconciliation.verify import reconcile_directory
@@ -23,8 +23,8 @@ from tests.support.ledger import ROOT, START, read_lines, statuses_of, told_by
 
 KEY, CAUSE = target_key("api"), Cause(Code.STATUS, "HTTP 500")
 OWN = [told_by(Hop.RECEIVED, number) for number in (1, 3)]
-BROKEN = failed(for_target(told_by(Hop.RECEIVED, 2).id, KEY), told_by(Hop.RECEIVED, 2).trail, CAUSE)
-HEALTHY = told_by(Hop.RECEIVED, 4)._replace(id=for_target(told_by(Hop.RECEIVED, 4).id, KEY))
+BROKEN = make_failed(add_target_key(told_by(Hop.RECEIVED, 2).id, KEY), told_by(Hop.RECEIVED, 2).trail, CAUSE)
+HEALTHY = told_by(Hop.RECEIVED, 4)._replace(id=add_target_key(told_by(Hop.RECEIVED, 4).id, KEY))
 
 
 @pytest.fixture

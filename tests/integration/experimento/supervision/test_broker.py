@@ -133,7 +133,7 @@ def test_a_worker_works_over_tls_and_nobody_speaks_to_a_broker_without_a_good_ce
     with tls.ended_here(made, key, broker_process.broker.socket) as port:
         unknown = f"rediss://:{broker_process.broker.password}@127.0.0.1:{port}/0"
         for url in (unknown, f"{unknown.replace('127.0.0.1', 'localhost')}?ssl_ca_certs={made}"):  # another's name
-            with pytest.raises(StoreUnavailable), store.translated():
+            with pytest.raises(StoreUnavailable), store.translate_errors():
                 store.connect(url).ping()
             with pytest.raises(redis.ConnectionError, match="certificate verify failed"):
                 SuiteCelery(Settings(broker_url=url), "prueba").connection().connect()
@@ -152,7 +152,7 @@ def test_who_takes_the_port_of_a_killed_broker_hears_nothing_from_the_suite(tmp_
         process.kill()
         with socket.create_server(("127.0.0.1", process.broker.port)) as impostor:
             impostor.setblocking(False)
-            with pytest.raises(StoreUnavailable), store.translated():
+            with pytest.raises(StoreUnavailable), store.translate_errors():
                 process.client.ping()
             with pytest.raises(OperationalError):
                 SuiteCelery(Settings(broker_url=process.url), "prueba").send_task(

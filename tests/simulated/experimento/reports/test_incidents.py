@@ -5,7 +5,7 @@ from html import unescape
 
 import pytest
 
-from comun.incidents import Incident, reliability
+from comun.incidents import Incident, compute_reliability
 from comun.messages import Status
 from experimento.reports import formats
 from experimento.reports.run_events import NONE
@@ -80,7 +80,7 @@ def test_the_report_has_the_mttr_and_mtbf_of_the_panel(tmp_path, monkeypatch):
     monkeypatch.setattr(MonitorApi, "_get", lambda *_path: {"incidents": [each.as_json() for each in listed]})
     folder = write_run(make_run(3_000, gap=10_000, fails=lambda number: number % 500 == 9), tmp_path / "run")
     detection.write_incidents(folder, MonitorApi("").incidents(START, START + 1_000 * SECOND))
-    summary, panel = judged(run_folder.read_run(folder)), reliability(listed)
+    summary, panel = judged(run_folder.read_run(folder)), compute_reliability(listed)
     (figures,) = summary["incidents"]["reliability"]
     assert (figures["mttr"] / SECOND, figures["mtbf"] / SECOND) == (panel["mttr"], panel["mtbf"]) == (10, 60)
     for form in ("text", "markdown", "html"):

@@ -111,19 +111,19 @@ def test_a_sentence_that_the_run_keeps_is_said_again(made: dict[str, dict[str, s
 def test_what_is_said_again_keeps_its_values(spanish: str, english: str) -> None:
     assert translate_stored(spanish) == spanish
     assert translate_stored(english) == spanish
-    with language.speaking("en"):
+    with language.use_language("en"):
         assert translate_stored(spanish) == english
         assert translate_stored(english) == english
 
 
 def test_sentences_within_sentences_have_an_end() -> None:
-    with language.speaking("en"):
+    with language.use_language("en"):
         assert translate_stored("requisito «a»: " * 100 + "1" * 400).startswith("requirement “a”: requirement “a”: ")
 
 
 def test_what_is_quoted_from_a_file_stays_as_it_is_there() -> None:
     sentence = "requisito «p99»: no cumple"
-    with language.speaking("en"):
+    with language.use_language("en"):
         assert translate_stored(sentence) == "requirement “p99”: not met"
         assert translate_stored(sentence, ("no cumple",)) == "requirement “p99”: no cumple"
 
@@ -133,7 +133,7 @@ def test_what_is_quoted_from_a_file_stays_as_it_is_there() -> None:
     ["", "503: Sobrecarga", "{name}", "a b", "y 3 más o menos", " de ".join("abc" * 20), "requisito «a»: " * 9_999],
 )
 def test_what_is_no_sentence_of_ours_stays_as_it_is(foreign: str) -> None:
-    with language.speaking("en"):
+    with language.use_language("en"):
         assert translate_stored(foreign) == foreign
 
 
@@ -148,5 +148,5 @@ def test_the_pages_scripts_have_their_texts_where_they_are_translated() -> None:
 def test_a_process_that_has_no_name_of_its_own_is_called_in_the_language_of_the_report() -> None:
     run = make_run(10)
     run = replace(run, events=[Event(EventKind.ENDED, NAME, run.records[5].intended, 0)])
-    with language.speaking("en"):
+    with language.use_language("en"):
         assert "api (one of its processes)" in summarize_events(summarize(run, []))[0].text

@@ -142,7 +142,7 @@ def test_no_hop_is_named_when_none_was_measured_or_none_grew() -> None:
 
 def test_what_was_found_is_said_in_english_too() -> None:
     found = search_capacity(limited_at(1), start=1, highest=10_000, most=3)
-    with language.speaking("en"):
+    with language.use_language("en"):
         assert summarize_search(found, "rate") == [
             "Capacity: 1 request per second; at 8 it is no longer proven.",
             "Probe limit reached (--probes): the capacity is most likely between 1 and 727.",

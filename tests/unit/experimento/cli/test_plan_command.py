@@ -4,7 +4,7 @@ import click
 import pytest
 from click.testing import CliRunner
 
-from comun.i18n.language import speaking
+from comun.i18n.language import use_language
 from experimento.cli.plan import command
 
 
@@ -46,7 +46,7 @@ def test_users_may_all_ask_while_an_outage_begins() -> None:
 
 
 def test_it_speaks_english() -> None:
-    with speaking("en"):
+    with use_language("en"):
         shown = plan("--outage", "20")
     assert shown.startswith("To prove 99%, with 95% confidence and against outages of up to 20 requests:")
     assert ["0", "7,378", "1 min 14 s", "69%"] in rows(shown)

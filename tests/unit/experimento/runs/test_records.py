@@ -75,7 +75,7 @@ def test_a_value_that_cannot_be_in_a_record_is_named(tmp_path: Path, name: str, 
 
 def test_a_broken_line_is_named_in_english_too(tmp_path: Path) -> None:
     (tmp_path / "records.jsonl").write_text("nada\n" + RECORD.to_line())
-    with language.speaking("en"), pytest.raises(UnreadableRun, match=r"line 1: is not a record \(is not JSON\)"):
+    with language.use_language("en"), pytest.raises(UnreadableRun, match=r"line 1: is not a record \(is not JSON\)"):
         records.read_records(tmp_path)
 
 

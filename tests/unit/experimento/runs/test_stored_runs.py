@@ -13,7 +13,7 @@ from click.testing import CliRunner
 
 from comun.errors import StoreUnavailable
 from comun.i18n.figures import count, percent
-from comun.i18n.language import LOCALE, OURS, _, ngettext, speaking
+from comun.i18n.language import LOCALE, OURS, _, ngettext, use_language
 from experimento.cli import report as cli_report
 from experimento.reports.judge_folder import judge_folder
 from experimento.runs import records, run_folder, stored_messages, trails
@@ -46,7 +46,7 @@ def fields(value, path=""):
 def test_a_released_run_keeps_its_fields_and_its_figures(tmp_path, path, language):
     releases.copy(path.parts[0], tmp_path)
     released = json.loads((tmp_path / path / "summary.json").read_text(encoding="utf-8"))
-    with speaking(language):
+    with use_language(language):
         summary = judge_folder(tmp_path / path, ())
     assert fields(released) - fields(json.loads(json.dumps(summary))) == set()
     assert (summary["verdict"], summary["exit"]) == (released["verdict"], released["exit"])
@@ -59,7 +59,7 @@ def test_a_released_run_keeps_its_fields_and_its_figures(tmp_path, path, languag
 def test_the_sentences_of_a_released_run_open_in_both_languages(tmp_path, written):
     (folder,) = (releases.copy(SECOND, tmp_path) / "runs").glob(f"*-{written}")
     for language, start in {"es": "las peticiones de las ventanas", "en": "the requests of the maintenance"}.items():
-        with speaking(language):
+        with use_language(language):
             assert judge_folder(folder, ())["run"]["warnings"][0].startswith(start)
 
 
@@ -125,7 +125,7 @@ def write_messages(folder):
 
 def test_a_run_stores_the_same_codes_in_both_languages_and_opens_in_either(tmp_path):
     stored = write_messages(tmp_path)
-    with speaking("en"):
+    with use_language("en"):
         assert write_messages(tmp_path) == stored
     plan = json.loads(stored[records.PLAN])
     assert plan["warnings"][1] == {
@@ -133,7 +133,7 @@ def test_a_run_stores_the_same_codes_in_both_languages_and_opens_in_either(tmp_p
         "args": {"why": {"code": "os.connection_refused", "args": {}}},
     }
     for language in ("es", "en"):
-        with speaking(language):
+        with use_language(language):
             run = run_folder.read_run(tmp_path)
             assert run.plan["warnings"] == run.reconciliation["notes"] == messages()
             assert [record.reason for record in run.records] == messages()
@@ -141,7 +141,7 @@ def test_a_run_stores_the_same_codes_in_both_languages_and_opens_in_either(tmp_p
 
 def test_outside_text_in_an_argument_is_not_translated():
     stored = {"code": "reconciliation.plain_missing", "args": {"shown": "No disponible :( {n}"}}
-    with speaking("en"):
+    with use_language("en"):
         assert "No disponible :( {n}" in stored_messages.decode(stored)
 
 

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from comun.config.settings import Settings, is_configured
-from comun.descriptors import sockets_allowed
+from comun.descriptors import raise_socket_limit
 from comun.errors import SuiteError
 from comun.installation import ROOT
 from comun.messages import QUEUES, Role
@@ -158,7 +158,7 @@ def test_a_refused_descriptor_limit_falls_back_to_a_lower_one(monkeypatch: pytes
 
     monkeypatch.setattr("resource.getrlimit", lambda _resource: (256, 1_000_000))
     monkeypatch.setattr("resource.setrlimit", set_limit)
-    assert sockets_allowed() == 2_000
+    assert raise_socket_limit() == 2_000
 
 
 def test_the_fork_server_preloads_no_project_module() -> None:

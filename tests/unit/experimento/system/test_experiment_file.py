@@ -8,8 +8,9 @@ import pytest
 
 from comun.config.settings import ROOT
 from comun.errors import ConfigurationError
+from comun.http.conditions import value_at
 from experimento.runs.records import RequestOutcome
-from experimento.system.answers import Answer, at, read_answer
+from experimento.system.answers import Answer, read_answer
 from experimento.system.reading import System, read_system
 from experimento.system.scaffold import Operation, RunningWorker, pick_operation, render_starter_file
 from experimento.system.schema import Experiment, Request, derive_hop_name, derive_hop_names
@@ -163,7 +164,7 @@ def test_a_file_says_what_is_accepted_and_which_id_it_has(
 
 
 def test_nothing_stands_where_a_pointer_leads_nowhere() -> None:
-    assert [at({"a": [1]}, pointer) for pointer in ("/a/0", "/a/1", "/a/x", "/b/c", "/a/0/d", "")] == [
+    assert [value_at({"a": [1]}, pointer) for pointer in ("/a/0", "/a/1", "/a/x", "/b/c", "/a/0/d", "")] == [
         *(1, None, None, None, None),
         {"a": [1]},
     ]

@@ -176,7 +176,7 @@ def test_a_load_in_lock_step_says_what_its_sample_is_worth() -> None:
 
 def test_what_a_load_says_is_said_in_english_too() -> None:
     fared = DelayCounter().result(1, 0.99, 1, unsent=1)
-    with language.speaking("en"):
+    with language.use_language("en"):
         assert read(404, b"")[2] == "answer 404"
         assert classify_error(TimeoutError(), 0.5, reached=True)[1] == f"no answer within 500{THIN}ms"
         assert classify_error(ConnectionResetError(104, ""), 5, reached=True)[1] == (

@@ -145,7 +145,7 @@ def test_a_language_that_there_is_not_is_refused_wherever_it_stands(
 
 
 def test_what_is_no_time_is_refused_in_english_too() -> None:
-    with language.speaking("en"), pytest.raises(click.UsageError, match=f"“x” must be a time .* 3,600{THIN}s"):
+    with language.use_language("en"), pytest.raises(click.UsageError, match=f"“x” must be a time .* 3,600{THIN}s"):
         Seconds(0, 3_600).convert("x", None, None)
 
 
