@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from celery.worker import state
 
 from comun import store
-from comun.messaging.bus import keep_in_work
+from comun.messaging.celery_app import renew_visibility
 from comun.messaging.queues import RedisQueues
 
 
@@ -25,7 +25,7 @@ def test_what_is_in_work_is_not_put_back_as_a_dead_workers(broker_url: str) -> N
     requests = [Request(Message(tag)) for tag in ("in work", "acknowledged")]
     state.reserved_requests.update(requests)
     try:
-        keep_in_work(RedisQueues(client))
+        renew_visibility(RedisQueues(client))
     finally:
         state.reserved_requests.difference_update(requests)
     taken = dict(client.zrange(store.UNACKED_INDEX, 0, -1, withscores=True))
