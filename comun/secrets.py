@@ -30,8 +30,11 @@ _LONG_PART = re.compile(r"[^\s;=]{16,}")  # one cookie of a Cookie header, or th
 _ALPHANUMERIC = re.compile(r"[A-Za-z0-9]+")
 _SHORT_ESCAPES = {"\n": "n", "\r": "r", "\t": "t"}
 
-# Each secret, with its longest part that no escaping changes. Replaced on change, because threads iterate over it.
-_registered: dict[str, str] = {}
+# Each secret with its anchor, its longest part that no escaping changes, grouped by the anchor's last characters.
+# Replaced on change, because threads iterate over it.
+_registered: dict[str, dict[str, str]] = {}
+_GROUP_LENGTH = 4  # characters
+_MANY_GROUPS = 200  # from here on, looking up each part of a text is cheaper than searching it for each anchor
 
 
 def is_secret(name: str) -> bool:
@@ -42,9 +45,12 @@ def is_secret(name: str) -> bool:
 def register(*values: str) -> None:
     """Mask these values in everything that this process writes from now on."""
     global _registered  # noqa: PLW0603 the process has one registry
-    parts = (part for value in values for part in (value, *_LONG_PART.findall(value)))
-    if added := {part: _find_anchor(part) for part in parts if len(part) >= SHORTEST and part not in _registered}:
-        _registered = {**_registered, **added}
+    groups = dict(_registered)
+    for part in (part for value in values for part in (value, *_LONG_PART.findall(value)) if len(part) >= SHORTEST):
+        anchor = _find_anchor(part)
+        key = anchor[-_GROUP_LENGTH:] if len(anchor) >= _GROUP_LENGTH else ""
+        groups[key] = {**groups.get(key, {}), part: anchor}
+    _registered = groups
 
 
 def list_url_secrets(url: str, *, is_private: bool = False) -> list[str]:
@@ -79,13 +85,13 @@ def mask(text: str, also: Iterable[str] = (), *, end: int | None = None) -> str:
     """
     window = text if end is None or len(text) <= end else text[: end + _LOOKAHEAD]
     extra = ((secret, _find_anchor(secret)) for secret in also if len(secret) >= SHORTEST)
-    spans = [*_find_secrets(window, chain(_registered.items(), extra)), *_find_credentials(window)]
+    spans = [*_find_secrets(window, chain(_select_registered(window), extra)), *_find_credentials(window)]
     return _replace_spans(window, spans, end)
 
 
 def mask_registered(text: str) -> str:
     """Mask only the registered secrets, for the suite's own texts, which may show an example of a URL."""
-    return _replace_spans(text, list(_find_secrets(text, _registered.items()))) if _registered else text
+    return _replace_spans(text, list(_find_secrets(text, _select_registered(text)))) if _registered else text
 
 
 def mask_url(url: str) -> str:
@@ -105,6 +111,16 @@ def _is_opaque(text: str) -> bool:
 
 def _find_anchor(secret: str) -> str:
     return max(_ALPHANUMERIC.findall(secret), key=len, default="")
+
+
+def _select_registered(text: str) -> Iterator[tuple[str, str]]:
+    """Yield the secrets that a text may contain, with their anchors. A targets file can have thousands."""
+    groups = _registered
+    keys: Iterable[str] = groups
+    if len(groups) >= _MANY_GROUPS:
+        keys = groups.keys() & {"", *(text[index : index + _GROUP_LENGTH] for index in range(len(text)))}
+    for key in keys:
+        yield from groups[key].items()
 
 
 def _find_secrets(text: str, secrets: Iterable[tuple[str, str]]) -> Iterator[tuple[int, int]]:

@@ -65,6 +65,13 @@ def test_a_short_secret_is_masked_only_as_a_word():
     assert secrets.mask("test, latest, a%20test, testing", ["test", "a"]) == "***, latest, a%20***, testing"
 
 
+def test_each_of_a_thousand_secrets_is_found():
+    chance = random.Random(1)
+    values = [f"tok/{chance.getrandbits(64):x}" for _ in range(1_000)] + ["a-b-c-d-e"]
+    secrets.register(*values)
+    assert {secrets.mask(f"x{quote(value, safe='')}y") for value in values} == {"x***y"}
+
+
 def test_overlapping_secrets_leave_nothing():
     assert secrets.mask("<abcdefgh12345678zz>", ["abcdefgh1234", "12345678zz"]) == "<***>"
 
