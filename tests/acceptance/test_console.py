@@ -90,7 +90,7 @@ def test_status_says_how_much_room_the_suite_takes_and_since_when_in_words(suite
     shown = suite.run("status").stdout
     assert f"{suite.var_dir} ocupa " in shown
     assert " MB." in shown
-    assert re.search(r"\blisto +│ +\d+ +│ \d+ s ", shown)
+    assert re.search(r"\blisto +│ +\d+ +│ \d+ (s|min) ", shown)  # the shared suite may be minutes old
 
 
 def test_without_a_terminal_checks_add_no_lines_and_after_a_stop_the_commands_say_that_no_suite_is_up(

@@ -22,7 +22,7 @@ def project(tmp_path: Path) -> Path:
     (tmp_path / "experimento").mkdir()
     shutil.copy(ROOT / "experimento" / "environment.py", tmp_path / "experimento")
     (tmp_path / "comun").mkdir()
-    for name in ("__init__.py", "aliases.py", "installation.py", "dependencies.py"):
+    for name in ("__init__.py", "aliases.py", "aliases.txt", "installation.py", "dependencies.py", "secrets.py"):
         shutil.copy(ROOT / "comun" / name, tmp_path / "comun")
     shutil.copy(ROOT / "pyproject.toml", tmp_path)
     shutil.copytree(ROOT / "comun" / "i18n", tmp_path / "comun" / "i18n")
@@ -93,5 +93,5 @@ def test_an_environment_that_could_not_be_made_is_not_left_half_done(project: Pa
 
 def test_an_older_python_can_read_what_tells_it_so() -> None:
     first = ("experimento/environment.py", "test_monitor.py", "experimento/__main__.py", "comun/i18n/language.py")
-    for name in (*first, "comun/aliases.py", "comun/installation.py", "comun/dependencies.py"):
+    for name in (*first, "comun/aliases.py", "comun/secrets.py", "comun/installation.py", "comun/dependencies.py"):
         ast.parse((ROOT / name).read_text(), feature_version=(3, 9))

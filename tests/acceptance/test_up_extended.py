@@ -100,6 +100,7 @@ def test_dead_letters_are_announced_on_the_terminal(project: Project) -> None:
 def test_a_bad_services_file_starts_nothing(project: Project) -> None:
     project.append("bad.toml", "[services.mine]\ncomand = 'sh'")
     refused = project.run("VAR_DIR=other python -m experimento up --services bad.toml")
-    assert (refused.returncode, refused.stderr.count("\n")) == (Exit.USAGE, 1)
-    assert "bad.toml, [services.mine]: clave desconocida «comand»" in refused.stderr
+    assert (refused.returncode, refused.stderr.count("\n")) == (Exit.USAGE, 2)
+    assert "bad.toml, línea 2: services.mine.command: falta" in refused.stderr
+    assert "bad.toml, línea 3: services.mine.comand: no se conoce; ¿será «command»?" in refused.stderr
     assert not (project.folder / "other").exists()
