@@ -25,7 +25,8 @@ from experimento.journal.lazy import get_loaded
 from experimento.journal.reader import Journals
 from experimento.journal.rotation import pin_segments
 from experimento.journal.tasks import Task, find_request
-from experimento.journal.workers import Worker, is_running, read_workers
+from experimento.journal.worker_records import is_running, read_workers
+from experimento.journal.workers import Worker
 
 _POLL_INTERVAL = 3.0  # seconds between polls: longer than a starved worker needs to record a message that it took
 

@@ -108,7 +108,7 @@ def _choose_remedy(worker: Worker, task: str) -> Advice:
     return TASK_REJECT_ON_LOST if defaults.reject_on_worker_lost else REJECT_ON_LOST
 
 
-@EARLY_ACK.detects()
+@EARLY_ACK.detects(Outcome.FAILED)
 def _detect_reported_loss(context: Context, ending: Ending, task: Task) -> Case | None:
     """Diagnose a run whose worker reported that it was cut short."""
     if not ending.is_failure_of(task):
@@ -119,11 +119,11 @@ def _detect_reported_loss(context: Context, ending: Ending, task: Task) -> Case 
     return _blame_early_ack(worker, task, Fact("not_requeued")) if task.why in _ACKNOWLEDGED else None
 
 
-@EARLY_ACK.detects()
+@EARLY_ACK.detects(Outcome.UNDER_WAY)
 def _detect_replaced_worker(context: Context, ending: Ending, task: Task) -> Case | None:
     """Diagnose a run in a container that has restarted. The account cannot see its process, so it still waits."""
     worker = context.worker(task.receiver)
-    if (ending.fate, ending.cause) != (Outcome.UNDER_WAY, Stage.RUNNING) or not (worker and worker.was_killed):
+    if ending.cause is not Stage.RUNNING or not (worker and worker.was_killed):
         return None
     # A pool child may outlive its worker.
     if worker.task(task.name).acks_late or not task.runners or any(map(context.is_alive, task.runners)):
@@ -131,7 +131,7 @@ def _detect_replaced_worker(context: Context, ending: Ending, task: Task) -> Cas
     return _blame_early_ack(worker, task, Fact.of_worker("worker_replaced", worker))
 
 
-@EARLY_ACK.detects()
+@EARLY_ACK.detects(Outcome.LOST, Outcome.INCOMPLETE)
 def _detect_silent_loss(context: Context, ending: Ending, task: Task) -> Case | None:
     """Diagnose a message that died with a worker's process. With late acknowledgement, the broker lost it instead."""
     is_lost = ending.fate is Outcome.LOST and isinstance(ending.cause, Stage)

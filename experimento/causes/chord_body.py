@@ -75,7 +75,7 @@ def _predict(deployment: Deployment) -> Iterator[Prediction]:
             yield Prediction(Fact.of("chord", seconds=expires), worker, is_tradeoff=expires >= deadline)
 
 
-@CHORD_BODY_UNSENT.detects(Rank.SPECIFIC)
+@CHORD_BODY_UNSENT.detects(Outcome.UNDER_WAY, Outcome.LOST, rank=Rank.SPECIFIC)
 def _detect(context: Context, ending: Ending, task: Task) -> Case | None:
     """Diagnose a chord whose header finished, or whose poller can never see it finish."""
     is_polling = ending.fate is Outcome.UNDER_WAY and is_poller(task)

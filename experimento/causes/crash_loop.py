@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from comun.i18n.language import N_
 from experimento.account.outcomes import Ending
 from experimento.causes.model import Advice, Case, Cause, Context, Deployment, Fact, Prediction, Rank
-from experimento.causes.redelivery import find_timeout
+from experimento.causes.redelivery import detect_redelivery
 from experimento.journal.tasks import Task
 
 _MIN_CRASHES = 3  # deaths of one task's process that make a loop; fewer may be unrelated kills
@@ -52,13 +52,13 @@ def _predict(deployment: Deployment) -> Iterator[Prediction]:
             yield Prediction(Fact("requeued_on_crash"), worker, name, is_tradeoff=True)
 
 
-@CRASH_LOOP.detects(Rank.CRASH_LOOP)
+@CRASH_LOOP.detects(rank=Rank.CRASH_LOOP)
 def _detect(context: Context, ending: Ending, task: Task) -> Case | None:
     if not task.is_looping:
         return None
     liveness = [context.is_alive(runner) for runner in task.runners]
     # A process that cannot be checked has ended if the broker redelivered its message too soon for a timeout.
-    unchecked = 0 if None not in liveness or find_timeout(context, task, ending.task) else liveness[:-1].count(None)
+    unchecked = 0 if None not in liveness or detect_redelivery(context, ending, task) else liveness[:-1].count(None)
     crashes = liveness.count(False) + unchecked
     worker = context.worker_of(task)
     is_child = len({step.process for step in task.steps if step.kind == "received"}) < crashes

@@ -5,7 +5,7 @@ from difflib import get_close_matches
 from functools import lru_cache
 
 from comun.i18n.language import N_
-from experimento.account.outcomes import Ending, Reason
+from experimento.account.outcomes import Ending, Outcome, Reason
 from experimento.causes.model import Advice, Case, Cause, Context, Deployment, Fact, Prediction, Rank
 from experimento.journal.tasks import SECOND, Task
 
@@ -107,7 +107,7 @@ def _predict_expiry(deployment: Deployment) -> Iterator[Prediction]:
             yield Prediction(Fact.of("expires", seconds=task.expires), worker, name, is_enough)
 
 
-@UNREGISTERED.detects(Rank.SPECIFIC)
+@UNREGISTERED.detects(Outcome.FAILED, Outcome.INCOMPLETE, rank=Rank.SPECIFIC)
 def _detect_discarded(context: Context, ending: Ending, task: Task) -> Case | None:
     if ending.cause is Reason.EXPIRED:
         return _blame_expiry(task, "expired_silently")

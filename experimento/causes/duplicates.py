@@ -31,10 +31,8 @@ PUBLISHED_TWICE = Cause(
 )
 
 
-@NOT_IDEMPOTENT.detects()
+@NOT_IDEMPOTENT.detects(Outcome.EFFECT_TWICE)
 def _detect(context: Context, ending: Ending, task: Task) -> Case | None:
-    if ending.fate is not Outcome.EFFECT_TWICE:
-        return None
     runs = Fact.of_deliveries(task)
     if ending.cause is Reason.REPUBLISHED:
         return PUBLISHED_TWICE.blame(Fact.of("publications", n=task.publications, runs=task.started))

@@ -45,7 +45,8 @@ _VARIABLE = re.compile(
 )
 _TRUNCATED = 200  # the length at which journals cut a message
 _COMPARED = 80  # characters of a truncated message's pattern: longer ids move the cut to the left
-_RULES = sorted((rule for diagnosis in Diagnosis for rule in diagnosis.cause.rules), key=lambda rule: rule[0])
+_RANKED = sorted((row for diagnosis in Diagnosis for row in diagnosis.cause.rules), key=lambda row: row[0])
+_RULES = {outcome: [rule for _rank, own, rule in _RANKED if own is outcome] for outcome in Outcome}
 _UNRECORDED_RULES = [rule for diagnosis in Diagnosis for rule in diagnosis.cause.unrecorded_rules]
 _REMEDY_CODES = {remedy.value for remedy in Remedy}
 
@@ -90,7 +91,7 @@ def diagnose(account: Account) -> list[Finding]:
 def _apply_rules(context: Context, ending: Ending) -> Case | None:
     if (task := context.account.tasks.get(ending.task)) is None:
         return next(filter(None, (rule(context, ending) for rule in _UNRECORDED_RULES)), None)
-    return next(filter(None, (rule(context, ending, task) for _rank, rule in _RULES)), None)
+    return next(filter(None, (rule(context, ending, task) for rule in _RULES[ending.fate])), None)
 
 
 def _merge_cases(account: Account, cases: dict[str, Case]) -> Finding:

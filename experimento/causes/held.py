@@ -75,7 +75,7 @@ def _detect_unrecorded(context: Context, ending: Ending) -> Case | None:
     return _detect(context, ending, Task())
 
 
-@HELD.detects()
+@HELD.detects(Outcome.UNDER_WAY)
 def _detect(context: Context, ending: Ending, task: Task) -> Case | None:
     if (ending.fate, ending.cause) != (Outcome.UNDER_WAY, Stage.TAKEN):
         return None

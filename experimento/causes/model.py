@@ -136,16 +136,16 @@ class Cause:
     trial: Trial = Trial.BASELINE  # the fault that would show it
     evidence: Mapping[str, str] = field(default_factory=dict)  # the sentence of each fact of its cases
     settings: Mapping[str, str] = field(default_factory=dict)  # the sentence of each fact of its predictions
-    rules: list[tuple[Rank, Rule]] = field(default_factory=list, init=False)
+    rules: list[tuple[Rank, Outcome, Rule]] = field(default_factory=list, init=False)
     unrecorded_rules: list[UnrecordedRule] = field(default_factory=list, init=False)
     predictors: list[Predictor] = field(default_factory=list, init=False)
     adviser: Adviser | None = field(default=None, init=False)
 
-    def detects(self, rank: Rank = Rank.USUAL) -> Callable[[Rule], Rule]:
-        """Register a rule for a request that did not simply finish. It gets the task that decided the outcome."""
+    def detects(self, *outcomes: Outcome, rank: Rank = Rank.USUAL) -> Callable[[Rule], Rule]:
+        """Register a rule for requests with these outcomes, or with any but DONE. It gets the deciding task."""
 
         def register(rule: Rule) -> Rule:
-            self.rules.append((rank, rule))
+            self.rules += [(rank, outcome, rule) for outcome in outcomes or Outcome]
             return rule
 
         return register

@@ -33,10 +33,9 @@ def _predict(deployment: Deployment) -> Iterator[Prediction]:
             yield Prediction(Fact.of("no_consumer", queue=queue))
 
 
-@NO_CONSUMER.detects()
+@NO_CONSUMER.detects(Outcome.UNDER_WAY)
 def _detect(context: Context, ending: Ending, task: Task) -> Case | None:
-    is_queued = (ending.fate, ending.cause) == (Outcome.UNDER_WAY, Stage.QUEUED)
-    return _check_queue(context, task.queue) if is_queued else None
+    return _check_queue(context, task.queue) if ending.cause is Stage.QUEUED else None
 
 
 @NO_CONSUMER.detects_unrecorded

@@ -121,25 +121,18 @@ def _predict_long_run(deployment: Deployment) -> Iterator[Prediction]:
             yield Prediction(Fact.of("long_run", timeout=timeout, longest=longest), worker, name)
 
 
-@ETA_BEYOND_TIMEOUT.detects()
+@ETA_BEYOND_TIMEOUT.detects(Outcome.UNDER_WAY)
 def _detect_distant_eta(context: Context, ending: Ending, task: Task) -> Case | None:
     """Diagnose a message that will be delivered again before its ETA."""
-    if (ending.fate, ending.cause) != (Outcome.UNDER_WAY, Stage.TAKEN):
-        return None
     taken_at, eta = context.broker.taken.get(ending.task), context.broker.etas.get(ending.task)
     timeout = context.visibility_timeout
-    if timeout is None or taken_at is None or eta is None or eta - taken_at <= timeout:
+    if ending.cause is not Stage.TAKEN or not (timeout and taken_at and eta) or eta - taken_at <= timeout:
         return None
     return _blame_eta(task, eta - taken_at, timeout)
 
 
-@RUN_BEYOND_TIMEOUT.detects(Rank.REDELIVERY)
-def _detect_redelivery(context: Context, ending: Ending, task: Task) -> Case | None:
-    may_repeat = ending.fate in (Outcome.EFFECT_TWICE, Outcome.STARTED_TWICE, Outcome.UNDER_WAY)
-    return find_timeout(context, task, ending.task) if may_repeat else None
-
-
-def find_timeout(context: Context, task: Task, task_id: str) -> Case | None:
+@RUN_BEYOND_TIMEOUT.detects(Outcome.EFFECT_TWICE, Outcome.STARTED_TWICE, Outcome.UNDER_WAY, rank=Rank.REDELIVERY)
+def detect_redelivery(context: Context, ending: Ending, task: Task) -> Case | None:
     """Diagnose a message that the broker has delivered again because of a timeout."""
     if not task.is_redelivery:
         return None
@@ -148,7 +141,7 @@ def find_timeout(context: Context, task: Task, task_id: str) -> Case | None:
         worker, delivered_at, hold_time, wait_time = redelivery
         if worker is None or (wait_time is not None and not worker.task(task.name).acks_late):
             continue
-        delay = max((eta - delivered_at for eta in _list_etas(context, task, task_id)), default=0.0)
+        delay = max((eta - delivered_at for eta in _list_etas(context, task, ending.task)), default=0.0)
         timeout = _find_shortest_timeout(context, worker, delivered_at, delivered_at + hold_time)
         if timeout is None and worker.uses_rabbitmq and hold_time >= _MIN_CONSUMER_TIMEOUT:
             is_eta = wait_time is None and delay > MIN_VISIBLE_SHARE * hold_time

@@ -33,7 +33,7 @@ TASK_ERROR = Cause(
 )
 
 
-@TASK_ERROR.detects(Rank.FALLBACK)
+@TASK_ERROR.detects(Outcome.FAILED, rank=Rank.FALLBACK)
 def _detect(context: Context, ending: Ending, task: Task) -> Case | None:
     if not ending.is_failure_of(task):
         return _detect_backend_failure(context, ending)

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from itertools import pairwise
 
 from comun.i18n.language import N_
-from experimento.account.outcomes import Ending
+from experimento.account.outcomes import Ending, Outcome
 from experimento.causes.model import Advice, Case, Cause, Context, Deployment, Fact, Prediction, Rank
 from experimento.causes.redelivery import MIN_VISIBLE_SHARE
 from experimento.journal.tasks import SECOND, Task
@@ -42,7 +42,7 @@ def _predict(deployment: Deployment) -> Iterator[Prediction]:
             yield Prediction(Fact.of("time_limit", seconds=limit), worker, name, longest is None or limit >= longest)
 
 
-@TIME_LIMIT.detects()
+@TIME_LIMIT.detects(Outcome.FAILED)
 def _detect_failure(context: Context, ending: Ending, task: Task) -> Case | None:
     worker, error_type = context.worker_of(task), task.error_type
     is_greenlet = error_type == "Timeout" and worker and worker.pool == "gevent" and worker.task(task.name).time_limit
@@ -54,7 +54,7 @@ def _detect_failure(context: Context, ending: Ending, task: Task) -> Case | None
     return TIME_LIMIT.blame(*limits, Fact.of("error", error=task.why))
 
 
-@TIME_LIMIT.detects(Rank.TIMEOUT_LOOP)
+@TIME_LIMIT.detects(rank=Rank.TIMEOUT_LOOP)
 def _detect_loop(context: Context, _ending: Ending, task: Task) -> Case | None:
     """Diagnose a task whose every run lasted until the hard limit. Older versions of Celery record no error for it."""
     if not task.is_looping or (worker := context.worker_of(task)) is None:

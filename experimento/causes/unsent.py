@@ -62,9 +62,9 @@ NO_EFFECT = Cause(
 )
 
 
-@NOT_PUBLISHED.detects()
+@NOT_PUBLISHED.detects(Outcome.LOST, Outcome.FAILED)
 def _detect_failed_publication(_context: Context, ending: Ending, task: Task) -> Case | None:
-    if ending.cause is not Reason.PUBLICATION_FAILED or ending.fate is Outcome.INCOMPLETE:
+    if ending.cause is not Reason.PUBLICATION_FAILED:
         return None
     return NOT_PUBLISHED.blame(Fact.of("publication_failed", task=task.name, queue=task.queue))
 
@@ -82,9 +82,9 @@ def _detect_unrecorded(context: Context, ending: Ending) -> Case | None:
     return Case.undecided(candidates, *case.evidence, Fact("publisher_unrecorded"))
 
 
-@STEP_UNSENT.detects(Rank.FALLBACK)
+@STEP_UNSENT.detects(Outcome.LOST, rank=Rank.FALLBACK)
 def _detect_missing_step(_context: Context, ending: Ending, task: Task) -> Case | None:
-    if ending.fate is not Outcome.LOST or isinstance(ending.cause, Stage):
+    if isinstance(ending.cause, Stage):
         return None
     step = Fact.of("step_unsent", task=task.name, missing=ending.missing or task.name)
     if ending.cause in _UNSENT:

@@ -146,17 +146,15 @@ def _predict_pop_gap(deployment: Deployment) -> Iterator[Prediction]:
     return (Prediction(Fact("pop_gap"), worker, is_tradeoff=True) for worker in workers)
 
 
-@BROKER_RESTART.detects(Rank.FALLBACK)
+@BROKER_RESTART.detects(Outcome.LOST, rank=Rank.FALLBACK)
 def _detect_loss(context: Context, ending: Ending, task: Task) -> Case | None:
-    is_lost = ending.fate is Outcome.LOST and isinstance(ending.cause, Stage)
-    return explain_vanished(context, task) if is_lost else None
+    return explain_vanished(context, task) if isinstance(ending.cause, Stage) else None
 
 
-@BROKER_RESTART.detects()
+@BROKER_RESTART.detects(Outcome.INCOMPLETE)
 def _detect_suspected_loss(context: Context, ending: Ending, task: Task) -> Case | None:
     """Diagnose a request that is not proved lost, if Redis has restarted since."""
-    is_suspect = ending.fate is Outcome.INCOMPLETE and ending.cause in (Reason.BROKER_DOUBTED, Reason.NO_JOURNAL)
-    if not is_suspect or not has_restarted(context, task):
+    if ending.cause not in (Reason.BROKER_DOUBTED, Reason.NO_JOURNAL) or not has_restarted(context, task):
         return None
     case = explain_vanished(context, task)
     if ending.cause is Reason.BROKER_DOUBTED:  # a restart also deletes the keys that identify the broker
@@ -166,11 +164,11 @@ def _detect_suspected_loss(context: Context, ending: Ending, task: Task) -> Case
     return case
 
 
-@BROKER_RESTART.detects()
+@BROKER_RESTART.detects(Outcome.UNDER_WAY)
 def _detect_erased_prefetch(context: Context, ending: Ending, task: Task) -> Case | None:
     """Diagnose a prefetched message that a restart of Redis erased. Its worker lives, so the account still waits."""
     worker = context.worker(task.receiver)
-    if (ending.fate, ending.cause) != (Outcome.UNDER_WAY, Stage.RUNNING) or not worker or worker.pool != "prefork":
+    if ending.cause is not Stage.RUNNING or not worker or worker.pool != "prefork":
         return None
     has_reconnected = any(time > task.at / SECOND for time in worker.reconnected)
     if task.runners or not has_reconnected or not has_restarted(context, task):

@@ -1,28 +1,17 @@
-"""Derive an application's risks from its workers' settings and its broker's persistence. Nothing is changed."""
+"""Read an application's worker records and its broker's persistence. Nothing is changed."""
 
 import time
-from collections import defaultdict
-from collections.abc import Iterator, Sequence
-from dataclasses import replace
+from collections.abc import Sequence
 
 from comun.errors import ConfigurationError, StoreUnavailable
 from comun.i18n.language import _
 from experimento.account.brokers import snapshot
-from experimento.causes.catalogue import Diagnosis, choose_remedy
-from experimento.causes.model import Deployment, Expected, Fact
-from experimento.diagnosis.model import DiagnosisReport, Risk
-from experimento.journal.workers import Worker, collect_versions, read_workers, select_current_workers
+from experimento.causes.model import Expected, Fact
+from experimento.diagnosis.model import DiagnosisReport
+from experimento.diagnosis.risks import collect_settings, predict_risks
+from experimento.journal.worker_records import read_workers
+from experimento.journal.workers import Worker, collect_versions, select_current_workers
 from experimento.system.reading import System
-
-_TASK_SETTINGS = {
-    "acks_late": "task_acks_late",
-    "reject_on_worker_lost": "task_reject_on_worker_lost",
-    "retry_on_worker_lost": "task_retry_on_worker_lost",
-    "time_limit": "task_time_limit",
-    "soft_time_limit": "task_soft_time_limit",
-    "expires": "expires",
-    "serializer": "task_serializer",
-}
 
 
 def read_current_workers(system: System) -> list[Worker]:
@@ -73,55 +62,3 @@ def _read_expectations(system: System) -> Expected:
         tasks=list(dict.fromkeys(filter(None, tasks))),
         queues=[put.queue] if put.task else [],
     )
-
-
-def predict_risks(workers: Sequence[Worker], expected: Expected, *, append_only: bool | None) -> list[Risk]:
-    """Return the risks before the trade-offs, each once with all its tasks. `append_only` is None if unknown."""
-    deployment = Deployment(workers, expected, append_only)
-    risks: dict[tuple[object, ...], Risk] = {}
-    tasks: dict[tuple[object, ...], set[str]] = defaultdict(set)
-    for diagnosis in Diagnosis:
-        for predict in diagnosis.cause.predictors:
-            for fact, worker, task, is_tradeoff in predict(deployment):
-                remedy = choose_remedy(diagnosis, worker, task)
-                key = (diagnosis, remedy, is_tradeoff, fact.code, *fact.values.items())
-                risks.setdefault(key, Risk(diagnosis, remedy, fact, (), is_tradeoff))
-                tasks[key].update([task] if task else [])
-    merged = [
-        replace(risk, tasks=tuple(sorted(tasks[key], key=lambda name: (name not in expected.tasks, name))))
-        for key, risk in risks.items()
-    ]
-    return sorted(merged, key=lambda risk: risk.is_tradeoff)
-
-
-def collect_settings(workers: Sequence[Worker], *, append_only: bool | None) -> dict[str, str]:
-    """Return the settings behind the risks. Values that differ between workers are joined with slashes."""
-    values: dict[str, set[str]] = defaultdict(set)
-    for worker in workers:
-        for name, value in _list_worker_settings(worker):
-            values[name].add(f"{value:g}" if isinstance(value, float) else str(value))
-    if append_only is not None:
-        values["appendonly"].add("yes" if append_only else "no")
-    return {name: " / ".join(sorted(spellings)) for name, spellings in values.items()}
-
-
-def _list_worker_settings(worker: Worker) -> Iterator[tuple[str, object]]:
-    for option, name in _TASK_SETTINGS.items():
-        if (default := getattr(worker.defaults, option)) is not None:
-            yield name, default
-        for task, task_settings in worker.own_tasks.items():
-            if getattr(task_settings, option) != default:
-                yield f"{task}: {option}", getattr(task_settings, option)
-    if worker.visibility_timeout is not None:
-        yield "visibility_timeout", worker.visibility_timeout
-    if worker.result_backend:
-        yield "result_expires", worker.result_expires
-        if worker.chord_expires != worker.result_expires:
-            yield "result_chord_expires", worker.chord_expires
-    if worker.transport == "amqp":
-        yield "task_default_delivery_mode", "persistent" if worker.persistent_messages else "transient"
-    yield "accept_content", ", ".join(sorted(worker.accept_content))
-    yield "worker_pool", worker.pool
-    yield "worker_concurrency", worker.concurrency
-    yield "worker_prefetch_multiplier", worker.prefetch_multiplier
-    yield "task_queues", ", ".join(sorted(worker.queues))

@@ -18,7 +18,8 @@ from experimento.discovery import addresses, restart, toml_text
 from experimento.discovery.machine import LocalProcess, make_relative
 from experimento.discovery.observation import Trace
 from experimento.discovery.vault import Vault, holds_secret
-from experimento.journal.workers import Worker, is_running, read_workers, select_current_workers
+from experimento.journal.worker_records import is_running, read_workers
+from experimento.journal.workers import Worker, select_current_workers
 from experimento.runs.latency import END_TO_END, GET
 from experimento.system.schema import derive_hop_name
 

@@ -16,7 +16,7 @@ from comun.errors import SuiteError
 from comun.i18n.language import _
 from experimento.faults.catalogue import Fault
 from experimento.journal.tail import JournalTail
-from experimento.journal.workers import read_workers
+from experimento.journal.worker_records import read_workers
 from experimento.supervision import rollback
 from experimento.system import processes
 from experimento.system.reading import System

@@ -1,24 +1,10 @@
-"""Read the workers' recorded settings from journal folders. Durations are in seconds, and times in epoch seconds."""
+"""The recorded delivery settings of a Celery worker. Durations are in seconds, and times in epoch seconds."""
 
-import json
-import os
-import socket
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field, replace
-from functools import cache
-from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from dataclasses import dataclass, field
+from typing import Any
 
-from celery_accounting.worker_record import SUFFIX, VERSION
-from comun.formats import check_version
-from comun.inputs.text_reader import UnreadableText, read_text
 from experimento.runs.validation import Integer, Number, Text
-from experimento.supervision.rollback import born
-
-if TYPE_CHECKING:
-    from pydantic import TypeAdapter
-
-_NAMESPACE = Path("/proc/self/ns/pid")  # its inode identifies this process's PID namespace
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,61 +101,3 @@ def collect_versions(workers: Iterable[Worker]) -> dict[str, str]:
         for name, number in worker.versions.items():
             numbers.setdefault(name, set()).add(number)
     return {name: " / ".join(sorted(values)) for name, values in numbers.items()}
-
-
-def read_workers(folders: Iterable[Path]) -> list[Worker]:
-    """Return every recorded life of a worker under these folders, oldest first. Raises NewerFormat.
-
-    Journals of celery_accounting 1.3 and older have no records. An unreadable record counts as a missing one.
-    """
-    paths = (
-        Path(directory, name)
-        for folder in folders
-        for directory, _folders, names in os.walk(folder)
-        for name in names
-        if name.endswith(SUFFIX)
-    )
-    records = sorted(filter(None, map(_read_record, paths)), key=lambda worker: (worker.started, worker.stopped or 0))
-    workers = {worker.key: worker for worker in records}.values()  # a folder may be given twice, or be a copy
-    latest = {(worker.role, worker.pid): worker for worker in workers}
-    return [replace(worker, is_alive=_is_alive(worker, latest[worker.role, worker.pid])) for worker in workers]
-
-
-def is_running(process: str) -> bool | None:
-    """Return whether a process of this host is alive, allowing for PID reuse; None if it is in another PID namespace.
-
-    The wall clock is not used, because it may have been adjusted.
-    """
-    pid, _dot, token = process.partition(".")
-    recorded_start, dash, rest = token.partition("-")
-    namespace = rest.rpartition("-")[0]  # absent in older journals
-    if namespace and not (_NAMESPACE.exists() and namespace == str(_NAMESPACE.stat().st_ino)):
-        return None
-    start_time = born(int(pid)) if pid.isdecimal() else None
-    return start_time is not None and (not dash or start_time in (recorded_start, ""))
-
-
-def _is_alive(worker: Worker, latest: Worker) -> bool | None:
-    """Check a visible process. For any other, a later worker with its role and PID means a restarted container."""
-    if worker.stopped is not None:
-        return False
-    is_alive = is_running(worker.process) if worker.host == socket.gethostname() else None
-    return False if is_alive is None and worker is not latest else is_alive
-
-
-def _read_record(path: Path) -> Worker | None:
-    try:
-        record = json.loads(read_text(path) if path.is_file() else "")  # a FIFO would block
-        check_version(path, record["version"], VERSION)
-        tasks = {name: {**record["defaults"], **overrides} for name, overrides in record["tasks"].items()}
-        worker = _get_validator().validate_python({**record, "tasks": tasks})
-    except (OSError, UnreadableText, ValueError, LookupError, TypeError, AttributeError, RecursionError):
-        return None
-    return worker if worker.process.partition(".")[0].isdecimal() else None
-
-
-@cache
-def _get_validator() -> "TypeAdapter[Worker]":
-    from pydantic import TypeAdapter  # noqa: PLC0415 - slow to import
-
-    return TypeAdapter(Worker)

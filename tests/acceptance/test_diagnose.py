@@ -15,7 +15,7 @@ from experimento.cli import diagnose as diagnose_cli
 from experimento.diagnosis import history
 from experimento.diagnosis.model import RiskState, judge_risks
 from experimento.exits import Exit
-from experimento.journal.workers import read_workers
+from experimento.journal.worker_records import read_workers
 from tests.support import forks
 from tests.support.flawed import APP, flawed
 from tests.support.waiting import wait_until

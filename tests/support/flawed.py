@@ -12,7 +12,7 @@ import redis
 
 from experimento.account.collect import AccountQuery, take_account
 from experimento.journal.reader import Journals
-from experimento.journal.workers import read_workers
+from experimento.journal.worker_records import read_workers
 from experimento.supervision.broker import find_binary
 from tests.support import accounted, forks
 from tests.support.waiting import free_port, is_gone, wait_until

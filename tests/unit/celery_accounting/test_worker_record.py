@@ -15,7 +15,8 @@ from celery_accounting.event import Kind
 from celery_accounting.journal import Journal
 from celery_accounting.worker_record import WorkerRecord
 from comun.formats import NewerFormat
-from experimento.journal.workers import read_workers, select_current_workers
+from experimento.journal.worker_records import read_workers
+from experimento.journal.workers import select_current_workers
 
 EMPTY = {"node": "w@test", "defaults": {}, "tasks": {}}
 

@@ -12,7 +12,7 @@ from contextlib import contextmanager, suppress
 import psutil
 import pytest
 
-from experimento.journal.workers import read_workers
+from experimento.journal.worker_records import read_workers
 from experimento.supervision import rollback
 from experimento.system import processes
 from experimento.system.reading import read_system

@@ -9,7 +9,8 @@ from pathlib import Path
 from experimento import causes
 
 MODULE = """
-from experimento.causes.model import Advice, Cause, Fact, Prediction, Rank, Trial
+from experimento.causes.model import Advice, Cause, Fact, Prediction, Trial
+from experimento.account.outcomes import Outcome
 
 FULL_DISK = Cause(
     "full_disk", "full disk", "faq.html", [Advice("free_space", "Free some space.", "Old files go.")], Trial.CHILD_KILL,
@@ -20,7 +21,7 @@ FULL_DISK = Cause(
 def predict(deployment):
     return [Prediction(Fact.of_worker("local_results", worker), worker) for worker in deployment.workers]
 
-@FULL_DISK.detects(Rank.SPECIFIC)
+@FULL_DISK.detects(Outcome.FAILED)
 def detect(context, ending, task):
     return FULL_DISK.blame(Fact.of("no_space", task=task.name)) if "Errno 28" in task.why else None
 """
@@ -32,12 +33,12 @@ folder = Path(sys.argv[1])
 experimento.__path__.insert(0, str(folder))
 from experimento.causes.findings import describe_finding, to_document
 from experimento.causes.model import Expected, Trial
-from experimento.diagnosis import history, inspection, model, render
+from experimento.diagnosis import history, model, render, risks as predictions
 from experimento.faults.proof import Proof
 from tests.unit.experimento.account.test_diagnosis import failed, only, received, started, worker
 
 finding = only([received(), started(), failed("OSError: [Errno 28]")], [worker()])
-risks = inspection.predict_risks([worker()], Expected(10), append_only=True)
+risks = predictions.predict_risks([worker()], Expected(10), append_only=True)
 proof = Proof(Trial.CHILD_KILL, "worker-kill-child", counts={"accepted": 1}, diagnoses=(to_document(finding),))
 history.write_report(folder, model.DiagnosisReport("app", "e.toml", 0, {}, {}, tuple(risks), (), (proof,), True))
 report = history.read_report(folder)

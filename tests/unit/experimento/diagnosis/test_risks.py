@@ -6,7 +6,7 @@ import pytest
 
 from experimento.causes.catalogue import Diagnosis, Remedy
 from experimento.causes.model import Expected
-from experimento.diagnosis.inspection import collect_settings, predict_risks
+from experimento.diagnosis.risks import collect_settings, predict_risks
 from experimento.journal.workers import TaskSettings, Worker
 
 LATE = TaskSettings(acks_late=True, reject_on_worker_lost=True)
