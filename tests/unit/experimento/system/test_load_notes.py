@@ -25,4 +25,4 @@ def test_earlier_loads_of_other_tasks_cause_no_warning(tmp_path):
         journals.tasks, BrokerSnapshot(), journals.gaps(), lives=lambda _task: False, accepted=["ship"]
     )
     assert len(found.gaps) == 2
-    assert evidence._notes(found) == []
+    assert evidence._list_notes(found) == []
