@@ -16,7 +16,7 @@ from comun.secrets import mask_url
 from comun.text import clean
 from experimento.discovery import addresses, restart, toml_text
 from experimento.discovery.machine import LocalProcess, make_relative
-from experimento.discovery.observation import Trace
+from experimento.discovery.trace import Trace
 from experimento.discovery.vault import Vault, holds_secret
 from experimento.journal.worker_records import is_running, read_workers
 from experimento.journal.workers import Worker, select_current_workers

@@ -1,7 +1,6 @@
 """Render the report as one self-contained HTML file, with its styles, scripts and uPlot inlined.
 
-Other pages, such as that of `capacity`, use the same Jinja environment. Positions in the SVG charts of
-templates/plots.html are percentages, so a chart fits any width.
+Other pages, such as that of `capacity`, use the same Jinja environment.
 """
 
 import base64
@@ -10,7 +9,6 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
 from itertools import pairwise
-from math import floor, log10
 from pathlib import Path
 from typing import Any
 
@@ -26,10 +24,10 @@ from experimento.exits import Exit
 from experimento.judgement import wording
 from experimento.judgement.judging import is_closed_model
 from experimento.judgement.models import EventEntry, RunInfo, Share, Summary, TimeAvailability, TrailSample
-from experimento.judgement.requirements import DETECTION, MetricKind
 from experimento.output import html
 from experimento.reconciliation.findings import FINDING_TITLES
 from experimento.reports import detection
+from experimento.reports.plots import build_detection_plot
 from experimento.reports.provenance import MODELS, list_provenance_rows
 from experimento.reports.run_events import format_time_of_day, summarize_events
 from experimento.reports.text import (
@@ -44,54 +42,6 @@ from experimento.runs.events import EventKind
 from experimento.runs.latency import END_TO_END, GET, PERCENTILES
 from experimento.runs.run_folder import FINDINGS
 from experimento.stats.formatting import format_duration
-
-_MOST_TICKS = 5  # their labels fit a phone
-
-
-def choose_ticks(high: float, most: int = _MOST_TICKS) -> list[float]:
-    """Return up to `most` + 1 round values from 0 to `high`, which must be positive."""
-    unit = 10 ** floor(log10(high / most))
-    step = next(unit * factor for factor in (1, 2, 5, 10) if high / (unit * factor) <= most)
-    return [round(step * number, 9) for number in range(int(high / step + 1e-9) + 1)]
-
-
-def scale_to_axis(value: float, high: float) -> float:
-    """Return a value as a percentage of an axis from 0 to `high`, clipped to the axis."""
-    return round(min(100.0, max(0.0, 100 * value / high)), 2)
-
-
-def build_detection_plot(summary: Summary) -> dict[str, Any] | None:
-    """Return the time to detect of each repetition. A miss, or a repetition without evidence, is at the top edge."""
-    if not (detection := summary.get("detection")) or not (repetitions := detection["repetitions"]):
-        return None
-    limits = [
-        (item["limit"], item["text"])
-        for item in summary["requirements"]
-        if (item["kind"], item["subject"]) == (MetricKind.TIME.value, DETECTION) and item["limit"]
-    ]
-    high = 1.2 * max([detection["failures"]["longest"] or detection["timeout"], *(limit for limit, _text in limits)])
-
-    def to_x(number: float) -> float:
-        return scale_to_axis(number - 0.5, len(repetitions))
-
-    numbers = [
-        1,
-        *(int(tick) for tick in choose_ticks(max(len(repetitions), _MOST_TICKS)) if 1 < tick <= len(repetitions)),
-    ]
-    return {
-        "x": [(to_x(number), number) for number in numbers],
-        "y": [(100 - scale_to_axis(tick, high), format_duration(tick) if tick else "0") for tick in choose_ticks(high)],
-        "limits": [(100 - scale_to_axis(limit, high), text) for limit, text in limits],
-        "points": [
-            (
-                to_x(number),
-                0 if repetition["detection"] is None else 100 - scale_to_axis(repetition["detection"], high),
-                repetition,
-            )
-            for number, repetition in enumerate(repetitions, 1)
-        ],
-    }
-
 
 _TEMPLATES = Path(__file__).resolve().parent / "templates"
 _LANES = 12  # targets whose incidents are drawn; the list has all of them
@@ -139,7 +89,7 @@ def make_environment() -> Environment:
         tenths=detection.format_time_with_tenths,
     )  # fmt: skip
     environment.globals.update(_=_, ngettext=ngettext, language=current(), decimal=decimal)
-    environment.globals.update(blocks=html.render, inlined=_read_asset, placed=_PositionRules())
+    environment.globals.update(render_table=html.render_table, inlined=_read_asset, placed=_PositionRules())
     return environment
 
 

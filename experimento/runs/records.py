@@ -12,13 +12,9 @@ from comun.errors import AccessDenied, ConfigurationError, SuiteError
 from comun.i18n.language import N_, _
 from comun.reasons import reason
 from comun.text import clean
-from experimento.runs import stored_messages, validation
+from experimento.runs import stored_messages
 from experimento.runs.models import RecordLine, RunPlan
-from experimento.runs.validation import (
-    NUMBER,  # noqa: F401 public under this module too
-    WrongShape,
-    validate,
-)
+from experimento.runs.validation import WrongShape, validate
 
 T = TypeVar("T")
 
@@ -191,11 +187,6 @@ def write_document(path: Path, document: Mapping[str, Any]) -> None:
     if path.name in (PLAN, RECONCILIATION):
         document = stored_messages.encode(dict(document))
     files.replace(path, json.dumps(document, ensure_ascii=False, indent=1) + "\n")
-
-
-def read_document(path: Path, allowed: Mapping[str, Any]) -> dict[str, Any] | None:
-    """Like `read_model`, for a shape as `check_shape` takes it."""
-    return read_model(path, validation.to_model(allowed))
 
 
 def read_model(path: Path, model: type[T]) -> T | None:

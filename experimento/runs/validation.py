@@ -5,9 +5,7 @@ pydantic is imported on first use, so commands that read no run do not pay for i
 
 from collections.abc import Callable
 from functools import lru_cache
-from typing import TYPE_CHECKING, Annotated, Any, TypeVar, cast, get_args
-
-from typing_extensions import TypedDict
+from typing import TYPE_CHECKING, Annotated, Any, TypeVar, cast
 
 from comun.i18n.language import _
 from comun.messages import LATEST
@@ -67,33 +65,3 @@ def _translate_error(errors: list[dict[str, Any]], name: str) -> Exception:
         return KeyError(errors[0]["loc"][-1])
     field = next((key for key in reversed(invalid["loc"]) if isinstance(key, str)), name)
     return WrongShape(_("el valor de «{name}» no es válido", name=field) if field else _("no es un objeto de JSON"))
-
-
-NUMBER = int | float
-
-_SCALARS: dict[object, Any] = {int: Integer, float: Number, str: Text}
-
-
-def check_shape(found: Any, shape: Any, name: str = "") -> None:
-    """Raise WrongShape, naming the first value in `found` that does not match `shape`."""
-    validate(found, to_model(shape), name)
-
-
-def to_model(shape: Any) -> Any:
-    """Convert a shape to a type that `validate` accepts.
-
-    A shape is a type, a list with the shape of all its items, or a dict with the shapes of its optional keys.
-    The key `str` stands for every other key.
-    """
-    if isinstance(shape, dict):
-        fields = {key: to_model(inner) for key, inner in shape.items()}
-        others = fields.pop(str, Any)
-        return TypedDict("Shape", fields, total=False, extra_items=others)  # type: ignore[operator]
-    if isinstance(shape, list):
-        return list[to_model(shape[0])]  # type: ignore[misc]
-    # `float` accepts integers too. Without a union, an error's location ends with the field's name.
-    members = get_args(shape) or (shape,)
-    model, *alternatives = (_SCALARS.get(kind, kind) for kind in members if kind is not int or float not in members)
-    for alternative in alternatives:
-        model |= alternative
-    return model

@@ -9,8 +9,9 @@ from urllib.parse import parse_qs, urlsplit
 import pytest
 
 from comun.http.client import Response
-from experimento.discovery import addresses, curl, linking, observation, toml_text
+from experimento.discovery import addresses, curl, linking, toml_text
 from experimento.discovery.call import Call
+from experimento.discovery.trace import locate_id
 from experimento.discovery.vault import Vault
 from experimento.system import reading
 from experimento.system.answers import Answer, read_answer
@@ -122,7 +123,7 @@ def test_the_place_of_an_id_also_finds_the_next_one(body, headers, name, key):
             body.replace("@", value).encode(),
         )
 
-    located = observation.locate_id(Response(*response(name)), ["other-request", name])
+    located = locate_id(Response(*response(name)), ["other-request", name])
     assert (located and next(iter(located[1]))) == key
     if located:
         following = name.replace("7", "8")

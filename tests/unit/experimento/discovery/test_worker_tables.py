@@ -14,7 +14,7 @@ import pytest
 from celery_accounting.event import Event
 from experimento.discovery import machine, restart
 from experimento.discovery.draft import Draft
-from experimento.discovery.observation import Trace
+from experimento.discovery.trace import Trace
 from experimento.discovery.vault import Vault
 from experimento.journal.tail import JournalEntry
 

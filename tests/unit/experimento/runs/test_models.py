@@ -12,7 +12,7 @@ from comun.i18n.language import _
 from experimento.judgement.models import Summary
 from experimento.judgement.requirements import parse_requirement
 from experimento.judgement.summary import summarize
-from experimento.runs import records, run_folder, validation
+from experimento.runs import run_folder
 from experimento.runs.models import RunPlan
 from experimento.runs.validation import WrongShape, validate
 
@@ -55,23 +55,9 @@ def test_an_invalid_field_is_named(plan: object, field: str) -> None:
         validate(plan, RunPlan)
 
 
-@pytest.mark.parametrize(
-    ("value", "message"),
-    [([], "no es un objeto"), ({"a": [1, "2"]}, "«a»"), ({"a": [True]}, "«a»"), ({"b": {"c": 1}}, "«c»")],
-)
-def test_a_plain_shape_still_refuses_other_values(value: object, message: str) -> None:
-    allowed = {"a": [validation.NUMBER | None], "b": {str: str}}
-    validation.check_shape({"a": [1, 2.5, None], "b": {"c": "d"}, "other": 1}, allowed)
-    with pytest.raises(validation.WrongShape, match=message):
-        validation.check_shape(value, allowed)
-
-
-def test_a_document_can_be_read_with_a_plain_shape(tmp_path: Path) -> None:
-    path = tmp_path / "other.json"
-    path.write_text('{"a": 1}')
-    assert records.read_document(path, {"a": int}) == {"a": 1}
-    with pytest.raises(records.UnreadableRun, match="«a»"):
-        records.read_document(path, {"a": str})
+def test_a_value_that_is_no_object_is_refused() -> None:
+    with pytest.raises(WrongShape, match="no es un objeto"):
+        validate([], RunPlan)
 
 
 def test_importing_the_readers_does_not_import_pydantic() -> None:

@@ -16,7 +16,8 @@ from experimento.system.schema import Id, Request
 from experimento.system.suite import complete_status_url
 from experimento.workload.arrivals import Arrivals
 from experimento.workload.client import LoadClient, classify_error, make_fifo_pool
-from experimento.workload.execution import LiveStats, list_generator_warnings
+from experimento.workload.execution import list_generator_warnings
+from experimento.workload.live import LiveStats
 from experimento.workload.load import LATE, ClosedModel, DelayCounter, MonotonicClock, OpenModel, read_arrival_times
 from tests.support.monitored import monitor_at
 
