@@ -14,15 +14,7 @@ from experimento.comparison.report import SIGNS, finite_or_none, format_points, 
 from experimento.comparison.two_runs import Change
 from experimento.judgement.wording import get_stage_title
 from experimento.output import markup_renderers, terminal
-from experimento.output.document import (
-    Document,
-    Heading,
-    Paragraph,
-    Styled,
-    Table,
-    Untrusted,
-    to_plain,
-)
+from experimento.output.document import Document, Heading, Paragraph, Styled, Table, Untrusted, to_plain
 from experimento.output.terminal import Paint, plain
 from experimento.reports.provenance import describe_commit
 from experimento.runs.latency import END_TO_END, GET

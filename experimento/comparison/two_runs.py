@@ -12,15 +12,7 @@ import numpy as np
 
 from experimento.judgement.measures import Measures
 from experimento.runs.latency import END_TO_END, GET, PERCENTILES, pick_percentile
-from experimento.stats.intervals import (
-    Flags,
-    Floats,
-    Interval,
-    binomial_quantile,
-    design_effect,
-    exact,
-    is_clustered,
-)
+from experimento.stats.intervals import Flags, Floats, Interval, binomial_quantile, design_effect, exact, is_clustered
 
 FAMILY_ALPHA = 0.05  # family-wise error rate: probability of any false change between equivalent runs
 

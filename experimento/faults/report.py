@@ -20,14 +20,7 @@ from experimento.judgement.models import Summary
 from experimento.judgement.requirements import MASKED
 from experimento.judgement.wording import HEADLINES, format_setting
 from experimento.output import markdown
-from experimento.output.document import (
-    Block,
-    Bullets,
-    Heading,
-    Table,
-    Text,
-    Untrusted,
-)
+from experimento.output.document import Block, Bullets, Heading, Table, Text, Untrusted
 from experimento.output.terminal import Paint, plain
 from experimento.reports.detection import format_percentile, list_detection_rows
 from experimento.reports.html import make_environment

@@ -3,19 +3,8 @@
 from collections.abc import Iterable, Iterator
 
 from comun.text import markdown as escape
-from experimento.output.document import (
-    Block,
-    Bullets,
-    Details,
-    Document,
-    Heading,
-    Item,
-    Paragraph,
-    Styled,
-    Table,
-    Text,
-    Untrusted,
-)
+from experimento.output import document as blocks
+from experimento.output.document import Block, Document, Item, Styled, Table, Text, Untrusted
 
 _RULES = {"<": "---", ">": "---:", "^": ":---:"}
 
@@ -27,17 +16,17 @@ def render(document: Document) -> str:
 
 def _render_block(block: Block) -> str:
     match block:
-        case Heading(text, level):
+        case blocks.Heading(text, level):
             return f"{'#' * level} {_render_text(text)}"
-        case Paragraph(lines):
+        case blocks.Paragraph(lines):
             return "  \n".join(map(_render_text, lines))
-        case Bullets(items):
+        case blocks.Bullets(items):
             return "\n".join(_render_items(items))
         case Table(titles, rows):
             rule = [_RULES[alignment] for alignment in block.alignments]
             return "\n".join(map(_render_row, (titles, rule, *rows)))
-        case Details(title, blocks):
-            return f"<details><summary>{title}</summary>\n\n{render(blocks)}\n</details>"
+        case blocks.Details(title, content):
+            return f"<details><summary>{title}</summary>\n\n{render(content)}\n</details>"
 
 
 def _render_items(items: Iterable[Text | Item], indent: str = "") -> Iterator[str]:

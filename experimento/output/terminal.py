@@ -10,20 +10,8 @@ import rich.text
 from rich import box
 from rich.console import Console
 
-from experimento.output.document import (
-    Block,
-    Bullets,
-    Details,
-    Document,
-    Heading,
-    Item,
-    Paragraph,
-    Styled,
-    Table,
-    Text,
-    Untrusted,
-    to_plain,
-)
+from experimento.output import document as blocks
+from experimento.output.document import Block, Document, Item, Styled, Table, Text, Untrusted, to_plain
 
 WIDE = 1_000  # columns when output is not a terminal, so that scripts get untruncated lines
 Paint = Callable[[str, str], str]  # (text, colour name) -> styled text
@@ -69,7 +57,7 @@ def render(document: Document, paint: Paint = plain) -> str:
     for block in document:
         if block_lines := list(_render_block(block, paint)):
             lines += block_lines if is_attached else ["", *block_lines]
-            is_attached = isinstance(block, Heading)
+            is_attached = isinstance(block, blocks.Heading)
     return "".join(f"{line}\n" for line in lines)
 
 
@@ -112,16 +100,16 @@ def to_rich_text(text: Text) -> rich.text.Text:
 
 def _render_block(block: Block, paint: Paint) -> Iterable[str]:
     match block:
-        case Heading(text):
+        case blocks.Heading(text):
             return [render_text(text, paint)]
-        case Paragraph(lines):
+        case blocks.Paragraph(lines):
             return render_items(lines, paint)
-        case Bullets(items):
+        case blocks.Bullets(items):
             return render_items(items, paint, "  ")
         case Table():
             return _align_columns(block)
-        case Details(title, blocks):
-            return render([Heading(title), *blocks], paint).splitlines()
+        case blocks.Details(title, content):
+            return render([blocks.Heading(title), *content], paint).splitlines()
 
 
 def _align_columns(table: Table) -> Iterator[str]:
