@@ -29,6 +29,14 @@ _CONTEXT = get_context("forkserver")
 _CONTEXT.set_forkserver_preload(["tests.support.preloaded"])
 
 
+def _read_network_namespace():
+    with suppress(OSError):  # only Linux has them
+        return Path("/proc/thread-self/ns/net").readlink()
+
+
+_SERVER_NAMESPACE = _read_network_namespace()
+
+
 def run(argv, *, input=None, stdin=None, stderr=None, check=False, timeout=400, **options):  # noqa: A002
     """Like `subprocess.run` with `capture_output` and `text`. `stderr` may be `subprocess.STDOUT`."""
     with ExitStack() as stack:
@@ -53,6 +61,15 @@ class Fork:
 
     A stream is an open file or a descriptor. By default stderr is stdout, and the others are the null device.
     """
+
+    def __new__(cls, argv, *, stdin=None, stdout=None, stderr=None, **options):
+        """Start a real interpreter for a test on a simulated host: a fork would stay in the server's network."""
+        if _read_network_namespace() == _SERVER_NAMESPACE:
+            return super().__new__(cls)
+        null = subprocess.DEVNULL
+        return subprocess.Popen(
+            argv, stdin=stdin or null, stdout=stdout or null, stderr=stderr or stdout or null, **options
+        )
 
     def __init__(self, argv, *, cwd=None, env=None, stdin=None, stdout=None, stderr=None, start_new_session=False):
         assert str(argv[0]) == sys.executable, argv
