@@ -51,7 +51,7 @@ def post(address: str, alert: Mapping[str, Any]) -> None:
     """POST an alert as JSON. Raises OSError (the base of requests' errors) unless the response is 2xx.
 
     Redirects are not followed, because the POST would become a GET without a body. Proxies are bypassed for local
-    addresses through the environment (see `shut_out_others`).
+    addresses through the environment (see `isolate_environment`).
     """
     import requests  # noqa: PLC0415 takes 50 ms to import, and only webhooks need it
 

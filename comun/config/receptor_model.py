@@ -53,7 +53,7 @@ class Model:
     """A simulated receptor."""
 
     text: str  # the original specification
-    kind: str  # a key of OF_MODEL
+    kind: str  # a key of MODEL_OPTIONS
     seed: int = 0
     p: float = 1.0  # bernoulli: probability of "available"
     mtbf: float = 0.0  # outages: mean seconds up (mtbf) and down (mttr)

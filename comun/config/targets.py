@@ -90,7 +90,7 @@ class Targets:
         return self._by_key.get(key)
 
     def name_of(self, key: str) -> str:
-        """Return the name for a key (`ids.key_of`): DEFAULT for the call center, `#key` if no target has it."""
+        """Return the name for a key (`ids.get_key`): DEFAULT for the call center, `#key` if no target has it."""
         if key == ids.DEFAULT_KEY:
             return DEFAULT
         target = self._by_key.get(key)

@@ -201,7 +201,7 @@ def _build_delivery_properties(queue: str, tag: str, redelivered: bool = False) 
 
 
 def _decompress(body: bytes, compression: str) -> bytes:
-    """Decompress at most LARGEST bytes; kombu sets no limit."""
+    """Decompress at most MAX_ENTRY_SIZE bytes; kombu sets no limit."""
     if compression not in _DECOMPRESSORS:  # an optional library's, or one that the user registered
         return bytes(decompress(body, compression))  # type: ignore[no-untyped-call]
     text: bytes = _DECOMPRESSORS[compression]().decompress(body, MAX_ENTRY_SIZE + 1)

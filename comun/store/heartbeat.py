@@ -224,7 +224,7 @@ def _parse_port(value: object) -> int | None:
 
 
 def record_given_up(client: redis.Redis, names: Sequence[str]) -> None:
-    """Record, for TOLD seconds, the processes that the supervisor gave up on. Raises StoreUnavailable."""
+    """Record, for GIVEN_UP_TTL seconds, the processes that the supervisor gave up on. Raises StoreUnavailable."""
     with store.translate_errors():
         if names:
             client.set(store.GIVEN_UP, ",".join(names), ex=GIVEN_UP_TTL)

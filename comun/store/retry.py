@@ -112,7 +112,7 @@ def start_periodic(seconds: float, action: Callable[[], object], *, name: str) -
 
 
 def list_failing_loops() -> dict[str, str]:
-    """Return the loops of this process that have failed REPEATED times in a row or more, with the error's class."""
+    """Return the loops of this process with at least FAILURE_THRESHOLD failures in a row, and the error's class."""
     return dict(_failing_loops)
 
 

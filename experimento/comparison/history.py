@@ -92,7 +92,7 @@ def _find_change_points(series: Floats, start: int, alpha: float) -> Iterator[tu
 
 
 def _compute_explained_variance(series: Floats) -> Floats:
-    """Return the fraction of each row's variance explained by each split with at least LEAST runs per side."""
+    """Return the fraction of each row's variance explained by each split with at least MIN_RUNS runs per side."""
     runs = series.shape[1]
     before = np.arange(MIN_RUNS, runs - MIN_RUNS + 1)
     deviations = series - series.mean(axis=1, keepdims=True)

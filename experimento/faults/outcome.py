@@ -208,7 +208,7 @@ def measure_recovery(measures: Measures, injected: int, undone: int, required: f
 
 
 def _find_service_restored(measures: Measures, undone: int, required: float) -> int | None:
-    """Return the time from which availability meets the target for BEGINS, or until the run ends; None if never."""
+    """Return the time from which availability meets the target for STABLE_TIME or to the end; None if never."""
     later = measures.intended >= undone
     times, good = measures.intended[later], measures.served[later]
     if not len(times):
@@ -228,8 +228,8 @@ def _find_service_restored(measures: Measures, undone: int, required: float) -> 
 def _find_backlog_cleared(measures: Measures, injected: int, undone: int) -> int | None:
     """Return when the fault's backlog was gone: `undone` if there was none, and None if it never cleared.
 
-    A backlog is more than 1.5 times the peak in-flight count before the fault. One that starts more than BEGINS after
-    the fault or its backlog has ended is unrelated.
+    A backlog is more than 1.5 times the peak in-flight count before the fault. One that starts more than STABLE_TIME
+    after the fault or its backlog has ended is unrelated.
     """
     latencies = measures.stages[END_TO_END]
     ended = np.where(np.isnan(latencies), measures.done, measures.intended + np.nan_to_num(latencies)).astype(np.int64)

@@ -79,7 +79,7 @@ class Discrepancy:
 
 
 class Discrepancies:
-    """Collects findings: counts all, keeps the first KEPT of each kind and witness."""
+    """Collects findings: counts all, keeps the first MAX_SAMPLES of each kind and witness."""
 
     def __init__(self) -> None:
         self.counts = dict.fromkeys(Kind, 0)

@@ -40,7 +40,7 @@ class EventSummary(NamedTuple):
     """One report line: a group of like events or outages, with their times."""
 
     text: str
-    at: Sequence[int] = ()  # microseconds; the first SHOWN
+    at: Sequence[int] = ()  # microseconds; the first MAX_LISTED
     lasted: Sequence[str] = ()  # formatted duration of each, if it has one
     more: int = 0  # occurrences that are not listed
 

@@ -38,7 +38,7 @@ class BackgroundWriter:
         self._loop = Loop(name, self._write_buffer, pause)
 
     def put(self, lines: bytes) -> None:
-        """Buffer complete lines, or drop them if the buffer would exceed HELD bytes."""
+        """Buffer complete lines, or drop them if the buffer would exceed BUFFER_SIZE bytes."""
         with self._changed:
             if self._buffered_bytes + len(lines) > BUFFER_SIZE:
                 self._dropped += lines.count(b"\n")

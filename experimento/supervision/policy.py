@@ -18,7 +18,7 @@ MAX_POLL_GAP = 5.0  # a longer gap between polls, in seconds, means the supervis
 class Restarts(NamedTuple):
     """The recent exit history of a process."""
 
-    recent: int = 0  # exits since it was last ready for STEADY seconds
+    recent: int = 0  # exits since it was last ready for STABLE_SECONDS seconds
     row: int = 0  # consecutive crashes with the same cause
     reason: int | None = None  # that cause: the exit code, or None if it never became ready
 
@@ -71,7 +71,7 @@ class Progress(NamedTuple):
     seen: float  # time of the last poll
 
     def hangs(self) -> bool:
-        """Return whether the worker has consumed nothing for HANG seconds while messages were waiting."""
+        """Return whether the worker has consumed nothing for HANG_TIMEOUT seconds while messages were waiting."""
         return self.seen - self.since >= HANG_TIMEOUT
 
 

@@ -32,7 +32,7 @@ def locate_named_counters(increments: Mapping[int, Mapping[int, int]]) -> ChunkI
 
 
 def unpack_named_chunk(raw: bytes | None, level: Level) -> Sequence[int]:
-    """Decode a chunk into the layout of `time_buckets.unpack`, so that the same functions add it up."""
+    """Decode a chunk into the layout of `unpack_chunk`, so that the same functions add it up."""
     size = len(COLUMNS) * level.slots * 4
     stored = array("I", unpack_sketches((raw or b"").ljust(size, b"\0")[:size], level))
     counters = array("I", bytes(level.slots * WIDTH * 4))

@@ -144,5 +144,5 @@ class TargetBoard:
         return self.counters[target.key].recent(limit, status)
 
     def totals(self) -> tuple[Mapping[str, int], Mapping[str, int]]:
-        """Read the all-time totals of the named targets, by `total_field`, and those of the call center."""
+        """Read the all-time totals of the named targets, by `make_total_field`, and those of the call center."""
         return self.counters.named.totals() if self.named else {}, self.counters.call_center.totals()

@@ -1,4 +1,4 @@
-"""The stored JSON of target states and incidents. Decoding validates every field and raises one of `entries.BAD`."""
+"""The stored JSON of target states and incidents. Decoding an invalid field raises one of `entries.DECODE_ERRORS`."""
 
 import json
 from collections.abc import Callable
