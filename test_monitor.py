@@ -66,8 +66,9 @@ MEANINGS = {
       python test_monitor.py --requests 100 --outage 20
       python test_monitor.py --url http://127.0.0.1:5001/status --timeout 30s
 
-    Termina con 0 si el requisito se cumple, 1 si no, 2 si no es concluyente, 3 si la contabilidad no cuadra, 64 si la
-    orden está mal escrita, 69 si el monitor no responde, 77 si no deja entrar y 130 si se interrumpe.
+    Termina con 0 si el requisito se cumple, 1 si no, 2 si no es concluyente, 3 si hay peticiones perdidas o
+    duplicadas o la evidencia se contradice, 64 si la orden está mal escrita, 69 si el monitor no responde, 77 si no
+    deja entrar y 130 si se interrumpe.
     """),
 )
 @common_options.threads(default=threads_count)

@@ -34,8 +34,9 @@ from experimento.workload.run import RunSpec, run_and_report
       python -m experimento load --shape '10/s..200/s 30s, 200/s 1min, 1000/s 5s'
       python -m experimento load --experiment examples/store/experiment.toml
 
-    Termina con 0 si cumple, 1 si no cumple, 2 si no es concluyente, 3 si la contabilidad no cuadra, 64 si la orden
-    está mal escrita, 69 si no hay servicio, 77 si no deja entrar y 130 si se interrumpe.
+    Termina con 0 si cumple, 1 si no cumple, 2 si no es concluyente, 3 si hay peticiones perdidas o duplicadas o la
+    evidencia se contradice, 64 si la orden está mal escrita, 69 si no hay servicio, 77 si no deja entrar y 130 si se
+    interrumpe.
     """),
     epilog=METRICS,
 )

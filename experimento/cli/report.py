@@ -33,8 +33,8 @@ from experimento.stats.outage import DeclaredOutage
       python -m experimento report runs/latest --format junit --out junit.xml
       python -m experimento report runs/latest --format markdown >> "$GITHUB_STEP_SUMMARY"
 
-    Termina con 0 si cumple, 1 si no cumple, 2 si no es concluyente, 3 si la contabilidad no cuadra y 77 si el
-    servicio no dejó entrar a nadie.
+    Termina con 0 si cumple, 1 si no cumple, 2 si no es concluyente, 3 si hay peticiones perdidas o duplicadas o la
+    evidencia se contradice y 77 si el servicio no dejó entrar a nadie.
     """),
     epilog=METRICS,
 )
