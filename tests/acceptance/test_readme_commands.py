@@ -47,7 +47,7 @@ def fresh_copy(_ports: None, tmp_path: Path) -> Path:
         pytest.fail(reason) if os.environ.get("CI") else pytest.skip(reason)
     copy = tmp_path / "project"
     ignored = shutil.ignore_patterns(
-        "venv", ".venv", ".git", "var", "runs", "*.txt.block", "logs.txt*", "call_center*", "ledger.sqlite3*"
+        "venv", ".venv", ".git", "var", "runs", "*.txt.block", "logs.txt*", "call_center_status*", "ledger.sqlite3*"
     )
     shutil.copytree(ROOT, copy, ignore=ignored)
     return copy
