@@ -1,6 +1,7 @@
 """Scripts, launchers and an exported fault file of earlier releases run unchanged on today's code."""
 
 import json
+import re
 import shutil
 
 import pytest
@@ -77,9 +78,9 @@ def test_the_released_fault_file_kills_the_platform_and_loses_nothing(project):
 def test_the_launchers_of_the_first_release_carry_a_check_to_both_files(tmp_path):
     roles = {"monitor": "monitor", "plataforma_de_mensajes": "platform", "receptor_de_callcenter": "callcenter"}
     with copied(tmp_path) as project:
-        port = free_port()
-        project.start("broker", f"python -m experimento broker --port {port}")
-        project.env["BROKER_URL"] = f"redis://127.0.0.1:{port}/0"
+        project.start("broker", f"python -m experimento broker --port {free_port()}")
+        announced = wait_until(lambda: re.search(r"export BROKER_URL=(\S+)\n", project.read("broker.out")), 30)
+        project.env["BROKER_URL"] = announced[1]
         for role, queue in (roles | {"log_manager": "logs"}).items():
             shutil.copy(FIRST_PROGRAMS / f"{role}.app.py.txt", project.folder / role / "app.py")
             project.start(role, f"celery -A {role}.app.celery worker --pool=solo -Q {queue}")

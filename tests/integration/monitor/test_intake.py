@@ -398,7 +398,7 @@ def test_a_message_is_followed_by_a_rest_by_its_size_unless_the_next_is_full(
     bus: Bus, monkeypatch: pytest.MonkeyPatch, checks: int, rests: list[float]
 ) -> None:
     slept: list[tuple[int, float]] = []
-    monkeypatch.setattr("monitor.intake.rest", lambda seconds: slept.append((threading.get_ident(), seconds)))
+    monkeypatch.setattr("monitor.intake.sleep_safely", lambda seconds: slept.append((threading.get_ident(), seconds)))
     publisher = publisher_among_others(bus, linger=0.0)
     publisher.pending += made(checks)
     publisher._publish()

@@ -127,7 +127,7 @@ def test_each_thread_has_a_connection_of_its_own() -> None:
 
 
 def test_more_threads_than_descriptors_share_connections(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(load, "sockets_allowed", lambda: 10)
+    monkeypatch.setattr(load, "raise_socket_limit", lambda: 10)
     with serving() as stub:
         records, fared = put_on(stub.url, ClosedModel(200, 3, 0.01))
     assert Counter(r.outcome for r in records) == {RequestOutcome.ACCEPTED: 600}
@@ -136,7 +136,7 @@ def test_more_threads_than_descriptors_share_connections(monkeypatch: pytest.Mon
 
 
 def test_waiting_for_a_connection_counts_as_a_late_start(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(load, "sockets_allowed", lambda: 1)
+    monkeypatch.setattr(load, "raise_socket_limit", lambda: 1)
     monkeypatch.setattr(load, "LATE", 0)  # microseconds; the exact lateness depends on the machine
     with serving("slow:0.1") as stub:
         records, fared = put_on(stub.url, ClosedModel(4, 1, 0))
@@ -170,7 +170,7 @@ def test_an_open_load_makes_every_request_whether_or_not_the_last_was_answered(a
 
 
 def test_an_open_load_counts_the_wait_of_a_request_that_could_not_start(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(load, "sockets_allowed", lambda: 1)
+    monkeypatch.setattr(load, "raise_socket_limit", lambda: 1)
     with serving("slow:0.1") as stub:
         records, fared = put_on(stub.url, OpenModel(100, 0.1))
     records.sort(key=lambda r: r.intended)
@@ -198,7 +198,7 @@ def test_a_load_that_is_stopped_ends_after_what_is_under_way(model: ClosedModel 
 
 
 def test_what_waits_for_a_connection_when_a_load_is_stopped_is_not_made(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(load, "sockets_allowed", lambda: 2)
+    monkeypatch.setattr(load, "raise_socket_limit", lambda: 2)
     with serving("hang") as stub:
         generator = LoadGenerator(monitor_at(stub.url), ClosedModel(20, 1, 0), timeout=1)
         made: list[Record] = []
@@ -216,7 +216,7 @@ def test_what_waits_for_a_connection_when_a_load_is_stopped_is_not_made(monkeypa
 def test_arrivals_that_still_queue_when_an_open_load_is_stopped_are_counted(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(load, "sockets_allowed", lambda: 1)
+    monkeypatch.setattr(load, "raise_socket_limit", lambda: 1)
     with serving("slow:0.3") as stub:
         model = OpenModel(100, 600)
         generator = LoadGenerator(monitor_at(stub.url), model, timeout=5)
