@@ -17,9 +17,9 @@ MAX_DIGITS = 100  # of one number
 
 # An unterminated string matches to the end of its line or of the file, so that the scan stays linear.
 _STRING_OR_COMMENT = re.compile(
-    r'"""(?:[^"\\]|\\.|"(?!""))*+"{0,5}'
-    r"|'''(?:[^']|'(?!''))*+'{0,5}"
-    r'|"(?:[^"\\\n]|\\.)*+"?'
+    r'"""(?>[^"\\]|\\.|"(?!""))*+"{0,5}'
+    r"|'''(?>[^']|'(?!''))*+'{0,5}"
+    r'|"(?>[^"\\\n]|\\.)*+"?'
     r"|'[^'\n]*+'?|#[^\n]*+",
     re.DOTALL,
 )

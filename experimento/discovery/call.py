@@ -20,7 +20,7 @@ from experimento.system.http_request import FORM, get_header
 # Unicode reserves U+FDD0 to U+FDEF for a program's internal use.
 REFERENCE = re.compile("\ufdd2([^\ufdd3]*)\ufdd3")
 _JSON_TOKEN = re.compile(
-    rf"""\s*+(?:(?P<string>"(?:[^"\\]|\\["\\/bfnrt]|\\u[0-9a-fA-F]{{4}})*+")(?P<key>\s*+:)?
+    rf"""\s*+(?:(?P<string>"(?>[^"\\]|\\["\\/bfnrt]|\\u[0-9a-fA-F]{{4}})*+")(?P<key>\s*+:)?
       |(?P<bare>-?\d[\d.eE+-]*+|{UNSET.pattern})|(?P<open>[{{\[])|(?P<close>[}}\]])
       |,|true|false|null|{REFERENCE.pattern}|\Z)""",
     re.VERBOSE,

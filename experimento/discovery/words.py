@@ -11,7 +11,7 @@ Lookup = Callable[[str], str | None]
 
 _IS_CMD = re.compile(r'\A\s*curl(?:\.exe)?\s+\^"|\A[^\']*(?:\^\n|\s\^"|\s"[{\[]+"")|\A\s*curl\.exe\s[^\']*\Z')
 _IS_POWERSHELL = re.compile(  # a backtick that continues a line, or curl.exe with PowerShell's quotes or variables
-    r"""\A(?:\$'(?:[^'\\]|\\.)*+'|'[^']*+'|"(?:[^"\\`]|[\\`].)*+"|\\.|[^'"`\\])*+`[ \t]*\n"""
+    r"""\A(?>\$'(?>[^'\\]|\\.)*+'|'[^']*+'|"(?>[^"\\`]|[\\`].)*+"|\\.|[^'"`\\])*+`[ \t]*\n"""
     r"""|\A\s*curl\.exe\s(?!.*(?:\\\n|\^"))(?:[^']*?`"|.*?\$\{?env:|(?!.*\$')[^"']*+')""",
     re.DOTALL,
 )
@@ -20,13 +20,13 @@ _CMD_TOKEN = re.compile(r'(\\*)"|\\\\|.', re.DOTALL)
 _BASH_TOKEN = re.compile(
     r"""(?P<joined>(?<=\S)\\\n(?=[^\s-]))|(?P<blank>[ \t\u00a0]+|\\[ \t]*\n|\\(?=[ \t]+-))
       |(?P<end>\n|;|&&|&(?=\s|\Z))
-      |\$'(?P<ansi>(?:[^'\\]|\\.)*+)'|'(?P<single>[^']*+)'|"(?P<double>(?:[^"\\]|\\.)*+)"|\\(?P<escaped>.|\Z)
+      |\$'(?P<ansi>(?>[^'\\]|\\.)*+)'|'(?P<single>[^']*+)'|"(?P<double>(?>[^"\\]|\\.)*+)"|\\(?P<escaped>.|\Z)
       |(?P<plain>[^\s'"\\;|<>`$]++|\$\{\w+\}|\$\w*+(?![('{]))""",
     re.VERBOSE | re.DOTALL,
 )
 _POWERSHELL_TOKEN = re.compile(  # Postman continues lines with a backtick, but escapes quotes as bash does
     r"""(?P<blank>[ \t\u00a0]+|`[ \t]*\n|`(?=[ \t]+-))|(?P<end>\n|;|&&)|`(?P<escaped>.|\Z)
-      |'(?P<doubled>(?:'\\''|''|[^'])*+)'|"(?P<expandable>(?:`.|""|\\"(?![ \t]*(?:`?\n|\Z)|[ \t]+-)|[^"`])*+)"
+      |'(?P<doubled>(?>'\\''|''|[^'])*+)'|"(?P<expandable>(?>`.|""|\\"(?![ \t]*(?:`?\n|\Z)|[ \t]+-)|[^"`])*+)"
       |(?P<bare>[^\s'";|<>`]++)""",
     re.VERBOSE | re.DOTALL,
 )
@@ -101,7 +101,7 @@ def _unquote(kind: str, text: str, lookup: Lookup) -> str:
     if kind in ("expandable", "bare", "doubled"):
         text = re.sub(r"'\\''|''", "'", text) if kind == "doubled" else _expand_powershell(text, lookup)
         # Windows PowerShell passes a double quote on only after a backslash.
-        return text if re.search(r'(?<!\\)"', text) else re.sub(r'(?<!\\)((?:\\\\)*+)\\"', _halve_backslashes, text)
+        return text if re.search(r'(?<!\\)"', text) else re.sub(r'(?<!\\)((?>\\\\)*+)\\"', _halve_backslashes, text)
     return "" if kind == "joined" else text
 
 

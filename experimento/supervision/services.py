@@ -28,7 +28,7 @@ from experimento.supervision.plan import WORKERS, ChildSpec
 SETTLE = 1.0  # seconds that a service must run to count as ready; also bounds how often it can be restarted
 _NAME = re.compile(r"[a-z][a-z0-9_-]{0,31}")  # it becomes the name of a log file
 _RESERVED = re.compile("|".join(("suite", "broker", r"callcenter-\d+", *(role.id for role in Role))))
-_QUOTED = re.compile(r"""\\.|'[^']*'|"(?:[^"\\]|\\.)*+\"""", re.DOTALL)
+_QUOTED = re.compile(r"""\\.|'[^']*'|"(?>[^"\\]|\\.)*+\"""", re.DOTALL)
 _SHELL_SYNTAX = re.compile(r"(?<!\S)(?:\d?[<>]+|[|&;]+)|&&|\|\||\$\(|`")
 _LIKELY_SHELL_SYNTAX = re.compile(r"[<>|;]|&(?!\S)|(?<!\S)(?:~|\#|\S*\*\.)")  # also valid inside an argument
 _SHELL_CALL = re.compile(r"(?:^|[ /])(?:ba|da|a|k|z)?sh(?: -\w+| pipefail)*? -\w*c$")

@@ -11,7 +11,7 @@ from comun.inputs import text_reader
 
 _ENTRY = re.compile(
     r"""[ \t]*+(?:\#[^\n]*+|(?:export[ \t]++)?(?P<name>\w++)[ \t]*+=
-        (?:[ \t]*+(?:'(?P<literal>[^']*+)'|"(?P<escaped>(?:[^"\\]|\\.)*+)")[ \t]*+(?:\#[^\n]*+)?
+        (?:[ \t]*+(?:'(?P<literal>[^']*+)'|"(?P<escaped>(?>[^"\\]|\\.)*+)")[ \t]*+(?:\#[^\n]*+)?
         |(?P<bare>(?![ \t]*+['"])[^\n]*+)))?
         (?:\n|\Z)""",
     re.VERBOSE | re.DOTALL,

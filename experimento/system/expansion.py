@@ -11,7 +11,7 @@ SHELL_KEYS = {("put", "command"), ("witness", "command"), ("process", "start")}
 SHELL_KEYS |= {("fault", "inject"), ("fault", "undo"), ("monitor", "command")}
 BODIES = (("put", "body"), ("setup", "body"))
 _FILLED = {"url", "token", "headers", "cookies", "body", "form"}  # keys of a request that take `{placeholders}`
-_JSON_STRING = re.compile(r'"(?:[^"\\]|\\.)*+"', re.DOTALL)
+_JSON_STRING = re.compile(r'"(?>[^"\\]|\\.)*+"', re.DOTALL)
 
 
 def is_json_text(body: str) -> bool:

@@ -15,12 +15,12 @@ _PLAIN = re.compile(r"[\w@%+:,./-]+", re.ASCII).fullmatch  # means the same in e
 _HERE_DOCUMENT = re.compile(r"""<<(-?)[ \t]*((?:[\w.-]|\\\w|'[^'\n]*'|"[^"\n]*")+)""")
 _SCRIPT = re.compile(  # `sh -c '…'`: another shell parses the argument again
     r"""((?:ba|da|a|k|z)?sh(?:[ \t]+(?:-\w+|pipefail))*?[ \t]+-\w*c[ \t]+)"""
-    r"""('[^']*+'|"(?:[^"\\`$]|\\.|\$(?=\{))*+")(?![^\s;&|)<>])""",
+    r"""('[^']*+'|"(?>[^"\\`$]|\\.|\$(?=\{))*+")(?![^\s;&|)<>])""",
     re.DOTALL,
 )
-_ASSIGNMENTS = re.compile(r"""\A(?:\s*\w+=(?:[^\s;'"]|'[^']*'|"[^"]*")*+;?)*+""")
+_ASSIGNMENTS = re.compile(r"""\A(?>\s*\w+=(?>[^\s;'"]|'[^']*'|"[^"]*")*+;?)*+""")
 _PROGRAM_FOLLOWS = re.compile(  # the start of a command, then assignments and words that precede a program
-    r"""(?<!\\)[;&|(`\n]\s*+(?:(?:\w+=(?:[^\s'"]|'[^']*'|"[^"]*")*+|exec|env|nohup|if|then|else|do)[ \t]++)*+\Z"""
+    r"""(?<!\\)[;&|(`\n]\s*+(?>(?:\w+=(?>[^\s'"]|'[^']*'|"[^"]*")*+|exec|env|nohup|if|then|else|do)[ \t]++)*+\Z"""
 ).search
 _LOOKBACK = 1_000  # characters
 _REFERENCES = {"'": "'\"${%s}\"'", '"': "${%s}"}  # by the open quote; elsewhere the reference needs its own quotes
