@@ -23,6 +23,7 @@ from comun.messages import Hop
 log = logging.getLogger(__name__)
 Environ = dict[str, Any]
 Guard = Callable[[Environ], HTTPException | None]
+Headers = list[tuple[str, str]]
 Start = Callable[..., Any]
 Wsgi = Callable[[Environ, Start], Iterable[bytes]]
 ACCEPTED = Hop.REQUESTED.message()
@@ -55,6 +56,7 @@ HEADERS = [
     ("Cross-Origin-Opener-Policy", "same-origin"),
 ]
 NO_STORE = [*HEADERS, ("Cache-Control", "no-store")]  # stops a proxy from caching GET /status
+_ADDED_NAMES = frozenset({"content-language", *(name.lower() for name, _value in NO_STORE)})
 
 _DETAILS = {
     404: N_("No existe esa dirección."),
@@ -110,7 +112,7 @@ def wrap_wsgi(
     def answer(environ: Environ, start_response: Start) -> Iterable[bytes]:
         language = choose_language(environ)
 
-        def start(status: str, headers: list[tuple[str, str]], exc_info: Any = None) -> Any:
+        def start(status: str, headers: Headers, exc_info: Any = None) -> Any:
             completed = add_own_headers(environ["PATH_INFO"], status, headers, language, restrict_html=restrict_html)
             # As Flask does, omit the optional argument: a user's middleware may not accept it.
             return start_response(status, completed, exc_info) if exc_info else start_response(status, completed)
@@ -125,15 +127,15 @@ def wrap_wsgi(
 
 
 def add_own_headers(
-    path: str, status: str, headers: list[tuple[str, str]], language: str | None, *, restrict_html: bool = True
-) -> list[tuple[str, str]]:
+    path: str, status: str, headers: Headers, language: str | None, *, restrict_html: bool = True
+) -> Headers:
     """Add the security, cache and language headers to one of our responses.
 
     A header that a view or a hook has set takes precedence.
     """
     present = {name.lower(): value for name, value in headers}
     content_type = present.get("content-type", "")
-    if content_type != PROBLEM and not OWN_PATHS.fullmatch(path):
+    if path != CHECKS and content_type != PROBLEM and not OWN_PATHS.fullmatch(path):
         return headers
     is_success = status[0] in "23"
     added = HEADERS if is_success and path.startswith(CACHED_PREFIXES) else NO_STORE
@@ -142,7 +144,9 @@ def add_own_headers(
     if language and not (is_success and path.startswith(UNTRANSLATED_PREFIXES)):
         headers = [("Vary", "Accept-Language"), *headers]
         added = [("Content-Language", language), *added]
-    return [*headers, *(header for header in added if header[0].lower() not in present)]
+    if not _ADDED_NAMES.isdisjoint(present):
+        added = [header for header in added if header[0].lower() not in present]
+    return [*headers, *added]
 
 
 def build_accepted_response(check_id: str, target: str = "") -> tuple[bytes, list[tuple[str, str]]]:

@@ -11,6 +11,7 @@ import sys
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from functools import lru_cache
+from itertools import starmap
 from string import punctuation
 from typing import Any, TypeVar, cast
 from urllib.parse import quote
@@ -82,7 +83,12 @@ def build_environ(scope: Message) -> Environ:
 
 def encode_headers(headers: list[tuple[str, str]]) -> list[tuple[bytes, bytes]]:
     """Convert response headers from WSGI to ASGI."""
-    return [(name.lower().encode("latin-1"), value.strip().encode("latin-1")) for name, value in headers]
+    return list(starmap(_encode_header, headers))
+
+
+@lru_cache(256)  # most headers are the same in every response
+def _encode_header(name: str, value: str) -> tuple[bytes, bytes]:
+    return name.lower().encode("latin-1"), value.strip().encode("latin-1")
 
 
 @lru_cache(256)

@@ -149,7 +149,7 @@ class Shortcut:
             if type(dispatch) is not _Dispatch or self._guard.function(environ) is not None:
                 return None
             match await self._view.handler(_NO_QUERY, accept):
-                case bytes(body), list(headers) if not self._trap.is_sprung:
+                case body, headers if type(body) is bytes and type(headers) is list and not self._trap.is_sprung:
                     return body, dispatch.start_response("200 OK", headers)
             self._turn_off("request_check")  # only Flask can make a response of anything else
         except (Exception, _NeedsContext):  # noqa: BLE001, S110 Flask meets the same error, and handles it
