@@ -29,7 +29,7 @@ run: venv/.requirements ## Arranca toda la suite (make run PORT=8080 elige otro 
 # Allow bytecode caching: the tests start thousands of processes, and each would otherwise recompile the program.
 test test-unit coverage faults: export PYTHONDONTWRITEBYTECODE :=
 
-test: venv/.requirements-dev ## Ejecuta las pruebas de la suite: unos seis minutos en dos núcleos (ALL=1, también con otros brokers, máquinas, aplicaciones y herramientas)| Runs the test suite: about six minutes on two cores (ALL=1: also with other brokers, hosts, applications and tools)
+test: venv/.requirements-dev ## Ejecuta las pruebas de la suite (ALL=1, también con otros brokers, máquinas, aplicaciones y herramientas)| Runs the test suite (ALL=1: also with other brokers, hosts, applications and tools)
 	@exec $(BIN)/python -m pytest -m "not slow$(if $(ALL),, and not elsewhere)" $(PARALLEL) --durations=15
 
 test-unit: venv/.requirements-dev ## Ejecuta solo las pruebas unitarias: sin broker| Runs the unit tests only: no broker
