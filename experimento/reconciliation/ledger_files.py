@@ -115,7 +115,8 @@ def _try_snapshot(
         # If a file was truncated in place (copytruncate) during the snapshot, its missing lines are not lost, so retry.
         # If the log manager has written to it since, the ledger shows a new generation.
         with open_ledger(directory) as db:
-            has_moved = version and _has_moved(db, generations)
+            anomalous = [file.name for file, anomaly in zip((logs, answers), anomalies, strict=True) if anomaly]
+            has_moved = version and _has_moved(db, generations, anomalous)
         return ["emptied"] if has_moved or logs.has_shrunk() or answers.has_shrunk() else evidence
 
 
@@ -135,11 +136,17 @@ def _read_version(db: sqlite3.Connection, directory: Path) -> int:
     return int(version)
 
 
-def _has_moved(db: sqlite3.Connection, generations: dict[str, int]) -> bool:
-    """Return whether a generation ended other than by the log manager's rotation, which leaves open files intact."""
+def _has_moved(db: sqlite3.Connection, generations: dict[str, int], anomalous: list[str]) -> bool:
+    """Return whether a generation ended in a way that may have changed the open files.
+
+    The log manager's rotation leaves them intact. But an `anomalous` file may be the next generation, opened while
+    that rotation was stalled, which has since gained lines.
+    """
     present = dict(db.execute(_GENERATIONS))
     if present.keys() != generations.keys() or not has_rotated(db):
         return present != generations
+    if any(present.get(name) != generations.get(name) for name in anomalous):
+        return True
     # If even the oldest registered file is newer, this generation's entry was pruned.
     query = "SELECT max(generation = :ended) OR min(generation) > :ended FROM rotated WHERE name = :name"
     return any(

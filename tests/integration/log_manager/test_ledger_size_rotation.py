@@ -1,5 +1,6 @@
 """Size-based rotation: every line is written once, and `verify` compares the rotated files that are left."""
 
+import itertools
 import random
 import signal
 import sqlite3
@@ -13,6 +14,7 @@ import pytest
 from comun.errors import FilesUnavailable
 from comun.ledger_format import ANSWERS, LEDGER, LOGS, VERSION
 from comun.messages import Hop
+from experimento.reconciliation import text_file
 from experimento.reconciliation.findings import ReconciliationReport
 from experimento.reconciliation.verify import reconcile_directory
 from experimento.runs.trails import LedgerUnreadable
@@ -133,6 +135,23 @@ def test_a_kill_during_a_rotation_neither_loses_nor_repeats(tmp_path: Path, mome
     assert sorted(all_lines(tmp_path, LOGS)) == lines_of(1, 2, 3)
     assert all_lines(tmp_path, ANSWERS) == statuses_of(1, 2, 3)
     assert clean(tmp_path).archived == 6
+
+
+def test_verify_is_clean_if_a_stalled_rotation_resumes_while_it_reads(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    write_checks(tmp_path, 3, max_size=1, kept=2)
+    forks.run([sys.executable, "-c", _KILLED_IN_ROTATION, str(tmp_path), "prune", "before"], cwd=ROOT)
+    has_checks, attempts = text_file.has_checks, itertools.count(1)
+
+    def resume_in_second_attempt(*arguments):
+        if next(attempts) == 2:
+            with closing(Ledger(tmp_path, max_size=1, kept=2)) as ledger:
+                receive(ledger, 3)
+        return has_checks(*arguments)
+
+    monkeypatch.setattr(text_file, "has_checks", resume_in_second_attempt)
+    assert clean(tmp_path).checks == 4
 
 
 def test_a_reader_that_blocks_the_rename_only_postpones_the_rotation(
