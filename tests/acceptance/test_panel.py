@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from playwright.sync_api import Browser, ConsoleMessage, Page, expect, sync_playwright
+from playwright.sync_api import Browser, ConsoleMessage, Page, Route, expect, sync_playwright
 
 from experimento.judgement.requirements import parse_requirement
 from experimento.judgement.summary import summarize
@@ -377,10 +377,21 @@ def test_a_run_is_started_followed_and_stopped_from_the_page(stub: PanelStub, vi
     expect(page.locator("#current-text")).to_have_text("«desde-el-panel» se detuvo antes de empezar", timeout=20_000)
 
 
+def let_another_tab_start_first(page: Page, stub: PanelStub) -> None:
+    """Start a run just before the page's own request arrives. Any earlier, a poll could disable the button."""
+
+    def intercept(route: Route) -> None:
+        if route.request.method == "POST":
+            stub.current = make_current()
+        route.continue_()
+
+    page.route("**/api/runs", intercept)
+
+
 def test_why_a_run_cannot_be_started_is_one_sentence(stub: PanelStub, visit: Visit) -> None:
     page = visit.open(stub.url)
     expect(page.locator("#runs tr")).to_have_count(5)
-    stub.current = make_current()  # another tab was quicker
+    let_another_tab_start_first(page, stub)
     page.get_by_role("button", name="Iniciar ejecución").click()
     expect(page.locator("#run-refusal")).to_have_text("Ya hay una ejecución en marcha; se hace una a la vez.")
     stub.current, stub.refusal = None, "Sin MONITOR_TOKEN solo se inician ejecuciones desde esta misma máquina."
@@ -634,7 +645,7 @@ def test_not_a_word_of_the_english_page_is_spanish_whatever_happens(stub: PanelS
     stub.answer = "refused"
     page.get_by_role("button", name="Check status").click()
     expect(page.locator("#answer")).to_have_text("Refused: the broker could not store it in time")
-    stub.current = make_current()  # another tab was quicker
+    let_another_tab_start_first(page, stub)
     page.get_by_role("button", name="Start run").click()
     expect(page.locator("#run-refusal")).to_have_text("A run is already in progress; only one can run at a time.")
     for situation, shown in (
