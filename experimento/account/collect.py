@@ -8,11 +8,11 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from typing import Any
 
+from comun.brokers.address import BrokerAddress, add_key_prefix
 from comun.errors import ConfigurationError, StoreUnavailable
 from comun.i18n.language import _
 from comun.inputs.id_spelling import Spellings
 from experimento.account.accounting import build_account, confirm_losses
-from experimento.account.brokers.address import BrokerAddress, add_key_prefix
 from experimento.account.brokers.snapshot import find_misplaced_tasks, find_unconsumed_queues, read_snapshot
 from experimento.account.directory import RequestDirectory, find_spellings
 from experimento.account.effects import CombinedWitness, WitnessReader

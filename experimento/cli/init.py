@@ -18,6 +18,8 @@ import psutil
 from celery import Celery
 
 from comun import files
+from comun.brokers.address import BrokerAddress, add_key_prefix
+from comun.brokers.connection import connect
 from comun.config.settings import Settings, variable
 from comun.errors import ConfigurationError, StoreUnavailable, SuiteError
 from comun.http.client import HttpError, fetch
@@ -26,8 +28,6 @@ from comun.inputs import text_reader
 from comun.installation import accounting_install_command
 from comun.secrets import mask_url
 from experimento.account.brokers import snapshot as brokers
-from experimento.account.brokers.address import BrokerAddress, add_key_prefix
-from experimento.account.brokers.connection import connect
 from experimento.cli import localized
 from experimento.cli.options import system as system_options
 from experimento.cli.options.quantities import Seconds

@@ -7,11 +7,11 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
+from comun.brokers.address import RABBITMQ, REDIS, BrokerAddress
+from comun.brokers.connection import connect
 from comun.errors import ConfigurationError, StoreUnavailable
 from comun.i18n.language import _
 from comun.secrets import MASK
-from experimento.account.brokers.address import RABBITMQ, REDIS, BrokerAddress
-from experimento.account.brokers.connection import connect
 from experimento.account.evidence import TaskState
 from experimento.account.witnesses.result_backend import ResultBackends
 from experimento.discovery.machine import LocalProcess, make_relative

@@ -12,6 +12,7 @@ from typing import Any, Self
 import psutil
 
 from comun import store
+from comun.brokers.connection import resolve_direct_url
 from comun.config.settings import Settings, get_user_environment, variable
 from comun.errors import SuiteError
 from comun.i18n.language import _
@@ -20,7 +21,6 @@ from comun.reasons import reason
 from comun.secrets import mask
 from comun.shell import running_command
 from comun.text import SHOWN, clean
-from experimento.account.brokers.connection import resolve_direct_url
 from experimento.faults.busy_worker import list_busy_faults
 from experimento.faults.catalogue import FAULTS, Fault, build_application_faults, make_command_fault
 from experimento.faults.sandbox import READY, wait_until

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
 
 from comun import formats
+from comun.brokers.address import BrokerAddress, add_key_prefix
 from comun.i18n.language import _
 from comun.inputs import toml_reader
 from comun.inputs.toml_reader import KeyPath
@@ -15,7 +16,6 @@ from comun.inputs.typed_file import TypedFile
 from comun.inputs.variables import Lookup
 from comun.secrets import mask
 from comun.text import clean
-from experimento.account.brokers.address import BrokerAddress, add_key_prefix
 from experimento.account.structure import DeclaredTask
 from experimento.system import env_file, expansion, shell
 from experimento.system.schema import DEFAULT_BROKER, Experiment

@@ -5,10 +5,10 @@ from functools import partial
 from pathlib import Path
 from urllib.parse import quote, unquote
 
+from comun.brokers.address import BrokerAddress
 from comun.errors import ConfigurationError
 from comun.http.conditions import json_matches
 from comun.i18n.language import _
-from experimento.account.brokers.address import BrokerAddress
 from experimento.account.effects import WitnessReader
 from experimento.account.witnesses import result_backend
 from experimento.account.witnesses.databases import make_redis_witness, make_sql_witness

@@ -7,11 +7,11 @@ from typing import Annotated, Any
 
 from pydantic import AfterValidator, BeforeValidator, Field, WithJsonSchema
 
+from comun.brokers.address import BrokerAddress
 from comun.config import addresses
 from comun.errors import ConfigurationError
 from comun.i18n.language import _
 from comun.inputs import quantities
-from experimento.account.brokers.address import BrokerAddress
 from experimento.limits import FASTEST, SLOWEST
 
 _TEXT_OPTIONS = (

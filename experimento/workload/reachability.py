@@ -57,7 +57,7 @@ def _check_connection(system: System, timeout: float) -> None:
 
 
 def _check_broker(system: System, timeout: float) -> None:
-    from experimento.account.brokers.connection import connect  # noqa: PLC0415 kombu is slow to import
+    from comun.brokers.connection import connect  # noqa: PLC0415 kombu is slow to import
 
     try:
         with connect(system.broker, timeout):

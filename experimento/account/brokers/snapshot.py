@@ -5,48 +5,31 @@ import time
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import replace
-from typing import Any, NamedTuple
+from typing import Any
 
 import redis
-from amqp.exceptions import NotFound
 from kombu.connection import Connection
 from kombu.transport.native_delayed_delivery import MAX_LEVEL, level_name
 
-from comun.errors import ConfigurationError
-from comun.i18n.language import _
-from comun.text import clean
-from experimento.account.brokers import bindings
-from experimento.account.brokers.address import RABBITMQ, REDIS, BrokerAddress, add_key_prefix
-from experimento.account.brokers.bindings import Bindings
-from experimento.account.brokers.connection import (
+from comun.brokers import bindings
+from comun.brokers.address import RABBITMQ, REDIS, BrokerAddress, add_key_prefix
+from comun.brokers.bindings import Location, find_other_locations, pick_nearest_location, read_own_location
+from comun.brokers.connection import (
     close,
     get_redis_channel,
-    make_redis_client,
     open_connections,
     translate_errors,
 )
+from comun.brokers.queues import measure_queue, read_queue_state
+from comun.errors import ConfigurationError
+from comun.i18n.language import _
+from comun.text import clean
 from experimento.account.evidence import BrokerDetails, Doubt, Source
 from experimento.account.outcomes import BrokerSnapshot
 from experimento.journal.tasks import Stage, parse_time
 
 _PRIORITIES = range(1, 10)  # kombu keeps a list for each priority step but 0
 _SLICE = 20_000  # messages per read: more would block the application for a tenth of a second
-
-
-class _Location(NamedTuple):
-    """One key prefix in one database of a Redis server."""
-
-    client: Any
-    database: int
-    prefix: str
-    bound: Bindings
-
-
-class _QueueState(NamedTuple):
-    """The state of a RabbitMQ queue."""
-
-    messages: int | None  # None: there is no such queue
-    consumers: int
 
 
 def read_snapshot(url: str | BrokerAddress, queues: Collection[str], prefix: str = "") -> BrokerSnapshot:
@@ -73,11 +56,11 @@ def find_misplaced_tasks(address: BrokerAddress, queues: Collection[str], ids: C
         return None
     for connection in _connect_to_servers(address):
         with translate_errors():
-            for location in _find_other_locations(connection, queues):
+            for location in find_other_locations(connection, queues):
                 with suppress(redis.ResponseError):  # keys of another user
                     if not _read_stages(connection, location, queues).keys().isdisjoint(ids):
                         return Doubt(
-                            Source.BROKER, _describe_difference(_read_own_location(connection, queues), location)
+                            Source.BROKER, _describe_difference(read_own_location(connection, queues), location)
                         )
     return None
 
@@ -88,7 +71,7 @@ def find_unconsumed_queues(address: BrokerAddress, queues: Collection[str]) -> D
     for connection in _connect_to_servers(address) if idle_queues else ():
         vhost = connection.virtual_host
         with translate_errors():
-            idle_queues = {queue for queue in idle_queues if not _read_queue_state(connection, queue).consumers}
+            idle_queues = {queue for queue in idle_queues if not read_queue_state(connection, queue).consumers}
     return Doubt(Source.BROKER, _describe_idle(vhost, idle_queues), frozenset(idle_queues)) if idle_queues else None
 
 
@@ -112,7 +95,7 @@ def _read_redis(address: BrokerAddress, queues: Collection[str]) -> BrokerSnapsh
     details = BrokerDetails()
     for connection in _connect_to_servers(address):
         with translate_errors():
-            location = _read_own_location(connection, queues)
+            location = read_own_location(connection, queues)
             ids |= _read_stages(connection, location, queues)
             if not details.transport:  # of the server that the application tries first
                 details = read_details(
@@ -121,7 +104,7 @@ def _read_redis(address: BrokerAddress, queues: Collection[str]) -> BrokerSnapsh
             undeclared = {queue for queue in undeclared if not location.bound.has(queue)}
             is_used |= any(map(location.bound.has, queues or location.bound.queues))
             if not is_used and not hint:
-                hint = _suggest_location(location, _find_other_locations(connection, queues))
+                hint = _suggest_location(location, find_other_locations(connection, queues))
     if is_used and not undeclared:
         return BrokerSnapshot(ids=ids, details=details)
     reason = _(
@@ -133,33 +116,13 @@ def _read_redis(address: BrokerAddress, queues: Collection[str]) -> BrokerSnapsh
     return BrokerSnapshot(ids=ids, doubts=(doubt,), details=details)
 
 
-def _read_own_location(connection: Connection, queues: Collection[str]) -> _Location:
-    channel, client = get_redis_channel(connection), make_redis_client(connection)
-    prefix = channel.global_keyprefix
-    declared = bindings.read_bindings(client, queues, prefix, channel.sep).get(prefix, Bindings())
-    return _Location(client, int(channel.pool.connection_kwargs.get("db", 0)), prefix, declared)
-
-
-def _find_other_locations(connection: Connection, queues: Collection[str]) -> Iterator[_Location]:
-    """Yield the server's other databases and prefixes in which one of these queues is declared."""
-    channel, client = get_redis_channel(connection), make_redis_client(connection)
-    own = int(channel.pool.connection_kwargs.get("db", 0)), channel.global_keyprefix
-    for databases in ([(own[0], client)], bindings.open_other_databases(client)):
-        for number, reader in databases:
-            for prefix, declared in bindings.read_bindings(reader, queues, own[1], channel.sep).items():
-                if (number, prefix) != own and any(map(declared.has, queues or declared.queues)):
-                    yield _Location(reader, number, prefix, declared)
-
-
-def _suggest_location(own: _Location, others: Iterator[_Location]) -> str:
-    """Return a hint naming the location that differs from the configured one in the fewest settings."""
-    other = min(
-        others, key=lambda location: (location.database != own.database) + (location.prefix != own.prefix), default=None
-    )
+def _suggest_location(own: Location, others: Iterator[Location]) -> str:
+    """Return a hint naming the most likely location of the queues."""
+    other = pick_nearest_location(own, others)
     return _describe_difference(own, other) if other else ""
 
 
-def _describe_difference(own: _Location, other: _Location) -> str:
+def _describe_difference(own: Location, other: Location) -> str:
     """Name the setting that is probably wrong."""
     differences = []
     if other.database != own.database:
@@ -173,7 +136,7 @@ def _describe_difference(own: _Location, other: _Location) -> str:
     return _("las colas de la aplicación parecen estar {where}", where=", ".join(differences))
 
 
-def _read_stages(connection: Connection, location: _Location, queues: Collection[str]) -> dict[str, Stage]:
+def _read_stages(connection: Connection, location: Location, queues: Collection[str]) -> dict[str, Stage]:
     """Return the stage of each task id in the broker.
 
     Queues are read in slices, each in one transaction with the unacknowledged messages.
@@ -236,7 +199,7 @@ def _read_rabbitmq(address: BrokerAddress, queues: Collection[str]) -> BrokerSna
                     break  # no delay queues exist
                 delayed += waiting
             for queue in queues:
-                waiting, consumers = _read_queue_state(connection, queue)
+                waiting, consumers = read_queue_state(connection, queue)
                 if waiting is not None:
                     undeclared.discard(queue)
                     lengths[queue], consumer_counts[queue] = waiting, max(consumers, consumer_counts.get(queue, 0))
@@ -269,16 +232,7 @@ def _format_queues(queues: Iterable[str]) -> str:
 
 def count_messages(connection: Connection, queue: str) -> int | None:
     """Return how many messages wait in a RabbitMQ queue, None if there is no such queue."""
-    return _read_queue_state(connection, queue).messages
-
-
-def _read_queue_state(connection: Connection, queue: str) -> _QueueState:
-    try:
-        with connection.channel() as channel:  # type: ignore[no-untyped-call]
-            declared = channel.queue_declare(queue, passive=True)
-    except NotFound:
-        return _QueueState(None, 0)
-    return _QueueState(int(declared.message_count), int(declared.consumer_count))
+    return read_queue_state(connection, queue).messages
 
 
 def read_details(client: Any, channel: Any, queues: Collection[str]) -> BrokerDetails:
@@ -291,19 +245,12 @@ def read_details(client: Any, channel: Any, queues: Collection[str]) -> BrokerDe
         details = replace(details, started=time.time() - uptime, evicted=info.get("evicted_keys"))
         details = replace(details, append_only=bool(info["aof_enabled"]))
     with suppress(redis.ResponseError):
-        details = replace(details, waiting={queue: _measure_queue(client, channel, queue) for queue in queues})
+        details = replace(details, waiting={queue: measure_queue(client, channel, queue) for queue in queues})
     with suppress(redis.ResponseError):
         deliveries = list(_read_deliveries(client, channel))
         taken = {task_id: delivered_at for task_id, delivered_at, _eta in deliveries}
         details = replace(details, taken=taken, etas={task_id: eta for task_id, _delivered, eta in deliveries if eta})
     return details
-
-
-def _measure_queue(client: Any, channel: Any, queue: str) -> int:
-    pipe = client.pipeline(transaction=False)
-    for step in {0, *channel.priority_steps}:
-        pipe.llen(f"{channel.global_keyprefix}{queue}{f'{channel.sep}{step}' if step else ''}")
-    return sum(length for length in pipe.execute(raise_on_error=False) if isinstance(length, int))
 
 
 def _read_deliveries(client: Any, channel: Any) -> Iterator[tuple[str, float, float | None]]:

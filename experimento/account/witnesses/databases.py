@@ -15,14 +15,14 @@ from typing import Any
 import redis
 
 from comun import store
+from comun.brokers.address import BrokerAddress
+from comun.brokers.connection import connect, make_redis_client, translate_errors
 from comun.config import addresses
 from comun.errors import ConfigurationError, StoreUnavailable
 from comun.i18n.language import _
 from comun.inputs.id_spelling import TEXT_FORMS, as_uuid, canonical, id_text, other_spellings, uuid_bytes
 from comun.installation import install_command
 from comun.text import clean
-from experimento.account.brokers.address import BrokerAddress
-from experimento.account.brokers.connection import connect, make_redis_client, translate_errors
 from experimento.account.effects import Effects, WitnessReader
 
 _TIMEOUT = 60.0  # timeout in seconds

@@ -7,12 +7,12 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from comun import files
+from comun.brokers.address import BrokerAddress
+from comun.brokers.connection import TIMEOUT
 from comun.errors import ConfigurationError
 from comun.i18n.language import _
 from comun.inputs.id_spelling import other_spellings
 from comun.text import clean
-from experimento.account.brokers.address import BrokerAddress
-from experimento.account.brokers.connection import TIMEOUT
 from experimento.account.evidence import TaskState
 from experimento.account.witnesses.databases import connect_redis, connect_sql, split_into_batches
 

@@ -18,11 +18,11 @@ from kombu.messaging import Producer
 from celery_accounting.event import Kind
 from celery_accounting.identity import HEADER
 from celery_accounting.journal import Journal
+from comun.brokers.address import BrokerAddress
+from comun.brokers.connection import CLIENT_ERRORS, close, open_connections, translate_errors
 from comun.errors import SuiteError
 from comun.i18n.language import _
 from experimento.account.brokers import snapshot as broker
-from experimento.account.brokers.address import BrokerAddress
-from experimento.account.brokers.connection import CLIENT_ERRORS, close, open_connections, translate_errors
 from experimento.journal.segments import LOAD_FOLDER, find_segments
 
 _TIMEOUT = 30.0  # seconds to wait for the broker; a blocked thread would keep the program from exiting

@@ -9,11 +9,11 @@ from click.testing import CliRunner
 from kombu import Connection, Queue
 
 from comun import store
+from comun.brokers.address import BrokerAddress
+from comun.brokers.connection import resolve_direct_url
 from comun.errors import ConfigurationError, StoreUnavailable
 from experimento.account import collect
 from experimento.account.brokers import snapshot as broker
-from experimento.account.brokers.address import BrokerAddress
-from experimento.account.brokers.connection import resolve_direct_url
 from experimento.cli import init
 from experimento.exits import Exit
 from experimento.journal.tasks import Stage

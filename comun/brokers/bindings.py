@@ -4,9 +4,12 @@ from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import closing, suppress
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, NamedTuple
 
 import redis
+from kombu.connection import Connection
+
+from comun.brokers.connection import get_redis_channel, make_redis_client
 
 BINDING_PREFIX = "_kombu.binding."
 SEPARATORS = ("\x06\x16", ":")  # kombu's default, and the one in Celery's documentation
@@ -38,6 +41,15 @@ class Bindings:
                 return
 
 
+class Location(NamedTuple):
+    """One key prefix in one database of a Redis server."""
+
+    client: Any
+    database: int
+    prefix: str
+    bound: Bindings
+
+
 def read_bindings(client: Any, queues: Collection[str], prefix: str, separator: str) -> dict[str, Bindings]:
     """Return a database's bindings by key prefix. Without SCAN permission, only those of `queues` under `prefix`."""
     keys = {f"{prefix}{BINDING_PREFIX}{queue}" for queue in (*queues, "celery")}
@@ -51,6 +63,30 @@ def read_bindings(client: Any, queues: Collection[str], prefix: str, separator: 
                 for member in client.smembers(key):
                     bindings[own_prefix].add(decode_reply(member), queues, (separator, *SEPARATORS))
     return dict(bindings)
+
+
+def read_own_location(connection: Connection, queues: Collection[str]) -> Location:
+    """Return the database and prefix that the connection is configured for, with the queues declared there."""
+    channel, client = get_redis_channel(connection), make_redis_client(connection)
+    prefix = channel.global_keyprefix
+    declared = read_bindings(client, queues, prefix, channel.sep).get(prefix, Bindings())
+    return Location(client, int(channel.pool.connection_kwargs.get("db", 0)), prefix, declared)
+
+
+def find_other_locations(connection: Connection, queues: Collection[str]) -> Iterator[Location]:
+    """Yield the server's other databases and prefixes in which one of these queues is declared."""
+    channel, client = get_redis_channel(connection), make_redis_client(connection)
+    own = int(channel.pool.connection_kwargs.get("db", 0)), channel.global_keyprefix
+    for databases in ([(own[0], client)], open_other_databases(client)):
+        for number, reader in databases:
+            for prefix, declared in read_bindings(reader, queues, own[1], channel.sep).items():
+                if (number, prefix) != own and any(map(declared.has, queues or declared.queues)):
+                    yield Location(reader, number, prefix, declared)
+
+
+def pick_nearest_location(own: Location, others: Iterable[Location]) -> Location | None:
+    """Return the location that differs from the configured one in the fewest settings."""
+    return min(others, key=lambda other: (other.database != own.database) + (other.prefix != own.prefix), default=None)
 
 
 def open_other_databases(client: Any) -> Iterator[tuple[int, Any]]:

@@ -13,11 +13,11 @@ from kombu.exceptions import KombuError
 from redis.sentinel import MasterNotFoundError
 
 from comun import store
+from comun.brokers.address import BrokerAddress
 from comun.errors import ConfigurationError, StoreUnavailable
 from comun.i18n.language import _
 from comun.reasons import reason
 from comun.text import clean
-from experimento.account.brokers.address import BrokerAddress
 
 TIMEOUT = 10.0  # seconds for a connection or a reply
 CLIENT_ERRORS = (redis.RedisError, AMQPError, KombuError, OSError)

@@ -1,0 +1,1 @@
+"""Read-only access to the broker of another Celery application."""
