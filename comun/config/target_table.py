@@ -1,9 +1,13 @@
 """The schema of the targets file, and the `Target` that each of its tables describes."""
 
+import hashlib
+import json
 import math
 import re
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
 from dataclasses import replace
+from datetime import UTC, datetime, tzinfo
 from pathlib import Path
 from typing import Annotated, Any, Self
 from urllib.parse import urlsplit
@@ -13,8 +17,10 @@ from pydantic import ConfigDict, Field, model_validator
 from comun import formats, secrets
 from comun.config import parsers, receptor_model
 from comun.config.receptor_model import WEB, Component, Model
+from comun.config.schedules import Cron, Window, parse_cron, parse_zone
 from comun.config.targets import DEFAULT, Conditions, Heartbeat, JsonValue, Target, Targets, compose_name
 from comun.i18n.language import _
+from comun.ids import target_key
 from comun.inputs import quantities, variables
 from comun.inputs.toml_reader import KeyPath
 from comun.inputs.typed_file import BadKeyError, Table, TypedFile, parsed_by
@@ -31,7 +37,7 @@ _COMMON = ("name", "interval", "failures", "successes", "objective")
 _OF_PROBES = ("url", "timeout", "max_latency")
 _OF_HTTP = ("headers", "status", "body_contains", "body_matches", "json", "external_redirects")
 _OF_HTTPS = ("certificate_valid_for",)
-_OF_HEARTBEATS = ("heartbeat", "grace", "token")
+_OF_HEARTBEATS = ("heartbeat", "cron", "timezone", "grace", "token")
 KEYS = (*_COMMON, *_OF_PROBES, *_OF_HTTP, *_OF_HTTPS, *_OF_HEARTBEATS)
 # The names that other monitors give to these keys.
 _SYNONYMS = {
@@ -42,6 +48,8 @@ _SYNONYMS = {
     **dict.fromkeys(("address", "host", "endpoint"), "url"),
     **dict.fromkeys(("every", "frequency"), "interval"),
     **dict.fromkeys(("follow_redirects", "redirects"), "external_redirects"),
+    **dict.fromkeys(("tz", "zone", "time_zone"), "timezone"),
+    "schedule": "cron",
     "retries": "failures",
     "where": "json",
 }
@@ -164,13 +172,19 @@ class TargetTable(Table):
     external_redirects: Annotated[bool, parsed_by(quantities.boolean)] = False
     certificate_valid_for: Annotated[float | None, parsed_by(_parse_validity)] = None
     heartbeat: Annotated[float | None, parsed_by(_make_time_parser(0.1, 366 * DAY))] = None
+    cron: Annotated[str, parsed_by(parse_cron)] = ""
+    timezone: Annotated[tzinfo, parsed_by(parse_zone)] = UTC
     grace: Annotated[float | None, parsed_by(_make_time_parser(0, 366 * DAY))] = None
     token: Annotated[str, parsed_by(lambda value: parsers.token(_parse_text(value)))] = ""
 
     @model_validator(mode="after")
     def _has_keys_of_its_kind(self) -> Self:
         allowed: tuple[str, ...]
-        if self.heartbeat:
+        if self.heartbeat and self.cron:
+            raise BadKeyError("cron", _("no puede ir junto con {other}", other="heartbeat"))
+        if self.heartbeat and "timezone" in self.model_fields_set:
+            raise BadKeyError("timezone", _("solo puede ir junto con {other}", other="cron"))
+        if self.heartbeat or self.cron:
             kind, allowed = "heartbeat", _OF_HEARTBEATS
         elif self.url:
             kind = self.url.kind
@@ -196,8 +210,9 @@ class TargetTable(Table):
         )
 
     def _build_heartbeat(self) -> Target:
-        period = self.heartbeat or 0.0
-        heartbeat = Heartbeat(period, max(1.0, period / 10) if self.grace is None else self.grace, self.token)
+        cron = Cron(self.cron, self.timezone) if self.cron else None
+        period = cron.measure_period() if cron else self.heartbeat or 0.0
+        heartbeat = Heartbeat(period, max(1.0, period / 10) if self.grace is None else self.grace, self.token, cron)
         # The grace period already absorbs a late call, so one failed check opens an incident.
         return Target(self.name, heartbeat, interval=min(INTERVAL, max(1.0, period / 4)), failures=1, successes=1)
 
@@ -217,9 +232,58 @@ class TargetTable(Table):
         return Target(self.name, probe, INTERVAL, self.timeout or timeout, self.headers, conditions)
 
 
+def _parse_moment(value: object) -> datetime:
+    with suppress(ValueError):
+        if 2000 <= (moment := datetime.fromisoformat(str(value).strip())).year < 2100:
+            return moment
+    raise ValueError(_('una fecha con su hora, como "2027-03-01 22:00"'))
+
+
+def _parse_length(value: object) -> float:
+    if not quantities.has_unit(value):
+        raise ValueError(_('un tiempo con su unidad, como "30min"'))
+    return _make_time_parser(1, 366 * DAY)(value)
+
+
+class MaintenanceTable(Table):
+    """One `[[maintenance]]`."""
+
+    model_config = ConfigDict(use_attribute_docstrings=False)
+
+    targets: Annotated[tuple[str, ...], parsed_by(lambda value: tuple(map(compose_name, _parse_texts(value))))] = ()
+    cron: Annotated[str, parsed_by(parse_cron)] = ""
+    start: Annotated[datetime | None, parsed_by(_parse_moment)] = None
+    end: Annotated[datetime | None, parsed_by(_parse_moment)] = None
+    duration: Annotated[float, parsed_by(_parse_length)] = 0.0
+    timezone: Annotated[tzinfo, parsed_by(parse_zone)] = UTC
+
+    @model_validator(mode="after")
+    def _has_start_and_end(self) -> Self:
+        self._one_of("cron", "start")
+        self._one_of("duration", "end")
+        if self.cron and self.end:
+            raise BadKeyError("end", _("solo puede ir junto con {other}", other="start"))
+        if self.cron and self.duration >= Cron(self.cron).measure_period():
+            raise BadKeyError("duration", _("debe ser menor que el tiempo entre dos ventanas"))
+        if self.build_window().duration <= 0:
+            raise BadKeyError("end", _("debe ser posterior a start"))
+        return self
+
+    def build_window(self) -> Window:
+        keys = frozenset(map(target_key, self.targets))
+        if self.start is None:
+            return Window(Cron(self.cron, self.timezone), self.duration, keys)
+        start = self._to_seconds(self.start)
+        return Window(start, self._to_seconds(self.end) - start if self.end else self.duration, keys)
+
+    def _to_seconds(self, moment: datetime) -> float:
+        return moment.replace(tzinfo=moment.tzinfo or self.timezone).timestamp()
+
+
 class _Document(Table):
     version: Any = VERSION
     target: list[TargetTable]
+    maintenance: list[MaintenanceTable] = Field(default_factory=list)
 
     @model_validator(mode="before")
     @classmethod
@@ -229,6 +293,8 @@ class _Document(Table):
                 raise BadKeyError(key, _("debe ir debajo de una línea [[target]]"))
         if str(document.get("version", VERSION)) != str(VERSION):
             raise BadKeyError("version", _("debe ser {allowed}", allowed=VERSION))
+        if not isinstance(document.get("maintenance", []), list):
+            raise BadKeyError("maintenance", _("cada ventana empieza con [[maintenance]], entre corchetes dobles"))
         tables = document.get("target", [])
         if not isinstance(tables, list) or not all(isinstance(table, dict) for table in tables):
             raise BadKeyError("target", _("cada destino empieza con [[target]], entre corchetes dobles"))
@@ -249,7 +315,8 @@ class TargetsFile(TypedFile):
         Raises ConfigurationError, with a line per error.
         """
         formats.check_version(self.path, self.data.get("version"), VERSION)
-        tables = self.load(_Document).target
+        document = self.load(_Document)
+        tables = document.target
         values: list[list[str]] = [[] for _table in tables]
         for key_path, _variable, value in self.substitutions:
             if self.is_private(key_path):
@@ -261,9 +328,20 @@ class TargetsFile(TypedFile):
             same_key = by_key.setdefault(target.key, target)
             conflicts = _find_conflicts(target, same_key, deadline if table.timeout else None)
             errors += [(("target", index, key), reason) for key, reason in conflicts]
+        names = {table.name for table in tables}
+        errors += [
+            (("maintenance", index, "targets"), _("no hay ningún destino llamado «{name}»", name=clean(name, 64)))
+            for index, window in enumerate(document.maintenance)
+            for name in window.targets
+            if name not in names
+        ]
         if errors:
             raise self.make_error(errors)
-        return Targets(by_key.values())
+        return Targets(by_key.values(), (window.build_window() for window in document.maintenance), self._hash_data())
+
+    def _hash_data(self) -> str:
+        """Return a short hash that depends on neither comments, layout nor the values of variables."""
+        return hashlib.blake2b(json.dumps(self.data, default=str, sort_keys=True).encode(), digest_size=3).hexdigest()
 
     def label_key(self, key_path: KeyPath) -> str:
         if [type(key) for key in key_path[:3]] != [str, int, str] or key_path[0] != "target":

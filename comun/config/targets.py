@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 
 from comun import ids
 from comun.config.receptor_model import Component, Model
+from comun.config.schedules import Cron, Window
 from comun.secrets import mask
 
 DEFAULT = "default"  # the name of the call center; no named target may have it
@@ -28,11 +29,12 @@ class Conditions:
 
 @dataclass(frozen=True, slots=True)
 class Heartbeat:
-    """The schedule of a target that calls the monitor. It is unavailable `period + grace` seconds after a call."""
+    """The schedule of a target that calls the monitor. It is unavailable `grace` seconds after a call is due."""
 
-    period: float
+    period: float  # seconds from a call to the next; with `cron`, the shortest
     grace: float
     token: str = field(default="", repr=False)
+    cron: Cron | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,29 +73,35 @@ class Target:
 
 
 class Targets:
-    """The named targets, in file order. The call center is not one of them."""
+    """One version of the named targets, in file order. The call center is not one of them."""
 
-    def __init__(self, targets: Iterable[Target] = ()) -> None:
+    def __init__(self, targets: Iterable[Target] = (), windows: Iterable[Window] = (), version: str = "") -> None:
+        """`windows` are the declared maintenance windows. `version` identifies the file's content."""
+        self.windows, self.version = tuple(windows), version
         self._by_name = {target.name: target for target in targets}
         self._by_key = {target.key: target for target in self._by_name.values()}
 
+    def current(self) -> "Targets":
+        """Return the version in force, which never changes. It is the same object until an edit is applied."""
+        return self
+
     def __iter__(self) -> Iterator[Target]:
-        return iter(self._by_name.values())
+        return iter(self.current()._by_name.values())
 
     def __len__(self) -> int:
-        return len(self._by_name)
+        return len(self.current()._by_name)
 
     def named(self, name: str) -> Target | None:
-        return self._by_name.get(name)
+        return self.current()._by_name.get(name)
 
     def with_key(self, key: str) -> Target | None:
-        return self._by_key.get(key)
+        return self.current()._by_key.get(key)
 
     def name_of(self, key: str) -> str:
         """Return the name for a key (`ids.get_key`): DEFAULT for the call center, `#key` if no target has it."""
         if key == ids.DEFAULT_KEY:
             return DEFAULT
-        target = self._by_key.get(key)
+        target = self.with_key(key)
         return target.name if target else f"#{key}"
 
 

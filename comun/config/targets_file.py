@@ -1,10 +1,18 @@
-"""Load the targets file that TARGETS names (docs/targets.md). Errors give the line, the key and the cause."""
+"""Load the targets file that TARGETS names (docs/targets.md). Errors give the line, the key and the cause.
 
-from collections.abc import Callable
+A supervisor validates each edit and keeps the accepted version in VAR_DIR. Its processes follow that copy, and never
+read the user's file (decision 0036).
+"""
+
+import logging
+import os
+import threading
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import replace
-from functools import cache
+from functools import cache, partial
 from pathlib import Path
+from typing import Generic, TypeVar
 
 from comun.config import discovery
 from comun.config.settings import Settings, variable
@@ -13,6 +21,54 @@ from comun.errors import ConfigurationError
 from comun.i18n.language import _
 from comun.ids import target_key
 from comun.inputs import toml_reader, variables
+
+log = logging.getLogger(__name__)
+T = TypeVar("T")
+ACCEPTED = "targets-{}.toml"  # in VAR_DIR, named after a hash of the original's path
+
+_loaded: list[Targets] = []  # by the launcher of this process
+
+
+class _FollowedFile(Generic[T]):
+    """The parsed content of a file, parsed again on the first use after the file is replaced.
+
+    It needs no thread, so it also works in the children of a prefork pool.
+    """
+
+    def __init__(self, path: Path, parse_file: Callable[[Path], T]) -> None:
+        self._path, self._parse_file = path, parse_file
+        self._lock = threading.Lock()
+        self._signature = read_signature(path)
+        self._value = parse_file(path)
+        if hasattr(os, "register_at_fork"):
+            os.register_at_fork(after_in_child=self._renew_lock)
+
+    def get(self) -> T:
+        if read_signature(self._path) not in (None, self._signature):
+            with self._lock:
+                if (signature := read_signature(self._path)) not in (None, self._signature):
+                    try:
+                        self._value = self._parse_file(self._path)
+                    except ConfigurationError as exc:  # a process started by hand may lack a new variable
+                        log.warning(_("Este proceso sigue con los destinos anteriores: {why}", why=exc))
+                    self._signature = signature
+        return self._value
+
+    def _renew_lock(self) -> None:
+        self._lock = threading.Lock()
+
+
+class FollowedTargets(Targets):
+    """The targets that the supervisor has accepted last."""
+
+    def __init__(self, path: Path, settings: Settings) -> None:
+        """Raises ConfigurationError."""
+        super().__init__()
+        limits = {"timeout": settings.receptor_timeout, "deadline": settings.check_deadline}
+        self._file = _FollowedFile(path, partial(read, lookup=variable, **limits))
+
+    def current(self) -> Targets:
+        return self._file.get()
 
 
 def load(settings: Settings) -> Targets:
@@ -24,22 +80,33 @@ def load(settings: Settings) -> Targets:
 
 @cache
 def load_or_exit(settings: Settings) -> Targets:
-    """Read the targets once per process, for a launcher. Exit with a message if the file is invalid."""
+    """Return the targets of this process, for a launcher. Exit with a message if the file is invalid."""
+    settings = _join_running_suite(settings)
     try:
-        return load(_join_running_suite(settings))
+        accepted = _find_accepted(settings)
+        _loaded.append(FollowedTargets(accepted, settings) if accepted else load(settings))
     except ConfigurationError as exc:
         raise SystemExit(_("Configuración: {why}", why=exc)) from None
+    return _loaded[-1]
+
+
+def get_loaded_version() -> str | None:
+    """Return the version of this process's targets: empty without a file, and None if its role needs no targets."""
+    return _loaded[-1].current().version if _loaded else None
 
 
 def read_names(settings: Settings) -> dict[str, str]:
     """Return the targets' names by key, for a process that needs neither the rest nor its secrets. Never raises."""
-    with suppress(ConfigurationError):
-        file = _join_running_suite(settings).targets
-        tables = toml_reader.parse(toml_reader.read(Path(file)), Path(file)).get("target") if file else None
-        texts = (table.get("name") for table in tables if isinstance(table, dict)) if isinstance(tables, list) else ()
-        names = (variables.substitute(text, lambda match: variable(match[1])) for text in texts if type(text) is str)
-        return {target_key(name): name for name in map(compose_name, names)}
-    return {}
+    return dict(follow_names(settings)())
+
+
+def follow_names(settings: Settings) -> Callable[[], Mapping[str, str]]:
+    """Return a function that gives `read_names` for the version in force: the same object until that changes."""
+    settings = _join_running_suite(settings)
+    if accepted := _find_accepted(settings):
+        return _FollowedFile(accepted, _read_names).get
+    names = _read_names(Path(settings.targets)) if settings.targets else {}
+    return lambda: names
 
 
 def read(path: Path, lookup: Callable[[str], str | None], *, timeout: float = 2.0, deadline: float = 30.0) -> Targets:
@@ -47,9 +114,44 @@ def read(path: Path, lookup: Callable[[str], str | None], *, timeout: float = 2.
 
     `lookup` returns a variable's value. `timeout` is the default of each target, and must be below `deadline`.
     """
+    return parse(toml_reader.read(path), path, lookup, timeout=timeout, deadline=deadline)
+
+
+def parse(text: str, path: Path, lookup: Callable[[str], str | None], *, timeout: float, deadline: float) -> Targets:
+    """Like `read`, for the text of the file."""
     from comun.config.target_table import TargetsFile  # noqa: PLC0415 a suite without targets does not load pydantic
 
-    return TargetsFile(toml_reader.read(path), path, lookup).load_targets(timeout, deadline)
+    return TargetsFile(text, path, lookup).load_targets(timeout, deadline)
+
+
+def locate_accepted(settings: Settings) -> Path:
+    """Return the path at which a supervisor keeps the last valid version of these settings' file."""
+    return settings.var_dir / ACCEPTED.format(target_key(ascii(os.path.abspath(settings.targets))))  # noqa: PTH100
+
+
+def read_signature(path: Path) -> tuple[int, ...] | None:
+    """Return values that change whenever a file is written or replaced; None if it is missing."""
+    try:
+        info = path.stat()
+    except OSError:
+        return None
+    return info.st_ino, info.st_size, info.st_mtime_ns, info.st_ctime_ns
+
+
+def _read_names(path: Path) -> dict[str, str]:
+    with suppress(ConfigurationError):
+        tables = toml_reader.parse(toml_reader.read(path), path).get("target")
+        texts = (table.get("name") for table in tables if isinstance(table, dict)) if isinstance(tables, list) else ()
+        names = (variables.substitute(text, lambda match: variable(match[1])) for text in texts if type(text) is str)
+        return {target_key(name): name for name in map(compose_name, names)}
+    return {}
+
+
+def _find_accepted(settings: Settings) -> Path | None:
+    """Return the running supervisor's copy of the file, if there is one."""
+    if not settings.targets or discovery.read_running_addresses(settings.var_dir) is None:
+        return None
+    return path if (path := locate_accepted(settings)).is_file() else None
 
 
 def _join_running_suite(settings: Settings) -> Settings:
