@@ -24,7 +24,7 @@ from typing import Literal
 
 from celery_accounting.identity import request, request_id
 from celery_accounting.journal import Journal
-from celery_accounting.settings import load
+from celery_accounting.settings import allows_pauses, load
 
 __all__ = ["install", "request", "request_id"]
 
@@ -51,3 +51,7 @@ def install(
     settings = load(folder, segments, segment_size, exceptions)
     journal = Journal(settings.folder, segments=settings.segments, segment_size=settings.segment_size)
     RECEIVERS.listen(journal, exception_texts=settings.exception_texts, id_from=settings.id_from)
+    if allows_pauses():
+        from celery_accounting.pause import PAUSES  # noqa: PLC0415 - only in a test environment
+
+        PAUSES.listen(journal)

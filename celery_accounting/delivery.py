@@ -11,6 +11,7 @@ import celery
 import kombu
 
 from celery_accounting.masking import without_secrets
+from celery_accounting.settings import allows_pauses
 
 _VISIBILITY_TIMEOUTS = {"redis": 3600, "sqs": 1800}  # kombu's defaults in seconds; other transports have none
 _TRANSIENT = (1, "transient")  # delivery modes that RabbitMQ keeps only in memory
@@ -28,6 +29,7 @@ def describe(consumer: Any) -> dict[str, Any]:
     defaults = _read_task_settings(app.tasks["celery.backend_cleanup"], worker)  # this task overrides nothing
     return {
         "node": consumer.hostname,
+        "can_pause": allows_pauses(),
         "versions": {"celery": celery.__version__, "kombu": kombu.__version__, "python": platform.python_version()},
         "transport": transport,
         "broker_url": without_secrets(app.conf.broker_read_url),

@@ -88,6 +88,7 @@ class Receivers:
             (signals.task_unknown, self._on_unknown),
             (signals.task_rejected, self._on_malformed),
             (signals.worker_ready, self._on_worker_ready),
+            (signals.worker_shutting_down, self._on_stop_signal),
             (signals.heartbeat_sent, self._write_checkpoint),
             (signals.worker_shutdown, self._write_checkpoint),
             (signals.worker_shutdown, self._on_worker_shutdown),
@@ -210,6 +211,11 @@ class Receivers:
         except Exception as exc:  # noqa: BLE001 - a custom pool or task class; no event is missing
             _log.warning("cannot read the worker's settings (%s)", type(exc).__name__)
         self._update_record()
+
+    @_never_raises
+    def _on_stop_signal(self, _kwargs: _SignalArgs) -> None:
+        if self._record:
+            self._record.note_stop_signal()
 
     @_never_raises
     def _on_worker_shutdown(self, _kwargs: _SignalArgs) -> None:

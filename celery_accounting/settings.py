@@ -11,6 +11,7 @@ from celery_accounting.masking import list_secrets
 
 SEGMENTS = 8  # files per host
 SEGMENT_SIZE = 32 * 1024 * 1024  # bytes
+PAUSES_VARIABLE = "CELERY_ACCOUNTING_PAUSES"
 
 _log = logging.getLogger(__name__)
 
@@ -39,6 +40,11 @@ def load(
         exception_texts=exceptions == "text",  # any other value omits messages, so a typo cannot leak secrets
         id_from=os.environ.get("CELERY_ACCOUNTING_ID", ""),
     )
+
+
+def allows_pauses() -> bool:
+    """Return whether `diagnose --prove` may pause this process's tasks."""
+    return os.environ.get(PAUSES_VARIABLE) == "1"
 
 
 def list_own_secrets() -> list[str]:

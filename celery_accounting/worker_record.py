@@ -49,6 +49,11 @@ class WorkerRecord:
             self._content = content
             self._save()
 
+    def note_stop_signal(self) -> None:
+        """Record when the worker was first told to shut down."""
+        self._content.setdefault("stopping", time())
+        self._save()
+
     def close(self) -> None:
         """Record that the worker shut down, as opposed to being killed."""
         self._content["stopped"] = time()

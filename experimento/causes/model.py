@@ -45,6 +45,7 @@ class Trial(Enum):
     BASELINE = "baseline"  # load without a fault
     CHILD_KILL = "child_kill"  # the pool child that runs a task
     WORKER_KILL = "worker_kill"  # a busy worker with its pool
+    DEPLOY = "deploy"  # SIGTERM, a grace period and SIGKILL
     BROKER_KILL = "broker_kill"
 
 

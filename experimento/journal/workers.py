@@ -53,6 +53,8 @@ class Worker:
     defaults: TaskSettings = TaskSettings()
     tasks: Mapping[Text, TaskSettings] = field(default_factory=dict)  # all registered tasks, Celery's own too
     is_alive: bool | None = None  # when the record was read; None: on another host or in another container
+    stopping: Number | None = None  # when a signal told it to shut down
+    can_pause: bool | None = None  # None: its celery_accounting has no pauses, and does not record `stopping`
 
     @property
     def key(self) -> str:

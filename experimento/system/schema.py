@@ -54,6 +54,7 @@ _NO_LETTER = re.compile(r"[^a-z]+")  # characters that a hop name in a requireme
 
 _Arrivals = Literal["constant", "poisson"]
 _Part = Literal["main", "child", "group"]
+_Sigterm = Literal["top", "all"]
 
 
 class Application(Table):
@@ -73,6 +74,8 @@ class Application(Table):
     """Tasks that belong to no request, such as Celery beat tasks."""
     longest: Time = 600.0
     """Maximum duration of a task."""
+    consumer_timeout: Time = 1800.0
+    """RabbitMQ's `consumer_timeout`, which AMQP does not reveal."""
 
     @model_validator(mode="after")
     def _has_one_prefix(self) -> "Application":
@@ -263,6 +266,12 @@ class Process(Table):
     """Target of the fault: the main process, one of its children, or the process and all its descendants."""
     start: Command = ""
     """Shell command that restarts the process after a fault; needed unless a supervisor restarts it."""
+    wrapper: Expression = ""
+    """Regular expression that matches the command line of the shell or script above it, which a deploy signals."""
+    grace: PositiveTime = 10.0
+    """Time between a deploy's SIGTERM and its SIGKILL."""
+    sigterm: Annotated[_Sigterm, any_case(*get_args(_Sigterm))] = "top"
+    """Who gets SIGTERM in the proof's deploy: the top process, as in Docker, or all, as in systemd and Heroku."""
 
     @model_validator(mode="after")
     def _is_one(self) -> "Process":
