@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterable, Sequence
 from enum import Enum, IntEnum
 from functools import partial
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from comun.causes import UNRECORDED, Cause, unpack
 from comun.errors import MalformedMessage
@@ -117,13 +117,32 @@ LEGS = tuple(route.hop for route in Route if route.hop is not None)  # each leg 
 PATH_HOPS = (Hop.REQUESTED, *LEGS)
 
 
+class Reading(NamedTuple):
+    """What the probe of a named target measured. Only a queue has a length and a wait."""
+
+    latency: int  # microseconds
+    length: int | None = None  # messages
+    wait: int | None = None  # microseconds for which the latest probe task waited, or has been waiting
+
+    def encode(self) -> list[int]:
+        return [value for value in self if value is not None]
+
+    @classmethod
+    def decode(cls, values: Sequence[object]) -> "Reading":
+        """Raises ValueError unless `values` is the output of `encode`."""
+        counts = [value for value in values if type(value) is int and 0 <= value < 2**53]
+        if len(counts) != len(values) or len(counts) not in (1, 3):
+            raise ValueError("not a reading")
+        return cls(*counts)
+
+
 class Check(NamedTuple):
     """A check in transit: its id, the receptor's answer (None until there is one) and its trail of timestamps.
 
     `trail[n]` is the time of hop n + 1 in microseconds since the epoch, UTC. `trail[0]` is encoded in the id.
 
-    The cause of an "unavailable" is not a field, because programs unpack the three fields. It takes no part in
-    comparisons, and `_replace` drops it.
+    The cause of an "unavailable" and the probe's reading are not fields, because programs unpack the three fields.
+    They take no part in comparisons, and `_replace` drops them.
     """
 
     id: str
@@ -141,23 +160,37 @@ class Check(NamedTuple):
         """The cause of an "unavailable" (UNRECORDED if the answer gave none); None for any other status."""
         return getattr(self, "_cause", UNRECORDED) if self.status is Status.UNAVAILABLE else None
 
+    @property
+    def reading(self) -> Reading | None:
+        """What the probe measured, if this is the answer of a named target that has one."""
+        return getattr(self, "_reading", None)
 
-class _FailedCheck(Check):
-    """A check that carries a cause."""
+
+class _DetailedCheck(Check):
+    """An answered check that carries a cause, a reading or both."""
 
     _cause: Cause = UNRECORDED
+    _reading: Reading | None = None
 
 
 def make_failed(check_id: str, trail: tuple[int, ...], cause: Cause) -> Check:
     """Create a check that is unavailable because of `cause`."""
-    check = tuple.__new__(_FailedCheck, (check_id, Status.UNAVAILABLE, trail))
+    check = tuple.__new__(_DetailedCheck, (check_id, Status.UNAVAILABLE, trail))
     check._cause = cause
     return check
 
 
+def add_reading(check: Check, reading: Reading) -> Check:
+    """Return an answered check with its probe's reading."""
+    detailed = tuple.__new__(_DetailedCheck, check)
+    detailed._cause, detailed._reading = check.cause or UNRECORDED, reading
+    return detailed
+
+
 _make_check: Callable[[tuple[object, ...]], Check] = partial(tuple.__new__, Check)  # `Check(…)` in half the time
-# A batch as JSON: [[id, status, time of hop 2, time of hop 3, …], …]. An unavailable check may end with its cause.
-Wire = list[list[str | int | None]]
+# A batch as JSON: [[id, status, time of hop 2, time of hop 3, …], …]. An unavailable check may add its cause, and
+# an answered one may end with its reading, a list.
+Wire = list[list[str | int | list[int] | None]]
 
 
 def make_requested(ids: Iterable[str]) -> list[Check]:
@@ -169,21 +202,34 @@ def stamp(checks: Sequence[Check], take: Callable[[int], Iterable[int]]) -> list
     """Return the checks with a timestamp appended to each trail. `take(n)` returns n timestamps (`Clock.take`)."""
     times = take(len(checks))
     return [
-        make_failed(check[0], (*check[2], time), check._cause)
-        if type(check) is _FailedCheck and check[1] is _UNAVAILABLE
+        _stamp_detailed(check, time)
+        if type(check) is _DetailedCheck
         else _make_check((check[0], check[1], (*check[2], time)))
         for check, time in zip(checks, times, strict=True)
     ]
 
 
+def _stamp_detailed(check: _DetailedCheck, time: int) -> Check:
+    stamped = tuple.__new__(_DetailedCheck, (check[0], check[1], (*check[2], time)))
+    stamped._cause, stamped._reading = check._cause, check._reading
+    return stamped
+
+
 def encode(checks: Iterable[Check]) -> Wire:
     """Convert checks to the wire format, which omits the time of hop 1 because the id has it."""
     return [
-        [check[0], check[1], *check[2][1:], check._cause.packed]
-        if type(check) is _FailedCheck and check[1] is _UNAVAILABLE
-        else [check[0], check[1], *check[2][1:]]
+        _encode_detailed(check) if type(check) is _DetailedCheck else [check[0], check[1], *check[2][1:]]
         for check in checks
     ]
+
+
+def _encode_detailed(check: _DetailedCheck) -> list[str | int | list[int] | None]:
+    entry: list[str | int | list[int] | None] = [check[0], check[1], *check[2][1:]]
+    if check[1] is _UNAVAILABLE:
+        entry.append(check._cause.packed)
+    if check._reading and check[1] in _ANSWERS:
+        entry.append(check._reading.encode())
+    return entry
 
 
 def decode(batch: object, hops: int) -> list[Check]:
@@ -201,6 +247,9 @@ def decode(batch: object, hops: int) -> list[Check]:
             cause = None
         elif isinstance(entry, list) and len(entry) == hops + 2 and entry[1] == 0 and type(entry[-1]) is str:
             check_id, status, *times, cause = entry
+        elif isinstance(entry, list) and is_answered and len(entry) > hops + 1 and type(entry[-1]) is list:
+            checks.append(_decode_measured(entry, hops))
+            continue
         else:
             raise _wrong_length(entry, hops)
         trail = (requested_at(check_id), *times)
@@ -219,6 +268,16 @@ def decode(batch: object, hops: int) -> list[Check]:
 
 _ANSWERS = (Status.UNAVAILABLE, Status.AVAILABLE)
 _UNAVAILABLE = Status.UNAVAILABLE
+
+
+def _decode_measured(entry: list[Any], hops: int) -> Check:
+    try:
+        reading = Reading.decode(entry[-1])
+    except ValueError:
+        raise _wrong_length(entry, hops) from None
+    if type(entry[-2]) is list:
+        raise _wrong_length(entry, hops)
+    return add_reading(decode([entry[:-1]], hops)[0], reading)
 
 
 def _cause(packed: str) -> Cause:

@@ -9,7 +9,7 @@ import redis
 
 from comun import causes, store
 from comun.ids import requested_at
-from comun.messages import PATH_HOPS, Check, Status, make_failed
+from comun.messages import PATH_HOPS, Check, Reading, Status, add_reading, make_failed
 from comun.store import RUN, SET_ASIDE, UNNUMBERED, Command, Write, entries
 from comun.store.script import Script
 
@@ -194,8 +194,12 @@ def _decode_stored(check_id: str, packed: str) -> Check | None:
 
 
 def encode_result(check: Check) -> str:
-    """Encode a result: the status and the hop times after the first, separated by commas, then `;` and any cause."""
+    """Encode a result: the status and the hop times after the first, `|` and any reading, `;` and any cause."""
     numbers = orjson.dumps((check.status, *check.trail[1:]))[1:-1].decode()
+    if type(check) is Check:
+        return numbers
+    if reading := check.reading:
+        numbers = f"{numbers}|{','.join(map(str, reading.encode()))}"
     if check.status or (cause := check.cause) is None or cause == causes.UNRECORDED:
         return numbers
     return f"{numbers};{cause.packed}"
@@ -204,6 +208,7 @@ def encode_result(check: Check) -> str:
 def decode_result(check_id: str, packed: str) -> Check:
     """Decode and validate the output of `encode_result`. Raises ValueError or OverflowError."""
     numbers, _mark, cause = packed.partition(";")
+    numbers, _mark, reading = numbers.partition("|")
     status, *times = map(int, numbers.split(","))
     check = Check(check_id, Status(status), (requested_at(check_id), *times))
     for microseconds in check.trail:
@@ -212,4 +217,6 @@ def decode_result(check_id: str, packed: str) -> Check:
         2 if check.status is Status.UNANSWERED else len(PATH_HOPS)
     ):
         raise ValueError("not an end")
-    return make_failed(check_id, check.trail, causes.unpack(cause)) if cause and not status else check
+    if cause and not status:
+        check = make_failed(check_id, check.trail, causes.unpack(cause))
+    return add_reading(check, Reading.decode([*map(int, reading.split(","))])) if reading else check

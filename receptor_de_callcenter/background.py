@@ -13,7 +13,7 @@ from comun.causes import Cause
 from comun.config.receptor_model import TIMEOUTS
 from comun.errors import StoreUnavailable
 from comun.ids import get_key
-from comun.messages import Check, Status, make_failed
+from comun.messages import Check, Reading, Status, add_reading, make_failed
 from comun.store.probe_leases import ProbeLeases
 from comun.store.retry import Loop, sleep_safely
 from receptor_de_callcenter.failures import Failure
@@ -70,7 +70,7 @@ class Background:
             self._held_ids.update(new_probes)
         self._renewer.start()
         for check, queue in new_probes.values():
-            queue.submit(check.id, partial(self._queue_answer, check))
+            queue.submit_measured(check.id, partial(self._queue_answer, check))
 
     def wait_for_room(self) -> None:
         """Block while ROOM checks of the call center are held, at most for the time that one message can take."""
@@ -86,8 +86,9 @@ class Background:
         with self._renewing, suppress(StoreUnavailable):
             self._leases.renew(unanswered, 0)
 
-    def _queue_answer(self, check: Check, failure: Failure | None) -> None:
-        self._answers.append(with_answer(check, failure.cause if failure else None))
+    def _queue_answer(self, check: Check, failure: Failure | None, reading: Reading) -> None:
+        answer = with_answer(check, failure.cause if failure else None)
+        self._answers.append(add_reading(answer, reading) if get_key(check.id) else answer)
         self._answered()
         self._sender.wake()
 

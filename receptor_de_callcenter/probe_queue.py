@@ -12,18 +12,20 @@ from typing import NamedTuple
 from comun.causes import Cause, Code
 from comun.config.targets import Target
 from comun.http.conditions import check_latency
+from comun.messages import Reading
 from receptor_de_callcenter.event_loop import ProbeLoop, get_probe_loop
 from receptor_de_callcenter.failures import Failure, classify_timeout
 from receptor_de_callcenter.probes import Probe
 
 STALL = 1.0  # seconds of event loop lag from which a timeout may be this process's fault
 Done = Callable[[Failure | None], object]  # called on the event loop with a check's result
+Measured = Callable[[Failure | None, Reading], object]  # the same, with what the probe measured
 
 
 class _WaitingCheck(NamedTuple):
     id: str
     since: float  # monotonic seconds
-    done: Done
+    done: Measured
 
 
 class ProbeQueue:
@@ -44,7 +46,7 @@ class ProbeQueue:
         """
         self._target = target
         self._probe = probe
-        self._at_once = at_once
+        self._at_once = 1 if probe.is_serial else at_once
         self._share_after = share_after
         self._observe = observe
         self._waiting: deque[_WaitingCheck] = deque()
@@ -54,6 +56,10 @@ class ProbeQueue:
 
     def submit(self, check_id: str, done: Done) -> None:
         """Queue a check, from any thread. `done` must not block."""
+        self.submit_measured(check_id, lambda failure, _reading: done(failure))
+
+    def submit_measured(self, check_id: str, done: Measured) -> None:
+        """Queue a check as `submit` does, and pass the probe's reading too."""
         loop = get_probe_loop()
         loop.call(partial(self._enqueue, loop, _WaitingCheck(check_id, time.monotonic(), done)))
 
@@ -68,6 +74,10 @@ class ProbeQueue:
             answered()
         return results
 
+    def close(self) -> None:
+        """Close the probe; see `Probe.close`."""
+        self._probe.close()
+
     def _enqueue(self, loop: ProbeLoop, check: _WaitingCheck) -> None:
         self._waiting.append(check)
         if self._running < self._at_once:
@@ -81,10 +91,11 @@ class ProbeQueue:
             while self._waiting:
                 async with loop.slot(is_slow=is_extra or self._timed_out):
                     if checks := self._take_checks():
-                        failure = await self._probe_with_retry(loop, checks[0].id)
+                        failure, seconds = await self._probe_with_retry(loop, checks[0].id)
+                        reading = self._probe.make_reading(seconds)
                         self._observe(failure)
                         for check in checks:
-                            check.done(failure)
+                            check.done(failure, reading)
         finally:
             self._running -= 1
 
@@ -93,16 +104,19 @@ class ProbeQueue:
         count = len(self._waiting) if is_overloaded else min(1, len(self._waiting))
         return [self._waiting.popleft() for _ in range(count)]
 
-    async def _probe_with_retry(self, loop: ProbeLoop, check_id: str) -> Failure | None:
-        """Probe the target. If a delay of this process may explain a late answer, probe it once more."""
-        failure, lag = await self._probe_once(loop, check_id)
-        if lag:
+    async def _probe_with_retry(self, loop: ProbeLoop, check_id: str) -> tuple[Failure | None, float]:
+        """Probe the target, once more if a delay of this process may explain a late answer. Also return the seconds."""
+        for _attempt in range(2):
+            started = time.monotonic()
             failure, lag = await self._probe_once(loop, check_id)
+            if not lag:
+                break
+        seconds = time.monotonic() - started
         if lag >= STALL:
-            return Failure(Cause(Code.CLIENT, f"event loop lag {lag:.1f} s"))
-        if failure is None or not self._target.secrets:
-            return failure
-        return failure._replace(cause=Cause(failure.cause.code, self._target.redact(failure.cause.detail)))
+            failure = Failure(Cause(Code.CLIENT, f"event loop lag {lag:.1f} s"))
+        elif failure and self._target.secrets:
+            failure = failure._replace(cause=Cause(failure.cause.code, self._target.redact(failure.cause.detail)))
+        return failure, seconds
 
     async def _probe_once(self, loop: ProbeLoop, check_id: str) -> tuple[Failure | None, float]:
         """Return the result of one probe, and the seconds of event loop lag if they may explain its failure."""

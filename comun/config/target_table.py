@@ -35,7 +35,7 @@ LONGEST_TIMEOUT = 20.0  # seconds; below the default CHECK_DEADLINE
 
 _COMMON = ("name", "interval", "failures", "successes", "objective")
 _OF_PROBES = ("url", "timeout", "max_latency")
-_OF_HTTP = ("headers", "status", "body_contains", "body_matches", "json", "external_redirects")
+_OF_HTTP = ("method", "body", "headers", "status", "body_contains", "body_matches", "json", "external_redirects")
 _OF_HTTPS = ("certificate_valid_for",)
 _OF_HEARTBEATS = ("heartbeat", "cron", "timezone", "grace", "token")
 KEYS = (*_COMMON, *_OF_PROBES, *_OF_HTTP, *_OF_HTTPS, *_OF_HEARTBEATS)
@@ -43,7 +43,8 @@ KEYS = (*_COMMON, *_OF_PROBES, *_OF_HTTP, *_OF_HTTPS, *_OF_HEARTBEATS)
 _SYNONYMS = {
     **dict.fromkeys(("period", "kind", "type"), "heartbeat"),
     **dict.fromkeys(("expect", "code"), "status"),
-    **dict.fromkeys(("body", "contains", "keyword"), "body_contains"),
+    **dict.fromkeys(("contains", "keyword"), "body_contains"),
+    **dict.fromkeys(("data", "payload"), "body"),
     **dict.fromkeys(("pattern", "regex"), "body_matches"),
     **dict.fromkeys(("address", "host", "endpoint"), "url"),
     **dict.fromkeys(("every", "frequency"), "interval"),
@@ -53,6 +54,7 @@ _SYNONYMS = {
     "retries": "failures",
     "where": "json",
 }
+_METHODS = ("GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS")
 _HEADER_NAME = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+")
 _ESCAPES: Mapping[str | int, variables.Escape] = {
     "url": variables.escape_for_url,
@@ -140,6 +142,12 @@ def _flatten_json(value: object, path: tuple[str, ...]) -> Iterator[tuple[tuple[
         raise ValueError(_("una tabla de textos, números o booleanos, como {example}", example='{ status = "UP" }'))
 
 
+def _parse_method(value: object) -> str:
+    if (method := str(value).strip().upper()) not in _METHODS:
+        raise ValueError(_("uno de estos métodos: {methods}", methods=", ".join(_METHODS)))
+    return method
+
+
 def _parse_headers(value: object) -> tuple[tuple[str, str], ...]:
     if isinstance(value, dict) and all(type(text) in (str, int) for text in value.values()):
         headers = tuple((name, str(text).strip()) for name, text in value.items())
@@ -162,6 +170,8 @@ class TargetTable(Table):
     url: Annotated[Model | Component | None, parsed_by(_parse_probe)] = None
     timeout: Annotated[float | None, parsed_by(_make_time_parser(receptor_model.TIMEOUTS[0], LONGEST_TIMEOUT))] = None
     max_latency: Annotated[float | None, parsed_by(_make_time_parser(0.001, LONGEST_TIMEOUT))] = None
+    method: Annotated[str, parsed_by(_parse_method)] = "GET"
+    body: Annotated[str, parsed_by(_parse_text)] = ""
     headers: Annotated[tuple[tuple[str, str], ...], parsed_by(_parse_headers)] = ()
     status: Annotated[frozenset[int], parsed_by(_parse_statuses)] = frozenset()
     body_contains: Annotated[tuple[str, ...], parsed_by(_parse_texts)] = ()
@@ -196,9 +206,20 @@ class TargetTable(Table):
                 raise BadKeyError(key, _("un destino de tipo {kind} no admite esta clave", kind=kind))
         return self
 
+    @model_validator(mode="after")
+    def _has_method_for_its_bodies(self) -> Self:
+        if self.body and "method" not in self.model_fields_set:
+            raise BadKeyError("body", _("se envía, y necesita method; la respuesta se comprueba con body_contains"))
+        if self.method == "HEAD" and (self.body_contains or self.body_matches or self.json_values):
+            raise BadKeyError("method", _("la respuesta a HEAD no tiene un cuerpo que comprobar"))
+        return self
+
     def build_target(self, default_timeout: float, values: list[str]) -> Target:
         """Return the target. `values` are those of the variables that may hold its secrets."""
         target = self._build_probed(self.url, default_timeout) if self.url else self._build_heartbeat()
+        headers = target.headers
+        if self.body and not _find_content_type(headers):
+            headers = (*headers, ("Content-Type", _guess_content_type(self.body)))
         return replace(
             target,
             interval=self.interval or target.interval,
@@ -207,6 +228,9 @@ class TargetTable(Table):
             objective=self.objective,
             external_redirects=self.external_redirects,
             secrets=_list_secrets(target, values),
+            method=self.method,
+            body=self.body.encode(errors="surrogateescape") or None,
+            headers=headers,
         )
 
     def _build_heartbeat(self) -> Target:
@@ -306,7 +330,7 @@ class _Document(Table):
 class TargetsFile(TypedFile):
     """The text of a targets file."""
 
-    private_keys = frozenset(("url", "headers", "token", "body_contains", "body_matches", "json"))
+    private_keys = frozenset(("url", "body", "headers", "token", "body_contains", "body_matches", "json"))
     synonyms = _SYNONYMS
 
     def load_targets(self, timeout: float, deadline: float) -> Targets:
@@ -351,10 +375,16 @@ class TargetsFile(TypedFile):
         return label + super().label_key(key_path[2:])
 
     def substitute(self, text: str, key_path: KeyPath, lookup: variables.Lookup) -> str:
+        if key_path[::2] == ("target", "body") and len(key_path) == 3:
+            headers: tuple[tuple[str, str], ...] = ()
+            with suppress(ValueError):  # reported with its own key
+                headers = _parse_headers(self.data["target"][key_path[1]].get("headers", {}))
+            content_type = _find_content_type(headers) or _guess_content_type(text)
+            return variables.substitute(text, lookup, variables.choose_body_escape(text, content_type.lower()))
         return variables.substitute(text, lookup, _ESCAPES.get(key_path[-1]) if len(key_path) == 3 else None)
 
     def allows_null(self, key_path: KeyPath) -> bool:
-        return not {"body_contains", "body_matches", "json"}.isdisjoint(key_path)
+        return not {"body", "body_contains", "body_matches", "json"}.isdisjoint(key_path)
 
 
 def build(table: Mapping[str, Any], variable: Callable[[str], str | None], timeout: float) -> Target:
@@ -362,6 +392,15 @@ def build(table: Mapping[str, Any], variable: Callable[[str], str | None], timeo
     file = TargetsFile("", Path(), variable)
     file.data = {"target": [dict(table)]}
     return next(iter(file.load_targets(timeout, math.inf)))
+
+
+def _find_content_type(headers: tuple[tuple[str, str], ...]) -> str:
+    return next((value for name, value in headers if name.lower() == "content-type"), "")
+
+
+def _guess_content_type(body: str) -> str:
+    """Return the type of JSON if the body looks like JSON, or else that of a form, as curl does."""
+    return "application/json" if variables.is_json_text(body) else "application/x-www-form-urlencoded"
 
 
 def _find_conflicts(target: Target, same_key: Target, deadline: float | None) -> Iterator[tuple[str, str]]:

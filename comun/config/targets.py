@@ -52,6 +52,8 @@ class Target:
     objective: float | None = None  # required availability, from 0 to 1; None uses MONITOR_TARGET
     secrets: tuple[str, ...] = field(default=(), repr=False)  # texts that `redact` hides
     external_redirects: bool = False  # whether a probe follows redirects to other origins, without credentials
+    method: str = "GET"
+    body: bytes | None = field(default=None, repr=False)  # of the request
     key: str = field(init=False)  # identifies the target in its checks' ids
 
     def __post_init__(self) -> None:

@@ -7,6 +7,7 @@ import html
 import json
 import logging
 import math
+import re
 from collections.abc import Iterable, Iterator, Mapping
 from functools import lru_cache
 from typing import Any, NamedTuple
@@ -18,6 +19,7 @@ from comun.text import clean
 
 log = logging.getLogger(__name__)
 MISSING: Any = object()  # a value that a document lacks, as opposed to null
+MATCH_TIMEOUT = 1.0  # CPU seconds for a regular expression; a linear search of the largest body takes about half
 _DAY = 86_400.0
 # A response may hold secrets, so a cause quotes only numbers, booleans, null and these words.
 _STATES = frozenset(
@@ -95,8 +97,8 @@ def check_status(conditions: Conditions, status: int) -> Cause | None:
     return None if status in conditions.statuses else Cause(Code.STATUS, f"HTTP {status}")
 
 
-def check_body(conditions: Conditions, body: bytes) -> Cause | None:
-    """Evaluate the text and JSON conditions on a UTF-8 body."""
+def check_body(conditions: Conditions, body: bytes, timeout: float = MATCH_TIMEOUT) -> Cause | None:
+    """Evaluate the text and JSON conditions on a UTF-8 body. A pattern that needs more than `timeout` seconds fails."""
     if not needs_body(conditions):
         return None
     text = decode_text(body)
@@ -104,8 +106,12 @@ def check_body(conditions: Conditions, body: bytes) -> Cause | None:
         # A page may spell "ó" as an entity. Markup such as "<h1>" must be there itself.
         if fragment not in text and (fragment.isascii() or fragment not in html.unescape(text)):
             return Cause(Code.BODY, f'body_contains "{fragment}"')
-    if conditions.body_matches and not conditions.body_matches.search(text):
-        return Cause(Code.BODY, f'body_matches "{conditions.body_matches.pattern}"')
+    if pattern := conditions.body_matches:
+        try:
+            if not _compile_with_timeout(pattern).search(text, timeout=timeout, concurrent=True):
+                return Cause(Code.BODY, f'body_matches "{pattern.pattern}"')
+        except TimeoutError:
+            return Cause(Code.BODY, f'body_matches > {timeout:g} s CPU: "{pattern.pattern}"')
     return _check_json(conditions, body) if conditions.json else None
 
 
@@ -122,6 +128,15 @@ def check_certificate(conditions: Conditions, seconds_left: float) -> Cause | No
         return None
     unit, name = (_DAY, "d") if minimum >= _DAY else (3_600.0, "h")
     return Cause(Code.CERTIFICATE, f"{math.floor(seconds_left / unit * 10) / 10:g} {name} < {minimum / unit:g} {name}")
+
+
+@lru_cache(maxsize=1_024)
+def _compile_with_timeout(pattern: re.Pattern[str]) -> Any:
+    """Compile a pattern again with an engine that takes a timeout, and that releases the GIL while it searches."""
+    import regex  # noqa: PLC0415 only a process that has a pattern pays its memory
+
+    flags = sum(getattr(regex, name) for name in "AIMSX" if pattern.flags & getattr(re, name))
+    return regex.compile(pattern.pattern, flags | regex.VERSION0)
 
 
 def _check_json(conditions: Conditions, body: bytes) -> Cause | None:

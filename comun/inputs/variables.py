@@ -4,6 +4,7 @@
 escapes: they mean a dollar sign before a value, and an id in braces.
 """
 
+import json
 import re
 from collections.abc import Callable
 from urllib.parse import quote
@@ -17,6 +18,7 @@ Escape = Callable[[str, str, str], str]  # (value, expanded text before it, temp
 _SPECIAL = re.compile(r"\$\{(?:\w{1,256}\})?|\{[A-Za-z_]\w{0,256}\}|\$[A-Z][A-Z0-9_]{2,256}")
 _ENCODED = re.compile(r"(?:[\w.~!$&'()*+,;=:-]|%[0-9A-Fa-f]{2})*", re.ASCII).fullmatch
 _NEXT_URL = re.compile(r";(?=[\w+]+://)")  # kombu's list of brokers
+_JSON_STRING = re.compile(r'"(?>[^"\\]|\\.)*+"', re.DOTALL)
 _USERINFO_REST = re.compile(r"([^/@]*)@")
 
 
@@ -66,6 +68,23 @@ def escape_for_url(value: str, before: str, after: str) -> str:
 def escape_for_query(value: str, before: str, _after: str) -> str:
     """Encode the value of a parameter; a variable in the place of a name stands for whole parameters."""
     return _percent_encode(value, "") if "=" in before.rpartition("&")[2] else value
+
+
+def is_json_text(body: str) -> bool:
+    """Return whether a body starts like a JSON object or array, and not with a placeholder."""
+    return bool(re.match(r'\s*(?:\{\s*"|\[)', body))
+
+
+def choose_body_escape(text: str, content_type: str) -> Escape | None:
+    """Return the escape for a request body: that of a form, that of JSON, or none. `content_type` is lower case."""
+    if "x-www-form-urlencoded" in content_type and not is_json_text(text):  # `curl -d` calls everything a form
+        return escape_for_query
+    return _escape_for_json if "json" in content_type or text.lstrip().startswith(("{", "[")) else None
+
+
+def _escape_for_json(value: str, before: str, _after: str) -> str:
+    """Escape a value inside a JSON string; elsewhere it is JSON itself, such as a number."""
+    return json.dumps(value)[1:-1] if '"' in _JSON_STRING.sub("", before) else value
 
 
 def _percent_encode(value: str, safe: str) -> str:

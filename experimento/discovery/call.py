@@ -12,9 +12,8 @@ from enum import Enum
 from typing import Any, NamedTuple
 from urllib.parse import unquote, unquote_plus
 
-from comun.inputs.variables import escape_literal
+from comun.inputs.variables import escape_literal, is_json_text
 from experimento.discovery.words import UNSET
-from experimento.system.expansion import is_json_text
 from experimento.system.http_request import FORM, get_header
 
 # Unicode reserves U+FDD0 to U+FDEF for a program's internal use.

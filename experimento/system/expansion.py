@@ -1,22 +1,15 @@
 """Expands `${NAME}` in the values of an experiment file; each value is escaped for the syntax around it."""
 
-import json
 import re
 from collections.abc import Mapping
 
-from comun.inputs.variables import Escape, Lookup, escape_for_query, escape_for_url, substitute
+from comun.inputs.variables import Escape, Lookup, choose_body_escape, escape_for_url, substitute
 from experimento.system import shell
 
 SHELL_KEYS = {("put", "command"), ("witness", "command"), ("process", "start")}
 SHELL_KEYS |= {("fault", "inject"), ("fault", "undo"), ("monitor", "command")}
 BODIES = (("put", "body"), ("setup", "body"))
 _FILLED = {"url", "token", "headers", "cookies", "body", "form"}  # keys of a request that take `{placeholders}`
-_JSON_STRING = re.compile(r'"(?>[^"\\]|\\.)*+"', re.DOTALL)
-
-
-def is_json_text(body: str) -> bool:
-    """Return whether a body starts like a JSON object or array, and not with a placeholder."""
-    return bool(re.match(r'\s*(?:\{\s*"|\[)', body))
 
 
 def expand(text: str, keys: tuple[str, ...], lookup: Lookup, content_type: str = "") -> str:
@@ -27,7 +20,7 @@ def expand(text: str, keys: tuple[str, ...], lookup: Lookup, content_type: str =
     protect = _hide_braces if _takes_placeholders(keys) else str
     if keys in SHELL_KEYS:
         return shell.expand(text, lookup, protect)
-    escape = _choose_body_escape(text, content_type.lower()) if keys in BODIES else _ESCAPES.get(keys)
+    escape = choose_body_escape(text, content_type.lower()) if keys in BODIES else _ESCAPES.get(keys)
     return substitute(text, lookup, escape, protect)
 
 
@@ -47,11 +40,6 @@ def _hide_braces(text: str) -> str:
     return text.replace("{", "${'{'}")
 
 
-def _escape_for_json(value: str, before: str, _after: str) -> str:
-    """Escape a value inside a JSON string; elsewhere it is JSON itself, such as a number."""
-    return json.dumps(value)[1:-1] if '"' in _JSON_STRING.sub("", before) else value
-
-
 def _escape_for_sql(value: str, before: str, _after: str) -> str:
     """Escape a value inside a string literal, where SQLAlchemy would still take `:name` for a parameter."""
     return value.replace("'", "''").replace(":", "\\:") if before.count("'") % 2 else value
@@ -59,12 +47,6 @@ def _escape_for_sql(value: str, before: str, _after: str) -> str:
 
 def _escape_for_regex(value: str, _before: str, _after: str) -> str:
     return re.escape(value)
-
-
-def _choose_body_escape(text: str, content_type: str) -> Escape | None:
-    if "x-www-form-urlencoded" in content_type and not is_json_text(text):  # `curl -d` calls everything a form
-        return escape_for_query
-    return _escape_for_json if "json" in content_type or text.lstrip().startswith(("{", "[")) else None
 
 
 _ESCAPES: Mapping[tuple[str, ...], Escape] = {

@@ -13,8 +13,7 @@ from comun import files
 from comun.errors import ConfigurationError
 from comun.i18n.language import _
 from comun.inputs.typed_file import Scalar
-from comun.inputs.variables import LITERAL
-from experimento.system.expansion import is_json_text
+from comun.inputs.variables import LITERAL, is_json_text
 from experimento.system.http_tables import PLACEHOLDER, FormPart, HttpRequest, Upload
 
 FORM = "application/x-www-form-urlencoded"

@@ -49,7 +49,7 @@ def collect_gauges(entries: Sequence[Entry], now: float) -> Iterator[Metric]:
     stale = sample_known(lambda entry: entry.target.is_stale(entry.state, now))
     yield _build_gauge("suite_target_stale", "Whether a target's scheduled checks have stopped getting answers.", stale)
     latency = sample_known(lambda entry: entry.state.latency and entry.state.latency / 1e6)
-    yield _build_gauge("suite_target_latency_seconds", "End-to-end latency of a target's last check.", latency)
+    yield _build_gauge("suite_target_latency_seconds", "Duration of a target's last probe.", latency)
     objective = sample_known(lambda entry: entry.target.objective)
     yield _build_gauge("suite_target_objective_ratio", "A target's required availability.", objective)
     starts = (

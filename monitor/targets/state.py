@@ -47,7 +47,7 @@ class TargetState:
     overdue: str = ""  # id of the last check counted as a failure for missing its deadline
     said: float = 0.0  # epoch seconds; time of the last alert or reminder, 0 if none
     checked: int = 0  # time of the last answer
-    latency: int | None = None  # of the last answer, end to end
+    latency: int | None = None  # of the last answer: its probe's own, or end to end if it had no probe
     outcomes: str = ""  # the last answers, oldest first: "1" for a success and "0" for a failure
     failing: int = 0  # consecutive failures
     failed: int = 0  # time of the last failure
@@ -56,6 +56,8 @@ class TargetState:
     against_unobserved: int = 0  # the same within the streak
     incident: Incident | None = None  # the latest, open or closed
     incidents: int = 0  # all that were ever opened
+    queue_length: int | None = None  # of a queue target, at the last answer
+    queue_wait: int | None = None
 
     @property
     def is_down(self) -> bool:
@@ -172,10 +174,13 @@ def _add_gap(state: TargetState, check: Check, at: int, longest_gap: float) -> T
 
 def _record_answer(state: TargetState, check: Check, at: int) -> TargetState:
     is_success, is_answer = check.status is Status.AVAILABLE, check.status is not Status.UNANSWERED
+    reading = check.reading
     return replace(
         state,
         checked=at if is_answer else max(at, state.checked),
-        latency=max(0, at - check.trail[0]) if is_answer else None,
+        latency=reading.latency if reading else max(0, at - check.trail[0]) if is_answer else None,
+        queue_length=reading.length if reading else None,
+        queue_wait=reading.wait if reading else None,
         outcomes=f"{state.outcomes}{is_success:d}"[-OUTCOMES_KEPT:],
         failing=0 if is_success else state.failing + 1,
         failed=state.failed if is_success else at,

@@ -5,6 +5,7 @@ from concurrent.futures import Future
 
 from comun.causes import Cause, Code
 from comun.config.targets import DEFAULT, Target
+from comun.messages import Reading
 from receptor_de_callcenter.event_loop import DaemonThreads
 from receptor_de_callcenter.failures import Failure
 
@@ -17,10 +18,18 @@ class Probe:
     """The probe of one target. The caller limits its duration by cancelling `run`."""
 
     host = ""  # the target's host name, if it has one
+    is_serial = False  # whether the target's probes must run one at a time
 
     async def run(self, check_id: str) -> Failure | None:
         """Return None if the target is available. An exception counts as a failure of the receptor itself."""
         raise NotImplementedError
+
+    def make_reading(self, seconds: float) -> Reading:
+        """Return what the latest run measured. It took `seconds`."""
+        return Reading(int(seconds * 1e6))
+
+    def close(self) -> None:
+        """Remove what the probe has put into its target, once the target is no longer watched. May block."""
 
 
 class BlockingProbe(Probe):

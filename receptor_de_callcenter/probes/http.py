@@ -1,5 +1,6 @@
 """The probe of an HTTP or HTTPS target."""
 
+import asyncio
 import re
 import time
 from collections.abc import Mapping
@@ -22,6 +23,8 @@ from receptor_de_callcenter.probes.base import Probe
 
 UNUSED_BODY_LIMIT = 65_536  # maximum bytes read from a response body that no condition needs
 STREAM_WAIT = 1.0  # maximum seconds from a check's start for which a body that may be endless is watched for a break
+_INLINE_BODY = 16_384  # bytes up to which conditions without a pattern are evaluated on the event loop
+_INLINE_MATCH = 0.005  # CPU seconds for a pattern on the event loop, where it delays every other target
 _HEADERS = {
     "User-Agent": "availability-experiment",
     "Accept": "*/*",
@@ -44,7 +47,7 @@ _OUTAGE_TITLE = re.compile(
 
 
 class HttpProbe(Probe):
-    """Sends a GET on a new connection, so that every check also tests the connection and the TLS handshake."""
+    """Sends a request on a new connection, so that every check also tests the connection and the TLS handshake."""
 
     def __init__(
         self,
@@ -55,6 +58,8 @@ class HttpProbe(Probe):
         *,
         timeout: float = 2 * STREAM_WAIT,
         may_leave_origin: bool = False,
+        method: str = "GET",
+        body: bytes | None = None,
     ) -> None:
         """`unused_body` is the number of bytes to wait for if no condition needs the body. `timeout` is in seconds.
 
@@ -69,6 +74,7 @@ class HttpProbe(Probe):
             headers
         )
         self._foreign_headers = _HEADERS if may_leave_origin else None
+        self._method, self._body = method, body
         self._conditions = wanted
         self._limit = BODY_LIMIT if conditions.needs_body(wanted) else unused_body
         self._stream_wait = min(STREAM_WAIT, timeout / 2, (wanted.max_latency or timeout) / 2)
@@ -78,14 +84,19 @@ class HttpProbe(Probe):
         try:
             response = await client.request(
                 connection,
-                "GET",
+                self._method,
                 self._url,
                 self._headers,
+                body=self._body,
                 final=self._conditions.statuses,
                 foreign_headers=self._foreign_headers,
                 time_left=partial(self._limit_wait, time.monotonic() + self._stream_wait),
             )
-            cause = self._check_response(response) or self._check_certificates(connection)
+            if self._conditions.body_matches or (self._limit == BODY_LIMIT and len(response.body) > _INLINE_BODY):
+                cause = await asyncio.to_thread(self._check_response, response)
+            else:
+                cause = self._check_response(response)
+            cause = cause or self._check_certificates(connection)
         except HttpError as exc:
             return Failure(self._classify_error(exc), exc)
         finally:
@@ -106,7 +117,7 @@ class HttpProbe(Probe):
         is_stream = bool(_STREAM_TYPE.search(media_type)) or "icy-name" in response.headers
         if not is_stream and _is_document(media_type, response.body):
             return None
-        if conditions.check_body(self._conditions, response.body):
+        if conditions.check_body(self._conditions, response.body, _INLINE_MATCH):
             return None
         return 0 if is_stream else deadline - time.monotonic()
 
@@ -152,6 +163,8 @@ def build_probe(target: Target, component: Component) -> Probe:
         UNUSED_BODY_LIMIT,
         timeout=target.timeout,
         may_leave_origin=target.external_redirects,
+        method=target.method,
+        body=target.body,
     )
 
 

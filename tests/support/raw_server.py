@@ -38,7 +38,7 @@ def answering(reply: bytes | Callable[[Received], bytes], *, close: bool = False
             self.answered = time.monotonic()
             self.close_connection = close or not raw
 
-        do_POST = do_PUT = do_PATCH = do_DELETE = do_CONNECT = do_GET
+        do_HEAD = do_POST = do_PUT = do_PATCH = do_DELETE = do_CONNECT = do_GET
 
     with serving("ok", Raw) as stub:
         stub.received = received

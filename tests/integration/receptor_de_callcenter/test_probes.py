@@ -7,6 +7,7 @@ import threading
 from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
 from importlib import import_module
+from queue import SimpleQueue
 
 import pytest
 import trustme
@@ -23,7 +24,7 @@ from tests.support.broker_process import BrokerProcess
 from tests.support.raw_server import answering, response
 from tests.support.stub import serving
 from tests.support.tls import ended_here
-from tests.support.waiting import free_port
+from tests.support.waiting import free_port, wait_until
 
 SECRET = "s3cr3t"  # noqa: S105 made up
 OK = response(b'{"status": "UP"}')
@@ -230,3 +231,46 @@ def test_a_function_gives_its_cause_and_a_traceback_without_secrets(statement, c
         del sys.modules["shop_probe"]
     assert SECRET not in caplog.text
     assert ('shop_probe.py", line 3, in check' in caplog.text) == bool(cause and cause.code is Code.EXCEPTION)
+
+
+@pytest.mark.parametrize(
+    ("keys", "content_type", "body"),
+    [
+        ({"body": '{"price": 10.50, "key": "${TOKEN}"}'}, "application/json", b'{"price": 10.50, "key": "a\\"&b"}'),
+        ({"body": "key=${TOKEN}&a=%2F"}, "application/x-www-form-urlencoded", b"key=a%22%26b&a=%2F"),
+        ({"body": "año ${TOKEN}", "headers": {"content-type": "text/plain"}}, "text/plain", 'año a"&b'.encode()),
+    ],
+)
+def test_a_request_has_the_method_and_body_of_its_target(keys, content_type, body):
+    with answering(OK) as server:
+        target = target_table.build({"name": "a", "url": server.url, "method": "post", **keys}, lambda _: 'a"&b', 20.0)
+        assert ProbeQueue(target, build_probe(target, target.probe), at_once=1).run_all(["an id"]) == [None]
+    (request,) = server.received
+    assert (request.method, request.headers.get_all("Content-Type"), request.body) == ("POST", [content_type], body)
+
+
+def test_a_head_request_waits_for_no_body():
+    with answering(b"HTTP/1.1 200 OK\r\nContent-Type: text/html\r\nContent-Length: 50\r\n\r\n") as server:
+        assert cause_of(server.url, method="HEAD") is None
+
+
+def test_a_pattern_with_leading_wildcards_is_decided_on_a_large_page():
+    with answering(response(b"lorem ipsum " * 17_000)) as server:
+        assert cause_of(server.url, body_matches=".*Welcome.*") == Cause(Code.BODY, 'body_matches ".*Welcome.*"')
+
+
+def test_a_pattern_that_backtracks_without_end_fails_alone():
+    finished = SimpleQueue()
+
+    def submit(url, **keys):
+        target = target_table.build({"name": "shop", "url": url, **keys}, lambda _name: None, 20.0)
+        queue = ProbeQueue(target, build_probe(target, target.probe), at_once=1)
+        queue.submit_measured("an id", lambda failure, reading: finished.put((failure and failure.cause, reading)))
+
+    with answering(response(b"a" * 90 + b"b")) as server:
+        submit(server.url, body_matches="(a|aa)+$")
+        wait_until(lambda: server.received, 30)
+        submit(server.url)
+        (first, quick), (second, slow) = finished.get(timeout=60), finished.get(timeout=60)
+    assert (first, second) == (None, Cause(Code.BODY, 'body_matches > 1 s CPU: "(a|aa)+$"'))
+    assert quick.latency < slow.latency

@@ -10,7 +10,18 @@ from comun.causes import MAX_DETAIL, UNRECORDED, Cause, Code, unpack
 from comun.errors import MalformedMessage
 from comun.i18n.language import use_language
 from comun.ids import DEFAULT_KEY, add_target_key, get_key, new_id, requested_at, target_key
-from comun.messages import Check, Status, decode, encode, make_failed, stamp
+from comun.messages import (
+    EARLIEST,
+    Check,
+    Reading,
+    Status,
+    add_reading,
+    decode,
+    encode,
+    make_failed,
+    make_requested,
+    stamp,
+)
 from monitor.results import decode_result, encode_result
 
 NOW = 1_790_000_000_000_999
@@ -88,3 +99,22 @@ def test_a_cause_is_described_in_the_current_language():
     with use_language("en"):
         assert Cause(Code.STATUS, "HTTP 500").describe() == "unexpected status code (HTTP 500)"
         assert all(Cause(code).describe() != code.text for code in Code)
+
+
+@pytest.mark.parametrize("reading", [Reading(0), Reading(1_500), Reading(900, 0, 0), Reading(900, 12, 5_000_000)])
+@pytest.mark.parametrize("cause", [None, Cause(Code.BODY, 'body_contains "a|b;c"')])
+def test_a_reading_survives_every_hop_and_the_store(reading, cause):
+    (check,) = make_requested([new_id(EARLIEST, 1)])
+    trail = (*check.trail, EARLIEST + 1)
+    check = make_failed(check.id, trail, cause) if cause else Check(check.id, Status.AVAILABLE, trail)
+    checks = [add_reading(check, reading)]
+    for hops in (3, 4, 5):
+        checks = decode(orjson.loads(orjson.dumps(encode(stamp(checks, lambda _count: [EARLIEST + 9])))), hops)
+    stored = decode_result(check.id, encode_result(checks[0]))
+    assert (stored, stored.cause, stored.reading) == (checks[0], cause, reading)
+
+
+@pytest.mark.parametrize("tail", [[[]], [[-1]], [[1.5]], [[1, 2]], [[True]], [[2**60]], [[1], [1]], ["refused", [1]]])
+def test_a_malformed_reading_is_refused(tail):
+    with pytest.raises(MalformedMessage):
+        decode([[new_id(EARLIEST, 1), 1, EARLIEST, EARLIEST, *tail]], 3)
