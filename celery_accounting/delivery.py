@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import platform
 from collections.abc import Mapping
 from datetime import timedelta
@@ -9,13 +10,19 @@ from typing import Any
 
 import celery
 import kombu
+from celery.utils.time import rate
 
+from celery_accounting.configuration import describe_configuration, list_overrides
 from celery_accounting.masking import without_secrets
+from celery_accounting.retries import find_retry_delay
 from celery_accounting.settings import allows_pauses
 
 _VISIBILITY_TIMEOUTS = {"redis": 3600, "sqs": 1800}  # kombu's defaults in seconds; other transports have none
 _TRANSIENT = (1, "transient")  # delivery modes that RabbitMQ keeps only in memory
 _KEY_OPTIONS = ("global_keyprefix", "sep", "master_name", "unacked_key", "unacked_index_key")
+_RESTORE_OPTIONS = ("unacked_restore_interval", "unacked_restore_throttle")  # their product is the period
+
+_log = logging.getLogger(__name__)
 
 
 def describe(consumer: Any) -> dict[str, Any]:
@@ -45,6 +52,7 @@ def describe(consumer: Any) -> dict[str, Any]:
         "result_expires": _to_seconds(app.conf.result_expires),
         "chord_expires": _to_seconds(getattr(app.backend, "chord_expires", app.conf.result_expires)),
         "accept_content": sorted(map(str, app.conf.accept_content or ())),
+        **_describe_recovery(consumer),
         "defaults": defaults,
         "tasks": {
             name: {key: value for key, value in _read_task_settings(task, worker).items() if value != defaults[key]}
@@ -64,6 +72,35 @@ def consumed(consumer: Any) -> dict[str, list[str]]:
     }
 
 
+def _describe_recovery(consumer: Any) -> dict[str, Any]:
+    """Return the settings that decide what happens after a crash, and how the application spells its settings."""
+    conf, connection = consumer.app.conf, consumer.connection
+    options, is_redis = connection.transport_options, connection.transport.driver_type == "redis"
+    interval, throttle = (
+        _to_seconds(options.get(name, 10)) if is_redis and hasattr(connection.transport.Channel, name) else 10
+        for name in _RESTORE_OPTIONS
+    )
+    try:
+        configuration = describe_configuration(consumer.app)
+    except Exception as exc:  # noqa: BLE001 - the source of the settings may be any object
+        _log.warning("cannot read how the application spells its settings (%s)", type(exc).__name__)
+        configuration = None
+    return {
+        "configuration": configuration,
+        "has_event_loop": bool(getattr(consumer, "hub", None)),
+        "restore_period": (interval or 10) * (throttle or 1) if is_redis else None,
+        "ack_emulation": bool(options.get("ack_emulation", True)),
+        "confirm_publish": bool(options.get("confirm_publish")),
+        "heartbeat": _to_seconds(getattr(consumer, "amqheartbeat", None)),
+        "reconnects": bool(conf.broker_connection_retry),
+        "max_reconnections": _to_seconds(conf.broker_connection_max_retries),
+        "remote_control": bool(conf.worker_enable_remote_control),
+        "cancels_on_disconnection": bool(conf.worker_cancel_long_running_tasks_on_connection_loss),
+        "deduplicates": bool(conf.worker_deduplicate_successful_tasks),
+        "prefetch_disabled": is_redis and bool(conf.get("worker_disable_prefetch")),
+    }
+
+
 def _read_task_settings(task: Any, worker: Any) -> dict[str, Any]:
     acks_on_error = task.acks_on_failure_or_timeout  # newer versions of Celery split it in two
     retries = getattr(task, "retry_on_worker_lost", None)  # None: this Celery does not have the setting
@@ -78,6 +115,10 @@ def _read_task_settings(task: Any, worker: Any) -> dict[str, Any]:
         "expires": _to_seconds(task.expires),
         "ignore_result": bool(task.ignore_result),
         "serializer": str(task.serializer),
+        "overrides": list_overrides(task),
+        "retry_delay": _to_seconds(find_retry_delay(task)),
+        "default_retry_delay": _to_seconds(task.default_retry_delay),
+        "rate_limit": None if task.app.conf.worker_disable_rate_limits else _to_seconds(rate(task.rate_limit)),
     }
 
 

@@ -22,6 +22,7 @@ from celery import signals, states
 from celery.exceptions import Ignore, MaxRetriesExceededError, Reject
 
 from celery_accounting import settings
+from celery_accounting.beat_record import BeatRecord
 from celery_accounting.canvas import chord_bodies, successors
 from celery_accounting.delivery import consumed, describe
 from celery_accounting.event import BROADCAST, ETA, IGNORED, REDELIVERED, REPLACED, REQUEUED, Kind
@@ -69,6 +70,7 @@ class Receivers:
     listening = False
     _consumer: Any = None  # the worker's consumer, in its main process
     _record: WorkerRecord | None = None
+    _beat: BeatRecord | None = None
     _peers: frozenset[tuple[str, Path]] = frozenset()  # (node name, segment) pairs already recorded
 
     def listen(self, journal: Journal, *, exception_texts: bool, id_from: str = "") -> None:
@@ -89,6 +91,7 @@ class Receivers:
             (signals.task_rejected, self._on_malformed),
             (signals.worker_ready, self._on_worker_ready),
             (signals.worker_shutting_down, self._on_stop_signal),
+            (signals.beat_init, self._on_beat_init),
             (signals.heartbeat_sent, self._write_checkpoint),
             (signals.worker_shutdown, self._write_checkpoint),
             (signals.worker_shutdown, self._on_worker_shutdown),
@@ -117,6 +120,8 @@ class Receivers:
         self.journal.write(
             Kind.PUBLISHED, *columns, publication[2] if publication else _strip_delay(kwargs["routing_key"])
         )
+        if self._beat and not columns[2]:  # a beat that is a thread of a worker shares this object
+            self._beat.add(columns[4])
         if limit := message.get("expires"):
             self.journal.write(Kind.EXPIRES, *columns, limit)
         if self.id_from and message is headers:  # each member of a chord may be a request of its own
@@ -216,6 +221,10 @@ class Receivers:
     def _on_stop_signal(self, _kwargs: _SignalArgs) -> None:
         if self._record:
             self._record.note_stop_signal()
+
+    @_never_raises
+    def _on_beat_init(self, _kwargs: _SignalArgs) -> None:
+        self._beat = BeatRecord(self.journal.folder, self.journal.process)
 
     @_never_raises
     def _on_worker_shutdown(self, _kwargs: _SignalArgs) -> None:

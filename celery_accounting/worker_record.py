@@ -24,10 +24,10 @@ _log = logging.getLogger(__name__)
 class WorkerRecord:
     """The record of this worker process. Times are in seconds since the epoch. Write errors are only logged."""
 
-    def __init__(self, folder: Path, process: str, settings: Mapping[str, Any]) -> None:
+    def __init__(self, folder: Path, process: str, settings: Mapping[str, Any], *, suffix: str = SUFFIX) -> None:
         host = socket.gethostname().replace(os.sep, "_")
-        self._prefix = f"{host}."
-        self._path = folder / f"{host}.{process}{SUFFIX}"
+        self._prefix, self._suffix = f"{host}.", suffix
+        self._path = folder / f"{host}.{process}{suffix}"
         self._content = {"version": VERSION, "host": host, "process": process, "started": time(), **settings}
         self._pid = os.getpid()
         self._connections: int | None = None
@@ -81,6 +81,6 @@ class WorkerRecord:
             self._prune()
 
     def _prune(self) -> None:
-        records = [path for path in self._path.parent.glob(f"*{SUFFIX}") if path.name.startswith(self._prefix)]
+        records = [path for path in self._path.parent.glob(f"*{self._suffix}") if path.name.startswith(self._prefix)]
         for path in sorted(records, key=lambda path: path.stat().st_mtime)[:-KEPT]:
             path.unlink()

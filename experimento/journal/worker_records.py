@@ -3,22 +3,25 @@
 import json
 import os
 import socket
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from dataclasses import replace
 from functools import cache
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
+from celery_accounting import beat_record
 from celery_accounting.worker_record import SUFFIX, VERSION
 from comun.formats import check_version
 from comun.inputs.text_reader import UnreadableText, read_text
-from experimento.journal.workers import Worker
+from experimento.journal.workers import Beat, Worker
 from experimento.supervision.rollback import born
 
 if TYPE_CHECKING:
     from pydantic import TypeAdapter
 
 _NAMESPACE = Path("/proc/self/ns/pid")  # its inode identifies this process's PID namespace
+_DAMAGE = (OSError, UnreadableText, ValueError, LookupError, TypeError, AttributeError, RecursionError)
 
 
 def read_workers(folders: Iterable[Path]) -> list[Worker]:
@@ -26,17 +29,28 @@ def read_workers(folders: Iterable[Path]) -> list[Worker]:
 
     Journals of celery_accounting 1.3 and older have no records. An unreadable record counts as a missing one.
     """
-    paths = (
-        Path(directory, name)
-        for folder in folders
-        for directory, _folders, names in os.walk(folder)
-        for name in names
-        if name.endswith(SUFFIX)
-    )
+    paths = _find_records(folders, SUFFIX)
     records = sorted(filter(None, map(_read_record, paths)), key=lambda worker: (worker.started, worker.stopped or 0))
     workers = {worker.key: worker for worker in records}.values()  # a folder may be given twice, or be a copy
     latest = {(worker.role, worker.pid): worker for worker in workers}
     return [replace(worker, is_alive=_is_alive(worker, latest[worker.role, worker.pid])) for worker in workers]
+
+
+def read_beats(folders: Iterable[Path]) -> list[Beat]:
+    """Return the beat processes that have published a task, which celery_accounting records from 1.6 on."""
+    beats = {}
+    for path in sorted(_find_records(folders, beat_record.SUFFIX)):
+        with suppress(*_DAMAGE):
+            beat = _get_validator(Beat).validate_python(_load(path))
+            is_alive = is_running(beat.process) if beat.host == socket.gethostname() else None
+            beats[beat.host, beat.process] = replace(beat, is_alive=is_alive)
+    return list(beats.values())
+
+
+def _find_records(folders: Iterable[Path], suffix: str) -> Iterator[Path]:
+    for folder in folders:
+        for directory, _folders, names in os.walk(folder):
+            yield from (Path(directory, name) for name in names if name.endswith(suffix))
 
 
 def is_running(process: str) -> bool | None:
@@ -61,19 +75,24 @@ def _is_alive(worker: Worker, latest: Worker) -> bool | None:
     return False if is_alive is None and worker is not latest else is_alive
 
 
+def _load(path: Path) -> Any:
+    record = json.loads(read_text(path) if path.is_file() else "")  # a FIFO would block
+    check_version(path, record["version"], VERSION)
+    return record
+
+
 def _read_record(path: Path) -> Worker | None:
     try:
-        record = json.loads(read_text(path) if path.is_file() else "")  # a FIFO would block
-        check_version(path, record["version"], VERSION)
+        record = _load(path)
         tasks = {name: {**record["defaults"], **overrides} for name, overrides in record["tasks"].items()}
-        worker = _get_validator().validate_python({**record, "tasks": tasks})
-    except (OSError, UnreadableText, ValueError, LookupError, TypeError, AttributeError, RecursionError):
+        worker: Worker = _get_validator(Worker).validate_python({**record, "tasks": tasks})
+    except _DAMAGE:
         return None
     return worker if worker.process.partition(".")[0].isdecimal() else None
 
 
 @cache
-def _get_validator() -> "TypeAdapter[Worker]":
+def _get_validator(record_type: type) -> "TypeAdapter[Any]":
     from pydantic import TypeAdapter  # noqa: PLC0415 - slow to import
 
-    return TypeAdapter(Worker)
+    return TypeAdapter(record_type)

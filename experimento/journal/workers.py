@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
+from itertools import combinations
 from typing import Any
 
 from experimento.runs.validation import Integer, Number, Text
@@ -21,6 +22,25 @@ class TaskSettings:
     expires: Number | None = None
     ignore_result: bool = False
     serializer: Text = "json"
+    overrides: tuple[Text, ...] = ()  # the acknowledgement options that the task sets itself
+    retry_delay: Number | None = None  # the longest that its options and its `retry()` calls state
+    default_retry_delay: Number | None = 180.0
+    rate_limit: Number | None = None  # runs per second
+
+
+@dataclass(frozen=True, slots=True)
+class Configuration:
+    """Where and how an application writes its settings. Settings are named as in Celery's documentation."""
+
+    names: Mapping[Text, Text] = field(default_factory=dict)  # setting → its spelling, if this Celery has it
+    module: Text = ""  # Django's settings, or the module of `config_from_object`; empty if there is none
+    in_module: tuple[Text, ...] = ()  # the settings that this module assigns
+    in_code: tuple[Text, ...] = ()  # those that an assignment in the module could not replace or extend
+    app_module: Text = ""  # where the `Celery` object is; empty if no module has it in a variable
+    app_variable: Text = ""
+    has_annotations: bool = False
+    ignored: Mapping[Text, Text] = field(default_factory=dict)  # a name without effect → what it was meant to be
+    ignored_timeout: Number | None = None  # a visibility timeout written under such a name
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,6 +75,19 @@ class Worker:
     is_alive: bool | None = None  # when the record was read; None: on another host or in another container
     stopping: Number | None = None  # when a signal told it to shut down
     can_pause: bool | None = None  # None: its celery_accounting has no pauses, and does not record `stopping`
+    # Recorded from celery_accounting 1.6 on. The defaults predict no risk, so check `configuration` first.
+    configuration: Configuration | None = None
+    has_event_loop: bool | None = None
+    restore_period: Number | None = None  # between two searches for overdue messages in Redis
+    ack_emulation: bool = True  # Redis keeps a copy of each unacknowledged message
+    confirm_publish: bool | None = None
+    heartbeat: Number | None = None  # `broker_heartbeat`; None: off
+    reconnects: bool = True  # `broker_connection_retry`
+    max_reconnections: Number | None = None  # None: no limit
+    remote_control: bool = True
+    prefetch_disabled: bool = False
+    cancels_on_disconnection: bool = False  # `worker_cancel_long_running_tasks_on_connection_loss`
+    deduplicates: bool = False  # `worker_deduplicate_successful_tasks`
 
     @property
     def key(self) -> str:
@@ -75,6 +108,11 @@ class Worker:
         return self.transport == "amqp"
 
     @property
+    def restores_messages(self) -> bool:
+        """Whether it returns overdue messages to their Redis queue while it runs. kombu does that in its event loop."""
+        return self.pool not in ("gevent", "eventlet") if self.has_event_loop is None else self.has_event_loop
+
+    @property
     def was_killed(self) -> bool:
         """Whether it is known to have ended without shutting down."""
         return self.is_alive is False and self.stopped is None
@@ -84,9 +122,53 @@ class Worker:
         """The application's tasks, without Celery's built-in ones."""
         return {name: settings for name, settings in self.tasks.items() if not name.startswith("celery.")}
 
+    @property
+    def names(self) -> Mapping[str, str]:
+        """The application's spelling of each setting; empty if it was not recorded."""
+        return self.configuration.names if self.configuration else {}
+
+    def get_version(self, package: str) -> tuple[int, ...]:
+        """Return the major and minor version of `celery`, `kombu` or `python`; empty if it is unknown."""
+        return tuple(int(part) for part in self.versions.get(package, "").split(".")[:2] if part.isdecimal())
+
+    def get_enforced_limit(self, name: str) -> float | None:
+        """Return the time limit that ends a task's run in this pool. Only prefork has both, and gevent the hard one."""
+        task = self.task(name)
+        if self.pool in ("solo", "thread", "eventlet"):
+            return None
+        if self.pool == "gevent":
+            return task.time_limit
+        return max(
+            filter(None, (task.time_limit, task.soft_time_limit)), default=None
+        )  # the soft timer starts the other
+
     def task(self, name: str) -> TaskSettings:
         """Return the settings of a task, or the application's defaults if this worker does not have it."""
         return self.tasks.get(name, self.defaults)
+
+
+@dataclass(frozen=True, slots=True)
+class Beat:
+    """One life of a beat process."""
+
+    host: Text
+    process: Text
+    sent: Mapping[Text, tuple[Number, Number]]  # task name → the times of its first and last publication
+    is_alive: bool | None = None
+
+    @property
+    def label(self) -> str:
+        return f"{self.host} (PID {self.process.partition('.')[0]})"
+
+
+def find_double_schedules(beats: Iterable[Beat]) -> dict[str, tuple[Beat, Beat]]:
+    """Return the tasks that two beat processes published in turns. A restart or a standby's takeover is no overlap."""
+    return {
+        task: (one, other)
+        for one, other in combinations(beats, 2)
+        for task in sorted(one.sent.keys() & other.sent.keys())
+        if one.sent[task][0] < other.sent[task][1] and other.sent[task][0] < one.sent[task][1]
+    }
 
 
 def select_current_workers(workers: Iterable[Worker]) -> list[Worker]:
@@ -94,6 +176,11 @@ def select_current_workers(workers: Iterable[Worker]) -> list[Worker]:
     ordered = sorted(workers, key=lambda worker: worker.started)
     running = [worker for worker in ordered if worker.is_alive is not False]
     return running or list({worker.role: worker for worker in ordered}.values())
+
+
+def collect_names(workers: Iterable[Worker]) -> dict[str, str]:
+    """Return the settings that the application spells otherwise than Celery's documentation, with that spelling."""
+    return {setting: name for worker in workers for setting, name in worker.names.items() if name != setting}
 
 
 def collect_versions(workers: Iterable[Worker]) -> dict[str, str]:

@@ -1,0 +1,64 @@
+"""The longest retry delay of a task, and the options that it sets for itself."""
+
+import pytest
+from celery import Celery, Task
+
+from celery_accounting.configuration import list_overrides
+from celery_accounting.retries import find_retry_delay
+
+MINUTE = 60
+
+
+def plain(self):
+    pass
+
+
+def by_default(self):
+    raise self.retry()
+
+
+def with_constants(self):
+    if self.request.retries:
+        raise self.retry(countdown=10 * MINUTE + 5)
+    raise self.retry(countdown=1)
+
+
+def computed(self):
+    raise self.retry(countdown=2**self.request.retries)
+
+
+def register(function, settings=(), **options):
+    app = Celery(set_as_current=False)
+    app.conf.update(dict(settings))
+    app.task(name="work", bind=True, shared=False, **options)(function)
+    return app.tasks["work"]
+
+
+@pytest.mark.parametrize(
+    ("function", "options", "delay"),
+    [
+        (plain, {}, None),
+        (by_default, {}, 180),
+        (by_default, {"default_retry_delay": 7}, 7),
+        (with_constants, {}, 605),
+        (computed, {}, None),  # only the journals can tell
+        (plain, {"retry_on_worker_lost": True}, 180),
+        (plain, {"autoretry_for": (OSError,)}, 180),
+        (plain, {"autoretry_for": (OSError,), "retry_kwargs": {"countdown": 9}}, 9),
+        (plain, {"autoretry_for": (OSError,), "retry_backoff": 5, "max_retries": 4}, 40),
+        (plain, {"autoretry_for": (OSError,), "retry_backoff": True, "max_retries": None}, 600),
+        (with_constants, {"autoretry_for": (OSError,), "retry_backoff": True}, 605),
+    ],
+)
+def test_the_longest_retry_delay(function, options, delay):
+    assert find_retry_delay(register(function, **options)) == delay
+
+
+def test_an_option_is_the_tasks_own_even_if_it_equals_the_setting():
+    class Early(Task):
+        acks_late = False
+
+    assert list_overrides(register(plain, {"task_acks_late": True})) == []
+    assert list_overrides(register(plain, acks_late=False)) == ["acks_late"]
+    assert list_overrides(register(plain, base=Early)) == ["acks_late"]
+    assert list_overrides(register(plain, {"task_annotations": {"*": {"acks_late": False}}})) == ["acks_late"]
