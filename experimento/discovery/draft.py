@@ -92,7 +92,16 @@ class Draft:
             self.missing(
                 _("No se encontró el broker. Indique su dirección con --broker, o en la variable {name}.", name=_BROKER)
             )
-        text = self._protect_url(_BROKER, url or explicit_url) if url or explicit_url else f"${{{_BROKER}}}"
+        if url or explicit_url:
+            text = self._protect_url(_BROKER, url or explicit_url)
+        elif recorded:  # the file stays valid, and `check` says what is wrong with this address
+            text = (
+                self._protect_url(_BROKER, candidates[0])
+                if holds_secret(candidates[0])
+                else f"${{{_BROKER}:-{candidates[0]}}}"
+            )
+        else:
+            text = f"${{{_BROKER}}}"
         return {"broker": text, **({"transport_options": self._protect_options(options)} if options else {})}
 
     def _protect_url(self, name: str, url: str) -> str:
@@ -156,7 +165,7 @@ class Draft:
                 )
                 return
             why = _("backend de resultados «{kind}»: {why}", kind=clean(worker.result_backend, 40), why=why)
-        self.found(_("Sin testigo ({why}): deciden los diarios.", why=why))
+        (self.missing if worker else self.found)(_("Sin testigo ({why}): deciden los diarios.", why=why))
         self.lines += [
             "",
             _("# Un testigo confirma que una petición tuvo efecto; sin testigo, basta con que terminen sus tareas."),
