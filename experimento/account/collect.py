@@ -20,12 +20,13 @@ from experimento.account.evidence import Doubt, Source, TaskState
 from experimento.account.outcomes import Account, BrokerSnapshot, Outcome
 from experimento.account.sampling import Answers, judge_by_sample
 from experimento.account.structure import DeclaredTask, check_declared_tasks
+from experimento.account.surplus import describe_double_schedules, set_aside_copies
 from experimento.account.witnesses.result_backend import ResultBackends
 from experimento.journal.lazy import get_loaded
 from experimento.journal.reader import Journals
 from experimento.journal.rotation import pin_segments
 from experimento.journal.tasks import Task, find_request
-from experimento.journal.worker_records import is_running, read_workers
+from experimento.journal.worker_records import is_running, read_beats, read_workers
 from experimento.journal.workers import Worker
 
 _POLL_INTERVAL = 3.0  # seconds between polls: longer than a starved worker needs to record a message that it took
@@ -142,17 +143,23 @@ def take_account(
     workers = read_workers(journals.folders)
     is_process_alive = _LivenessCheck(asked.longest, workers)
     answers, respelled, witness, doubts = _query_witnesses(journals, asked, snapshot)
-    gaps = journals.gaps()
+    gaps, double_schedules = journals.gaps(), describe_double_schedules(read_beats(journals.folders))
 
     def join_sources(snapshot: BrokerSnapshot) -> Account:
         def judge_tasks(tasks: Mapping[str, Task], answers: Answers) -> Account:
+            held, copies = set_aside_copies(snapshot, tasks, workers)
             account = build_account(
-                tasks, snapshot, gaps, lives=is_process_alive, effects=answers.effects, accepted=answers.accepted,
+                tasks, held, gaps, lives=is_process_alive, effects=answers.effects, accepted=answers.accepted,
                 states=answers.states, doubts=doubts, counts_effects=witness is None or witness.counts,
             )  # fmt: skip
             account = check_declared_tasks(account, asked.parts, account.gaps)
             return replace(
-                account, respelled=respelled, workers=workers, broker=snapshot.details, alive=check_liveness(account)
+                account,
+                respelled=respelled,
+                workers=workers,
+                broker=snapshot.details,
+                alive=check_liveness(account),
+                warnings=(*copies, *double_schedules),
             )
 
         if journals.index is None:

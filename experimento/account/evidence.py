@@ -48,3 +48,4 @@ class BrokerDetails:
     etas: Mapping[str, float] = field(default_factory=dict)  # unacknowledged task id → its ETA, if it has one
     waiting: Mapping[str, int] = field(default_factory=dict)  # messages by queue
     consumers: Mapping[str, int] = field(default_factory=dict)  # by queue; only RabbitMQ counts them
+    eviction_policy: str | None = None  # `maxmemory-policy`; `noeviction` also without a memory limit

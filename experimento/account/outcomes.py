@@ -59,6 +59,7 @@ class Reason(Enum):
     CONTRADICTED = "contradicted"  # one source says that it failed, another that it succeeded
     REDELIVERED = "redelivered"  # the broker delivered one message twice, and both runs finished
     REPUBLISHED = "republished"  # one task id was published more than once, and ran more than once
+    RETRIED_TWICE = "retried twice"  # one run published several retries
     BODY_UNSENT = "body never sent"  # a chord's header finished, and its body was never published
     SUCCESSOR_UNSENT = "successor never sent"  # likewise the next step of a chain, or a callback
     RETRY_UNSENT = "retry never sent"  # a run raised Retry without publishing it
@@ -97,6 +98,7 @@ class BrokerSnapshot:
     dropped: float = 0.0  # messages that expired before this epoch time may have been dropped; 0: none are
     doubts: Sequence[Doubt] = ()  # reasons to think that the application's messages are elsewhere
     details: BrokerDetails = field(default_factory=BrokerDetails)
+    queued: Mapping[str, Sequence[str]] = field(default_factory=dict)  # the waiting ids by queue, if they can be read
 
 
 class RequestModel(NamedTuple):
@@ -126,6 +128,7 @@ class Account:
     broker: BrokerDetails = field(default_factory=BrokerDetails)
     alive: Mapping[str, bool | None] = field(default_factory=dict)  # processes of unfinished tasks; None: not visible
     listing: Callable[[], Iterator[RequestModel]] | None = field(default=None, compare=False)  # see `likenesses`
+    warnings: Sequence[str] = ()  # translated sentences about problems that change no request's outcome
 
     def likenesses(self) -> Iterator[RequestModel]:
         """Yield every request in order, without loading the hidden ones."""

@@ -85,7 +85,8 @@ class OutcomeRules:
                 return Ending(Outcome.STARTED_TWICE, Reason.REDELIVERED, task_id)
         for task_id, task in repeated:
             if task.publications == 1:
-                return Ending(Outcome.STARTED_TWICE, Reason.REPEATED, task_id)
+                cause = Reason.RETRIED_TWICE if task.was_retried_twice else Reason.REPEATED
+                return Ending(Outcome.STARTED_TWICE, cause, task_id)
         return Ending(Outcome.STARTED_TWICE, Reason.REPUBLISHED, repeated[0][0]) if repeated else None
 
     def _judge_unrecorded(self, request: str, state: TaskState | None, *, is_proved: bool) -> Ending:

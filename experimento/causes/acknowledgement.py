@@ -5,7 +5,18 @@ from collections.abc import Iterator
 from comun.i18n.language import N_
 from experimento.account.outcomes import Ending, Outcome, Reason
 from experimento.causes import vanished
-from experimento.causes.model import MAY_RUN_TWICE, Advice, Case, Cause, Context, Deployment, Fact, Prediction, Trial
+from experimento.causes.model import (
+    MAY_RUN_TWICE,
+    Advice,
+    Case,
+    Cause,
+    Change,
+    Context,
+    Deployment,
+    Fact,
+    Prediction,
+    Trial,
+)
 from experimento.journal.tasks import Stage, Task
 from experimento.journal.workers import Worker
 
@@ -84,7 +95,7 @@ KILLED_CHILD = Cause(
 def _predict_early_ack(deployment: Deployment) -> Iterator[Prediction]:
     for worker, name, task in deployment.list_tasks():
         if not task.acks_late:
-            yield Prediction(Fact("early_ack"), worker, name)
+            yield Prediction(Fact("early_ack"), worker, name, changes=_list_changes(worker, name))
 
 
 @KILLED_CHILD.predicts
@@ -92,7 +103,12 @@ def _predict_killed_child(deployment: Deployment) -> Iterator[Prediction]:
     for worker, name, task in deployment.list_tasks():
         is_requeued = task.retry_on_worker_lost or (task.acks_late and task.reject_on_worker_lost)
         if worker.pool == "prefork" and not is_requeued:
-            yield Prediction(Fact("not_requeued"), worker, name)
+            yield Prediction(Fact("not_requeued"), worker, name, changes=_list_changes(worker, name))
+
+
+def _list_changes(worker: Worker, task: str) -> tuple[Change, ...]:
+    options = (option for option in ("acks_late", "reject_on_worker_lost") if not getattr(worker.task(task), option))
+    return tuple(Change.enabling(option, worker, task) for option in options)
 
 
 @EARLY_ACK.advises

@@ -1,5 +1,7 @@
 """The table of all causes. Every other list of causes, remedies and sentences derives from it."""
 
+import re
+from collections.abc import Mapping
 from enum import Enum
 
 from comun.i18n.language import _
@@ -10,9 +12,11 @@ from experimento.causes import (
     discarded,
     duplicates,
     held,
+    misconfigured,
     model,
     no_consumer,
     redelivery,
+    stalled,
     task_error,
     time_limit,
     unsent,
@@ -21,6 +25,7 @@ from experimento.causes import (
 from experimento.journal.workers import Worker
 
 _CELERY_DOCS = "https://docs.celeryq.dev/en/stable/"
+_SETTING = re.compile(r"(?<=`)\w+(?=[` ])")  # at the start of a code span
 
 
 class Diagnosis(Enum):
@@ -36,6 +41,7 @@ class Diagnosis(Enum):
     CRASH_LOOP = crash_loop.CRASH_LOOP
     CHORD_BODY_UNSENT = chord_body.CHORD_BODY_UNSENT
     NO_CONSUMER = no_consumer.NO_CONSUMER
+    STALLED = stalled.STALLED
     UNREGISTERED = discarded.UNREGISTERED
     REFUSED_SERIALIZER = discarded.REFUSED_SERIALIZER
     EXPIRED = discarded.EXPIRED
@@ -46,11 +52,14 @@ class Diagnosis(Enum):
     REMOVED = vanished.REMOVED  # only a candidate: a purge leaves no trace
     NOT_IDEMPOTENT = duplicates.NOT_IDEMPOTENT
     PUBLISHED_TWICE = duplicates.PUBLISHED_TWICE
+    RETRIED_TWICE = duplicates.RETRIED_TWICE
+    DOUBLE_SCHEDULE = misconfigured.DOUBLE_SCHEDULE
     TASK_ERROR = task_error.TASK_ERROR
     REVOKED = discarded.REVOKED
     STEP_UNSENT = unsent.STEP_UNSENT
     NOT_PUBLISHED = unsent.NOT_PUBLISHED
     NO_EFFECT = unsent.NO_EFFECT
+    IGNORED_SETTING = misconfigured.IGNORED_SETTING
     UNDECIDED = model.UNDECIDED  # the finding lists the candidates
 
     def __new__(cls, cause: model.Cause) -> "Diagnosis":
@@ -88,12 +97,17 @@ class Remedy(Enum):
     @property
     def text(self) -> str:
         """The translated advice."""
-        return _(_ADVICE[self.value].text, example=held.EXAMPLE)
+        return _(_ADVICE[self.value].text)
 
     @property
     def price(self) -> str:
         """The translated cost of following the advice."""
         return _(_ADVICE[self.value].price)
+
+
+def respell_settings(text: str, names: Mapping[str, str]) -> str:
+    """Write the settings that a text names as an application spells them. `names` is a worker's."""
+    return _SETTING.sub(lambda name: names[name[0]] if names.get(name[0], "").isidentifier() else name[0], text)
 
 
 def choose_remedy(diagnosis: Diagnosis, worker: Worker | None, task: str = "") -> Remedy:

@@ -1,8 +1,10 @@
 """A request has its effect twice, because its task ran again or was published twice."""
 
+from collections.abc import Iterator
+
 from comun.i18n.language import N_
 from experimento.account.outcomes import Ending, Outcome, Reason
-from experimento.causes.model import Advice, Case, Cause, Context, Fact
+from experimento.causes.model import Advice, Case, Cause, Context, Deployment, Fact, Prediction, Rank, Trial
 from experimento.causes.redelivery import ETA_BEYOND_TIMEOUT, RUN_BEYOND_TIMEOUT
 from experimento.journal.tasks import Task
 
@@ -17,6 +19,13 @@ NOT_IDEMPOTENT = Cause(
     N_("tarea no idempotente"),
     "faq.html#faq-acks-late-vs-retry",
     [IDEMPOTENCY_KEY],
+    Trial.WORKER_KILL,
+    settings={
+        "rerun": N_(
+            "Una tarea que empezó y no llegó a confirmarse se ejecuta otra vez tras una caída o una desconexión, así "
+            "que debe ser idempotente."
+        )
+    },
     evidence={
         "several_effects": N_("El testigo tiene más de un efecto de la petición."),
         "other_tasks": N_("La petición no tiene el número de `{missing}` que declara el archivo del experimento."),
@@ -29,6 +38,35 @@ PUBLISHED_TWICE = Cause(
     [IDEMPOTENCY_KEY],
     evidence={"publications": N_("Publicaciones con el mismo id: {n}; ejecuciones: {runs}.")},
 )
+LET_RETRY_PASS = Advice(
+    "let_retry_pass",
+    N_(
+        "`self.retry()` publica el reintento y lanza `Retry`, que es una `Exception`. Ponga `except Retry: raise` "
+        "antes de `except Exception`, o saque la llamada del `try`."
+    ),
+    N_("Cada intento tiene entonces un solo reintento, así que un fallo pasajero agota antes las oportunidades."),
+)
+RETRIED_TWICE = Cause(
+    "retried_twice",
+    N_("reintento capturado y repetido"),
+    "userguide/tasks.html#task-retry",
+    [LET_RETRY_PASS],
+    evidence={"retries": N_("Reintentos publicados: {n}; ejecuciones que reintentaron: {runs}; terminadas: {ends}.")},
+)
+
+
+@RETRIED_TWICE.detects(Outcome.EFFECT_TWICE, Outcome.STARTED_TWICE, rank=Rank.SPECIFIC)
+def _detect_double_retry(_context: Context, ending: Ending, task: Task) -> Case | None:
+    evidence = Fact.of("retries", n=task.resent, runs=task.retried, ends=task.finished)
+    return RETRIED_TWICE.blame(evidence) if ending.cause is Reason.RETRIED_TWICE else None
+
+
+@NOT_IDEMPOTENT.predicts
+def _predict_rerun(deployment: Deployment) -> Iterator[Prediction]:
+    for worker, name, task in deployment.list_tasks():
+        # Other pools than prefork may send an early acknowledgement long after the start.
+        if task.acks_late or task.retry_on_worker_lost or worker.pool != "prefork":
+            yield Prediction(Fact("rerun"), worker, name, is_tradeoff=True)
 
 
 @NOT_IDEMPOTENT.detects(Outcome.EFFECT_TWICE)

@@ -4,7 +4,7 @@ import re
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from functools import lru_cache
 from typing import Any
@@ -14,8 +14,9 @@ from comun.i18n.figures import count, figure
 from comun.i18n.language import N_, _
 from comun.text import clean
 from experimento.account.outcomes import Account, Ending, Outcome
-from experimento.causes.catalogue import DIAGNOSES, FACTS, Diagnosis, Remedy
+from experimento.causes.catalogue import DIAGNOSES, FACTS, Diagnosis, Remedy, respell_settings
 from experimento.causes.model import GATHER_EVIDENCE, Case, Context, Fact
+from experimento.journal.workers import collect_names, select_current_workers
 from experimento.output.document import Item, Styled, Text, Untrusted
 
 SAMPLES = 20  # request ids stored per finding
@@ -67,6 +68,7 @@ class Finding:
     evidence: tuple[Fact, ...] = ()  # of one of the requests
     candidates: tuple[Diagnosis, ...] = ()  # the possible causes of an UNDECIDED finding
     requests: tuple[str, ...] = ()  # all ids; at most SAMPLES once stored
+    names: Mapping[str, str] = field(default_factory=dict)  # the application's spelling of the remedy's settings
 
 
 def diagnose(account: Account) -> list[Finding]:
@@ -98,6 +100,7 @@ def _merge_cases(account: Account, cases: dict[str, Case]) -> Finding:
     request, case = max(cases.items(), key=lambda item: item[1].weight)
     ending = account.endings[request]
     task = account.tasks.get(ending.task)
+    names, remedy = collect_names(select_current_workers(account.workers)), case.remedy.text
     errors = len({other.error for other in cases.values()})
     return Finding(
         DIAGNOSES[case.cause.code],
@@ -109,6 +112,7 @@ def _merge_cases(account: Account, cases: dict[str, Case]) -> Finding:
         (*case.evidence, Fact.of("similar_errors", n=errors)) if errors > 1 else case.evidence,
         tuple(DIAGNOSES[cause.code] for cause in case.candidates),
         tuple(cases),
+        {setting: name for setting, name in names.items() if f"`{setting}" in remedy},
     )
 
 
@@ -132,6 +136,7 @@ def to_document(finding: Finding) -> dict[str, Any]:
         "evidence": [{"code": fact.code, "values": dict(fact.values)} for fact in finding.evidence],
         "candidates": [candidate.value for candidate in finding.candidates],
         "requests": list(finding.requests[:SAMPLES]),
+        **({"names": dict(finding.names)} if finding.names else {}),
     }
 
 
@@ -148,6 +153,7 @@ def from_documents(documents: Iterable[Mapping[str, Any]] | None) -> list[Findin
             tuple(Fact(fact["code"], fact["values"]) for fact in document.get("evidence", ())),
             tuple(DIAGNOSES[code] for code in document.get("candidates", ()) if code in DIAGNOSES),
             tuple(document.get("requests", ())),
+            dict(document.get("names", {})),
         )
         for document in documents or ()
     ]
@@ -194,7 +200,7 @@ def describe_finding(finding: Finding) -> dict[str, Any]:
         "text": {
             "headline": f"{format_count(finding)} · {subject}{finding.diagnosis.title}",
             "evidence": format_evidence(finding),
-            "remedy": finding.remedy.text,
+            "remedy": respell_settings(finding.remedy.text, finding.names),
             "price": finding.remedy.price,
         },
     }

@@ -1,22 +1,40 @@
 """An unacknowledged message stays out of its queue until the visibility timeout, because its worker is gone."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 from comun.i18n.language import N_
 from experimento.account.outcomes import Ending, Outcome
-from experimento.causes.model import MAY_RUN_TWICE, Advice, Case, Cause, Context, Deployment, Fact, Prediction, Trial
+from experimento.causes import hold_time
+from experimento.causes.model import (
+    LONG_HOLD,
+    MAY_RUN_TWICE,
+    RESTORE_QUEUE,
+    Advice,
+    Case,
+    Cause,
+    Change,
+    Context,
+    Deployment,
+    Fact,
+    Prediction,
+    Scope,
+    Trial,
+)
 from experimento.journal.tasks import SECOND, Stage, Task
+from experimento.journal.workers import Worker
 
-SHORT_VISIBILITY = 120  # seconds: the timeout that SHORTER_VISIBILITY suggests
-EXAMPLE = f'broker_transport_options = {{"visibility_timeout": {SHORT_VISIBILITY}}}'
+SHORT_VISIBILITY = int(LONG_HOLD)  # seconds: no advice lowers a timeout below this
+_DEFAULT_VISIBILITY = 3600  # seconds
+_DEFAULT_PERIOD = 100  # seconds between kombu's searches for overdue messages
 _RECORDING_DELAY = 3  # seconds after which a live worker would have recorded a message that it took
 _MAX_SILENCE = 600  # seconds after which a holder that cannot be checked is suspect
 
 SHORTER_VISIBILITY = Advice(
     "shorter_visibility",
     N_(
-        "Reduzca `visibility_timeout` a algo más que la mayor espera más la ejecución, por ejemplo `{example}`. Detenga"
-        " los trabajadores con SIGTERM, que devuelve sus mensajes enseguida."
+        "Reduzca `visibility_timeout` en `broker_transport_options`, pero no por debajo del mayor reintento o ETA más "
+        "la espera y la ejecución; `diagnose` calcula el valor. Un trabajador que recibe SIGTERM devuelve sus mensajes "
+        "cuando terminan sus tareas en curso."
     ),
     N_("Una tarea que espera o dura más que ese plazo puede ejecutarse dos veces."),
 )
@@ -28,17 +46,27 @@ START_WORKER = Advice(
 AWAIT_SWEEP = Advice(  # the timeout is already short, or has run out
     "await_sweep",
     N_(
-        "Espere a la próxima búsqueda, o arranque un trabajador cuando el plazo haya vencido. Detenga los trabajadores "
-        "con SIGTERM, que devuelve sus mensajes enseguida."
+        "Espere a la próxima búsqueda, o arranque un trabajador cuando el plazo haya vencido. Un trabajador que recibe "
+        "SIGTERM devuelve sus mensajes cuando terminan sus tareas en curso."
     ),
     MAY_RUN_TWICE,
+)
+ADD_RESTORER = Advice(
+    "add_restorer",
+    N_("Mantenga en marcha un trabajador prefork en ese Redis, aunque su cola esté vacía: busca por todos."),
+    N_("Es un proceso más que supervisar, y desde entonces el plazo de visibilidad se aplica a todas las tareas."),
+)
+SWEEP_OFTEN = Advice(
+    "sweep_often",
+    N_("Reduzca `unacked_restore_interval` y `unacked_restore_throttle` en `broker_transport_options`."),
+    N_("Cada búsqueda cuesta unas pocas órdenes a Redis."),
 )
 
 HELD = Cause(
     "held_until_visibility_timeout",
     N_("mensajes retenidos hasta el plazo de visibilidad"),
     "getting-started/backends-and-brokers/redis.html#redis-visibility-timeout",
-    (SHORTER_VISIBILITY, START_WORKER, AWAIT_SWEEP),
+    (SHORTER_VISIBILITY, START_WORKER, AWAIT_SWEEP, ADD_RESTORER, SWEEP_OFTEN),
     Trial.WORKER_KILL,
     evidence={
         "holder_ended": N_("{node} (PID {pid}) tomó el mensaje y terminó sin confirmarlo."),
@@ -52,22 +80,55 @@ HELD = Cause(
         "sweep": N_(
             "Por omisión, un trabajador busca los mensajes vencidos al arrancar y luego cada 100 s, más o menos."
         ),
+        "own_sweep": N_("Un trabajador busca los mensajes vencidos al arrancar y luego cada {seconds}."),
+        "no_sweep": N_("Un trabajador con el pool {pool} no busca los mensajes vencidos mientras está en marcha."),
     },
     settings={
         "held": N_(
             "Los mensajes que un trabajador tenía reservados al morir no vuelven a la cola hasta pasado el plazo de "
             "visibilidad: {timeout}."
-        )
+        ),
+        "rare_sweep": N_("Los trabajadores solo buscan los mensajes vencidos cada {seconds}."),
+        "never_restored": N_(
+            "Un trabajador con el pool {pool} no busca los mensajes vencidos mientras está en marcha: los de un "
+            "trabajador muerto siguen retenidos después del plazo de visibilidad, sin límite."
+        ),
     },
 )
 
 
 @HELD.predicts
 def _predict(deployment: Deployment) -> Iterator[Prediction]:
-    for worker in deployment.workers:
-        if (timeout := worker.visibility_timeout) is not None:
-            is_short = timeout <= deployment.acceptable_hold
-            yield Prediction(Fact.of("held", timeout=timeout), worker, is_tradeoff=is_short)
+    workers = [worker for worker in deployment.workers if worker.visibility_timeout and worker.ack_emulation]
+    if not workers:
+        return
+    advised = hold_time.advise_timeout(deployment)
+    for worker in workers:
+        timeout = worker.visibility_timeout or 0.0
+        is_needed = hold_time.is_timeout_needed(deployment, timeout)
+        is_kept = is_needed or find_chosen_timeout(worker) > advised
+        changes = () if is_kept else (hold_time.change_timeout(worker, advised),)
+        yield Prediction(Fact.of("held", timeout=timeout), worker, is_tradeoff=is_needed, changes=changes)
+        if (period := worker.restore_period or 0) > max(deployment.acceptable_hold, _DEFAULT_PERIOD):
+            defaults = tuple(Change(Scope.OPTION, f"unacked_restore_{name}", 10) for name in ("interval", "throttle"))
+            yield Prediction(Fact.of("rare_sweep", seconds=period), worker, remedy=SWEEP_OFTEN, changes=defaults)
+    if _lacks_restorer(workers):
+        is_green = workers[0].pool in ("gevent", "eventlet")  # on Windows no pool has an event loop
+        changes = (Change(Scope.WORKER, "queues", RESTORE_QUEUE),) if is_green else ()
+        fact = Fact.of("never_restored", pool=workers[0].pool)
+        yield Prediction(fact, workers[0], remedy=ADD_RESTORER, changes=changes)
+
+
+def find_chosen_timeout(worker: Worker) -> float:
+    """Return a timeout that was raised on purpose, perhaps for an ETA that no journal shows; 0 if there is none."""
+    timeout = worker.visibility_timeout or 0.0
+    ignored = worker.configuration.ignored_timeout if worker.configuration else None
+    return max(timeout if timeout > _DEFAULT_VISIBILITY else 0.0, ignored or 0.0)
+
+
+def _lacks_restorer(workers: Sequence[Worker]) -> bool:
+    on_redis = [worker for worker in workers if worker.transport == "redis"]
+    return bool(on_redis) and not any(worker.restores_messages for worker in on_redis)
 
 
 @HELD.detects_unrecorded
@@ -111,8 +172,13 @@ def _blame_holder(context: Context, taken_at: float | None, holder: Fact) -> Cas
         expiry = Fact.of("returns", limit=timeout, until=until, seconds=remaining)
     else:
         expiry = Fact.of("overdue", limit=timeout, until=until)
+    if _lacks_restorer(context.running):
+        sweep = Fact.of("no_sweep", pool=context.running[0].pool)
+        return HELD.blame(holder, expiry, sweep, remedy=ADD_RESTORER, weight=until)
+    period = min((worker.restore_period or _DEFAULT_PERIOD for worker in context.running), default=_DEFAULT_PERIOD)
+    sweep = Fact("sweep") if period == _DEFAULT_PERIOD else Fact.of("own_sweep", seconds=period)
     if timeout > SHORT_VISIBILITY and remaining > 0:
         remedy = SHORTER_VISIBILITY
     else:
         remedy = AWAIT_SWEEP if context.running else START_WORKER
-    return HELD.blame(holder, expiry, Fact("sweep"), remedy=remedy, weight=until)
+    return HELD.blame(holder, expiry, sweep, remedy=remedy, weight=until)

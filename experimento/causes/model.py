@@ -13,9 +13,12 @@ from comun.i18n.language import N_
 from experimento.account.outcomes import Account, Ending, Outcome
 from experimento.journal.gaps import Damage
 from experimento.journal.tasks import SECOND, Stage, Task, find_request
-from experimento.journal.workers import TaskSettings, Worker
+from experimento.journal.timings import Timing
+from experimento.journal.workers import Beat, TaskSettings, Worker
 
 LONG_HOLD = 300.0  # seconds
+CONSUMER_TIMEOUT = 1800.0  # seconds: RabbitMQ's default
+RESTORE_QUEUE = "restore-only"  # of a worker that runs no task, and only returns overdue messages to Redis
 _REPLAYED = 50_000  # requests above which the account's sample stands for their tasks
 
 
@@ -84,6 +87,31 @@ class Case(NamedTuple):
         return cls(UNDECIDED, GATHER_EVIDENCE, evidence, candidates)
 
 
+class Scope(Enum):
+    """The place of a change."""
+
+    SETTING = auto()  # a Celery setting, by its documented name
+    OPTION = auto()  # a key of `broker_transport_options`
+    TASK = auto()  # an option of the predicted task, which overrides the setting
+    REDIS = auto()
+    RABBITMQ = auto()
+    WORKER = auto()  # another worker, for the queue that is the value
+
+
+class Change(NamedTuple):
+    """A value that removes a risk."""
+
+    scope: Scope
+    name: str
+    value: object
+
+    @classmethod
+    def enabling(cls, option: str, worker: Worker, task: str) -> "Change":
+        """Return the change that turns on a task's option: in the application's settings, unless the task sets it."""
+        is_own = option in worker.task(task).overrides or getattr(worker.defaults, option, False)
+        return cls(Scope.TASK, option, value=True) if is_own else cls(Scope.SETTING, f"task_{option}", value=True)
+
+
 class Prediction(NamedTuple):
     """A setting that allows a cause."""
 
@@ -91,6 +119,8 @@ class Prediction(NamedTuple):
     worker: Worker | None = None
     task: str = ""  # empty if it concerns no task in particular
     is_tradeoff: bool = False  # every choice of this setting has a cost
+    remedy: Advice | None = None  # by default, the one that the cause chooses for the worker
+    changes: tuple[Change, ...] = ()  # empty if no value removes it
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,6 +131,8 @@ class Expected:
     longest: float | None = None  # run time of the longest task, if the file states it
     tasks: Sequence[str] = ()  # that each request publishes
     queues: Sequence[str] = ()  # that the load publishes to
+    consumer_timeout: float = CONSUMER_TIMEOUT
+    long_hold: float = LONG_HOLD  # a delay after a crash that is acceptable whatever the deadline
 
 
 class Deployment(NamedTuple):
@@ -109,15 +141,23 @@ class Deployment(NamedTuple):
     workers: Sequence[Worker]
     expected: Expected
     append_only: bool | None  # of Redis; None if unknown
+    eviction_policy: str | None = None  # likewise
+    timings: Mapping[str, Timing] = {}  # measured, by task name
+    beats: Sequence[Beat] = ()
 
     @property
     def acceptable_hold(self) -> float:
         """The seconds up to which a timeout is a trade-off rather than a risk."""
-        return max(LONG_HOLD, self.expected.deadline)
+        return max(self.expected.long_hold, self.expected.deadline)
+
+    @property
+    def task_workers(self) -> list[Worker]:
+        """The workers that run tasks."""
+        return [worker for worker in self.workers if worker.queues != (RESTORE_QUEUE,)]
 
     def list_tasks(self) -> Iterator[tuple[Worker, str, TaskSettings]]:
         """Yield each of the application's tasks in each worker, with its name and settings."""
-        return ((worker, *task) for worker in self.workers for task in worker.own_tasks.items())
+        return ((worker, *task) for worker in self.task_workers for task in worker.own_tasks.items())
 
 
 Rule = Callable[["Context", Ending, Task], Case | None]

@@ -1,28 +1,48 @@
 """Messages wait in a queue that no worker consumes."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 from comun.i18n.language import N_
 from experimento.account.outcomes import Ending, Outcome
-from experimento.causes.model import Advice, Case, Cause, Context, Deployment, Fact, Prediction
+from experimento.causes.model import Advice, Case, Cause, Change, Context, Deployment, Fact, Prediction, Scope
 from experimento.journal.tasks import Stage, Task
+from experimento.journal.workers import Worker
 
 CONSUME_QUEUE = Advice(
     "consume_queue",
     N_("Arranque un trabajador con esa cola en `-Q`, o corrija `task_routes`."),
     N_("Todos los mensajes acumulados se ejecutan entonces, también los que ya no sirven."),
 )
+KEEP_RECONNECTING = Advice(
+    "keep_reconnecting",
+    N_("Active `broker_connection_retry`, con `broker_connection_max_retries = None`."),
+    N_("Un trabajador con una dirección equivocada reintenta sin fin en vez de terminar."),
+)
+NO_CANCELLATION = Advice(
+    "no_cancellation",
+    N_("Desactive `worker_cancel_long_running_tasks_on_connection_loss`."),
+    N_("Tras una desconexión, una tarea puede ejecutarse a la vez que su reentrega."),
+)
 NO_CONSUMER = Cause(
     "no_consumer",
     N_("cola sin consumidor"),
     "userguide/workers.html#worker-queues",
-    [CONSUME_QUEUE],
+    [CONSUME_QUEUE, KEEP_RECONNECTING, NO_CANCELLATION],
     evidence={
         "not_consumed": N_("Ningún trabajador en marcha que lleve diario consume `{queue}`; consumen {queues}."),
         "no_worker": N_("Los mensajes esperan en `{queue}`, y no hay ningún trabajador en marcha que lleve diario."),
+        "no_queues": N_(
+            "Los mensajes esperan en `{queue}`. {node} (PID {pid}) está en marcha y no consume ninguna cola, como tras "
+            "`cancel_consumer`."
+        ),
         "no_consumers": N_("RabbitMQ no tiene ningún consumidor en `{queue}`."),
     },
-    settings={"no_consumer": N_("Ningún trabajador con diario consume la cola `{queue}`.")},
+    settings={
+        "no_consumer": N_("Ningún trabajador con diario consume la cola `{queue}`."),
+        "no_reconnection": N_("Un trabajador que pierde la conexión con el broker termina en vez de reconectarse."),
+        "cannot_cancel": N_("El pool {pool} no sabe cancelar una tarea: al perder la conexión, el trabajador termina."),
+        "gives_up": N_("Un trabajador termina si el broker no responde durante unos {seconds}."),
+    },
 )
 
 
@@ -31,6 +51,29 @@ def _predict(deployment: Deployment) -> Iterator[Prediction]:
     for queue in deployment.expected.queues:
         if not any(queue in worker.queues for worker in deployment.workers):
             yield Prediction(Fact.of("no_consumer", queue=queue))
+
+
+@NO_CONSUMER.predicts
+def _predict_exit(deployment: Deployment) -> Iterator[Prediction]:
+    for worker in deployment.workers:
+        if not worker.reconnects:
+            changes = (Change(Scope.SETTING, "broker_connection_retry", value=True),)
+            yield Prediction(Fact("no_reconnection"), worker, remedy=KEEP_RECONNECTING, changes=changes)
+        elif attempts := int(worker.max_reconnections or 0):
+            growing = min(attempts, 15)  # kombu pauses for 2, 4, 6… seconds, up to 30
+            outage = growing * (growing + 1) + 30.0 * (attempts - growing)
+            changes = (Change(Scope.SETTING, "broker_connection_max_retries", None),)
+            is_long = outage >= deployment.acceptable_hold
+            yield Prediction(Fact.of("gives_up", seconds=outage), worker, "", is_long, KEEP_RECONNECTING, changes)
+
+
+@NO_CONSUMER.predicts
+def _predict_failed_cancellation(deployment: Deployment) -> Iterator[Prediction]:
+    for worker, name, task in deployment.list_tasks():
+        is_exposed = worker.pool == "thread" and worker.get_version("celery") < (5, 7)
+        if is_exposed and worker.cancels_on_disconnection and task.acks_late:
+            changes = (Change(Scope.SETTING, "worker_cancel_long_running_tasks_on_connection_loss", value=False),)
+            yield Prediction(Fact.of("cannot_cancel", pool=worker.pool), worker, name, False, NO_CANCELLATION, changes)
 
 
 @NO_CONSUMER.detects(Outcome.UNDER_WAY)
@@ -57,6 +100,13 @@ def _check_queue(context: Context, queue: str) -> Case | None:
         return None
     if not context.workers:
         return Case.undecided((NO_CONSUMER,), Fact.of("no_worker", queue=queue), Fact("no_settings"))
-    if names := ", ".join(f"`{name}`" for name in sorted(consumed_queues)):
-        return NO_CONSUMER.blame(Fact.of("not_consumed", queue=queue, queues=names))
-    return NO_CONSUMER.blame(Fact.of("no_worker", queue=queue))
+    return NO_CONSUMER.blame(_describe_workers(context.running, queue))
+
+
+def _describe_workers(running: Sequence[Worker], queue: str) -> Fact:
+    """Say what the running workers consume instead of a queue."""
+    if names := sorted({name for worker in running for name in worker.queues}):
+        return Fact.of("not_consumed", queue=queue, queues=", ".join(f"`{name}`" for name in names))
+    if running:
+        return Fact.of("no_queues", queue=queue, node=running[-1].node, pid=str(running[-1].pid))
+    return Fact.of("no_worker", queue=queue)

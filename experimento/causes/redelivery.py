@@ -1,19 +1,24 @@
 """The broker delivers a message again, because its ETA or its run keeps it unacknowledged for too long."""
 
+from collections import defaultdict
 from collections.abc import Iterator
 from contextlib import suppress
 from itertools import pairwise
+from math import inf
 from typing import NamedTuple
 
 from celery_accounting.event import ETA
 from comun.i18n.language import N_
 from experimento.account.outcomes import Ending, Outcome
-from experimento.causes.model import Advice, Case, Cause, Context, Deployment, Fact, Prediction, Rank
+from experimento.causes import hold_time
+from experimento.causes.model import Advice, Case, Cause, Change, Context, Deployment, Fact, Prediction, Rank, Scope
 from experimento.journal.tasks import SECOND, Stage, Task, WorkerEvent, parse_time
 from experimento.journal.workers import Worker
 
 MIN_VISIBLE_SHARE = 0.5  # of a timeout that the journals must show, since a receipt is recorded after the delivery
 _MIN_CONSUMER_TIMEOUT = 900  # seconds: the shortest default of RabbitMQ's `consumer_timeout`
+_RABBITMQ_HEARTBEAT = 60.0  # seconds: its default; the lower of the two sides' values applies
+_FAST_HEARTBEAT = 4  # seconds: RabbitMQ then sends a frame at least every 2 s
 _RECONNECTION_DELAY = 3 * SECOND  # a worker records a reconnection at its next heartbeat
 
 _LATER_RETURN = N_("Los mensajes de un trabajador que muere tardan todo ese tiempo en volver.")
@@ -43,8 +48,24 @@ VISIBILITY_ABOVE_WAIT = Advice(
 )
 CONSUMER_TIMEOUT = Advice(
     "consumer_timeout",
-    N_("Suba `consumer_timeout` de RabbitMQ por encima de la mayor espera más la ejecución."),
+    N_(
+        "Suba `consumer_timeout` de RabbitMQ por encima del mayor reintento o ETA más la espera y la ejecución. AMQP "
+        "no permite leerlo: indíquelo en `[app] consumer_timeout`, o se suponen 30 min."
+    ),
     N_("Un trabajador bloqueado retiene sus mensajes todo ese tiempo."),
+)
+LIMIT_PREFETCH = Advice(
+    "limit_prefetch",
+    N_("Ponga en `worker_prefetch_multiplier` un valor distinto de 0."),
+    N_("Un trabajador con tareas muy cortas espera más al broker."),
+)
+NO_HEARTBEAT = Advice(
+    "no_heartbeat",
+    N_("Ponga `broker_heartbeat = 0`, o use otro pool."),
+    N_("Si la máquina de un trabajador desaparece, RabbitMQ retiene sus mensajes hasta que TCP lo nota."),
+)
+SLOWER_HEARTBEAT = Advice(
+    "slower_heartbeat", N_("Suba `broker_heartbeat`."), N_("Una conexión rota tarda más en notarse.")
 )
 
 ETA_BEYOND_TIMEOUT = Cause(
@@ -55,13 +76,23 @@ ETA_BEYOND_TIMEOUT = Cause(
     evidence={
         "eta_ahead": N_("Su ETA llega {seconds} después de la entrega, y el plazo de visibilidad es de {limit}.")
     },
-    settings={"eta": N_("Una tarea con un `countdown` o `eta` de más de {timeout} puede ejecutarse varias veces.")},
+    settings={
+        "eta": N_("Una tarea con un `countdown` o `eta` de más de {timeout} puede ejecutarse varias veces."),
+        "long_delay": N_(
+            "Un reintento o una ETA espera hasta {longest} en el trabajador, y el plazo de reentrega es de {timeout}: "
+            "la tarea se repite sin que nada falle."
+        ),
+        "long_delay_and_wait": N_(
+            "Entre su reintento o ETA, la espera y la ejecución, un mensaje puede pasar {longest} sin confirmar, y el "
+            "plazo de reentrega es de {timeout}: la tarea se repite sin que nada falle."
+        ),
+    },
 )
 RUN_BEYOND_TIMEOUT = Cause(
     "run_beyond_timeout",
     N_("ejecución más larga que el plazo de reentrega"),
     "getting-started/backends-and-brokers/redis.html#redis-caveats",
-    (VISIBILITY_ABOVE_RUN, VISIBILITY_ABOVE_WAIT, CONSUMER_TIMEOUT),
+    (VISIBILITY_ABOVE_RUN, VISIBILITY_ABOVE_WAIT, CONSUMER_TIMEOUT, LIMIT_PREFETCH, NO_HEARTBEAT, SLOWER_HEARTBEAT),
     evidence={
         "still_running": N_(
             "Se confirma al terminar (`acks_late`), y seguía ejecutándose {seconds} después de la entrega; el plazo de "
@@ -78,12 +109,28 @@ RUN_BEYOND_TIMEOUT = Cause(
     },
     settings={
         "unlimited_run": N_(
-            "Nada limita la duración de las tareas: una que dure más que el plazo de visibilidad, {timeout}, puede "
-            "ejecutarse dos veces."
+            "Nada limita la duración de las tareas: un mensaje que pase sin confirmar más de {timeout}, esperando en "
+            "el trabajador o ejecutándose, puede ejecutarse dos veces."
         ),
         "long_run": N_(
-            "Una tarea puede durar {longest}, y el plazo de visibilidad es de {timeout}: Redis puede entregarla otra "
+            "Una tarea puede durar {longest}, y el plazo de reentrega es de {timeout}: el broker puede entregarla otra "
             "vez mientras se ejecuta."
+        ),
+        "long_wait": N_(
+            "Detrás de otros mensajes reservados, uno puede pasar {longest} sin confirmar, y el plazo de reentrega es "
+            "de {timeout}: el broker puede entregarlo otra vez."
+        ),
+        "unlimited_prefetch": N_(
+            "Con `worker_prefetch_multiplier = 0` un trabajador reserva toda la cola: los mensajes que esperan más de "
+            "{timeout} se entregan otra vez."
+        ),
+        "starved_acks": N_(
+            "Con el pool {pool}, esta versión de Celery solo envía las confirmaciones tras 2 s de silencio, y los "
+            "latidos lo impiden: los mensajes quedan sin confirmar."
+        ),
+        "no_heartbeat": N_(
+            "El pool solo no envía latidos mientras ejecuta una tarea: si dura más de {seconds}, RabbitMQ puede cerrar "
+            "la conexión y entregarla otra vez."
         ),
     },
 )
@@ -96,29 +143,83 @@ class _Redelivery(NamedTuple):
 
     worker: Worker | None
     delivered_at: float  # the first delivery, in epoch seconds
-    hold_time: float  # until the second
+    held_for: float  # until the second
     wait_time: float | None  # until the run started; None if it had not started
 
 
 @ETA_BEYOND_TIMEOUT.predicts
 def _predict_distant_eta(deployment: Deployment) -> Iterator[Prediction]:
-    for worker in deployment.workers:
-        if worker.visibility_timeout is not None:
-            yield Prediction(Fact.of("eta", timeout=worker.visibility_timeout), worker, is_tradeoff=True)
+    for worker in deployment.task_workers:
+        if (timeout := hold_time.find_timeout(deployment, worker)) is not None:
+            yield Prediction(Fact.of("eta", timeout=timeout), worker, is_tradeoff=True)
+    yield from _predict_overruns(deployment, "long_delay", "long_delay_and_wait")
 
 
 @RUN_BEYOND_TIMEOUT.predicts
 def _predict_long_run(deployment: Deployment) -> Iterator[Prediction]:
-    for worker, name, task in deployment.list_tasks():
-        if (timeout := worker.visibility_timeout) is None or not task.acks_late:
+    yield from _predict_overruns(deployment, "long_run", "long_wait")
+    for worker, name, _task in deployment.list_tasks():
+        if (timeout := hold_time.find_timeout(deployment, worker)) is None:
             continue
-        longest = task.time_limit or task.soft_time_limit
-        if (declared := deployment.expected.longest) is not None:
-            longest = min(declared, longest or declared)
-        if longest is None:
+        if hold_time.find_run_limit(deployment, worker, name) is None:
             yield Prediction(Fact.of("unlimited_run", timeout=timeout), worker, name, is_tradeoff=True)
-        elif longest > timeout:
-            yield Prediction(Fact.of("long_run", timeout=timeout, longest=longest), worker, name)
+        takes_one = worker.prefetch_disabled or (worker.pool == "solo" and not worker.uses_rabbitmq)
+        if worker.prefetch_multiplier == 0 and not takes_one:
+            changes = (Change(Scope.SETTING, "worker_prefetch_multiplier", 4),)
+            fact = Fact.of("unlimited_prefetch", timeout=timeout)
+            yield Prediction(fact, worker, remedy=LIMIT_PREFETCH, changes=changes)
+
+
+@RUN_BEYOND_TIMEOUT.predicts
+def _predict_missed_heartbeats(deployment: Deployment) -> Iterator[Prediction]:
+    for worker, name, _task in deployment.list_tasks():
+        if worker.uses_rabbitmq and worker.pool == "solo" and worker.heartbeat:
+            heartbeat = min(worker.heartbeat, _RABBITMQ_HEARTBEAT)
+            is_long = (hold_time.find_longest_run(deployment, worker, name) or 0) >= heartbeat
+            if is_long or hold_time.find_run_limit(deployment, worker, name) is None:
+                fact, changes = (
+                    Fact.of("no_heartbeat", seconds=heartbeat),
+                    (Change(Scope.SETTING, "broker_heartbeat", 0),),
+                )
+                yield Prediction(fact, worker, name, not is_long, NO_HEARTBEAT, changes)
+
+
+@RUN_BEYOND_TIMEOUT.predicts
+def _predict_starved_acknowledgements(deployment: Deployment) -> Iterator[Prediction]:
+    for worker in deployment.task_workers:
+        is_exposed = worker.uses_rabbitmq and not worker.has_event_loop and worker.get_version("celery") < (5, 7)
+        if is_exposed and worker.heartbeat and worker.heartbeat <= _FAST_HEARTBEAT:
+            changes = (Change(Scope.SETTING, "broker_heartbeat", 120),)
+            yield Prediction(
+                Fact.of("starved_acks", pool=worker.pool), worker, remedy=SLOWER_HEARTBEAT, changes=changes
+            )
+
+
+def _predict_overruns(deployment: Deployment, *codes: str) -> Iterator[Prediction]:
+    """Yield the tasks whose hold reaches the timeout for one of these reasons. Each reason quotes its longest hold."""
+    overruns: dict[tuple[str, float], list[hold_time.Hold]] = defaultdict(list)
+    for hold in hold_time.list_holds(deployment):
+        timeout = hold_time.find_timeout(deployment, hold.worker) or inf
+        if hold.total >= timeout and (code := _name_overrun(hold, timeout)) in codes:
+            overruns[code, timeout].append(hold)
+    for (code, timeout), holds in overruns.items():
+        part = {"long_delay": "delay", "long_run": "run"}.get(code, "total")
+        fact = Fact.of(code, timeout=timeout, longest=round(max(getattr(hold, part) for hold in holds), 1))
+        advised = hold_time.advise_timeout(deployment)
+        remedy = VISIBILITY_ABOVE_WAIT if code == "long_wait" and not holds[0].worker.uses_rabbitmq else None
+        yield from (Prediction(fact, hold.worker, hold.task, remedy=remedy) for hold in holds)
+        # On Redis the timeout that applies may be another worker's, and a longer one must stay.
+        for peer in deployment.workers:
+            if peer.transport == holds[0].worker.transport and (peer.visibility_timeout or 0) < advised:
+                yield Prediction(fact, peer, remedy=remedy, changes=(hold_time.change_timeout(peer, advised),))
+
+
+def _name_overrun(hold: hold_time.Hold, timeout: float) -> str:
+    if hold.delay >= timeout:
+        return "long_delay"
+    if hold.run >= timeout:
+        return "long_run"
+    return "long_wait" if hold.wait + hold.run >= timeout else "long_delay_and_wait"
 
 
 @ETA_BEYOND_TIMEOUT.detects(Outcome.UNDER_WAY)
@@ -138,26 +239,26 @@ def detect_redelivery(context: Context, ending: Ending, task: Task) -> Case | No
         return None
     # A retry's message may be received before the run's end is recorded, so a wait is surer evidence than a run.
     for redelivery in sorted(_find_redeliveries(context, task), key=lambda item: item.wait_time is not None):
-        worker, delivered_at, hold_time, wait_time = redelivery
+        worker, delivered_at, held_for, wait_time = redelivery
         if worker is None or (wait_time is not None and not worker.task(task.name).acks_late):
             continue
         delay = max((eta - delivered_at for eta in _list_etas(context, task, ending.task)), default=0.0)
-        timeout = _find_shortest_timeout(context, worker, delivered_at, delivered_at + hold_time)
-        if timeout is None and worker.uses_rabbitmq and hold_time >= _MIN_CONSUMER_TIMEOUT:
-            is_eta = wait_time is None and delay > MIN_VISIBLE_SHARE * hold_time
-            evidence = Fact.of("late_redelivery", seconds=hold_time)
+        timeout = _find_shortest_timeout(context, worker, delivered_at, delivered_at + held_for)
+        if timeout is None and worker.uses_rabbitmq and held_for >= _MIN_CONSUMER_TIMEOUT:
+            is_eta = wait_time is None and delay > MIN_VISIBLE_SHARE * held_for
+            evidence = Fact.of("late_redelivery", seconds=held_for)
             case = Case.undecided((ETA_BEYOND_TIMEOUT if is_eta else RUN_BEYOND_TIMEOUT,), evidence)
-            return case._replace(remedy=CONSUMER_TIMEOUT, weight=hold_time)
-        if timeout is None or hold_time < MIN_VISIBLE_SHARE * timeout:
+            return case._replace(remedy=CONSUMER_TIMEOUT, weight=held_for)
+        if timeout is None or held_for < MIN_VISIBLE_SHARE * timeout:
             continue
         if wait_time is None and delay > MIN_VISIBLE_SHARE * timeout:
             return _blame_eta(task, delay, timeout)
         evidence = Fact.of(
-            "still_prefetched" if wait_time is None else "still_running", seconds=hold_time, limit=timeout
+            "still_prefetched" if wait_time is None else "still_running", seconds=held_for, limit=timeout
         )
         is_run = wait_time is not None and wait_time < MIN_VISIBLE_SHARE * timeout
         remedy = VISIBILITY_ABOVE_RUN if is_run else VISIBILITY_ABOVE_WAIT
-        return RUN_BEYOND_TIMEOUT.blame(evidence, Fact.of_deliveries(task), remedy=remedy, weight=hold_time)
+        return RUN_BEYOND_TIMEOUT.blame(evidence, Fact.of_deliveries(task), remedy=remedy, weight=held_for)
     return None
 
 

@@ -1,8 +1,22 @@
 """A task raises an exception that no other cause explains."""
 
+from collections.abc import Iterator
+
 from comun.i18n.language import N_
 from experimento.account.outcomes import Ending, Outcome
-from experimento.causes.model import MAY_RUN_TWICE, Advice, Case, Cause, Context, Fact, Rank
+from experimento.causes.model import (
+    MAY_RUN_TWICE,
+    Advice,
+    Case,
+    Cause,
+    Change,
+    Context,
+    Deployment,
+    Fact,
+    Prediction,
+    Rank,
+    Scope,
+)
 from experimento.journal.tasks import Task
 
 FIX_OR_RETRY = Advice(
@@ -18,12 +32,23 @@ FIX_ERROR = Advice(  # the task already retries
     N_("Corrija el error: la tarea ya reintenta. Si es pasajero, suba `max_retries` o la espera entre intentos."),
     N_("Un error permanente tarda más en verse."),
 )
+NO_DEDUPLICATION = Advice(
+    "no_deduplication",
+    N_("Desactive `worker_deduplicate_successful_tasks`, o configure un backend de resultados."),
+    MAY_RUN_TWICE,
+)
 
 TASK_ERROR = Cause(
     "task_error",
     N_("error en la tarea"),
     "userguide/tasks.html#task-autoretry",
-    (FIX_OR_RETRY, FIX_ERROR),
+    (FIX_OR_RETRY, FIX_ERROR, NO_DEDUPLICATION),
+    settings={
+        "blind_deduplication": N_(
+            "`worker_deduplicate_successful_tasks` consulta un backend de resultados que no existe: todo mensaje "
+            "entregado por segunda vez falla sin ejecutarse."
+        )
+    },
     evidence={
         "backend_failed": N_(
             "El backend de resultados tiene un fallo o una revocación, y ningún diario tiene el error: búsquelo en el "
@@ -31,6 +56,14 @@ TASK_ERROR = Cause(
         )
     },
 )
+
+
+@TASK_ERROR.predicts
+def _predict_blind_deduplication(deployment: Deployment) -> Iterator[Prediction]:
+    for worker, name, task in deployment.list_tasks():
+        if worker.deduplicates and not worker.result_backend and (task.acks_late or worker.defaults.acks_late):
+            changes = (Change(Scope.SETTING, "worker_deduplicate_successful_tasks", value=False),)
+            yield Prediction(Fact("blind_deduplication"), worker, name, remedy=NO_DEDUPLICATION, changes=changes)
 
 
 @TASK_ERROR.detects(Outcome.FAILED, rank=Rank.FALLBACK)

@@ -5,7 +5,21 @@ from collections.abc import Iterator
 
 from comun.i18n.language import N_
 from experimento.account.outcomes import Ending, Outcome, Reason
-from experimento.causes.model import UNDECIDED, Advice, Case, Cause, Context, Deployment, Fact, Prediction, Rank, Trial
+from experimento.causes.model import (
+    MAY_RUN_TWICE,
+    UNDECIDED,
+    Advice,
+    Case,
+    Cause,
+    Change,
+    Context,
+    Deployment,
+    Fact,
+    Prediction,
+    Rank,
+    Scope,
+    Trial,
+)
 from experimento.journal.tasks import SECOND, Stage, Task
 from experimento.journal.workers import Worker
 
@@ -35,12 +49,17 @@ PERSISTENT_MESSAGES = Advice(
         "duradera."
     ),
 )
+CONFIRM_PUBLISH = Advice(
+    "confirm_publish",
+    N_("Active `confirm_publish` en `broker_transport_options`, en cada proceso que publica."),
+    N_("Cada publicación espera a que RabbitMQ la guarde, y da un error si no puede."),
+)
 
 BROKER_RESTART = Cause(
     "broker_restart",
     N_("reinicio del broker sin persistencia"),
     "getting-started/backends-and-brokers/index.html",
-    (APPEND_ONLY, KEEP_BROKER_DATA, PERSISTENT_MESSAGES),
+    (APPEND_ONLY, KEEP_BROKER_DATA, PERSISTENT_MESSAGES, CONFIRM_PUBLISH),
     Trial.BROKER_KILL,
     evidence={
         "vanished": N_("El mensaje ya no está en el broker, y ningún trabajador registró su final."),
@@ -70,8 +89,13 @@ BROKER_RESTART = Cause(
             "Redis tiene `appendonly no`: si se cae, pierde los mensajes posteriores a su última instantánea."
         ),
         "transient": N_("Los mensajes o la cola son transitorios, y RabbitMQ los pierde al reiniciarse."),
+        "unconfirmed": N_(
+            "Sin `confirm_publish`, publicar no da ningún error aunque RabbitMQ se caiga o rechace el mensaje antes de "
+            "guardarlo."
+        ),
     },
 )
+ACK_EMULATION = Advice("ack_emulation", N_("Active `ack_emulation` en `broker_transport_options`."), MAY_RUN_TWICE)
 ATOMIC_DELIVERY = Advice(
     "atomic_delivery",
     N_(
@@ -84,7 +108,7 @@ POP_GAP = Cause(
     "pop_gap",
     N_("muerte entre sacar un mensaje de Redis y registrarlo"),
     "userguide/workers.html#worker-stopping",
-    [ATOMIC_DELIVERY],
+    [ATOMIC_DELIVERY, ACK_EMULATION],
     Trial.WORKER_KILL,
     evidence={
         "pop_gap": N_(
@@ -95,7 +119,11 @@ POP_GAP = Cause(
     settings={
         "pop_gap": N_(
             "En Redis, un trabajador que muere justo entre sacar un mensaje y anotarlo como no confirmado lo pierde."
-        )
+        ),
+        "no_ack_emulation": N_(
+            "Con `ack_emulation` desactivado, Redis no guarda los mensajes entregados: un trabajador que muere pierde "
+            "todos los que tenía, también con `acks_late`."
+        ),
     },
 )
 NO_EVICTION = Advice(
@@ -109,6 +137,11 @@ EVICTED = Cause(
     "getting-started/backends-and-brokers/redis.html#key-eviction",
     [NO_EVICTION],
     evidence={"evictions": N_("Claves que Redis ha desalojado por falta de memoria: {n}.")},
+    settings={
+        "eviction": N_(
+            "Redis tiene un límite de memoria y `maxmemory-policy {policy}`: al llenarse, borra colas enteras."
+        )
+    },
 )
 REMOVED = Cause(
     "removed",
@@ -135,15 +168,30 @@ def _choose_remedy(worker: Worker, _task: str) -> Advice:
 def _predict_restart(deployment: Deployment) -> Iterator[Prediction]:
     for worker in deployment.workers:
         if worker.transport == "redis" and deployment.append_only is False:
-            yield Prediction(Fact("no_append_only"), worker)
-        elif worker.uses_rabbitmq and (worker.transient_queues or not worker.persistent_messages):
-            yield Prediction(Fact("transient"), worker)
+            yield Prediction(Fact("no_append_only"), worker, changes=(Change(Scope.REDIS, "appendonly", "yes"),))
+        if worker.uses_rabbitmq and (worker.transient_queues or not worker.persistent_messages):
+            change = Change(Scope.SETTING, "task_default_delivery_mode", "persistent")
+            yield Prediction(Fact("transient"), worker, changes=() if worker.persistent_messages else (change,))
+        if worker.uses_rabbitmq and worker.confirm_publish is False:
+            change = Change(Scope.OPTION, "confirm_publish", value=True)
+            yield Prediction(Fact("unconfirmed"), worker, remedy=CONFIRM_PUBLISH, changes=(change,))
+
+
+@EVICTED.predicts
+def _predict_eviction(deployment: Deployment) -> Iterator[Prediction]:
+    if (policy := deployment.eviction_policy or "").startswith("allkeys"):  # the others spare keys without an expiry
+        changes = (Change(Scope.REDIS, "maxmemory-policy", "noeviction"),)
+        yield Prediction(Fact.of("eviction", policy=policy), changes=changes)
 
 
 @POP_GAP.predicts
 def _predict_pop_gap(deployment: Deployment) -> Iterator[Prediction]:
-    workers = (worker for worker in deployment.workers if worker.transport == "redis")
-    return (Prediction(Fact("pop_gap"), worker, is_tradeoff=True) for worker in workers)
+    for worker in deployment.workers:
+        if worker.transport == "redis":
+            yield Prediction(Fact("pop_gap"), worker, is_tradeoff=True)
+            if not worker.ack_emulation:
+                changes = (Change(Scope.OPTION, "ack_emulation", value=True),)
+                yield Prediction(Fact("no_ack_emulation"), worker, remedy=ACK_EMULATION, changes=changes)
 
 
 @BROKER_RESTART.detects(Outcome.LOST, rank=Rank.FALLBACK)

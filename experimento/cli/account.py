@@ -10,11 +10,14 @@ from typing import Any
 import click
 from click.core import ParameterSource
 
+from celery_accounting.masking import MASK
+from comun.brokers.connection import connect
 from comun.config.settings import Settings
-from comun.errors import ConfigurationError, SuiteError
+from comun.errors import ConfigurationError, StoreUnavailable, SuiteError
 from comun.files import describe_error
 from comun.i18n.figures import count
 from comun.i18n.language import N_, _
+from comun.text import clean
 from experimento.account.collect import AccountQuery, wait_for_account
 from experimento.account.effects import CombinedWitness
 from experimento.account.graph import TaskGraph, build_task_graph, render_mermaid
@@ -29,6 +32,8 @@ from experimento.exits import Exit
 from experimento.journal.gaps import Damage
 from experimento.journal.reader import Journals
 from experimento.journal.segments import find_load_folders
+from experimento.journal.worker_records import read_workers
+from experimento.journal.workers import select_current_workers
 from experimento.output.document import join
 from experimento.output.progress import ProgressBar, make_console
 from experimento.output.terminal import make_screen, to_rich_text
@@ -76,7 +81,7 @@ RENDERERS: dict[str, Callable[[Account, TaskGraph], str]] = {  # renderers by fi
     envvar="BROKER_URL",
     default="redis://127.0.0.1:6379/0",
     metavar="URL",
-    help=N_("URL del broker de la aplicación; por omisión, BROKER_URL."),
+    help=N_("URL del broker de la aplicación; por omisión, BROKER_URL o el que registraron los trabajadores."),
 )
 @system_options.prefix
 @system_options.transport_options
@@ -155,6 +160,7 @@ def command(
         query = AccountQuery(
             url, "", CombinedWitness(extra_witnesses) if extra_witnesses else None, None, longest, wait
         )
+        query = _use_recorded_broker(query, journals) if _has_default("url") else query
     query = _apply_broker_options(query, prefix, transport_options or {})
     if result_backend:
         backend = sources.make_backend_reader(Witness(result_backend=result_backend, times=1), Path.cwd())
@@ -223,6 +229,33 @@ def _read_known_ids(journals: Journals) -> Iterator[str]:
 def _was_given(name: str) -> bool:
     context = click.get_current_context(silent=True)
     return context is not None and context.get_parameter_source(name) is ParameterSource.COMMANDLINE
+
+
+def _has_default(name: str) -> bool:
+    context = click.get_current_context(silent=True)
+    return context is not None and context.get_parameter_source(name) is ParameterSource.DEFAULT
+
+
+def _use_recorded_broker(query: AccountQuery, journals: Journals) -> AccountQuery:
+    """Read the broker that the workers recorded, if any did. Raises ConfigurationError if they name several."""
+    workers = [worker for worker in select_current_workers(read_workers(journals.folders)) if worker.broker_url]
+    addresses = sorted({worker.broker_url for worker in workers})
+    if len(addresses) > 1:
+        names = clean(", ".join(addresses), 500)
+        raise ConfigurationError(_("los diarios nombran varios brokers ({names}): elija uno con --broker", names=names))
+    if not workers:
+        return query
+    # A record has no login, so this is enough only for a broker that needs none, or has RabbitMQ's default.
+    query = replace(
+        query, broker_url=addresses[0].replace(f"{MASK}@", ""), transport_options=workers[-1].broker_options
+    )
+    try:
+        with connect(query.broker):
+            return query
+    except (ConfigurationError, StoreUnavailable) as exc:
+        message = _("los diarios nombran el broker {url}: {why}. Indique su dirección completa con --broker",
+                    url=clean(addresses[0], 200), why=str(exc).rstrip("."))  # fmt: skip
+        raise type(exc)(message) from exc
 
 
 def _apply_broker_options(query: AccountQuery, prefix: str, options: dict[str, Any]) -> AccountQuery:

@@ -1,17 +1,26 @@
-"""Read an application's worker records and its broker's persistence. Nothing is changed."""
+"""Read an application's worker records, journals and broker. Nothing is changed."""
 
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
 
 from comun.errors import ConfigurationError, StoreUnavailable
+from comun.files import describe_error
 from comun.i18n.language import _
 from experimento.account.brokers import snapshot
-from experimento.causes.model import Expected, Fact
+from experimento.account.evidence import BrokerDetails
+from experimento.causes.hold_time import find_longest_run
+from experimento.causes.model import CONSUMER_TIMEOUT, LONG_HOLD, Deployment, Expected, Fact
 from experimento.diagnosis.model import DiagnosisReport
-from experimento.diagnosis.risks import collect_settings, predict_risks
-from experimento.journal.worker_records import read_workers
-from experimento.journal.workers import Worker, collect_versions, select_current_workers
+from experimento.diagnosis.planning import plan_patch
+from experimento.diagnosis.risks import collect_settings, list_risks
+from experimento.journal.reader import Journals
+from experimento.journal.timings import read_timings
+from experimento.journal.worker_records import read_beats, read_workers
+from experimento.journal.workers import Worker, collect_names, collect_versions, select_current_workers
 from experimento.system.reading import System
+
+_MAX_NAMES = 5
 
 
 def read_current_workers(system: System) -> list[Worker]:
@@ -31,26 +40,56 @@ def read_current_workers(system: System) -> list[Worker]:
     )
 
 
-def inspect_settings(system: System, workers: Sequence[Worker]) -> DiagnosisReport:
-    """Return the diagnosis that the settings alone allow."""
+def inspect_settings(system: System, workers: Sequence[Worker], *, long_hold: float = LONG_HOLD) -> DiagnosisReport:
+    """Return the diagnosis that the settings and the journals' times allow. `long_hold` is as in `Expected`."""
     notes = [Fact("no_worker")] if all(worker.is_alive is False for worker in workers) else []
-    append_only = None
+    if any(worker.configuration is None for worker in workers):
+        notes.append(Fact("old_record"))
+    broker = BrokerDetails()
     try:
-        append_only = snapshot.read_snapshot(system.broker, ()).details.append_only
+        broker = snapshot.read_snapshot(system.broker, ()).details
     except (ConfigurationError, StoreUnavailable) as exc:
         notes.append(Fact("broker_unread", {"why": str(exc)}))
     else:
-        if system.broker.is_redis and append_only is None:
+        if system.broker.is_redis and None in (broker.append_only, broker.eviction_policy):
             notes.append(Fact("persistence_unknown"))
+    timings = {}
+    try:
+        timings = read_timings(Journals(tuple(system.journals)), broker.etas)
+    except OSError as exc:
+        notes.append(Fact.of("journals_unread", why=describe_error(exc)))
+    expected = replace(_read_expectations(system), long_hold=long_hold)
+    deployment = Deployment(
+        workers, expected, broker.append_only, broker.eviction_policy, timings, read_beats(system.journals)
+    )
     return DiagnosisReport(
         name=system.tables.name,
         file=str(system.file.resolve()),
         time=time.time(),
         versions=collect_versions(workers),
-        settings=collect_settings(workers, append_only=append_only),
-        risks=tuple(predict_risks(workers, _read_expectations(system), append_only=append_only)),
+        settings=collect_settings(workers, append_only=broker.append_only, eviction_policy=broker.eviction_policy),
+        risks=tuple(list_risks(deployment)),
         notes=tuple(notes),
+        patch=plan_patch(deployment),
+        unexamined=tuple(_list_unexamined(deployment)),
+        names=collect_names(workers),
     )
+
+
+def _list_unexamined(deployment: Deployment) -> Iterator[Fact]:
+    """Yield what an all-clear does not cover."""
+    yield from (Fact("task_code"), Fact("call_options"))
+    unmeasured = sorted(
+        {name for worker, name, _task in deployment.list_tasks() if find_longest_run(deployment, worker, name) is None}
+    )
+    if unmeasured:
+        names = ", ".join(f"`{name}`" for name in unmeasured[:_MAX_NAMES])
+        more = f", … (+{len(unmeasured) - _MAX_NAMES})" if len(unmeasured) > _MAX_NAMES else ""
+        yield Fact.of("unmeasured", tasks=names + more)
+    if any(worker.transport == "redis" for worker in deployment.workers):
+        yield Fact("redis_servers")
+    if any(worker.uses_rabbitmq for worker in deployment.workers):
+        yield Fact.of("rabbitmq_servers", timeout=deployment.expected.consumer_timeout)
 
 
 def _read_expectations(system: System) -> Expected:
@@ -61,4 +100,5 @@ def _read_expectations(system: System) -> Expected:
         longest=app.longest if app and "longest" in app.model_fields_set else None,
         tasks=list(dict.fromkeys(filter(None, tasks))),
         queues=[put.queue] if put.task else [],
+        consumer_timeout=app.consumer_timeout if app else CONSUMER_TIMEOUT,
     )

@@ -1,12 +1,13 @@
 """The result of `diagnose`, as stored in `diagnosis.json`, and the verdict on each risk. Durations are in seconds."""
 
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import Enum
 
 from experimento.causes.catalogue import Diagnosis, Remedy
 from experimento.causes.findings import OUTCOMES, Finding
 from experimento.causes.model import Fact
+from experimento.diagnosis.patch import Patch
 from experimento.exits import Exit
 from experimento.faults.proof import Proof
 
@@ -38,6 +39,9 @@ class DiagnosisReport:
     proofs: tuple[Proof, ...] = ()
     is_proved: bool = False  # made with `--prove`
     version: int = VERSION
+    patch: Patch = field(default_factory=Patch)
+    unexamined: tuple[Fact, ...] = ()  # `patch_text.SENTENCES` has the sentences
+    names: Mapping[str, str] = field(default_factory=dict)  # the application's spelling of settings, where it differs
 
     @property
     def is_interrupted(self) -> bool:

@@ -11,7 +11,7 @@ from comun.config.durations import spoken
 from comun.i18n.figures import count, figure
 from comun.i18n.language import N_, _, ngettext
 from comun.text import clean
-from experimento.causes.catalogue import SETTINGS, Diagnosis
+from experimento.causes.catalogue import SETTINGS, Diagnosis, respell_settings
 from experimento.causes.findings import format_count, format_evidence, format_versions
 from experimento.causes.model import Fact, Trial
 from experimento.diagnosis.model import (
@@ -23,6 +23,7 @@ from experimento.diagnosis.model import (
     judge_risks,
     judge_untriggered_cause,
 )
+from experimento.diagnosis.patch_text import describe_patch, print_patch
 from experimento.exits import Exit
 from experimento.faults.proof import COUNTS, Proof
 from experimento.output.document import Styled, Table, Text, Untrusted
@@ -35,6 +36,11 @@ NOTES = {
     "no_worker": N_("No hay ningún trabajador en marcha: estos son los últimos ajustes registrados."),
     "broker_unread": N_("No se pudo leer el broker, así que no se conoce su persistencia: {why}"),
     "persistence_unknown": N_("Redis no dice si tiene persistencia: hace falta permiso para INFO."),
+    "old_record": N_(
+        "Un trabajador no registra sus reintentos, sus opciones de transporte ni cómo escribe sus ajustes, así que no "
+        "se han examinado. Instale celery_accounting 1.6 o posterior y reinícielo."
+    ),
+    "journals_unread": N_("No se pudieron leer los diarios, así que no se conocen los tiempos de las tareas: {why}"),
     "no_worker_process": N_(
         "Ningún `[[process]]` del archivo es un trabajador en marcha, así que no se ha matado ninguno."
     ),
@@ -89,6 +95,7 @@ def print_text(screen: Console, report: DiagnosisReport, before: DiagnosisReport
         screen.print(f"\n{_('Límites de estos ajustes')}", style="bold")
         for entry in tradeoffs:
             screen.print(f"  - {entry.rows[0][1]}", soft_wrap=True)
+    print_patch(screen, describe_patch(report, format_setting))
     if before:
         screen.print(f"\n{_('Antes y después')} · {_format_compared_with(before)}", style="bold")
     for table in _tabulate_changes(before, report) if before else ():
@@ -109,6 +116,7 @@ def render_page(report: DiagnosisReport, before: DiagnosisReport | None) -> str:
         "notes": _list_notes(report),
         "entries": _describe_risks(report),
         "tradeoffs": _describe_tradeoffs(report),
+        "patch": describe_patch(report, format_setting),
         "compared_with": _format_compared_with(before) if before else "",
         "comparison": _tabulate_changes(before, report) if before else [],
         "faults": _tabulate_faults(report),
@@ -157,7 +165,7 @@ def _describe_verdict(report: DiagnosisReport, verdict: RiskVerdict) -> VerdictT
         rows.append((_("Prueba"), outcome))
     remedies = [finding.remedy for _proof, finding in verdict.findings] or ([risk.remedy] if risk else [])
     for remedy in dict.fromkeys(remedies):
-        rows += [(_("Remedio"), remedy.text), (_("Precio"), remedy.price)]
+        rows += [(_("Remedio"), respell_settings(remedy.text, report.names)), (_("Precio"), remedy.price)]
     return VerdictText(verdict.state, _(STATES[verdict.state]), verdict.diagnosis.title, rows, verdict.diagnosis.link)
 
 

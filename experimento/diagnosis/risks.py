@@ -4,8 +4,8 @@ from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
-from experimento.causes.catalogue import Diagnosis, choose_remedy
-from experimento.causes.model import Deployment, Expected
+from experimento.causes.catalogue import Diagnosis, Remedy, choose_remedy
+from experimento.causes.model import Deployment, Expected, Prediction
 from experimento.diagnosis.model import Risk
 from experimento.journal.workers import Worker
 
@@ -15,23 +15,35 @@ _TASK_SETTINGS = {
     "retry_on_worker_lost": "task_retry_on_worker_lost",
     "time_limit": "task_time_limit",
     "soft_time_limit": "task_soft_time_limit",
+    "acks_on_timeout": "task_acks_on_timeout",
+    "retry_delay": "retry_delay",
     "expires": "expires",
     "serializer": "task_serializer",
 }
 
 
 def predict_risks(workers: Sequence[Worker], expected: Expected, *, append_only: bool | None) -> list[Risk]:
-    """Return the risks before the trade-offs, each once with all its tasks. `append_only` is None if unknown."""
-    deployment = Deployment(workers, expected, append_only)
-    risks: dict[tuple[object, ...], Risk] = {}
-    tasks: dict[tuple[object, ...], set[str]] = defaultdict(set)
+    """Return the risks that the workers' settings alone imply. `append_only` is None if unknown."""
+    return list_risks(Deployment(workers, expected, append_only))
+
+
+def list_predictions(deployment: Deployment) -> Iterator[tuple[Diagnosis, Prediction]]:
+    """Yield what every cause predicts, in the order of the catalogue."""
     for diagnosis in Diagnosis:
         for predict in diagnosis.cause.predictors:
-            for fact, worker, task, is_tradeoff in predict(deployment):
-                remedy = choose_remedy(diagnosis, worker, task)
-                key = (diagnosis, remedy, is_tradeoff, fact.code, *fact.values.items())
-                risks.setdefault(key, Risk(diagnosis, remedy, fact, (), is_tradeoff))
-                tasks[key].update([task] if task else [])
+            yield from ((diagnosis, prediction) for prediction in predict(deployment))
+
+
+def list_risks(deployment: Deployment) -> list[Risk]:
+    """Return the risks before the trade-offs, each once with all its tasks."""
+    expected = deployment.expected
+    risks: dict[tuple[object, ...], Risk] = {}
+    tasks: dict[tuple[object, ...], set[str]] = defaultdict(set)
+    for diagnosis, (fact, worker, task, is_tradeoff, advice, _changes) in list_predictions(deployment):
+        remedy = Remedy(advice.code) if advice else choose_remedy(diagnosis, worker, task)
+        key = (diagnosis, remedy, is_tradeoff, fact.code, *fact.values.items())
+        risks.setdefault(key, Risk(diagnosis, remedy, fact, (), is_tradeoff))
+        tasks[key].update([task] if task else [])
     merged = [
         replace(risk, tasks=tuple(sorted(tasks[key], key=lambda name: (name not in expected.tasks, name))))
         for key, risk in risks.items()
@@ -39,7 +51,9 @@ def predict_risks(workers: Sequence[Worker], expected: Expected, *, append_only:
     return sorted(merged, key=lambda risk: risk.is_tradeoff)
 
 
-def collect_settings(workers: Sequence[Worker], *, append_only: bool | None) -> dict[str, str]:
+def collect_settings(
+    workers: Sequence[Worker], *, append_only: bool | None, eviction_policy: str | None = None
+) -> dict[str, str]:
     """Return the settings behind the risks. Values that differ between workers are joined with slashes."""
     values: dict[str, set[str]] = defaultdict(set)
     for worker in workers:
@@ -47,6 +61,8 @@ def collect_settings(workers: Sequence[Worker], *, append_only: bool | None) -> 
             values[name].add(f"{value:g}" if isinstance(value, float) else str(value))
     if append_only is not None:
         values["appendonly"].add("yes" if append_only else "no")
+    if eviction_policy:
+        values["maxmemory-policy"].add(eviction_policy)
     return {name: " / ".join(sorted(spellings)) for name, spellings in values.items()}
 
 
@@ -65,6 +81,14 @@ def _list_worker_settings(worker: Worker) -> Iterator[tuple[str, object]]:
             yield "result_chord_expires", worker.chord_expires
     if worker.transport == "amqp":
         yield "task_default_delivery_mode", "persistent" if worker.persistent_messages else "transient"
+    if worker.configuration:
+        yield (
+            ("confirm_publish", worker.confirm_publish)
+            if worker.uses_rabbitmq
+            else ("ack_emulation", worker.ack_emulation)
+        )
+        yield "broker_connection_retry", worker.reconnects
+        yield "worker_enable_remote_control", worker.remote_control
     yield "accept_content", ", ".join(sorted(worker.accept_content))
     yield "worker_pool", worker.pool
     yield "worker_concurrency", worker.concurrency

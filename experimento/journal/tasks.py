@@ -183,7 +183,14 @@ class Task:
     @property
     def repeated(self) -> bool:
         """Whether it ran again without a retry, replacement or requeue."""
-        return self.started > 1 + self.continued + self.requeued and not self.is_broadcast
+        is_forked = self.has_canvas and self.finished > 1  # a run that retries or is replaced does not finish
+        return (is_forked or self.started > 1 + self.continued + self.requeued) and not self.is_broadcast
+
+    @property
+    def was_retried_twice(self) -> bool:
+        """Whether one run published several retries, as when `except Exception` catches the task's own `Retry`."""
+        runs = self.retried + self.replaced + self.failed + len(self.runners)  # every run that may have published one
+        return self.has_canvas and self.resent > min(runs, self.started - self.finished) and self.retried > 0
 
     @property
     def is_redelivery(self) -> bool:

@@ -88,6 +88,7 @@ _REASONS: Mapping[Stage | Reason, str] = {
     Reason.CONTRADICTED: N_("las fuentes se contradicen: una dice que falló ({why}) y otra que terminó bien"),
     Reason.REDELIVERED: N_("duplicada por reentrega: el broker entregó un mismo mensaje más de una vez"),
     Reason.REPUBLISHED: N_("duplicada al publicarla: un mismo id de tarea se publicó y se ejecutó más de una vez"),
+    Reason.RETRIED_TWICE: N_("duplicada al reintentar: una misma ejecución publicó más de un reintento"),
     Reason.BODY_UNSENT: N_("la cabecera del chord terminó, pero su cuerpo «{missing}» nunca se envió"),
     Reason.SUCCESSOR_UNSENT: N_("terminó bien, pero la siguiente tarea, «{missing}», nunca se envió"),
     Reason.RETRY_UNSENT: N_("pidió un reintento que nunca se envió"),
@@ -107,6 +108,11 @@ _REASONS: Mapping[Stage | Reason, str] = {
 _REASONS_WITH_SUCCESSOR: Mapping[Stage | Reason, str] = {  # when the task that should have followed is known
     Reason.NO_EFFECT: N_("terminó bien, pero no envió «{missing}», que es lo que sigue"),
     Reason.IGNORED: N_("terminó con Ignore, así que «{missing}» nunca se envió"),
+}
+_UNPROVED: Mapping[Stage | Reason, str] = {  # when the outcome is unknown
+    Stage.HANDED_OVER: N_("no está en la cola «{queue}», y ningún diario de los leídos dice quién la tomó"),
+    Stage.DROPPED: N_("{process} la recibió, y los diarios no dicen qué pasó después"),
+    Stage.BROKEN_OFF: N_("{process} la empezó, y los diarios no dicen cómo terminó"),
 }
 _MAX_PAGE_IDS = 200  # ids listed per cause; account.json has them all
 _CACHED_ENTRIES = 20_000  # encoded entries to remember
@@ -150,6 +156,7 @@ def list_notes(account: Account, gaps: Sequence[Gap] = (), unreadable: int = 0) 
     """Return the caveats of an account: doubts, journal gaps, and requests known only to the witness."""
     gaps = gaps or account.gaps
     caveats = list(dict.fromkeys(clean(doubt.reason, 500) for doubt in account.doubts))
+    caveats += (clean(warning, 600) for warning in account.warnings)
     if not account.endings:
         caveats.append(_("no hay ninguna petición de la que dar cuenta"))
     if account.is_partial:
@@ -405,6 +412,7 @@ def list_terminal_lines(account: Account, unreadable: int) -> list[Text]:
 def describe_ending(ending: Ending, task: Task | None) -> str:
     """Return a sentence that names the task at which a request ended, and the cause."""
     text = (_REASONS_WITH_SUCCESSOR.get(ending.cause) if ending.missing else None) or _REASONS.get(ending.cause, "")
+    text = _UNPROVED.get(ending.cause, text) if ending.fate is Outcome.INCOMPLETE else text
     if task is None:  # its publisher keeps no journal
         text = N_("espera en una cola") if ending.cause is Stage.QUEUED else text
         return _(text, missing=clean(ending.missing), why="FAILURE", queue="?") if text else ""

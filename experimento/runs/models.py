@@ -132,6 +132,7 @@ class StoredDiagnosis(TypedDict):
     evidence: NotRequired[list[StoredFact]]
     candidates: NotRequired[list[Text]]
     requests: NotRequired[list[Text]]
+    names: NotRequired[dict[Text, Text]]
 
 
 class Reconciliation(TypedDict, total=False):

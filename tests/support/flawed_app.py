@@ -71,6 +71,17 @@ def crash():
         die()
 
 
+@app.task(name="retry_twice", bind=True, shared=False, max_retries=None)
+def retry_twice(self):
+    """Retry twice, and each time catch the task's own `Retry` and retry again."""
+    try:
+        if self.request.retries < 2:
+            raise self.retry(countdown=0)
+    except Exception as exc:
+        raise self.retry(countdown=0) from exc
+    work.run()
+
+
 @task
 def fail(text):
     raise ConnectionError(text)

@@ -11,6 +11,7 @@ import redis
 from kombu.connection import Connection
 from kombu.transport.native_delayed_delivery import MAX_LEVEL, level_name
 
+from celery_accounting.masking import without_secrets
 from comun.brokers import bindings
 from comun.brokers.address import RABBITMQ, REDIS, BrokerAddress, add_key_prefix
 from comun.brokers.bindings import Location, find_other_locations, pick_nearest_location, read_own_location
@@ -21,7 +22,7 @@ from comun.brokers.connection import (
     translate_errors,
 )
 from comun.brokers.queues import measure_queue, read_queue_state
-from comun.errors import ConfigurationError
+from comun.errors import ConfigurationError, StoreUnavailable
 from comun.i18n.language import _
 from comun.text import clean
 from experimento.account.evidence import BrokerDetails, Doubt, Source
@@ -39,10 +40,13 @@ def read_snapshot(url: str | BrokerAddress, queues: Collection[str], prefix: str
     StoreUnavailable, or ConfigurationError for an invalid address or an unsupported broker.
     """
     address = _make_address(url, prefix)
-    if address.is_redis:
-        return _read_redis(address, queues)
-    if address.is_rabbitmq:
-        return _read_rabbitmq(address, queues)
+    try:
+        if address.is_redis:
+            return _read_redis(address, queues)
+        if address.is_rabbitmq:
+            return _read_rabbitmq(address, queues)
+    except StoreUnavailable as exc:
+        raise StoreUnavailable(f"{without_secrets(address.url)}: {exc}") from exc
     kinds = ", ".join(f"{scheme}…" for scheme in REDIS + RABBITMQ)
     raise ConfigurationError(_("de este broker no se sabe leer; se conocen {kinds}", kinds=kinds))
 
@@ -58,7 +62,7 @@ def find_misplaced_tasks(address: BrokerAddress, queues: Collection[str], ids: C
         with translate_errors():
             for location in find_other_locations(connection, queues):
                 with suppress(redis.ResponseError):  # keys of another user
-                    if not _read_stages(connection, location, queues).keys().isdisjoint(ids):
+                    if not _read_stages(connection, location, queues).ids.keys().isdisjoint(ids):
                         return Doubt(
                             Source.BROKER, _describe_difference(read_own_location(connection, queues), location)
                         )
@@ -91,12 +95,15 @@ def _connect_to_servers(address: BrokerAddress) -> Iterator[Connection]:
 
 def _read_redis(address: BrokerAddress, queues: Collection[str]) -> BrokerSnapshot:
     ids: dict[str, Stage] = {}
+    queued: dict[str, list[str]] = {}
     undeclared, is_used, hint = set(queues), False, ""
     details = BrokerDetails()
     for connection in _connect_to_servers(address):
         with translate_errors():
             location = read_own_location(connection, queues)
-            ids |= _read_stages(connection, location, queues)
+            contents = _read_stages(connection, location, queues)
+            ids |= contents.ids
+            queued |= {queue: [*queued.get(queue, ()), *names] for queue, names in contents.queued.items()}
             if not details.transport:  # of the server that the application tries first
                 details = read_details(
                     location.client, get_redis_channel(connection), {*queues, *location.bound.queues}
@@ -106,14 +113,14 @@ def _read_redis(address: BrokerAddress, queues: Collection[str]) -> BrokerSnapsh
             if not is_used and not hint:
                 hint = _suggest_location(location, find_other_locations(connection, queues))
     if is_used and not undeclared:
-        return BrokerSnapshot(ids=ids, details=details)
+        return BrokerSnapshot(ids=ids, details=details, queued=queued)
     reason = _(
         "el broker no tiene ninguna clave _kombu.binding.* de {queues}: revise el servidor, el número de la base de "
         "datos y el prefijo (global_keyprefix), o si se vació",
         queues=_format_queues(undeclared or ["celery"]),
     )
     doubt = Doubt(Source.BROKER, reason, frozenset(undeclared)) if is_used else Doubt(Source.BROKER, hint or reason)
-    return BrokerSnapshot(ids=ids, doubts=(doubt,), details=details)
+    return BrokerSnapshot(ids=ids, doubts=(doubt,), details=details, queued=queued)
 
 
 def _suggest_location(own: Location, others: Iterator[Location]) -> str:
@@ -136,8 +143,8 @@ def _describe_difference(own: Location, other: Location) -> str:
     return _("las colas de la aplicación parecen estar {where}", where=", ".join(differences))
 
 
-def _read_stages(connection: Connection, location: Location, queues: Collection[str]) -> dict[str, Stage]:
-    """Return the stage of each task id in the broker.
+def _read_stages(connection: Connection, location: Location, queues: Collection[str]) -> BrokerSnapshot:
+    """Return the stage of each task id in the broker, and the ids in each queue.
 
     Queues are read in slices, each in one transaction with the unacknowledged messages.
     """
@@ -145,7 +152,9 @@ def _read_stages(connection: Connection, location: Location, queues: Collection[
     separators = {channel.sep, *bindings.SEPARATORS, *location.bound.separators}
     steps = {*_PRIORITIES, *channel.priority_steps}
     levels = ("", *(f"{separator}{step}" for separator in separators for step in steps))
-    lists = [f"{location.prefix}{queue}{level}" for queue in {*queues, *location.bound.queues} for level in levels]
+    queued: dict[str, list[str]] = {queue: [] for queue in {*queues, *location.bound.queues}}
+    owners = {f"{location.prefix}{queue}{level}": queue for level in reversed(levels) for queue in queued}
+    lists = list(owners)
     stages: dict[str, Stage] = {}
     start = 0
     while lists or not start:
@@ -155,10 +164,13 @@ def _read_stages(connection: Connection, location: Location, queues: Collection[
         pipe.hvals(f"{location.prefix}{channel.unacked_key}")
         *waiting, unacknowledged = map(_unwrap_reply, pipe.execute(raise_on_error=False))
         stages |= dict.fromkeys(_parse_task_ids(unacknowledged), Stage.TAKEN)
-        stages |= {task: Stage.QUEUED for messages in waiting for task in _parse_task_ids(messages)}
+        for name, messages in zip(lists, waiting, strict=True):
+            ids = list(_parse_task_ids(messages))
+            stages |= dict.fromkeys(ids, Stage.QUEUED)
+            queued[owners[name]] += ids
         lists = [name for name, messages in zip(lists, waiting, strict=True) if len(messages) == _SLICE]
         start += _SLICE
-    return stages
+    return BrokerSnapshot(ids=stages, queued=queued)
 
 
 def _unwrap_reply(reply: list[bytes] | Exception) -> list[bytes]:
@@ -244,6 +256,7 @@ def read_details(client: Any, channel: Any, queues: Collection[str]) -> BrokerDe
         uptime = info["uptime_in_seconds"] + info.get("server_time_usec", 0) % 1_000_000 / 1e6
         details = replace(details, started=time.time() - uptime, evicted=info.get("evicted_keys"))
         details = replace(details, append_only=bool(info["aof_enabled"]))
+        details = replace(details, eviction_policy=info["maxmemory_policy"] if info["maxmemory"] else "noeviction")
     with suppress(redis.ResponseError):
         details = replace(details, waiting={queue: measure_queue(client, channel, queue) for queue in queues})
     with suppress(redis.ResponseError):

@@ -12,7 +12,7 @@ from comun.installation import ROOT
 from experimento.account.accounting import build_account
 from experimento.account.evidence import BrokerDetails
 from experimento.account.graph import build_task_graph
-from experimento.account.outcomes import BrokerSnapshot
+from experimento.account.outcomes import BrokerSnapshot, Ending, Outcome
 from experimento.causes.catalogue import Diagnosis, Remedy, choose_remedy
 from experimento.causes.findings import (
     describe_finding,
@@ -25,7 +25,7 @@ from experimento.causes.findings import (
 )
 from experimento.causes.model import Fact
 from experimento.journal.tasks import Stage, Task
-from experimento.journal.workers import TaskSettings, Worker
+from experimento.journal.workers import Configuration, TaskSettings, Worker
 from experimento.output import markdown
 from experimento.output.document import Bullets
 from experimento.reports import account
@@ -309,8 +309,23 @@ def test_a_finding_is_stored_as_codes_and_later_codes_are_tolerated():
     assert (later.diagnosis, describe_finding(later)["text"]["evidence"]) == (Diagnosis.UNDECIDED, "")
 
 
-def test_the_shorter_visibility_timeout_can_be_pasted():
-    assert '`broker_transport_options = {"visibility_timeout": 120}`' in Remedy.SHORTER_VISIBILITY.text
+def test_a_remedy_names_the_settings_as_the_application_spells_them():
+    django = worker(EARLY, alive=False, configuration=Configuration({"task_acks_late": "CELERY_TASK_ACKS_LATE"}))
+    (stored,) = from_documents([to_document(only([received(), started()], [django]))])
+    assert "`CELERY_TASK_ACKS_LATE`" in describe_finding(stored)["text"]["remedy"]
+
+
+def test_a_message_held_under_gevent_is_not_promised_to_return():
+    broker, held = replace(REDIS, taken={"a": T0 + 1}), {"a": Stage.TAKEN}
+    workers = [worker(alive=False, pool="gevent"), worker(process=OTHER, pool="gevent")]
+    finding = only([received()], workers, broker, held=held)
+    assert (finding.remedy, codes(finding)[-1]) == (Remedy.ADD_RESTORER, "no_sweep")
+
+
+def test_an_unknown_outcome_is_not_described_as_a_loss():
+    text = account.describe_ending(Ending(Outcome.INCOMPLETE, Stage.HANDED_OVER, "a"), task("a"))
+    assert "ningún diario" in text
+    assert "perdió" not in text
 
 
 def test_every_diagnosis_and_remedy_has_its_texts():

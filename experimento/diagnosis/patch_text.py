@@ -1,0 +1,104 @@
+"""Put into words the text to paste, and what a diagnosis did not examine."""
+
+from collections.abc import Callable, Mapping
+from typing import NamedTuple
+
+from rich.console import Console
+
+from comun.i18n.language import N_, _
+from experimento.causes.catalogue import SETTINGS, respell_settings
+from experimento.causes.model import Fact
+from experimento.diagnosis.model import DiagnosisReport
+
+SENTENCES = {
+    "in_module": N_(
+        "Pegue esto al final del módulo `{module}`, y reinicie los trabajadores y todo proceso que publica:"
+    ),
+    "in_app_module": N_(
+        "Pegue esto en el módulo `{module}`, tras los demás ajustes de Celery, y reinicie los trabajadores y todo "
+        "proceso que publica:"
+    ),
+    "in_app": N_(
+        "Pegue esto donde crea el objeto `Celery` (aquí, `app`), tras sus demás ajustes, y reinicie los trabajadores y "
+        "todo proceso que publica:"
+    ),
+    "in_unknown_spelling": N_(
+        "No consta cómo escribe sus ajustes la aplicación. Esto solo vale si usa los nombres en minúsculas, sin "
+        "`namespace`; con celery_accounting 1.6 o posterior se obtiene el texto exacto:"
+    ),
+    "in_task": N_("Ponga esto en el decorador o en la anotación de la tarea `{task}`:"),
+    "in_redis": N_(
+        "Ejecute esto con `redis-cli`. Si Redis no tiene archivo de configuración, ponga después los mismos valores en "
+        "su comando de arranque:"
+    ),
+    "in_rabbitmq": N_("Ponga esto en `rabbitmq.conf`, y reinicie RabbitMQ:"),
+    "in_experiment": N_("Ponga esto en la tabla `[app]` del archivo del experimento:"),
+    "in_shell": N_("Mantenga en marcha este trabajador, que no ejecuta ninguna tarea:"),
+    "longest_hold": N_(
+        "El plazo de reentrega debe cubrir a `{task}`, cuyo mensaje puede pasar {total} sin confirmar: {delay} de "
+        "reintento o ETA, {wait} de espera en el trabajador y {run} de ejecución."
+    ),
+    "choice": N_(
+        "Ningún plazo cubre eso con margen sin pasar de {acceptable}, así que hay que elegir. Con {timeout} la tarea "
+        "no se repite, y los mensajes de un trabajador muerto esperan ese tiempo. Para que esperen menos, acorte los "
+        "reintentos, los límites de tiempo o `worker_prefetch_multiplier`; o ponga `visibility_timeout` en {option} y "
+        "acepte que la tarea pueda repetirse."
+    ),
+    "chosen_timeout": N_(
+        "Alguien eligió un plazo de visibilidad de {timeout}, quizá por una ETA que los diarios no muestran, así que "
+        "aquí no se reduce. Si ninguna tarea lo necesita, ponga `visibility_timeout` en {option}."
+    ),
+    "task_code": N_("Lo que hacen las tareas: sus errores, y si son idempotentes."),
+    "call_options": N_(
+        "Las opciones de cada llamada (`countdown`, `eta`, `expires`, `time_limit`), salvo las ETA que muestran los "
+        "diarios, y los ajustes de los procesos que solo publican."
+    ),
+    "unmeasured": N_(
+        "La duración de {tasks}: ningún diario tiene una ejecución, y no hay límite de tiempo ni `[app] longest`."
+    ),
+    "redis_servers": N_("El disco de Redis, sus réplicas, y otras aplicaciones que lo usen con un plazo más corto."),
+    "rabbitmq_servers": N_(
+        "El clúster de RabbitMQ, sus políticas y las colas quorum. Se supone un `consumer_timeout` de {timeout}."
+    ),
+}
+
+FactFormatter = Callable[[Fact, Mapping[str, str]], str]
+
+
+class PatchText(NamedTuple):
+    """A report's patch in words. Backticks in the sentences enclose code."""
+
+    snippets: list[tuple[str, str]]  # an instruction, and the text to paste
+    notes: list[str]
+    prices: list[str]
+    unexamined: list[str]
+
+
+def describe_patch(report: DiagnosisReport, format_fact: FactFormatter) -> PatchText:
+    """Return the sentences. `format_fact` fills in the sentence that a table has for a fact."""
+    patch = report.patch
+    notes = [format_fact(note, SENTENCES) for note in patch.notes]
+    if patch.snippets and patch.remaining:
+        titles = "; ".join(diagnosis.title for diagnosis in patch.remaining)
+        notes.append(_("Estos cambios no resuelven: {risks}. Véase el remedio de cada uno.", risks=titles))
+    return PatchText(
+        [(format_fact(snippet.place, SENTENCES), "\n".join(snippet.lines)) for snippet in patch.snippets],
+        [respell_settings(note, report.names) for note in notes],
+        [format_fact(price, SETTINGS) for price in patch.prices],
+        [format_fact(fact, SENTENCES) for fact in report.unexamined],
+    )
+
+
+def print_patch(screen: Console, text: PatchText) -> None:
+    """Print the text to paste without indentation or wrapping, between empty lines."""
+    if text.snippets or text.notes:
+        screen.print(f"\n{_('Qué cambiar')}", style="bold")
+    for instruction, code in text.snippets:
+        screen.print(f"{instruction}\n\n{code}\n", soft_wrap=True)
+    for note in text.notes:
+        screen.print(note, soft_wrap=True)
+    for title, lines in ((_("Límites nuevos tras estos cambios"), text.prices), (_("No se examinó"), text.unexamined)):
+        if lines:
+            screen.print(f"\n{title}", style="bold")
+        for line in lines:
+            screen.print(f"  - {line}", soft_wrap=True)

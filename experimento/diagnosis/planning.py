@@ -1,0 +1,128 @@
+"""Choose the changes that remove all of an application's risks together.
+
+One change may bring another risk: late acknowledgement adds the run to the time that a message is held. The changes
+are therefore applied to a copy of the settings, and the causes predict again, until no risk has a change left.
+"""
+
+from collections.abc import Iterator, Mapping
+from dataclasses import replace
+from typing import Any
+
+from experimento.causes import held, hold_time
+from experimento.causes.model import RESTORE_QUEUE, Change, Deployment, Fact, Prediction, Scope
+from experimento.diagnosis.patch import Patch, Snippet, write_services, write_settings
+from experimento.diagnosis.risks import list_predictions, list_risks
+from experimento.journal.workers import Configuration, Worker
+
+_TIMEOUTS = ("visibility_timeout", "consumer_timeout")
+_MAX_ROUNDS = 10
+_TASK_FIELDS = {"acks_on_failure_or_timeout": "acks_on_timeout"}  # options whose recorded field has another name
+_WORKER_FIELDS = {
+    "worker_prefetch_multiplier": "prefetch_multiplier",
+    "worker_enable_remote_control": "remote_control",
+    "broker_connection_retry": "reconnects",
+    "broker_connection_max_retries": "max_reconnections",
+    "worker_cancel_long_running_tasks_on_connection_loss": "cancels_on_disconnection",
+    "worker_deduplicate_successful_tasks": "deduplicates",
+    "broker_heartbeat": "heartbeat",
+    "task_default_delivery_mode": "persistent_messages",
+    "unacked_restore_interval": "restore_period",
+    "unacked_restore_throttle": "restore_period",
+    "visibility_timeout": "visibility_timeout",
+    "ack_emulation": "ack_emulation",
+    "confirm_publish": "confirm_publish",
+}
+
+
+def plan_patch(deployment: Deployment) -> Patch:
+    """Return the text to paste, its prices, and the risks that it leaves."""
+    changed = deployment
+    steps: dict[tuple[str, str, Scope, str], tuple[Configuration | None, Change]] = {}
+    for _round in range(_MAX_ROUNDS):
+        pending = [
+            (prediction, change)
+            for _diagnosis, prediction in list_predictions(changed)
+            for change in prediction.changes
+            if not prediction.is_tradeoff
+        ]
+        # A timeout depends on every other change, so it comes last.
+        round_steps = {}
+        for prediction, change in [step for step in pending if step[1].name not in _TIMEOUTS] or pending:
+            worker, task = prediction.worker, prediction.task if change.scope is Scope.TASK else ""
+            round_steps[worker.key if worker else "", task, change.scope, change.name] = prediction, change
+        for key, (prediction, change) in round_steps.items():
+            steps[key] = prediction.worker.configuration if prediction.worker else None, change
+            changed = _apply_change(changed, prediction, change)
+        if not pending:
+            break
+    before, after = list_risks(deployment), list_risks(changed)
+    known_facts = [risk.fact for risk in before]
+    prices = {repr(risk.fact): risk.fact for risk in after if risk.is_tradeoff and risk.fact not in known_facts}
+    return Patch(
+        tuple(_write_snippets([(configuration, key[1], change) for key, (configuration, change) in steps.items()])),
+        tuple(_explain_timeout(changed, is_changed=any(key[3] in _TIMEOUTS for key in steps))),
+        tuple(prices.values()),
+        tuple(dict.fromkeys(risk.diagnosis for risk in after if not risk.is_tradeoff)),
+    )
+
+
+def _write_snippets(steps: list[tuple[Configuration | None, str, Change]]) -> Iterator[Snippet]:
+    """Yield one block for each configuration, of which there is usually one, and the broker's lines."""
+    for configuration in {repr(step[0]): step[0] for step in steps}.values():
+        yield from write_settings(configuration, [step[1:] for step in steps if step[0] == configuration])
+    owner = next((configuration for configuration, _task, change in steps if change.scope is Scope.WORKER), None)
+    yield from write_services(owner, [change for _configuration, _task, change in steps])
+
+
+def _apply_change(deployment: Deployment, prediction: Prediction, change: Change) -> Deployment:
+    """Return the deployment as its workers would record it after a change."""
+    scope, name, value = change
+    if scope is Scope.RABBITMQ:
+        return deployment._replace(expected=replace(deployment.expected, consumer_timeout=int(str(value)) / 1_000))
+    if scope is Scope.REDIS or prediction.worker is None:
+        is_persistence = name == "appendonly"
+        return deployment._replace(append_only=True) if is_persistence else deployment._replace(eviction_policy=None)
+    if scope is Scope.WORKER:  # it loads the same application
+        model = next(worker for worker in deployment.workers if worker.key == prediction.worker.key)
+        restorer = replace(model, process=RESTORE_QUEUE, queues=(RESTORE_QUEUE,), pool="prefork", has_event_loop=True)
+        return deployment._replace(workers=[*deployment.workers, restorer])
+    workers = [
+        _change_worker(worker, prediction.task, change) if worker.key == prediction.worker.key else worker
+        for worker in deployment.workers
+    ]
+    return deployment._replace(workers=workers)
+
+
+def _change_worker(worker: Worker, task: str, change: Change) -> Worker:
+    scope, name, value = change
+    if name in _WORKER_FIELDS:
+        fields: Mapping[str, Any] = {_WORKER_FIELDS[name]: float(str(value)) if name in _TIMEOUTS else value}
+        return replace(worker, **fields)
+    option = name.removeprefix("task_")
+    field = _TASK_FIELDS.get(option, option)
+    fields = {field: value}
+    if scope is Scope.TASK:
+        return replace(worker, tasks={**worker.tasks, task: replace(worker.task(task), **fields)})
+    tasks = {
+        name: settings if option in settings.overrides else replace(settings, **fields)
+        for name, settings in worker.tasks.items()
+    }
+    return replace(worker, defaults=replace(worker.defaults, **fields), tasks=tasks)
+
+
+def _explain_timeout(deployment: Deployment, *, is_changed: bool) -> Iterator[Fact]:
+    """Yield what the timeout has to cover, and the choice if that holds a dead worker's messages for too long."""
+    hold = hold_time.find_longest_hold(deployment)
+    if hold is None:
+        return
+    timeout, advised = hold_time.find_timeout(deployment, hold.worker) or 0.0, hold_time.advise_timeout(deployment)
+    acceptable, has_visibility = deployment.acceptable_hold, not hold.worker.uses_rabbitmq
+    is_conflict = has_visibility and min(timeout, hold_time.MARGIN * hold.total) > acceptable
+    if hold.total and (is_changed or is_conflict):
+        parts = {name: round(getattr(hold, name), 1) for name in ("total", "delay", "wait", "run")}
+        yield Fact.of("longest_hold", task=hold.task, **parts)
+    if is_conflict:
+        yield Fact.of("choice", timeout=timeout, acceptable=acceptable, option=str(int(acceptable)))
+    chosen = max(map(held.find_chosen_timeout, deployment.workers))
+    if has_visibility and chosen > advised and not hold_time.is_timeout_needed(deployment, timeout):
+        yield Fact.of("chosen_timeout", timeout=chosen, option=str(advised))
