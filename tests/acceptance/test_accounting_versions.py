@@ -1,17 +1,14 @@
 """celery_accounting in an application with its own Python and its own pinned Celery."""
 
 import json
-import os
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 
 from comun.installation import ROOT
-from tests.support.packaging import UV, run, user_environment
+from tests.support.packaging import UV, find_python, run, user_environment
 from tests.support.servers import redis_server
-from tests.support.waiting import missing
 
 pytestmark = pytest.mark.elsewhere
 APPLICATION = """
@@ -38,16 +35,6 @@ def order():
     for result in [request.delay() for request in requests]:
         result.get(timeout=200, propagate=False)
 """
-
-
-def find_python(*versions):
-    """Return the first of these Pythons that pyenv or uv has."""
-    pyenv = Path(os.environ.get("PYENV_ROOT", Path.home() / ".pyenv"))
-    for version in versions:
-        found = subprocess.run([UV, "python", "find", version], capture_output=True, text=True, check=False)
-        if paths := [*pyenv.glob(f"versions/{version}.*/bin/python"), *found.stdout.splitlines()]:
-            return paths[0]
-    return missing(f"Python {versions[0]} is not installed: uv python install {versions[0]}")
 
 
 @pytest.mark.parametrize(

@@ -8,6 +8,7 @@ import sys
 from pathlib import Path
 
 from comun.installation import ROOT
+from tests.support.waiting import missing
 
 UV = Path(sys.executable).with_name("uv")
 _OURS = ("BROKER_URL", "VAR_DIR", "LOGS_DIR", "RUNS_DIR", "MONITOR_", "EXPERIMENT", "PYTHONPATH", "VIRTUAL_ENV")
@@ -26,6 +27,16 @@ def run(*argv, **options):
     done = subprocess.run(argv, capture_output=True, text=True, check=False, **options)
     assert done.returncode == 0, done.stdout + done.stderr
     return done.stdout
+
+
+def find_python(*versions):
+    """Return the first of these Pythons that pyenv or uv has."""
+    pyenv = Path(os.environ.get("PYENV_ROOT", Path.home() / ".pyenv"))
+    for version in versions:
+        found = subprocess.run([UV, "python", "find", version], capture_output=True, text=True, check=False)
+        if paths := [*pyenv.glob(f"versions/{version}.*/bin/python"), *found.stdout.splitlines()]:
+            return paths[0]
+    return missing(f"Python {versions[0]} is not installed: uv python install {versions[0]}")
 
 
 def git_repository(folder):

@@ -16,8 +16,8 @@ SERVER = Path("/usr/lib/rabbitmq/bin/rabbitmq-server")  # the /usr/sbin wrapper 
 class RabbitMQ:
     """The server, which the test may kill and start again."""
 
-    def __init__(self, directory: Path, names: int) -> None:
-        """`names` is the port of epmd, Erlang's port mapper."""
+    def __init__(self, directory: Path, names: int, arguments: str = "") -> None:
+        """`names` is the port of epmd, Erlang's port mapper. `arguments` are Erlang's."""
         self._port = free_port()
         self.url = f"amqp://guest:guest@127.0.0.1:{self._port}//"
         self.environment = {
@@ -28,7 +28,7 @@ class RabbitMQ:
             "RABBITMQ_NODE_IP_ADDRESS": "127.0.0.1",
             "RABBITMQ_NODE_PORT": str(self._port),
             "RABBITMQ_DIST_PORT": str(free_port()),
-            "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS": "-kernel inet_dist_use_interface {127,0,0,1}",
+            "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS": f"-kernel inet_dist_use_interface {{127,0,0,1}} {arguments}",
             "RABBITMQ_CONFIG_FILE": str(directory / "none"),
             "RABBITMQ_ENABLED_PLUGINS_FILE": str(directory / "none-either"),
             "RABBITMQ_MNESIA_BASE": str(directory),
@@ -50,8 +50,21 @@ class RabbitMQ:
 
     def have_memory(self, share: float) -> None:
         """Set the memory high watermark; a value near zero triggers the memory alarm."""
-        words = ("-n", self.environment["RABBITMQ_NODENAME"], "set_vm_memory_high_watermark", str(share))
-        subprocess.run([SERVER.with_name("rabbitmqctl"), *words], env=self.environment, check=True, capture_output=True)
+        self._control("set_vm_memory_high_watermark", str(share))
+
+    def configure(self, text: str) -> None:
+        """Write a `name = number` line as the configuration file, and apply it without a restart."""
+        path = Path(f"{self.environment['RABBITMQ_CONFIG_FILE']}.conf")
+        if not path.exists() or path.read_text() != f"{text}\n":
+            path.write_text(f"{text}\n")
+            self._control("eval", f"application:set_env(rabbit, {text.replace(' =', ',')}).")
+
+    def _control(self, *words: str) -> None:
+        argv = [SERVER.with_name("rabbitmqctl"), "-n", self.environment["RABBITMQ_NODENAME"], *words]
+        subprocess.run(argv, env=self.environment, check=True, capture_output=True)
+
+    def freeze(self) -> None:
+        os.killpg(self._process.pid, signal.SIGSTOP)
 
     def end(self) -> None:
         self._process.terminate()
@@ -67,7 +80,7 @@ class RabbitMQ:
 
 
 @contextmanager
-def rabbitmq(directory: Path) -> Iterator[RabbitMQ]:
+def rabbitmq(directory: Path, arguments: str = "") -> Iterator[RabbitMQ]:
     """Run the server; skip where it is not installed, and fail there in CI."""
     if not SERVER.exists():
         missing("RabbitMQ is not installed (apt-get install rabbitmq-server)")
@@ -75,7 +88,7 @@ def rabbitmq(directory: Path) -> Iterator[RabbitMQ]:
     # Start epmd as our child; otherwise the server starts one as a daemon that outlives the test.
     names = free_port()
     with subprocess.Popen(["epmd", "-port", str(names), "-address", "127.0.0.1"]) as epmd:
-        server = RabbitMQ(directory, names)
+        server = RabbitMQ(directory, names, arguments)
         server.start()
         try:
             yield server
