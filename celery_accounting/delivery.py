@@ -14,7 +14,7 @@ from celery.utils.time import rate
 
 from celery_accounting.configuration import describe_configuration, list_overrides
 from celery_accounting.masking import without_secrets
-from celery_accounting.retries import find_retry_delay
+from celery_accounting.retries import describe_retries
 from celery_accounting.settings import allows_pauses
 
 _VISIBILITY_TIMEOUTS = {"redis": 3600, "sqs": 1800}  # kombu's defaults in seconds; other transports have none
@@ -116,7 +116,7 @@ def _read_task_settings(task: Any, worker: Any) -> dict[str, Any]:
         "ignore_result": bool(task.ignore_result),
         "serializer": str(task.serializer),
         "overrides": list_overrides(task),
-        "retry_delay": _to_seconds(find_retry_delay(task)),
+        **describe_retries(task),
         "default_retry_delay": _to_seconds(task.default_retry_delay),
         "rate_limit": None if task.app.conf.worker_disable_rate_limits else _to_seconds(rate(task.rate_limit)),
     }

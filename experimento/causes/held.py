@@ -106,7 +106,7 @@ def _predict(deployment: Deployment) -> Iterator[Prediction]:
     for worker in workers:
         timeout = worker.visibility_timeout or 0.0
         is_needed = hold_time.is_timeout_needed(deployment, timeout)
-        is_kept = is_needed or find_chosen_timeout(worker) > advised
+        is_kept = is_needed or find_chosen_timeout(worker) > advised or hold_time.list_computed_delays(deployment)
         changes = () if is_kept else (hold_time.change_timeout(worker, advised),)
         yield Prediction(Fact.of("held", timeout=timeout), worker, is_tradeoff=is_needed, changes=changes)
         if (period := worker.restore_period or 0) > max(deployment.acceptable_hold, _DEFAULT_PERIOD):

@@ -85,6 +85,11 @@ def find_longest_hold(deployment: Deployment) -> Hold | None:
     return max(list_holds(deployment), key=lambda hold: hold.total, default=None)
 
 
+def list_computed_delays(deployment: Deployment) -> list[str]:
+    """Return the tasks whose longest retry delay is unknown."""
+    return sorted({name for _worker, name, task in deployment.list_tasks() if task.has_computed_delay})
+
+
 def advise_timeout(deployment: Deployment, margin: float = MARGIN) -> int:
     """Return the longest acceptable timeout, or a longer one if a hold needs it.
 

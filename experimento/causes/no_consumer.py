@@ -8,6 +8,8 @@ from experimento.causes.model import Advice, Case, Cause, Change, Context, Deplo
 from experimento.journal.tasks import Stage, Task
 from experimento.journal.workers import Worker
 
+_CANCELS_SINCE = {"thread": (5, 7), "gevent": (5, 5)}  # the Celery whose worker survives a cancellation in that pool
+
 CONSUME_QUEUE = Advice(
     "consume_queue",
     N_("Arranque un trabajador con esa cola en `-Q`, o corrija `task_routes`."),
@@ -70,7 +72,7 @@ def _predict_exit(deployment: Deployment) -> Iterator[Prediction]:
 @NO_CONSUMER.predicts
 def _predict_failed_cancellation(deployment: Deployment) -> Iterator[Prediction]:
     for worker, name, task in deployment.list_tasks():
-        is_exposed = worker.pool == "thread" and worker.get_version("celery") < (5, 7)
+        is_exposed = worker.get_version("celery") < _CANCELS_SINCE.get(worker.pool, ())
         if is_exposed and worker.cancels_on_disconnection and task.acks_late:
             changes = (Change(Scope.SETTING, "worker_cancel_long_running_tasks_on_connection_loss", value=False),)
             yield Prediction(Fact.of("cannot_cancel", pool=worker.pool), worker, name, False, NO_CANCELLATION, changes)

@@ -9,7 +9,7 @@ from comun.files import describe_error
 from comun.i18n.language import _
 from experimento.account.brokers import snapshot
 from experimento.account.evidence import BrokerDetails
-from experimento.causes.hold_time import find_longest_run
+from experimento.causes.hold_time import find_longest_run, list_computed_delays
 from experimento.causes.model import CONSUMER_TIMEOUT, LONG_HOLD, Deployment, Expected, Fact
 from experimento.diagnosis.model import DiagnosisReport
 from experimento.diagnosis.planning import plan_patch
@@ -82,10 +82,10 @@ def _list_unexamined(deployment: Deployment) -> Iterator[Fact]:
     unmeasured = sorted(
         {name for worker, name, _task in deployment.list_tasks() if find_longest_run(deployment, worker, name) is None}
     )
-    if unmeasured:
-        names = ", ".join(f"`{name}`" for name in unmeasured[:_MAX_NAMES])
-        more = f", … (+{len(unmeasured) - _MAX_NAMES})" if len(unmeasured) > _MAX_NAMES else ""
-        yield Fact.of("unmeasured", tasks=names + more)
+    for code, tasks in (("unmeasured", unmeasured), ("computed_delays", list_computed_delays(deployment))):
+        more = f", … (+{len(tasks) - _MAX_NAMES})" if len(tasks) > _MAX_NAMES else ""
+        if tasks:
+            yield Fact.of(code, tasks=", ".join(f"`{name}`" for name in tasks[:_MAX_NAMES]) + more)
     if any(worker.transport == "redis" for worker in deployment.workers):
         yield Fact("redis_servers")
     if any(worker.uses_rabbitmq for worker in deployment.workers):

@@ -48,7 +48,7 @@ def write_settings(configuration: Configuration | None, changes: Iterable[tuple[
             name in known.in_code for name in (*settings, *([_OPTIONS] if options else ()))
         )
         owner = f"{_get_variable(known)}.conf." if is_code else ""
-        lines = [f"{owner}{_spell(known, name)} = {_to_python(value)}" for name, value in settings.items()]
+        lines = [f"{owner}{_spell(known, name)} = {_to_python(value)}" for name, value in sorted(settings.items())]
         if options:
             # The other options are never copied: they may be secrets, or differ between environments.
             name = _spell(known, _OPTIONS)

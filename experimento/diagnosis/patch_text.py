@@ -48,6 +48,11 @@ SENTENCES = {
         "Alguien eligió un plazo de visibilidad de {timeout}, quizá por una ETA que los diarios no muestran, así que "
         "aquí no se reduce. Si ninguna tarea lo necesita, ponga `visibility_timeout` en {option}."
     ),
+    "unknown_delay": N_(
+        "`{task}` calcula la demora de sus reintentos al ejecutarse, así que aquí no se reduce el plazo de "
+        "visibilidad. Ponga `visibility_timeout` en {option}, o en 1,5 veces su mayor demora si es más."
+    ),
+    "computed_delays": N_("La mayor demora de los reintentos de {tasks}, que se calcula al ejecutarse."),
     "task_code": N_("Lo que hacen las tareas: sus errores, y si son idempotentes."),
     "call_options": N_(
         "Las opciones de cada llamada (`countdown`, `eta`, `expires`, `time_limit`), salvo las ETA que muestran los "

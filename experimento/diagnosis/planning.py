@@ -124,5 +124,8 @@ def _explain_timeout(deployment: Deployment, *, is_changed: bool) -> Iterator[Fa
     if is_conflict:
         yield Fact.of("choice", timeout=timeout, acceptable=acceptable, option=str(int(acceptable)))
     chosen = max(map(held.find_chosen_timeout, deployment.workers))
-    if has_visibility and chosen > advised and not hold_time.is_timeout_needed(deployment, timeout):
-        yield Fact.of("chosen_timeout", timeout=chosen, option=str(advised))
+    if has_visibility and not hold_time.is_timeout_needed(deployment, timeout):
+        if chosen > advised:
+            yield Fact.of("chosen_timeout", timeout=chosen, option=str(advised))
+        elif tasks := hold_time.list_computed_delays(deployment):
+            yield Fact.of("unknown_delay", task=tasks[0], option=str(advised))

@@ -24,6 +24,7 @@ class TaskSettings:
     serializer: Text = "json"
     overrides: tuple[Text, ...] = ()  # the acknowledgement options that the task sets itself
     retry_delay: Number | None = None  # the longest that its options and its `retry()` calls state
+    has_computed_delay: bool = False  # a `retry()` call has a delay that only the run decides
     default_retry_delay: Number | None = 180.0
     rate_limit: Number | None = None  # runs per second
 

@@ -11,6 +11,11 @@ from comun.installation import ROOT
 from tests.support.waiting import missing
 
 UV = Path(sys.executable).with_name("uv")
+CELERY_VERSIONS = {  # each with libraries of its time
+    "5.2": ("celery==5.2.7", "kombu==5.2.4", "redis<5", "setuptools<80"),
+    "5.4": ("celery==5.4.0", "kombu==5.4.2", "redis<6"),
+    "5.7": ("celery==5.7.0", "kombu==5.7.0", "redis", "packaging"),
+}
 _OURS = ("BROKER_URL", "VAR_DIR", "LOGS_DIR", "RUNS_DIR", "MONITOR_", "EXPERIMENT", "PYTHONPATH", "VIRTUAL_ENV")
 
 
@@ -37,6 +42,14 @@ def find_python(*versions):
         if paths := [*pyenv.glob(f"versions/{version}.*/bin/python"), *found.stdout.splitlines()]:
             return paths[0]
     return missing(f"Python {versions[0]} is not installed: uv python install {versions[0]}")
+
+
+def install_celery(folder, version):
+    """Create an environment with a version in CELERY_VERSIONS, the green pools and Django; return its Python."""
+    python = folder / "bin" / "python"
+    run(UV, "venv", "--python", find_python("3.9") if version == "5.2" else sys.executable, folder)
+    run(UV, "pip", "install", "--python", python, *CELERY_VERSIONS[version], "django", "gevent", "eventlet")
+    return python
 
 
 def git_repository(folder):

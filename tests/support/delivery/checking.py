@@ -187,6 +187,8 @@ def _compare(deployment, outcome, risks, limits, blind_spots):
     fault, is_rabbitmq = scenario["fault"], scenario["broker"] == "rabbitmq"
     overruns = (risks & _OVERRUNS) | (limits & blind_spots)
     losses = risks & (_LOSSES.get(fault, set()) | ({"blind_deduplication"} if fault != "none" or overruns else set()))
+    if fault == "stop_worker" and scenario["pool"] == "solo":  # SIGTERM may interrupt its task
+        losses |= risks & {"early_ack"}
     is_crash = fault in ("kill_worker", "kill_broker")
     if is_crash and len(harms.get("lost", ())) == 1:
         losses |= limits & {"pop_gap"}

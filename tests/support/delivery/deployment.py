@@ -10,6 +10,7 @@ from contextlib import suppress
 from typing import NamedTuple
 
 import kombu
+import psutil
 import redis
 
 from comun.installation import ROOT
@@ -169,11 +170,12 @@ class Deployment:
             time.sleep(1)
         else:
             attempts = self.kind.attempts if fault == "kill_child" else 1
-            wait_until(lambda: max(self._count_rows("start").values(), default=0) >= attempts, 20)
+            wait_until(lambda: self._count_most_starts() >= attempts or self._worker.poll() is not None, 20)
             time.sleep(0.2)
         if fault == "kill_child":
-            with suppress(ProcessLookupError):
-                os.kill(int(next(row for row in reversed(self._read_rows()) if row[1] == "start")[3]), signal.SIGKILL)
+            children = {child.pid for child in self._list_children()}
+            for pid in [int(row[3]) for row in self._read_rows() if row[1] == "start" and int(row[3]) in children][-1:]:
+                os.kill(pid, signal.SIGKILL)
         elif fault == "kill_broker":
             self.broker.freeze()
             self._send("unconfirmed")
@@ -193,10 +195,7 @@ class Deployment:
 
     def _wait_for_end(self, accepted, patience):
         rows, changed_at, busy_at = [], time.monotonic(), time.monotonic()
-        while (
-            time.monotonic() - changed_at < patience
-            and max(self._count_rows("start").values(), default=0) < _MAX_STARTS
-        ):
+        while time.monotonic() - changed_at < patience and self._count_most_starts() < _MAX_STARTS:
             if (new_rows := self._read_rows()) != rows:
                 rows, changed_at = new_rows, time.monotonic()
             if self.broker.count_messages():
@@ -214,6 +213,12 @@ class Deployment:
 
     def _count_rows(self, step):
         return Counter(row[0] for row in self._read_rows() if row[1] == step)
+
+    def _count_most_starts(self):
+        return max(self._count_rows("start").values(), default=0)
+
+    def _list_children(self):
+        return psutil.Process(self._worker.pid).children() if self._worker.poll() is None else []
 
     def _send(self, request):
         self._publisher.stdin.write(f"{request}\n")

@@ -3,16 +3,13 @@
 import random
 from itertools import combinations
 
+from tests.support.packaging import CELERY_VERSIONS
+
 ACCEPTABLE_HOLD = 8  # seconds; it stands for five minutes
 SHORT, LONG = 3, 5  # seconds: a redelivery timeout, and a run or delay that outlasts it
-VERSIONS = {  # of Celery, with libraries of its time
-    "5.2": ("celery==5.2.7", "kombu==5.2.4", "redis<5", "setuptools<80"),
-    "5.4": ("celery==5.4.0", "kombu==5.4.2", "redis<6"),
-    "5.7": ("celery==5.7.0", "kombu==5.7.0", "redis", "packaging"),
-}
 CIRCUMSTANCES = {
     "broker": ("redis", "rabbitmq"),
-    "version": tuple(VERSIONS),
+    "version": tuple(CELERY_VERSIONS),
     "pool": ("prefork", "solo", "threads", "gevent", "eventlet"),
     "kind": ("quick", "long", "backlog", "retrying", "backoff", "eta", "timing_out"),
     "fault": ("none", "kill_worker", "kill_child", "stop_worker", "kill_broker", "fill_memory"),

@@ -4,7 +4,7 @@ import pytest
 from celery import Celery, Task
 
 from celery_accounting.configuration import list_overrides
-from celery_accounting.retries import find_retry_delay
+from celery_accounting.retries import describe_retries
 
 MINUTE = 60
 
@@ -23,8 +23,16 @@ def with_constants(self):
     raise self.retry(countdown=1)
 
 
-def computed(self):
-    raise self.retry(countdown=2**self.request.retries)
+def doubling(self):
+    raise self.retry(countdown=MINUTE * 2**self.request.retries)
+
+
+def capped(self, delay):
+    raise self.retry(countdown=min(delay, 900))
+
+
+def computed(self, delay):
+    raise self.retry(countdown=delay)
 
 
 def register(function, settings=(), **options):
@@ -41,7 +49,8 @@ def register(function, settings=(), **options):
         (by_default, {}, 180),
         (by_default, {"default_retry_delay": 7}, 7),
         (with_constants, {}, 605),
-        (computed, {}, None),  # only the journals can tell
+        (doubling, {"max_retries": 5}, 960),
+        (capped, {}, 900),
         (plain, {"retry_on_worker_lost": True}, 180),
         (plain, {"autoretry_for": (OSError,)}, 180),
         (plain, {"autoretry_for": (OSError,), "retry_kwargs": {"countdown": 9}}, 9),
@@ -51,7 +60,12 @@ def register(function, settings=(), **options):
     ],
 )
 def test_the_longest_retry_delay(function, options, delay):
-    assert find_retry_delay(register(function, **options)) == delay
+    assert describe_retries(register(function, **options)) == {"retry_delay": delay, "has_computed_delay": False}
+
+
+@pytest.mark.parametrize("function", [computed, doubling])
+def test_a_delay_without_a_known_bound_is_marked(function):
+    assert describe_retries(register(function, max_retries=None)) == {"retry_delay": None, "has_computed_delay": True}
 
 
 def test_an_option_is_the_tasks_own_even_if_it_equals_the_setting():

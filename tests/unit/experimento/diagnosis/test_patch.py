@@ -97,6 +97,11 @@ def test_a_timeout_that_somebody_raised_is_not_lowered(deployment):
     assert (patch.snippets, patch.remaining, patch.notes[0].code) == ((), (Diagnosis.HELD,), "chosen_timeout")
 
 
+def test_a_timeout_is_not_lowered_below_an_unknown_retry_delay():
+    patch = plan_patch(deployed(replace(LATE, has_computed_delay=True), visibility_timeout=3_600))
+    assert (patch.snippets, patch.remaining, patch.notes[0].code) == ((), (Diagnosis.HELD,), "unknown_delay")
+
+
 def test_the_shortest_timeout_of_any_worker_applies():
     deployment = deployed(timing=Timing(delay=100), visibility_timeout=300)
     other = replace(worker(tasks={}, visibility_timeout=60), process="2.2")

@@ -17,13 +17,14 @@ from experimento.discovery.draft import Draft
 from experimento.discovery.trace import Trace
 from experimento.discovery.vault import Vault
 from experimento.journal.tail import JournalEntry
+from tests.support.waiting import free_port
 
 
-def drafted(folder, host, pid, names=("a.work",)):
-    """Return the tables and the notes for one request, served by a worker whose broker is not recorded."""
+def drafted(folder, host, pid, names=("a.work",), **settings):
+    """Return the tables and the notes for one request, served by a worker whose record has only these settings."""
     process, notes = f"{pid}.token", []
     record = {"version": 1, "host": host, "process": process, "node": "w@h", "defaults": {}, "tasks": {}}
-    (folder / f"{host}.{process}.worker.json").write_text(json.dumps(record))
+    (folder / f"{host}.{process}.worker.json").write_text(json.dumps(record | settings))
     entries = [
         JournalEntry(folder, host, Event("1", process, "1", str(step), kind, name, "request", "", "", name, "celery"))
         for name in names
@@ -40,6 +41,13 @@ def test_a_worker_in_a_container_and_a_missing_broker_are_named(tmp_path):
     assert "trabajador w@h: está en un contenedor" in notes
     assert (tables["app"]["broker"], "--broker" in notes) == ("${APP_BROKER_URL}", True)
     assert len({hop.get("name", "work") for hop in tables["hop"]} - {"get"}) == 3
+
+
+def test_a_broker_and_a_backend_that_do_not_answer_are_warnings_and_the_file_needs_no_variable(tmp_path):
+    url = f"redis://127.0.0.1:{free_port()}/0"
+    tables, notes = drafted(tmp_path, "container", 1, broker_url=url, result_backend="redis", result_backend_url=url)
+    assert "Sin testigo" in notes
+    assert tables["app"]["broker"] == f"${{APP_BROKER_URL:-{url}}}"
 
 
 def test_a_system_that_hides_its_processes_gives_a_note_and_no_fault_target(tmp_path, monkeypatch):
