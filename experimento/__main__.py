@@ -38,6 +38,7 @@ COMMANDS = {  # name: (module, help); the module has a click command called `com
         "experimento.cli.receptor",
         N_("Muestra el receptor activo o lo cambia por uno simulado."),
     ),
+    "maintenance": ("experimento.cli.maintenance", N_("Muestra, inicia o termina el mantenimiento de los destinos.")),
     "test-alert": ("experimento.cli.send_alert", N_("Envía una alerta de prueba a los canales configurados.")),
     "broker": (
         "experimento.cli.broker",

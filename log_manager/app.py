@@ -27,7 +27,7 @@ ledger = Ledger(
     max_size=settings.logs_max_size,
     kept=settings.logs_kept,
     quiet=QUIET,
-    names=targets_file.read_names(settings),
+    names=targets_file.follow_names(settings),
 )
 register(bus, ledger, outbox, Retention(ledger, settings.ledger_kept, bus.clock.now))
 claim_at_start(bus, settings.logs_dir.resolve(), settings.store)

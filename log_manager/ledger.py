@@ -38,6 +38,7 @@ from log_manager.lines import Row, plan_additions
 from log_manager.rotation import Rotation, release
 
 log = logging.getLogger(__name__)
+_SAVE_NAME = "INSERT OR REPLACE INTO targets VALUES (?, ?)"
 LOCK_WAIT = 5.0  # seconds to wait for the write lock before logging and retrying; 10 s would count as a hang
 _EVERY_HOP = (1 << len(Hop)) - 1
 _CHUNK = 900  # parameters of one SELECT; SQLite before 3.32 allows 999
@@ -91,12 +92,12 @@ class Ledger:
         max_size: int = 0,
         kept: int = 0,
         quiet: float = 0.0,
-        names: Mapping[str, str] | None = None,
+        names: Mapping[str, str] | Callable[[], Mapping[str, str]] | None = None,
     ) -> None:
         """`in_flight` returns those of the given ids that are in the outbox; it may raise StoreUnavailable.
 
         `max_size` (bytes; 0 disables rotation) and `kept` are passed to Rotation, and `quiet` to AppendedFile.
-        `names` maps the keys of named targets to their names.
+        `names` maps the keys of named targets to their names, or returns a new such mapping after each edit.
         """
         self._directory = directory
         self._path = directory / LEDGER
@@ -106,7 +107,8 @@ class Ledger:
         self._db: sqlite3.Connection | None = None
         self._generations: dict[str, int] = {}  # file name → generation, in the current transaction
         self._in_flight = in_flight
-        self._names = names or {}
+        self._read_names = names if callable(names) else None
+        self._names = names() if callable(names) else names or {}
         self._cut_from, self._cut_in = b"", dict[str, int]()  # the cursor of `cut`, and the generations it is valid for
         self._opened: tuple[int, int, int | None] = 0, 0, None  # owner and mode of the directory, inode of the database
         self._wal: int | None = None  # inode of the write-ahead log
@@ -219,11 +221,15 @@ class Ledger:
                 db = self._db if self._db and identity == self._opened else self._open()
                 try:
                     files = self._begin(db)
+                    names = self._read_names() if self._read_names else self._names
+                    if names is not self._names:
+                        db.executemany(_SAVE_NAME, names.items())
                     before = files.copy()
                     yield db, files
                     grown = [(mark.length, mark.lines, name) for name, mark in files.items() if mark != before[name]]
                     db.executemany("UPDATE files SET length = ?, lines = ? WHERE name = ?", grown)
                     db.execute("COMMIT")
+                    self._names = names
                 finally:
                     if db.in_transaction:
                         db.execute("ROLLBACK")
@@ -347,5 +353,5 @@ def _prepare(db: sqlite3.Connection, path: Path, names: Mapping[str, str]) -> No
         db.execute(f"PRAGMA user_version = {VERSION}")
     for statement in TARGETS_SCHEMA:
         db.execute(statement)
-    db.executemany("INSERT OR REPLACE INTO targets VALUES (?, ?)", names.items())
+    db.executemany(_SAVE_NAME, names.items())
     db.execute("COMMIT")

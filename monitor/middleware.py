@@ -29,6 +29,7 @@ Wsgi = Callable[[Environ, Start], Iterable[bytes]]
 ACCEPTED = Hop.REQUESTED.message()
 CHECKS = "/status"  # always answered in Spanish
 HEARTBEATS = "/heartbeat/"  # + a target's name
+_HEARTBEAT_PATH = re.compile(r"(?:([^/]{16,})/)??([^/]+)(?:/(start|fail|log|[0-9]{1,9}))?/?")
 PAGES = ("/", "/docs")  # these accept a `lang` query parameter
 LONGEST_HOST = 255 + len(":65535")  # characters; a longer Host header is invalid and must not be cached
 OPEN_PREFIX = "/health/"  # health probes need no token
@@ -38,7 +39,7 @@ UNTRANSLATED_PREFIXES = ("/static/", "/metrics", REPORTS)  # independent of the 
 PROBLEM = "application/problem+json"
 # The monitor's own routes and static files. Those that a user adds get none of our headers.
 OWN_PATHS = re.compile(
-    r"/*(|docs|metrics|openapi\.json|status(/[^/]+)?|heartbeat/[^/]+|health/(live|ready)|badge/availability\.(svg|json)"
+    r"/*(|docs|metrics|openapi\.json|status(/[^/]+)?|heartbeat(/[^/]+){1,3}|health/(live|ready)|badge/availability\.(svg|json)"
     r"|api/(state|history|budget|checks|incidents|targets(/[^/]+)?|comparison|runs(/[^/]+/stop)?)"
     r"|runs/[^/]+/(faults|([^/]+/[^/]+/)?report)\.html"
     r"|static/((base|docs|flow|panel|runs|targets)\.css|favicon\.svg|vendor/uPlot\.[^/]+"
@@ -218,9 +219,6 @@ def make_guard(
     `heartbeat_tokens` maps target names to their own tokens. Such a token replaces the monitor's on that target's
     route, and opens no other.
     """
-    own_tokens = {
-        f"{HEARTBEATS}{name}".encode().decode("latin-1"): own for name, own in (heartbeat_tokens or {}).items()
-    }
     names = {"localhost", *(host.lower() for host in hosts)}
 
     @lru_cache(1024)
@@ -236,8 +234,12 @@ def make_guard(
         route = environ["PATH_INFO"].lstrip("/")
         if (route == "status" or route.startswith("heartbeat/")) and is_unsolicited(environ):
             return Forbidden(_("Una página de otro sitio o una precarga del navegador no hace consultas."))
-        own = own_tokens.get(f"/{route}")
-        return _check_target_token(own, environ) if own else check_access(environ)
+        if heartbeat_tokens is not None and route.startswith("heartbeat/"):
+            path = route.partition("/")[2].encode("latin-1", "replace").decode(errors="replace")
+            given, name, _report = split_heartbeat_path(path)
+            if own := heartbeat_tokens.get(name):
+                return _check_target_token(own, environ, given)
+        return check_access(environ)
 
     def check_access(environ: Environ) -> HTTPException | None:
         if token:
@@ -250,11 +252,16 @@ def make_guard(
     return refusal
 
 
-def _check_target_token(token: str, environ: Environ) -> HTTPException | None:
-    """Return the error for a heartbeat call that has the target's token neither in a header nor in the query."""
-    if carries_token(token, environ.get("HTTP_AUTHORIZATION")) or carries_token(
-        token, f"Bearer {Request(environ).args.get('token', '')}"
-    ):
+def split_heartbeat_path(path: str) -> tuple[str, str, str]:
+    """Split what follows HEARTBEATS, `[TOKEN/]NAME[/REPORT]`. The token and the report may be empty."""
+    match = _HEARTBEAT_PATH.fullmatch(path)
+    return (match[1] or "", match[2], match[3] or "") if match else ("", path, "")
+
+
+def _check_target_token(token: str, environ: Environ, in_path: str) -> HTTPException | None:
+    """Return the error for a heartbeat call that has the target's token in no header, query or path."""
+    in_url = in_path or Request(environ).args.get("token", "")
+    if carries_token(token, environ.get("HTTP_AUTHORIZATION")) or carries_token(token, f"Bearer {in_url}"):
         return None
     return Unauthorized(_("Hace falta el token de ese destino."), www_authenticate=list(list_challenges()))
 

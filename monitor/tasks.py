@@ -29,7 +29,8 @@ def register(
         ends, new = retry_with_backoff(lambda: results.settle(checks))
         trace(list(compress(ends, new)))
         answered = [check for check in ends if check.status in STATUS_MESSAGES]
-        return answered, "\n".join(_format_line(check, targets) for check in answered)
+        current = targets.current()
+        return answered, "\n".join(_format_line(check, current) for check in answered)
 
 
 def _format_line(check: Check, targets: Targets) -> str:

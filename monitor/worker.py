@@ -1,5 +1,6 @@
 """Wiring of the monitor's Celery worker. `up` starts the worker from here, which avoids importing Flask."""
 
+from comun.alerts.channels import channels as alert_channels
 from comun.config import targets_file
 from comun.config.settings import Settings
 from comun.messages import Role
@@ -37,4 +38,8 @@ bus.when_ready(Scheduler(settings.monitor_interval, intake.accept, watcher.lease
 bus.when_ready(TargetScheduler(targets, intake.accept_for, watcher.lease, bus.store).start)
 for name, deliver in channels.items():
     bus.when_ready(notify.Notifier(name, deliver, journal, watcher.lease).start)
+if (channels or settings.alert_ping_url) and not notify.is_supervised(settings):
+    from comun.alerts.watchdog import Watchdog
+
+    bus.when_ready(Watchdog(settings, alert_channels(settings), bus.queues.is_busy).start)
 celery = bus.celery

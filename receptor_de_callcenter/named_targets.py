@@ -1,7 +1,9 @@
 """Route each check of a named target to its probe, or answer it at once."""
 
+import importlib
 import logging
 import math
+import threading
 import time
 from collections.abc import Iterable, Sequence
 
@@ -10,7 +12,7 @@ import redis
 from comun.causes import Cause, Code
 from comun.config.receptor_model import Component, Model
 from comun.config.settings import Settings
-from comun.config.targets import Target
+from comun.config.targets import NO_TARGETS, Target, Targets
 from comun.errors import ConfigurationError
 from comun.i18n.language import _
 from comun.ids import get_key
@@ -32,17 +34,18 @@ class NamedTargets:
     """The receptor's view of the targets file. It is false if there are no targets."""
 
     def __init__(self, targets: Iterable[Target], client: redis.Redis, settings: Settings) -> None:
-        """Raises ConfigurationError if a target's probe cannot be set up."""
-        self._targets = {target.key: target for target in targets}
+        """Raises ConfigurationError if a target's probe cannot be set up, unless a supervisor has accepted the file."""
+        self._source = targets if isinstance(targets, Targets) else Targets(targets)
         self._calls = TargetCalls(client)
+        self._concurrency = settings.receptor_concurrency
         self._since = time.time()  # the start of simulated schedules
-        self._logs = {key: CauseLog(target) for key, target in self._targets.items()}
-        self._queues = {
-            key: queue
-            for key, target in self._targets.items()
-            if (queue := self._build_queue(target, settings.receptor_concurrency))
-        }
+        self._lock = threading.Lock()
+        self._targets = NO_TARGETS
+        self._logs: dict[str, CauseLog] = {}
+        self._queues: dict[str, ProbeQueue] = {}
+        self._errors: dict[str, Cause] = {}  # key → why its probe could not be set up
         self._has_warned = False
+        self._adopt(self._source.current())
 
     @classmethod
     def make_or_exit(cls, targets: Iterable[Target], client: redis.Redis, settings: Settings) -> "NamedTargets":
@@ -53,20 +56,52 @@ class NamedTargets:
             raise SystemExit(_("Configuración: {why}", why=exc)) from None
 
     def __len__(self) -> int:
-        return len(self._targets)
+        return len(self._source)
 
     def split(self, checks: Sequence[Check]) -> tuple[list[Check], list[tuple[Check, ProbeQueue]]]:
         """Return the answers that need no probe, and the other checks with their queues.
 
         Blocks while the store, which has the heartbeats, is down.
         """
+        with self._lock:  # a pool of threads runs several tasks at once
+            if (current := self._source.current()) is not self._targets:
+                importlib.invalidate_caches()  # the module of a new `python:` target may be new too
+                self._adopt(current)
+            return self._route(checks)
+
+    def close(self) -> None:
+        """Release what the probes hold, at shutdown."""
+        _close_queues(list(self._queues.values()))
+
+    def _adopt(self, targets: Targets) -> None:
+        """Take a version of the targets. An unchanged target keeps its probe, and running probes finish."""
+        kept = {target.key for target in targets if target == self._targets.with_key(target.key)} - self._errors.keys()
+        self._logs = {
+            target.key: self._logs[target.key] if target.key in kept else CauseLog(target) for target in targets
+        }
+        if retired := [queue for key, queue in self._queues.items() if key not in kept]:
+            threading.Thread(target=_close_queues, args=(retired,), name="close-probes", daemon=True).start()
+        self._queues, self._errors = {key: queue for key, queue in self._queues.items() if key in kept}, {}
+        for target in targets:
+            try:
+                if target.key not in kept and (queue := self._build_queue(target, self._concurrency)):
+                    self._queues[target.key] = queue
+            except ConfigurationError as exc:
+                if self._source is targets:
+                    raise
+                self._errors[target.key] = Cause(Code.CLIENT, str(exc))
+        self._targets = targets
+
+    def _route(self, checks: Sequence[Check]) -> tuple[list[Check], list[tuple[Check, ProbeQueue]]]:
         answers, probes, heartbeats = [], [], []
         for check in checks:
-            target = self._targets.get(key := get_key(check.id))
+            target = self._targets.with_key(key := get_key(check.id))
             if target is None:
                 answers.append(with_answer(check, self._report_unknown(key)))
             elif queue := self._queues.get(key):
                 probes.append((check, queue))
+            elif key in self._errors:
+                answers.append(self._log_and_answer(check, self._errors[key]))
             elif isinstance(target.probe, Model):
                 status = simulate_response(target.probe, check.id, time.time(), self._since).status
                 answers.append(self._log_and_answer(check, simulated_cause(status)))
@@ -101,3 +136,8 @@ class NamedTargets:
         at_once = max(concurrency, math.ceil(target.timeout / target.interval) + 1)
         observe = self._logs[target.key].observe
         return ProbeQueue(target, probe, at_once=at_once, share_after=SHARE_AFTER, observe=observe)
+
+
+def _close_queues(queues: Iterable[ProbeQueue]) -> None:
+    for queue in queues:
+        queue.close()

@@ -100,6 +100,7 @@ def register(bus: Bus, receptor: Receptor | AnswerModel, named: NamedTargets | N
 
     def shut_down(**_signal: Any) -> None:
         background.shut_down()
+        targets.close()
 
     signals.worker_shutdown.connect(shut_down, weak=False)
     signals.worker_process_shutdown.connect(shut_down, weak=False)  # a prefork child runs its own probes

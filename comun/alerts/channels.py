@@ -1,9 +1,13 @@
 """The configured alert channels: a webhook, a command, and one for each Apprise URL."""
 
 import json
+import logging
 import shlex
 import subprocess
+import time
 from collections.abc import Callable, Mapping
+from contextlib import suppress
+from email.utils import parsedate_to_datetime
 from functools import partial
 from typing import Any
 
@@ -13,7 +17,11 @@ from comun.i18n.language import _
 from comun.reasons import reason
 from comun.shell import running_command
 
+log = logging.getLogger(__name__)
 TIMEOUT = 10.0  # seconds for one attempt
+ATTEMPTS = 10
+FIRST_PAUSE = 1.0  # seconds before the first retry; doubles each time, for 8.5 minutes in all
+LONGEST_RETRY_AFTER = 3_600.0  # seconds
 FAILURES = (OSError, ValueError, subprocess.SubprocessError)  # the errors of a failed delivery
 
 Deliver = Callable[[Mapping[str, Any]], None]
@@ -40,6 +48,46 @@ def channels(settings: Settings) -> dict[str, Deliver]:
             service = Service(url, position)
             configured[service.name] = partial(_send, service.send)
     return configured
+
+
+def deliver_with_retries(
+    name: str,
+    deliver: Callable[[Any], None],
+    alert: Mapping[str, Any],
+    *,
+    attempts: int = ATTEMPTS,
+    first_pause: float = FIRST_PAUSE,
+    is_wanted: Callable[[], bool] = lambda: True,
+    report: Callable[[str], object] = log.warning,
+) -> bool | None:
+    """Deliver one alert, retrying with backoff. Return True on success and False after the last attempt.
+
+    Returns None if `is_wanted` is false before a retry. Each failure is passed to `report`.
+    """
+    for attempt in range(1, attempts + 1):
+        try:
+            deliver(alert)
+        except FAILURES as exc:
+            report(f"alert channel={name} attempt={attempt} failed={describe(exc)}")
+            pause = max(first_pause * 2 ** (attempt - 1), read_retry_after(exc, time.time()))
+        else:
+            return True
+        if attempt < attempts:
+            time.sleep(pause)
+            if not is_wanted():
+                return None
+    log.error("alert channel=%s given up: %s", name, alert["text"])
+    return False
+
+
+def read_retry_after(failure: Exception, now: float) -> float:
+    """Return the seconds that a refusal's Retry-After header asks for, as a number or a date; 0 without one."""
+    response = getattr(failure, "response", None)
+    text = "" if response is None else response.headers.get("Retry-After", "").strip()
+    with suppress(ValueError, OverflowError):
+        seconds = float(text) if text[:1].isdecimal() else parsedate_to_datetime(text).timestamp() - now
+        return max(0.0, min(seconds, LONGEST_RETRY_AFTER))
+    return 0.0
 
 
 def _send(send: Callable[[Mapping[str, Any], float], str | None], alert: Mapping[str, Any]) -> None:

@@ -4,18 +4,14 @@ import hashlib
 import logging
 import re
 from collections.abc import Mapping
-from datetime import datetime
 from typing import Any
 from urllib.parse import unquote
 
 import apprise
 
-from comun.causes import Cause, Code
-from comun.config.settings import get_user_environment
-from comun.config.targets import DEFAULT
+from comun.alerts.wording import describe_alert
 from comun.errors import ConfigurationError
-from comun.i18n.language import _, choose, use_language
-from comun.messages import Status
+from comun.i18n.language import _
 from comun.secrets import mask
 from comun.text import clean
 
@@ -46,12 +42,11 @@ class Service:
 
     def send(self, alert: Mapping[str, Any], timeout: float) -> str | None:
         """Send an alert once. Return None on success, otherwise the reason. `timeout` is in seconds."""
-        with use_language(choose([], get_user_environment())):  # a worker selects no language of its own
-            (title, kind), body = _build_heading(alert), _build_body(alert)
+        title, body = describe_alert(alert)
         with self._apprise.notify(
             body=body,
             title=title,
-            notify_type=kind,
+            notify_type=_choose_type(alert),
             body_format=apprise.NotifyFormat.TEXT,
             timeout=timeout,
             log_level=logging.WARNING,
@@ -64,30 +59,9 @@ class Service:
         return clean(mask(messages, self._secrets), 300)
 
 
-def _build_heading(alert: Mapping[str, Any]) -> tuple[str, apprise.NotifyType]:
-    if alert["kind"] == "test":
-        return _("Alerta de prueba"), apprise.NotifyType.INFO
-    name = alert.get("target", DEFAULT)
-    name = _("Receptor call center") if name == DEFAULT else name
+def _choose_type(alert: Mapping[str, Any]) -> apprise.NotifyType:
+    if alert["kind"] in ("test", "removed"):
+        return apprise.NotifyType.INFO
     if alert["status"] == "available":
-        return _("Recuperado: {name}", name=name), apprise.NotifyType.SUCCESS
-    if alert["kind"] == "reminder":
-        return _("Sigue caído: {name}", name=name), apprise.NotifyType.WARNING
-    return _("Caído: {name}", name=name), apprise.NotifyType.FAILURE
-
-
-def _build_body(alert: Mapping[str, Any]) -> str:
-    """Describe an alert from its values, because its `text` is always Spanish."""
-    if alert["kind"] == "test":
-        return str(alert["text"])
-    is_up, rows = alert["status"] == "available", []
-    if (cause := alert.get("cause")) and cause["code"] in list(Code):
-        rows.append((_("Causa"), Cause(Code(cause["code"]), cause["detail"]).describe()))
-    elif alert["status"] == "unanswered":
-        rows.append((_("Causa"), _(Status.UNANSWERED.text)))
-    times = {_("Primer fallo"): alert.get("first_failure") if is_up else alert["since"]}
-    times |= {_("Recuperado"): alert["since"]} if is_up else {_("Detectado"): alert.get("detected")}
-    for label, seconds in times.items():
-        if seconds is not None:
-            rows.append((label, datetime.fromtimestamp(int(seconds)).astimezone().isoformat(" ")))
-    return "\n".join(f"{label}: {text}" for label, text in rows)
+        return apprise.NotifyType.SUCCESS
+    return apprise.NotifyType.WARNING if alert["kind"] == "reminder" else apprise.NotifyType.FAILURE

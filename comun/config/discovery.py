@@ -22,6 +22,7 @@ class Addresses(NamedTuple):
     broker_url: str
     store_url: str  # empty: the broker is also the store
     receptor: Mapping[str, str]
+    processes: tuple[str, ...] = ()  # the names of those that it supervises
 
     def inherited(self, is_set: Callable[[str], bool]) -> dict[str, str]:
         """Return the receptor's variables that a joining process takes over: those that it does not set itself.
@@ -58,6 +59,7 @@ def read_running_addresses(var_dir: Path) -> Addresses | None:
         state = json.loads(files.read_text(var_dir / STATE_FILE))
         broker_url, store_url = addresses.broker(state["broker_url"]), state["store_url"]
         receptor = {name: str(value) for name, value in state.get("receptor", {}).items()}
-        return Addresses(broker_url, "" if store_url in ("", broker_url) else addresses.store(store_url), receptor)
+        store_url = "" if store_url in ("", broker_url) else addresses.store(store_url)
+        return Addresses(broker_url, store_url, receptor, tuple(state.get("processes", ())))
     except (OSError, ValueError, LookupError, TypeError, AttributeError, RecursionError):
         return None

@@ -108,6 +108,9 @@ class Settings:
     targets: str = setting("TARGETS", "", os.path.abspath)
     alert_urls: str = setting("ALERT_URLS", "", parsers.alert_urls, file="ALERT_URLS_FILE")
     monitor_shortcut: bool = setting("MONITOR_SHORTCUT", True, parsers.yes_or_no)
+    alert_stopped_after: float = setting("ALERT_STOPPED_AFTER", 20.0, parsers.seconds(1, 3_600))
+    alert_ping_url: str = setting("ALERT_PING_URL", "", addresses.http, file="ALERT_PING_URL_FILE")
+    alert_ping_interval: float = setting("ALERT_PING_INTERVAL", 30.0, parsers.seconds(1, 3_600))
 
     @property
     def has_store(self) -> bool:
@@ -156,7 +159,7 @@ class Settings:
         settings = cls(**values).checked()
         secrets.register(settings.monitor_token, *settings.receptor_headers.values())
         secrets.register(*secrets.list_url_secrets(settings.receptor_model))
-        for url in (settings.alert_webhook, settings.traces_url):
+        for url in (settings.alert_webhook, settings.traces_url, settings.alert_ping_url):
             secrets.register(*secrets.list_url_secrets(url, is_private=True))
         return settings
 

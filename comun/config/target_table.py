@@ -183,7 +183,7 @@ class TargetTable(Table):
     certificate_valid_for: Annotated[float | None, parsed_by(_parse_validity)] = None
     heartbeat: Annotated[float | None, parsed_by(_make_time_parser(0.1, 366 * DAY))] = None
     cron: Annotated[str, parsed_by(parse_cron)] = ""
-    timezone: Annotated[tzinfo, parsed_by(parse_zone)] = UTC
+    timezone: Annotated[tzinfo, parsed_by(parse_zone)] = Field(default_factory=lambda: UTC)
     grace: Annotated[float | None, parsed_by(_make_time_parser(0, 366 * DAY))] = None
     token: Annotated[str, parsed_by(lambda value: parsers.token(_parse_text(value)))] = ""
 
@@ -279,7 +279,7 @@ class MaintenanceTable(Table):
     start: Annotated[datetime | None, parsed_by(_parse_moment)] = None
     end: Annotated[datetime | None, parsed_by(_parse_moment)] = None
     duration: Annotated[float, parsed_by(_parse_length)] = 0.0
-    timezone: Annotated[tzinfo, parsed_by(parse_zone)] = UTC
+    timezone: Annotated[tzinfo, parsed_by(parse_zone)] = Field(default_factory=lambda: UTC)
 
     @model_validator(mode="after")
     def _has_start_and_end(self) -> Self:

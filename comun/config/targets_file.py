@@ -10,7 +10,7 @@ import threading
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import replace
-from functools import cache, partial
+from functools import cache
 from pathlib import Path
 from typing import Generic, TypeVar
 
@@ -64,18 +64,19 @@ class FollowedTargets(Targets):
     def __init__(self, path: Path, settings: Settings) -> None:
         """Raises ConfigurationError."""
         super().__init__()
-        limits = {"timeout": settings.receptor_timeout, "deadline": settings.check_deadline}
-        self._file = _FollowedFile(path, partial(read, lookup=variable, **limits))
+        self._file = _FollowedFile(path, lambda path: load(settings, toml_reader.read(path)))
 
     def current(self) -> Targets:
         return self._file.get()
 
 
-def load(settings: Settings) -> Targets:
-    """Read the targets of these settings; none without TARGETS. Raises ConfigurationError."""
+def load(settings: Settings, text: str | None = None) -> Targets:
+    """Read the targets of these settings, or parse `text` in place of their file. Raises ConfigurationError."""
     if not settings.targets:
         return NO_TARGETS
-    return read(Path(settings.targets), variable, timeout=settings.receptor_timeout, deadline=settings.check_deadline)
+    path = Path(settings.targets)
+    text = toml_reader.read(path) if text is None else text
+    return _parse(text, path, variable, settings.receptor_timeout, settings.check_deadline)
 
 
 @cache
@@ -114,11 +115,10 @@ def read(path: Path, lookup: Callable[[str], str | None], *, timeout: float = 2.
 
     `lookup` returns a variable's value. `timeout` is the default of each target, and must be below `deadline`.
     """
-    return parse(toml_reader.read(path), path, lookup, timeout=timeout, deadline=deadline)
+    return _parse(toml_reader.read(path), path, lookup, timeout, deadline)
 
 
-def parse(text: str, path: Path, lookup: Callable[[str], str | None], *, timeout: float, deadline: float) -> Targets:
-    """Like `read`, for the text of the file."""
+def _parse(text: str, path: Path, lookup: Callable[[str], str | None], timeout: float, deadline: float) -> Targets:
     from comun.config.target_table import TargetsFile  # noqa: PLC0415 a suite without targets does not load pydantic
 
     return TargetsFile(text, path, lookup).load_targets(timeout, deadline)

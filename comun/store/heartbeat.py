@@ -12,9 +12,11 @@ from typing import Any, cast
 import redis
 
 from comun import store
+from comun.config import targets_file
 from comun.errors import StoreUnavailable
 from comun.ids import parse_id
 from comun.store import entries
+from comun.store.listening import Listener
 from comun.store.retry import Loop, list_failing_loops
 
 PERIOD = 1.0  # seconds between two beats
@@ -31,11 +33,13 @@ def make_loop(
     *,
     port: Callable[[], int | None] = lambda: None,
     in_hand: Callable[[], Sequence[str]] = tuple,
+    after: Callable[[], object] = bool,
 ) -> Loop:
     """Return a heartbeat loop, not yet started.
 
     `done` returns the process's progress counter, `port` its listening port or None, and `in_hand` the ids of the slow
-    checks that it has not acknowledged. Each beat also reports failing loops and counts of refused commands.
+    checks that it has not acknowledged. Each beat also reports failing loops, counts of refused commands and
+    the version of the process's targets. `after` runs after each beat.
 
     A graceful exit removes the heartbeat, so that the next process does not count as a restart.
     """
@@ -54,6 +58,7 @@ def make_loop(
             "host": host,
             "started": started_at.setdefault(pid, now),
             "beat": now,
+            "targets": targets_file.get_loaded_version(),
         }
         beat.update(
             done=done(), port=port(), failing=list_failing_loops(), refused=dict(store.refusals), in_hand=in_hand()
@@ -61,6 +66,7 @@ def make_loop(
         entries.repair_keys(client)
         with store.translate_errors():
             client.hset(store.WORKERS, key(pid), json.dumps(beat))
+        after()
 
     def take_back(pid: int) -> None:
         loop.stop()
@@ -85,7 +91,7 @@ def make_server_callback(client: redis.Redis, role: str) -> Callable[[object], o
     By then the server has forked, and only a request reveals its port.
     """
     port, begun = None, False
-    loop = make_loop(client, role, lambda: 0, port=lambda: port)
+    loop = make_loop(client, role, lambda: 0, port=lambda: port, after=Listener(client).note)
 
     def beat(asked: object) -> None:
         nonlocal port, begun
@@ -183,6 +189,7 @@ def _decode_beat(entry: tuple[str, str]) -> tuple[str, dict[str, Any]]:
     for word in ("role", "host"):
         beat[word] = entries.parse_text(beat[word])
     beat["port"] = _parse_port(beat.get("port"))
+    beat["targets"] = None if beat.get("targets") is None else entries.parse_text(beat["targets"])
     failing = beat.setdefault("failing", {})
     if type(beat["pid"]) is not int or not 0 < beat["pid"] < 2**31 or not isinstance(failing, dict):
         raise ValueError("not a heartbeat")

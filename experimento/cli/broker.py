@@ -16,6 +16,7 @@ from experimento.supervision.plan import build_broker_spec
 from experimento.supervision.probes import Probes
 from experimento.supervision.running import build_monitor_url
 from experimento.supervision.startup_checks import apply_overrides, claim_var_dir, require_posix
+from experimento.supervision.targets_keeper import TargetsKeeper
 
 
 @localized.command(
@@ -31,7 +32,7 @@ from experimento.supervision.startup_checks import apply_overrides, claim_var_di
 def command(port: int | None, targets_file: Path | None = None) -> Exit:
     require_posix()
     settings = target_checks.apply_targets_option(Settings.load(), targets_file)
-    target_checks.load_checked(settings)
+    keeper = TargetsKeeper(settings) if settings.targets else None
     settings = apply_overrides(settings)
     lock = claim_var_dir(settings)
     broker = embedded.prepare(settings.var_dir, port or settings.broker_port, fsync=settings.broker_fsync)
@@ -41,7 +42,13 @@ def command(port: int | None, targets_file: Path | None = None) -> Exit:
         text += "\n" + _("Defina también TARGETS={file} en cada terminal.", file=settings.targets)
     settings = replace(settings, broker_url=broker.url)
     return supervise(
-        [build_broker_spec(broker, probes)], settings, probes, lock=lock, welcome=lambda _: text, verbose=True
+        [build_broker_spec(broker, probes)],
+        settings,
+        probes,
+        lock=lock,
+        welcome=lambda _: text,
+        verbose=True,
+        keeper=keeper,
     )
 
 

@@ -5,6 +5,7 @@ import time
 import click
 
 from comun.alerts.channels import FAILURES, channels, describe
+from comun.alerts.wording import build_message
 from comun.config.settings import Settings
 from comun.errors import ConfigurationError
 from comun.i18n.language import N_, _
@@ -27,6 +28,7 @@ def command() -> Exit:
         )
     text = _("Alerta de prueba del monitor: este canal funciona.")
     alert = {"kind": "test", "status": "available", "since": time.time(), "text": text, "target": "default"}
+    alert |= {"address": None, "duration": None, "resolved": False, "message": build_message(alert)}
     code = Exit.MET
     for name, deliver in alert_channels.items():
         try:

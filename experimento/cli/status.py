@@ -4,19 +4,20 @@ import time
 
 import click
 
+from comun import store
 from comun.config.settings import Settings
-from comun.errors import SuiteError
+from comun.errors import StoreUnavailable, SuiteError
 from comun.i18n.language import N_, _
 from experimento.cli import localized
 from experimento.exits import Exit
 from experimento.output.terminal import make_screen
-from experimento.supervision import external_workers, storage
+from experimento.supervision import external_workers, storage, target_status
 from experimento.supervision.running import Running, find, read_supervised
 from experimento.supervision.table import build_process_table
 
 
 @localized.command(
-    help=N_("""Muestra los procesos de la suite que está en marcha.
+    help=N_("""Muestra los procesos de la suite que está en marcha, y sus destinos no disponibles.
 
     Incluye los procesos arrancados a mano que usan el broker de la suite o el de BROKER_URL. Termina con el código 69
     si algún proceso figura como «abandonado», es decir, si falla una y otra vez.
@@ -28,6 +29,8 @@ def command() -> Exit:
     processes = suite.processes | external_workers.list_external_processes(suite)
     if suite.pid is None and not processes:
         raise _make_not_running_error(settings)
+    for line in _describe_targets(suite, has_file=bool(suite.receptor.get("TARGETS") or settings.targets)):
+        click.echo(line)
     make_screen().print(build_process_table(processes, now=time.time()))
     url = external_workers.find_monitor_url(suite)
     monitor = f"{url}/" if url else _("no se sabe (la API dice dónde está con su primera petición)")
@@ -37,6 +40,13 @@ def command() -> Exit:
     click.echo(storage.describe_size(settings.var_dir, storage.measure_directory(settings.var_dir)))
     has_given_up = any(process.state == "given up" for process in processes.values())
     return Exit.UNAVAILABLE if has_given_up else Exit.MET
+
+
+def _describe_targets(suite: Running, *, has_file: bool) -> list[str]:
+    try:
+        return target_status.describe_targets(store.connect(suite.store), has_file=has_file)
+    except StoreUnavailable as exc:
+        return [_("Destinos: {summary}", summary=_("no se sabe: {why}", why=exc))] if has_file else []
 
 
 def require_running_suite(settings: Settings) -> Running:

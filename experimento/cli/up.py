@@ -1,23 +1,23 @@
 """`python -m experimento up`: start and supervise the whole suite, or some of its roles."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from functools import partial
 from pathlib import Path
 
 import click
 
-from comun import logs_claim
-from comun.alerts.channels import channels
+from comun import logs_claim, store
+from comun.alerts.channels import Deliver, channels
+from comun.alerts.watchdog import Watchdog
 from comun.config.settings import Settings, is_configured
-from comun.config.targets import NO_TARGETS
 from comun.descriptors import raise_socket_limit
 from comun.errors import ConfigurationError, StoreUnavailable
 from comun.i18n.figures import count, decimal
 from comun.i18n.language import N_, _, ngettext
 from comun.installation import WORK_DIR
 from comun.messages import Role
+from comun.messaging import queues
 from comun.store import requirements as store_requirements
 from experimento.cli import localized
 from experimento.cli.options.common import targets_option
@@ -32,8 +32,11 @@ from experimento.supervision.probes import Probes
 from experimento.supervision.running import build_monitor_url
 from experimento.supervision.startup_checks import apply_overrides, claim_port, claim_var_dir, require_posix
 from experimento.supervision.supervisor import Watcher
+from experimento.supervision.targets_keeper import TargetsKeeper
 
 __all__ = ["LOG_DIRECTORY", "build_welcome", "command", "supervise"]
+
+WATCHDOG_FILE = "watchdog.json"  # in VAR_DIR
 
 
 @localized.command(
@@ -95,10 +98,11 @@ def command(
     if receptors > 1 and Role.CALLCENTER not in roles:
         raise click.UsageError(_("--callcenter requiere la parte callcenter."))
     settings = target_checks.apply_targets_option(Settings.load(), targets_file)
-    check_targets = partial(target_checks.load_checked, settings, functions=Role.CALLCENTER in roles)
-    targets = check_targets() if {Role.API, Role.MONITOR, Role.CALLCENTER}.intersection(roles) else NO_TARGETS
-    if Role.MONITOR in roles:
-        channels(settings)  # refuses an invalid ALERT_URLS before anything starts
+    has_targets = settings.targets and {Role.API, Role.MONITOR, Role.CALLCENTER}.intersection(roles)
+    keeper = TargetsKeeper(settings, functions=Role.CALLCENTER in roles) if has_targets else None
+    deliveries = channels(settings) if Role.MONITOR in roles else {}  # refuses an invalid ALERT_URLS
+    if Role.MONITOR in roles and settings.alert_ping_url and not (keeper or settings.monitor_interval):
+        raise ConfigurationError(_("ALERT_PING_URL necesita consultas periódicas: defina TARGETS o MONITOR_INTERVAL"))
     _read_services(services_file, settings)  # refuses an invalid file before anything starts
     settings = apply_overrides(settings, port, host, logs=Role.LOGS in roles)
     for message in rollback.replay(settings.var_dir):
@@ -132,12 +136,13 @@ def command(
 
     def build_ready_message(seconds: float) -> str:
         messages = rollback.replay(settings.var_dir, last=True)  # undo steps that need the broker, which is up only now
-        if targets:
-            messages = [*messages, _describe_targets(len(targets), settings)]
+        if keeper:
+            messages = [*messages, _describe_targets(len(keeper.targets), settings)]
         return "\n".join(
             [*messages, build_welcome(settings, seconds) if Role.API in roles else _describe_ready(parts, seconds)]
         )
 
+    is_watched = Role.MONITOR in roles and (keeper or deliveries or settings.alert_ping_url)
     return supervise(
         specs,
         settings,
@@ -146,8 +151,10 @@ def command(
         welcome=build_ready_message,
         verbose=verbose,
         made_with=made_with,
-        watcher=_make_watcher(settings, user_services, check_targets) if reload else None,
-        draining=probes.pause_schedule if targets and Role.MONITOR in roles else None,
+        watcher=_make_watcher(settings, user_services) if reload else None,
+        draining=probes.pause_schedule if keeper and Role.MONITOR in roles else None,
+        keeper=keeper,
+        watchdog=_make_watchdog(settings, deliveries) if is_watched else None,
     )
 
 
@@ -155,14 +162,16 @@ def _read_services(file: Path | None, settings: Settings) -> list[services.Servi
     return services.read(file, services.build_environment(settings)) if file else []
 
 
-def _make_watcher(
-    settings: Settings, user_services: Sequence[services.Service], check_targets: Callable[[], object]
-) -> Watcher:
+def _make_watchdog(settings: Settings, deliveries: Mapping[str, Deliver]) -> Watchdog:
+    own_queues = queues.connect(settings.broker_url, store.connect(settings.store))  # it polls from its own thread
+    return Watchdog(settings, deliveries, own_queues.is_busy, settings.var_dir / WATCHDOG_FILE)
+
+
+def _make_watcher(settings: Settings, user_services: Sequence[services.Service]) -> Watcher:
     from experimento.supervision.reloader import Reloader  # noqa: PLC0415 import watchfiles only for --reload
 
     roots = [WORK_DIR, *(service.directory for service in user_services if service.reload)]
-    files = {Path(settings.targets): check_targets} if settings.targets else {}
-    return Reloader(roots, ignored=(settings.var_dir, settings.runs_dir), files=files).run
+    return Reloader(roots, ignored=(settings.var_dir, settings.runs_dir)).run
 
 
 def _describe_targets(number: int, settings: Settings) -> str:

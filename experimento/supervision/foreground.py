@@ -20,7 +20,8 @@ from experimento.supervision.console import Console
 from experimento.supervision.plan import API, ChildSpec
 from experimento.supervision.probes import Probes
 from experimento.supervision.running import Running, build_monitor_url
-from experimento.supervision.supervisor import Supervisor, Watcher
+from experimento.supervision.supervisor import Companion, Supervisor, Watcher
+from experimento.supervision.targets_keeper import TargetsKeeper
 
 LOG_DIRECTORY = "logs"  # in VAR_DIR; holds one log file per process
 
@@ -36,15 +37,22 @@ def supervise(
     made_with: Mapping[str, Any] | None = None,
     watcher: Watcher | None = None,
     draining: Callable[[], object] | None = None,
+    keeper: TargetsKeeper | None = None,
+    watchdog: Companion | None = None,
 ) -> Exit:
     """Keep the processes running until Ctrl-C, and return the command's exit code."""
     logs = settings.var_dir / LOG_DIRECTORY
+    if keeper:
+        keeper.store_url = settings.store
     console = Console(
         sys.stdout.fileno(),
         logs,
         verbose=verbose,
         as_json=settings.log_format == "json",
-        besides=lambda: _build_footer(settings, logs, has_panel=any(spec.stage == API for spec in specs)),
+        besides=lambda: {
+            **({_("Destinos"): keeper.summary} if keeper else {}),
+            **_build_footer(settings, logs, has_panel=any(spec.stage == API for spec in specs)),
+        },
     )
     console.say(_("Arrancando {specs}…", specs=", ".join(spec.name for spec in specs)))
     if (size := storage.measure_directory(settings.var_dir)) >= storage.LARGE:
@@ -69,6 +77,7 @@ def supervise(
         welcome=welcome,
         watcher=watcher,
         draining=draining,
+        companions=[companion for companion in (keeper, watchdog) if companion],
     )
     try:
         return asyncio.run(supervisor.run())

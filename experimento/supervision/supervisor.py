@@ -50,6 +50,13 @@ class Observer(Protocol):
     def trouble(self) -> str: ...
 
 
+class Companion(Protocol):
+    """Background work that starts before the processes, and stops when a graceful shutdown begins."""
+
+    def start(self, say: Callable[[str], object]) -> None: ...
+    def stop(self) -> None: ...
+
+
 class Supervisor:
     """Keep processes running until Ctrl-C, or until a whole start group crash-loops without ever becoming ready."""
 
@@ -66,12 +73,14 @@ class Supervisor:
         welcome: Callable[[float], str],
         watcher: Watcher | None = None,
         draining: Callable[[], object] | None = None,
+        companions: Sequence[Companion] = (),
     ) -> None:
         """`welcome` builds the ready message from the start-up seconds. Children inherit the `lock` descriptor.
 
         `draining` is called repeatedly during shutdown, to keep the suite from scheduling new checks.
         """
         self._draining = draining
+        self._companions = companions
         self._nursery = ForkServer(environment)
         self._children = [Child(spec, console, self._nursery, lock) for spec in specs]
         self._console = console
@@ -94,6 +103,8 @@ class Supervisor:
         withdraw(self._var_dir)  # a killed supervisor's file must not pass for ours if the disk is full
         self._publish()
         own_lock = take_supervisor_lock(self._var_dir)
+        for companion in self._companions:
+            companion.start(self._console.say)
         tasks = [self._spawn(self._bring_up())]
         if self._watcher:
             tasks.append(self._spawn(self._watcher(self._reload, self._console.say)))
@@ -102,6 +113,8 @@ class Supervisor:
             missing = self._list_missing()  # read before shutdown changes their state
             for task in tasks:
                 task.cancel()
+            for companion in () if self._defect else self._companions:
+                companion.stop()
             shutdown_task, kill_task = self._spawn(self._shut_down()), self._spawn(self._kill.wait())
             await asyncio.wait({shutdown_task, kill_task}, return_when=asyncio.FIRST_COMPLETED)
             shutdown_task.cancel()
@@ -155,9 +168,17 @@ class Supervisor:
             main = next((child.pid for child in serving), None)
             self._ends.note_servers(main, work.servers if work else ())
             await self._ends.tell()
+            if work and not work.servers:
+                await self._wake_api()
             if (missing := self._list_missing()) or reported_missing:
                 reported_missing = missing
                 await self._probe(partial(self._observer.tell_missing, missing), None)
+
+    async def _wake_api(self) -> None:
+        """Send a request to the API: a respawned process of its server has no heartbeat until it gets one."""
+        for child in self._children:
+            if child.spec.stage == API and not child.spec.is_service and child.ready.is_set() and child.pid:
+                await self._probe(partial(child.spec.ready, child.pid), False)
 
     async def _wait_until_ready(self, group: Sequence[Child]) -> None:
         reported_at, last_message = time.monotonic(), ""

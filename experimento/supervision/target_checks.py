@@ -1,4 +1,4 @@
-"""Validate the targets file before any process starts or reloads.
+"""Validate the targets file before any process gets it.
 
 Run as a module, it imports the given `module:function` names and prints the errors as JSON. The supervisor runs it in
 a subprocess, so that no code of the user's is loaded into it.
@@ -29,9 +29,12 @@ def apply_targets_option(settings: Settings, file: Path | None) -> Settings:
     return replace(settings, targets=str(file.absolute())) if file else settings
 
 
-def load_checked(settings: Settings, *, functions: bool = True) -> Targets:
-    """Load the targets and, with `functions`, check that their Python functions exist. Raises ConfigurationError."""
-    targets = targets_file.load(settings)
+def load_checked(settings: Settings, *, functions: bool = True, text: str | None = None) -> Targets:
+    """Load the targets and, with `functions`, check that their Python functions exist. Raises ConfigurationError.
+
+    `text` is the file's content, if it has been read already.
+    """
+    targets = targets_file.load(settings, text)
     names = {
         target.probe.target: target.name
         for target in targets

@@ -4,12 +4,13 @@ import threading
 from collections import Counter, deque
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 
 from comun.config.targets import Targets
 from comun.errors import Overloaded, StoreUnavailable, SuiteError
 from comun.ids import DEFAULT_KEY, get_key, requested_at
 from comun.messages import DEADLINE, Check
-from comun.store import UNNUMBERED, Command, Write, Writer
+from comun.store import UNNUMBERED, Command, Write, Writer, maintenance
 from comun.store.retry import Loop
 from monitor.counters import named as target_counters
 from monitor.counters.call_center import CounterStore, count_accepted, count_ended
@@ -101,6 +102,7 @@ class Tally:
         """
         self.counts = CountBuffer(figures)
         self._deadline = deadline
+        self._read_maintenance = partial(maintenance.read_periods_of, figures.client, targets) if targets else None
         self._loop = Loop("tally", self.counts.flush, lambda: PERIOD)
         if targets:
             self.accepted = _count_accepted_by_target
@@ -108,7 +110,10 @@ class Tally:
     def ended(self, checks: Sequence[Check], duplicates: int) -> list[Command]:
         default, named = _split_by_layout(checks)
         commands = count_ended(default, duplicates, self._deadline)
-        return commands + target_counters.count_ended(named, self._deadline) if named else commands
+        if named:
+            periods = self._read_maintenance(named) if self._read_maintenance else maintenance.Periods()
+            commands += target_counters.count_ended(named, self._deadline, periods.covers)
+        return commands
 
     def refused(self, ids: Iterable[str], why: BaseException, *, unless: Write = UNNUMBERED) -> None:
         """Count checks refused with a 503, by request second. Works while the broker is unavailable."""

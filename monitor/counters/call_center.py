@@ -57,6 +57,10 @@ class CounterStore:
         self._client = client
         self._parse_count = Script(client, _COUNT)
 
+    @property
+    def client(self) -> redis.Redis:
+        return self._client
+
     def count(
         self,
         increments: Increments,

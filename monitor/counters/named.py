@@ -1,7 +1,7 @@
 """The counters and recent checks of named targets. They share no key with the call center's."""
 
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 
 import redis
 
@@ -39,20 +39,29 @@ def count_accepted(checks: Iterable[Check]) -> list[Command]:
     )
 
 
-def count_ended(checks: Sequence[Check], deadline: float) -> list[Command]:
-    """Return the Redis commands that count newly ended checks of named targets and queue them for the watcher."""
+def count_ended(
+    checks: Sequence[Check], deadline: float, is_in_maintenance: Callable[[Check], bool] = lambda check: False
+) -> list[Command]:
+    """Return the Redis commands that count newly ended checks of named targets and queue them for the watcher.
+
+    An answer during maintenance counts in no figure, so its acceptance is taken back.
+    """
     increments: TargetIncrements = Counter()
     lists: dict[str, list[str]] = defaultdict(list)
     answers = []
     for check in sorted(checks, key=lambda check: check.id):
         key, second, entry = get_key(check.id), check.trail[0] // 1_000_000, encode_check(check)
-        increments[key, second, Count(check.status or 0)] += 1
+        is_exempt = check.status is not Status.UNANSWERED and is_in_maintenance(check)
+        if is_exempt:
+            increments[key, second, Count.ACCEPTED] -= 1
+        else:
+            increments[key, second, Count(check.status or 0)] += 1
         lists[f"{make_key_prefix(key)}recent"].append(entry)
         if check.status is not Status.AVAILABLE:
             lists[f"{make_key_prefix(key)}failed"].append(entry)
         if check.status is not Status.UNANSWERED:
             answers.append(entry)
-            if check.trail[-1] - check.trail[0] > deadline * 1e6:
+            if check.trail[-1] - check.trail[0] > deadline * 1e6 and not is_exempt:
                 increments[key, second, Count.LATE] += 1
     commands = build_count_commands(increments)
     for name, added in lists.items():

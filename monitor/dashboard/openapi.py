@@ -187,6 +187,7 @@ def _describe_target_paths(second: Json) -> Json:
             "q", {**STRING, "description": _("un texto")}, _("Solo aquellos cuyo nombre contiene este texto.")
         ),
         _describe_parameter("limit", {**COUNT, "minimum": 1, "maximum": most}, _("Número máximo de resultados.")),
+        _describe_parameter("only", build_enum_schema("named"), _("Deja fuera el call center.")),
         _describe_parameter(
             "offset", {**COUNT, "maximum": most, "default": 0}, _("Número de resultados que se omiten.")
         ),
@@ -204,8 +205,18 @@ def _describe_target_paths(second: Json) -> Json:
     beat = _describe_get(
         _("Anota un latido de un destino"), {200: _describe_success(responses.Beat)}, [name, token], 404, 503
     )["get"]
+    forms = {"type": "string", "pattern": "^(start|fail|log|[0-9]{1,3})$", "description": "start, fail, log, 0-255"}
+    report = _describe_parameter("report", forms, _("Lo que informa el trabajo, o su código de salida."), "path")
+    reported = _describe_get(
+        _("Anota el comienzo o el resultado de un trabajo"),
+        {200: _describe_success(responses.Beat)},
+        [name, report, token],
+        404,
+        503,
+    )["get"]
     return {
         "/heartbeat/{name}": {"get": beat, "post": beat},
+        "/heartbeat/{name}/{report}": {"get": reported, "post": reported},
         "/api/targets": _describe_get(
             _("Los destinos y su estado"), {200: _describe_success(responses.Targets)}, filters, 503
         ),

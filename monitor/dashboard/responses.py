@@ -244,6 +244,8 @@ class TargetRow(TypedDict):
     address: str
     interval: Amount | None
     period: Amount | None
+    cron: NotRequired[str | None]
+    maintenance_until: NotRequired[Amount | None]
     state: Annotated[str, Keywords(enum=TARGET_STATES)]
     since: Amount | None
     checked: Amount | None
@@ -269,6 +271,8 @@ class TargetCounts(TypedDict):
 @_described(N_("Los primeros destinos de /api/targets."))
 class FirstTargets(TargetCounts):
     items: list[TargetRow]
+    idle_default: NotRequired[bool]  # in /api/state: the call center is a simulation that nobody has asked
+    notices: NotRequired[list[str]]  # likewise: problems with the targets file
 
 
 @_described(N_("Los primeros incidentes de /api/incidents."))
@@ -283,7 +287,8 @@ class TargetSummary(TypedDict):
 
 
 @_described(N_("Los destinos: primero los caídos, después los que fallan."))
-class Targets(FirstTargets):
+class Targets(TargetCounts):
+    items: list[TargetRow]
     now: float
     matched: Count
 

@@ -1,6 +1,7 @@
 """Read the states, figures and incidents of the watched targets, for the panel, the API and the metrics."""
 
-from collections.abc import Mapping, Sequence
+import time
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 
 import redis
@@ -9,7 +10,7 @@ from comun.config.settings import Settings
 from comun.config.targets import DEFAULT, NO_TARGETS, Targets
 from comun.incidents import Incident, sort_incidents
 from comun.messages import Check, Status
-from comun.store import receptor_choice
+from comun.store import maintenance, monitoring, receptor_choice
 from monitor.counters import named_layout
 from monitor.counters.reader import CounterReader
 from monitor.counters.time_buckets import Chunk, Count, Level, cover_range, list_chunks, sum_counters
@@ -44,10 +45,18 @@ class TargetBoard:
         self.named = targets
         self._client = client
         self._deadline = settings.check_deadline
-        self._roster = build_roster(settings, targets)
+        self._settings = settings
+        self._built = NO_TARGETS, build_roster(settings)  # a version of the targets, and its roster
         self._store = TargetStore(client)
         self.counters = CounterReader(client)
         self._shares: dict[str, tuple[tuple[int, int, int], Share]] = {}  # key → (its version, availability)
+
+    @property
+    def _roster(self) -> Mapping[str, WatchedTarget]:
+        version, roster = self._built
+        if (current := self.named.current()) is not version:
+            self._built = current, (roster := build_roster(self._settings, current))
+        return roster
 
     def find(self, name: str) -> WatchedTarget | None:
         return self._roster.get(name)
@@ -64,16 +73,30 @@ class TargetBoard:
         """Read the state of every target, in file order, with the call center last."""
         states = self._store.states()
         targets = {**self._roster, DEFAULT: self.default()}
-        return [Entry(target, states.of(target.key)) for target in targets.values()]
+        return [Entry(target, states.of(target.key)) for target in self._add_maintenance(targets.values())]
 
     def entry(self, target: WatchedTarget) -> Entry:
-        return Entry(self.default() if target.is_default else target, self._store.states().of(target.key))
+        (target,) = self._add_maintenance([self.default() if target.is_default else target])
+        return Entry(target, self._store.states().of(target.key))
+
+    def _add_maintenance(self, targets: Iterable[WatchedTarget]) -> Iterator[WatchedTarget]:
+        now = time.time()
+        periods = maintenance.read_periods(self._client, self.named, now, now) if self.named else maintenance.Periods()
+        for target in targets:
+            yield replace(target, maintenance_until=end) if (end := periods.find_end(target.key, now)) else target
 
     def overview(self, now: float) -> Overview:
         entries = self.entries()
         first_entries = sort_by_urgency(entries)[:PANEL_TARGETS]
         incidents = self.incidents(read=PANEL_INCIDENTS)[:PANEL_INCIDENTS]
-        return Overview(entries, first_entries, self.shares(first_entries, now), incidents)
+        return Overview(
+            entries,
+            first_entries,
+            self.shares(first_entries, now),
+            incidents,
+            monitoring.read_refusal(self._client),
+            report.versions if (report := monitoring.read_report(self._client)) else {},
+        )
 
     def shares(self, entries: Sequence[Entry], now: float) -> list[Share]:
         """Return each target's availability over the last 24 hours.

@@ -44,12 +44,18 @@ def collect_gauges(entries: Sequence[Entry], now: float) -> Iterator[Metric]:
     def sample_known(value: Callable[[Entry], float | None]) -> Samples:
         return (([entry.target.name], sample) for entry in entries if (sample := value(entry)) is not None)
 
-    up = sample_known(lambda entry: {"up": 1, "down": 0}.get(entry.state.label))
+    def judge_state(entry: Entry) -> int | None:
+        is_up = entry.state.label == "up" and not entry.target.is_stale(entry.state, now)
+        return 1 if is_up else 0 if entry.state.label == "down" else None
+
+    up = sample_known(judge_state)
     yield _build_gauge("suite_target_up", "Whether a target is considered available.", up)
     stale = sample_known(lambda entry: entry.target.is_stale(entry.state, now))
     yield _build_gauge("suite_target_stale", "Whether a target's scheduled checks have stopped getting answers.", stale)
     latency = sample_known(lambda entry: entry.state.latency and entry.state.latency / 1e6)
     yield _build_gauge("suite_target_latency_seconds", "Duration of a target's last probe.", latency)
+    maintenance = sample_known(lambda entry: entry.target.maintenance_until)
+    yield _build_gauge("suite_target_maintenance_end_timestamp_seconds", "End of a target's maintenance.", maintenance)
     objective = sample_known(lambda entry: entry.target.objective)
     yield _build_gauge("suite_target_objective_ratio", "A target's required availability.", objective)
     starts = (

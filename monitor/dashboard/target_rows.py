@@ -1,10 +1,11 @@
 """Convert the targets' states into the JSON of the target list."""
 
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 
 from comun.incidents import Incident
+from comun.store.monitoring import list_notices
 from monitor.dashboard import responses
 from monitor.dashboard.availability import Share
 from monitor.targets.roster import WatchedTarget
@@ -28,6 +29,8 @@ class Overview(NamedTuple):
     shown: Sequence[Entry] = ()
     shares: Sequence[Share] = ()
     incidents: Sequence[Incident] = ()
+    refusal: str = ""  # the errors in an edit of the targets file
+    versions: Mapping[str, str] = {}  # of the processes' targets, if they differ
 
 
 def sort_by_urgency(entries: Iterable[Entry]) -> list[Entry]:
@@ -57,6 +60,8 @@ def build_row(entry: Entry, share: Share, now: float) -> responses.TargetRow:
         "address": target.address,
         "interval": target.interval,
         "period": target.period,
+        "cron": target.cron,
+        "maintenance_until": target.maintenance_until,
         "state": state.label,
         "since": None if state.label == "unknown" else state.since / 1e6,
         "checked": state.checked / 1e6 or None,
@@ -76,10 +81,20 @@ def build_rows(entries: Sequence[Entry], shares: Sequence[Share], now: float) ->
     return [build_row(entry, share, now) for entry, share in zip(entries, shares, strict=True)]
 
 
+def _is_idle_simulation(entry: Entry) -> bool:
+    return entry.target.is_simulated and not entry.target.interval and entry.state.status is None
+
+
 def build_summary(overview: Overview, now: float) -> responses.TargetSummary:
     """Return the `targets` and `incidents` of the panel's state."""
+    has_idle_default = len(overview.entries) > 1 and _is_idle_simulation(overview.entries[-1])
     return {
-        "targets": {**count_states(overview.entries, now), "items": build_rows(overview.shown, overview.shares, now)},
+        "targets": {
+            **count_states(overview.entries, now),
+            "items": build_rows(overview.shown, overview.shares, now),
+            "idle_default": has_idle_default,
+            "notices": list_notices(overview.refusal, overview.versions),
+        },
         "incidents": {
             "open": len(list_open_incidents(overview.entries)),
             "items": [incident.as_json() for incident in overview.incidents],

@@ -22,13 +22,15 @@ def add_routes(api: Blueprint, board: TargetBoard, deadline: float, clock: Calla
 
     @api.get("/api/targets")
     def show_targets() -> Response:
-        allow_parameters("state", "q", "limit", "offset")
+        allow_parameters("state", "q", "limit", "offset", "only")
         state, text = query.read_choice("state", responses.TARGET_STATES), request.args.get("q", "").casefold()
         offset, limit = (
             query.read_integer("offset", 0, 0, MAX_PAGE_SIZE),
             query.read_integer("limit", MAX_PAGE_SIZE, 1, MAX_PAGE_SIZE),
         )
         entries, now = board.entries(), clock()
+        if query.read_choice("only", ("named",)):
+            entries = [entry for entry in entries if not entry.target.is_default]
         matched = [
             candidate
             for candidate in entries

@@ -13,7 +13,7 @@ from comun.config.targets import NO_TARGETS, Heartbeat, Targets
 from comun.errors import StoreUnavailable
 from comun.messages import Role
 from comun.messaging.queues import Queues
-from comun.store import Writer, heartbeat
+from comun.store import Writer, entries, heartbeat
 from comun.store.retry import Loop, start_periodic
 from monitor.counters.buffer import CountBuffer
 from monitor.counters.call_center import CounterStore
@@ -21,12 +21,11 @@ from monitor.counters.time_buckets import Count
 from monitor.lease import Lease
 from monitor.observability.worker_restarts import detect_restarts, is_reported, read_send_time
 from monitor.targets.events import make_event
-from monitor.targets.follower import TargetWatcher
+from monitor.targets.follower import LONGEST_STALL, TargetWatcher
 from monitor.targets.journal import Journal
 
 log = logging.getLogger(__name__)
 TICK = 1.0  # seconds between polls
-LONGEST_STALL = 3  # maximum seconds between polls that still count as monitored time
 
 
 class Watcher:
@@ -44,7 +43,7 @@ class Watcher:
     ) -> None:
         self.lease = Lease(client, store.WATCHER)
         self._settings = settings
-        self._has_heartbeats = any(isinstance(target.probe, Heartbeat) for target in targets)
+        self._tracks_api = any(isinstance(target.probe, Heartbeat) for target in targets)
         self._client = client
         self._queues = queues
         self._counters = figures
@@ -107,11 +106,13 @@ class Watcher:
             self._outage_start = None
 
     def _track_api(self, now: float) -> None:
-        """Note whether the API, which receives the calls of heartbeat targets, has gone away.
+        """Note whether the API, which receives the calls of heartbeat targets, has gone away without keeping a record.
 
         Under `flask run` it shows no sign of life until its first request, so its absence counts only for an hour.
         """
-        if self._has_heartbeats:
+        if self._tracks_api and entries.fetch_reply(self._client, "EXISTS", store.LISTENED):
+            self._tracks_api, self._api_down_at = False, 0.0
+        if self._tracks_api:
             running = heartbeat.filter_running(heartbeat.read_beats(self._client).values(), now)
             if any(beat["role"] == Role.API.id for beat in running):
                 self._api_seen_at = now

@@ -9,7 +9,7 @@ export function showPath(state) {
   state.stations.forEach((station) => showStation(state.broker.ok || station.id === 'api'
     ? station
     : { ...station, state: 'silent', depth: null, oldest_ms: null }));
-  offerTargets($('ask-target'), state, $('ask-target').value || DEFAULT);
+  offerTargets($('ask-target'), state, $('ask-target').value || (state.targets.idle_default && state.targets.items[0]?.name) || DEFAULT);
   showFlow(state);
   showPending(state);
   showFacts(state);

@@ -10,7 +10,7 @@ import { refreshHistory, showHistory } from './history.js';
 import { showIncidents } from './incidents.js';
 import { refreshRuns } from './runs.js';
 import { refreshTarget, showTarget } from './target.js';
-import { statusOf } from './target_labels.js';
+import { hasNamedTargets, statusOf } from './target_labels.js';
 import { failingTargets, refreshTargets, showTargets } from './targets.js';
 
 const POLL_MS = 1000;
@@ -19,7 +19,24 @@ const STALE_MS = 3000;
 const budget = new Budget('', 'api/budget');
 const live = { state: null, etag: null, seen: 0, resumed: Date.now() };
 
+/** Leave out the simulated call center while it has not been used. The API lists it all the same. */
+function withoutIdleDefault(state) {
+  const { idle_default: isIdle, total, unknown, items } = state.targets;
+  if (!isIdle) return state;
+  return { ...state, targets: { ...state.targets, total: total - 1, unknown: unknown - 1, items: items.filter((row) => !row.default) } };
+}
+
+/** Put the targets and their incidents first if there are named targets, and the experiment otherwise. */
+function arrange({ targets }) {
+  const order = hasNamedTargets(targets)
+    ? ['targets-card', 'incidents-card', 'chart-card', 'path-card', 'headline']
+    : ['headline', 'targets-card', 'path-card', 'incidents-card', 'chart-card'];
+  if ($('missed').nextElementSibling.id !== order[0]) $('missed').after(...order.map((id) => $(id)));
+  $('checks-card').hidden = Boolean(targets.idle_default);
+}
+
 function show(state) {
+  arrange(state);
   $('broker-away').hidden = state.broker.ok;
   showEvidence(state);
   showTargets(state);
@@ -41,7 +58,7 @@ async function poll() {
   live.seen = Date.now();
   live.etag = response.headers.get('ETag');
   if (state) {
-    live.state = state;
+    live.state = withoutIdleDefault(state);
     server.offset = state.now - Date.now() / 1000;
   }
   show(live.state); // also when unchanged: ages advance, and a paused list may be free to update

@@ -7,21 +7,24 @@ const PLAIN_SIMULATION = /^bernoulli\?p=[\d.]+(&seed=\d+)?$/;
 
 export const nameOf = (name) => (name === DEFAULT ? _('Receptor de call center') : name);
 export const titleOf = ({ name }) => nameOf(name);
+export const hasNamedTargets = ({ total, idle_default: isIdle }) => Boolean(isIdle) || total > 1;
 
 /** Return the status that sets a target's colour and icon, and its label. */
 export function statusOf(target, { receptor }) {
   if (target.default && receptor.status === 'unanswered') return ['unanswered', WORDS.unanswered];
   if (target.stale && target.state !== 'down') return ['silent', _('Sin datos recientes')];
+  if (target.maintenance_until && target.state === 'unknown') return ['waiting', _('En mantenimiento')];
   const status = { up: 'available', down: 'unavailable' }[target.state] ?? 'unknown';
   return [status, WORDS[status]];
 }
 
-export function addressOf({ default: isDefault, address, interval, period }, { receptor: { setting, model } }) {
+export function addressOf({ default: isDefault, address, interval, period, cron }, { receptor: { setting, model } }) {
   const parts = [];
   if (!isDefault) parts.push(address);
   else if (model && !PLAIN_SIMULATION.test(model)) parts.push(model);
   if (isDefault && setting != null) parts.push(_('simula estar disponible el {share} de las veces', { share: share(setting) }));
-  if (period) parts.push(_('debe llamar cada {time}', { time: every(period) }));
+  if (cron) parts.push(_('debe llamar según {cron}', { cron }));
+  else if (period) parts.push(_('debe llamar cada {time}', { time: every(period) }));
   else if (interval) parts.push(_('cada {time}', { time: every(interval) }));
   return parts.filter(Boolean).join(' · ');
 }
@@ -37,8 +40,10 @@ export function explain(target, state) {
   const isFailing = target.state !== 'down' && target.failing > 0 && status !== 'unanswered';
   const isOld = target.default && broker.ok && status !== 'unanswered' && target.checked && now - target.checked > deadline;
   const parts = [];
-  if (isFailing) parts.push(_('fallo {n} de {threshold}', { n: count(target.failing), threshold: count(target.threshold) }));
+  const until = target.maintenance_until;
+  if (isFailing && !until) parts.push(_('fallo {n} de {threshold}', { n: count(target.failing), threshold: count(target.threshold) }));
   else if (since && status !== 'silent') parts.push(_('desde {time} ({ago})', { time: moment(since, now), ago: ago(since, now) }));
+  if (until) parts.push(_('sin alertas hasta {time}', { time: moment(until, now) }));
   if (isOld && !outbox.size) parts.push(_('última respuesta {ago}: nadie ha preguntado después', { ago: ago(target.checked, now) }));
   else if (isOld || (target.stale && target.checked)) parts.push(_('última respuesta {ago}', { ago: ago(target.checked, now) }));
   if (status === 'unknown' && !isFailing && broker.ok) {
@@ -58,7 +63,7 @@ export function showStrip(strip, { recent }) {
 
 /** Fill a `select` with the call center and the targets that the state lists. It is hidden if there is no choice. */
 export function offerTargets(select, { targets }, chosen) {
-  select.hidden = targets.total < 2;
+  select.hidden = !hasNamedTargets(targets);
   const names = new Set([DEFAULT, ...[chosen, ...targets.items.map(({ name }) => name)].sort()]);
   const isInUse = select.matches(':focus') && select.value === chosen; // new options would close its list
   if (!isInUse) reconcile(select, [...names], (name) => name, (name) => make('option', { value: name }, nameOf(name)));

@@ -2,7 +2,7 @@
 
 import { $, _, count, get, lasting, make, mark, ngettext, percent, reconcile, write } from './common.js';
 import { openTarget } from './target.js';
-import { addressOf, explain, showStrip, statusOf, titleOf } from './target_labels.js';
+import { addressOf, explain, hasNamedTargets, showStrip, statusOf, titleOf } from './target_labels.js';
 
 const PAGE = 8; // rows
 const NAMED = 3; // unavailable targets that the banner names
@@ -15,7 +15,10 @@ export function showTargets(state) {
   list.state = state;
   const { total, items } = state.targets;
   $('target-tools').hidden = total <= PAGE;
-  $('more-targets').hidden = total !== 1;
+  $('more-targets').hidden = total !== 1 || hasNamedTargets(state.targets);
+  const { notices = [] } = state.targets;
+  $('notices').hidden = !notices.length;
+  write($('notices'), notices.join('\n'));
   showTotals(state.targets);
   showBanner(state);
   if (isFirstPage()) showPage(items.slice(0, PAGE), total);
@@ -26,6 +29,7 @@ export async function refreshTargets() {
   if (isFirstPage() || list.request) return;
   const mine = list.request = {};
   const query = new URLSearchParams([...filters(), ['limit', PAGE], ['offset', list.offset]]);
+  if (list.state?.targets.idle_default) query.set('only', 'named');
   const [response, body] = await get(`api/targets?${query}`, { signal: AbortSignal.timeout(5000) });
   if (mine !== list.request) return; // the filter or the page changed meanwhile
   list.request = null;

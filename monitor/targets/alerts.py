@@ -9,18 +9,18 @@ years at one check every 5 s.
 
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
-from datetime import datetime
 from math import inf
 from typing import Literal, NotRequired, TypedDict
 
+from comun.alerts.wording import build_message, format_local_time
 from comun.causes import SIMULATED, UNRECORDED, Cause, CauseJson
 from comun.config.targets import DEFAULT
 from comun.i18n.language import _
 from comun.ids import new_id, requested_at
-from comun.incidents import Incident
+from comun.incidents import Incident, measure_interval
 from comun.messages import Check, Status
 from monitor.targets.events import Event, make_event
-from monitor.targets.state import Flip, TargetState, Thresholds, apply_check
+from monitor.targets.state import NO_PAUSE, Flip, Pause, TargetState, Thresholds, apply_check
 
 Receptor = TargetState  # the call center's state
 
@@ -28,7 +28,7 @@ Receptor = TargetState  # the call center's state
 class Alert(TypedDict):
     """The JSON payload of a notification. Times are epoch seconds. Earlier releases queued only the first four keys."""
 
-    kind: Literal["flip", "reminder"]
+    kind: Literal["flip", "reminder", "removed"]
     status: str
     since: float
     text: str
@@ -36,10 +36,18 @@ class Alert(TypedDict):
     cause: NotRequired[CauseJson | None]  # on recovery, that of the incident that ends
     first_failure: NotRequired[float | None]  # of the incident
     detected: NotRequired[float | None]  # when the monitor decided on `status`
+    address: NotRequired[str | None]  # without secrets
+    duration: NotRequired[float | None]  # of the incident that ends
+    resolved: NotRequired[bool]  # whether it closes the earlier alerts of its target
+    message: NotRequired[str]  # for people, in the language of the environment
 
 
 def apply_answers(
-    receptor: Receptor, checks: Sequence[Check], thresholds: Thresholds, longest_gap: float = inf
+    receptor: Receptor,
+    checks: Sequence[Check],
+    thresholds: Thresholds,
+    longest_gap: float = inf,
+    pause: Pause = NO_PAUSE,
 ) -> tuple[Receptor, list[Flip]]:
     """Apply answers in arrival order, skipping those already processed. Return the new state and any flips.
 
@@ -52,7 +60,7 @@ def apply_answers(
         receptor = replace(receptor, last=check.id)
         already_counted = check.status is Status.UNANSWERED and check.id <= receptor.overdue
         if check.status is not None and not already_counted:
-            receptor, flip = apply_check(receptor, check, thresholds, longest_gap)
+            receptor, flip = apply_check(receptor, check, thresholds, longest_gap, pause)
             flips += flip
     return receptor, flips
 
@@ -106,7 +114,7 @@ def build_flip_alert(flip: Flip, target: str = DEFAULT, incident: Incident | Non
     """Return the alert for a flip. `incident` is the one that the flip opened or closed."""
     status, is_up = _(flip.after.text), flip.after is Status.AVAILABLE
     if target != DEFAULT:
-        values = {"target": target, "status": status, "time": _format_local_time(flip.at)}
+        values = {"target": target, "status": status, "time": format_local_time(flip.at / 1e6)}
         text = _("El destino «{target}» está en el estado «{status}» desde {time}", **values)
     elif flip.before is None:
         text = _("El receptor de call center está en el estado «{status}»", status=status)
@@ -131,7 +139,7 @@ def build_reminder(receptor: TargetState, target: str = DEFAULT) -> Alert:
     if target == DEFAULT:
         text = f"El receptor de call center sigue en el estado «{status.text}»"
     else:
-        values = {"target": target, "status": _(status.text), "time": _format_local_time(receptor.since)}
+        values = {"target": target, "status": _(status.text), "time": format_local_time(receptor.since / 1e6)}
         text = _("El destino «{target}» sigue en el estado «{status}» desde {time}", **values)
     return {
         "kind": "reminder",
@@ -145,10 +153,30 @@ def build_reminder(receptor: TargetState, target: str = DEFAULT) -> Alert:
     }
 
 
+def build_removal_alert(incident: Incident, now: float) -> Alert:
+    """Return the alert that closes the incident of a target that has left the targets file."""
+    return {
+        "kind": "removed",
+        "status": "removed",
+        "since": now,
+        "text": _(
+            "El destino «{target}» ya no está en el archivo de destinos: se cierra su alerta", target=incident.target
+        ),
+        "target": incident.target,
+        "cause": incident.cause.as_json() if incident.cause else None,
+        "first_failure": incident.first_failure,
+        "detected": now,
+    }
+
+
+def complete_alert(alert: Alert, address: str | None) -> Alert:
+    """Add the target's address, the duration of an incident that ends, and the message for people."""
+    is_resolved, first_failure = alert["status"] in ("available", "removed"), alert.get("first_failure")
+    duration = measure_interval(first_failure, alert["since"]) if is_resolved and first_failure else None
+    alert = {**alert, "address": address, "duration": duration, "resolved": is_resolved}
+    return {**alert, "message": build_message(alert)}
+
+
 def _append_cause(text: str, cause: Cause | None) -> str:
     """Append the cause, unless it says nothing. The simulated call center's texts thus stay as they were released."""
     return text if cause is None or cause in (SIMULATED, UNRECORDED) else f"{text}: {cause.describe()}"
-
-
-def _format_local_time(microseconds: int) -> str:
-    return datetime.fromtimestamp(microseconds // 1_000_000).astimezone().isoformat(" ")

@@ -3,27 +3,34 @@
 import logging
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from typing import cast
 
 import redis
 
+from comun import store
 from comun.config.settings import Settings
 from comun.config.targets import DEFAULT, Targets
 from comun.ids import DEFAULT_KEY, get_key
 from comun.incidents import Incident
 from comun.messages import Check, Status
+from comun.store import entries, maintenance
+from comun.store.maintenance import Periods
 from comun.store.outbox import Outbox
+from comun.store.target_calls import build_forget_command
 from monitor.counters.call_center import CounterStore
 from monitor.counters.named import RETENTION, TargetCounters
 from monitor.targets import alerts, journal
 from monitor.targets.alerts import Alert
 from monitor.targets.events import Event
+from monitor.targets.reporter import Reporter
 from monitor.targets.roster import WatchedTarget, build_roster
-from monitor.targets.state import Flip, TargetState, apply_flip, apply_named_answers, update_unobserved
+from monitor.targets.state import NO_PAUSE, Flip, Pause, TargetState, apply_flip, apply_named_answers, update_unobserved
 from monitor.targets.storage import States, TargetStore
 
 log = logging.getLogger(__name__)
 SAMPLE_SIZE = 200  # in-flight checks sampled per poll: this many of the newest, and of the overdue
 CLEANUP = 3_600  # seconds between searches for removed targets
+LONGEST_STALL = 3  # maximum seconds between polls that still count as monitored time
 
 
 @dataclass(slots=True)
@@ -35,6 +42,9 @@ class _Changes:
     alerts: list[Alert] = field(default_factory=list)
     events: list[Event] = field(default_factory=list)
 
+    def add_alert(self, alert: Alert, target: WatchedTarget | None) -> None:
+        self.alerts.append(alerts.complete_alert(alert, target.address if target else None))
+
 
 class TargetWatcher:
     """Follows every answer of the named targets, and the latest answers of the call center."""
@@ -45,7 +55,12 @@ class TargetWatcher:
         self._settings = settings
         self._call_center = figures
         self._channels = tuple(channels)
-        self._watched = {target.key: target for target in build_roster(settings, targets).values()}
+        self._client = client
+        self._source, self._targets = targets, targets.current()
+        self._watched = self._index_roster()
+        self._removed: dict[str, WatchedTarget] = {}  # by key, until their removal is stored
+        self._reporter = Reporter(client)
+        self._pause = NO_PAUSE
         self._store = TargetStore(client)
         self._counters = TargetCounters(client)
         self._outbox = Outbox(client)
@@ -57,6 +72,8 @@ class TargetWatcher:
         `had_time` is false just after a broker outage, when overdue checks are not the call center's fault.
         `api_down_at` is the last time at which no API process could receive a heartbeat.
         """
+        self._adopt_edit(clock())
+        self._note_poll(clock())
         states = self._store.states()
         answers, waiting = self._store.answers()
         updates = {
@@ -65,24 +82,54 @@ class TargetWatcher:
         }
         now = clock()  # read after the answers, so that no incident is detected before its last failure
         changes = _Changes(closed=[(DEFAULT_KEY, incident) for incident in states.migrated])
+        periods = maintenance.read_periods(self._client, self._targets, now, now) if self._targets else Periods()
+        observed = []
         for key, target in self._watched.items():
             state, flips = updates.get(key) or (states.of(key), [])
-            state = update_unobserved(self._decide(target, state, flips, now, changes))
+            state = self._decide(target, state, flips, now, changes)
+            if state.is_down and periods.find_end(key, now) is None:
+                state = self._remind(target, state, now, changes)
+            state = update_unobserved(state)
+            observed.append((target, state))
             if state != states.of(key) or (key == DEFAULT_KEY and states.migrated):
                 changes.states[key] = state
-        if changes.states or waiting:
+        removed = self._close_removed(states, now, changes)
+        if changes.states or waiting or removed:
             commands = journal.build_commands(changes.events, changes.alerts, self._channels)
+            commands += map(build_forget_command, removed)
             if self._store.commit(states.revision, changes.states, changes.closed, answers=waiting, besides=commands):
+                self._removed.clear()
                 for alert in changes.alerts:
                     log.warning("%s", alert["text"])
+        self._reporter.publish(observed, self._targets, periods, now)
         if not 0 <= now - self._cleaned_at < CLEANUP:
             self._forget_removed(now)
             self._cleaned_at = now
 
+    def _index_roster(self) -> dict[str, WatchedTarget]:
+        return {target.key: target for target in build_roster(self._settings, self._targets).values()}
+
+    def _adopt_edit(self, now: float) -> None:
+        if (current := self._source.current()) is not self._targets:
+            earlier = self._removed | self._watched
+            self._targets = current
+            self._watched = self._index_roster()
+            self._removed = {key: target for key, target in earlier.items() if key not in self._watched}
+            self._reporter.restart(now)
+
+    def _note_poll(self, now: float) -> None:
+        """Remember the time since the previous poll, by any leader, if it was too long to count as monitored."""
+        with store.translate_errors():
+            text = cast("str | None", self._client.set(store.WATCHED_UNTIL, now, get=True))
+        last = entries.decode_single(store.WATCHED_UNTIL, text, lambda text: entries.parse_time(float(text)))
+        if last is None or now - last > LONGEST_STALL:
+            self._pause = Pause(last or now, now)
+            self._reporter.restart(now)
+
     def _follow_default(self, state: TargetState, now: float, *, had_time: bool) -> tuple[TargetState, list[Flip]]:
         settings, target = self._settings, self._watched[DEFAULT_KEY]
         arrived = self._call_center.arrived()
-        state, flips = alerts.apply_answers(state, arrived, target.thresholds, target.longest_gap)
+        state, flips = alerts.apply_answers(state, arrived, target.thresholds, target.longest_gap, self._pause)
         until = now - settings.check_deadline
         if had_time and alerts.is_silent(arrived, until):
             # Under load, none of the newest checks has missed its deadline, so sample overdue ones too. Some checks
@@ -95,36 +142,61 @@ class TargetWatcher:
         return state, flips
 
     def _follow_named(
-        self, states: States, answers: Iterable[Check], api_down_at: float
+        self, states: States, answers: Sequence[Check], api_down_at: float
     ) -> Mapping[str, tuple[TargetState, list[Flip]]]:
         updates: dict[str, tuple[TargetState, list[Flip]]] = {}
+        periods = maintenance.read_periods_of(self._client, self._targets, answers)
         for check in answers:
             key = get_key(check.id)
             state, flips = updates.get(key) or (states.of(key), [])
             target = self._watched.get(key)
             if target and not target.is_default and not target.is_excused(state, check, api_down_at):
-                state, flip = apply_named_answers(state, [check], target.thresholds, target.longest_gap)
+                state, flip = apply_named_answers(
+                    state,
+                    [check],
+                    target.thresholds,
+                    target.longest_gap,
+                    normal_gap=target.normal_gap,
+                    pause=self._pause,
+                    is_in_maintenance=periods.covers,
+                )
                 updates[key] = state, flips + flip
         return updates
 
     def _decide(
         self, target: WatchedTarget, state: TargetState, flips: Sequence[Flip], now: float, changes: _Changes
     ) -> TargetState:
-        """Turn a target's flips into incidents and alerts, or remind that it is still down. Return its new state."""
+        """Turn a target's flips into incidents and alerts. Return its new state."""
         for flip in flips:
             previous = state.incident
             state = replace(apply_flip(state, target.name, flip, now), said=now)
             incident = state.incident if state.incident != previous else None
-            changes.alerts.append(alerts.build_flip_alert(flip, target.name, incident))
+            changes.add_alert(alerts.build_flip_alert(flip, target.name, incident), target)
             if incident and flip.after is Status.AVAILABLE:
                 changes.closed.append((target.key, incident))
             if target.name == DEFAULT and flip.before is not None:
                 changes.events.append(alerts.build_flip_event(flip))
+        return state
+
+    def _remind(self, target: WatchedTarget, state: TargetState, now: float, changes: _Changes) -> TargetState:
         is_known_down = state.label == "down" and (target.is_default or not target.is_stale(state, now))
         if is_known_down and alerts.is_reminder_due(state, now, self._settings.alert_reminder):
-            changes.alerts.append(alerts.build_reminder(state, target.name))
+            changes.add_alert(alerts.build_reminder(state, target.name), target)
             return replace(state, said=now)
         return state
+
+    def _close_removed(self, states: States, now: float, changes: _Changes) -> set[str]:
+        """Close the open incidents of targets that have left the file. Return the keys of those that just left."""
+        keys = set(self._removed)
+        for key in states.by_key.keys() - self._watched.keys():
+            state = states.of(key)
+            if state.incident and state.incident.is_open:
+                # Without `unobserved`, it does not count as a repair.
+                changes.closed.append((key, replace(state.incident, recovered=now, closed=now, unobserved=None)))
+                changes.add_alert(alerts.build_removal_alert(state.incident, now), self._removed.get(key))
+                changes.states[key] = TargetState(checked=state.checked, incidents=state.incidents)
+                keys.add(key)
+        return keys
 
     def _forget_removed(self, now: float) -> None:
         states = self._store.states()

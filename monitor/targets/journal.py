@@ -112,7 +112,11 @@ def _decode_event(text: str) -> Event:
 def _decode_alert(text: str) -> Alert:
     alert = json.loads(text)
     entries.parse_time(alert["since"])
-    if json.dumps(alert) != text or not isinstance(alert["text"], str) or alert["kind"] not in ("flip", "reminder"):
+    if (
+        json.dumps(alert) != text
+        or not isinstance(alert["text"], str)
+        or alert["kind"] not in ("flip", "reminder", "removed")
+    ):
         raise ValueError("not an alert of ours")  # `drop_alert` finds an alert only by its exact JSON
     return cast(Alert, alert)
 

@@ -1,13 +1,13 @@
 """Deliver queued alerts to a channel, retrying with exponential backoff."""
 
-import logging
-import time
 from collections.abc import Callable
 
-from comun.alerts.channels import FAILURES, TIMEOUT, channels, describe, post, run
+from comun.alerts.channels import ATTEMPTS, FIRST_PAUSE, TIMEOUT, channels, deliver_with_retries, post, run
+from comun.config import discovery
 from comun.config.settings import Settings
 from comun.errors import ConfigurationError
 from comun.i18n.language import _
+from comun.messages import Role
 from comun.store.retry import Loop, start_periodic
 from monitor.lease import Lease
 from monitor.targets.alerts import Alert
@@ -15,10 +15,7 @@ from monitor.targets.journal import Journal
 
 __all__ = ["ATTEMPTS", "FIRST_PAUSE", "TICK", "TIMEOUT", "Deliver", "Notifier", "channels", "post", "run"]
 
-log = logging.getLogger(__name__)
 TICK = 0.5  # seconds between polls of the alert queue
-ATTEMPTS = 10
-FIRST_PAUSE = 1.0  # seconds before the first retry; doubles each time, for 8.5 minutes in all
 
 Deliver = Callable[[Alert], None]
 
@@ -29,6 +26,12 @@ def build_channels_or_exit(settings: Settings) -> dict[str, Deliver]:
         return dict(channels(settings))
     except ConfigurationError as exc:
         raise SystemExit(_("Configuración: {why}", why=exc)) from None
+
+
+def is_supervised(settings: Settings) -> bool:
+    """Return whether a supervisor on this machine runs a monitor worker for this broker, and so the watchdog."""
+    running = discovery.read_running_addresses(settings.var_dir)
+    return running is not None and running.broker_url == settings.broker_url and Role.MONITOR.id in running.processes
 
 
 class Notifier:
@@ -54,16 +57,11 @@ class Notifier:
 
         Returns None if, between attempts, this worker lost the lease or another worker delivered the alert.
         """
-        for attempt in range(1, ATTEMPTS + 1):
-            try:
-                self._deliver(alert)
-            except FAILURES as exc:
-                log.warning("alert channel=%s attempt=%d failed=%s", self._name, attempt, describe(exc))
-            else:
-                return True
-            if attempt < ATTEMPTS:
-                time.sleep(FIRST_PAUSE * 2 ** (attempt - 1))
-                if not self._lease.held or self._journal.next_alert(self._name) != alert:
-                    return None
-        log.error("alert channel=%s given up: %s", self._name, alert["text"])
-        return False
+        return deliver_with_retries(
+            self._name,
+            self._deliver,
+            alert,
+            attempts=ATTEMPTS,
+            first_pause=FIRST_PAUSE,
+            is_wanted=lambda: self._lease.held and self._journal.next_alert(self._name) == alert,
+        )

@@ -1,6 +1,7 @@
 """The watched targets: the named ones and the call center, each with the rules that apply to it."""
 
 from dataclasses import dataclass
+from math import inf
 
 from comun.config.receptor_model import Model
 from comun.config.settings import Settings
@@ -10,6 +11,7 @@ from comun.messages import Check, Status
 from monitor.targets.state import TargetState, Thresholds
 
 MISSED_CHECKS = 3  # a target is unobserved once this many scheduled checks in a row have brought no answer
+PATH_TIME = 2.0  # seconds that a check may spend in the queues of a healthy suite
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,6 +29,9 @@ class WatchedTarget:
     is_simulated: bool = False
     period: float | None = None  # of a heartbeat
     grace: float = 0.0  # likewise
+    cron: str | None = None  # likewise, with its time zone
+    normal_gap: float = inf  # between two answers, if no check is missed
+    maintenance_until: float | None = None  # epoch seconds; only the dashboard fills it in
 
     @property
     def is_default(self) -> bool:
@@ -41,7 +46,8 @@ class WatchedTarget:
     def is_excused(self, state: TargetState, check: Check, api_down_at: float) -> bool:
         """Return whether a missed heartbeat may be the API's fault. `api_down_at` is when it was last seen down.
 
-        A call that fell due during the outage could not arrive, so the target gets another period from its end.
+        A call that fell due during the outage could not arrive, so the target gets another period from its end. This
+        is only for an API of an earlier release, which keeps no record of listening (`comun.store.listening`).
         """
         if self.period is None or check.status is Status.AVAILABLE or state.failing or not api_down_at:
             return False
@@ -63,6 +69,7 @@ def build_roster(settings: Settings, targets: Targets = NO_TARGETS) -> dict[str,
         # An overdue check counts as a failure only after the deadline, so the state lags by that much.
         longest_gap=MISSED_CHECKS * settings.monitor_interval + settings.check_deadline + settings.receptor_timeout,
         is_simulated=isinstance(receptor, Model),
+        normal_gap=settings.monitor_interval + settings.receptor_timeout + PATH_TIME,
     )
     return {watched.name: watched for watched in (*(_watch_named(target, settings) for target in targets), default)}
 
@@ -81,4 +88,6 @@ def _watch_named(target: Target, settings: Settings) -> WatchedTarget:
         is_simulated=isinstance(target.probe, Model),
         period=heartbeat.period if heartbeat else None,
         grace=heartbeat.grace if heartbeat else 0.0,
+        cron=str(heartbeat.cron) if heartbeat and heartbeat.cron else None,
+        normal_gap=target.interval + target.timeout + PATH_TIME,
     )

@@ -17,6 +17,7 @@ from monitor.targets.timetable import Timetable, compute_in_flight_limit
 
 log = logging.getLogger(__name__)
 TICK = 0.1  # minimum seconds between two writes of the target scheduler; the checks due meanwhile share one
+LONGEST_SLEEP = 0.5  # seconds; an edit of the targets waits this long at most
 
 
 class Scheduler:
@@ -52,7 +53,7 @@ class TargetScheduler:
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
         """`accept` takes target keys and returns the ids of their new checks (`Intake.accept_for`)."""
-        self._targets = targets
+        self._source, self._targets = targets, targets.current()
         self._accept = accept
         self._lease = lease
         self._client = client
@@ -70,7 +71,8 @@ class TargetScheduler:
     def ask(self) -> None:
         """Accept one check of each target that is due, in one write. Raises SuiteError if that fails."""
         now = self._polled_at = self._clock()
-        if not self._lease.held or self._is_paused():
+        self._adopt_edit(now)
+        if not self._lease.held or (self._timetable and now < self._timetable.next) or self._is_paused():
             return
         self._timetable = self._timetable or Timetable(self._targets, now)
         due = self._timetable.take(now)
@@ -80,9 +82,16 @@ class TargetScheduler:
         for key, check_id in zip(keys, self._accept(keys), strict=True):
             self._sent[key].append(check_id)
 
+    def _adopt_edit(self, now: float) -> None:
+        if (current := self._source.current()) is not self._targets:
+            self._targets = current
+            self._sent = {target.key: self._sent.get(target.key, []) for target in current}
+            if self._timetable:
+                self._timetable.update(current, now)
+
     def _compute_pause(self) -> float:
         next_due = self._timetable.next if self._timetable else 0.0
-        return max(0.0, max(next_due, self._polled_at + TICK) - self._clock())
+        return min(LONGEST_SLEEP, max(0.0, max(next_due, self._polled_at + TICK) - self._clock()))
 
     def _is_paused(self) -> bool:
         """Tell whether the suite is shutting down. A check left unfinished would count as late at the next start."""

@@ -4,7 +4,7 @@ A single answer never changes a known state. A state change ("flip") takes `fail
 and `successes` consecutive successes to recover.
 """
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
 from math import inf
 from typing import NamedTuple
@@ -23,6 +23,16 @@ class Thresholds(NamedTuple):
 
     failures: int
     successes: int
+
+
+class Pause(NamedTuple):
+    """The latest time in which no monitor was polling, in epoch seconds."""
+
+    start: float = 0.0
+    end: float = 0.0
+
+
+NO_PAUSE = Pause()
 
 
 class Flip(NamedTuple):
@@ -77,17 +87,17 @@ class TargetState:
 
 
 def apply_check(
-    state: TargetState, check: Check, thresholds: Thresholds, longest_gap: float = inf
+    state: TargetState, check: Check, thresholds: Thresholds, longest_gap: float = inf, pause: Pause = NO_PAUSE
 ) -> tuple[TargetState, list[Flip]]:
     """Apply one ended or overdue check. Return the new state and the flip, if there is one.
 
-    The very first answer sets the state without a flip. A pause of more than `longest_gap` seconds between two answers
-    counts as unobserved time.
+    The very first answer sets the state without a flip. More than `longest_gap` seconds between two answers count as
+    unobserved time, and so does the part of a shorter gap that falls within `pause`.
     """
     status = check.status or Status.UNAVAILABLE
     at = check.trail[0 if status is Status.UNANSWERED else -1]
     is_success = status is Status.AVAILABLE
-    state = _record_answer(_add_gap(state, check, at, longest_gap), check, at)
+    state = _record_answer(_add_gap(state, check, at, longest_gap, pause), check, at)
     if state.status is None or (state.is_unconfirmed and state.failing == 1):
         state = replace(state, status=status, since=at, unobserved=0, against_unobserved=0)
     if is_success != state.is_down:
@@ -112,12 +122,22 @@ def apply_check(
 
 
 def apply_named_answers(
-    state: TargetState, answers: Iterable[Check], thresholds: Thresholds, longest_gap: float
+    state: TargetState,
+    answers: Iterable[Check],
+    thresholds: Thresholds,
+    longest_gap: float,
+    *,
+    normal_gap: float = inf,
+    pause: Pause = NO_PAUSE,
+    is_in_maintenance: Callable[[Check], bool] = lambda check: False,
 ) -> tuple[TargetState, list[Flip]]:
     """Apply a named target's answers in arrival order. Return the new state and any flips.
 
     The receptor answers every probe, at its timeout at the latest. An unanswered check is therefore a failure of the
-    suite, and changes nothing. Nor does an answer that a later check has overtaken and contradicted.
+    suite, and changes nothing. Nor does an answer that a later check has overtaken and contradicted. A gap of
+    more than `normal_gap` seconds is unobserved time.
+
+    A failure during maintenance opens no incident, but makes the state unknown. Its streak goes on after the window.
     """
     flips: list[Flip] = []
     for check in answers:
@@ -130,9 +150,11 @@ def apply_named_answers(
         is_overtaken = bool(state.last) and 0 < requested_at(state.last) - check.trail[0] <= longest_gap * 1e6
         if is_overtaken and (check.status is Status.AVAILABLE) == bool(state.failing):
             continue
-        state, flip = apply_check(
-            state if is_overtaken else replace(state, last=check.id), check, thresholds, longest_gap
-        )
+        state = state if is_overtaken else replace(state, last=check.id)
+        if check.status is not Status.AVAILABLE and state.label != "down" and is_in_maintenance(check):
+            state = _record_answer(replace(state, status=None, against=0, said=0.0), check, check.trail[-1])
+            continue
+        state, flip = apply_check(state, check, thresholds, min(normal_gap, longest_gap), pause)
         flips += flip
     return state, flips
 
@@ -162,10 +184,12 @@ def update_unobserved(state: TargetState) -> TargetState:
     return state
 
 
-def _add_gap(state: TargetState, check: Check, at: int, longest_gap: float) -> TargetState:
+def _add_gap(state: TargetState, check: Check, at: int, longest_gap: float, pause: Pause) -> TargetState:
     # While the call center is silent, a waiting check is an observation: it shows that there is no answer yet.
     gap = (check.trail[0] if state.status is Status.UNANSWERED else at) - state.checked
-    if not state.checked or gap <= longest_gap * 1e6:
+    if gap <= longest_gap * 1e6:
+        gap = min(state.checked + gap, int(pause.end * 1e6)) - max(state.checked, int(pause.start * 1e6))
+    if not state.checked or gap <= 0:
         return state
     if state.against:
         return replace(state, against_unobserved=state.against_unobserved + gap)

@@ -17,6 +17,7 @@ from comun.incidents import Incident
 from comun.messages import Check
 from comun.store import RUN, Command, entries
 from comun.store.script import Script
+from comun.store.target_calls import build_forget_command
 from monitor.counters import named_layout
 from monitor.counters.commands import decode_check, make_chunk_key, push_items
 from monitor.counters.named import make_key_prefix, make_total_field
@@ -154,7 +155,7 @@ class TargetStore:
             commands += (
                 ("HDEL", store.TARGET_STATES, key),
                 ("HDEL", store.TARGET_TOTALS, *(make_total_field(key, counter) for counter in named_layout.COLUMNS)),
-                ("HDEL", store.TARGET_CALLS, *(f"{key}:{name}" for name in ("called", "since", "seen"))),
+                build_forget_command(key),
                 (
                     "DEL",
                     _incidents_key(key),

@@ -37,6 +37,13 @@ class Timetable:
         self._spread(paused, now)
         return due
 
+    def update(self, targets: Iterable[Target], now: float) -> None:
+        """Take a new version of the targets. Unchanged ones keep their times, and the others are checked soon."""
+        changed = {target.key: target for target in targets}
+        self._heap = [(time, key, changed.pop(key)) for time, key, old in self._heap if changed.get(key) == old]
+        heapq.heapify(self._heap)
+        self._spread(list(changed.values()), now)
+
     def _spread(self, targets: Sequence[Target], now: float) -> None:
         """Space the targets' next checks evenly, within one interval, so that they cause no burst.
 

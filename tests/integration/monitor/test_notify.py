@@ -4,12 +4,15 @@ import json
 import sys
 import threading
 from collections.abc import Iterator
+from functools import partial
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 from comun import store
+from comun.alerts import channels
 from comun.config.settings import Settings, isolate_environment
 from monitor.lease import Lease
 from monitor.targets import notify
@@ -25,6 +28,7 @@ class Hook(HTTPServer):
         super().__init__(("127.0.0.1", 0), Answer)
         self.failures = failures
         self.refusal = 500
+        self.retry_after = ""
         self.alerts: list[dict[str, object]] = []
 
 
@@ -38,6 +42,7 @@ class Answer(BaseHTTPRequestHandler):
             self.server.alerts.append(json.loads(body))  # first, so that whoever has the answer sees it
         self.send_response(self.server.refusal if self.server.failures >= 0 else 204)
         self.send_header("Location", "/otra")
+        self.send_header("Retry-After", self.server.retry_after)
         self.end_headers()
 
     def log_message(self, *args: object) -> None:
@@ -151,3 +156,16 @@ def test_only_2xx_delivers_and_no_redirect_is_followed(hook: Hook, monkeypatch: 
         notify.post(address, ALERT)
     notify.post(address, ALERT)
     assert hook.alerts == [ALERT]
+
+
+@pytest.mark.parametrize(
+    ("header", "pause"),
+    [("120", 120), ("Thu, 01 Jan 1970 00:05:00 GMT", 200), ("0", 1), ("soon", 1), ("-5", 1), ("9" * 400, 3_600)],
+)
+def test_a_retry_waits_as_long_as_the_webhook_asks(hook, monkeypatch, header, pause):
+    pauses = []
+    monkeypatch.setattr(channels, "time", SimpleNamespace(sleep=pauses.append, time=lambda: 100))
+    hook.failures, hook.refusal, hook.retry_after = 1, 429, header
+    deliver = partial(notify.post, f"http://127.0.0.1:{hook.server_port}/")
+    assert channels.deliver_with_retries("webhook", deliver, ALERT)
+    assert (pauses, hook.alerts) == ([pause], [ALERT])

@@ -10,12 +10,13 @@ from prometheus_client.parser import text_string_to_metric_families
 from comun import store
 from comun.causes import Cause, Code
 from comun.config.receptor_model import parse
+from comun.config.schedules import Window
 from comun.config.targets import Heartbeat, Target, Targets
 from comun.errors import Overloaded, StoreUnavailable
 from comun.ids import add_target_key, new_id, target_key
 from comun.messages import Check, Status, make_failed
 from comun.messaging.queues import RedisQueues
-from comun.store import receptor_choice
+from comun.store import maintenance, monitoring, receptor_choice
 from monitor.counters import named
 from monitor.observability.watcher import Watcher
 from monitor.targets.storage import TargetStore
@@ -393,3 +394,91 @@ def test_a_releases_flips_become_incidents_without_a_detection_time(broker_url):
     suite.look()
     assert incidents()[0] == (50, None, pytest.approx(recovery.trail[-1] / 1e6 - start - 50))
     assert [alert["status"] for alert in suite.alerts()] == ["available"]
+
+
+def test_answers_in_maintenance_neither_alert_nor_count_and_an_outage_that_outlasts_it_is_alerted(suite):
+    suite.answer(["api", "db"], "A")
+    maintenance.start(suite.store, ["api"], suite.clock + 0.05, 3_600)
+    suite.answer(["api", "db"], "uuuuu")
+    suite.look()
+    row = suite.get("/api/targets/api", "Target")
+    assert (row["state"], row["recent"], bool(row["maintenance_until"])) == ("unknown", "100000", True)
+    assert [alert["target"] for alert in suite.alerts()] == ["db"]
+    history = suite.get("/api/history?target=api", "History")
+    assert [(history[name]["good"], history[name]["total"]) for name in ("reported", "service")] == [(1, 1), (1, 1)]
+    maintenance.stop(suite.store, [], suite.clock + 0.05)
+    suite.answer("api", "u")
+    suite.look()
+    assert [alert["target"] for alert in suite.alerts()] == ["db", "api"]
+
+
+def test_a_declared_window_holds_back_reminders_but_not_the_recovery(broker_url):
+    suite = Suite(broker_url, alert_reminder=10)
+    suite.answer("api", "uuu")
+    suite.look()
+    suite.targets.windows = (Window(suite.clock, 3_600),)
+    suite.look(later=20)
+    suite.answer("api", "AA")
+    suite.look(later=21)
+    assert [(alert["status"], alert["resolved"]) for alert in suite.alerts()] == [
+        ("unavailable", False),
+        ("available", True),
+    ]
+
+
+def test_an_alert_has_the_address_the_duration_and_a_message_in_the_language_of_up(suite, monkeypatch):
+    monkeypatch.setenv("LANGUAGE", "en")
+    suite.answer("api", "u" * 31 + "AA")
+    suite.look()
+    down, up = suite.alerts()
+    assert down["message"].startswith(f"Down: api\nAddress: {PROBE.shown}\nCause: unexpected status code")
+    assert down["text"].startswith("El destino «api»")
+    assert (up["duration"], up["message"].endswith("Duration: 3 s")) == (pytest.approx(3.1, abs=0.01), True)
+    assert "hunter2" not in json.dumps([down, up])
+
+
+def test_a_short_stop_of_the_suite_is_not_observed_time(suite):
+    suite.answer("api", "uuu")
+    suite.watcher.look(suite.clock)
+    suite.clock += 8  # less than the target's interval
+    suite.watcher.look(suite.clock)
+    suite.answer("api", "AA")
+    suite.watcher.look(suite.clock)
+    assert suite.get("/api/targets/api", "Target")["incident"]["unobserved"] == pytest.approx(8, abs=1)
+
+
+def test_a_target_that_left_the_file_while_down_is_closed_once_and_starts_anew(broker_url, suite):
+    suite.answer("db", "uuu")
+    suite.look()
+    smaller = Suite(broker_url, ["api"])
+    smaller.look()
+    smaller.look()
+    assert [(alert["kind"], alert["resolved"]) for alert in suite.alerts()] == [("flip", False), ("removed", True)]
+    row = suite.get("/api/targets/db", "Target")
+    assert (row["state"], row["reliability"]["repairs"]) == ("unknown", 0)
+
+
+def test_a_stale_target_is_not_up_in_the_metrics(suite):
+    suite.answer("api", "A")
+    suite.clock -= 600
+    suite.answer("db", "A")
+    suite.look()
+    assert [key[1] for key in suite.metrics() if key[0] == "suite_target_up"] == ["api"]
+
+
+def test_the_report_tells_one_late_target_from_a_stalled_suite(suite):
+    suite.look()
+    suite.answer("api", "A")
+    suite.look(later=2)
+    report = monitoring.read_report(suite.store)
+    assert (report.up, list(report.late_causes), report.is_stalled) == (1, ["db"], False)
+    suite.look(later=100)
+    assert monitoring.read_report(suite.store).is_stalled
+
+
+def test_the_simulated_call_center_is_idle_until_it_has_answered(broker_url, suite):
+    assert suite.get("/api/state", "State")["targets"]["idle_default"]
+    assert [row["name"] for row in suite.get("/api/targets?only=named", "Targets")["items"]] == ["api", "db"]
+    suite.answer("default", "A")
+    suite.look()
+    assert not Suite(broker_url).get("/api/state", "State")["targets"]["idle_default"]

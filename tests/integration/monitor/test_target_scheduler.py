@@ -1,12 +1,13 @@
 """The target scheduler over a real store and intake, on a clock that the test advances. No worker answers."""
 
 from collections import Counter
+from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
 
 from comun import store
-from comun.causes import Code
+from comun.causes import Cause, Code
 from comun.config.receptor_model import parse
 from comun.config.settings import Settings
 from comun.config.targets import Heartbeat, Target, Targets
@@ -100,3 +101,21 @@ def test_an_unreadable_call_counts_as_none(broker_url, value):
     job, client = Target("job", Heartbeat(60, 0)), store.connect(broker_url)
     client.hset(store.TARGET_CALLS, mapping={f"{job.key}:called": value, f"{job.key}:since": 1_700_000_000})
     assert TargetCalls(client).causes([job])[0].code is Code.NO_HEARTBEAT
+
+
+def test_a_failure_that_a_success_follows_at_once_is_still_reported_once(broker_url):
+    job, calls = Target("job", Heartbeat(3_600, 0)), TargetCalls(store.connect(broker_url))
+    calls.record(job, "3")
+    assert [calls.causes([job])[0].detail for _check in range(2)] == ["exit 3", "exit 3"]
+    calls.record(job, "fail")
+    calls.record(job)
+    assert [calls.causes([job]) for _check in range(2)] == [[Cause(Code.REPORTED, "/fail")], [None]]
+
+
+def test_an_edit_changes_the_schedule_of_the_edited_targets_only(broker_url):
+    slow, edited = (Target(name, parse("tcp://127.0.0.1:1"), interval=1_000) for name in ("slow", "edited"))
+    scheduled = Scheduled(broker_url, slow, edited, WEB)
+    assert scheduled.run(1) == {"slow": 1, "edited": 1, "web": 1}
+    new = Targets([slow, replace(edited, probe=parse("tcp://127.0.0.1:2")), DB])
+    scheduled.targets.current = lambda: new
+    assert scheduled.run(10) == {"slow": 1, "edited": 2, f"#{WEB.key}": 1, "db": 2}

@@ -1,9 +1,16 @@
 """The lateness of a heartbeat target, also across a restart of the suite."""
 
+import math
+import random
+from datetime import datetime
+from zoneinfo import ZoneInfo
+
 import pytest
 
 from comun.causes import Cause, Code
+from comun.config.schedules import Cron
 from comun.config.targets import Heartbeat
+from comun.store.listening import Listening
 from comun.store.target_calls import CallRecord
 
 MINUTE = Heartbeat(period=60, grace=10)
@@ -39,3 +46,87 @@ def test_a_target_is_unavailable_after_its_period_and_grace(record, after, cause
 )
 def test_only_a_call_that_could_not_arrive_is_excused(record, after, was_stopped, since):
     assert record.visited(MINUTE, T + after, was_stopped=was_stopped) == CallRecord(record.called, since, T + after)
+
+
+def find_alert_time(heartbeat, calls, gaps, end):
+    """Replay calls and interruptions each quarter second. Return when the job first is late, or None."""
+    record = CallRecord(since=T)
+    for now in (T + step / 4 for step in range(int(end * 4))):
+        is_listening = not any(start <= now - T < stop for start, stop in gaps)
+        if calls and T + calls[0] <= now:
+            record = record._replace(called=T + calls[0], previous=record.called) if is_listening else record
+            calls = calls[1:]
+        heard = Listening(now, tuple((T + start, T + stop) for start, stop in gaps if T + stop <= now))
+        if is_listening and record.cause(heartbeat, now, heard):
+            return now - T
+    return None
+
+
+@pytest.mark.parametrize("seed", range(30))
+def test_no_interruption_is_held_against_a_job_that_keeps_its_rhythm(seed):
+    rng = random.Random(seed)
+    rhythm, times = rng.choice([2, 5, 8, 10, 10.5]), sorted(rng.sample(range(25, 200), 12))
+    calls = [number * rhythm for number in range(200)]
+    assert find_alert_time(Heartbeat(10, 1), calls, list(zip(times[::2], times[1::2], strict=True)), 220) is None
+
+
+@pytest.mark.parametrize(
+    ("gaps", "alerted"),
+    [
+        ([], 130),
+        ([(70, 100)], 130),  # before the call could come
+        ([(123, 126)], 133),  # during the grace, the clock only stops
+        ([(122, 124), (126, 128), (130, 132)], 136),
+        ([(115, 125)], 195),  # the call may have been lost, so the next one decides
+        ([(115, 125), (140, 145), (186, 190)], 199),  # and that one failed to come while the monitor listened
+        ([(135, 500)], 130),  # already late
+    ],
+)
+def test_time_is_not_granted_twice_to_a_job_that_has_died(gaps, alerted):
+    assert find_alert_time(MINUTE, [0, 60], gaps, 600) == alerted + 0.25
+
+
+def test_a_job_is_not_judged_beyond_the_last_moment_of_listening():
+    record, heard = CallRecord(called=T), Listening(until=T + 65)
+    assert (record.cause(MINUTE, T + 900, heard), record.is_pending(MINUTE, T + 900, heard)) == (None, True)
+
+
+def at(text):
+    return datetime.fromisoformat(text).timestamp()
+
+
+@pytest.mark.parametrize(
+    ("expression", "called", "due"),
+    [
+        ("0 4 * * *", "2026-10-24 04:05+02:00", "2026-10-25 04:00+01:00"),  # a day of 25 hours
+        ("0 4 * * *", "2026-03-28 04:05+01:00", "2026-03-29 04:00+02:00"),  # and of 23
+        ("30 2 * * *", "2026-03-28 02:31+01:00", "2026-03-29 03:00+02:00"),  # 02:30 does not exist
+        ("30 2 * * *", "2026-10-25 02:10+01:00", "2026-10-26 02:30+01:00"),  # it exists twice, and the job runs once
+        ("0 4 * * MON-FRI", "2026-10-23 04:05+02:00", "2026-10-26 04:00+01:00"),
+        ("0 4 * * *", "2026-06-01 03:59:59+02:00", "2026-06-02 04:00+02:00"),  # the job's clock is ahead
+    ],
+)
+def test_a_cron_job_is_due_by_its_own_time_zone(expression, called, due):
+    heartbeat = Heartbeat(86_400, 600, cron=Cron(expression, ZoneInfo("Europe/Madrid")))
+    assert CallRecord(called=at(called)).lateness(heartbeat, at(due) + 600) == 0
+
+
+@pytest.mark.parametrize(
+    ("gap", "deadline"),
+    [
+        (("02 01:00", "02 03:00"), "02 04:30"),
+        (("02 04:04", "02 04:06"), "03 04:30"),  # it covers the end of the run
+    ],
+)
+def test_only_an_interruption_that_covers_a_cron_jobs_run_skips_it(gap, deadline):
+    heartbeat, times = Heartbeat(86_400, 1_800, cron=Cron("0 4 * * *")), [at(f"2026-06-{t}Z") for t in (*gap, deadline)]
+    heard = Listening(math.inf, ((times[0], times[1]),))
+    assert CallRecord(called=at("2026-06-01 04:05Z")).lateness(heartbeat, times[2], heard) == 0
+
+
+def test_a_run_that_has_started_must_end_within_the_grace():
+    record = CallRecord(called=T, started=T + 20)
+    assert [record.cause(MINUTE, T + after) for after in (30, 31)] == [
+        None,
+        Cause(Code.HEARTBEAT, "/start: 11 s > 10 s"),
+    ]

@@ -190,3 +190,58 @@ def test_the_examples_of_the_manual_are_valid(tmp_path, page):
     for example in examples:
         (path := tmp_path / "t.toml").write_text(example)
         assert len(targets_file.read(path, lambda name: SECRET)) == example.count("[[target]]")
+
+
+CRON = '[[target]]\nname = "a"\ncron = "@daily"\n'
+WINDOW = WEB + "[[maintenance]]\n"
+
+
+def test_a_cron_job_has_a_time_zone_and_a_grace_like_any_heartbeat(read):
+    (target,) = read(CRON + 'timezone = "America/Bogota"')
+    assert (str(target.probe.cron), target.probe.grace, target.failures) == ("0 0 * * * (America/Bogota)", 8_640, 1)
+
+
+@pytest.mark.parametrize(
+    ("text", "error"),
+    [
+        (CRON.replace("@daily", "0 0 31 2 *"), "cron: must be a cron expression"),
+        (CRON.replace("@daily", "every day"), "cron: must be a cron expression"),
+        (CRON + 'timezone = "Bogota"', "timezone: must be a time zone"),
+        (CRON + 'timezone = "../etc"', "timezone: must be a time zone"),
+        (CRON + 'heartbeat = "1h"', "cron: cannot be combined with heartbeat"),
+        (BEAT + 'timezone = "UTC"', "timezone: can only be combined with cron"),
+        (WINDOW + 'cron = "@daily"', "duration, end"),
+        (WINDOW + 'cron = "@daily"\nduration = 30', "duration: must be a time with its unit"),
+        (WINDOW + 'cron = "* 3 * * *"\nduration = "1h"', "duration: must be less than the time between two windows"),
+        (WINDOW + 'cron = "@daily"\nduration = "1h"\ntargets = ["b"]', "line 7: maintenance.0.targets: there is no"),
+        (WINDOW + 'start = "2027-01-02 10:00"\nend = "2027-01-02 09:00"', "end: must be later than start"),
+        (WINDOW + 'start = "tomorrow"\nduration = "1h"', "start: must be a date and time"),
+        (WEB + '[maintenance]\ncron = "@daily"', "in double brackets"),
+    ],
+)
+def test_a_bad_schedule_is_refused(read, text, error):
+    with pytest.raises(ConfigurationError, match=re.escape(error)):
+        read(text)
+
+
+@pytest.mark.parametrize(
+    "window",
+    [
+        'cron = "0 22 1 3 *"\nduration = "2h"\ntimezone = "America/Bogota"',
+        'start = "2027-03-01 22:00"\nend = 2027-03-02T00:00:00\ntimezone = "America/Bogota"',
+        'start = 2027-03-02T03:00:00Z\nduration = "2h"',
+    ],
+)
+def test_a_window_is_declared_once_or_by_a_schedule(tmp_path, window):
+    (path := tmp_path / "targets.toml").write_text(WINDOW + window)
+    (declared,), start = targets_file.read(path, {}.get).windows, 1_803_956_400  # 2027-03-02 03:00 UTC
+    found = [list(declared.list_occurrences(at, at)) for at in (start - 1, start, start + 7_199, start + 7_200)]
+    assert found == [[], [(start, start + 7_200)], [(start, start + 7_200)], []]
+
+
+def test_the_version_depends_on_the_content_and_not_on_the_layout(tmp_path):
+    def read_version(text):
+        (path := tmp_path / "targets.toml").write_bytes(text.encode())
+        return targets_file.read(path, {}.get).version
+
+    assert read_version(WEB) == read_version(f"# a note\n{WEB}".replace("\n", "\r\n")) != read_version(BEAT)

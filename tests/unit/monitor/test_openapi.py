@@ -98,14 +98,14 @@ def test_every_reference_leads_somewhere_and_every_component_is_used():
 
 
 def test_every_route_is_described_and_nothing_else():
-    rules = {re.sub(r"<(?:\w+_)?(\w+)>", r"{\1}", rule.rule) for rule in make_app().url_map.iter_rules()}
-    assert set(DOCUMENT["paths"]) == rules - {"/static/<path:filename>"}
+    rules = {re.sub(r"<(?:\w+[_:])?(\w+)>", r"{\1}", rule.rule) for rule in make_app().url_map.iter_rules()}
+    assert set(DOCUMENT["paths"]) == rules - {"/static/{filename}"}
 
 
 def test_only_the_routes_of_runs_and_heartbeats_accept_post():
     """Those keep to rules of their own: see "Starting runs from the panel" in docs/security.md."""
     acting = {rule.rule for rule in make_app().url_map.iter_rules() if rule.methods - {"GET", "HEAD", "OPTIONS"}}
-    assert acting == {"/api/runs", "/api/runs/<run_id>/stop", "/heartbeat/<name>"}
+    assert acting == {"/api/runs", "/api/runs/<run_id>/stop", "/heartbeat/<name>", "/heartbeat/<name>/<path:report>"}
 
 
 def test_the_state_is_what_is_described():

@@ -119,3 +119,25 @@ def test_a_heartbeat_that_cannot_be_stored_is_told_to_retry():
     api.record.side_effect = StoreUnavailable("el broker no responde")
     response = api.client.post("/heartbeat/job")
     assert (response.status_code, response.headers["Retry-After"]) == (503, "2")
+
+
+@pytest.mark.parametrize(
+    ("path", "status", "recorded"),
+    [
+        ("job/start?rid=5b1c&create=1", 200, [(JOB, "start")]),
+        ("job/fail", 200, [(JOB, "fail")]),
+        ("job/0", 200, [(JOB, "0")]),
+        ("job/137", 200, [(JOB, "137")]),
+        ("job/log", 200, []),
+        ("job/256", 400, []),
+        ("job/failed", 404, []),
+        ("facturación/fail", 401, []),
+        (f"{OWN}/facturación", 200, [(GUARDED,)]),
+        (f"{OWN}/facturación/fail", 200, [(GUARDED, "fail")]),
+        (f"{MONITORS}/facturación/fail", 401, []),
+    ],
+)
+def test_the_url_forms_of_healthchecks_are_understood(path, status, recorded):
+    api = Api()
+    assert api.client.post(f"/heartbeat/{path}").status_code == status
+    assert [call.args for call in api.record.call_args_list] == recorded

@@ -1,0 +1,182 @@
+"""Alert when the monitoring stops, and ping a URL while it works. Neither goes through the broker.
+
+The watchdog runs in the supervisor of the monitor worker or, if there is none, in that worker.
+"""
+
+import http.client
+import json
+import logging
+import math
+import os
+import socket
+import time
+import urllib.error
+import urllib.request
+import uuid
+from base64 import b64encode
+from collections import deque
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import Any
+from urllib.parse import unquote, urlsplit
+
+from comun import files, store
+from comun.alerts import channels
+from comun.alerts.stoppage import Facts, Stoppage, StoppageJudge, build_alert
+from comun.alerts.wording import STOPPAGES
+from comun.config.settings import Settings
+from comun.errors import StoreUnavailable
+from comun.i18n.language import _
+from comun.messages import Role
+from comun.store import entries, heartbeat, monitoring
+from comun.store.retry import Loop
+
+TICK = 1.0  # seconds between polls
+LEASE = 5  # seconds after which another watchdog takes over
+TOUCH = 5.0  # seconds between updates of the state file's time
+log = logging.getLogger(__name__)
+
+
+class Watchdog:
+    """Polls the store from a thread. Of several watchdogs, only the last that held the lease sends alerts."""
+
+    def __init__(
+        self,
+        settings: Settings,
+        deliveries: Mapping[str, channels.Deliver],
+        check_broker: Callable[[], object],
+        state_file: Path | None = None,
+    ) -> None:
+        """`check_broker` raises StoreUnavailable. `state_file` carries an open alert, or a crash, to the next start."""
+        self._settings = settings
+        self._client = store.connect(settings.store)
+        self._check_broker = check_broker
+        self._state_file = state_file
+        self._name = f"{socket.gethostname()}:{state_file}" if state_file else uuid.uuid4().hex
+        self._say: Callable[[str], object] = partial(log.warning, "%s")
+        self._outlets = [_Outlet(name, deliver) for name, deliver in deliveries.items()]
+        self._judge = StoppageJudge(settings.alert_stopped_after, settings.alert_reminder, time.monotonic())
+        self._holds_lease = self._is_sender = True
+        self._pinged_at = self._touched_at = -math.inf  # monotonic seconds
+        self._ping_failure = ""
+        self._loop = Loop("watchdog", self.poll, lambda: TICK)
+        self._pinger = Loop("ping", self._ping, lambda: None)
+        self._is_stopped = False
+
+    def start(self, say: Callable[[str], object] | None = None) -> None:
+        """Start polling. `say` shows a message to the user; by default it is logged."""
+        self._say = say or self._say
+        self._restore()
+        self._loop.start()
+
+    def stop(self) -> None:
+        """Stop before a graceful shutdown, which is no cause for an alert."""
+        self._is_stopped = True
+        self._loop.stop()
+        if self._state_file and self._judge.stoppage is None:
+            with suppress(OSError):
+                self._state_file.unlink()
+
+    def poll(self) -> None:
+        facts, now = self._read_facts(), time.monotonic()
+        if self._is_stopped:
+            return
+        if self._judge.stoppage is None:  # whoever sends an alert also sends its recovery
+            self._is_sender = self._holds_lease
+        if alert := self._judge.observe(facts, now, time.time()):
+            self._send(alert)
+        is_ping_due = now - self._pinged_at >= self._settings.alert_ping_interval - TICK / 2
+        if self._settings.alert_ping_url and self._judge.is_working and is_ping_due:
+            self._pinged_at = now
+            self._pinger.wake()
+        if self._state_file and now - self._touched_at >= TOUCH:
+            self._touched_at = now
+            with suppress(OSError):
+                os.utime(self._state_file)
+
+    def _read_facts(self) -> Facts:
+        try:
+            with store.translate_errors():  # a write, so that a store that refuses them counts as away
+                if self._outlets:
+                    self._client.set(store.WATCHDOG, self._name, nx=True, ex=LEASE)
+                    self._holds_lease = self._client.get(store.WATCHDOG) == self._name
+                    if self._holds_lease:
+                        self._client.expire(store.WATCHDOG, LEASE)
+            self._check_broker()
+            roles = {role.id for role in Role}  # the user's own services do not stop the monitoring
+            given_up = [name for name in heartbeat.read_given_up(self._client) if name.rstrip("-0123456789") in roles]
+            return Facts("", monitoring.read_report(self._client), given_up)
+        except StoreUnavailable as exc:
+            return Facts(str(exc).partition(": ")[2] or str(exc))
+        except Exception as exc:  # noqa: BLE001 whatever keeps it from reading must end in an alert
+            return Facts(type(exc).__name__)
+
+    def _send(self, alert: Mapping[str, Any]) -> None:
+        self._say(alert["message"])
+        if self._is_sender:
+            for outlet in self._outlets:
+                outlet.put(alert, self._say)
+            self._save()
+
+    def _save(self) -> None:
+        if self._state_file:
+            with suppress(OSError):
+                files.replace(self._state_file, json.dumps(self._judge.stoppage))
+
+    def _restore(self) -> None:
+        """Take over an open alert. A file without one means that the last run crashed, at the file's time."""
+        if self._state_file is None:
+            return
+        with suppress(OSError, *entries.DECODE_ERRORS):
+            stored, last_seen = json.loads(files.read_text(self._state_file)), self._state_file.stat().st_mtime
+            if stored and stored[0] in STOPPAGES:
+                self._judge.stoppage = Stoppage(stored[0], str(stored[1]), *map(entries.parse_time, stored[2:]))
+            elif time.time() - last_seen >= self._settings.alert_stopped_after + TOUCH:
+                self._judge.stoppage = Stoppage("suite", "", last_seen, time.time())
+                self._send(build_alert(self._judge.stoppage))
+        self._save()
+
+    def _ping(self) -> None:
+        failure = ping(self._settings.alert_ping_url)
+        if failure and failure != self._ping_failure:
+            self._say(_("ALERT_PING_URL no recibe la señal de vida ({why}).", why=failure))
+        self._ping_failure = failure
+        if failure:  # try again soon, before the other side takes the silence for a death
+            self._pinged_at -= max(0.0, self._settings.alert_ping_interval - channels.TIMEOUT)
+
+
+class _Outlet:
+    """Delivers one channel's alerts in order, from memory."""
+
+    def __init__(self, name: str, deliver: channels.Deliver) -> None:
+        self._name, self._deliver = name, deliver
+        self._alerts: deque[tuple[Mapping[str, Any], Callable[[str], object]]] = deque()
+        self._loop = Loop(f"watchdog-{name}", self._drain, lambda: None)
+
+    def put(self, alert: Mapping[str, Any], report: Callable[[str], object]) -> None:
+        self._alerts.append((alert, report))
+        self._loop.wake()
+
+    def _drain(self) -> None:
+        while self._alerts:
+            alert, report = self._alerts.popleft()
+            channels.deliver_with_retries(self._name, self._deliver, alert, report=report)
+
+
+def ping(url: str) -> str:
+    """Send a GET, and return why it failed, or an empty string. It avoids `requests`, which `up` would keep loaded."""
+    parts = urlsplit(url)
+    login, _at, host = parts.netloc.rpartition("@")
+    headers = {"User-Agent": "experimento"}
+    try:
+        request = urllib.request.Request(parts._replace(netloc=host).geturl(), headers=headers)  # noqa: S310 http(s)
+        if login:
+            request.add_unredirected_header("Authorization", f"Basic {b64encode(unquote(login).encode()).decode()}")
+        urllib.request.urlopen(request, timeout=channels.TIMEOUT).close()  # noqa: S310 likewise
+    except urllib.error.HTTPError as exc:
+        return f"HTTP {exc.code}"
+    except (OSError, ValueError, http.client.HTTPException) as exc:
+        return channels.describe(exc)
+    return ""

@@ -1,0 +1,84 @@
+"""The title and body of an alert for people, in the language of the environment. An alert's `text` is Spanish."""
+
+from collections.abc import Mapping
+from datetime import datetime
+from typing import Any
+
+from comun.causes import Cause, Code
+from comun.config.durations import spoken
+from comun.config.settings import get_user_environment
+from comun.config.targets import DEFAULT
+from comun.i18n.language import N_, _, choose, use_language
+from comun.messages import Status
+
+STOPPAGES = {  # the causes of an alert about the monitoring itself, by code
+    "broker": N_("el broker no está disponible"),
+    "worker": N_("ningún trabajador del monitor evalúa las respuestas"),
+    "given_up": N_("un proceso falla una y otra vez"),
+    "no_answers": N_("las consultas no vuelven"),
+    "suite": N_("la suite terminó sin detenerse en orden"),
+    "some_targets": N_("algunos destinos no se pueden consultar"),
+}
+PARTIAL = "some_targets"
+
+
+def describe_alert(alert: Mapping[str, Any]) -> tuple[str, str]:
+    """Return an alert's title and body."""
+    with use_language(choose([], get_user_environment())):  # a worker selects no language of its own
+        return build_title(alert), _build_body(alert)
+
+
+def build_message(alert: Mapping[str, Any]) -> str:
+    """Return an alert's title and body as one text."""
+    return "\n".join(describe_alert(alert))
+
+
+def describe_stoppage(code: str, detail: str) -> str:
+    """Return one of STOPPAGES in the current language."""
+    return f"{_(STOPPAGES[code])} ({detail})" if detail else _(STOPPAGES[code])
+
+
+def format_local_time(seconds: float) -> str:
+    """Return a time such as `2026-11-23 10:51:13+00:00`."""
+    return datetime.fromtimestamp(int(seconds)).astimezone().isoformat(" ")
+
+
+def build_title(alert: Mapping[str, Any]) -> str:
+    """Return an alert's title in the current language."""
+    if alert["kind"] == "test":
+        return _("Alerta de prueba")
+    name, is_up = alert.get("target", DEFAULT), alert["status"] == "available"
+    if name is None:
+        stopped = _("Vigilancia incompleta") if alert["cause"]["code"] == PARTIAL else _("Vigilancia detenida")
+        return _("Vigilancia reanudada") if is_up else stopped
+    name = _("Receptor call center") if name == DEFAULT else name
+    if is_up:
+        return _("Recuperado: {name}", name=name)
+    if alert["kind"] == "removed":
+        return _("Ya no se vigila: {name}", name=name)
+    return _("Sigue caído: {name}", name=name) if alert["kind"] == "reminder" else _("Caído: {name}", name=name)
+
+
+def _build_body(alert: Mapping[str, Any]) -> str:
+    if alert["kind"] == "test":
+        return str(alert["text"])
+    is_up = alert["status"] == "available"
+    times = {_("Primer fallo"): alert.get("first_failure") or (None if is_up else alert["since"])}
+    times |= {_("Recuperado"): alert["since"]} if is_up else {_("Detectado"): alert.get("detected")}
+    duration = alert.get("duration")
+    rows = {
+        _("Dirección"): alert.get("address"),
+        _("Causa"): _describe_cause(alert),
+        **{label: seconds and format_local_time(seconds) for label, seconds in times.items()},
+        _("Duración"): None if duration is None else spoken(duration),
+    }
+    return "\n".join(f"{label}: {text}" for label, text in rows.items() if text)
+
+
+def _describe_cause(alert: Mapping[str, Any]) -> str:
+    if cause := alert.get("cause"):
+        if alert.get("target", DEFAULT) is None:
+            return describe_stoppage(cause["code"], cause["detail"])
+        if cause["code"] in list(Code):
+            return Cause(Code(cause["code"]), cause["detail"]).describe()
+    return _(Status.UNANSWERED.text) if alert["status"] == "unanswered" else ""

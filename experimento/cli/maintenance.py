@@ -1,0 +1,114 @@
+"""`python -m experimento maintenance`: list, start and stop the maintenance windows of named targets."""
+
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import replace
+from difflib import get_close_matches
+
+import click
+import redis
+
+from comun import store
+from comun.alerts.wording import format_local_time
+from comun.config import targets_file
+from comun.config.settings import Settings
+from comun.config.targets import compose_name
+from comun.errors import ConfigurationError
+from comun.i18n.language import N_, _
+from comun.inputs import quantities
+from comun.store import maintenance
+from comun.text import clean
+from experimento.cli import localized
+from experimento.cli.options.quantities import Seconds
+from experimento.exits import Exit
+from experimento.supervision import running
+
+LONGEST = 30 * 86_400.0  # seconds
+
+
+class _Length(Seconds):
+    def convert(self, value: object, param: click.Parameter | None, ctx: click.Context | None) -> float:
+        if not isinstance(value, float) and not quantities.has_unit(value):  # 30 would be seconds
+            self.fail(_("debe ser {allowed}", allowed=_('un tiempo con su unidad, como "30min"')))
+        return super().convert(value, param, ctx)
+
+
+@localized.group(
+    invoke_without_command=True,
+    subcommand_metavar=N_("[start|stop [DESTINO]...]"),
+    help=N_("""Muestra los mantenimientos iniciados con «start».
+
+    Durante un mantenimiento, los destinos se siguen consultando, pero no envían alertas ni gastan su presupuesto de
+    errores. Los mantenimientos periódicos se declaran en el archivo de destinos.
+
+    \b
+    Ejemplos:
+      python -m experimento maintenance start orders payments --for 30min
+      python -m experimento maintenance stop
+    """),
+)
+@click.pass_context
+def command(ctx: click.Context) -> Exit | None:
+    if ctx.invoked_subcommand is not None:
+        return None
+    with _connect(()) as (client, now):
+        return _show_windows(client, now)
+
+
+@command.command("start", help=N_("Inicia el mantenimiento de estos destinos, o de todos los del archivo."))
+@localized.argument("names", metavar=N_("[DESTINO]..."), nargs=-1, type=compose_name)
+@localized.option(
+    "--for",
+    "duration",
+    type=_Length(1, LONGEST),
+    default="1h",
+    metavar=N_("TIEMPO"),
+    help=N_("Tiempo tras el que termina por sí solo; por omisión, 1h."),
+)
+def start_command(names: tuple[str, ...], duration: float) -> Exit:
+    with _connect(names) as (client, now):
+        maintenance.start(client, names or [maintenance.ALL], now, duration)
+        return _show_windows(client, now)
+
+
+@command.command("stop", help=N_("Termina el mantenimiento iniciado para estos destinos, o todos los iniciados."))
+@localized.argument("names", metavar=N_("[DESTINO]..."), nargs=-1, type=compose_name)
+def stop_command(names: tuple[str, ...]) -> Exit:
+    with _connect(names) as (client, now):
+        if names and (period := maintenance.read_started(client).get(maintenance.ALL)) and now < period.end:
+            raise click.UsageError(_("El mantenimiento es de todos los destinos: se termina con «stop», sin nombres."))
+        maintenance.stop(client, names, now)
+        return _show_windows(client, now)
+
+
+@contextmanager
+def _connect(names: Sequence[str]) -> Iterator[tuple[redis.Redis, float]]:
+    """Check the names, and yield a client of the suite's store with the store's time."""
+    settings = Settings.load()
+    suite = running.find(settings)
+    with running.explain_store_errors(suite, settings), store.translate_errors():
+        client = store.connect(suite.store)
+        seconds, microseconds = client.time()
+        _check_names(names, replace(settings, targets=suite.receptor.get("TARGETS", settings.targets)))
+        yield client, seconds + microseconds / 1e6
+
+
+def _check_names(names: Sequence[str], settings: Settings) -> None:
+    known = list(targets_file.read_names(settings).values())
+    if names and not known:
+        raise ConfigurationError(_("no se conocen los nombres de los destinos: defina TARGETS con su archivo"))
+    for name in names:
+        if name not in known:
+            message = _("no hay ningún destino llamado «{name}»", name=clean(name, 64))
+            near = get_close_matches(name, known, n=1)
+            raise click.UsageError(message + (_("; ¿será «{near}»?", near=near[0]) if near else ""))
+
+
+def _show_windows(client: redis.Redis, now: float) -> Exit:
+    ends = {name: period.end for name, period in maintenance.read_started(client).items() if now < period.end}
+    for name, end in sorted(ends.items()):
+        subject = _("Todos los destinos") if name == maintenance.ALL else clean(name, 64)
+        click.echo(_("{name}: en mantenimiento hasta {time}", name=subject, time=format_local_time(end)))
+    if not ends:
+        click.echo(_("No hay ningún mantenimiento iniciado."))
+    return Exit.MET

@@ -1,0 +1,73 @@
+"""Describe the targets' state for the terminal of `up` and for `status`."""
+
+from collections.abc import Iterable, Iterator, Mapping
+from itertools import islice
+
+import redis
+
+from comun.causes import Cause
+from comun.errors import StoreUnavailable
+from comun.i18n.figures import count
+from comun.i18n.language import _
+from comun.store import monitoring
+from comun.store.monitoring import MonitoringReport
+
+NAMES_SHOWN = 5  # in one line
+LINES_SHOWN = 20
+
+
+class TargetNotices:
+    """Polls the monitor's report, and gives a message when the set of unavailable targets changes."""
+
+    def __init__(self) -> None:
+        self.summary = "—"
+        self._down: Mapping[str, Cause | None] = {}
+        self._has_versions = False
+
+    def poll(self, client: redis.Redis) -> Iterator[str]:
+        try:
+            report = monitoring.read_report(client)
+        except StoreUnavailable:
+            report = None
+        self.summary = summarize(report)
+        if report is None:
+            return
+        if report.down_causes.keys() != self._down.keys():
+            new = {name: cause for name, cause in report.down_causes.items() if name not in self._down}
+            yield "\n".join([_("Destinos: {summary}", summary=self.summary), *_list_causes(new)])
+        if report.versions and not self._has_versions:
+            yield monitoring.describe_versions(report.versions)
+        self._down, self._has_versions = report.down_causes, bool(report.versions)
+
+
+def describe_targets(client: redis.Redis, *, has_file: bool) -> list[str]:
+    """Return the lines of `status`; none for a suite without targets. Raises StoreUnavailable."""
+    report = monitoring.read_report(client)
+    has_targets = report.total if report else has_file
+    lines = [_("Destinos: {summary}", summary=summarize(report))] if has_targets else []
+    if report:
+        lines += _list_causes({**report.late_causes, **report.down_causes})
+    return lines + monitoring.list_notices(monitoring.read_refusal(client), report.versions if report else {})
+
+
+def summarize(report: MonitoringReport | None) -> str:
+    """Return the targets' state in one line, with the unavailable ones first."""
+    if report is None:
+        return _("no se sabe: ningún trabajador del monitor los está evaluando")
+    parts = [
+        report.down and _("no disponibles: {names}", names=list_names(report.down_causes, report.down)),
+        report.late_causes and _("sin datos recientes: {names}", names=list_names(report.late_causes, report.late)),
+        _("{up} de {total} disponibles", up=count(report.up), total=count(report.total)),
+        report.in_maintenance and _("{n} en mantenimiento", n=count(report.in_maintenance)),
+    ]
+    return "; ".join(part for part in parts if isinstance(part, str))
+
+
+def list_names(names: Iterable[str], total: int) -> str:
+    """Return the first few of `total` names."""
+    shown = list(islice(names, NAMES_SHOWN))
+    return ", ".join(shown) + (f" (+{count(total - len(shown))})" if total > len(shown) else "")
+
+
+def _list_causes(causes: Mapping[str, Cause | None]) -> list[str]:
+    return [f"  {name}: {cause.describe()}" for name, cause in islice(causes.items(), LINES_SHOWN) if cause]

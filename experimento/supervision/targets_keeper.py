@@ -1,0 +1,136 @@
+"""Validate each edit of the targets file, and keep the accepted version for the suite's processes (decision 0036)."""
+
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+
+import redis
+
+from comun import files, store
+from comun.config import discovery, targets_file
+from comun.config.settings import Settings
+from comun.config.targets import Targets
+from comun.errors import ConfigurationError, StoreUnavailable
+from comun.i18n.figures import count
+from comun.i18n.language import _, ngettext
+from comun.inputs import toml_reader
+from comun.store import monitoring
+from comun.store.retry import Loop
+from experimento.supervision import target_checks, target_status
+
+TICK = 0.5  # seconds between polls; a file is read once it has not changed for that long
+RETRY = 30.0  # seconds after which a refused file is validated again: a module or a secret's file may have appeared
+
+
+class TargetsKeeper:
+    """Follows the file from a thread, and reports edits and unavailable targets in the terminal."""
+
+    def __init__(self, settings: Settings, *, functions: bool = True) -> None:
+        """Validate the file, with `functions` also its Python functions. Raises ConfigurationError.
+
+        After a crash of the whole suite, an invalid file gives way to the version that was in force.
+        """
+        self._settings, self._functions = settings, functions
+        self._path, self._accepted = Path(settings.targets), targets_file.locate_accepted(settings)
+        self._seen = self._examined = targets_file.read_signature(self._path)
+        self._examined_at = time.monotonic()
+        self.store_url = ""  # set before `start`: the embedded broker has no address yet
+        self._errors = ""
+        self._say: Callable[[str], object] = bool
+        self._loop: Loop | None = None
+        self._notices = target_status.TargetNotices()
+        try:
+            self._text, self.targets = self._validate(self._path)
+        except ConfigurationError as exc:
+            if (leftover := self._read_leftover()) is None:
+                raise
+            (self._text, self.targets), self._errors = leftover, str(exc)
+
+    @property
+    def summary(self) -> str:
+        """The targets' state in one line."""
+        return self._notices.summary
+
+    def start(self, say: Callable[[str], object]) -> None:
+        """Publish the version in force, before any process starts, and follow the file."""
+        self._say, client = say, store.connect(self.store_url)
+        try:
+            self._remove_copies()
+            files.replace(self._accepted, self._text)
+        except OSError as exc:  # the processes then read the file itself, once
+            say(_("Los cambios del archivo de destinos no se aplicarán: {why}", why=files.describe_error(exc)))
+            return
+        if self._errors:
+            say(monitoring.describe_refusal(self._errors))
+        self._loop = Loop("targets", lambda: self.poll(client), lambda: TICK).start()
+
+    def stop(self) -> None:
+        """Remove the copy, which may spell out secrets. Only a crash leaves it behind."""
+        if self._loop:
+            self._loop.stop()
+        with suppress(OSError):
+            self._remove_copies()
+
+    def poll(self, client: redis.Redis) -> None:
+        previous, self._seen = self._seen, targets_file.read_signature(self._path)
+        is_due = self._seen != self._examined or (self._errors and time.monotonic() - self._examined_at >= RETRY)
+        had_errors = bool(self._errors)
+        if is_due and self._seen == previous:
+            self._examine()
+        with suppress(StoreUnavailable, redis.ResponseError):
+            if self._errors:
+                monitoring.publish_refusal(client, self._errors)
+            elif had_errors:
+                monitoring.withdraw_refusal(client)
+        for notice in self._notices.poll(client):
+            self._say(notice)
+
+    def _examine(self) -> None:
+        self._examined, self._examined_at = self._seen, time.monotonic()
+        try:
+            text, targets = self._validate(self._path)
+            if targets_file.read_signature(self._path) != self._examined:
+                return  # it is being written again
+            if targets.version != self.targets.version:
+                files.replace(self._accepted, text)
+        except (ConfigurationError, OSError) as exc:
+            errors = files.describe_error(exc) if isinstance(exc, OSError) else str(exc)
+            if errors != self._errors:
+                self._say(monitoring.describe_refusal(errors))
+            self._errors = errors
+            return
+        if self._errors or targets.version != self.targets.version:
+            self._say(_describe_edit(self.targets, targets))
+        self._text, self.targets, self._errors = text, targets, ""
+
+    def _validate(self, path: Path) -> tuple[str, Targets]:
+        text = toml_reader.read(path)
+        return text, target_checks.load_checked(self._settings, functions=self._functions, text=text)
+
+    def _read_leftover(self) -> tuple[str, Targets] | None:
+        with suppress(OSError, ConfigurationError):
+            files.check_directory(self._settings.var_dir)
+            if not discovery.supervisor_is_running(self._settings.var_dir):
+                return self._validate(self._accepted)
+        return None
+
+    def _remove_copies(self) -> None:
+        for path in self._accepted.parent.glob(targets_file.ACCEPTED.format("[0-9a-f]" * 8)):
+            path.unlink()
+
+
+def _describe_edit(before: Targets, after: Targets) -> str:
+    groups = {
+        _("Nuevos"): [target.name for target in after if before.named(target.name) is None],
+        _("Cambiados"): [target.name for target in after if before.named(target.name) not in (None, target)],
+        _("Retirados"): [target.name for target in before if after.named(target.name) is None],
+    }
+    applied = ngettext(
+        "Archivo de destinos aplicado: {n} destino.",
+        "Archivo de destinos aplicado: {n} destinos.",
+        len(after),
+        n=count(len(after)),
+    )
+    changes = (f"{label}: {target_status.list_names(names, len(names))}." for label, names in groups.items() if names)
+    return " ".join([applied, *changes])

@@ -1,0 +1,62 @@
+"""The watchdog over a real store: who sends, what outlasts a restart, and the ping."""
+
+import os
+import time
+
+from comun import store
+from comun.alerts.watchdog import Watchdog, ping
+from comun.config.settings import Settings
+from comun.store import monitoring
+from tests.support.waiting import wait_until
+from tests.support.watched import serving_world
+
+
+def make_watchdog(url, alerts, state_file=None):
+    return Watchdog(Settings(broker_url=url), {"test": alerts.append}, bool, state_file)
+
+
+def keep_reporting(client, alerts, number):
+    def has_alerts():
+        monitoring.publish_report(client, monitoring.MonitoringReport(time.time()))
+        return len(alerts) >= number
+
+    wait_until(has_alerts, 30, step=0.2)
+
+
+def test_of_two_watchdogs_one_alerts_and_a_users_service_is_no_cause(broker_url, monkeypatch):
+    monkeypatch.setattr("comun.alerts.watchdog.LEASE", 600)
+    alerts, client = [], store.connect(broker_url)
+    watchdogs = [make_watchdog(broker_url, alerts) for _ in range(2)]
+    client.set(store.GIVEN_UP, "mailer,callcenter-2")
+    for watchdog in watchdogs:
+        watchdog.poll()
+    wait_until(lambda: alerts, 10)
+    assert [alert["cause"]["detail"] for alert in alerts] == ["callcenter-2"]
+
+
+def test_a_crash_of_the_whole_suite_is_alerted_at_the_next_start_and_a_graceful_stop_is_not(broker_url, tmp_path):
+    alerts, file, crashed_at = [], tmp_path / "watchdog.json", int(time.time()) - 600
+    file.write_text("null")
+    os.utime(file, (crashed_at, crashed_at))
+    first, second = make_watchdog(broker_url, alerts, file), make_watchdog(broker_url, alerts, file)
+    first.start()
+    wait_until(lambda: alerts, 10)
+    first.stop()  # with the alert still open
+    second.start()
+    try:
+        keep_reporting(store.connect(broker_url), alerts, 2)
+    finally:
+        second.stop()
+    assert [(alert["status"], alert["first_failure"]) for alert in alerts] == [
+        ("unavailable", crashed_at),
+        ("available", crashed_at),
+    ]
+    assert not file.exists()
+
+
+def test_a_failed_ping_is_described_without_its_url(monkeypatch):
+    monkeypatch.setenv("no_proxy", "127.0.0.1")
+    with serving_world() as world:
+        world.broken.add("secret")
+        assert [ping(f"{world.url}/{path}") for path in ("fine", "secret")] == ["", "HTTP 500"]
+        assert ping(world.url.replace("//", "//ana:word@") + "/fine") == ""
