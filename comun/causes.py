@@ -34,6 +34,15 @@ class Code(StrEnum):
     REPORTED = "reported", N_("el componente se declara no disponible")  # a function returned False
     HEARTBEAT = "heartbeat", N_("el latido no llegó a tiempo")  # 95 s > 60 s
     NO_HEARTBEAT = "no_heartbeat", N_("nunca ha llegado un latido")
+    BROKER = "broker", N_("no se puede usar el broker de la aplicación")  # refused
+    QUEUE_MISSING = "queue_missing", N_("la cola no existe en esa dirección")  # db 0 → 2
+    PROBE_REFUSED = "probe_refused", N_("los trabajadores descartan la sonda; accept_content debe incluir json")
+    NO_CONSUMER = "no_consumer", N_("ningún trabajador consume la cola")
+    BACKLOG = "backlog", N_("la cola avanza, pero con retraso")  # 1200 msg, ≈ 4 min
+    STALLED = "stalled", N_("el trabajador ha dejado de consumir")  # celery@web1
+    POOL_STUCK = "pool_stuck", N_("todos los procesos del pool están atascados")  # celery@web1: shop.send 12 min
+    WORKER_STALLED = "worker_stalled", N_("la cola funciona, pero un trabajador ha dejado de consumir")  # celery@web2
+    UNKNOWN = "unknown", N_("la cola no responde a tiempo, por una causa desconocida")
     SIMULATED = "simulated", N_("fallo simulado")
     UNKNOWN_TARGET = "unknown_target", N_("el receptor no tiene ese destino en su archivo")  # the key
     CLIENT = "client", N_("el receptor no pudo hacer la consulta")  # EMFILE

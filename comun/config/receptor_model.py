@@ -19,6 +19,7 @@ from comun.inputs.quantities import or_none
 from comun.secrets import mask_url
 
 WEB = ("http", "https")
+QUEUE = "queue"  # the one kind that no URL selects
 PROBE_MODULES = {  # URL scheme → its module in `receptor_de_callcenter.probes`
     "http": "http",
     "https": "http",
@@ -26,8 +27,9 @@ PROBE_MODULES = {  # URL scheme → its module in `receptor_de_callcenter.probes
     "redis": "redis",
     "rediss": "redis",
     "python": "function",
+    QUEUE: "queue",
 }
-COMPONENTS = tuple(PROBE_MODULES)
+COMPONENTS = tuple(kind for kind in PROBE_MODULES if kind != QUEUE)
 COMMON_OPTIONS = ("latency", "hang", "malformed")  # options of every model
 MODEL_OPTIONS = {"bernoulli": ("p", "seed"), "outages": ("mtbf", "mttr", "seed"), "schedule": ("down", "seed")}
 LATENCIES = {"lognormal": 2, "uniform": 2, "exponential": 1}  # distribution → number of parameters

@@ -16,9 +16,9 @@ from pydantic import ConfigDict, Field, model_validator
 
 from comun import formats, secrets
 from comun.config import parsers, receptor_model
-from comun.config.receptor_model import WEB, Component, Model
+from comun.config.receptor_model import QUEUE, WEB, Component, Model
 from comun.config.schedules import Cron, Window, parse_cron, parse_zone
-from comun.config.targets import DEFAULT, Conditions, Heartbeat, JsonValue, Target, Targets, compose_name
+from comun.config.targets import DEFAULT, CeleryQueue, Conditions, Heartbeat, JsonValue, Target, Targets, compose_name
 from comun.i18n.language import _
 from comun.ids import target_key
 from comun.inputs import quantities, variables
@@ -30,6 +30,7 @@ VERSION = 1
 MAX_TARGETS = 10_000
 NAME = re.compile(r"[^\W_][\w.-]{0,63}")  # safe in a URL path, a store key, a metric label and a file name
 DAY = 86_400.0
+QUEUE_TIMEOUT = 6.0  # default seconds for a check of a queue
 INTERVAL = 10.0  # default seconds between checks
 LONGEST_TIMEOUT = 20.0  # seconds; below the default CHECK_DEADLINE
 
@@ -38,7 +39,8 @@ _OF_PROBES = ("url", "timeout", "max_latency")
 _OF_HTTP = ("method", "body", "headers", "status", "body_contains", "body_matches", "json", "external_redirects")
 _OF_HTTPS = ("certificate_valid_for",)
 _OF_HEARTBEATS = ("heartbeat", "cron", "timezone", "grace", "token")
-KEYS = (*_COMMON, *_OF_PROBES, *_OF_HTTP, *_OF_HTTPS, *_OF_HEARTBEATS)
+_OF_QUEUES = ("broker", "queue", "max_wait", "prefix", "transport_options", "ssl")
+KEYS = (*_COMMON, *_OF_QUEUES, *_OF_PROBES, *_OF_HTTP, *_OF_HTTPS, *_OF_HEARTBEATS)
 # The names that other monitors give to these keys.
 _SYNONYMS = {
     **dict.fromkeys(("period", "kind", "type"), "heartbeat"),
@@ -51,13 +53,17 @@ _SYNONYMS = {
     **dict.fromkeys(("follow_redirects", "redirects"), "external_redirects"),
     **dict.fromkeys(("tz", "zone", "time_zone"), "timezone"),
     "schedule": "cron",
+    **dict.fromkeys(("broker_url", "celery"), "broker"),
+    "queues": "queue",
+    "global_keyprefix": "prefix",
     "retries": "failures",
     "where": "json",
 }
 _METHODS = ("GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS")
+_BROKER = re.compile(r"(?:rediss?|unix|redis\+socket|socket|sentinel|amqps?|pyamqp|librabbitmq)://", re.IGNORECASE)
 _HEADER_NAME = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+")
 _ESCAPES: Mapping[str | int, variables.Escape] = {
-    "url": variables.escape_for_url,
+    **dict.fromkeys(("url", "broker"), variables.escape_for_url),
     "body_matches": lambda value, _before, _after: re.escape(value),
 }
 
@@ -105,6 +111,26 @@ def _parse_name(value: object) -> str:
 
 def _parse_probe(value: object) -> Model | Component:
     return receptor_model.parse_target(_parse_text(value).strip())
+
+
+def _parse_broker(value: object) -> str:
+    if not _BROKER.match(address := _parse_text(value).strip()):
+        example = '"redis://localhost:6379/0"'
+        raise ValueError(_("la dirección de un broker Redis o RabbitMQ, como {example}", example=example))
+    return address
+
+
+def _make_table_parser(example: str) -> Callable[[Any], dict[str, Any]]:
+    def parse(value: object) -> dict[str, Any]:
+        if not isinstance(value, dict):
+            raise ValueError(_("una tabla, como {example}", example=example))
+        return value
+
+    return parse
+
+
+def _parse_tls(value: object) -> dict[str, Any] | bool:
+    return value if isinstance(value, bool) else _make_table_parser('{ ca_certs = "ca.pem" }')(value)
 
 
 def _parse_statuses(value: object) -> frozenset[int]:
@@ -181,6 +207,12 @@ class TargetTable(Table):
     ] = Field((), alias="json")
     external_redirects: Annotated[bool, parsed_by(quantities.boolean)] = False
     certificate_valid_for: Annotated[float | None, parsed_by(_parse_validity)] = None
+    broker: Annotated[str, parsed_by(_parse_broker)] = ""
+    queue: Annotated[str, parsed_by(_parse_text)] = "celery"
+    max_wait: Annotated[float, parsed_by(_make_time_parser(1, 7 * DAY))] = 600.0
+    prefix: Annotated[str, parsed_by(_parse_text)] = ""
+    transport_options: Annotated[dict[str, Any] | None, parsed_by(_make_table_parser('{ sep = ":" }'))] = None
+    ssl: Annotated[dict[str, Any] | bool, parsed_by(_parse_tls)] = False
     heartbeat: Annotated[float | None, parsed_by(_make_time_parser(0.1, 366 * DAY))] = None
     cron: Annotated[str, parsed_by(parse_cron)] = ""
     timezone: Annotated[tzinfo, parsed_by(parse_zone)] = Field(default_factory=lambda: UTC)
@@ -196,6 +228,10 @@ class TargetTable(Table):
             raise BadKeyError("timezone", _("solo puede ir junto con {other}", other="cron"))
         if self.heartbeat or self.cron:
             kind, allowed = "heartbeat", _OF_HEARTBEATS
+        elif self.broker:
+            kind, allowed = QUEUE, (*_OF_QUEUES, "timeout")
+        elif "queue" in self.model_fields_set and not self.url:
+            raise BadKeyError("queue", _("solo puede ir junto con {other}", other="broker"))
         elif self.url:
             kind = self.url.kind
             allowed = (*_OF_PROBES, *(_OF_HTTP if kind in WEB else ()), *(_OF_HTTPS if kind == "https" else ()))
@@ -216,7 +252,10 @@ class TargetTable(Table):
 
     def build_target(self, default_timeout: float, values: list[str]) -> Target:
         """Return the target. `values` are those of the variables that may hold its secrets."""
-        target = self._build_probed(self.url, default_timeout) if self.url else self._build_heartbeat()
+        if self.url:
+            target = self._build_probed(self.url, default_timeout)
+        else:
+            target = self._build_queue() if self.broker else self._build_heartbeat()
         headers = target.headers
         if self.body and not _find_content_type(headers):
             headers = (*headers, ("Content-Type", _guess_content_type(self.body)))
@@ -239,6 +278,13 @@ class TargetTable(Table):
         heartbeat = Heartbeat(period, max(1.0, period / 10) if self.grace is None else self.grace, self.token, cron)
         # The grace period already absorbs a late call, so one failed check opens an incident.
         return Target(self.name, heartbeat, interval=min(INTERVAL, max(1.0, period / 4)), failures=1, successes=1)
+
+    def _build_queue(self) -> Target:
+        options = (self.transport_options or {}) | ({"global_keyprefix": self.prefix} if self.prefix else {})
+        queue = CeleryQueue(
+            self.broker, QUEUE, self.broker, name=self.queue, max_wait=self.max_wait, options=options, tls=self.ssl
+        )
+        return Target(self.name, queue, INTERVAL, self.timeout or QUEUE_TIMEOUT)
 
     def _build_probed(self, probe: Model | Component, timeout: float) -> Target:
         statuses = self.status
@@ -330,7 +376,9 @@ class _Document(Table):
 class TargetsFile(TypedFile):
     """The text of a targets file."""
 
-    private_keys = frozenset(("url", "body", "headers", "token", "body_contains", "body_matches", "json"))
+    private_keys = frozenset(
+        ("url", "broker", "transport_options", "body", "headers", "token", "body_contains", "body_matches", "json")
+    )
     synonyms = _SYNONYMS
 
     def load_targets(self, timeout: float, deadline: float) -> Targets:
@@ -425,6 +473,6 @@ def _list_secrets(target: Target, values: list[str]) -> tuple[str, ...]:
         # Of a variable that holds the start of the address, or all of it, only the path may be a secret.
         starts = {text for text in texts if target.probe.text.startswith(text)}
         texts = {text for text in texts - starts if text not in origin}
-        texts |= {urlsplit(text).path.strip("/") for text in starts if "://" in text}
+        texts |= {urlsplit(text).path.strip("/") for text in starts if "://" in text and target.kind != QUEUE}
         texts |= {parts.query, *secrets.list_url_secrets(target.probe.target)}
     return tuple(sorted(text for text in texts if len(text) >= secrets.SHORTEST))

@@ -2,13 +2,14 @@
 
 import re
 import unicodedata
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
+from typing import Any
 
 from comun import ids
 from comun.config.receptor_model import Component, Model
 from comun.config.schedules import Cron, Window
-from comun.secrets import mask
+from comun.secrets import mask, mask_url
 
 DEFAULT = "default"  # the name of the call center; no named target may have it
 HEARTBEAT = "heartbeat"
@@ -35,6 +36,20 @@ class Heartbeat:
     grace: float
     token: str = field(default="", repr=False)
     cron: Cron | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class CeleryQueue(Component):
+    """A queue of another Celery application. `target` is its broker's address."""
+
+    name: str = "celery"
+    max_wait: float = 600.0  # seconds
+    options: Mapping[str, Any] = field(default_factory=dict, hash=False, repr=False)  # `broker_transport_options`
+    tls: Mapping[str, Any] | bool = field(default=False, hash=False, repr=False)  # `broker_use_ssl`
+
+    @property
+    def shown(self) -> str:
+        return f"{self.name} @ {mask_url(self.target.partition(';')[0])}"
 
 
 @dataclass(frozen=True, slots=True)

@@ -2,6 +2,8 @@
 
 from importlib import import_module
 
+from redis import Redis
+
 from comun.config.receptor_model import PROBE_MODULES, Component
 from comun.config.targets import Target
 from comun.errors import ConfigurationError
@@ -26,12 +28,13 @@ __all__ = [
 ]
 
 
-def build_probe(target: Target, component: Component) -> Probe:
-    """Return the probe for a target's component.
+def build_probe(target: Target, component: Component, store: Redis | None = None) -> Probe:
+    """Return the probe for a target's component. A queue needs `store`, the suite's own.
 
     Raises ConfigurationError for an unknown kind, a missing function, or an invalid proxy or certificate variable.
     """
     if component.kind not in PROBE_MODULES:
         raise ConfigurationError(_("el receptor no sabe consultar un destino de tipo {kind}", kind=component.kind))
     probe: Probe = import_module(f"{__name__}.{PROBE_MODULES[component.kind]}").build_probe(target, component)
+    probe.store = store
     return probe

@@ -3,6 +3,8 @@
 import asyncio
 from concurrent.futures import Future
 
+from redis import Redis
+
 from comun.causes import Cause, Code
 from comun.config.targets import DEFAULT, Target
 from comun.messages import Reading
@@ -19,6 +21,7 @@ class Probe:
 
     host = ""  # the target's host name, if it has one
     is_serial = False  # whether the target's probes must run one at a time
+    store: Redis | None = None  # the suite's own, for a probe that keeps state between checks
 
     async def run(self, check_id: str) -> Failure | None:
         """Return None if the target is available. An exception counts as a failure of the receptor itself."""

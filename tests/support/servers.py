@@ -9,9 +9,9 @@ from tests.support.waiting import free_port, wait_until
 
 
 @contextmanager
-def redis_server(folder, *options):
+def redis_server(folder, *options, port=None):
     """Run a server without persistence on loopback, and yield its port."""
-    port = free_port()
+    port = port or free_port()
     argv = [find_binary(), *options, "--port", str(port), "--bind", "127.0.0.1", "--dir", folder]
     with subprocess.Popen(argv, stdout=subprocess.DEVNULL) as process:
         try:

@@ -1,0 +1,167 @@
+"""Tell why a Celery queue is not served, from what its broker and its workers show. Times are seconds."""
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from comun.causes import Cause, Code
+from comun.config.durations import spoken
+
+PROBE_ID_PREFIX = "a7a11ab1-e000-4000-8000-"  # of the ids of probe tasks and of their replies
+_NAMED = 3  # workers or tasks that a cause names
+
+
+def is_probe(task_id: str) -> bool:
+    """Return whether a task was sent by a queue target, and is therefore none of the application's."""
+    return task_id.startswith(PROBE_ID_PREFIX)
+
+
+class RunningTask(NamedTuple):
+    id: str
+    name: str
+    age: float
+
+
+@dataclass(frozen=True, slots=True)
+class WorkerStatus:
+    """A worker that answered remote control or sent a heartbeat. A heartbeat gives only the first three fields."""
+
+    name: str
+    processed: int  # tasks that it has started
+    active: int
+    queues: frozenset[str] | None = None
+    slots: int = 0  # tasks that it can run at once
+    running: tuple[RunningTask, ...] = ()
+    reserved: frozenset[str] = frozenset()  # ids of the prefetched tasks that have not started
+    is_solo: bool = False  # such a worker answers nothing while a task runs
+
+    @property
+    def has_answered(self) -> bool:
+        return self.queues is not None
+
+    @property
+    def is_full(self) -> bool:
+        return 0 < self.slots <= self.active
+
+    @property
+    def has_room(self) -> bool:
+        """Whether it should take a message at once."""
+        return not self.reserved and self.active < max(self.slots, 1)
+
+    def may_consume(self, queue: str) -> bool:
+        return self.queues is None or queue in self.queues
+
+
+@dataclass(frozen=True, slots=True)
+class Survey:
+    """The workers of a broker at one moment. The last four fields are Redis's, and None where it hides them."""
+
+    started: float  # monotonic
+    workers: tuple[WorkerStatus, ...] = ()
+    connections: int | None = None  # of workers, in this database
+    paused: int | None = None  # those of them that do not wait for a message
+    held: int = 0  # unacknowledged messages of all queues
+    orphaned_since: float | None = None  # the server's uptime, if it started after one of those was delivered
+
+    def list_consumers(self, queue: str) -> list[WorkerStatus]:
+        return [worker for worker in self.workers if worker.may_consume(queue)]
+
+
+@dataclass(frozen=True, slots=True)
+class QueueEvidence:
+    """What is known about a queue in which something has been waiting since before two consecutive surveys."""
+
+    queue: str
+    before: Survey
+    after: Survey
+    length: int
+    consumers: int | None = None  # only RabbitMQ counts them
+    was_never_empty: bool = True  # since before the first survey
+    is_still: bool = True  # whether no message was seen to leave it since then
+    moved_ago: float | None = None  # since one last left it during this wait
+    expected_wait: float | None = None
+    waiting_id: str = ""  # of the task that waits, if it is one
+    missing: Sequence[WorkerStatus] = ()  # earlier consumers that the last survey lacks
+    is_missing_connected: bool = False  # whether the broker still has a connection that may be theirs
+    served_ago: float | None = None  # since the queue was last seen to work
+
+
+class Verdict(NamedTuple):
+    cause: Cause
+    is_certain: bool = False  # otherwise long tasks or a burst explain it too, until the wait exceeds its limit
+
+
+def classify_queue(evidence: QueueEvidence, limit: float) -> Verdict:
+    """Return why the queue is not served. `limit` is the longest acceptable wait."""
+    own = evidence.after.list_consumers(evidence.queue)
+    if evidence.consumers == 0:
+        return Verdict(Cause(Code.NO_CONSUMER), is_certain=True)
+    if answering := [worker for worker in own if worker.has_answered]:
+        return _classify_answering(evidence, answering, limit)
+    silent = evidence.missing if evidence.is_missing_connected else ()
+    verdict = None
+    if silent:
+        code = Code.UNKNOWN if any(worker.is_solo for worker in silent) else Code.STALLED
+        verdict = Verdict(Cause(code, name_workers(silent)))
+    elif evidence.consumers is None:
+        verdict = _classify_connections(evidence, own)
+    if not verdict and own and evidence.was_never_empty and list_resting(evidence.before, own) == own:
+        verdict = Verdict(Cause(Code.STALLED, name_workers(own) if len(own) == 1 else ""), len(own) == 1)
+    if verdict and evidence.is_still:
+        return verdict
+    return _describe_backlog(evidence) if _has_moved(evidence, limit) else verdict or Verdict(Cause(Code.UNKNOWN))
+
+
+def list_resting(before: Survey, workers: Iterable[WorkerStatus]) -> list[WorkerStatus]:
+    """Return the workers that had room in an earlier survey too, and have started nothing since."""
+    processed = {worker.name: worker.processed for worker in before.workers if worker.has_room}
+    return [worker for worker in workers if worker.has_room and processed.get(worker.name) == worker.processed]
+
+
+def name_workers(workers: Iterable[WorkerStatus]) -> str:
+    return _join_some(sorted(worker.name for worker in workers))
+
+
+def _classify_answering(evidence: QueueEvidence, workers: list[WorkerStatus], limit: float) -> Verdict:
+    resting = list_resting(evidence.before, workers)
+    if resting == workers and evidence.was_never_empty and evidence.is_still:
+        return Verdict(Cause(Code.STALLED, name_workers(resting)), is_certain=True)
+    blocking = [worker for worker in workers if evidence.waiting_id in worker.reserved] or workers
+    tasks = sorted((task for worker in blocking for task in worker.running), key=lambda task: -task.age)
+    if tasks and all(worker.is_full for worker in blocking) and tasks[-1].age >= limit:
+        running = _join_some([f"{task.name} {spoken(task.age)}" for task in tasks])
+        return Verdict(Cause(Code.POOL_STUCK, f"{name_workers(blocking)}: {running}"))
+    if _has_moved(evidence, limit) or any(worker.is_full for worker in blocking):
+        return _describe_backlog(evidence)
+    return Verdict(Cause(Code.UNKNOWN, name_workers(workers)))  # a rate limit, for example
+
+
+def _classify_connections(evidence: QueueEvidence, beating: Sequence[WorkerStatus]) -> Verdict | None:
+    """Judge by the connections of a Redis whose workers say too little, or return None."""
+    survey = evidence.after
+    if survey.connections is None or not evidence.length:
+        return None
+    unnamed = survey.connections - sum(worker.has_answered for worker in survey.workers)
+    if unnamed > 0 and survey.paused:
+        return Verdict(Cause(Code.STALLED), is_certain=True) if not survey.held and not beating else None
+    # kombu can miss a restart of the broker while its prefetch window is full. It then never reconnects.
+    uptime, served = survey.orphaned_since, evidence.served_ago
+    if uptime is not None and served is not None and served > uptime:
+        names = name_workers(evidence.missing or beating if len(evidence.missing or beating) == 1 else ())
+        return Verdict(Cause(Code.STALLED, f"{names} (broker uptime {spoken(uptime)})".strip()), is_certain=True)
+    if unnamed < len(beating):  # a live worker without a connection
+        return None
+    return Verdict(Cause(Code.NO_CONSUMER), is_certain=not survey.held or bool(evidence.missing))
+
+
+def _has_moved(evidence: QueueEvidence, limit: float) -> bool:
+    return not evidence.is_still or (evidence.moved_ago is not None and evidence.moved_ago < limit)
+
+
+def _describe_backlog(evidence: QueueEvidence) -> Verdict:
+    wait = "" if evidence.expected_wait is None else f", ≈ {spoken(evidence.expected_wait)}"
+    return Verdict(Cause(Code.BACKLOG, f"{evidence.length} msg{wait}"))
+
+
+def _join_some(names: Sequence[str]) -> str:
+    return ", ".join(names[:_NAMED]) + (f" +{len(names) - _NAMED}" if len(names) > _NAMED else "")

@@ -1,0 +1,356 @@
+"""The probe of another application's Celery queue (docs/queues.md).
+
+One probe task at a time travels through the queue, and may outlast many checks. Its state is in the suite's store,
+so every receptor continues where another, or an earlier one, left off.
+"""
+
+import json
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import asdict, dataclass, field
+from functools import cached_property, partial
+
+import redis
+from kombu.connection import Connection
+
+from comun import store
+from comun.brokers.address import BrokerAddress
+from comun.brokers.connection import close, open_connections, translate_errors
+from comun.brokers.health import QueueEvidence, Survey, Verdict, classify_queue, name_workers
+from comun.brokers.survey import count_processed
+from comun.causes import Cause, Code, unpack
+from comun.config.receptor_model import Component
+from comun.config.targets import CeleryQueue, Target
+from comun.errors import ConfigurationError, StoreUnavailable
+from comun.ids import target_key
+from comun.installation import WORK_DIR
+from comun.messages import Reading
+from receptor_de_callcenter.failures import Failure, classify_network_error
+from receptor_de_callcenter.probes.base import BlockingProbe, Probe, get_stuck_limit
+from receptor_de_callcenter.probes.queue_task import QueueView, RabbitProbeTask, RedisProbeTask
+from receptor_de_callcenter.probes.queue_workers import Surveyor, WorkerRoster, get_surveyor
+
+SURVEY_INTERVALS = 6  # checks between two surveys of a healthy queue's workers
+SUSPICION = 5.0  # seconds of waiting after which the workers are surveyed at every check
+EVIDENCE_WAIT = 30.0  # seconds beyond `max_wait` for which a verdict waits for the surveys that give its cause
+REFUSALS = 3  # probes in a row that must vanish
+_SEARCH_PAUSE = 6  # checks between two searches for a queue that is missing
+_RETENTION = 30 * 86_400  # seconds
+
+
+@dataclass(slots=True)
+class _State:
+    """Times are epoch seconds of the store's clock; 0 means never."""
+
+    since: float = 0.0  # the start of the current wait, which a resend does not interrupt
+    sent: float = 0.0  # of the outstanding probe
+    seen: float = 0.0  # the last check
+    served: float = 0.0  # the last reply
+    moved: float = 0.0  # the last time that a message was seen to leave the queue
+    last_wait: float = 0.0  # of the last probe that was executed
+    resends: int = 0
+    vanished: int = 0  # consecutive probes that left the queue and were not executed
+    ahead: int = 0  # messages before the outstanding probe when it was sent
+    drained: int = 0  # messages known to have left since
+    length: int = 0
+    heads: list[int] = field(default_factory=list)
+    late: str = ""  # the packed cause, from a late probe until one is executed in time
+
+
+class QueueProbe(BlockingProbe):
+    """Available unless a probe task waits longer than `max_wait`, or the evidence shows that nothing will run it."""
+
+    is_serial = True
+
+    def __init__(self, target: Target, queue: CeleryQueue) -> None:
+        """Raises ConfigurationError for an address that kombu does not understand."""
+        super().__init__(get_stuck_limit(target))
+        self._target, self._queue = target, queue
+        self._address = BrokerAddress(queue.target, queue.options, queue.tls).within(WORK_DIR)
+        self.host = self._address.connections(target.timeout)[0].hostname or ""
+        kind = RedisProbeTask if self._address.is_redis else RabbitProbeTask
+        self._task = kind(queue.name, target.key, target.interval)
+        location = target_key(repr((queue.shown, queue.options.get("global_keyprefix"))))
+        self._key = f"{store.TARGET_DATA}{target.key}:probe:{location}"
+        self._reply_wait = min(1.0, target.timeout / 4, target.interval / 2, queue.max_wait)
+        self._connection: Connection | None = None
+        self._roster = WorkerRoster(queue.name)
+        self._state = _State()
+        self._clock_offset = 0.0  # the store's clock minus the monotonic one
+        self._nonempty_since: float | None = None  # monotonic seconds
+        self._counted: Survey | None = None  # the last survey that was searched for progress
+        self._missing: tuple[Cause, int] | None = None  # and the checks until the next search
+        self._reading: tuple[int, int] | None = None
+
+    @cached_property
+    def _surveyor(self) -> Surveyor:
+        return get_surveyor(self._address)  # at the first check, in the process that runs it
+
+    def call(self, check_id: str) -> Failure | None:
+        self._reading = None
+        try:
+            with self._hold_state():
+                failure = self._check_with_retry()
+        except StoreUnavailable as exc:  # the suite's own
+            return Failure(Cause(Code.CLIENT, type(exc).__name__))
+        return failure
+
+    def make_reading(self, seconds: float) -> Reading:
+        return Reading(int(seconds * 1e6), *(self._reading or ()))
+
+    def close(self) -> None:
+        with suppress(StoreUnavailable, ConfigurationError), self._hold_state(), self._connect() as connection:
+            state = self._state
+            if (self._address.is_redis or not state.sent) and self._task.withdraw(connection):
+                state.since, state.sent = max(state.since, state.moved), 0.0
+        self._disconnect()
+
+    def _check_with_retry(self) -> Failure | None:
+        """Check the queue. A kept connection may have been closed meanwhile, so its failure does not count."""
+        while True:
+            was_connected = self._connection is not None
+            try:
+                with self._connect() as connection:
+                    cause = self._check(connection)
+            except (StoreUnavailable, ConfigurationError) as exc:
+                self._disconnect()
+                if not was_connected:
+                    return Failure(self._describe_broker_error(exc))
+            else:
+                return Failure(cause) if cause else None
+
+    def _check(self, connection: Connection) -> Cause | None:
+        state, task = self._state, self._task
+        view = task.look(connection, is_sent=bool(state.sent))
+        if missing := self._find_missing(connection, view):
+            return missing
+        now = self._now()
+        if state.since and now - state.seen > self._target.interval + EVIDENCE_WAIT and view.ahead is None:
+            state.since += now - state.seen  # the probe may have run while nobody listened
+        self._note_progress(view, now)
+        if task.take_reply(connection) and state.sent:
+            self._note_reply(now - state.since, known_wait=state.seen - state.since)
+        if view.ahead is not None and not state.since and not state.served:  # sent before the store was emptied
+            state.since = state.sent = now
+        if not state.sent or self._is_probe_gone(view, now):
+            self._send(connection, view)
+        state.seen = now = self._now()
+        self._reading = view.length, int((now - state.since if state.since else state.last_wait) * 1e6)
+        self._follow_workers(connection, view, now)
+        if cause := self._judge_wait(view, now) if state.since else None:
+            return cause
+        stalled = self._roster.list_stalled(self._queue.max_wait)
+        return Cause(Code.WORKER_STALLED, name_workers(stalled)) if stalled else None
+
+    def _find_missing(self, connection: Connection, view: QueueView) -> Cause | None:
+        """Return the cause if the queue does not exist. Sending to it would leave a key in Redis."""
+        if isinstance(self._task, RedisProbeTask):
+            if view.length or self._state.served or self._state.since:
+                return None
+            if self._missing and self._missing[1]:  # the search scans the server
+                self._missing = self._missing[0], self._missing[1] - 1
+                return self._missing[0]
+            if self._task.is_declared(connection):
+                return None
+        elif view.exists:
+            return None
+        else:
+            self._state.since = self._state.sent = 0.0
+        self._missing = Cause(Code.QUEUE_MISSING, self._task.suggest_fix(connection)), _SEARCH_PAUSE
+        return self._missing[0]
+
+    def _note_progress(self, view: QueueView, now: float) -> None:
+        state = self._state
+        left = max(0, state.length - view.length)
+        if not left and any(old and old != new for old, new in zip(state.heads, view.heads, strict=False)):
+            left = 1
+        if view.ahead is not None:
+            left = max(left, state.ahead - view.ahead - state.drained)
+        state.length, state.heads = view.length, list(view.heads)
+        surveys = self._list_surveys_since(state.since)
+        if len(surveys) == 2 and surveys[1] is not self._counted and view.ahead is None:
+            self._counted = surveys[1]
+            left = max(left, count_processed(surveys[0], surveys[1], self._queue.name))
+        if left and state.since:
+            state.drained, state.moved = state.drained + left, now
+        if not view.length:
+            self._nonempty_since = None
+        elif self._nonempty_since is None:
+            self._nonempty_since = time.monotonic()
+
+    def _note_reply(self, wait: float, known_wait: float) -> None:
+        """Note that the probe was executed, after waiting between `known_wait` and `wait` seconds."""
+        state = self._state
+        state.since = state.sent = 0.0
+        state.resends = state.vanished = 0
+        state.served = state.moved = self._now()
+        state.last_wait = min(wait, max(0.0, known_wait) + self._target.interval)
+        if known_wait <= self._queue.max_wait:
+            state.late = ""
+
+    def _is_probe_gone(self, view: QueueView, now: float) -> bool:
+        """Return whether to send another probe, because this one is no longer in the queue and may never be run."""
+        state, age = self._state, now - self._state.sent
+        is_redis, patience = self._address.is_redis, self._queue.max_wait / 2
+        if view.ahead is not None or (view.length and not is_redis and state.drained <= state.ahead):
+            return False
+        if age < min(2.0**state.resends, max(patience, 60.0)):
+            return False
+        surveys = self._list_surveys_since(state.sent)
+        own = surveys[-1].list_consumers(self._queue.name) if surveys else []
+        if any(self._task.id in worker.reserved for worker in own):
+            return False
+        if is_redis:
+            has_vanished = not view.is_probe_held
+        else:
+            are_all_known = len(own) >= (view.consumers or 0) and all(w.has_answered or not w.active for w in own)
+            has_vanished = are_all_known and not view.length
+            if not has_vanished and (self._roster.is_missing_connected or age < patience * 2**state.resends):
+                return False  # a consumer may hold it, and would return it to the queue beside the new one
+        state.resends = min(state.resends + 1, 20)
+        state.vanished = state.vanished + 1 if has_vanished and view.consumers != 0 else 0
+        return True
+
+    def _send(self, connection: Connection, view: QueueView) -> None:
+        state = self._state
+        state.sent, state.ahead, state.drained = self._now(), view.length, 0
+        state.since, state.seen = state.since or state.sent, state.sent
+        self._save_state()  # first, so that a crash cannot make the next check send a second probe
+        if self._run_probe(connection, time.monotonic() + self._reply_wait):
+            self._note_reply(wait := self._now() - state.since, known_wait=wait)
+
+    def _run_probe(self, connection: Connection, deadline: float) -> bool:
+        """Send the probe, and return whether its reply arrives before `deadline`, in monotonic seconds."""
+        self._task.send(connection)
+        pause = 0.002
+        while (remaining := deadline - time.monotonic()) > 0:
+            time.sleep(min(pause, remaining))
+            if self._task.take_reply(connection):
+                return True
+            pause = min(0.1, pause * 1.5)
+        return False
+
+    def _follow_workers(self, connection: Connection, view: QueueView, now: float) -> None:
+        state, interval = self._state, self._target.interval
+        if self._surveyor.latest:
+            self._roster.update(self._surveyor.latest[-1], view.consumers)
+        self._roster.offer_work(partial(self._offer_work, connection))
+        is_waiting = state.since and now - state.since >= min(SUSPICION, self._queue.max_wait / 4)
+        if is_waiting or self._roster.is_in_doubt:
+            count = 2 if is_waiting and not self._list_surveys_since(state.since) else 1
+            self._surveyor.request(time.monotonic() - interval / 2, count)
+        else:
+            self._surveyor.request(time.monotonic() - SURVEY_INTERVALS * interval)
+
+    def _offer_work(self, connection: Connection, count: int) -> bool:
+        """Run `count` probes, one after another, unless the application's own messages have been waiting."""
+        if self._state.since:
+            return self._nonempty_since is not None and time.monotonic() - self._nonempty_since > self._reply_wait * 1.5
+        deadline, state = time.monotonic() + self._reply_wait, self._state
+        state.since = state.sent = self._now()
+        self._save_state()
+        if is_done := all(self._run_probe(connection, deadline) for _number in range(count)):
+            state.since = state.sent = 0.0
+        return is_done
+
+    def _judge_wait(self, view: QueueView, now: float) -> Cause | None:
+        """Return the cause if the outstanding probe makes the target unavailable."""
+        state, overdue = self._state, now - self._state.since - self._queue.max_wait
+        verdict = self._classify(view, now)
+        if verdict is None and overdue > EVIDENCE_WAIT:
+            verdict = Verdict(Cause(Code.UNKNOWN))
+        if verdict and overdue > 0:
+            state.late = verdict.cause.packed
+        if verdict and verdict.is_certain:
+            return verdict.cause
+        if state.late and overdue <= 0 and (verdict is None or verdict.cause.code is not Code.BACKLOG):
+            return unpack(state.late)  # a young probe shows no cause of its own yet
+        return (verdict.cause if verdict else unpack(state.late)) if state.late else None
+
+    def _classify(self, view: QueueView, now: float) -> Verdict | None:
+        """Return why the probe waits, or None until the workers have been surveyed twice."""
+        state = self._state
+        if view.consumers == 0:
+            return Verdict(Cause(Code.NO_CONSUMER), is_certain=True)
+        if len(surveys := self._list_surveys_since(state.since)) < 2:
+            return None
+        before, after = surveys
+        if state.vanished >= REFUSALS - 1 and not view.length and not view.is_probe_held:
+            return Verdict(Cause(Code.PROBE_REFUSED), is_certain=state.vanished >= REFUSALS)
+        rate = state.drained / (now - state.sent) if now > state.sent else 0.0
+        evidence = QueueEvidence(
+            self._queue.name,
+            before,
+            after,
+            view.length,
+            view.consumers,
+            was_never_empty=self._nonempty_since is not None and self._nonempty_since <= after.started,
+            is_still=state.moved - self._clock_offset < before.started,
+            moved_ago=now - state.moved if state.moved > state.since else None,
+            expected_wait=view.length / rate if rate else None,
+            waiting_id=self._task.id,
+            missing=self._roster.missing,
+            is_missing_connected=self._roster.is_missing_connected,
+            served_ago=now - state.served if state.served else None,
+        )
+        return classify_queue(evidence, self._queue.max_wait)
+
+    def _list_surveys_since(self, moment: float) -> list[Survey]:
+        return [survey for survey in self._surveyor.latest if moment and survey.started + self._clock_offset >= moment]
+
+    def _now(self) -> float:
+        return time.monotonic() + self._clock_offset
+
+    def _describe_broker_error(self, exc: Exception) -> Cause:
+        """Name the error without its message, which may quote the address."""
+        if network := classify_network_error(exc, self.host):
+            return Cause(Code.BROKER, f"{network.code.value} {network.detail}".strip())
+        return Cause(Code.BROKER, type(exc.__cause__ or exc).__name__)
+
+    @contextmanager
+    def _connect(self) -> Iterator[Connection]:
+        self._connection = self._connection or next(open_connections(self._address, self._target.timeout / 3))
+        with translate_errors():
+            yield self._connection
+
+    def _disconnect(self) -> None:
+        if self._connection:
+            close(self._connection)
+        self._connection = None
+
+    @contextmanager
+    def _hold_state(self) -> Iterator[None]:
+        """Load the state under a lock that excludes other receptors, and save it. Raises StoreUnavailable."""
+        client, lock, timeout = self._get_store(), f"{self._key}:lock", self._target.timeout
+        deadline = time.monotonic() + timeout / 2
+        with store.translate_errors():
+            while not client.set(lock, 1, nx=True, px=int(timeout * 1_000)):
+                if time.monotonic() > deadline:
+                    raise StoreUnavailable("another receptor is checking this queue")
+                time.sleep(0.05)
+            text, (seconds, microseconds) = client.pipeline(transaction=False).get(self._key).time().execute()
+        self._clock_offset, self._state = seconds + microseconds / 1e6 - time.monotonic(), _State()
+        with suppress(TypeError, ValueError):
+            self._state = _State(**json.loads(text))
+        try:
+            yield
+        finally:
+            self._save_state()
+            with store.translate_errors():
+                client.delete(lock)
+
+    def _save_state(self) -> None:
+        with suppress(redis.RedisError):  # a store that is away is reported when the lock is released
+            self._get_store().set(self._key, json.dumps(asdict(self._state)), ex=_RETENTION)
+
+    def _get_store(self) -> redis.Redis:
+        if self.store is None:
+            raise TypeError("the probe of a queue needs the suite's store")
+        return self.store
+
+
+def build_probe(target: Target, component: Component) -> Probe:
+    if not isinstance(component, CeleryQueue):
+        raise TypeError(f"{target.name} is not a queue target")
+    return QueueProbe(target, component)

@@ -1,0 +1,164 @@
+"""Send a probe task through an application's queue and look for its reply, on Redis or on RabbitMQ.
+
+The task is Celery's built-in `celery.accumulate`, linked to a reply that lands in a queue of ours. Replies are counted
+and deleted, never decoded. The application's queue is only measured and appended to.
+"""
+
+import base64
+import difflib
+import json
+import zlib
+from typing import Any, NamedTuple
+
+from kombu import Producer
+from kombu.connection import Connection
+
+from comun.brokers.bindings import find_other_locations, pick_nearest_location, read_own_location
+from comun.brokers.connection import get_redis_channel, make_redis_client
+from comun.brokers.health import PROBE_ID_PREFIX
+from comun.brokers.queues import list_queue_keys, read_queue_state
+
+_HEAD = 1_000  # messages at the head of a Redis list that are searched for a probe that a worker has returned
+_SHORTEST_EXPIRY = 60  # seconds without a check after which RabbitMQ deletes the reply queue
+
+
+class QueueView(NamedTuple):
+    """The queue at one moment."""
+
+    length: int
+    consumers: int | None = None  # RabbitMQ
+    exists: bool = True
+    heads: tuple[int, ...] = ()  # Redis: a hash of the next message of each priority
+    ahead: int | None = None  # Redis: messages before the probe; None if it is not in the queue
+    is_probe_held: bool = False  # Redis: a worker has taken the probe and has not acknowledged it
+
+
+class ProbeTask:
+    """One target's probe. Its id never changes, so a result backend that records every start keeps one row."""
+
+    def __init__(self, queue: str, key: str, interval: float) -> None:
+        self.id = f"{PROBE_ID_PREFIX}0000{key}"
+        self._queue = queue
+        self._expiry = max(_SHORTEST_EXPIRY, int(5 * interval))
+        self._reply_queue = f"availability-probe.{key}.{self._expiry}"
+        self._headers = {
+            **{"lang": "py", "task": "celery.accumulate", "shadow": "availability.probe", "ignore_result": True},
+            **{"id": self.id, "root_id": self.id, "argsrepr": "()", "kwargsrepr": "{}"},
+        }
+        # Without a type other than `direct`, Celery would replace the empty exchange's key with its default queue.
+        route = {"exchange": "", "exchange_type": "topic", "routing_key": self._reply_queue, "declare": []}
+        options = {**route, "task_id": f"{PROBE_ID_PREFIX}0001{key}", "ignore_result": True, "serializer": "json"}
+        reply = {"task": "availability.probe_reply", "args": [], "kwargs": {}, "options": options, "immutable": True}
+        self._body = json.dumps([[], {}, {"callbacks": [reply], "errbacks": None, "chain": None, "chord": None}])
+
+    def look(self, connection: Connection, *, is_sent: bool) -> QueueView:
+        """Measure the queue. With `is_sent`, also search for the probe where that is harmless."""
+        raise NotImplementedError
+
+    def send(self, connection: Connection) -> None:
+        raise NotImplementedError
+
+    def take_reply(self, connection: Connection) -> bool:
+        """Delete the replies, and return whether there was one."""
+        raise NotImplementedError
+
+    def withdraw(self, connection: Connection) -> bool:
+        """Delete what can be deleted of ours, and return whether that included a waiting probe."""
+        raise NotImplementedError
+
+    def suggest_fix(self, connection: Connection) -> str:
+        """Return the likely mistake in the address of a queue that does not exist, such as `db 0 → 2`."""
+        raise NotImplementedError
+
+
+class RedisProbeTask(ProbeTask):
+    """The message is the same bytes each time, so that the server can find it in a long list."""
+
+    def look(self, connection: Connection, *, is_sent: bool) -> QueueView:
+        client, channel = make_redis_client(connection), get_redis_channel(connection)
+        keys = list_queue_keys(channel, self._queue)
+        pipe = client.pipeline()  # a transaction: a message that moves meanwhile is seen once
+        for key in keys:
+            pipe.llen(key).lindex(key, -1)
+        pipe.hexists(f"{channel.global_keyprefix}{channel.unacked_key}", self.id)
+        pipe.lpos(keys[0], self._build_envelope(), maxlen=0 if is_sent else _HEAD)
+        *lists, is_held, index = pipe.execute()
+        lengths, heads = lists[::2], tuple(zlib.crc32(head or b"") for head in lists[1::2])
+        ahead = None if index is None else lengths[0] - index - 1
+        if ahead is None and is_sent and lengths[0] and not is_held:
+            ahead = next((position for position, _message in self._find_returned(client, keys[0])), None)
+        return QueueView(sum(lengths), heads=heads, ahead=ahead, is_probe_held=is_held)
+
+    def is_declared(self, connection: Connection) -> bool:
+        """Return whether a worker or a client has declared the queue. It may scan the database."""
+        return self._queue in read_own_location(connection, [self._queue]).bound.queues
+
+    def send(self, connection: Connection) -> None:
+        key = list_queue_keys(get_redis_channel(connection), self._queue)[0]
+        make_redis_client(connection).lpush(key, self._build_envelope())
+
+    def take_reply(self, connection: Connection) -> bool:
+        keys = list_queue_keys(get_redis_channel(connection), self._reply_queue)
+        return bool(make_redis_client(connection).delete(*keys))
+
+    def withdraw(self, connection: Connection) -> bool:
+        client, key = make_redis_client(connection), list_queue_keys(get_redis_channel(connection), self._queue)[0]
+        copies = [self._build_envelope(), *(message for _position, message in self._find_returned(client, key))]
+        removed = sum(client.lrem(key, 0, message) for message in copies)
+        return self.take_reply(connection) or bool(removed)
+
+    def suggest_fix(self, connection: Connection) -> str:
+        own = read_own_location(connection, [self._queue])
+        if other := pick_nearest_location(own, find_other_locations(connection, [self._queue])):
+            changes = [f"db {own.database} → {other.database}"] * (other.database != own.database)
+            return ", ".join(changes + [f'prefix "{own.prefix}" → "{other.prefix}"'] * (other.prefix != own.prefix))
+        similar = difflib.get_close_matches(self._queue, own.bound.queues, cutoff=0)
+        return f'queue "{self._queue}"' + "".join(f' → "{name}"' for name in similar[:1])
+
+    def _find_returned(self, client: Any, key: str) -> list[tuple[int, bytes]]:
+        """Return the position and bytes of probes near the head. kombu puts a message back there, rewritten."""
+        head = reversed(client.lrange(key, -_HEAD, -1))
+        return [(position, message) for position, message in enumerate(head) if self.id.encode() in message]
+
+    def _build_envelope(self) -> str:
+        properties = {
+            **{"correlation_id": self.id, "delivery_tag": self.id, "delivery_mode": 2, "priority": 0},
+            **{"delivery_info": {"exchange": "", "routing_key": self._queue}, "body_encoding": "base64"},
+        }
+        body = base64.b64encode(self._body.encode()).decode()
+        content = {"content-encoding": "utf-8", "content-type": "application/json"}
+        return json.dumps({"body": body, **content, "headers": self._headers, "properties": properties})
+
+
+class RabbitProbeTask(ProbeTask):
+    """A waiting message cannot be seen or removed without consuming those before it."""
+
+    def look(self, connection: Connection, *, is_sent: bool) -> QueueView:
+        messages, consumers = read_queue_state(connection, self._queue)
+        return QueueView(messages or 0, consumers, exists=messages is not None)
+
+    def send(self, connection: Connection) -> None:
+        Producer(connection.default_channel, auto_declare=False).publish(  # type: ignore[no-untyped-call]
+            self._body,
+            routing_key=self._queue,
+            headers=self._headers,
+            content_type="application/json",
+            content_encoding="utf-8",
+            correlation_id=self.id,
+            delivery_mode=2,
+        )
+
+    def take_reply(self, connection: Connection) -> bool:
+        # Each declaration renews the queue's expiry. It is not exclusive, so it outlasts a restart of the suite.
+        arguments = {"x-expires": self._expiry * 1_000, "x-queue-type": "classic"}
+        channel: Any = connection.default_channel
+        declared = channel.queue_declare(self._reply_queue, durable=True, auto_delete=False, arguments=arguments)
+        return bool(declared.message_count and channel.queue_purge(self._reply_queue))
+
+    def withdraw(self, connection: Connection) -> bool:
+        channel: Any = connection.default_channel
+        channel.queue_delete(self._reply_queue)
+        return False
+
+    def suggest_fix(self, connection: Connection) -> str:
+        return f'vhost "{connection.virtual_host}", queue "{self._queue}"'

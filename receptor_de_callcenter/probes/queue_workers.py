@@ -1,0 +1,131 @@
+"""Follow the workers of a watched queue from survey to survey, and find a stalled one among healthy ones."""
+
+import os
+import threading
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from math import inf
+from weakref import WeakValueDictionary
+
+from comun.brokers.address import BrokerAddress
+from comun.brokers.health import Survey, WorkerStatus, list_resting
+from comun.brokers.survey import take_survey
+from comun.errors import SuiteError
+
+STRIKES = 3  # consecutive offers of work that a worker with room must ignore
+_MOST_SWEPT = 50  # workers; a sweep of more would not fit into a check
+
+
+class Surveyor:
+    """Surveys one broker in the background, for all its targets. Thread-safe; times are monotonic seconds."""
+
+    def __init__(self, address: BrokerAddress) -> None:
+        self.latest: tuple[Survey, ...] = ()  # at most two, the older first
+        self._address = address
+        self._tried_at = -inf
+        self._lock = threading.Lock()
+
+    def request(self, after: float, count: int = 1) -> None:
+        """Take `count` surveys, unless one is under way or has started since `after`."""
+        if self._tried_at < after and self._lock.acquire(blocking=False):
+            self._tried_at = time.monotonic()
+            try:
+                threading.Thread(target=self._survey, args=(count,), name="survey", daemon=True).start()
+            except RuntimeError:
+                self._lock.release()
+                raise
+
+    def _survey(self, count: int) -> None:
+        try:
+            with suppress(SuiteError):  # the checks report a broker that is away
+                for _number in range(count):
+                    known = sum(worker.has_answered for survey in self.latest[-1:] for worker in survey.workers)
+                    self.latest = (*self.latest[-1:], take_survey(self._address, known))
+        finally:
+            self._lock.release()
+
+
+_surveyors: WeakValueDictionary[str, Surveyor] = WeakValueDictionary()
+
+
+def get_surveyor(address: BrokerAddress) -> Surveyor:
+    """Return this process's surveyor of a broker."""
+    return _surveyors.setdefault(repr((os.getpid(), address.url, address.options, address.tls)), Surveyor(address))
+
+
+class WorkerRoster:
+    """The consumers of one queue.
+
+    A worker can stall in two ways. It falls silent and stays connected: then it is `missing`. Or it answers and takes
+    no message: then it gets a strike each time that it had room while work was on offer.
+    """
+
+    def __init__(self, queue: str) -> None:
+        self.is_missing_connected = False
+        self._queue = queue
+        self._survey: Survey | None = None
+        self._present: list[WorkerStatus] = []
+        self._missing: dict[str, tuple[WorkerStatus, float]] = {}  # name → its last status, and when it was missed
+        self._unnamed = 0  # connections that belonged to no surveyed worker while none was missing
+        self._suspects: list[WorkerStatus] = []
+        self._offer: tuple[Survey, float] | None = None  # the survey before work was offered, and the offer's end
+        self._strikes: dict[str, int] = {}
+
+    @property
+    def missing(self) -> list[WorkerStatus]:
+        return [worker for worker, _since in self._missing.values()]
+
+    @property
+    def is_in_doubt(self) -> bool:
+        """Whether the next survey should not wait for its turn."""
+        return self.is_missing_connected or bool(self._strikes)
+
+    def update(self, survey: Survey, consumers: int | None) -> None:
+        """Take the latest survey. `consumers` is RabbitMQ's count for the queue."""
+        if survey is self._survey:
+            return
+        before, self._survey = self._survey, survey
+        own = survey.list_consumers(self._queue)
+        self._update_missing(survey, own, consumers)
+        answering = [worker for worker in own if worker.has_answered]
+        if self._offer and survey.started > self._offer[1]:
+            resting = list_resting(self._offer[0], answering)
+            self._strikes = {worker.name: self._strikes.get(worker.name, 0) + 1 for worker in resting}
+            self._offer = None
+        self._suspects = list_resting(before, answering) if before and 1 < len(answering) <= _MOST_SWEPT else []
+        self._strikes = {
+            worker.name: self._strikes[worker.name] for worker in self._suspects if worker.name in self._strikes
+        }
+
+    def offer_work(self, offer: Callable[[int], bool]) -> None:
+        """If a worker is suspect, call `offer` with the number of tasks that must reach every worker with room.
+
+        It returns whether they were offered. Both brokers serve waiting consumers in turn.
+        """
+        if self._survey and self._suspects and not self._offer and offer(2 * len(self._present)):
+            self._offer = self._survey, time.monotonic()
+
+    def list_stalled(self, limit: float) -> list[WorkerStatus]:
+        """Return the stalled workers. Silence counts after `limit` seconds: a graceful shutdown is silent too."""
+        latest = self._survey.started if self._survey else 0.0
+        silent = [
+            worker
+            for worker, since in self._missing.values()
+            if self.is_missing_connected and worker.has_answered and not worker.is_solo and latest - since >= limit
+        ]
+        return silent + [worker for worker in self._present if self._strikes.get(worker.name, 0) >= STRIKES]
+
+    def _update_missing(self, survey: Survey, own: list[WorkerStatus], consumers: int | None) -> None:
+        names = {worker.name for worker in survey.workers}
+        self._missing = {name: entry for name, entry in self._missing.items() if name not in names}
+        gone = {worker.name: (worker, survey.started) for worker in self._present if worker.name not in names}
+        self._present = own
+        unnamed = (survey.connections or 0) - len(survey.workers) if consumers is None else consumers - len(own)
+        self.is_missing_connected = bool(self._missing or gone) and unnamed > self._unnamed
+        if self.is_missing_connected or not own:
+            self._missing = gone if gone and not self.is_missing_connected else self._missing | gone
+        else:
+            self._missing = {}
+        if not self._missing:
+            self._unnamed = unnamed if own else 0

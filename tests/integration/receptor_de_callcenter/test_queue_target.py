@@ -1,0 +1,267 @@
+"""A queue target against real Celery workers: each cause, and only that cause."""
+
+import signal
+import sys
+import time
+from contextlib import closing
+from urllib.parse import urlsplit
+
+import pytest
+import redis
+
+from comun import store
+from comun.brokers.address import BrokerAddress
+from comun.brokers.connection import connect
+from comun.brokers.queues import read_queue_state
+from comun.brokers.survey import diagnose_queues
+from comun.causes import Cause, Code
+from tests.support import sentinels
+from tests.support.packaging import UV, run
+from tests.support.rabbitmq import rabbitmq
+from tests.support.servers import redis_server
+from tests.support.tls import certificate, ended_here
+from tests.support.waiting import free_port, wait_until
+from tests.support.watched_queue import Application, Watch
+
+BLIND = ("--without-gossip", "--without-heartbeat")
+
+
+@pytest.fixture(scope="module")
+def rabbit(tmp_path_factory):
+    with rabbitmq(tmp_path_factory.mktemp("rabbitmq")) as server:
+        yield server
+
+
+@pytest.fixture
+def redis_url(tmp_path):
+    with redis_server(tmp_path) as port:
+        yield f"redis://127.0.0.1:{port}/2"
+
+
+@pytest.fixture(params=["redis", pytest.param("rabbitmq", marks=pytest.mark.elsewhere)])
+def url(request):
+    return request.getfixturevalue("redis_url") if request.param == "redis" else request.getfixturevalue("rabbit").url
+
+
+@pytest.fixture
+def make_app(tmp_path):
+    applications = []
+    yield lambda url: applications.append(Application(url, tmp_path)) or applications[-1]
+    for application in applications:
+        application.close()
+
+
+@pytest.fixture
+def app(url, make_app):
+    return make_app(url)
+
+
+@pytest.fixture
+def redis_app(redis_url, make_app):
+    return make_app(redis_url)
+
+
+@pytest.fixture
+def watch(broker_url):
+    watches = []
+    yield lambda app, **keys: watches.append(Watch(app, store.connect(broker_url), **keys)) or watches[-1]
+    for made in watches:
+        made.probe.close()
+
+
+def measure(app):
+    if app.url.startswith("redis"):
+        return redis.Redis.from_url(app.url).llen(app.queue)
+    with connect(BrokerAddress(app.url)) as connection:
+        return read_queue_state(connection, app.queue).messages
+
+
+def test_without_a_consumer_one_probe_waits_also_across_restarts(app, watch):
+    worker, target = app.start_worker(), watch(app)
+    target.await_health(workers=1)
+    worker.terminate()
+    worker.wait(60)
+    assert target.await_cause() == Cause(Code.NO_CONSUMER)
+    app.send(0, 0)
+    for is_graceful in (False, True, False):
+        if is_graceful:
+            target.probe.close()
+        target.restart()
+        assert target.check_for(1.5) <= {None, Code.NO_CONSUMER}
+    assert (measure(app), target.reading.length) == (3, 3)
+    app.start_worker()
+    target.await_health()
+    wait_until(lambda: app.count_started() == 2, 10)
+
+
+def test_a_backlog_pages_only_beyond_max_wait_and_until_a_probe_is_in_time(app, watch):
+    app.start_worker()
+    patient, strict = watch(app, name="patient"), watch(app, max_wait="3s")
+    strict.await_health(workers=1)
+    app.send(*[0.5] * 400)
+    assert patient.check() is None
+    cause = strict.await_cause()
+    length, _mark, wait = cause.detail.partition(" msg, ≈ ")
+    assert (cause.code, int(length) > 100, "min" in wait) == (Code.BACKLOG, True, True)
+    assert (patient.check_for(6), strict.check_for(1)) == ({None}, {Code.BACKLOG})
+    assert strict.reading.wait > 3e6
+    app.release()
+    strict.await_health()
+
+
+def test_a_long_task_pages_only_beyond_max_wait_and_is_named(app, watch):
+    app.start_worker()
+    patient, strict = watch(app, name="patient"), watch(app, max_wait="3s")
+    strict.await_health(workers=1)
+    app.send(600)
+    wait_until(app.count_started, 10)
+    assert patient.check() is None
+    cause = strict.await_cause()
+    assert (cause.code, cause.detail.startswith("one@test: shop.work ")) == (Code.POOL_STUCK, True)
+    assert patient.check_for(6) == {None}
+    assert diagnose_queues(BrokerAddress(app.url), [app.queue], 3)[app.queue].cause.code is Code.POOL_STUCK
+    app.release()
+    strict.await_health()
+
+
+def test_a_frozen_worker_is_stalled_and_named(app, watch):
+    worker, target = app.start_worker(), watch(app, max_wait="2s")
+    target.await_health(workers=1)
+    worker.send_signal(signal.SIGSTOP)
+    assert target.await_cause() == Cause(Code.STALLED, "one@test")
+    worker.send_signal(signal.SIGCONT)
+    target.await_health()
+
+
+def test_a_worker_that_answers_and_does_not_poll_is_stalled_without_waiting_for_max_wait(redis_app, watch):
+    redis_app.start_worker()
+    target = watch(redis_app)
+    target.await_health(workers=1)
+    redis_app.command("stop_polling", "one")
+    assert target.await_cause() == Cause(Code.STALLED, "one@test")
+
+
+@pytest.mark.parametrize("fault", ["stop_polling", "freeze"])
+def test_one_stalled_worker_among_healthy_ones_is_named_and_one_that_leaves_is_not(app, watch, fault):
+    workers = [app.start_worker(name=name) for name in ("one", "two", "three")]
+    target = watch(app, max_wait="8s")
+    target.await_health(workers=3)
+    app.kill(workers[2])
+    target.await_health(workers=2)
+    assert set(target.codes) == {None}
+    if fault == "freeze":
+        workers[1].send_signal(signal.SIGSTOP)
+    else:
+        app.command(fault, "two")
+    assert target.await_cause() == Cause(Code.WORKER_STALLED, "two@test")
+
+
+def test_the_hang_of_kombu_after_a_broker_restart_is_a_stall(tmp_path, make_app, watch):
+    durable = ("--appendonly", "yes", "--appendfsync", "always")
+    settings = {"task_acks_late": True, "worker_prefetch_multiplier": 1, "worker_enable_remote_control": False}
+    with redis_server(tmp_path, *durable) as port:
+        app = make_app(f"redis://127.0.0.1:{port}/0")
+        app.start_worker(*BLIND, **settings)
+        target = watch(app)
+        target.await_health()
+        app.send(600, 0)
+        wait_until(app.count_started, 10)
+    assert target.check() == Cause(Code.BROKER, "refused")
+    app.release()
+    wait_until(lambda: "Couldn't ack" in (tmp_path / "one.log").read_text(), 10)
+    with redis_server(tmp_path, *durable, port=port):
+        assert target.await_cause().code is Code.STALLED
+        assert app.count_started() == 1
+
+
+def test_without_remote_control_a_long_task_is_unknown(app, watch):
+    app.start_worker(*BLIND, worker_enable_remote_control=False, worker_prefetch_multiplier=1, task_acks_late=True)
+    target = watch(app, max_wait="2s")
+    target.await_health()
+    app.send(600)
+    wait_until(app.count_started, 10)
+    assert target.await_cause() == Cause(Code.UNKNOWN)
+
+
+def test_an_application_that_refuses_json_is_not_called_stalled(app, watch):
+    app.start_worker(accept_content=["pickle"], task_serializer="pickle")
+    assert watch(app).await_cause() == Cause(Code.PROBE_REFUSED)
+
+
+def test_a_wrong_address_is_named_and_nothing_is_sent(redis_app, watch):
+    app, client = redis_app, redis.Redis.from_url(redis_app.url)
+    app.settings["broker_transport_options"] = {"global_keyprefix": "shop:"}
+    app.send(0)
+    keys = set(client.keys())
+    for wrong, fix in [
+        ({}, 'prefix "" → "shop:"'),
+        ({"prefix": "shop:", "broker": app.url[:-1] + "0"}, "db 0 → 2"),
+        ({"prefix": "shop:", "queue": app.queue[1:]}, f'queue "{app.queue[1:]}" → "{app.queue}"'),
+    ]:
+        assert watch(app, **wrong).check() == Cause(Code.QUEUE_MISSING, fix)
+    assert (set(client.keys()), list(client.info("keyspace"))) == (keys, ["db2"])
+    assert watch(app, broker=f"redis://:s3cr3t@127.0.0.1:{free_port()}").check() == Cause(Code.BROKER, "refused")
+    wrong_login = watch(app, broker=app.url.replace("//", "//nobody:s3cr3t@"))
+    assert wrong_login.check() == Cause(Code.BROKER, "AuthenticationError")
+    assert "s3cr3t" not in wrong_login.target.shown + repr(wrong_login.target)
+
+
+@pytest.mark.elsewhere
+def test_a_missing_rabbitmq_queue_is_not_created(rabbit, make_app, watch):
+    app = make_app(rabbit.url)
+    assert watch(app).check() == Cause(Code.QUEUE_MISSING, f'vhost "/", queue "{app.queue}"')
+    assert measure(app) is None
+    assert watch(app, broker=rabbit.url[:-1] + "other").check() == Cause(Code.BROKER, "NotAllowed")
+
+
+def test_watching_leaves_no_key_and_no_result_and_returns_no_message(redis_app, watch):
+    app, client = redis_app, redis.Redis.from_url(redis_app.url)
+    options = {"global_keyprefix": "shop:", "sep": ":", "priority_steps": [0, 5], "visibility_timeout": 86_400}
+    app.start_worker(
+        broker_transport_options=options, result_backend=app.url, task_routes={"*": {"queue": app.queue, "priority": 5}}
+    )
+    app.send(0, countdown=80_000, ignore_result=True)
+    (tag,) = wait_until(lambda: client.zrange("shop:unacked_index", 0, -1), 10)
+    client.zadd("shop:unacked_index", {tag: time.time() - 7_200})  # beyond the default visibility timeout
+    keys = {key for key in client.scan_iter() if b"mutex" not in key}
+    client.delete("shop:unacked_mutex")
+    target = watch(app, transport_options={"global_keyprefix": "shop:", "sep": ":", "priority_steps": [0, 5]})
+    target.await_health(workers=1)
+    assert target.reading.length == 0
+    target.probe.close()
+    wait_until(lambda: {key for key in client.scan_iter() if b"mutex" not in key} == keys, 10)
+    assert client.zscore("shop:unacked_index", tag) < time.time() - 7_000
+
+
+@pytest.mark.elsewhere
+def test_a_queue_behind_tls_is_watched(redis_app, watch, tmp_path):
+    redis_app.start_worker()
+    made, key = certificate(tmp_path)
+    with ended_here(made, key, urlsplit(redis_app.url).port) as port:
+        broker = f"rediss://127.0.0.1:{port}/2"
+        watch(redis_app, broker=broker, ssl={"cert_reqs": "CERT_REQUIRED", "ca_certs": str(made)}).await_health(1)
+        untrusted = watch(redis_app, name="untrusted", broker=broker, ssl={"cert_reqs": "CERT_REQUIRED"}).check()
+    assert (untrusted.code, untrusted.detail.startswith("tls")) == (Code.BROKER, True)
+
+
+@pytest.mark.elsewhere
+def test_a_queue_behind_sentinels_is_watched(make_app, watch, tmp_path):
+    with sentinels.watched(tmp_path) as servers:
+        login, _mark, rest = servers.url.rpartition("@")
+        app = make_app(";".join(f"{login}@{host}/1" for host in rest.partition("/")[0].split(",")))
+        app.start_worker(broker_transport_options={"master_name": sentinels.NAME})
+        watch(app, transport_options={"master_name": sentinels.NAME}).await_health(workers=1)
+        app.close()
+
+
+@pytest.mark.elsewhere
+def test_celery_5_2_runs_the_probe_and_shows_a_stuck_pool(url, watch, tmp_path):
+    run(UV, "venv", "--python", sys.executable, cwd=tmp_path)
+    run(UV, "pip", "install", "celery[redis]==5.2.7", cwd=tmp_path)
+    with closing(Application(url, tmp_path, tmp_path / ".venv" / "bin" / "python")) as app:
+        app.start_worker()
+        target = watch(app, max_wait="2s")
+        target.await_health(workers=1)
+        app.send(600)
+        wait_until(app.count_started, 10)
+        assert target.await_cause().code is Code.POOL_STUCK
