@@ -22,6 +22,7 @@ TIMEOUT = 10.0  # seconds for one attempt
 ATTEMPTS = 10
 FIRST_PAUSE = 1.0  # seconds before the first retry; doubles each time, for 8.5 minutes in all
 LONGEST_RETRY_AFTER = 3_600.0  # seconds
+RATE_LIMIT_PAUSE = 30.0  # seconds
 FAILURES = (OSError, ValueError, subprocess.SubprocessError)  # the errors of a failed delivery
 
 Deliver = Callable[[Mapping[str, Any]], None]
@@ -82,6 +83,8 @@ def deliver_with_retries(
 
 def read_retry_after(failure: Exception, now: float) -> float:
     """Return the seconds that a refusal's Retry-After header asks for, as a number or a date; 0 without one."""
+    if isinstance(failure, DeliveryFailed):  # Apprise does not pass the header on
+        return RATE_LIMIT_PAUSE if str(failure) == "HTTP 429" else 0.0
     response = getattr(failure, "response", None)
     text = "" if response is None else response.headers.get("Retry-After", "").strip()
     with suppress(ValueError, OverflowError):

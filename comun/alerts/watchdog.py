@@ -88,7 +88,8 @@ class Watchdog:
         if alert := self._judge.observe(facts, now, time.time()):
             self._send(alert)
         is_ping_due = now - self._pinged_at >= self._settings.alert_ping_interval - TICK / 2
-        if self._settings.alert_ping_url and self._judge.is_working and is_ping_due:
+        has_checks = self._settings.monitor_interval or (facts.report and facts.report.total)
+        if self._settings.alert_ping_url and has_checks and self._judge.is_working and is_ping_due:
             self._pinged_at = now
             self._pinger.wake()
         if self._state_file and now - self._touched_at >= TOUCH:

@@ -104,10 +104,10 @@ def read_names(settings: Settings) -> dict[str, str]:
 def follow_names(settings: Settings) -> Callable[[], Mapping[str, str]]:
     """Return a function that gives `read_names` for the version in force: the same object until that changes."""
     settings = _join_running_suite(settings)
-    if accepted := _find_accepted(settings):
-        return _FollowedFile(accepted, _read_names).get
-    names = _read_names(Path(settings.targets)) if settings.targets else {}
-    return lambda: names
+    if not settings.targets:
+        names: dict[str, str] = {}
+        return lambda: names
+    return _FollowedFile(_find_accepted(settings) or Path(settings.targets), _read_names).get
 
 
 def read(path: Path, lookup: Callable[[str], str | None], *, timeout: float = 2.0, deadline: float = 30.0) -> Targets:

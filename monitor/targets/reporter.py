@@ -48,7 +48,7 @@ class Reporter:
         report = MonitoringReport(
             at=now,
             total=len(named),
-            up=sum(state.label == "up" and not target.is_stale(state, now) for target, state in named),
+            up=sum(state.label == "up" and now - state.checked / 1e6 <= target.normal_gap for target, state in named),
             down=len(down),
             late=len(late),
             in_maintenance=periods.count_covered((target.key for target, _state in named), now),

@@ -67,6 +67,19 @@ def test_failing_stale_and_new_targets_are_not_shown_as_healthy(stub: PanelStub,
     expect(row(page, "new")).to_contain_text("Sin datos todavía esperando la primera respuesta")
 
 
+def test_named_targets_come_first_and_an_unused_simulation_is_left_out(stub: PanelStub, visit: Visit) -> None:
+    page, now = visit.open(stub.url), time.time()
+    expect(page.locator("main > .card").first).to_have_id("headline")
+    stub.about_targets = {"idle_default": True, "notices": ["targets.toml, línea 3"]}
+    stub.watch(make_target("db", now, state="unknown", since=None, failing=5, maintenance_until=now + 60))
+    expect(page.locator(NAMES)).to_have_text(["db"])
+    expect(page.locator("main > .card").first).to_have_id("targets-card")
+    expect(page.locator("main > .card").nth(1)).to_have_id("incidents-card")
+    expect(row(page, "db")).to_contain_text("En mantenimiento")
+    expect(page.locator(".banner:visible")).to_have_text(["targets.toml, línea 3"])
+    assert serious_faults(page) == []
+
+
 def test_a_thousand_targets_are_paged_searched_and_filtered(stub: PanelStub, visit: Visit) -> None:
     now = time.time()
     stub.watch(*((make_target if n % 10 else make_down)(f"t{n:03d}", now) for n in range(1_000)))

@@ -178,6 +178,32 @@ def test_a_frozen_broker_gives_one_alert_and_one_recovery_and_stops_the_pings(op
     assert not [at for at in world.requests["ping"] if stopped["detected"] < at < resumed["since"]]
 
 
+@pytest.mark.slow
+def test_a_receptor_in_a_crash_loop_gives_one_alert_and_one_recovery(operator, world):
+    operator.start(world.describe("web"))
+    operator.edit(world.describe("web") + '[[target]]\nname = "fatal"\nurl = "python:os:abort"\ninterval = "500ms"\n')
+    operator.wait_for_alerts(None, ["unavailable"])
+    operator.edit(world.describe("web"))
+    operator.wait_for_alerts(None, DOWN_AND_UP)
+    assert len(world.alerts) == 2
+
+
+@pytest.mark.slow
+def test_a_monitor_worker_started_by_hand_alerts_when_checks_do_not_come_back(world, broker_url, tmp_path):
+    (file := tmp_path / "targets.toml").write_text(world.describe("a") + world.describe("b"))
+    env = os.environ | {"BROKER_URL": broker_url, "TARGETS": str(file), "VAR_DIR": str(tmp_path / "var")}
+    env |= {"ALERT_WEBHOOK": f"{world.url}/alerts", "ALERT_PING_URL": f"{world.url}/ping"}
+    argv = [sys.executable, "-m", "celery", "-A", "monitor.app.celery", "worker", "-Psolo", "-Qmonitor"]
+    with (tmp_path / "worker.txt").open("wb") as output:
+        worker = forks.Fork(argv, env=env, cwd=ROOT, stdout=output, stderr=output)
+    try:
+        wait_until(lambda: world.alerts, PATIENCE)
+    finally:
+        worker.kill()
+        worker.wait()
+    assert ([alert["cause"]["code"] for alert in world.alerts], world.requests["ping"]) == (["no_answers"], [])
+
+
 @pytest.mark.elsewhere
 def test_maintenance_by_command_holds_back_the_alert_until_it_ends(operator, world):
     operator.start(world.describe("web") + world.describe("other"))

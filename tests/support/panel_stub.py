@@ -253,6 +253,7 @@ class PanelStub:
         self.rng = random.Random(1)
         self.state = scripted_state(time.time())
         self.targets = [make_target("default", time.time())]
+        self.about_targets: dict[str, Any] = {}  # further keys of `targets` in the state
         self.incidents: list[dict[str, Any]] = []  # closed ones; the open ones are in `targets`
         self.version = 0
         self.answer = "available"  # status of the next check, or "refused"
@@ -330,7 +331,7 @@ class PanelStub:
         events = [{**each, "text": describe_event(each)} for each in self.state["events"]]
         incidents = self._incidents()
         state = {**self.state, "stations": stations, "events": events}
-        state["targets"] = {**self._totals(), "items": self._ordered()[:50]}
+        state["targets"] = {**self._totals(), "items": self._ordered()[:50], **self.about_targets}
         state["incidents"] = {"open": sum(each["recovered"] is None for each in incidents), "items": incidents[:20]}
         response = as_json(state)
         response.set_etag(f"{version}{current()}")

@@ -18,7 +18,7 @@ from apprise.plugins.slack import NotifySlack
 from apprise.plugins.telegram import NotifyTelegram
 from click.testing import CliRunner
 
-from comun.alerts.channels import FAILURES, channels, describe
+from comun.alerts.channels import FAILURES, channels, describe, read_retry_after
 from comun.config.parsers import split_urls
 from comun.config.settings import Settings
 from comun.errors import ConfigurationError
@@ -217,3 +217,10 @@ def test_the_command_tries_every_channel_and_fails_if_one_does(server):
 def test_the_command_without_a_channel_names_the_settings():
     with pytest.raises(ConfigurationError, match="ALERT_URLS"):
         CliRunner().invoke(send_alert.command, catch_exceptions=False, standalone_mode=False)
+
+
+def test_a_service_that_limits_the_rate_is_left_alone_for_a_while(server):
+    server.status = 429
+    with pytest.raises(FAILURES) as caught:
+        only_channel(alert_urls=SERVICES["ntfy"].format(port=server.server_port))[1](DOWN)
+    assert read_retry_after(caught.value, 0) == 30
