@@ -9,6 +9,7 @@ import click
 from rich.console import Console
 
 from benchmarks import contestants, report, scenarios
+from benchmarks import queues as many_queues
 from benchmarks import targets as many_targets
 from benchmarks.contestants import ASKED_FOR, CONTESTANTS
 from benchmarks.generators import in_turn
@@ -61,7 +62,14 @@ INTERVAL, QUICK_INTERVAL = 10.0, 2.0  # seconds between the checks of each targe
     "--targets",
     metavar="N",
     type=click.IntRange(2, 10_000),
-    help="En su lugar, vigila N destinos HTTP cada 10 s, uno de cada diez colgado; una ronda es un intervalo.",
+    help="En su lugar, vigila N destinos HTTP cada 10 s, uno de cada diez colgado; una ronda es un intervalo. "
+    "Si están Prometheus, blackbox_exporter y Alertmanager, compara también el coste con el suyo.",
+)
+@click.option(
+    "--queues",
+    metavar="N",
+    type=click.IntRange(2, 1_000),
+    help="En su lugar, vigila N colas de Celery cada 10 s, y mide lo que una sonda cuesta al trabajador.",
 )
 @click.option(
     "--beside",
@@ -82,6 +90,7 @@ def main(
     generators: bool,
     receptors: bool,
     targets: int | None,
+    queues: int | None,
     beside: Path | None,
     output: Path,
 ) -> int:
@@ -109,11 +118,17 @@ def main(
     if receptors:
         facts["receptors"] = shared = list(scenarios.receptors(connections[0], plan.seconds, _say))
         tables.append(report.receptors_rows(shared))
+    interval = QUICK_INTERVAL if quick else INTERVAL
+    if queues:
+        facts["queues"] = watched_queues = many_queues.measure(queues, interval, plan.rounds, _say)
+        tables.append(report.queues_rows(watched_queues))
     if targets:
-        watched = many_targets.measure(targets, QUICK_INTERVAL if quick else INTERVAL, plan.rounds, _say)
+        watched = many_targets.measure(targets, interval, plan.rounds, _say)
         facts["targets"] = watched
         tables.append(report.targets_rows(watched))
-    if not (startup or growth or verify or generators or receptors or targets):
+        facts["costs"] = costs = many_targets.compare_cost(targets, interval, plan.rounds, _say)
+        tables += [report.cost_rows(costs)] if costs else []
+    if not (startup or growth or verify or generators or receptors or targets or queues):
         _side_by_side(tables, facts, plan, connections, only or tuple(CONTESTANTS), beside=beside)
     for rows in tables:
         report.show(rows)

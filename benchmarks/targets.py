@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 from urllib.request import urlopen
 
-from benchmarks.contestants import suite
+from benchmarks.contestants import blackbox, suite
 from benchmarks.figures import percentile
 from benchmarks.meter import Meter
 from benchmarks.scenarios import Say
@@ -48,6 +48,17 @@ class Watched:
     state_bytes: int
 
 
+@dataclass(frozen=True)
+class Cost:
+    """What one monitor spends on healthy targets."""
+
+    contestant: str
+    checks_per_second: float
+    peak_memory: float  # MB of all processes
+    memory: dict[str, int]
+    cores: dict[str, float]
+
+
 def measure(count: int, interval: float, rounds: int, say: Say) -> Watched:
     """Watch `count` targets for `rounds` intervals, after one for warm-up. A hang lasts most of an interval."""
     with _serving() as (port, arrivals), Stand("suite") as stand:
@@ -64,7 +75,7 @@ def measure(count: int, interval: float, rounds: int, say: Say) -> Watched:
             waits, body = _poll_state(running.port, until=end + PUNCTUAL)
         elapsed = time.monotonic() - start
         healthy = {name: list(times) for name, times in arrivals.items() if name.startswith("up")}
-    found = delays(_phases(targets), healthy, interval, start, end)
+    found = delays(compute_phases(targets), healthy, interval, start, end)
     arrived = [delay for delay in found if delay is not None]
     if not arrived:
         raise BenchmarkFailed("ninguna consulta llegó a los destinos sanos.")
@@ -84,6 +95,35 @@ def measure(count: int, interval: float, rounds: int, say: Say) -> Watched:
         state_max_ms=max(waits) * 1000,
         state_bytes=len(body),
     )
+
+
+def compare_cost(count: int, interval: float, rounds: int, say: Say) -> list[Cost]:
+    """Watch `count` healthy targets with the suite, and then with Prometheus's stack, if that is installed."""
+    if not (programs := blackbox.find_programs()):
+        say("Sin Prometheus, blackbox_exporter y Alertmanager no se compara el coste.")
+        return []
+    costs = []
+    for name in ("suite", "prometheus"):
+        say(f"Destinos sanos: {count}, {name}…")
+        with _serving() as (port, arrivals), Stand(name) as stand:
+            path = stand.directory / "targets.toml"
+            targets = _write_targets(path, count, port, interval, hanging=False)
+            if name == "suite":
+                processes = suite.start(stand, "--targets", str(path)).processes
+            else:
+                blackbox.start(stand, programs, [target.shown for target in targets], interval)
+                processes = stand.processes
+            stand.wait_for(
+                lambda: sum(len(times) > 1 for times in [*arrivals.values()]) == count, "algún destino", limit=120
+            )
+            start = time.monotonic()
+            with Meter(processes) as meter:
+                time.sleep(rounds * interval)
+            elapsed = time.monotonic() - start
+            checks = sum(at >= start for times in [*arrivals.values()] for at in times)
+        cores = {process: spent / elapsed for process, spent in meter.cpu_seconds.items()}
+        costs.append(Cost(name, checks / elapsed, meter.peak_memory / 1e6, meter.memory, cores))
+    return costs
 
 
 def delays(
@@ -112,7 +152,7 @@ def delays(
     return found
 
 
-def _phases(targets: Targets) -> dict[str, float]:
+def compute_phases(targets: Targets) -> dict[str, float]:
     """Return the seconds from the scheduler's start to each target's first check."""
     timetable, phases = Timetable(targets, 0.0), dict[str, float]()
     while len(phases) < len(targets):
@@ -122,8 +162,8 @@ def _phases(targets: Targets) -> dict[str, float]:
     return phases
 
 
-def _write_targets(path: Path, count: int, port: int, interval: float) -> Targets:
-    names = [f"{'up' if number % HANGING else 'hang'}-{number}" for number in range(count)]
+def _write_targets(path: Path, count: int, port: int, interval: float, *, hanging: bool = True) -> Targets:
+    names = [f"{'up' if number % HANGING or not hanging else 'hang'}-{number}" for number in range(count)]
     options = f'interval = {interval}\ntimeout = {0.9 * interval:.2f}\njson = {{ status = "UP" }}\n'
     path.write_text("".join(f'[[target]]\nname = "{n}"\nurl = "http://127.0.0.1:{port}/{n}"\n{options}' for n in names))
     return targets_file.read(path, lambda name: None)
