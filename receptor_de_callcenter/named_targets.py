@@ -36,6 +36,7 @@ class NamedTargets:
     def __init__(self, targets: Iterable[Target], client: redis.Redis, settings: Settings) -> None:
         """Raises ConfigurationError if a target's probe cannot be set up, unless a supervisor has accepted the file."""
         self._source = targets if isinstance(targets, Targets) else Targets(targets)
+        self._client = client
         self._calls = TargetCalls(client)
         self._concurrency = settings.receptor_concurrency
         self._since = time.time()  # the start of simulated schedules
@@ -127,7 +128,7 @@ class NamedTargets:
     def _build_queue(self, target: Target, concurrency: int) -> ProbeQueue | None:
         probe: Probe
         if isinstance(target.probe, Component):
-            probe = build_probe(target, target.probe)
+            probe = build_probe(target, target.probe, self._client)
         elif isinstance(target.probe, Model) and target.probe.takes_time:
             probe = SimulatedProbe(target.probe, self._since)
         else:

@@ -51,6 +51,14 @@ class BrokerAddress:
         paths = {name: value for name, value in self.tls.items() if name.removeprefix("ssl_") in _TLS_FILES}
         return replace(self, tls={**self.tls, **{name: str(folder / str(path)) for name, path in paths.items()}})
 
+    def without_restoring(self) -> "BrokerAddress":
+        """Return the address for a connection that waits for replies.
+
+        While it waits, kombu returns the unacknowledged messages of a Redis to their queues, after a visibility
+        timeout that need not be the application's. This address turns that off.
+        """
+        return replace(self, options={**self.options, "ack_emulation": False}) if self.is_redis else self
+
     def connections(self, timeout: float) -> list[Connection]:
         """Return one unopened connection for each server of a failover list; a list of sentinels is one server.
 

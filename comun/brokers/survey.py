@@ -35,15 +35,12 @@ def take_survey(address: BrokerAddress, expected: int = 0) -> Survey:
     If fewer than `expected` answer, they are asked again and given more time.
     """
     started = time.monotonic()
-    # With acknowledgements emulated, kombu would return the application's unacknowledged messages to their queues
-    # while it waits for replies, after a visibility timeout that is not the application's.
-    passive = replace(address, options={**address.options, "ack_emulation": False}) if address.is_redis else address
-    with connect(passive) as connection:
+    with connect(address.without_restoring()) as connection:
         workers = tuple(_inspect_workers(connection, expected)) or _collect_heartbeats(connection, address)
     survey = Survey(started, workers)
     if not address.is_redis:
         return survey
-    with connect(passive) as connection:  # a new one: the first has polled, as a worker does
+    with connect(address) as connection:  # a new one: the first has polled, as a worker does
         return _add_redis_facts(survey, connection)
 
 

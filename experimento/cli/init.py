@@ -32,6 +32,7 @@ from experimento.cli import localized
 from experimento.cli.options import system as system_options
 from experimento.cli.options.quantities import Seconds
 from experimento.discovery.from_curl import DiscoveryRequest, Reporter, discover
+from experimento.discovery.queue_targets import describe_queue_targets
 from experimento.exits import Exit
 from experimento.output.terminal import make_painter
 from experimento.runs.records import NAME
@@ -138,6 +139,8 @@ def command(
                 _("Los secretos están en {path}, que solo usted puede leer: añádalo a .gitignore.", path=order.env_file)
             )
         _write(out, text)
+    if targets := describe_queue_targets(out):
+        click.echo(targets)
     click.echo(_("Escrito: {path}. Lo comprueba, con una petición: python -m experimento check {path}", path=out))
     return Exit.MET
 
@@ -238,7 +241,7 @@ def _find_workers(broker: BrokerAddress, folder: Path) -> Iterator[RunningWorker
 
 def _fetch_worker_stats(broker: BrokerAddress) -> dict[str, Any]:
     """Return the workers' statistics. Uses our own connection, because Celery's would obey CELERY_BROKER_URL."""
-    with connect(broker, _TIMEOUT) as connection:
+    with connect(broker.without_restoring(), _TIMEOUT) as connection:
         control = Celery(set_as_current=False).control
         control.mailbox.producer_pool = None
         return control.inspect(timeout=2, connection=connection).stats() or {}

@@ -237,6 +237,11 @@ class Incidents(TypedDict):
 
 
 @_described(N_("El estado de un destino, su último fallo y su disponibilidad en 24 horas."))
+class QueueFigures(TypedDict):
+    length: Count
+    wait_ms: Amount
+
+
 class TargetRow(TypedDict):
     name: str
     default: bool
@@ -255,6 +260,7 @@ class TargetRow(TypedDict):
     cause: CauseJson | None
     failed: Amount | None
     latency_ms: Amount | None
+    queue: NotRequired[QueueFigures]
     availability: Ratio | None
     recent: Annotated[str, Keywords(pattern="^[01]*$")]
     incident: IncidentJson | None

@@ -56,6 +56,10 @@ def collect_gauges(entries: Sequence[Entry], now: float) -> Iterator[Metric]:
     yield _build_gauge("suite_target_latency_seconds", "Duration of a target's last probe.", latency)
     maintenance = sample_known(lambda entry: entry.target.maintenance_until)
     yield _build_gauge("suite_target_maintenance_end_timestamp_seconds", "End of a target's maintenance.", maintenance)
+    length = sample_known(lambda entry: entry.state.queue_length)
+    yield _build_gauge("suite_target_queue_length", "Messages that wait in a watched Celery queue.", length)
+    wait = sample_known(lambda entry: entry.state.queue_wait and entry.state.queue_wait / 1e6)
+    yield _build_gauge("suite_target_queue_wait_seconds", "Wait of the latest probe task of a Celery queue.", wait)
     objective = sample_known(lambda entry: entry.target.objective)
     yield _build_gauge("suite_target_objective_ratio", "A target's required availability.", objective)
     starts = (

@@ -53,7 +53,7 @@ def count_states(entries: Sequence[Entry], now: float) -> responses.TargetCounts
 def build_row(entry: Entry, share: Share, now: float) -> responses.TargetRow:
     """Return a target as JSON. `share` is its availability over the last 24 hours."""
     target, state = entry
-    return {
+    row: responses.TargetRow = {
         "name": target.name,
         "default": target.is_default,
         "kind": target.kind,
@@ -75,6 +75,9 @@ def build_row(entry: Entry, share: Share, now: float) -> responses.TargetRow:
         "recent": state.outcomes,
         "incident": state.incident.as_json() if state.incident else None,
     }
+    if state.queue_length is not None and state.queue_wait is not None:
+        row["queue"] = {"length": state.queue_length, "wait_ms": state.queue_wait / 1e3}
+    return row
 
 
 def build_rows(entries: Sequence[Entry], shares: Sequence[Share], now: float) -> list[responses.TargetRow]:

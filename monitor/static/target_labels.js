@@ -43,6 +43,9 @@ export function explain(target, state) {
   const until = target.maintenance_until;
   if (isFailing && !until) parts.push(_('fallo {n} de {threshold}', { n: count(target.failing), threshold: count(target.threshold) }));
   else if (since && status !== 'silent') parts.push(_('desde {time} ({ago})', { time: moment(since, now), ago: ago(since, now) }));
+  if (target.queue && !target.stale) {
+    parts.push(_('{n} en cola, espera de {time}', { n: count(target.queue.length), time: lasting(target.queue.wait_ms) }));
+  }
   if (until) parts.push(_('sin alertas hasta {time}', { time: moment(until, now) }));
   if (isOld && !outbox.size) parts.push(_('última respuesta {ago}: nadie ha preguntado después', { ago: ago(target.checked, now) }));
   else if (isOld || (target.stale && target.checked)) parts.push(_('última respuesta {ago}', { ago: ago(target.checked, now) }));

@@ -103,7 +103,7 @@ function updateRow(row, target) {
   write(part('note'), note);
   showStrip(part('strip'), target);
   write(part('availability'), percent(target.availability));
-  write(part('latency'), lasting(target.period ? null : target.latency_ms)); // nothing asks a heartbeat target
+  write(part('latency'), lasting(target.period ? null : target.queue?.wait_ms ?? target.latency_ms)); // nothing asks a heartbeat target
 }
 
 for (const id of ['target-search', 'target-filter']) $(id).addEventListener('input', () => turnTo(0));

@@ -122,6 +122,8 @@ class QueueProbe(BlockingProbe):
 
     def _check(self, connection: Connection) -> Cause | None:
         state, task = self._state, self._task
+        if state.resends and isinstance(task, RedisProbeTask):
+            task.remove_copies(connection)
         view = task.look(connection, is_sent=bool(state.sent))
         if missing := self._find_missing(connection, view):
             return missing
@@ -199,7 +201,7 @@ class QueueProbe(BlockingProbe):
             return False
         surveys = self._list_surveys_since(state.sent)
         own = surveys[-1].list_consumers(self._queue.name) if surveys else []
-        if any(self._task.id in worker.reserved for worker in own):
+        if any(self._task.id in worker.reserved for worker in own) or (view.is_probe_held and not surveys):
             return False
         if is_redis:
             has_vanished = not view.is_probe_held

@@ -89,6 +89,14 @@ class RedisProbeTask(ProbeTask):
             ahead = next((position for position, _message in self._find_returned(client, keys[0])), None)
         return QueueView(sum(lengths), heads=heads, ahead=ahead, is_probe_held=is_held)
 
+    def remove_copies(self, connection: Connection) -> None:
+        """Leave only the oldest probe. A worker may return one after it was given up and sent again."""
+        client, key = make_redis_client(connection), list_queue_keys(get_redis_channel(connection), self._queue)[0]
+        envelope = self._build_envelope().encode()
+        returned = [message for _position, message in self._find_returned(client, key) if message != envelope]
+        for message in [*returned[1:], envelope] if returned else ():
+            client.lrem(key, 1, message)
+
     def is_declared(self, connection: Connection) -> bool:
         """Return whether a worker or a client has declared the queue. It may scan the database."""
         return self._queue in read_own_location(connection, [self._queue]).bound.queues
