@@ -70,9 +70,12 @@ class TargetScheduler:
 
     def ask(self) -> None:
         """Accept one check of each target that is due, in one write. Raises SuiteError if that fails."""
-        now = self._polled_at = self._clock()
+        now = self._clock()
         self._adopt_edit(now)
-        if not self._lease.held or (self._timetable and now < self._timetable.next) or self._is_paused():
+        if self._timetable and now < self._timetable.next:
+            return
+        self._polled_at = now
+        if not self._lease.held or self._is_paused():
             return
         self._timetable = self._timetable or Timetable(self._targets, now)
         due = self._timetable.take(now)

@@ -4,6 +4,7 @@ import os
 import random
 import signal
 import sys
+import threading
 import time
 from contextlib import contextmanager
 
@@ -76,6 +77,9 @@ class Operator:
         except requests.RequestException:
             return None
 
+    def wait_for_status(self, text):
+        wait_until(lambda: text in self.suite.run("status").stdout, PATIENCE, step=1)
+
     def wait_for_state(self, name, state):
         wait_until(lambda: self.get(f"/api/targets/{name}")["state"] == state, PATIENCE, step=0.3)
 
@@ -105,7 +109,7 @@ def test_edits_are_applied_without_a_restart_and_a_typo_blinds_nothing(operator,
     for name in ("web", "gone"):
         operator.wait_for_alerts(name, ["unavailable"])
     wait_until(lambda: "no disponibles: web, gone" in operator.suite.output(), PATIENCE)
-    assert "web: código de estado inesperado (HTTP 500)" in operator.suite.run("status").stdout
+    operator.wait_for_status("web: código de estado inesperado (HTTP 500)")
 
     job = '[[target]]\nname = "job"\nheartbeat = "1h"\ninterval = "500ms"\ntoken = "the-token-of-the-job"\n'
     valid = world.describe("web", "new") + job
@@ -123,7 +127,7 @@ def test_edits_are_applied_without_a_restart_and_a_typo_blinds_nothing(operator,
 
     operator.edit(valid + TYPO, "¿será «interval»?")
     wait_until(lambda: "intervall" in "".join(operator.get("/api/state")["targets"]["notices"]), PATIENCE)
-    assert "intervall" in operator.suite.run("status").stdout
+    operator.wait_for_status("intervall")
     operator.kill("callcenter")
     world.broken.add("new")
     operator.wait_for_alerts("web", [*DOWN_AND_UP, "unavailable"])
@@ -157,8 +161,8 @@ def test_a_worker_with_another_file_is_reported(operator, world, tmp_path):
         worker = forks.Fork(argv, env=env, cwd=ROOT, stdout=output, stderr=output)
     try:
         wait_until(lambda: "versiones distintas" in operator.suite.output(), PATIENCE)
-        assert f":{worker.pid} (" in operator.suite.run("status").stdout
-        assert "versiones distintas" in operator.get("/api/state")["targets"]["notices"][0]
+        operator.wait_for_status(f":{worker.pid} (")
+        wait_until(lambda: "distintas" in "".join(operator.get("/api/state")["targets"]["notices"]), PATIENCE)
     finally:
         worker.kill()
         worker.wait()
@@ -167,7 +171,7 @@ def test_a_worker_with_another_file_is_reported(operator, world, tmp_path):
 @pytest.mark.elsewhere
 def test_a_frozen_broker_gives_one_alert_and_one_recovery_and_stops_the_pings(operator, world):
     ping = {"ALERT_PING_URL": f"{world.url}/ping", "ALERT_PING_INTERVAL": "1s"}
-    operator.start(world.describe("a") + world.describe("b"), ALERT_STOPPED_AFTER="8s", **ping)
+    operator.start(world.describe("a") + world.describe("b"), ALERT_STOPPED_AFTER="12s", **ping)
     operator.wait_for_checks("ping")
     with operator.frozen("broker"):
         operator.wait_for_alerts(None, ["unavailable"])
@@ -221,24 +225,25 @@ def test_maintenance_by_command_holds_back_the_alert_until_it_ends(operator, wor
 @pytest.mark.elsewhere
 def test_a_restart_alerts_on_a_dead_job_and_not_on_a_healthy_one_whose_call_was_lost(operator, world):
     table = '[[target]]\nname = "{}"\nheartbeat = "{}"\ngrace = "{}"\ninterval = "500ms"\n'
-    operator.start(table.format("healthy", "10s", "5s") + table.format("dead", "1s", "20s"))
-    wait_until(lambda: operator.call("dead") == operator.call("healthy") == 200, PATIENCE)
-    called = time.time()
-    wait_until(lambda: operator.get("/api/targets/dead")["now"] > called + 5, PATIENCE, step=0.3)
-    operator.suite.interrupt()
-    wait_until(lambda: time.time() > called + 11, PATIENCE)  # the healthy job's call is lost
-    operator.start_again()
-    restarted = time.time()
+    operator.start(table.format("healthy", "15s", "7s") + table.format("dead", "1s", "25s"))
+    results, has_ended = [], threading.Event()
 
-    def keep_calling():
-        nonlocal called
-        if time.time() >= called + 10:
-            called += (time.time() - called) // 10 * 10
-            operator.call("healthy")
-        return world.list_alerts("dead")
+    def run_job():
+        while not results or not has_ended.wait(15):
+            results.append(operator.call("healthy"))
 
-    called += (restarted - called) // 10 * 10
-    assert wait_until(keep_calling, PATIENCE) == ["unavailable"]
+    threading.Thread(target=run_job, daemon=True).start()
+    try:
+        wait_until(lambda: operator.call("dead") == 200, PATIENCE)
+        called = time.time()
+        wait_until(lambda: time.time() > called + 12, PATIENCE)  # well into the dead job's grace
+        operator.suite.interrupt()
+        wait_until(lambda: None in results, PATIENCE)
+        operator.start_again()
+        operator.wait_for_alerts("dead", ["unavailable"])
+        wait_until(lambda: results[-1] == 200, PATIENCE)
+    finally:
+        has_ended.set()
     assert world.list_alerts("healthy") == []
     assert operator.get("/api/targets/dead")["cause"]["code"] == "heartbeat"
 

@@ -132,6 +132,8 @@ def test_a_heartbeat_that_cannot_be_stored_is_told_to_retry():
         ("job/256", 400, []),
         ("job/failed", 404, []),
         ("facturación/fail", 401, []),
+        ("facturación/fail/", 401, []),
+        ("facturación/fail%0A", 404, []),
         (f"{OWN}/facturación", 200, [(GUARDED,)]),
         (f"{OWN}/facturación/fail", 200, [(GUARDED, "fail")]),
         (f"{MONITORS}/facturación/fail", 401, []),
