@@ -96,6 +96,7 @@ def _describe_recovery(consumer: Any) -> dict[str, Any]:
         "max_reconnections": _to_seconds(conf.broker_connection_max_retries),
         "remote_control": bool(conf.worker_enable_remote_control),
         "cancels_on_disconnection": bool(conf.worker_cancel_long_running_tasks_on_connection_loss),
+        "has_prefetch_option": consumer.prefetch_multiplier != conf.worker_prefetch_multiplier,
         "deduplicates": bool(conf.worker_deduplicate_successful_tasks),
         "prefetch_disabled": is_redis and bool(conf.get("worker_disable_prefetch")),
     }

@@ -19,6 +19,9 @@ LONGEST = 1_000
 CHORD_UNLOCK = "celery.chord_unlock"
 """Celery's task that polls a chord's header, on result backends that do not count it themselves."""
 
+PROBE_ID_PREFIX = "a7a11ab1-e000-4000-8000-"
+"""The start of the ids of the suite's queue probes. They are not recorded: they would rotate the journal away."""
+
 # Details that a reader interprets.
 REQUEUED = "requeue"
 REPLACED = "replaced"

@@ -13,7 +13,7 @@ from threading import RLock
 from time import monotonic, time_ns
 from typing import NamedTuple
 
-from celery_accounting.event import Kind, compose
+from celery_accounting.event import PROBE_ID_PREFIX, Kind, compose
 from celery_accounting.segments import Segments
 
 LOOKED_AFTER = 256  # events between checks for a full or removed segment; also checked after a second
@@ -49,7 +49,9 @@ class Journal:
             os.register_at_fork(after_in_child=self._after_fork)
 
     def write(self, kind: Kind, *columns: str) -> None:
-        """Write one event. `said` holds the columns of `Event` from `task` on."""
+        """Write one event. `columns` are those of `Event` from `task` on."""
+        if str(columns[0]).startswith(PROBE_ID_PREFIX):
+            return
         now = time_ns() // 1000
         process, numbers = self._writer
         number = next(numbers)

@@ -4,6 +4,8 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from enum import Enum
 
+from comun.causes import Cause
+
 
 class TaskState(Enum):
     """The state of one task, as a result backend stores it."""
@@ -49,3 +51,13 @@ class BrokerDetails:
     waiting: Mapping[str, int] = field(default_factory=dict)  # messages by queue
     consumers: Mapping[str, int] = field(default_factory=dict)  # by queue; only RabbitMQ counts them
     eviction_policy: str | None = None  # `maxmemory-policy`; `noeviction` also without a memory limit
+
+
+@dataclass(frozen=True, slots=True)
+class QueueWait:
+    """The requests that wait for a worker in one queue, in the broker or prefetched."""
+
+    requests: frozenset[str] = frozenset()
+    age: float | None = None  # seconds, of the oldest; None if no journal has a publication
+    has_waiting_parents: bool = False  # each task that its workers run has a child among them
+    cause: Cause | None = None  # None: the wait is short, or the workers could not be asked

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from enum import Enum
 from typing import Any, NamedTuple, get_args
 
-from experimento.account.evidence import BrokerDetails, Doubt
+from experimento.account.evidence import BrokerDetails, Doubt, QueueWait
 from experimento.journal.gaps import Gap
 from experimento.journal.lazy import LazyMapping, apply_change, get_loaded
 from experimento.journal.tasks import Stage, Task, find_request
@@ -129,6 +129,7 @@ class Account:
     alive: Mapping[str, bool | None] = field(default_factory=dict)  # processes of unfinished tasks; None: not visible
     listing: Callable[[], Iterator[RequestModel]] | None = field(default=None, compare=False)  # see `likenesses`
     warnings: Sequence[str] = ()  # translated sentences about problems that change no request's outcome
+    queues: Mapping[str, QueueWait] = field(default_factory=dict)  # set by `waiting.examine_queues`
 
     def likenesses(self) -> Iterator[RequestModel]:
         """Yield every request in order, without loading the hidden ones."""

@@ -86,7 +86,8 @@ KILLED_CHILD = Cause(
         "not_requeued": N_(
             "Si muere el proceso del pool que la ejecuta, por ejemplo por falta de memoria, la tarea falla y su mensaje"
             " no vuelve a la cola."
-        )
+        ),
+        "last_retry": N_("Una tarea cuyo proceso muere en el último intento que permite `max_retries` falla."),
     },
 )
 
@@ -104,6 +105,8 @@ def _predict_killed_child(deployment: Deployment) -> Iterator[Prediction]:
         is_requeued = task.retry_on_worker_lost or (task.acks_late and task.reject_on_worker_lost)
         if worker.pool == "prefork" and not is_requeued:
             yield Prediction(Fact("not_requeued"), worker, name, changes=_list_changes(worker, name))
+        if worker.pool == "prefork" and task.retry_on_worker_lost:  # even with `reject_on_worker_lost`
+            yield Prediction(Fact("last_retry"), worker, name, is_tradeoff=True)
 
 
 def _list_changes(worker: Worker, task: str) -> tuple[Change, ...]:

@@ -42,6 +42,8 @@ class Diagnosis(Enum):
     CHORD_BODY_UNSENT = chord_body.CHORD_BODY_UNSENT
     NO_CONSUMER = no_consumer.NO_CONSUMER
     STALLED = stalled.STALLED
+    POOL_STUCK = stalled.POOL_STUCK
+    BACKLOG = stalled.BACKLOG
     UNREGISTERED = discarded.UNREGISTERED
     REFUSED_SERIALIZER = discarded.REFUSED_SERIALIZER
     EXPIRED = discarded.EXPIRED

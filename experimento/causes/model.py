@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 from celery_accounting.event import Role, Successor
 from comun.i18n.language import N_
+from experimento.account.evidence import QueueWait
 from experimento.account.outcomes import Account, Ending, Outcome
 from experimento.journal.gaps import Damage
 from experimento.journal.tasks import SECOND, Stage, Task, find_request
@@ -144,6 +145,7 @@ class Deployment(NamedTuple):
     eviction_policy: str | None = None  # likewise
     timings: Mapping[str, Timing] = {}  # measured, by task name
     beats: Sequence[Beat] = ()
+    queues: Mapping[str, QueueWait] = {}  # those in which something waits now
 
     @property
     def acceptable_hold(self) -> float:

@@ -2,6 +2,8 @@
 
 from collections.abc import Iterator, Sequence
 
+from comun.causes import Cause as QueueCause
+from comun.causes import Code
 from comun.i18n.language import N_
 from experimento.account.outcomes import Ending, Outcome
 from experimento.causes.model import Advice, Case, Cause, Change, Context, Deployment, Fact, Prediction, Scope
@@ -25,6 +27,7 @@ NO_CANCELLATION = Advice(
     N_("Desactive `worker_cancel_long_running_tasks_on_connection_loss`."),
     N_("Tras una desconexión, una tarea puede ejecutarse a la vez que su reentrega."),
 )
+_UNSERVED = N_("`{queue}` tiene mensajes, y ningún trabajador la consume.")
 NO_CONSUMER = Cause(
     "no_consumer",
     N_("cola sin consumidor"),
@@ -37,10 +40,12 @@ NO_CONSUMER = Cause(
             "Los mensajes esperan en `{queue}`. {node} (PID {pid}) está en marcha y no consume ninguna cola, como tras "
             "`cancel_consumer`."
         ),
+        "unserved": _UNSERVED,
         "no_consumers": N_("RabbitMQ no tiene ningún consumidor en `{queue}`."),
     },
     settings={
         "no_consumer": N_("Ningún trabajador con diario consume la cola `{queue}`."),
+        "unserved": _UNSERVED,
         "no_reconnection": N_("Un trabajador que pierde la conexión con el broker termina en vez de reconectarse."),
         "cannot_cancel": N_("El pool {pool} no sabe cancelar una tarea: al perder la conexión, el trabajador termina."),
         "gives_up": N_("Un trabajador termina si el broker no responde durante unos {seconds}."),
@@ -51,7 +56,8 @@ NO_CONSUMER = Cause(
 @NO_CONSUMER.predicts
 def _predict(deployment: Deployment) -> Iterator[Prediction]:
     for queue in deployment.expected.queues:
-        if not any(queue in worker.queues for worker in deployment.workers):
+        is_reported = queue in deployment.queues and deployment.queues[queue].cause == QueueCause(Code.NO_CONSUMER)
+        if not is_reported and not any(queue in worker.queues for worker in deployment.workers):
             yield Prediction(Fact.of("no_consumer", queue=queue))
 
 

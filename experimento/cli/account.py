@@ -22,6 +22,7 @@ from experimento.account.collect import AccountQuery, wait_for_account
 from experimento.account.effects import CombinedWitness
 from experimento.account.graph import TaskGraph, build_task_graph, render_mermaid
 from experimento.account.outcomes import Account
+from experimento.account.waiting import examine_queues
 from experimento.account.witnesses.result_backend import ResultBackends
 from experimento.account.witnesses.text import make_command_witness
 from experimento.cli import localized
@@ -41,7 +42,7 @@ from experimento.reports import account as render
 from experimento.reports.formats import write_report
 from experimento.runs import records
 from experimento.system import sources
-from experimento.system.application import ApplicationEvidence
+from experimento.system.application import ApplicationEvidence, get_declared_longest
 from experimento.system.reading import System
 from experimento.system.schema import Witness
 
@@ -186,6 +187,8 @@ def command(
             account = replace(account, gaps=tuple(gaps))
     except OSError as exc:
         raise SuiteError(describe_error(exc)) from exc
+    declared = longest if _was_given("longest") else get_declared_longest(described)
+    account = examine_queues(account, query.broker, longest=declared)
     task_graph = build_task_graph(account)
     screen = make_screen()
     screen.print(render.build_hop_table(task_graph))

@@ -2,6 +2,7 @@
 
 import time
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 from urllib.parse import urlsplit
 
@@ -18,10 +19,12 @@ from comun.text import clean
 from experimento.account.evidence import Source
 from experimento.account.outcomes import Account, Outcome
 from experimento.account.structure import collect_end_times
+from experimento.account.waiting import examine_queues
+from experimento.causes.catalogue import DIAGNOSES
 from experimento.cli import localized
 from experimento.cli.options.quantities import Seconds
 from experimento.exits import Exit
-from experimento.journal.tasks import find_request
+from experimento.journal.tasks import SECOND, Stage, find_request
 from experimento.output.terminal import make_painter
 from experimento.reports import account as render
 from experimento.runs import trails
@@ -29,7 +32,7 @@ from experimento.runs.records import Record, RequestOutcome
 from experimento.stats.formatting import format_duration
 from experimento.supervision import running
 from experimento.system import processes, suite
-from experimento.system.application import ApplicationEvidence
+from experimento.system.application import ApplicationEvidence, get_declared_longest
 from experimento.system.reading import System, read_system
 from experimento.workload.client import send_one_request
 from experimento.workload.reachability import Unreachable, check_reachable
@@ -142,12 +145,12 @@ def _follow_in_application(system: System, settings: Settings, record: Record, w
     request = account.request(name)
     tasks = account.own_tasks
     request_tasks = {task_id: task for task_id, task in tasks.items() if find_request(task_id, tasks) == request}
-    if tables.app is not None and not request_tasks:
+    ending = account.endings[request]
+    if tables.app is not None and not request_tasks and ending.cause is not Stage.QUEUED:
         configured = tables.app.journals
         journals = configured if isinstance(configured, str) else ", ".join(configured)
         yield False, _("[app] {journals}: ningún diario conoce «{id}»; {instead}", journals=journals,
                        id=name, instead=_hint_at_latest_request(account))  # fmt: skip
-    ending = account.endings[request]
     is_done = ending.fate in (Outcome.DONE, Outcome.STARTED_TWICE)
     for doubt in account.doubts:
         if doubt.source is Source.BROKER and (doubt.only is None or not is_done):
@@ -175,6 +178,20 @@ def _follow_in_application(system: System, settings: Settings, record: Record, w
     else:
         cause = render.describe_ending(ending, account.tasks.get(ending.task))
         yield False, f"{render.format_outcome(ending.fate, 1)}: {cause}"
+        yield from ((False, line) for line in _explain_wait(system, account, record.intended / SECOND))
+
+
+def _explain_wait(system: System, account: Account, sent_at: float) -> Iterator[str]:
+    """Yield why the request is still under way, and the oldest wait in its queue: its own, if no journal has one."""
+    if not account.of(Outcome.UNDER_WAY):
+        return
+    account = examine_queues(account, system.broker, longest=get_declared_longest(system))
+    for finding in render.describe_findings(account):
+        text = finding["text"]
+        yield f"{DIAGNOSES[finding['diagnosis']].title}: {text['evidence']} {text['remedy']}"
+    own_age = time.time() - sent_at
+    queues = {queue: replace(wait, age=wait.age or own_age) for queue, wait in account.queues.items()}
+    yield from render.describe_waits(replace(account, queues=queues))
 
 
 def _hint_at_latest_request(account: Account) -> str:

@@ -1,23 +1,28 @@
 """Read an application's worker records, journals and broker. Nothing is changed."""
 
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 
+from comun.causes import Code
 from comun.errors import ConfigurationError, StoreUnavailable
 from comun.files import describe_error
 from comun.i18n.language import _
 from experimento.account.brokers import snapshot
-from experimento.account.evidence import BrokerDetails
+from experimento.account.collect import AccountQuery, take_account
+from experimento.account.evidence import BrokerDetails, QueueWait
+from experimento.account.waiting import examine_queues
 from experimento.causes.hold_time import find_longest_run, list_computed_delays
 from experimento.causes.model import CONSUMER_TIMEOUT, LONG_HOLD, Deployment, Expected, Fact
 from experimento.diagnosis.model import DiagnosisReport
 from experimento.diagnosis.planning import plan_patch
 from experimento.diagnosis.risks import collect_settings, list_risks
-from experimento.journal.reader import Journals
-from experimento.journal.timings import read_timings
+from experimento.journal.reader import Journals, stream_events
+from experimento.journal.segments import find_load_folders
+from experimento.journal.timings import Timing, measure_timings
 from experimento.journal.worker_records import read_beats, read_workers
 from experimento.journal.workers import Worker, collect_names, collect_versions, select_current_workers
+from experimento.system.application import get_declared_longest
 from experimento.system.reading import System
 
 _MAX_NAMES = 5
@@ -53,14 +58,20 @@ def inspect_settings(system: System, workers: Sequence[Worker], *, long_hold: fl
     else:
         if system.broker.is_redis and None in (broker.append_only, broker.eviction_policy):
             notes.append(Fact("persistence_unknown"))
-    timings = {}
+    timings: Mapping[str, Timing] = {}
+    queues: Mapping[str, QueueWait] = {}
     try:
-        timings = read_timings(Journals(tuple(system.journals)), broker.etas)
+        timings = measure_timings(stream_events(Journals(tuple(system.journals))), broker.etas)
+        queues = _examine_queues(system, workers) if broker.transport else {}
+    except (ConfigurationError, StoreUnavailable) as exc:
+        notes.append(Fact.of("journals_unread", why=str(exc)))
     except OSError as exc:
         notes.append(Fact.of("journals_unread", why=describe_error(exc)))
+    unexplained = (queue for queue, wait in queues.items() if wait.cause and wait.cause.code is Code.UNKNOWN)
+    notes += (Fact.of("unexplained_wait", queue=queue) for queue in unexplained)
     expected = replace(_read_expectations(system), long_hold=long_hold)
     deployment = Deployment(
-        workers, expected, broker.append_only, broker.eviction_policy, timings, read_beats(system.journals)
+        workers, expected, broker.append_only, broker.eviction_policy, timings, read_beats(system.journals), queues
     )
     return DiagnosisReport(
         name=system.tables.name,
@@ -74,6 +85,14 @@ def inspect_settings(system: System, workers: Sequence[Worker], *, long_hold: fl
         unexamined=tuple(_list_unexamined(deployment)),
         names=collect_names(workers),
     )
+
+
+def _examine_queues(system: System, workers: Sequence[Worker]) -> Mapping[str, QueueWait]:
+    """Return what waits now in the application's queues, and why."""
+    broker, queues = system.broker, {queue for worker in workers for queue in worker.queues}
+    query = AccountQuery(broker.url, transport_options=broker.options, tls=broker.tls, queues=queues)
+    account = take_account(Journals((*system.journals, *find_load_folders(system.journals))), query)
+    return examine_queues(account, broker, longest=get_declared_longest(system), queues=queues).queues
 
 
 def _list_unexamined(deployment: Deployment) -> Iterator[Fact]:
@@ -97,7 +116,7 @@ def _read_expectations(system: System) -> Expected:
     tasks = [put.task, *(hop.task for hop in system.tables.hop)]
     return Expected(
         deadline=system.tables.require.deadline,
-        longest=app.longest if app and "longest" in app.model_fields_set else None,
+        longest=get_declared_longest(system),
         tasks=list(dict.fromkeys(filter(None, tasks))),
         queues=[put.queue] if put.task else [],
         consumer_timeout=app.consumer_timeout if app else CONSUMER_TIMEOUT,

@@ -40,6 +40,7 @@ NOTES = {
         "Un trabajador no registra sus reintentos, sus opciones de transporte ni cómo escribe sus ajustes, así que no "
         "se han examinado. Instale celery_accounting 1.6 o posterior y reinícielo."
     ),
+    "unexplained_wait": SETTINGS["unexplained_wait"],
     "journals_unread": N_("No se pudieron leer los diarios, así que no se conocen los tiempos de las tareas: {why}"),
     "no_worker_process": N_(
         "Ningún `[[process]]` del archivo es un trabajador en marcha, así que no se ha matado ninguno."

@@ -12,6 +12,7 @@ from typing import BinaryIO, cast
 
 from celery_accounting.event import VERSION, Event, Kind, parse
 from comun import files
+from comun.brokers.health import is_probe
 from comun.errors import ConfigurationError
 from comun.formats import check_version
 from comun.i18n.language import _
@@ -242,7 +243,7 @@ class Journals:
         self._peers[peer] = min(time, self._peers.get(peer, time))
 
     def _record_task(self, tasks: dict[str, Task], event: Event, writer: Writer) -> None:
-        if event.name in self.ignore:
+        if event.name in self.ignore or is_probe(event.task):
             self._ignored.add(event.task)
             return
         task = tasks.get(event.task) or Task()
@@ -275,11 +276,14 @@ def _get_modified_time(path: Path) -> float:
         return 0
 
 
-def read_deliveries(journals: Journals, start: int) -> Iterator[Event]:
-    """Yield the publications and receipts from `start` on (microseconds). Raises OSError."""
+def stream_events(journals: Journals) -> Iterator[Event]:
+    """Yield every event, each host's in order. Raises OSError."""
     for path in journals.files():
         with suppress(FileNotFoundError), journals.open(path) as source:  # it may have been rotated
-            events = read_events(source, path, Segment())
-            yield from (
-                event for event in events if event.kind in (Kind.PUBLISHED, Kind.RECEIVED) and int(event.time) >= start
-            )
+            yield from read_events(source, path, Segment())
+
+
+def read_deliveries(journals: Journals, start: int) -> Iterator[Event]:
+    """Yield the publications and receipts from `start` on (microseconds). Raises OSError."""
+    kinds = (Kind.PUBLISHED, Kind.RECEIVED)
+    return (event for event in stream_events(journals) if event.kind in kinds and int(event.time) >= start)

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import BinaryIO
 
 from celery_accounting.event import VERSION, Event, parse
+from comun.brokers.health import is_probe
 from comun.inputs.text_reader import decode_line, detect_encoding, stream_lines
 from experimento.journal.gaps import Gap
 
@@ -127,11 +128,12 @@ def _raise_unless_missing(exc: OSError) -> None:
 
 
 def read_events(source: BinaryIO, path: Path, segment: Segment, kind: str = "") -> Iterator[Event]:
-    """Yield a file's new events; with `kind`, only those of that kind. Only an account reports unreadable lines."""
+    """Yield a file's new events, except those of probes; with `kind`, only those of that kind."""
     marker = f"\t{kind}\t" if kind else ""
     for block, _size in read_blocks(source, path, segment):
         for line in split_lines(block[:-1]) if isinstance(block, bytes) else block:
             if marker in line:
                 with suppress(ValueError):
-                    if (event := parse(line.removesuffix("\r"))).time.isdecimal() and kind in ("", event.kind):
+                    event = parse(line.removesuffix("\r"))
+                    if event.time.isdecimal() and kind in ("", event.kind) and not is_probe(event.task):
                         yield event

@@ -1,13 +1,11 @@
 """Measure from the journals how long each task was scheduled ahead, waited in a worker, and ran."""
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 
 from celery_accounting.event import ETA, Event
-from experimento.journal.reader import Journals
-from experimento.journal.segments import Segment, read_events
 from experimento.journal.tasks import SECOND, parse_time
 
 _ENDS = frozenset(("finished", "retried", "failed", "rejected"))
@@ -22,19 +20,8 @@ class Timing:
     run: float | None = None  # None: no run has ended
 
 
-def read_timings(journals: Journals, etas: Mapping[str, float]) -> dict[str, Timing]:
-    """Return the times by task name. `etas` has those of the messages that are still scheduled. Raises OSError."""
-    return measure_timings(_read_all_events(journals), etas)
-
-
-def _read_all_events(journals: Journals) -> Iterator[Event]:
-    for path in journals.files():
-        with suppress(FileNotFoundError), journals.open(path) as source:  # it may have been rotated
-            yield from read_events(source, path, Segment())
-
-
 def measure_timings(events: Iterable[Event], etas: Mapping[str, float]) -> dict[str, Timing]:
-    """Return the times by task name. Only lines of one worker's host are compared, which are in order."""
+    """Return the times by task name. `etas` has those of the messages that are still scheduled, by task id."""
     timings: dict[str, Timing] = defaultdict(Timing)
     receipts: dict[str, tuple[str, float, float]] = {}  # task id → name, first and last receipt of its next run
     starts: dict[tuple[str, str], float] = {}

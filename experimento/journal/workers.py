@@ -88,6 +88,7 @@ class Worker:
     remote_control: bool = True
     prefetch_disabled: bool = False
     cancels_on_disconnection: bool = False  # `worker_cancel_long_running_tasks_on_connection_loss`
+    has_prefetch_option: bool = False  # `--prefetch-multiplier` overrides the setting
     deduplicates: bool = False  # `worker_deduplicate_successful_tasks`
 
     @property

@@ -10,6 +10,7 @@ from typing import Any
 
 import rich.table
 
+from comun.config.durations import spoken
 from comun.i18n.figures import count
 from comun.i18n.language import N_, _, joined, ngettext
 from comun.text import clean
@@ -157,6 +158,7 @@ def list_notes(account: Account, gaps: Sequence[Gap] = (), unreadable: int = 0) 
     gaps = gaps or account.gaps
     caveats = list(dict.fromkeys(clean(doubt.reason, 500) for doubt in account.doubts))
     caveats += (clean(warning, 600) for warning in account.warnings)
+    caveats += describe_waits(account)
     if not account.endings:
         caveats.append(_("no hay ninguna petición de la que dar cuenta"))
     if account.is_partial:
@@ -210,6 +212,19 @@ def list_notes(account: Account, gaps: Sequence[Gap] = (), unreadable: int = 0) 
             )
         )
     return caveats
+
+
+def describe_waits(account: Account) -> list[str]:
+    """Return the age of the oldest request that waits in each queue."""
+    return [
+        _(
+            "la petición más antigua de la cola «{queue}» lleva {age} esperando",
+            queue=clean(queue),
+            age=spoken(wait.age),
+        )
+        for queue, wait in sorted(account.queues.items())
+        if wait.age is not None
+    ]
 
 
 def choose_exit_code(account: Account) -> Exit:
@@ -333,6 +348,10 @@ def build_overview(account: Account, path: TaskGraph) -> dict[str, Any]:
         "requests": len(account.endings),
         "fates": {outcome.value: len(account.of(outcome)) for outcome in Outcome},
         "strangers": account.strangers,
+        "waiting": [
+            {"queue": queue, "requests": len(wait.requests), "oldest_seconds": wait.age}
+            for queue, wait in sorted(account.queues.items())
+        ],
         "versions": collect_versions(select_current_workers(account.workers)),
         "findings": describe_findings(account),
         "tasks": [

@@ -306,3 +306,9 @@ def _build_trail(account: Account, request: str, times: Mapping[str, Sequence[in
     status = Status.AVAILABLE if outcome.is_done else Status.UNANSWERED if outcome is Outcome.FAILED else None
     end_times = times.get(request, ()) if outcome.is_done else ()
     return Trail(status, tuple(end_times[:hops]) or (None,) * hops)
+
+
+def get_declared_longest(system: System | None) -> float | None:
+    """Return `[app] longest` if the file states it."""
+    app = system.tables.app if system else None
+    return app.longest if app and "longest" in app.model_fields_set else None

@@ -14,6 +14,7 @@ from pathlib import Path
 
 from amqp import Channel
 from celery import Celery
+from celery.worker.control import control_command
 from kombu.transport.redis import QoS
 
 import celery_accounting
@@ -80,6 +81,18 @@ def retry_twice(self):
     except Exception as exc:
         raise self.retry(countdown=0) from exc
     work.run()
+
+
+@task
+def parent():
+    """Wait for a child in the same queue."""
+    work.delay().get(disable_sync_subtasks=False)
+
+
+@control_command()
+def stop_polling(state):
+    """The worker still lists its queues and answers every command, but the broker gives it nothing."""
+    state.consumer.task_consumer.cancel()
 
 
 @task

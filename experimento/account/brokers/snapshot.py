@@ -21,6 +21,7 @@ from comun.brokers.connection import (
     open_connections,
     translate_errors,
 )
+from comun.brokers.health import is_probe
 from comun.brokers.queues import measure_queue, read_queue_state
 from comun.errors import ConfigurationError, StoreUnavailable
 from comun.i18n.language import _
@@ -112,6 +113,8 @@ def _read_redis(address: BrokerAddress, queues: Collection[str]) -> BrokerSnapsh
             is_used |= any(map(location.bound.has, queues or location.bound.queues))
             if not is_used and not hint:
                 hint = _suggest_location(location, find_other_locations(connection, queues))
+    lengths = {queue: min(length, len(queued.get(queue, ()))) for queue, length in details.waiting.items()}
+    details = replace(details, waiting=lengths)  # without probes
     if is_used and not undeclared:
         return BrokerSnapshot(ids=ids, details=details, queued=queued)
     reason = _(
@@ -183,13 +186,15 @@ def _unwrap_reply(reply: list[bytes] | Exception) -> list[bytes]:
 
 
 def _parse_task_ids(messages: Iterable[str | bytes]) -> Iterable[str]:
-    """Yield the task id of each message, skipping messages that are not Celery tasks."""
+    """Yield the task id of each message, skipping messages that are not Celery tasks, and probes."""
     for text in messages:
         try:
             message: Any = json.loads(text)
             message = message[0] if isinstance(message, list) else message  # unacknowledged: [message, exchange, key]
             headers = message["headers"]
-            yield headers["id"] if "id" in headers else message["properties"]["correlation_id"]  # Celery's protocol 1
+            task_id = headers["id"] if "id" in headers else message["properties"]["correlation_id"]  # protocol 1
+            if not is_probe(str(task_id)):
+                yield task_id
         except (ValueError, LookupError, TypeError):
             continue
 

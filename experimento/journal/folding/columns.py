@@ -7,6 +7,7 @@ from zlib import crc32
 import numpy as np
 
 from celery_accounting.event import VERSION, Event, Kind
+from comun.brokers.health import PROBE_ID_PREFIX
 from experimento.journal.folding.digests import (
     PADDING,
     Digests,
@@ -45,6 +46,7 @@ _KINDS = dict(zip(map(str, Kind), digest_texts(list(map(str, Kind))), strict=Tru
 _LONGEST_ATTEMPT = len("attempt 999 redelivered")
 _UUID = np.frombuffer(b"00000000-0000-0000-0000-000000000000", np.uint8)
 _MASKED_DIGITS = np.frombuffer(bytes.maketrans(b"123456789abcdef", b"0" * 15), np.uint8)
+_PROBE = PROBE_ID_PREFIX.encode()
 _ETA = re.compile(r" eta=\S+")
 
 
@@ -119,8 +121,15 @@ class LineBlock:
             is_annotation=self.is_of(*ANNOTATIONS),
             is_publication=self.is_of(Kind.PUBLISHED, Kind.UNSENT),
             is_receipt=self.is_of(Kind.RECEIVED),
-            is_ignored=np.isin(names, digest_texts(ignore)),
+            is_ignored=np.isin(names, digest_texts(ignore)) | self._are_probes(),
         )
+
+    def _are_probes(self) -> Mask:
+        """Return which lines are about the probe of a queue target."""
+        if _PROBE not in self.text:
+            return np.zeros(len(self.starts), np.bool_)
+        prefixes = slice_windows(self._data, self._get_range("task")[0], len(_PROBE))
+        return (prefixes == np.frombuffer(_PROBE, np.uint8)).all(axis=1)  # type: ignore[no-any-return]
 
     def _digest_details(self) -> tuple[Digests, Digests]:
         """Return the digests of the details without their variable parts, and those of the successors' ids."""

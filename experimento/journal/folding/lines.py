@@ -7,6 +7,7 @@ from itertools import chain, pairwise
 import numpy as np
 
 from celery_accounting.event import Event, Kind
+from comun.brokers.health import is_probe
 from comun.errors import SuiteError
 from comun.i18n.language import _
 from experimento.journal.folding.columns import LINE, LineBlock
@@ -57,7 +58,7 @@ class LineStore:
 
     def add(self, event: Event, writer: Writer) -> None:
         """Accept one task line, to be stored by `flush`. Raises ValueError if it is malformed or has no task."""
-        if event.name not in self._ignore:
+        if event.name not in self._ignore and not is_probe(event.task):
             if not _creates_a_task(event) and event.task not in self._pending_tasks:
                 group, task = digest_texts([event.request or event.root or event.task, event.task])
                 self._require_task(group, task)

@@ -37,7 +37,7 @@ _LOSSES = {  # the risks that explain a loss under each fault
     "fill_memory": {"eviction"},
 }
 _HOLDS = {"held", "never_restored", "rare_sweep"}
-_STOPS = {"no_reconnection", "gives_up", "hangs_after_restart", "cannot_cancel"}
+_STOPS = {"no_reconnection", "gives_up", "hangs_after_restart", "green_hang", "cannot_cancel"}
 _SLACK = LONG + 6  # seconds for a sweep, a reconnection and a run
 
 
@@ -189,6 +189,8 @@ def _compare(deployment, outcome, risks, limits, blind_spots):
     losses = risks & (_LOSSES.get(fault, set()) | ({"blind_deduplication"} if fault != "none" or overruns else set()))
     if fault == "stop_worker" and scenario["pool"] == "solo":  # SIGTERM may interrupt its task
         losses |= risks & {"early_ack"}
+    if fault == "kill_child" and scenario["kind"] == "backoff":  # its second attempt is its last
+        losses |= limits & {"last_retry"}
     is_crash = fault in ("kill_worker", "kill_broker")
     if is_crash and len(harms.get("lost", ())) == 1:
         losses |= limits & {"pop_gap"}

@@ -15,6 +15,7 @@ import pytest
 
 from celery_accounting.event import Event, Kind, parse
 from celery_accounting.journal import LOOKED_AFTER, Journal
+from comun.brokers.health import PROBE_ID_PREFIX
 
 SAID = ("task", "request", "parent", "root", "shop.pack", "")
 MANY = 3 * LOOKED_AFTER
@@ -197,3 +198,11 @@ def test_threads_of_one_process_use_each_number_once(tmp_path: Path) -> None:
     for thread in threads:
         thread.join()
     assert only(read(tmp_path)) == list(range(1, 8_001))
+
+
+def test_a_probe_of_a_queue_target_leaves_neither_a_line_nor_a_gap(tmp_path):
+    journal = Journal(tmp_path, segments=2, segment_size=10_000)
+    write(journal)
+    journal.write(Kind.STARTED, f"{PROBE_ID_PREFIX}000012345678", *SAID[1:])
+    write(journal)
+    assert only(read(tmp_path)) == [1, 2]

@@ -6,6 +6,7 @@ from math import inf
 import pytest
 
 from celery_accounting.event import compose
+from comun.brokers.health import PROBE_ID_PREFIX
 from experimento.account.collect import AccountQuery, take_account
 from experimento.account.graph import build_task_graph
 from experimento.account.outcomes import Outcome, Reason
@@ -84,3 +85,12 @@ def test_requests_with_the_same_tasks_and_other_parents_keep_their_edges(script)
     account = script.account()
     assert build_task_graph(account).edges == {("a", "b"): 20, ("a", "c"): 15, ("b", "c"): 5}
     assert len(account.sample) < 20
+
+
+def test_the_probes_of_a_queue_target_are_no_requests(script):
+    for number in range(5):
+        script.run(f"task-{number}")
+        script.run(f"{PROBE_ID_PREFIX}000012345678", name="celery.accumulate")  # always the same id
+        script.run(f"{PROBE_ID_PREFIX}000112345678", name="availability.probe_reply", arrives=False)
+    account = script.account()
+    assert (len(account.endings), account.count(Outcome.DONE), account.gaps) == (5, 5, ())
