@@ -293,7 +293,7 @@ RECEIVERS = Receivers()
 
 
 def _get_task_columns(task: Any, request: Any) -> _Columns:
-    request_id = carried_by(request.headers)
+    request_id = carried_by(request.headers) or carried_by(vars(request))  # Celery 5.2 makes a header an attribute
     return request.id, request_id, request.parent_id or "", request.root_id or "", task.name
 
 

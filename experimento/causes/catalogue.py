@@ -9,6 +9,8 @@ from experimento.causes import (
     acknowledgement,
     chord_body,
     crash_loop,
+    crashed,
+    deploy,
     discarded,
     duplicates,
     held,
@@ -36,6 +38,9 @@ class Diagnosis(Enum):
     EARLY_ACK = acknowledgement.EARLY_ACK
     KILLED_CHILD = acknowledgement.KILLED_CHILD
     HELD = held.HELD
+    GRACE_EXCEEDED = deploy.GRACE_EXCEEDED
+    SIGNAL_SWALLOWED = deploy.SIGNAL_SWALLOWED
+    POOL_SIGNALLED = deploy.POOL_SIGNALLED
     ETA_BEYOND_TIMEOUT = redelivery.ETA_BEYOND_TIMEOUT
     RUN_BEYOND_TIMEOUT = redelivery.RUN_BEYOND_TIMEOUT
     CRASH_LOOP = crash_loop.CRASH_LOOP
@@ -53,6 +58,7 @@ class Diagnosis(Enum):
     EVICTED = vanished.EVICTED
     REMOVED = vanished.REMOVED  # only a candidate: a purge leaves no trace
     NOT_IDEMPOTENT = duplicates.NOT_IDEMPOTENT
+    UNCOUNTED_REPEAT = crashed.UNCOUNTED_REPEAT
     PUBLISHED_TWICE = duplicates.PUBLISHED_TWICE
     RETRIED_TWICE = duplicates.RETRIED_TWICE
     DOUBLE_SCHEDULE = misconfigured.DOUBLE_SCHEDULE

@@ -35,7 +35,6 @@ from experimento.cli.status import require_running_suite
 from experimento.exits import Exit
 from experimento.faults import report
 from experimento.faults import sandbox as sandboxes
-from experimento.faults.busy_worker import list_busy_faults
 from experimento.faults.catalogue import FAULTS, Fault, SandboxKind
 from experimento.faults.detection import estimate_min_seconds
 from experimento.faults.experiment import STOCK_PAUSE, FaultLoad, build_experiment
@@ -201,7 +200,10 @@ def suite_command(
     if (system := _unless_suite(described)) is not None:
         if stock:
             raise click.UsageError(_("--experiment no va con --here ni con --stock."))
-        return _run_faults(*plan_load(ctx, list(list_faults(system).values()), system), out, system=system)
+        faults = [
+            fault for fault in list_faults(system).values() if "busy" not in fault.arguments
+        ]  # not of any process
+        return _run_faults(*plan_load(ctx, faults, system), out, system=system)
     missing = {kind: sandboxes.find_missing_prerequisite(kind) for kind in SandboxKind}
     applicable = [fault for fault in FAULTS.values() if fault.of_any or not stock]
     for fault in applicable:
@@ -223,7 +225,7 @@ def _choose_program(*, stock: bool, late: bool) -> tuple[str, ...]:
 
 
 def _find_fault(name: str, described: System | None) -> Fault:
-    faults_by_name = list_busy_faults(described) | list_faults(described)
+    faults_by_name = list_faults(described)
     if name not in faults_by_name:
         raise click.UsageError(_("No hay ningún fallo «{name}»: véase «faults list».", name=name))
     return faults_by_name[name]

@@ -14,6 +14,7 @@ from comun.inputs.text_reader import UnreadableText, read_text
 from experimento.diagnosis.model import VERSION, DiagnosisReport, judge_risks
 
 DOCUMENT, PAGE = "diagnosis.json", "diagnosis.html"
+JUNIT = "junit.xml"
 _REPORT = TypeAdapter(DiagnosisReport)
 
 

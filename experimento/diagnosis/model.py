@@ -9,7 +9,8 @@ from experimento.causes.findings import OUTCOMES, Finding
 from experimento.causes.model import Fact
 from experimento.diagnosis.patch import Patch
 from experimento.exits import Exit
-from experimento.faults.proof import Proof
+from experimento.faults.crash_points import CrashRow
+from experimento.faults.proof import Proof, summarize_crashes
 
 VERSION = 1
 
@@ -42,6 +43,12 @@ class DiagnosisReport:
     patch: Patch = field(default_factory=Patch)
     unexamined: tuple[Fact, ...] = ()  # `patch_text.SENTENCES` has the sentences
     names: Mapping[str, str] = field(default_factory=dict)  # the application's spelling of settings, where it differs
+    crashes: tuple[CrashRow, ...] = ()
+
+    @property
+    def all_proofs(self) -> list[Proof]:
+        """The crashes, summed up by fault, and the faults that ran under load."""
+        return [*summarize_crashes(self.crashes), *self.proofs]
 
     @property
     def is_interrupted(self) -> bool:
@@ -77,7 +84,7 @@ class RiskVerdict:
 
 def judge_risks(report: DiagnosisReport) -> list[RiskVerdict]:
     """Return a verdict for each risk and for each unpredicted cause, the demonstrated ones first."""
-    unmatched = [(proof, finding) for proof in report.proofs for finding in proof.findings]
+    unmatched = [(proof, finding) for proof in report.all_proofs for finding in proof.findings]
     unmatched.sort(key=lambda pair: OUTCOMES.index(pair[1].outcome))
     verdicts = []
     for risk in report.risks:
@@ -94,7 +101,7 @@ def choose_exit_code(report: DiagnosisReport) -> Exit:
     verdicts = judge_risks(report)
     if any(verdict.counts for verdict in verdicts):
         return Exit.NOT_MET
-    is_undecided = any(proof.error or _is_undecided(proof) for proof in report.proofs)
+    is_undecided = any(proof.error or _is_undecided(proof) for proof in report.all_proofs)
     return Exit.INCONCLUSIVE if is_undecided or report.notes else Exit.MET
 
 
@@ -104,7 +111,7 @@ def _demonstrates(finding: Finding, risk: Risk) -> bool:
 
 def judge_untriggered_cause(report: DiagnosisReport, diagnosis: Diagnosis) -> RiskState:
     """Return the state of a cause for which no fault produced a finding."""
-    proofs = [proof for proof in report.proofs if proof.trial is diagnosis.cause.trial and not proof.error]
+    proofs = [proof for proof in report.all_proofs if proof.trial is diagnosis.cause.trial and not proof.error]
     if not proofs:
         return RiskState.UNTRIED
     return RiskState.UNDECIDED if any(_is_undecided(proof, diagnosis) for proof in proofs) else RiskState.NOT_SEEN
@@ -124,5 +131,6 @@ def _is_undecided(proof: Proof, diagnosis: Diagnosis | None = None) -> bool:
 
 def _judge_unpredicted(findings: Sequence[tuple[Proof, Finding]]) -> Iterator[RiskVerdict]:
     for diagnosis in dict.fromkeys(finding.diagnosis for _proof, finding in findings):
-        state = RiskState.UNDECIDED if diagnosis is Diagnosis.UNDECIDED else RiskState.DEMONSTRATED
+        is_undecided = diagnosis in (Diagnosis.UNDECIDED, Diagnosis.UNCOUNTED_REPEAT)
+        state = RiskState.UNDECIDED if is_undecided else RiskState.DEMONSTRATED
         yield RiskVerdict(diagnosis, state, None, [pair for pair in findings if pair[1].diagnosis is diagnosis])

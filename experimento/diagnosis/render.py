@@ -14,6 +14,7 @@ from comun.text import clean
 from experimento.causes.catalogue import SETTINGS, Diagnosis, respell_settings
 from experimento.causes.findings import format_count, format_evidence, format_versions
 from experimento.causes.model import Fact, Trial
+from experimento.diagnosis import crash_table
 from experimento.diagnosis.model import (
     DiagnosisReport,
     Risk,
@@ -25,12 +26,13 @@ from experimento.diagnosis.model import (
 )
 from experimento.diagnosis.patch_text import describe_patch, print_patch
 from experimento.exits import Exit
+from experimento.faults.crash_points import CrashOutcome
 from experimento.faults.proof import COUNTS, Proof
+from experimento.output import junit
 from experimento.output.document import Styled, Table, Text, Untrusted
 from experimento.output.terminal import to_rich_table, to_rich_text
 from experimento.reports.html import make_environment
 
-_ABSENT = "—"
 _PAGE_STATES = {Exit.MET: "met", Exit.NOT_MET: "not_met", Exit.INCONCLUSIVE: "inconclusive"}
 NOTES = {
     "no_worker": N_("No hay ningún trabajador en marcha: estos son los últimos ajustes registrados."),
@@ -45,6 +47,17 @@ NOTES = {
     "no_worker_process": N_(
         "Ningún `[[process]]` del archivo es un trabajador en marcha, así que no se ha matado ninguno."
     ),
+    "no_pauses": N_(
+        "{node} no admite pausas, así que se le ha matado bajo carga, en un momento que depende del azar. Para una "
+        "caída en cada paso, arránquelo con `CELERY_ACCOUNTING_PAUSES=1` y el celery_accounting de esta versión, o dé "
+        "a su `[[process]]` un `start` que herede el entorno."
+    ),
+    "response_waits": N_(
+        "La respuesta espera a sus tareas, así que no se pueden pausar: se ha matado bajo carga, en un momento que "
+        "depende del azar."
+    ),
+    "request_failed": N_("La petición no termina bien ni sin caídas, así que no se ha provocado ninguna."),
+    "proof_aborted": N_("La prueba no pudo seguir: {why}"),
     "interrupted": N_("La prueba se interrumpió antes de terminar."),
 }
 STATES = {
@@ -74,6 +87,7 @@ class VerdictText(NamedTuple):
     title: str
     rows: list[tuple[str, str]]
     link: str
+    anchor: str = ""  # the id of its element on the page
 
 
 def print_text(screen: Console, report: DiagnosisReport, before: DiagnosisReport | None) -> None:
@@ -81,6 +95,11 @@ def print_text(screen: Console, report: DiagnosisReport, before: DiagnosisReport
     screen.print(format_versions(report.versions))
     for note in _list_notes(report):
         screen.print(_("Nota: {note}", note=note))
+    if report.crashes:
+        screen.print(f"\n{crash_table.summarize_crashes(report.crashes)}", style="bold")
+        screen.print(to_rich_table(crash_table.tabulate_crashes(report.crashes)))
+        for remark in _list_crash_remarks(report):
+            screen.print(remark, soft_wrap=True)
     previous_advice: list[tuple[str, str]] = []
     for entry in _describe_risks(report):
         rows, advice = entry.rows[:-2], entry.rows[-2:]  # the last remedy and its price
@@ -120,10 +139,32 @@ def render_page(report: DiagnosisReport, before: DiagnosisReport | None) -> str:
         "patch": describe_patch(report, format_setting),
         "compared_with": _format_compared_with(before) if before else "",
         "comparison": _tabulate_changes(before, report) if before else [],
+        "crash_summary": crash_table.summarize_crashes(report.crashes),
+        "crashes": crash_table.tabulate_crashes(report.crashes),
+        "crash_remarks": _list_crash_remarks(report),
         "faults": _tabulate_faults(report),
         "settings": _make_table((_("Ajuste"), _("Valor")), report.settings.items()),
     }
     return make_environment().get_template("diagnosis.html").render(values)
+
+
+def render_junit(report: DiagnosisReport) -> str:
+    """Return JUnit XML with a test case per crash, risk and note. The results agree with the exit code."""
+    cases = list(crash_table.list_crash_cases(report.crashes, report.names))
+    for verdict in judge_risks(report):
+        entry = _describe_verdict(report, verdict)
+        details = "\n".join(f"{label}: {text}" for label, text in entry.rows)
+        if verdict.counts or not verdict.risk:
+            cases.append(junit.Case(entry.title, "failure" if verdict.counts else "skipped", entry.label, details))
+    cases += [junit.Case(note, "skipped", note) for note in _list_notes(report)]
+    if not any(case.result for case in cases):
+        is_met = choose_exit_code(report) is Exit.MET
+        cases.append(junit.Case(format_headline(report), None if is_met else "skipped"))
+    return junit.render(report.name, "diagnose", cases, datetime.fromtimestamp(report.time).astimezone())
+
+
+def _list_crash_remarks(report: DiagnosisReport) -> list[str]:
+    return crash_table.list_remarks(report.crashes, report.settings.get("worker_pool", ""))
 
 
 def format_proof(proof: Proof) -> str:
@@ -153,7 +194,7 @@ def _describe_tradeoffs(report: DiagnosisReport) -> list[VerdictText]:
 
 
 def _describe_verdict(report: DiagnosisReport, verdict: RiskVerdict) -> VerdictText:
-    risk = verdict.risk
+    risk, cause = verdict.risk, verdict.diagnosis
     rows = [(_("Causa"), explain_risk(risk))] if risk else []
     if risk and risk.tasks:
         rows.append((_("Tareas expuestas"), format_task_names(risk.tasks)))
@@ -167,7 +208,7 @@ def _describe_verdict(report: DiagnosisReport, verdict: RiskVerdict) -> VerdictT
     remedies = [finding.remedy for _proof, finding in verdict.findings] or ([risk.remedy] if risk else [])
     for remedy in dict.fromkeys(remedies):
         rows += [(_("Remedio"), respell_settings(remedy.text, report.names)), (_("Precio"), remedy.price)]
-    return VerdictText(verdict.state, _(STATES[verdict.state]), verdict.diagnosis.title, rows, verdict.diagnosis.link)
+    return VerdictText(verdict.state, _(STATES[verdict.state]), cause.title, rows, cause.link, cause.value)
 
 
 def _tabulate_faults(report: DiagnosisReport) -> Table:
@@ -190,7 +231,7 @@ def _tabulate_changes(before: DiagnosisReport, after: DiagnosisReport) -> list[T
     settings = [
         (name, *values)
         for name in {**before.settings, **after.settings}
-        if len(set(values := [report.settings.get(name, _ABSENT) for report in (before, after)])) > 1
+        if len(set(values := [report.settings.get(name, crash_table.ABSENT) for report in (before, after)])) > 1
     ]
     relevant_verdicts = [verdict for report in (before, after) for verdict in judge_risks(report) if verdict.counts]
     predicted = {verdict.diagnosis for verdict in relevant_verdicts if verdict.risk and not verdict.risk.is_tradeoff}
@@ -199,9 +240,10 @@ def _tabulate_changes(before: DiagnosisReport, after: DiagnosisReport) -> list[T
         for cause in dict.fromkeys(verdict.diagnosis for verdict in relevant_verdicts)
     ]
     lines = [{proof.fault: format_proof(proof) for proof in report.proofs} for report in (before, after)]
-    faults = [(fault, *(side.get(fault, _ABSENT) for side in lines)) for fault in lines[1] | lines[0]]
+    faults = [(fault, *(side.get(fault, crash_table.ABSENT) for side in lines)) for fault in lines[1] | lines[0]]
     tables = ((_("Ajuste"), settings), (_("Riesgo"), risks), (_("Fallo"), faults))
-    return [_make_table((title, *sides), rows) for title, rows in tables if rows]
+    crashes = crash_table.tabulate_changed_crashes(before.crashes, after.crashes)
+    return [table for table in (*(_make_table((title, *sides), rows) for title, rows in tables), crashes) if table.rows]
 
 
 def _make_table(titles: Sequence[str], rows: Iterable[Iterable[str]]) -> Table:
@@ -230,6 +272,8 @@ def format_headline(report: DiagnosisReport) -> str:
     verdicts = [verdict for verdict in judge_risks(report) if verdict.counts]
     if choose_exit_code(report) is Exit.INCONCLUSIVE:
         return _("Ningún riesgo encontrado, pero falta evidencia")
+    if not verdicts and any(row.outcome is CrashOutcome.RAN_TWICE for row in report.crashes):
+        return _("Ningún riesgo: algunas caídas repiten una tarea, y los testigos cuentan un solo efecto")
     if not verdicts:
         return _("Ningún riesgo, y ningún fallo causó daño") if report.is_proved else _("Ningún riesgo en los ajustes")
     risks = ngettext("{n} riesgo", "{n} riesgos", len(verdicts), n=count(len(verdicts)))
@@ -262,12 +306,12 @@ def format_task_names(tasks: Sequence[str]) -> str:
 def explain_test_outcome(report: DiagnosisReport, risk: Risk, state: RiskState) -> str:
     """Explain a state other than demonstrated; empty if nothing was tried."""
     trial = risk.diagnosis.cause.trial
-    faults = ", ".join(f"`{proof.fault}`" for proof in report.proofs if proof.trial is trial)
+    faults = ", ".join(f"`{proof.fault}`" for proof in report.all_proofs if proof.trial is trial)
     if state is RiskState.NOT_SEEN:
         return _("No apareció con {faults}. Los ajustes siguen permitiéndolo.", faults=faults)
     if state is RiskState.UNDECIDED:
         return _("Tras {faults} quedaron peticiones sin terminar o sin explicar.", faults=faults)
-    if state is not RiskState.UNTRIED:
+    if state is not RiskState.UNTRIED or any(note.code in ("request_failed", "proof_aborted") for note in report.notes):
         return ""
     if faults or report.is_interrupted:  # the file may well have the process
         return _("No se pudo inyectar {faults}.", faults=faults) if faults else _(NOTES["interrupted"])

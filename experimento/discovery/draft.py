@@ -14,10 +14,10 @@ from comun.installation import accounting_install_command
 from comun.messages import DEADLINE
 from comun.secrets import mask_url
 from comun.text import clean
-from experimento.discovery import addresses, restart, toml_text
+from experimento.discovery import addresses, broker_process, restart, toml_text
 from experimento.discovery.machine import LocalProcess, make_relative
-from experimento.discovery.trace import Trace
 from experimento.discovery.vault import Vault, holds_secret
+from experimento.journal.trace import Trace
 from experimento.journal.worker_records import is_running, read_workers
 from experimento.journal.workers import Worker, select_current_workers
 from experimento.runs.latency import END_TO_END, GET
@@ -39,6 +39,7 @@ class Draft:
     missing: Callable[[str], object]  # reports something that the user has to supply
     server: Sequence[LocalProcess] = ()  # the web server's processes, whose settings may name the broker too
     lines: list[str] = field(default_factory=list)
+    _broker_url: str = field(default="", init=False, repr=False)  # empty unless it answers
 
     def add_application(
         self, trace: Trace, folders: Sequence[Path], given: Sequence[Path], broker: str, options: Mapping[str, Any]
@@ -62,6 +63,7 @@ class Draft:
         self._add_hops(trace)
         self._add_witness(trace, workers, local)
         self._add_processes(workers, local, trace)
+        self._add_broker_process()
         self._add_load(trace, workers)
         if any(not worker.node for worker in workers):
             self.missing(_("Un trabajador no registra su configuración, que «diagnose» necesita. Actualice "
@@ -83,6 +85,7 @@ class Draft:
             candidates = addresses.guess_brokers(list(addresses.iter_settings(local, {})))
         url, why = addresses.find_reachable_broker(candidates, options)
         if url:
+            self._broker_url = url
             self.found(_("Broker: {url}", url=clean(mask_url(url), 200)))
         elif recorded or explicit_url:
             masked_url = mask_url(explicit_url or (recorded.broker_url if recorded else ""))
@@ -202,6 +205,8 @@ class Draft:
                 self.found(_("Trabajador {node}: PID {pid}. {how}", node=node, pid=worker.pid,
                              how=_("Se reinicia con su mismo comando.") if "start" in keys else remark))  # fmt: skip
                 self.lines += table
+                if "wrapper" in keys:
+                    self.found(_("Lo envuelve otro proceso («wrapper»), que recibe SIGTERM en un despliegue."))
             else:
                 self.missing(_("No se sabe reiniciar el trabajador {node}: {why}. Complete «start» en su [[process]] "
                                "y quite los comentarios.", node=node, why=remark))  # fmt: skip
@@ -209,6 +214,12 @@ class Draft:
         if all(worker.is_alive is False for worker in workers):
             self.missing(_("Ningún trabajador con diario atiende la cola {queue}. Arranque uno y repita con --force.",
                            queue=clean(", ".join(sorted(trace.queues)))))  # fmt: skip
+
+    def _add_broker_process(self) -> None:
+        if described := broker_process.describe_broker(self._broker_url, self.folder, self.vault, self.ours):
+            remark = _("«diagnose --prove» lo mata, y puede perder sus datos. Borre esta tabla si otros lo usan.")
+            self.found(_("Proceso del broker: PID {pid}. {how}", pid=described[0], how=remark))
+            self.lines += toml_text.format_table("[[process]]", {"name": "broker", **described[1]}, {"": remark})
 
     def _add_load(self, trace: Trace, workers: Sequence[Worker]) -> None:
         slots = sum(

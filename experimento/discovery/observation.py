@@ -10,8 +10,9 @@ from celery_accounting.event import Event, Kind
 from comun.config.settings import is_loopback
 from comun.http.client import Response
 from experimento.discovery import machine
-from experimento.discovery.trace import Trace, locate_id
+from experimento.discovery.trace import locate_id
 from experimento.journal.tail import JournalEntry, JournalTail
+from experimento.journal.trace import Trace
 from experimento.workload.client import GRACE
 
 _POLL = 0.05  # seconds

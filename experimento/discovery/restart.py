@@ -17,10 +17,13 @@ from comun.inputs.variables import escape_literal
 from comun.secrets import is_secret
 from experimento.discovery.machine import DENIED, LocalProcess, make_relative
 from experimento.discovery.vault import Vault, holds_secret
+from experimento.system.processes import MAX_WRAPPERS
 
 _SUPERVISORS = re.compile(r"(?:^|[/\\ ])(supervisord|runsv|s6-supervise|supervise|circusd|PM2|watchmedo)\b")
 _WORKER = r"\bcelery\b[^\n;&]*\bworker\b"
 _SHELLS = ("sh", "bash", "dash", "zsh", "ash", "ksh")
+_SECRET_OPTIONS = ("--requirepass", "-setcookie")  # of Redis and of Erlang
+_LAUNCHERS = ("uv", "poetry", "pipenv", "tini", "dumb-init")
 _TIMEOUT = 5.0  # seconds to wait for systemctl
 # Variables of the terminal or the login session, which no worker needs.
 _SESSION = re.compile(
@@ -50,24 +53,74 @@ def describe_worker(
     worker: LocalProcess, folder: Path, vault: Vault, ours: Mapping[str, str], server: Sequence[LocalProcess] = ()
 ) -> RestartPlan:
     """Describe a worker for the experiment file in `folder`. `ours` is this process's environment."""
-    keys = {**_build_locator(worker, folder), "part": "group"}
-    supervisor, start = _find_supervisor(worker.pid)
-    if start:
-        return RestartPlan({**keys, "start": start}, "")
-    if supervisor:
-        return RestartPlan(keys, _("Lo reinicia {supervisor}.", supervisor=supervisor))
-    if title := parse_title(worker.words):
+    locator, title = _build_locator(worker, folder), parse_title(worker.words)
+    if title:
         # Only an environment that enables the journal is known to be the application's.
         environments = (*(process.environment or {} for process in server), ours)
         environment = next((dict(candidate) for candidate in environments if "CELERY_LOADER" in candidate), None)
         if environment and (words := rebuild_command(worker.pid, title)):
             worker = replace(worker, words=words, environment=environment)
-    if why := _explain_no_start_command(worker):
+    plan = describe_process(worker, folder, vault, ours, locator=locator, is_worker=True)
+    has_own_command = "exec env" in plan.keys.get("start", "") and "wrapper" not in plan.keys
+    return plan._replace(is_guess=title is not None and has_own_command)
+
+
+def describe_process(
+    process: LocalProcess,
+    folder: Path,
+    vault: Vault,
+    ours: Mapping[str, str],
+    *,
+    locator: Mapping[str, str] | None,
+    is_worker: bool = False,
+) -> RestartPlan:
+    """Describe any process. It is started again through its wrapper, as a deploy would."""
+    keys = {**(locator or _build_locator(process, folder)), "part": "group"}
+    top = _find_wrapper(process.pid) or process
+    if top is not process:
+        keys["wrapper"] = f"^{_build_pattern(top.words, '.+')}$"
+    supervisor, start = _find_supervisor(top.pid, is_worker=is_worker)
+    if supervisor.startswith("systemd"):
+        keys["sigterm"] = "all"  # its default KillMode
+    if start:
+        return RestartPlan({**keys, "start": start}, "")
+    if supervisor:
+        return RestartPlan(keys, _("Lo reinicia {supervisor}.", supervisor=supervisor))
+    if why := _explain_no_start_command(top):
         return RestartPlan({**keys, "start": "…"}, why, is_complete=False)
     remark = _("Si cambia las opciones o las variables del trabajador, cámbielas también aquí.")
-    return RestartPlan(
-        {**keys, "start": _build_start_command(worker, folder, vault, ours)}, remark, is_guess=title is not None
-    )
+    return RestartPlan({**keys, "start": _build_start_command(top, folder, vault, ours)}, remark)
+
+
+def _find_wrapper(pid: int) -> LocalProcess | None:
+    """Return the highest of the shells, scripts and launchers that exist only to run this process."""
+    wrapper = None
+    with suppress(*DENIED):
+        own_pids = {psutil.Process().pid, *(parent.pid for parent in psutil.Process().parents())}
+        for parent in psutil.Process(pid).parents()[:MAX_WRAPPERS]:
+            if parent.pid in own_pids or len(parent.children()) != 1 or not _is_wrapper(parent):
+                break
+            wrapper = LocalProcess.of(parent.pid)
+    return wrapper
+
+
+def _is_wrapper(process: psutil.Process) -> bool:
+    """Raises psutil's errors."""
+    program, *arguments = process.cmdline() or [""]
+    if Path(program).name not in _SHELLS:
+        return Path(program).name in _LAUNCHERS
+    operands = [word for word in arguments if not word.startswith("-")]
+    if not operands or _is_subshell(process.pid):  # a terminal, or a part of a script that does other things too
+        return False
+    has_command = any(re.fullmatch(r"-[a-z]*c[a-z]*", word) for word in arguments)
+    return not loops_over_celery(" ".join(operands) if has_command else _read_script(Path(process.cwd(), operands[0])))
+
+
+def _is_subshell(pid: int) -> bool:
+    """Return whether a process was forked and has run no program since (proc(5), field 9, PF_FORKNOEXEC)."""
+    with suppress(OSError):
+        return bool(int(Path(f"/proc/{pid}/stat").read_text("utf-8").rpartition(")")[2].split()[6]) & 0x40)
+    return False
 
 
 def _build_locator(worker: LocalProcess, folder: Path) -> dict[str, str]:
@@ -78,13 +131,16 @@ def _build_locator(worker: LocalProcess, folder: Path) -> dict[str, str]:
         with suppress(OSError, ValueError):
             if int((worker.cwd / option[1]).read_text()) == worker.pid:
                 return {"pid_file": make_relative(worker.cwd / option[1], folder)}
-    words = " ".join(
-        r"\S+" if _is_secret_word(arguments, index) else _escape(word) for index, word in enumerate(arguments)
-    )
+    words = _build_pattern(arguments, r"\S+")
     pattern = f"^{words}$"
     if title:  # the worker's state comes between its name and its arguments
         pattern = f"^{_escape(title.name)}" + (rf" \S+ \({words}\)" if arguments else "")
     return {"command": pattern, **({"cwd": make_relative(worker.cwd, folder)} if worker.cwd else {})}
+
+
+def _build_pattern(words: tuple[str, ...], secret: str) -> str:
+    """Return an expression for a command line, with the expression `secret` in place of each word that holds one."""
+    return " ".join(secret if _is_secret_word(words, index) else _escape(word) for index, word in enumerate(words))
 
 
 def _escape(word: str) -> str:
@@ -93,10 +149,11 @@ def _escape(word: str) -> str:
 
 def _is_secret_word(words: tuple[str, ...], index: int) -> bool:
     before = words[index - 1] if index else ""
-    return holds_secret(words[index]) or (before.startswith("--") and "=" not in before and is_secret(before))
+    is_named = before in _SECRET_OPTIONS or (before.startswith("--") and "=" not in before and is_secret(before))
+    return is_named or holds_secret(words[index])
 
 
-def _find_supervisor(pid: int) -> tuple[str, str]:
+def _find_supervisor(pid: int, *, is_worker: bool) -> tuple[str, str]:
     """Return the program that restarts a process by itself, or else its service manager's start command; or neither."""
     with suppress(*DENIED):
         for parent in psutil.Process(pid).parents()[:3]:
@@ -104,6 +161,8 @@ def _find_supervisor(pid: int) -> tuple[str, str]:
             if match := _SUPERVISORS.search(" ".join(words[:3] if "-c" not in words[1:2] else words[:1])):
                 return match[1], ""
             if Path(words[0]).name.lstrip("-") in _SHELLS:
+                if not is_worker:
+                    continue  # a loop over Celery restarts nothing else
                 if words[1:2] == ["-c"] and loops_over_celery(" ".join(words[2:])):
                     return _("un bucle de shell"), ""
                 if len(words) > 1 and loops_over_celery(_read_script(Path(parent.cwd(), words[1]))):

@@ -193,7 +193,7 @@ def repeat(
 
         def undo(now: Callable[[], int]) -> tuple[int, int]:
             times = _undo(scope, fault, now)
-            if definition.action in ("kill", "restart"):
+            if definition.ends_process:
                 name = definition.arguments["process"]
                 if not wait_until(partial(scope.target(fault).is_running, name), _RESTART_TIMEOUT):
                     raise SuiteError(
@@ -278,7 +278,7 @@ def _get_state(configuration: Configuration) -> ExperimentState:
 
 def _wait_for_process(scope: FaultScope, fault: Fault, state: ExperimentState) -> int | None:
     """Wait for a killed or restarted process while the load runs, and at least for the fault's recovery time."""
-    if fault.action not in ("kill", "restart") or state.load is None or state.failure:
+    if not fault.ends_process or state.load is None or state.failure:
         return 0
     target, limit = scope.target(fault.name), time.monotonic() + fault.recovers
     while not target.is_running(fault.arguments["process"]):

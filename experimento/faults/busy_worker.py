@@ -15,6 +15,8 @@ from celery_accounting.event import Event, Kind
 from comun.errors import SuiteError
 from comun.i18n.language import _
 from experimento.faults.catalogue import Fault
+from experimento.faults.crash_points import ENDS
+from experimento.faults.sandbox import wait_until
 from experimento.journal.tail import JournalTail
 from experimento.journal.worker_records import read_workers
 from experimento.supervision import rollback
@@ -25,9 +27,9 @@ BUSY_TIMEOUT = 20.0  # seconds to wait for a running task, and then for a reserv
 _STALL = 1.5  # seconds that the pool stays suspended before the kill, while the main process acknowledges and reserves
 _DECAY = 4.0  # seconds over which the run time asked of a task in the main process falls from _STALL to zero
 _POLL = 0.0005  # seconds; a trivial task runs for about a millisecond
+_SHORT = 3  # tasks that end unseen before they are taken to be too short
 _RELIST = 0.5  # seconds between listings of the segments
 _RECENT = 1_000_000  # bytes read from the end of a segment, to find tasks that are already running
-_ENDS = (Kind.FINISHED, Kind.FAILED, Kind.RETRIED, Kind.REJECTED, Kind.REVOKED)
 
 
 class LoadRequests(NamedTuple):
@@ -48,7 +50,8 @@ class _Target(Protocol):
 def list_busy_faults(system: System | None) -> dict[str, Fault]:
     """Return the two faults of each process of an application. They work only on a Celery worker with a journal."""
     faults = []
-    for name in (process.name for process in system.tables.process) if system and system.tables.app else ():
+    tables = system.tables.process if system and system.tables.app else ()
+    for name in (process.name for process in tables if process.name != "broker"):
         title = _("kill -9 a «{name}» y a su pool mientras ejecuta una tarea", name=name)
         faults.append(Fault(f"{name}-kill-busy", title, "kill", {"process": name, "busy": "worker"}, 0))
         title = _("kill -9 al proceso hijo de «{name}» que ejecuta una tarea", name=name)
@@ -68,8 +71,7 @@ def kill_busy_process(target: _Target, system: System, name: str, victim: str) -
     workers = [worker for worker in read_workers(system.journals) if match_pid(worker.process, pids)]
     main_pids = {match_pid(worker.process, pids) for worker in workers}
     pool = [child.pid for pid in main_pids for child in psutil.Process(pid).children()] if main_pids else pids[1:]
-    names = {system.tables.put.task, *(hop.task for hop in system.tables.hop)}
-    tasks = RunningTasks(system.journals, LoadRequests(target.load_began, {name for name in names if name}))
+    tasks = _follow_load(target, system)
     target.undone_by(*map(rollback.resume, pids))
     with target.signalling(name):
         busy_pid = suspend_busy_process(name, pool if victim == "child" else pids, tasks, mains=main_pids)
@@ -91,6 +93,19 @@ def kill_busy_process(target: _Target, system: System, name: str, victim: str) -
     return victims
 
 
+def wait_for_running_task(target: _Target, system: System, pids: Collection[int]) -> None:
+    """Wait until one of these processes runs a task of the load. Tasks that are too short to be seen end the wait."""
+    tasks = _follow_load(target, system)
+    wait_until(
+        lambda: any(match_pid(runner, pids) for runner in tasks.runners()) or tasks.ended >= _SHORT, BUSY_TIMEOUT
+    )
+
+
+def _follow_load(target: _Target, system: System) -> "RunningTasks":
+    names = {system.tables.put.task, *(hop.task for hop in system.tables.hop)}
+    return RunningTasks(system.journals, LoadRequests(target.load_began, {name for name in names if name}))
+
+
 def _wait_for_reservation(pids: Collection[int], tasks: "RunningTasks") -> None:
     """Wait until one of these processes holds a message that has not started. At a low rate this takes a while."""
     deadline = time.monotonic() + BUSY_TIMEOUT
@@ -106,6 +121,7 @@ class RunningTasks:
         self._backlog: set[str] = set()  # ids of the requests that began before the load
         self._load_requests: set[str] = set()  # ids of the requests that have one of the load's tasks
         self._last_events: dict[str, Event] = {}  # task id → its last receipt or start
+        self.ended = 0  # runs of the load's tasks
 
     def runners(self) -> dict[str, float]:
         """Read the new lines, and return each busy process's name and the seconds that its oldest task has run."""
@@ -124,8 +140,9 @@ class RunningTasks:
                 self._load_requests.add(event.request or event.task)
             if event.kind in (Kind.RECEIVED, Kind.STARTED) and not event.name.startswith("celery."):
                 self._last_events[event.task] = event
-            elif event.kind in _ENDS:
+            elif event.kind in ENDS:
                 self._last_events.pop(event.task, None)
+                self.ended += self._is_of_load(event)
         return [event for event in self._last_events.values() if event.kind == kind and self._is_of_load(event)]
 
     def _is_of_load(self, event: Event) -> bool:

@@ -49,6 +49,11 @@ class Fault:
         return str(self.arguments.get("component") or self.arguments.get("process") or self.name.partition("-")[0])
 
     @property
+    def ends_process(self) -> bool:
+        """Whether its process has to be started again."""
+        return self.action in ("kill", "restart", "deploy")
+
+    @property
     def of_any(self) -> bool:
         """Whether the fault applies to any Celery system, rather than only to this suite."""
         return self.action in _GENERIC_ACTIONS
@@ -68,6 +73,14 @@ def _iter_process_faults(names: Iterable[str] = PROCESSES) -> Iterator[Fault]:
         excuse = _(_NO_API) if name == "api" else ""
         title = _("reinicio ordenado de «{name}»", name=name)
         yield Fault(f"{name}-restart", title, "restart", {"process": name}, 0, excuse=excuse)
+
+
+def _iter_deploy_faults(names: Iterable[str]) -> Iterator[Fault]:
+    for name in names:
+        title = _("despliegue de «{name}»: SIGTERM al proceso superior, plazo de gracia y SIGKILL", name=name)
+        yield Fault(f"{name}-deploy", title, "deploy", {"process": name, "to_all": False}, 0)
+        title = _("despliegue de «{name}» con SIGTERM a todos sus procesos", name=name)
+        yield Fault(f"{name}-deploy-all", title, "deploy", {"process": name, "to_all": True}, 0)
 
 
 def _iter_broker_faults() -> Iterator[Fault]:
@@ -175,6 +188,7 @@ def make_command_fault(name: str, component: str, lasts: float, recovers: float)
 def build_application_faults(processes: Collection[str], *, has_redis: bool) -> dict[str, Fault]:
     """Return the faults for another system: those of the processes in its experiment file, and those of its Redis."""
     faults = [FAULTS[NOTHING], *_iter_process_faults(name for name in processes if name != "broker")]
+    faults += _iter_deploy_faults(name for name in processes if name != "broker")
     faults += [
         fault
         for fault in _iter_broker_faults()

@@ -22,12 +22,15 @@ from comun.i18n.language import _
 from comun.installation import WORK_DIR, python_command
 from comun.signals import make_parent_death_hook
 from comun.store import receptor_choice
-from experimento.faults.busy_worker import kill_busy_process
+from experimento.faults.busy_worker import kill_busy_process, wait_for_running_task
+from experimento.faults.deploy import run_deploy
+from experimento.faults.instances import find_instances
 from experimento.faults.proxy import get_ack_path
 from experimento.faults.sandbox import CABLE, CLOCK, CONTROL, SLOW, wait_until
 from experimento.faults.target import FaultTarget
 from experimento.runs import records
 from experimento.supervision import rollback
+from experimento.system.deploys import record_deploy
 
 QUIET = 5.0  # seconds to wait for a steady state, or for an injection to take effect
 FULL = 256 * 1024 * 1024  # bytes; a disk with more free space is not the sandbox's, and is never filled
@@ -91,6 +94,19 @@ def _pause(target: FaultTarget, process: str) -> None:
 
 def _restart(target: FaultTarget, process: str) -> None:
     target.restart(process)
+
+
+def _deploy(target: FaultTarget, process: str, *, to_all: bool) -> None:
+    system = target.system
+    if system is None or not (instances := find_instances(system, process)):
+        raise SuiteError(_("«{name}» no está en marcha.", name=process))
+    instance = instances[0]
+    with target.signalling(process):
+        instance.tree[0].send_signal(0)
+    if instance.workers:
+        wait_for_running_task(target, system, instance.pids)
+    target.started_again(process, ending=instance.top)
+    record_deploy(target.history, run_deploy(instance, system.journals, to_all=to_all))
 
 
 def _command(target: FaultTarget, name: str, **_others: str) -> None:
@@ -223,5 +239,6 @@ INJECTIONS: dict[str, Callable[..., None]] = {  # keyed by `Fault.action`
     for action in (
         *(_nothing, _kill, _pause, _restart, _drop_connections, _freeze_writes, _configure, _bend_link, _cut_cable),
         *(_set_receptor, _delete_file, _fill_disk, _slow_disk, _set_clock, _overload, _hold_connections, _command),
+        _deploy,
     )
 }

@@ -1,5 +1,6 @@
-"""Choose the faults that would show an application's risks, and run them with the fault runner."""
+"""The faults that show an application's risks under load, and the summary of each fault's outcome."""
 
+from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -13,8 +14,9 @@ from experimento.account.outcomes import Outcome, load_counts
 from experimento.causes.catalogue import Diagnosis
 from experimento.causes.findings import Finding, from_documents, to_document
 from experimento.causes.model import Trial
-from experimento.faults.busy_worker import list_busy_faults, list_process_tree, match_pid
+from experimento.faults.busy_worker import list_process_tree, match_pid
 from experimento.faults.catalogue import NOTHING, Fault
+from experimento.faults.crash_points import CrashRow, merge_findings
 from experimento.faults.experiment import FaultLoad
 from experimento.faults.runner import FaultRun
 from experimento.faults.target import is_process_running, list_faults
@@ -48,6 +50,26 @@ class Proof:
 COUNTS = ("accepted", "done", "failed", "lost", "duplicated", "pending", "unknown")
 
 
+_FAULT_NAMES = {  # under which the crashes of each kind are summed up
+    Trial.BASELINE: NOTHING,
+    Trial.CHILD_KILL: "{process}-kill-child",
+    Trial.WORKER_KILL: "{process}-kill",
+    Trial.DEPLOY: "{process}-deploy",
+    Trial.BROKER_KILL: "broker-kill",
+}
+
+
+def summarize_crashes(rows: Sequence[CrashRow]) -> Iterator[Proof]:
+    """Yield the crashes of each kind and process as one fault, with a request per crash."""
+    groups: dict[tuple[Trial, str], list[CrashRow]] = defaultdict(list)
+    for row in rows:
+        groups[row.point.trial, _FAULT_NAMES[row.point.trial].format(process=row.point.process or "?")].append(row)
+    for (trial, fault), group in groups.items():
+        findings = merge_findings([finding for row in group for finding in row.findings])
+        counts = {"accepted": len(group), "unknown": sum(row.is_undecided for row in group)}
+        yield Proof(trial, fault, counts=counts, diagnoses=tuple(map(to_document, findings)))
+
+
 class ProofStep(NamedTuple):
     trial: Trial
     fault: Fault
@@ -58,13 +80,15 @@ def plan_proof(system: System, workers: Sequence[Worker], causes: Collection[Dia
 
     The broker is killed only if the file has a process named `broker`, and its restart is among the `causes`.
     """
-    faults = list_faults(system) | list_busy_faults(system)
+    faults = list_faults(system)
     steps = [ProofStep(Trial.BASELINE, faults[NOTHING])]
     for name, pools in _find_worker_processes(system, workers):
         if "prefork" in pools:
             steps.append(ProofStep(Trial.CHILD_KILL, faults[f"{name}-kill-child"]))
         if any(process.name == name and process.part != "child" for process in system.tables.process):
             steps.append(ProofStep(Trial.WORKER_KILL, faults[f"{name}-kill-busy"]))
+            to_all = any(process.name == name and process.sigterm == "all" for process in system.tables.process)
+            steps.append(ProofStep(Trial.DEPLOY, faults[f"{name}-deploy-all" if to_all else f"{name}-deploy"]))
     if Diagnosis.BROKER_RESTART in causes and "broker-kill" in faults:
         steps.append(ProofStep(Trial.BROKER_KILL, faults["broker-kill"]))
     return sorted(steps, key=lambda step: list(Trial).index(step.trial))

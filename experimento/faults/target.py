@@ -80,7 +80,7 @@ class FaultScope:
 
     def fault(self, name: str) -> Fault:
         """Return one of its faults. Raises SuiteError."""
-        if (fault := (list_busy_faults(self.system) | list_faults(self.system)).get(name)) is None:
+        if (fault := list_faults(self.system).get(name)) is None:
             raise SuiteError(_("No hay ningún fallo «{name}»: véase «faults list».", name=name))
         return fault
 
@@ -102,7 +102,7 @@ def list_faults(system: System | None) -> dict[str, Fault]:
     command_faults = [
         make_command_fault(table.name, table.component, table.lasts, table.recovers) for table in system.tables.fault
     ]
-    return faults | {fault.name: fault for fault in command_faults}
+    return faults | list_busy_faults(system) | {fault.name: fault for fault in command_faults}
 
 
 def get_running_suite(settings: Settings) -> Running:
@@ -156,7 +156,7 @@ class FaultTarget:
         """Return the PIDs that the fault applies to. Raises SuiteError."""
         return [self.pid(name)]
 
-    def started_again(self, name: str) -> None:
+    def started_again(self, name: str, ending: int | None = None) -> None:
         """Write the undo record that restarts a killed process. The suite needs none: its supervisor restarts it."""
 
     def restart(self, name: str) -> None:

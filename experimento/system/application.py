@@ -41,6 +41,7 @@ from experimento.runs.records import UnreadableRun
 from experimento.runs.trails import Trail
 from experimento.supervision import event_log, fault_history, provenance
 from experimento.system import sources
+from experimento.system.deploys import blame_deploy
 from experimento.system.reading import System
 from experimento.system.schema import Witness, derive_hop_names
 
@@ -258,6 +259,8 @@ class ApplicationEvidence:
     def _store_findings(self, account: Account, names: Mapping[str, str]) -> list[dict[str, Any]]:
         """Return the stored form of the findings, with the ids that the client saw. They need the journals."""
         diagnoses = diagnose(account) if self.system.tables.app and not self._is_misdirected(account) else []
+        history = fault_history.folder(self.settings.var_dir, self.system.file)
+        diagnoses = list(blame_deploy(history, account, diagnoses))
         ids = {account.request(name): request_id for request_id, name in names.items()} if diagnoses else {}
         renamed = (
             replace(finding, requests=tuple(ids.get(name, name) for name in finding.requests)) for finding in diagnoses

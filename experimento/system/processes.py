@@ -15,6 +15,7 @@ from experimento.system.schema import Process
 
 _CLOCK_TOLERANCE = 60.0  # seconds a process may appear younger than its PID file, to allow for clock changes
 _TIMEOUT = 10.0  # seconds to wait for systemctl or docker
+MAX_WRAPPERS = 4  # ancestors among which a `wrapper` is sought
 
 
 def find_pids(process: Process, folder: Path) -> list[int]:
@@ -36,6 +37,28 @@ def find_pids(process: Process, folder: Path) -> list[int]:
     return [main.pid, *(child.pid for child in children if process.part == "group")]
 
 
+def find_main_pids(process: Process, folder: Path) -> list[int]:
+    """Return the main PID of each running instance. Only a `command` can match several."""
+    with suppress(SuiteError):
+        if process.command:
+            return _find_matching_pids(process, folder)
+        return find_pids(process.model_copy(update={"part": "main"}), folder)
+    return []
+
+
+def find_top_pid(process: Process, main: int) -> int:
+    """Return the process that a deploy signals: the `wrapper` above `main`, or else `main` itself."""
+    with suppress(psutil.Error):
+        own_pids = {parent.pid for parent in psutil.Process().parents()}
+        for parent in psutil.Process(main).parents()[:MAX_WRAPPERS] if process.wrapper else ():
+            if parent.pid not in own_pids and re.search(process.wrapper, " ".join(parent.cmdline())):
+                return int(parent.pid)
+        # The shell in which the suite ran `start` may match `command` too, and is no part of the application.
+        if process.command and psutil.Process(main).cmdline() == ["/bin/sh", "-c", process.start]:
+            return int(next((child.pid for child in psutil.Process(main).children()), main))
+    return main
+
+
 def _find_main_pid(process: Process, folder: Path) -> int:
     if process.pid_file:
         path = folder / process.pid_file
@@ -54,11 +77,12 @@ def _find_main_pid(process: Process, folder: Path) -> int:
         return _query_pid("systemctl", "show", "--property", "MainPID", "--value", process.unit)
     if process.container:
         return _query_pid("docker", "inspect", "--format", "{{.State.Pid}}", process.container)
-    return _find_matching_pid(re.compile(process.command), folder / process.cwd if process.cwd else None)
+    return min(_find_matching_pids(process, folder))  # ValueError if there is none
 
 
-def _find_matching_pid(pattern: re.Pattern[str], cwd: Path | None) -> int:
-    """Return the first matching process whose parent does not match: forked children share its command line."""
+def _find_matching_pids(process: Process, folder: Path) -> list[int]:
+    """Return the matching processes whose parent does not match: forked children share its command line."""
+    pattern, cwd = re.compile(process.command), folder / process.cwd if process.cwd else None
     own_pids = {os_process.pid for os_process in (psutil.Process(), *psutil.Process().parents())}
     parents = {}
     for candidate in psutil.process_iter(["cmdline"]):
@@ -66,7 +90,7 @@ def _find_matching_pid(pattern: re.Pattern[str], cwd: Path | None) -> int:
             with suppress(psutil.Error, OSError):  # it has ended, or belongs to another user
                 if cwd is None or cwd.samefile(candidate.cwd()):
                     parents[candidate.pid] = candidate.ppid()
-    return int(min(pid for pid, parent in parents.items() if parent not in parents))  # ValueError if there is none
+    return sorted(pid for pid, parent in parents.items() if parent not in parents)
 
 
 def _query_pid(*argv: str) -> int:

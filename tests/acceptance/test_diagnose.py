@@ -106,7 +106,7 @@ def test_a_process_that_the_faults_left_dead_is_named(app, monkeypatch):
 @pytest.mark.elsewhere
 def test_the_losses_are_demonstrated_and_the_advised_change_removes_them(app):
     deploy(app, settle=20)
-    done, before = diagnose(app, "--prove", "--seconds", "10")
+    done, before = diagnose(app, "--prove")
     assert done.returncode == Exit.NOT_MET, done.stdout + done.stderr
     assert states(before)[Diagnosis.EARLY_ACK] is RiskState.DEMONSTRATED, done.stdout
     assert states(before)[Diagnosis.KILLED_CHILD] is RiskState.DEMONSTRATED, done.stdout
@@ -118,8 +118,11 @@ def test_the_losses_are_demonstrated_and_the_advised_change_removes_them(app):
     app.config = {"broker_transport_options": {"visibility_timeout": 15}}
     deploy(app, settle=120)
     done, after = diagnose(app, "--prove", "--seconds", "10")
-    assert (done.returncode, states(after)) == (Exit.MET, {}), done.stdout + done.stderr
-    assert [proof.counts["done"] for proof in after.proofs] == [20, 20, 20]
+    assert (done.returncode, states(after)) == (Exit.INCONCLUSIVE, {}), done.stdout + done.stderr
+    assert {row.outcome.value for row in after.crashes} == {"once", "held", "ran_twice"}
+    assert "[[witness]]" in done.stdout  # only one could tell whether a second run repeats the effect
+    assert [proof.counts["done"] for proof in after.proofs] == [20, 20, 20, 20]
     page = max(app.folder.glob(f"runs/*/{history.PAGE}")).read_text("utf-8")
     assert '<th scope="row">task_acks_late</th><td>False</td><td>True</td>' in page
     assert "<td>Demostrado</td><td>Sin riesgo</td>" in page
+    assert "<td>empezada</td><td>trabajador</td><td>perdida</td><td>retenida 15 s</td>" in page

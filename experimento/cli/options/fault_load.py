@@ -134,7 +134,7 @@ def _set_hold_time(
         title = _("{title}; al repetirlo, dura hasta que el monitor avisa", title=fault.title)
         return replace(fault, lasts=0, title=title)
     # A process that its parent or supervisor replaces cannot be kept down, and waiting would only dilute its outage.
-    stays_down = fault.action in ("kill", "restart") and any(
+    stays_down = fault.ends_process and any(
         process.name == fault.arguments["process"] and process.start and process.part != "child"
         for process in (system.tables.process if system else ())
     )

@@ -117,7 +117,8 @@ def test_the_written_process_finds_and_restarts_only_this_worker(tmp_path):
             assert code == 0, output
             assert "hidden" not in (app.folder / "experiment.toml").read_text() + output
             system = read_system(app.folder / "experiment.toml", {}.get)
-            (process,) = system.tables.process
+            process, broker = system.tables.process
+            assert processes.find_pids(broker, system.folder) == [app.client.info()["process_id"]]
             assert (system.broker.url, system.tables.witness) == (app.url, ())
             assert processes.find_pids(process, system.folder)[0] == worker.pid
             app.kill(worker)

@@ -14,9 +14,9 @@ import pytest
 from celery_accounting.event import Event
 from experimento.discovery import machine, restart
 from experimento.discovery.draft import Draft
-from experimento.discovery.trace import Trace
 from experimento.discovery.vault import Vault
 from experimento.journal.tail import JournalEntry
+from experimento.journal.trace import Trace
 from tests.support.waiting import free_port
 
 

@@ -1,0 +1,33 @@
+"""What only a deliberate crash reveals: a body that ran twice unobserved, and the evidence of each crash."""
+
+from comun.i18n.language import N_
+from experimento.causes.model import Advice, Cause, Trial
+
+ADD_WITNESS = Advice(
+    "add_witness",
+    N_(
+        "Añada al archivo un testigo que devuelva el id de la petición una vez por cada efecto, y repita la prueba: "
+        '`[[witness]]` con `sql = "SELECT request_id FROM effects WHERE request_id IN :ids"` y '
+        '`database = "postgresql://…"`, o con `file` o `command`.'
+    ),
+    N_("Cada efecto debe guardar el id de la petición o el de su tarea."),
+)
+
+UNCOUNTED_REPEAT = Cause(
+    "uncounted_repeat",
+    N_("ningún testigo cuenta los efectos"),
+    "faq.html#faq-acks-late-vs-retry",
+    [ADD_WITNESS],
+    Trial.WORKER_KILL,
+    evidence={
+        "uncounted": N_(
+            "El cuerpo de una tarea se ejecutó dos veces, y no se sabe si repitió su efecto. Un backend de resultados, "
+            "una `url` o una clave de Redis no cuentan efectos."
+        ),
+        "would_hold": N_(
+            "En producción, su mensaje no habría vuelto a la cola antes de {until}: el plazo de visibilidad es de "
+            "{limit}. La prueba lo devolvió enseguida."
+        ),
+        "gone_with_broker": N_("Su mensaje esperaba en la cola, y ya no estaba tras reiniciar el broker."),
+    },
+)

@@ -1,0 +1,373 @@
+"""Crash one request at each of its points. The worker pauses the task there, and the suite kills."""
+
+import time
+from collections import Counter
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import replace
+from functools import partial
+from typing import NamedTuple
+
+import psutil
+
+from celery_accounting.event import CHORD_UNLOCK, Kind
+from comun.config.settings import Settings
+from comun.errors import SuiteError
+from comun.i18n.language import _
+from experimento.account.brokers.snapshot import read_snapshot
+from experimento.causes.findings import to_document
+from experimento.causes.model import Trial
+from experimento.faults.busy_worker import match_pid
+from experimento.faults.crash_outcome import Aftermath, Crash, explain_crash, judge_crash
+from experimento.faults.crash_points import (
+    BASELINE,
+    ENDS,
+    CrashOutcome,
+    CrashPoint,
+    CrashRow,
+    CrashStep,
+    plan_crashes,
+    read_attempt,
+)
+from experimento.faults.deploy import run_deploy
+from experimento.faults.instances import BROKER, Instance, Restarter, find_instances
+from experimento.faults.pauses import PauseControl, PauseStatus
+from experimento.faults.probe import CONFIRMATION, Missed, Probe, return_held_messages
+from experimento.faults.sandbox import wait_until
+from experimento.journal.tasks import SECOND, Stage
+from experimento.journal.worker_records import is_running, read_workers
+from experimento.journal.workers import Worker
+from experimento.reports.account import describe_ending
+from experimento.system.application import ApplicationEvidence
+from experimento.system.reading import System
+
+_TRIES = 3  # requests per point: another client's task may take the pause
+_ACKNOWLEDGEMENT = 10.0  # seconds allowed for a worker to send one; gevent in Celery 5.2 takes up to 2
+_BLOCKED = 0.5  # seconds of silence after which the tasks behind a pool's only slot are taken to be waiting for it
+_POP_TIMEOUT = 1.3  # seconds after which kombu's BRPOP has timed out
+_FLUSH = 1.0  # seconds for RabbitMQ to write a persistent message to disk
+
+
+class _Owed(NamedTuple):
+    """The deliveries that have to follow a crash."""
+
+    by_task: Counter[str]
+    unread: int = 0  # the length of RabbitMQ's queues, whose ids cannot be read
+
+
+class ResponseWaits(SuiteError):
+    """Raised when the application does not answer while a task is paused. The request's id then stays unknown."""
+
+
+class CrashProof:
+    """The crashes of one application. Methods raise SuiteError if the proof cannot go on."""
+
+    def __init__(self, system: System, settings: Settings, restarter: Restarter, *, tolerated_hold: float) -> None:
+        """A message that would be held for up to `tolerated_hold` seconds is not harmed."""
+        self._system, self._restarter = system, restarter
+        self._tolerated_hold = tolerated_hold
+        self._evidence = ApplicationEvidence(system, settings, started=time.time())
+        self._journals, _query = self._evidence.question((), 0.0)  # kept, so that each account reads only new lines
+        self._queues: set[str] = set()
+        self._serving: set[str] = set()  # the names of the `[[process]]` tables that ran a task of the request
+        self._publishers: set[str] = set()  # the names of the tasks that publish others
+        self.start_seconds = 1.0  # of a worker; at least this
+        self.request_seconds = 0.0  # of the request without a crash
+
+    def follow_request(self) -> tuple[CrashRow, list[CrashPoint]]:
+        """Follow one request without a crash. Return its row and, if it went well, the crashes to make."""
+        began, probe, crash = time.monotonic(), Probe(self._evidence, self._journals), Crash(BASELINE)
+        try:
+            probe.send()
+        except Missed as exc:
+            return CrashRow(BASELINE, CrashOutcome.UNKNOWN, why=str(exc)), []
+        row = self._make_row(probe, crash, probe.gather(crash, partial(probe.is_at_rest, crash, {})))
+        if row.outcome is CrashOutcome.ONCE and not probe.events:  # such as an answer from a cache
+            return CrashRow(BASELINE, CrashOutcome.UNKNOWN, why=_("la petición no publicó ninguna tarea nueva")), []
+        self.request_seconds, self._queues = time.monotonic() - began, probe.trace.queues - {""}
+        workers = {
+            worker.process: (instance.process.name, worker)
+            for instance in find_instances(self._system)
+            for worker in instance.workers
+        }
+        has_broker = any(process.name == BROKER for process in self._system.tables.process)
+        points = plan_crashes(probe.events, workers, has_broker=has_broker)
+        self._publishers = {point.task for point in points if point.step is CrashStep.PUBLISHED}
+        self._serving = {point.process for point in points}
+        return replace(row, seconds=self.request_seconds), points if row.outcome is CrashOutcome.ONCE else []
+
+    def list_instances(self) -> list[Instance]:
+        """Return the instances that may get one of the request's tasks."""
+        return [
+            instance
+            for instance in find_instances(self._system)
+            if instance.process.name in self._serving or any(self._queues & {*one.queues} for one in instance.workers)
+        ]
+
+    def enable_pauses(self, announce: Callable[[str], object]) -> list[Worker]:
+        """Restart the workers that need the variable, and return those that still cannot be paused."""
+        instances = [one for one in self.list_instances() if not all(worker.can_pause for worker in one.workers)]
+        if all(one.process.start and None not in (worker.can_pause for worker in one.workers) for one in instances):
+            for instance in instances:
+                announce(instance.process.name)
+            self._restarter.stop(instances)
+            began = time.monotonic()
+            self._restarter.start_all()
+            self.start_seconds = max(self.start_seconds, time.monotonic() - began)
+        return [worker for instance in self.list_instances() for worker in instance.workers if not worker.can_pause]
+
+    def crash(self, point: CrashPoint) -> CrashRow:
+        """Send a request, crash it at a point, restart what died, and return what became of the request."""
+        began, why = time.monotonic(), _("ningún [[process]] del archivo es su trabajador")
+        for _try in range(_TRIES if point.process else 0):
+            probe = Probe(self._evidence, self._journals)
+            try:
+                return replace(self._crash_request(point, probe), seconds=time.monotonic() - began)
+            except Missed as exc:
+                why = str(exc)
+                if probe.id:
+                    probe.wait(partial(probe.is_at_rest, Crash(point), {}))
+        return CrashRow(point, CrashOutcome.UNKNOWN, why=why, seconds=time.monotonic() - began)
+
+    def _crash_request(self, point: CrashPoint, probe: Probe) -> CrashRow:
+        instances = self.list_instances()
+        workers = [worker for instance in instances for worker in instance.workers]
+        with PauseControl(self._system.journals, workers) as control:
+            held = self._hold_message(point, probe, control)
+            worker = next((worker for worker in workers if worker.process == held.process), None)
+            if worker is None:
+                raise Missed(_("ningún [[process]] del archivo es su trabajador"))
+            crash = Crash(point, held.task, worker)
+            self._wait_for_other_tasks(crash, probe, control, has_started=False)
+            paused = self._advance(crash, probe, control)
+            make_crash = self._kill_child if point.trial is Trial.CHILD_KILL else self._end_worker
+            crash, owed = make_crash(crash, paused, probe, control, instances)
+        self._restarter.start_all()
+        self._revive(instances)
+        return self._make_row(probe, crash, probe.gather(crash, partial(probe.is_at_rest, crash, *owed)))
+
+    def _hold_message(self, point: CrashPoint, probe: Probe, control: PauseControl) -> PauseStatus:
+        """Send the request, and wait until a worker keeps the point's message from its pool."""
+        control.request(CrashStep.RESERVED, name=point.task, attempt=point.attempt)
+        try:
+            probe.send()
+        except Missed as exc:
+            if control.read_status(CrashStep.RESERVED):
+                raise ResponseWaits(str(exc)) from exc
+            raise
+        status = self._wait_for_pause(CrashStep.RESERVED, probe, control)
+        if not probe.wait(lambda: status.task in probe.trace.tasks, CONFIRMATION):
+            raise Missed(_("la tarea que se detuvo no consta como de esta petición"))
+        return status
+
+    def _advance(self, crash: Crash, probe: Probe, control: PauseControl) -> PauseStatus:
+        """Let the held task go on to the step of its crash, and return the status of its pause."""
+        step = _get_pause_step(crash.point)
+        if step is not CrashStep.RESERVED:
+            control.request(step, task=crash.task)
+            self._release(crash, probe, control)
+            self._wait_for_pause(step, probe, control)
+            self._wait_for_other_tasks(crash, probe, control, has_started=True)
+        status = control.read_status(step)
+        if not (status and status.is_paused):
+            raise Missed(_("la pausa terminó antes de la caída"))
+        return status
+
+    def _release(self, crash: Crash, probe: Probe, control: PauseControl) -> None:
+        """Give the held message to the pool.
+
+        While it held the message, a solo worker asked Redis for the next one, which it never does during a task.
+        That request has to time out first, or it would take what this task publishes.
+        """
+        is_solo = crash.worker is not None and crash.worker.pool == "solo" and self._system.broker.is_redis
+        must_wait = is_solo and crash.point.task in self._publishers
+        is_first_step = _get_pause_step(crash.point) is CrashStep.STARTED
+        if must_wait and not is_first_step:
+            control.request(CrashStep.STARTED, task=crash.task)
+        control.release(CrashStep.RESERVED)
+        if must_wait and crash.point.step is not CrashStep.STARTED:
+            self._wait_for_pause(CrashStep.STARTED, probe, control)
+            time.sleep(_POP_TIMEOUT)
+        if not is_first_step:
+            control.release(CrashStep.STARTED)
+
+    def _wait_for_pause(self, step: CrashStep, probe: Probe, control: PauseControl) -> PauseStatus:
+        def is_over() -> bool:
+            return bool(probe.events) and not probe.trace.unfinished and probe.silence > CONFIRMATION
+
+        probe.wait(lambda: control.read_status(step) or (is_over() and not probe.list_open_tasks()))
+        if status := control.read_status(step):
+            return status
+        raise Missed(_("la petición no llegó a este paso en un trabajador del archivo"))
+
+    def _wait_for_other_tasks(self, crash: Crash, probe: Probe, control: PauseControl, *, has_started: bool) -> None:
+        """Wait until the request's other tasks have ended, and the acknowledgements that are due have been sent.
+
+        Otherwise the outcome would depend on which of them the crash also hits.
+        """
+        worker, own_run = crash.worker, (crash.task, crash.point.attempt)
+        if worker is None or (has_started and worker.pool == "solo"):
+            return  # nothing moves in that process
+
+        def list_runs(*kinds: Kind) -> Counter[str]:
+            return Counter(event.task for event in probe.events if event.kind in kinds)
+
+        def have_others_ended() -> bool:
+            ends = list_runs(*ENDS) + Counter({crash.task: crash.point.step is not CrashStep.STORED or not has_started})
+            polls = {event.task for event in probe.events if event.name == CHORD_UNLOCK}
+            pending = set((list_runs(Kind.RECEIVED) | list_runs(Kind.PUBLISHED)) - ends) - polls
+            if pending and worker.concurrency == 1 and probe.silence > _BLOCKED:
+                return not list_runs(Kind.STARTED) - ends
+            return not pending
+
+        def are_acknowledged() -> bool:
+            runs = {(event.task, read_attempt(event)) for event in probe.events if event.kind == Kind.STARTED}
+            if not has_started or worker.task(crash.point.task).acks_late:
+                runs.discard(own_run)
+            status = control.read_status(CrashStep.RESERVED)
+            return status is None or runs.isdisjoint(status.unacknowledged)
+
+        probe.wait(have_others_ended, self.request_seconds + CONFIRMATION)  # a parent may be waiting for this task
+        probe.wait(are_acknowledged, _ACKNOWLEDGEMENT)
+
+    def _kill_child(
+        self, crash: Crash, paused: PauseStatus, probe: Probe, control: PauseControl, instances: Sequence[Instance]
+    ) -> tuple[Crash, _Owed]:
+        """Kill the pool process, and wait for its worker's reaction."""
+        members = _find_instance(instances, crash.worker).list_survivors()
+        pid = match_pid(paused.process, (member.pid for member in members))
+        if pid is None or (crash.worker and paused.process == crash.worker.process):
+            raise Missed(_("la tarea no se ejecuta en un proceso del pool"))
+        crash = _note_progress(crash, paused)
+        self._restarter.kill_pool_process(crash.point.process, psutil.Process(pid))
+
+        def has_reacted() -> bool:
+            status = control.read_status(CrashStep.RESERVED)
+            return status is not None and not status.is_active and status.message != "RECEIVED"
+
+        probe.wait(has_reacted)
+        status = control.read_status(CrashStep.RESERVED)
+        is_requeued = status is not None and status.message == "REQUEUED"
+        is_dropped = has_reacted() and not is_requeued
+        return replace(crash, is_dropped=is_dropped), _Owed(Counter({crash.task: int(is_requeued)}))
+
+    def _end_worker(
+        self, crash: Crash, paused: PauseStatus, probe: Probe, control: PauseControl, instances: Sequence[Instance]
+    ) -> tuple[Crash, _Owed]:
+        """Kill or deploy the worker, and return the messages that it held to their queues."""
+        instance, trial = _find_instance(instances, crash.worker), crash.point.trial
+        if trial is Trial.DEPLOY:
+            crash = self._deploy(crash, instance, probe, control)
+        else:  # a message waits in its queue only while none of the queue's workers runs
+            others = [other for other in instances if other is not instance and trial is Trial.BROKER_KILL]
+            for victim in (*others, instance):
+                self._restarter.kill(victim)
+            crash = _note_progress(crash, paused)
+        probe.read()
+        returned = self._return_messages(crash, probe) if self._system.broker.is_redis else []
+        if trial is Trial.BROKER_KILL:
+            self._kill_broker(crash)
+            return crash, self._count_waiting(probe, ())
+        if returned:
+            return self._note_hold(crash), self._count_waiting(probe, returned)
+        # RabbitMQ requeues the message of a killed worker a moment later, so the queue may not show it yet.
+        status = control.read_status(CrashStep.RESERVED)
+        is_unacknowledged = status is not None and (crash.task, crash.point.attempt) in status.unacknowledged
+        was_cut = crash.deploy is None or (crash.deploy.was_killed and not crash.has_returned)
+        is_coming = self._system.broker.is_rabbitmq and is_unacknowledged and was_cut
+        return crash, self._count_waiting(probe, [crash.task] if is_coming else ())
+
+    def _count_waiting(self, probe: Probe, requeued: Iterable[str]) -> _Owed:
+        """Return the deliveries to expect: the `requeued` task ids, and whatever waits in the request's queues."""
+        snapshot, tasks = read_snapshot(self._system.broker, self._queues), probe.trace.tasks
+        queued = Counter(task for task in tasks if snapshot.ids.get(task) is Stage.QUEUED)
+        unread = sum(snapshot.details.waiting.values()) if self._system.broker.is_rabbitmq else 0
+        return _Owed(queued | Counter(task for task in requeued if task in tasks), unread)
+
+    def _deploy(self, crash: Crash, instance: Instance, probe: Probe, control: PauseControl) -> Crash:
+        """Deploy a worker whose task is about to begin.
+
+        A worker that never gets SIGTERM is killed in the middle of some task, so this one stays paused for that.
+        """
+        release = partial(control.release, CrashStep.STARTED)
+        with self._restarter.ending(instance):
+            to_all = instance.process.sigterm == "all"
+            deploy = run_deploy(instance, self._system.journals, to_all=to_all, on_stopping=release)
+        status = control.read_status(CrashStep.STARTED)
+        probe.read()
+        ends = (event for event in probe.events if event.kind in (Kind.FINISHED, Kind.RETRIED))
+        ended_runs = sum(event.task == crash.task and event.name == crash.point.task for event in ends)
+        return replace(
+            crash, time=time.time_ns() // 1000, deploy=deploy, has_begun=status is not None and not status.is_paused,
+            has_returned=ended_runs >= crash.point.attempt,
+        )  # fmt: skip
+
+    def _return_messages(self, crash: Crash, probe: Probe) -> list[str]:
+        """Return the request's messages that a dead worker had, instead of waiting for the visibility timeout."""
+        receivers = {event.task: event.process for event in probe.events if event.kind == Kind.RECEIVED}
+        dead = {process for process in receivers.values() if is_running(process) is False}
+        dead |= {crash.worker.process} if crash.worker else set()  # also in a container
+        orphans = {task for task, process in receivers.items() if process in dead}
+        return return_held_messages(self._system.broker, orphans, crash.time / SECOND)
+
+    def _note_hold(self, crash: Crash) -> Crash:
+        """Record how long a message would have been held. The worker with the shortest timeout restores it."""
+        others = (worker for worker in read_workers(self._system.journals) if worker.is_alive)
+        workers = [worker for worker in (crash.worker, *others) if worker and worker.visibility_timeout]
+        held = min((worker.visibility_timeout or 0.0 for worker in workers), default=0.0)
+        return replace(crash, held=held, is_stranded=not any(worker.restores_messages for worker in workers))
+
+    def _kill_broker(self, crash: Crash) -> None:
+        def is_waiting() -> bool:
+            snapshot = read_snapshot(self._system.broker, self._queues)
+            return snapshot.ids.get(crash.task) is Stage.QUEUED or any(snapshot.counts.values())
+
+        try:
+            if not (brokers := find_instances(self._system, BROKER)):
+                raise Missed(_("«{name}» no está en marcha.", name=BROKER))
+            if not wait_until(is_waiting, CONFIRMATION):
+                raise Missed(_("otro trabajador tomó el mensaje antes de la caída del broker"))
+            time.sleep(_FLUSH if self._system.broker.is_rabbitmq else 0.0)
+            self._restarter.kill(brokers[0])
+        except SuiteError as exc:
+            self._restarter.start_all()
+            raise Missed(str(exc)) from exc
+        self._restarter.start_broker()
+
+    def _revive(self, instances: Sequence[Instance]) -> None:
+        """Start a worker that did not survive the crash of its pool process."""
+        running = Counter(instance.process.name for instance in self.list_instances())
+        for instance in instances:
+            running[instance.process.name] -= 1
+            if running[instance.process.name] < 0:
+                self._restarter.kill(instance)
+        self._restarter.start_all()
+
+    def _make_row(self, probe: Probe, crash: Crash, aftermath: Aftermath) -> CrashRow:
+        outcome = judge_crash(crash, aftermath)
+        findings = explain_crash(crash, aftermath, outcome, tolerated_hold=self._tolerated_hold)
+        why = describe_ending(aftermath.ending, None) if outcome is CrashOutcome.UNKNOWN else ""
+        diagnoses = tuple(to_document(replace(finding, requests=(probe.id,))) for finding in findings)
+        return CrashRow(
+            crash.point,
+            outcome,
+            probe.id,
+            crash.held,
+            crash.is_stranded,
+            aftermath.is_counted,
+            why,
+            diagnoses=diagnoses,
+        )
+
+
+def _get_pause_step(point: CrashPoint) -> CrashStep:
+    return {CrashStep.QUEUED: CrashStep.RESERVED, CrashStep.RUNNING: CrashStep.STARTED}.get(point.step, point.step)
+
+
+def _find_instance(instances: Sequence[Instance], worker: Worker | None) -> Instance:
+    return next(instance for instance in instances if worker in instance.workers)
+
+
+def _note_progress(crash: Crash, paused: PauseStatus) -> Crash:
+    """Record the time of a kill, and how far the task had got."""
+    has_begun = _get_pause_step(crash.point) not in (CrashStep.RESERVED, CrashStep.STARTED)
+    return replace(crash, time=time.time_ns() // 1000, has_begun=has_begun, has_returned=paused.has_returned)

@@ -1,0 +1,188 @@
+"""Send one request to an application, and follow it in the journals and the broker until it comes to rest."""
+
+import json
+import time
+from collections import Counter
+from collections.abc import Callable, Collection, Mapping
+from contextlib import suppress
+from dataclasses import replace
+
+from celery_accounting.event import CHORD_UNLOCK, Event, Kind
+from comun.brokers.address import BrokerAddress
+from comun.brokers.connection import connect, get_redis_channel, make_redis_client
+from comun.errors import SuiteError
+from comun.i18n.language import _
+from comun.inputs.id_spelling import canonical
+from experimento.account.collect import take_account
+from experimento.account.outcomes import Ending, Outcome, Reason
+from experimento.causes.findings import diagnose
+from experimento.faults.crash_outcome import Aftermath, Crash
+from experimento.faults.crash_points import ENDS
+from experimento.journal.reader import Journals
+from experimento.journal.tail import JournalEntry, JournalTail
+from experimento.journal.trace import Trace
+from experimento.journal.worker_records import is_running
+from experimento.runs.records import RequestOutcome
+from experimento.system.application import ApplicationEvidence
+from experimento.workload.client import send_one_request
+
+CONFIRMATION = 3.0  # seconds of silence after which a missing step is not merely late
+_POLL = 0.02
+_REREAD = 0.25  # seconds between two accounts, or two queries of `known_as`
+
+
+class Missed(SuiteError):
+    """Raised when a request did not get to the point of its crash. Nothing was killed."""
+
+
+class Probe:
+    """One request. It follows the journals from its creation, so create it before anything can pause."""
+
+    def __init__(self, evidence: ApplicationEvidence, journals: Journals) -> None:
+        self._evidence, self._journals, self._system = evidence, journals, evidence.system
+        self._tail = JournalTail(self._system.journals, relist=_REREAD)
+        self._entries: list[JournalEntry] = []
+        self._name, self._named_at = "", 0.0  # its id in the journals, and when that was last sought
+        self._changed_at = time.monotonic()
+        self.id = ""  # as the client knows it
+        self.trace = Trace(())
+        self.events: list[Event] = []  # its own, by time
+
+    def send(self) -> None:
+        """Raises Missed if the application does not accept the request."""
+        record, _body = send_one_request(self._system, self._system.tables.require.deadline)
+        if record.outcome is not RequestOutcome.ACCEPTED or record.id is None:
+            why = record.reason or _("no lleva el id donde dice [request.id]")
+            raise Missed(_("la aplicación no aceptó la petición: {why}", why=why))
+        self.id, self._changed_at = record.id, time.monotonic()
+
+    @property
+    def silence(self) -> float:
+        """The seconds since its last event."""
+        return time.monotonic() - self._changed_at
+
+    def wait(self, condition: Callable[[], object], seconds: float | None = None) -> bool:
+        """Follow the journals until a condition holds, and return whether it does.
+
+        By default it gives up after `[require] deadline` of silence, or `[app] longest` if a worker has one of its
+        messages.
+        """
+        tables, began = self._system.tables, time.monotonic()
+        longest = max(tables.require.deadline, tables.app.longest if tables.app else 0.0)
+        while True:
+            self.read()
+            if condition():
+                return True
+            waited = time.monotonic() - began
+            limit = longest if seconds is None and self.list_open_tasks() else tables.require.deadline
+            if min(waited, self.silence) > limit if seconds is None else waited > seconds:
+                return False
+            time.sleep(_POLL)
+
+    def list_open_tasks(self, crash: Crash | None = None) -> set[str]:
+        """Return the ids of the messages that a living worker has, but for the run that was crashed."""
+        dead = {process for process in {event.process for event in self.events} if is_running(process) is False}
+        open_runs = Counter[str]()
+        for event in self.events:
+            if event.kind == Kind.RECEIVED and event.name != CHORD_UNLOCK and event.process not in dead:
+                open_runs[event.task] += not (crash and crash.has_ended(event))
+            elif event.kind in ENDS:
+                open_runs[event.task] = max(0, open_runs[event.task] - 1)
+        return set(+open_runs)
+
+    def is_at_rest(self, crash: Crash, owed: Mapping[str, int], waiting: int = 0) -> bool:
+        """Return whether every message since a crash has been received, and has ended.
+
+        `owed` counts the messages that were to be delivered again, by task id. `waiting` is the length of queues
+        whose ids cannot be read.
+        """
+        recent = [event for event in self.events if int(event.time) > crash.time and event.name != CHORD_UNLOCK]
+        published = Counter(event.task for event in recent if event.kind == Kind.PUBLISHED)
+        received = Counter(event.task for event in recent if event.kind == Kind.RECEIVED)
+        receipts = sum(one.event.kind == Kind.RECEIVED and int(one.event.time) > crash.time for one in self._entries)
+        if not self.events or published + Counter(owed) - received or receipts < waiting + published.total():
+            return False
+        finished = {event.task for event in self.events if event.kind == Kind.FINISHED}
+        open_tasks = self.list_open_tasks(crash)
+        last_kinds = {event.task: event.kind for event in self.events}
+        # `worker_deduplicate_successful_tasks` drops a second delivery without any event.
+        are_dropped = open_tasks <= finished and all(last_kinds[task] == Kind.RECEIVED for task in open_tasks)
+        return not open_tasks or (are_dropped and self.silence > CONFIRMATION)
+
+    def gather(self, crash: Crash, is_at_rest: Callable[[], bool]) -> Aftermath:
+        """Wait for the request to come to rest, and ask every source. Raises ConfigurationError or StoreUnavailable."""
+        aftermaths: list[Aftermath] = []
+
+        def is_decided() -> bool:
+            if not is_at_rest():
+                return False
+            time.sleep(_REREAD if aftermaths else 0.0)
+            aftermaths.append(self._take_snapshot(crash))
+            ending = aftermaths[-1].ending
+            if not is_at_rest():
+                return False
+            if ending.task == crash.task and ending.fate is not Outcome.UNDER_WAY:
+                return True
+            is_final = ending.fate is not Outcome.UNDER_WAY or (ending.task == crash.task and crash.is_dropped)
+            return ending.fate.is_done or ending.fate is Outcome.FAILED or (is_final and self.silence > CONFIRMATION)
+
+        if self.wait(is_decided):
+            return aftermaths[-1]
+        aftermath = self._take_snapshot(crash)
+        if crash.task and not is_at_rest():  # a delivery that was due never came
+            return replace(aftermath, ending=Ending(Outcome.UNDER_WAY, Reason.MOVING))
+        return aftermath
+
+    def _take_snapshot(self, crash: Crash) -> Aftermath:
+        name = self._name or self.id
+        _journals, query = self._evidence.question([name], 0.0)
+        account = take_account(self._journals, query)
+        request, witness = account.request(name), query.witness
+        effects = witness([name]).get(request, 0) if witness else None
+        states = query.results({crash.task}, with_children=False) if query.results and crash.task else {}
+        self.read()
+        is_counted = bool(effects) and getattr(witness, "counts", False)
+        return Aftermath(
+            self.events, account.endings[request], diagnose(account), effects, is_counted,
+            has_backend=query.results is not None, state=states.get(crash.task),
+        )  # fmt: skip
+
+    def read(self) -> None:
+        """Read the journals' new lines."""
+        entries = self._tail.read()
+        self._entries += entries
+        is_named = not self._name and self._find_name()
+        if self._name and (entries or is_named):
+            self.trace = Trace.of(self._name, self._entries)
+            events = sorted((entry.event for entry in self.trace.entries), key=lambda event: int(event.time))
+            if any(event.name != CHORD_UNLOCK for event in set(events) - set(self.events)):
+                self._changed_at = time.monotonic()
+            self.events = events
+
+    def _find_name(self) -> bool:
+        if not self.id or (self._system.tables.request.known_as and time.monotonic() - self._named_at < _REREAD):
+            return False
+        self._named_at, wanted = time.monotonic(), canonical(self._evidence.known_as([self.id])[self.id])
+        names = (name for entry in self._entries for name in (entry.event.request, entry.event.task))
+        self._name = next((name for name in names if name and canonical(name) == wanted), "")
+        return bool(self._name)
+
+
+def return_held_messages(broker: BrokerAddress, tasks: Collection[str], before: float) -> list[str]:
+    """Return to their queues the unacknowledged Redis messages of these task ids, as the visibility timeout would.
+
+    Only those that were taken `before` an epoch time. Returns their ids. Raises as `connect` does.
+    """
+    returned = []
+    with connect(broker) as connection:
+        channel, client = get_redis_channel(connection), make_redis_client(connection)
+        index, messages = (channel.global_keyprefix + key for key in (channel.unacked_index_key, channel.unacked_key))
+        for tag in client.zrangebyscore(index, 0, before):
+            task = ""
+            with suppress(ValueError, LookupError, TypeError):  # acknowledged meanwhile, or not a Celery task
+                message = json.loads(client.hget(messages, tag))[0]
+                task = message["headers"].get("id") or message["properties"]["correlation_id"]
+            if task in tasks:
+                channel.qos.restore_by_tag(tag)
+                returned.append(task)
+    return returned
