@@ -143,7 +143,8 @@ def take_account(
     workers = read_workers(journals.folders)
     is_process_alive = _LivenessCheck(asked.longest, workers)
     answers, respelled, witness, doubts = _query_witnesses(journals, asked, snapshot)
-    gaps, double_schedules = journals.gaps(), describe_double_schedules(read_beats(journals.folders))
+    gaps = journals.gaps()
+    double_schedules = describe_double_schedules(read_beats(journals.folders)) if asked.accepted is None else []
 
     def join_sources(snapshot: BrokerSnapshot) -> Account:
         def judge_tasks(tasks: Mapping[str, Task], answers: Answers) -> Account:

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 from comun.i18n.language import N_
 from experimento.causes.model import Advice, Cause, Deployment, Fact, Prediction
-from experimento.journal.workers import find_double_schedules
+from experimento.journal.workers import find_double_schedules, select_current_beats
 
 RESPELL_SETTING = Advice(
     "respell_setting",
@@ -48,6 +48,5 @@ def _predict_ignored(deployment: Deployment) -> Iterator[Prediction]:
 
 @DOUBLE_SCHEDULE.predicts
 def _predict_double_schedule(deployment: Deployment) -> Iterator[Prediction]:
-    running = [beat for beat in deployment.beats if beat.is_alive is not False]
-    for task, (one, other) in find_double_schedules(running).items():
+    for task, (one, other) in find_double_schedules(select_current_beats(deployment.beats)).items():
         yield Prediction(Fact.of("two_beats", one=one.label, other=other.label), task=task)

@@ -1,5 +1,6 @@
 """`python -m experimento account`: report the outcome of each request to a Celery application."""
 
+import re
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import replace
@@ -47,6 +48,7 @@ from experimento.system.reading import System
 from experimento.system.schema import Witness
 
 JOURNALS = Path("celery-accounting")  # default journal directory of celery_accounting
+_USUAL_REDIS = re.compile(r"redis://[\w.-]+(?::6379)?((?:/\d*)?)")
 RENDERERS: dict[str, Callable[[Account, TaskGraph], str]] = {  # renderers by file extension
     ".html": render.render_page,
     ".json": lambda account, graph: "".join(render.stream_json(account, graph)),
@@ -240,25 +242,28 @@ def _has_default(name: str) -> bool:
 
 
 def _use_recorded_broker(query: AccountQuery, journals: Journals) -> AccountQuery:
-    """Read the broker that the workers recorded, if any did. Raises ConfigurationError if they name several."""
+    """Use the first broker of the workers' records that answers. Raises ConfigurationError or StoreUnavailable.
+
+    A record has no login, so this is enough only for a broker that needs none, or has RabbitMQ's default.
+    """
     workers = [worker for worker in select_current_workers(read_workers(journals.folders)) if worker.broker_url]
-    addresses = sorted({worker.broker_url for worker in workers})
-    if len(addresses) > 1:
-        names = clean(", ".join(addresses), 500)
-        raise ConfigurationError(_("los diarios nombran varios brokers ({names}): elija uno con --broker", names=names))
-    if not workers:
-        return query
-    # A record has no login, so this is enough only for a broker that needs none, or has RabbitMQ's default.
-    query = replace(
-        query, broker_url=addresses[0].replace(f"{MASK}@", ""), transport_options=workers[-1].broker_options
-    )
-    try:
-        with connect(query.broker):
-            return query
-    except (ConfigurationError, StoreUnavailable) as exc:
+    candidates = {worker.broker_url.replace(f"{MASK}@", ""): worker.broker_options for worker in reversed(workers)}
+    for url, options in list(candidates.items()):
+        if address := _USUAL_REDIS.fullmatch(url):  # a container's name, whose port may be published here
+            candidates.setdefault(f"redis://127.0.0.1:6379{address[1]}", options)
+    errors = []
+    for url, options in candidates.items():
+        candidate = replace(query, broker_url=url, transport_options=options)
+        try:
+            with connect(candidate.broker):
+                return candidate
+        except (ConfigurationError, StoreUnavailable) as exc:
+            errors.append(exc)
+    if errors:
         message = _("los diarios nombran el broker {url}: {why}. Indique su dirección completa con --broker",
-                    url=clean(addresses[0], 200), why=str(exc).rstrip("."))  # fmt: skip
-        raise type(exc)(message) from exc
+                    url=clean(workers[-1].broker_url, 200), why=str(errors[0]).rstrip("."))  # fmt: skip
+        raise type(errors[0])(message) from errors[0]
+    return query
 
 
 def _apply_broker_options(query: AccountQuery, prefix: str, options: dict[str, Any]) -> AccountQuery:

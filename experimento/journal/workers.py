@@ -1,6 +1,6 @@
 """The recorded delivery settings of a Celery worker. Durations are in seconds, and times in epoch seconds."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 from itertools import combinations
 from typing import Any
@@ -155,12 +155,22 @@ class Beat:
 
     host: Text
     process: Text
-    sent: Mapping[Text, tuple[Number, Number]]  # task name → the times of its first and last publication
+    sent: Mapping[Text, tuple[Number, Number, Number]]  # task name → its first, previous and last publication
     is_alive: bool | None = None
 
     @property
     def label(self) -> str:
         return f"{self.host} (PID {self.process.partition('.')[0]})"
+
+
+def select_current_beats(beats: Collection[Beat]) -> list[Beat]:
+    """Return the running beats. One that cannot be checked has ended once another has taken two turns without it."""
+
+    def is_outdated(beat: Beat) -> bool:
+        turns = ((times[-1], other.sent.get(task)) for task, times in beat.sent.items() for other in beats)
+        return any(theirs and last < theirs[1] for last, theirs in turns)
+
+    return [beat for beat in beats if beat.is_alive or (beat.is_alive is None and not is_outdated(beat))]
 
 
 def find_double_schedules(beats: Iterable[Beat]) -> dict[str, tuple[Beat, Beat]]:
@@ -169,7 +179,7 @@ def find_double_schedules(beats: Iterable[Beat]) -> dict[str, tuple[Beat, Beat]]
         task: (one, other)
         for one, other in combinations(beats, 2)
         for task in sorted(one.sent.keys() & other.sent.keys())
-        if one.sent[task][0] < other.sent[task][1] and other.sent[task][0] < one.sent[task][1]
+        if one.sent[task][0] < other.sent[task][-1] and other.sent[task][0] < one.sent[task][-1]
     }
 
 

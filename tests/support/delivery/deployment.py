@@ -152,7 +152,7 @@ class Deployment:
         fault, requests = self.scenario["fault"], [f"r{number}" for number in range(self.kind.requests)]
         if fault == "fill_memory":
             self._stop_worker()
-        accepted = [request for request in requests if self._send(request) and self._is_accepted()]
+        accepted = [request for request in requests if self._publish(request)]
         if fault == "fill_memory":
             self.broker.fill_memory()
             self._start_own_worker()
@@ -183,12 +183,14 @@ class Deployment:
             self.broker.kill()
             time.sleep(3)  # longer than one attempt to reconnect
             self.broker.start()
+        elif fault == "kill_worker":
+            self._kill(self._worker)
         else:
-            self._kill(self._worker) if fault == "kill_worker" else self._stop_worker()
+            self._stop_worker()
         self._fault_time = time.time()
         if fault == "kill_broker":
             accepted += ["unconfirmed"] * self._is_accepted()
-            accepted += ["later"] * (self._send("later") and self._is_accepted())
+            accepted += ["later"] * self._publish("later")
         elif fault != "kill_child":
             self._start_own_worker()
         return accepted
@@ -220,10 +222,13 @@ class Deployment:
     def _list_children(self):
         return psutil.Process(self._worker.pid).children() if self._worker.poll() is None else []
 
+    def _publish(self, request):
+        self._send(request)
+        return self._is_accepted()
+
     def _send(self, request):
         self._publisher.stdin.write(f"{request}\n")
         self._publisher.stdin.flush()
-        return True
 
     def _is_accepted(self):
         return self._publisher.stdout.readline().strip() == "accepted"

@@ -155,9 +155,16 @@ def test_the_text_is_stored_and_shown_on_the_page(tmp_path):
     assert "<code>broker_transport_options = {&#34;visibility_timeout&#34;: 300}" in render.render_page(stored, None)
 
 
-@pytest.mark.parametrize(("other", "wanted"), [((15, 25), ["two_beats"]), ((21, 30), [])])
+@pytest.mark.parametrize(
+    ("other", "wanted"),
+    [
+        ((12, 17, 22), ["two_beats"]),
+        ((21, 21, 21), []),  # a restart
+        ((12, 22, 27), []),  # the first has been stopped
+    ],
+)
 def test_two_beats_are_a_risk_only_if_they_publish_in_turns(other, wanted):
-    beats = [Beat("a", "1.1", {"work": (10, 20)}), Beat("b", "1.1", {"work": other})]
+    beats = [Beat("a", "1.1", {"work": (10, 15, 20)}), Beat("b", "1.1", {"work": other})]
     assert risks(deployed()._replace(beats=beats)) == wanted
 
 
