@@ -183,9 +183,12 @@ def test_a_frozen_broker_gives_one_alert_and_one_recovery_and_stops_the_pings(op
 
 
 @pytest.mark.slow
-def test_a_receptor_in_a_crash_loop_gives_one_alert_and_one_recovery(operator, world):
-    operator.start(world.describe("web"))
-    operator.edit(world.describe("web") + '[[target]]\nname = "fatal"\nurl = "python:os:abort"\ninterval = "500ms"\n')
+def test_a_receptor_in_a_crash_loop_gives_one_alert_and_one_recovery(operator, world, tmp_path):
+    (tmp_path / "fatal.py").write_text("import os\ndef check(_id): os._exit(3)")
+    operator.start(world.describe("web"), PYTHONPATH=str(tmp_path))
+    operator.edit(
+        world.describe("web") + '[[target]]\nname = "fatal"\nurl = "python:fatal:check"\ninterval = "500ms"\n'
+    )
     operator.wait_for_alerts(None, ["unavailable"])
     operator.edit(world.describe("web"))
     operator.wait_for_alerts(None, DOWN_AND_UP)
