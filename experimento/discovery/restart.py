@@ -60,26 +60,22 @@ def describe_worker(
         environment = next((dict(candidate) for candidate in environments if "CELERY_LOADER" in candidate), None)
         if environment and (words := rebuild_command(worker.pid, title)):
             worker = replace(worker, words=words, environment=environment)
-    plan = describe_process(worker, folder, vault, ours, locator=locator, is_worker=True)
+    plan = describe_process(worker, folder, vault, ours, locator=locator)
     has_own_command = "exec env" in plan.keys.get("start", "") and "wrapper" not in plan.keys
     return plan._replace(is_guess=title is not None and has_own_command)
 
 
 def describe_process(
-    process: LocalProcess,
-    folder: Path,
-    vault: Vault,
-    ours: Mapping[str, str],
-    *,
-    locator: Mapping[str, str] | None,
-    is_worker: bool = False,
+    process: LocalProcess, folder: Path, vault: Vault, ours: Mapping[str, str], *, locator: Mapping[str, str] | None
 ) -> RestartPlan:
     """Describe any process. It is started again through its wrapper, as a deploy would."""
     keys = {**(locator or _build_locator(process, folder)), "part": "group"}
     top = _find_wrapper(process.pid) or process
     if top is not process:
         keys["wrapper"] = f"^{_build_pattern(top.words, '.+')}$"
-    supervisor, start = _find_supervisor(top.pid, is_worker=is_worker)
+    supervisor, start = _find_supervisor(top.pid)
+    if supervisor == _("un bucle de shell") and "celery" not in " ".join(process.words):
+        supervisor = ""  # a loop over Celery restarts nothing else
     if supervisor.startswith("systemd"):
         keys["sigterm"] = "all"  # its default KillMode
     if start:
@@ -153,7 +149,7 @@ def _is_secret_word(words: tuple[str, ...], index: int) -> bool:
     return is_named or holds_secret(words[index])
 
 
-def _find_supervisor(pid: int, *, is_worker: bool) -> tuple[str, str]:
+def _find_supervisor(pid: int) -> tuple[str, str]:
     """Return the program that restarts a process by itself, or else its service manager's start command; or neither."""
     with suppress(*DENIED):
         for parent in psutil.Process(pid).parents()[:3]:
@@ -161,8 +157,6 @@ def _find_supervisor(pid: int, *, is_worker: bool) -> tuple[str, str]:
             if match := _SUPERVISORS.search(" ".join(words[:3] if "-c" not in words[1:2] else words[:1])):
                 return match[1], ""
             if Path(words[0]).name.lstrip("-") in _SHELLS:
-                if not is_worker:
-                    continue  # a loop over Celery restarts nothing else
                 if words[1:2] == ["-c"] and loops_over_celery(" ".join(words[2:])):
                     return _("un bucle de shell"), ""
                 if len(words) > 1 and loops_over_celery(_read_script(Path(parent.cwd(), words[1]))):
