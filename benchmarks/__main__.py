@@ -126,7 +126,7 @@ def main(
         watched = many_targets.measure(targets, interval, plan.rounds, _say)
         facts["targets"] = watched
         tables.append(report.targets_rows(watched))
-        facts["costs"] = costs = many_targets.compare_cost(targets, interval, plan.rounds, _say)
+        facts["costs"] = costs = [] if quick else many_targets.compare_cost(targets, interval, plan.rounds, _say)
         tables += [report.cost_rows(costs)] if costs else []
     if not (startup or growth or verify or generators or receptors or targets or queues):
         _side_by_side(tables, facts, plan, connections, only or tuple(CONTESTANTS), beside=beside)

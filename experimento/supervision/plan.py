@@ -20,6 +20,7 @@ BACKLOG = 4096  # listen backlog; Linux caps it at its own limit
 _STORE = ("redis", "hiredis", "orjson", "kombu.transport.redis", "sqlite3")
 _POOLS = ("celery.concurrency.solo", "celery.concurrency.prefork")
 _WORKER = ("celery.apps.worker", *_POOLS, "celery.worker.consumer", "celery.worker.loops", *_STORE)
+_TARGETS = ("pydantic.main", "pydantic.fields", "pydantic.functional_validators", "cronsim", "tomllib")  # of its reader
 _API = ("granian.cli", "flask", "babel", "prometheus_client", "prometheus_client.core", *_WORKER)
 
 
@@ -70,7 +71,8 @@ def plan_processes(
                 _build_worker_spec(role, probes, number)
                 for number in range(receptors if role is Role.CALLCENTER else 1)
             ]
-    api = ChildSpec("api", _build_api_command(settings, sockets), API, probes.api_is_ready, loads=_API)
+    loads = _API + _TARGETS if settings.targets else _API
+    api = ChildSpec("api", _build_api_command(settings, sockets), API, probes.api_is_ready, loads=loads)
     return specs + [api] * (Role.API in roles)
 
 

@@ -16,7 +16,9 @@ from monitor.lease import Lease
 from monitor.targets.timetable import Timetable, compute_in_flight_limit
 
 log = logging.getLogger(__name__)
-TICK = 0.1  # minimum seconds between two writes of the target scheduler; the checks due meanwhile share one
+# Minimum seconds between two writes of the target scheduler. The checks due meanwhile share one write and its five
+# messages, which cost as much as a dozen probes. It grows with the shortest interval, up to LONGEST_SLEEP.
+TICK, TICKS_PER_INTERVAL = 0.1, 20
 LONGEST_SLEEP = 0.5  # seconds; an edit of the targets waits this long at most
 
 
@@ -62,7 +64,7 @@ class TargetScheduler:
         self._calls = TargetCalls(client)
         self._timetable: Timetable | None = None  # made when this process first leads
         self._sent: dict[str, list[str]] = {target.key: [] for target in targets}  # ids not known to be answered
-        self._polled_at = clock()
+        self._polled_at, self._tick = clock(), _compute_tick(self._targets)
 
     def start(self) -> Loop | None:
         """Start the background thread, unless there are no targets."""
@@ -87,14 +89,14 @@ class TargetScheduler:
 
     def _adopt_edit(self, now: float) -> None:
         if (current := self._source.current()) is not self._targets:
-            self._targets = current
+            self._targets, self._tick = current, _compute_tick(current)
             self._sent = {target.key: self._sent.get(target.key, []) for target in current}
             if self._timetable:
                 self._timetable.update(current, now)
 
     def _compute_pause(self) -> float:
         next_due = self._timetable.next if self._timetable else 0.0
-        return min(LONGEST_SLEEP, max(0.0, max(next_due, self._polled_at + TICK) - self._clock()))
+        return min(LONGEST_SLEEP, max(0.0, max(next_due, self._polled_at + self._tick) - self._clock()))
 
     def _is_paused(self) -> bool:
         """Tell whether the suite is shutting down. A check left unfinished would count as late at the next start."""
@@ -108,3 +110,8 @@ class TargetScheduler:
         for target in targets:
             self._sent[target.key] = [check_id for check_id in self._sent[target.key] if check_id in unanswered]
         return [target for target in targets if len(self._sent[target.key]) < compute_in_flight_limit(target)]
+
+
+def _compute_tick(targets: Targets) -> float:
+    shortest = min((target.interval for target in targets), default=0.0)
+    return min(LONGEST_SLEEP, max(TICK, shortest / TICKS_PER_INTERVAL))

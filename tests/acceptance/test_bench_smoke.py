@@ -51,6 +51,13 @@ def test_a_short_run_with_targets_gives_their_punctuality_and_memory(tmp_path: P
     assert watched["peak_memory"] > 0
 
 
+@pytest.mark.slow
+def test_a_short_run_with_queues_gives_the_cost_of_a_probe(tmp_path: Path) -> None:
+    watched = reported(bench("--quick", "--queues", "5", "--output", str(tmp_path)), tmp_path)["queues"]
+    assert (watched["queues"], watched["scheduled"]) == (5, 5)
+    assert min(watched["empty_task_us"], watched["probe_us"]) > 0
+
+
 @pytest.mark.parametrize(
     "contestants", [(*WITHOUT_QUEUE, "suite", "hooked"), pytest.param(tuple(CONTESTANTS), marks=pytest.mark.slow)]
 )

@@ -74,7 +74,8 @@ class Application:
                 [*argv, "--without-mingle", *options], cwd=self.folder, env=environment, stdout=log, stderr=log
             )
         self._processes.append(worker)
-        wait_until(ready.exists, 30)
+        wait_until(lambda: ready.exists() or worker.poll() is not None, 30)
+        assert ready.exists(), (self.folder / f"{name}.log").read_text()
         return worker
 
     def connect(self):

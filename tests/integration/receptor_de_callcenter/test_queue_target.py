@@ -257,7 +257,7 @@ def test_a_queue_behind_sentinels_is_watched(make_app, watch, tmp_path):
 @pytest.mark.elsewhere
 def test_celery_5_2_runs_the_probe_and_shows_a_stuck_pool(url, watch, tmp_path):
     run(UV, "venv", "--python", sys.executable, cwd=tmp_path)
-    run(UV, "pip", "install", "celery[redis]==5.2.7", cwd=tmp_path)
+    run(UV, "pip", "install", "celery==5.2.7", "kombu==5.2.4", "redis==4.6.0", "setuptools<80", cwd=tmp_path)
     with closing(Application(url, tmp_path, tmp_path / ".venv" / "bin" / "python")) as app:
         app.start_worker()
         target = watch(app, max_wait="2s")
