@@ -18,7 +18,27 @@ from comun import formats, secrets
 from comun.config import parsers, receptor_model
 from comun.config.receptor_model import QUEUE, WEB, Component, Model
 from comun.config.schedules import Cron, Window, parse_cron, parse_zone
-from comun.config.targets import DEFAULT, CeleryQueue, Conditions, Heartbeat, JsonValue, Target, Targets, compose_name
+from comun.config.target_values import (
+    DAY,
+    flatten_json,
+    make_table_parser,
+    make_time_parser,
+    parse_broker,
+    parse_count,
+    parse_headers,
+    parse_length,
+    parse_method,
+    parse_moment,
+    parse_name,
+    parse_pattern,
+    parse_probe,
+    parse_statuses,
+    parse_text,
+    parse_texts,
+    parse_tls,
+    parse_validity,
+)
+from comun.config.targets import CeleryQueue, Conditions, Heartbeat, JsonValue, Target, Targets, compose_name
 from comun.i18n.language import _
 from comun.ids import target_key
 from comun.inputs import quantities, variables
@@ -28,8 +48,6 @@ from comun.text import clean
 
 VERSION = 1
 MAX_TARGETS = 10_000
-NAME = re.compile(r"[^\W_][\w.-]{0,63}")  # safe in a URL path, a store key, a metric label and a file name
-DAY = 86_400.0
 QUEUE_TIMEOUT = 6.0  # default seconds for a check of a queue
 INTERVAL = 10.0  # default seconds between checks
 LONGEST_TIMEOUT = 20.0  # seconds; below the default CHECK_DEADLINE
@@ -59,128 +77,10 @@ _SYNONYMS = {
     "retries": "failures",
     "where": "json",
 }
-_METHODS = ("GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS")
-_BROKER = re.compile(r"(?:rediss?|unix|redis\+socket|socket|sentinel|amqps?|pyamqp|librabbitmq)://", re.IGNORECASE)
-_HEADER_NAME = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+")
 _ESCAPES: Mapping[str | int, variables.Escape] = {
     **dict.fromkeys(("url", "broker"), variables.escape_for_url),
     "body_matches": lambda value, _before, _after: re.escape(value),
 }
-
-
-def _parse_text(value: object) -> str:
-    if not isinstance(value, str) or not value:
-        raise ValueError(_("un texto entre comillas, no vacío"))
-    return value
-
-
-def _parse_texts(value: object) -> tuple[str, ...]:
-    return tuple(map(_parse_text, value if isinstance(value, list) and value else [value]))
-
-
-def _parse_count(value: Any) -> int:
-    return int(parsers.between(int, 1, 1_000)(value))
-
-
-def _make_time_parser(low: float, high: float) -> Callable[[Any], float]:
-    def parse(value: object) -> float:
-        seconds = quantities.or_none(quantities.duration, value, high=min(high, 3_600))
-        if seconds is None or not low <= seconds <= high:
-            maximum = f"{high / DAY:g}d" if high >= DAY else f"{high:g}s"
-            raise ValueError(_('un tiempo entre {low:g}s y {high}, como "5s"', low=low, high=maximum))
-        return seconds
-
-    return parse
-
-
-def _parse_validity(value: object) -> float:
-    if not quantities.has_unit(value):  # 14 would be seconds
-        raise ValueError(_('un tiempo con su unidad, como "14d"'))
-    return _make_time_parser(1, 3_660 * DAY)(value)
-
-
-def _parse_name(value: object) -> str:
-    if not NAME.fullmatch(name := compose_name(_parse_text(value))):
-        raise ValueError(
-            _("un nombre de hasta 64 letras, cifras, puntos y guiones, sin espacios, que empiece por letra o cifra")
-        )
-    if name.lower() == DEFAULT:
-        raise ValueError(_("otro nombre: «{name}» es el del call center", name=DEFAULT))
-    return name
-
-
-def _parse_probe(value: object) -> Model | Component:
-    return receptor_model.parse_target(_parse_text(value).strip())
-
-
-def _parse_broker(value: object) -> str:
-    if not _BROKER.match(address := _parse_text(value).strip()):
-        example = '"redis://localhost:6379/0"'
-        raise ValueError(_("la dirección de un broker Redis o RabbitMQ, como {example}", example=example))
-    return address
-
-
-def _make_table_parser(example: str) -> Callable[[Any], dict[str, Any]]:
-    def parse(value: object) -> dict[str, Any]:
-        if not isinstance(value, dict):
-            raise ValueError(_("una tabla, como {example}", example=example))
-        return value
-
-    return parse
-
-
-def _parse_tls(value: object) -> dict[str, Any] | bool:
-    return value if isinstance(value, bool) else _make_table_parser('{ ca_certs = "ca.pem" }')(value)
-
-
-def _parse_statuses(value: object) -> frozenset[int]:
-    statuses: set[int] = set()
-    for item in value if isinstance(value, list) and value else [value]:
-        match = re.fullmatch(r"([1-5])xx|([1-5][0-9]{2})(?: *- *([1-5][0-9]{2}))?", str(item).strip().lower())
-        if match and match[1]:
-            statuses.update(range(int(match[1]) * 100, int(match[1]) * 100 + 100))
-        elif match and int(match[2]) <= int(match[3] or match[2]):
-            statuses.update(range(int(match[2]), int(match[3] or match[2]) + 1))
-        else:
-            raise ValueError(_('un código de HTTP o varios, como 200, [200, 204], "2xx" o "200-399"'))
-    return frozenset(statuses)
-
-
-def _parse_pattern(value: object) -> re.Pattern[str]:
-    try:
-        return re.compile(_parse_text(value))
-    except (re.error, OverflowError, RecursionError) as exc:
-        raise ValueError(_("una expresión regular ({why})", why=exc)) from None
-
-
-def _flatten_json(value: object, path: tuple[str, ...]) -> Iterator[tuple[tuple[str, ...], JsonValue]]:
-    """Flatten a table of expected values. A key is a dotted path such as `checks[0].state`, or a JSON pointer."""
-    if isinstance(value, dict) and value:
-        for key, inner in value.items():
-            if key.startswith("/"):
-                steps = [step.replace("~1", "/").replace("~0", "~") for step in key.split("/")[1:]]
-            else:
-                steps = re.findall(r"[^.\[\]]+", key.removeprefix("$.")) or [key]
-            yield from _flatten_json(inner, (*path, *steps))
-    elif path and (isinstance(value, str | int) or (isinstance(value, float) and math.isfinite(value))):
-        yield path, value
-    else:
-        raise ValueError(_("una tabla de textos, números o booleanos, como {example}", example='{ status = "UP" }'))
-
-
-def _parse_method(value: object) -> str:
-    if (method := str(value).strip().upper()) not in _METHODS:
-        raise ValueError(_("uno de estos métodos: {methods}", methods=", ".join(_METHODS)))
-    return method
-
-
-def _parse_headers(value: object) -> tuple[tuple[str, str], ...]:
-    if isinstance(value, dict) and all(type(text) in (str, int) for text in value.values()):
-        headers = tuple((name, str(text).strip()) for name, text in value.items())
-        if all(_HEADER_NAME.fullmatch(name) and re.fullmatch(r"[ -~]*", text) for name, text in headers):
-            return headers
-    example = '{ Authorization = "Bearer ${TOKEN}" }'
-    raise ValueError(_("una tabla de cabeceras de HTTP, en ASCII y de una línea, como {example}", example=example))
 
 
 class TargetTable(Table):
@@ -188,36 +88,36 @@ class TargetTable(Table):
 
     model_config = ConfigDict(use_attribute_docstrings=False)  # which would read this file in every process
 
-    name: Annotated[str, parsed_by(_parse_name)]
-    interval: Annotated[float | None, parsed_by(_make_time_parser(0.1, DAY))] = None
-    failures: Annotated[int | None, parsed_by(_parse_count)] = None
-    successes: Annotated[int | None, parsed_by(_parse_count)] = None
+    name: Annotated[str, parsed_by(parse_name)]
+    interval: Annotated[float | None, parsed_by(make_time_parser(0.1, DAY))] = None
+    failures: Annotated[int | None, parsed_by(parse_count)] = None
+    successes: Annotated[int | None, parsed_by(parse_count)] = None
     objective: Annotated[float | None, parsed_by(parsers.share)] = None
-    url: Annotated[Model | Component | None, parsed_by(_parse_probe)] = None
-    timeout: Annotated[float | None, parsed_by(_make_time_parser(receptor_model.TIMEOUTS[0], LONGEST_TIMEOUT))] = None
-    max_latency: Annotated[float | None, parsed_by(_make_time_parser(0.001, LONGEST_TIMEOUT))] = None
-    method: Annotated[str, parsed_by(_parse_method)] = "GET"
-    body: Annotated[str, parsed_by(_parse_text)] = ""
-    headers: Annotated[tuple[tuple[str, str], ...], parsed_by(_parse_headers)] = ()
-    status: Annotated[frozenset[int], parsed_by(_parse_statuses)] = frozenset()
-    body_contains: Annotated[tuple[str, ...], parsed_by(_parse_texts)] = ()
-    body_matches: Annotated[re.Pattern[str] | None, parsed_by(_parse_pattern)] = None
+    url: Annotated[Model | Component | None, parsed_by(parse_probe)] = None
+    timeout: Annotated[float | None, parsed_by(make_time_parser(receptor_model.TIMEOUTS[0], LONGEST_TIMEOUT))] = None
+    max_latency: Annotated[float | None, parsed_by(make_time_parser(0.001, LONGEST_TIMEOUT))] = None
+    method: Annotated[str, parsed_by(parse_method)] = "GET"
+    body: Annotated[str, parsed_by(parse_text)] = ""
+    headers: Annotated[tuple[tuple[str, str], ...], parsed_by(parse_headers)] = ()
+    status: Annotated[frozenset[int], parsed_by(parse_statuses)] = frozenset()
+    body_contains: Annotated[tuple[str, ...], parsed_by(parse_texts)] = ()
+    body_matches: Annotated[re.Pattern[str] | None, parsed_by(parse_pattern)] = None
     json_values: Annotated[
-        tuple[tuple[tuple[str, ...], JsonValue], ...], parsed_by(lambda value: tuple(_flatten_json(value, ())))
+        tuple[tuple[tuple[str, ...], JsonValue], ...], parsed_by(lambda value: tuple(flatten_json(value, ())))
     ] = Field((), alias="json")
     external_redirects: Annotated[bool, parsed_by(quantities.boolean)] = False
-    certificate_valid_for: Annotated[float | None, parsed_by(_parse_validity)] = None
-    broker: Annotated[str, parsed_by(_parse_broker)] = ""
-    queue: Annotated[str, parsed_by(_parse_text)] = "celery"
-    max_wait: Annotated[float, parsed_by(_make_time_parser(1, 7 * DAY))] = 600.0
-    prefix: Annotated[str, parsed_by(_parse_text)] = ""
-    transport_options: Annotated[dict[str, Any] | None, parsed_by(_make_table_parser('{ sep = ":" }'))] = None
-    ssl: Annotated[dict[str, Any] | bool, parsed_by(_parse_tls)] = False
-    heartbeat: Annotated[float | None, parsed_by(_make_time_parser(0.1, 366 * DAY))] = None
+    certificate_valid_for: Annotated[float | None, parsed_by(parse_validity)] = None
+    broker: Annotated[str, parsed_by(parse_broker)] = ""
+    queue: Annotated[str, parsed_by(parse_text)] = "celery"
+    max_wait: Annotated[float, parsed_by(make_time_parser(1, 7 * DAY))] = 600.0
+    prefix: Annotated[str, parsed_by(parse_text)] = ""
+    transport_options: Annotated[dict[str, Any] | None, parsed_by(make_table_parser('{ sep = ":" }'))] = None
+    ssl: Annotated[dict[str, Any] | bool, parsed_by(parse_tls)] = False
+    heartbeat: Annotated[float | None, parsed_by(make_time_parser(0.1, 366 * DAY))] = None
     cron: Annotated[str, parsed_by(parse_cron)] = ""
     timezone: Annotated[tzinfo, parsed_by(parse_zone)] = Field(default_factory=lambda: UTC)
-    grace: Annotated[float | None, parsed_by(_make_time_parser(0, 366 * DAY))] = None
-    token: Annotated[str, parsed_by(lambda value: parsers.token(_parse_text(value)))] = ""
+    grace: Annotated[float | None, parsed_by(make_time_parser(0, 366 * DAY))] = None
+    token: Annotated[str, parsed_by(lambda value: parsers.token(parse_text(value)))] = ""
 
     @model_validator(mode="after")
     def _has_keys_of_its_kind(self) -> Self:
@@ -302,29 +202,16 @@ class TargetTable(Table):
         return Target(self.name, probe, INTERVAL, self.timeout or timeout, self.headers, conditions)
 
 
-def _parse_moment(value: object) -> datetime:
-    with suppress(ValueError):
-        if 2000 <= (moment := datetime.fromisoformat(str(value).strip())).year < 2100:
-            return moment
-    raise ValueError(_('una fecha con su hora, como "2027-03-01 22:00"'))
-
-
-def _parse_length(value: object) -> float:
-    if not quantities.has_unit(value):
-        raise ValueError(_('un tiempo con su unidad, como "30min"'))
-    return _make_time_parser(1, 366 * DAY)(value)
-
-
 class MaintenanceTable(Table):
     """One `[[maintenance]]`."""
 
     model_config = ConfigDict(use_attribute_docstrings=False)
 
-    targets: Annotated[tuple[str, ...], parsed_by(lambda value: tuple(map(compose_name, _parse_texts(value))))] = ()
+    targets: Annotated[tuple[str, ...], parsed_by(lambda value: tuple(map(compose_name, parse_texts(value))))] = ()
     cron: Annotated[str, parsed_by(parse_cron)] = ""
-    start: Annotated[datetime | None, parsed_by(_parse_moment)] = None
-    end: Annotated[datetime | None, parsed_by(_parse_moment)] = None
-    duration: Annotated[float, parsed_by(_parse_length)] = 0.0
+    start: Annotated[datetime | None, parsed_by(parse_moment)] = None
+    end: Annotated[datetime | None, parsed_by(parse_moment)] = None
+    duration: Annotated[float, parsed_by(parse_length)] = 0.0
     timezone: Annotated[tzinfo, parsed_by(parse_zone)] = Field(default_factory=lambda: UTC)
 
     @model_validator(mode="after")
@@ -426,7 +313,7 @@ class TargetsFile(TypedFile):
         if key_path[::2] == ("target", "body") and len(key_path) == 3:
             headers: tuple[tuple[str, str], ...] = ()
             with suppress(ValueError):  # reported with its own key
-                headers = _parse_headers(self.data["target"][key_path[1]].get("headers", {}))
+                headers = parse_headers(self.data["target"][key_path[1]].get("headers", {}))
             content_type = _find_content_type(headers) or _guess_content_type(text)
             return variables.substitute(text, lookup, variables.choose_body_escape(text, content_type.lower()))
         return variables.substitute(text, lookup, _ESCAPES.get(key_path[-1]) if len(key_path) == 3 else None)
@@ -466,7 +353,7 @@ def _find_conflicts(target: Target, same_key: Target, deadline: float | None) ->
 
 def _list_secrets(target: Target, values: list[str]) -> tuple[str, ...]:
     """Return what the target's own texts must not show: variables' values outside the host, headers and the query."""
-    texts = {*values, *(text for _parse_name, value in target.headers for text in (value, value.rpartition(" ")[2]))}
+    texts = {*values, *(text for _name, value in target.headers for text in (value, value.rpartition(" ")[2]))}
     if isinstance(target.probe, Component) and target.kind != "python":
         parts = urlsplit(target.probe.target)
         origin = f"{parts.scheme}://{parts.netloc.rpartition('@')[2]}"

@@ -11,8 +11,10 @@ from contextlib import contextmanager
 import pytest
 import requests
 
+from experimento.supervision.broker import prepare
 from tests.acceptance.conftest import ROOT
 from tests.support import forks
+from tests.support.broker_process import BrokerProcess
 from tests.support.waiting import wait_until
 from tests.support.watched import serving_world
 
@@ -196,9 +198,12 @@ def test_a_receptor_in_a_crash_loop_gives_one_alert_and_one_recovery(operator, w
 
 
 @pytest.mark.slow
-def test_a_monitor_worker_started_by_hand_alerts_when_checks_do_not_come_back(world, broker_url, tmp_path):
+def test_a_monitor_worker_started_by_hand_alerts_when_checks_do_not_come_back(world, tmp_path, request):
+    broker = BrokerProcess(prepare(tmp_path))
+    request.addfinalizer(broker.kill)
+    broker.start()
     (file := tmp_path / "targets.toml").write_text(world.describe("a") + world.describe("b"))
-    env = os.environ | {"BROKER_URL": broker_url, "TARGETS": str(file), "VAR_DIR": str(tmp_path / "var")}
+    env = os.environ | {"BROKER_URL": broker.url, "TARGETS": str(file), "VAR_DIR": str(tmp_path / "var")}
     env |= {"ALERT_WEBHOOK": f"{world.url}/alerts", "ALERT_PING_URL": f"{world.url}/ping"}
     argv = [sys.executable, "-m", "celery", "-A", "monitor.app.celery", "worker", "-Psolo", "-Qmonitor"]
     with (tmp_path / "worker.txt").open("wb") as output:
