@@ -106,7 +106,12 @@ def is_possible(values):
 def list_pairs(dimensions=DIMENSIONS):
     """Return every possible pair of values, each as two (dimension, value) items in the table's order."""
     items = [(name, value) for name, values in dimensions.items() for value in values]
-    return [pair for pair in combinations(items, 2) if pair[0][0] != pair[1][0] and is_possible(dict(pair))]
+    return [
+        pair
+        for pair in combinations(items, 2)
+        if pair[0][0] != pair[1][0]
+        and any(is_possible({"broker": broker} | dict(pair)) for broker in dimensions["broker"])
+    ]
 
 
 def draw_scenarios(seed, **fixed):
