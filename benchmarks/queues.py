@@ -1,6 +1,7 @@
 """Queue targets: what a probe costs the application's worker, and the punctuality of many queues' checks."""
 
 import time
+from collections.abc import Callable
 from contextlib import closing
 from dataclasses import dataclass
 
@@ -85,7 +86,10 @@ def _measure_costs(stand: Stand, url: str, queue: str, rounds: int) -> tuple[flo
     spent = [0.0, 0.0]
     with connect(BrokerAddress(url)) as connection, Celery(set_as_current=False) as app:
         probe = RedisProbeTask(queue, "00000000", 1.0)
-        senders = (lambda: app.send_task("empty", queue=queue, connection=connection), lambda: probe.send(connection))
+        senders: tuple[Callable[[], object], ...] = (
+            lambda: app.send_task("empty", queue=queue, connection=connection),
+            lambda: probe.send(connection),
+        )
         for number in range(rounds + 1):  # the first warms up
             for kind, send in enumerate(senders):
                 executed.write_text("")

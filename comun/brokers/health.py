@@ -54,12 +54,13 @@ class WorkerStatus:
 
 @dataclass(frozen=True, slots=True)
 class Survey:
-    """The workers of a broker at one moment. The last four fields are Redis's, and None where it hides them."""
+    """The workers of a broker at one moment. The other fields are Redis's, as far as it shows them."""
 
     started: float  # monotonic
     workers: tuple[WorkerStatus, ...] = ()
     connections: int | None = None  # of workers, in this database
     paused: int | None = None  # those of them that do not wait for a message
+    subscribers: int = 0  # connections that listen to remote control or to events
     held: int = 0  # unacknowledged messages of all queues
     orphaned_since: float | None = None  # the server's uptime, if it started after one of those was delivered
 
@@ -83,6 +84,7 @@ class QueueEvidence:
     waiting_id: str = ""  # of the task that waits, if it is one
     missing: Sequence[WorkerStatus] = ()  # earlier consumers that the last survey lacks
     is_missing_connected: bool = False  # whether the broker still has a connection that may be theirs
+    was_named: bool = False  # whether a consumer of the queue has ever answered remote control
     served_ago: float | None = None  # since the queue was last seen to work
 
 
@@ -141,9 +143,13 @@ def _classify_connections(evidence: QueueEvidence, beating: Sequence[WorkerStatu
     survey = evidence.after
     if survey.connections is None or not evidence.length:
         return None
-    unnamed = survey.connections - sum(worker.has_answered for worker in survey.workers)
-    if unnamed > 0 and survey.paused:
-        return Verdict(Cause(Code.STALLED), is_certain=True) if not survey.held and not beating else None
+    answering = [worker for worker in survey.workers if worker.has_answered]
+    unnamed = survey.connections - len(answering)
+    is_paused = unnamed > 0 and (survey.paused or 0) > sum(not (w.queues and w.has_room) for w in answering)
+    # A client that once waited for a reply keeps such a connection too, so there must be another sign of a worker.
+    is_worker = evidence.served_ago is not None or (survey.subscribers and not answering)
+    if is_paused and not evidence.was_named and (beating or survey.held or is_worker):
+        return None if beating or survey.held else Verdict(Cause(Code.STALLED), is_certain=True)
     # kombu can miss a restart of the broker while its prefetch window is full. It then never reconnects.
     uptime, served = survey.orphaned_since, evidence.served_ago
     if uptime is not None and served is not None and served > uptime:
@@ -151,7 +157,7 @@ def _classify_connections(evidence: QueueEvidence, beating: Sequence[WorkerStatu
         return Verdict(Cause(Code.STALLED, f"{names} (broker uptime {spoken(uptime)})".strip()), is_certain=True)
     if unnamed < len(beating):  # a live worker without a connection
         return None
-    return Verdict(Cause(Code.NO_CONSUMER), is_certain=not survey.held or bool(evidence.missing))
+    return Verdict(Cause(Code.NO_CONSUMER), is_certain=not survey.held or bool(evidence.missing) or evidence.was_named)
 
 
 def _has_moved(evidence: QueueEvidence, limit: float) -> bool:

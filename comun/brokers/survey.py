@@ -11,9 +11,10 @@ from typing import Any
 
 import redis
 from amqp.exceptions import AccessRefused, NotFound
-from kombu import Consumer, Exchange, Queue
 from kombu.connection import Connection
+from kombu.entity import Exchange, Queue
 from kombu.exceptions import ContentDisallowed, DecodeError
+from kombu.messaging import Consumer
 from kombu.pidbox import Mailbox
 from kombu.utils.uuid import uuid
 
@@ -74,7 +75,7 @@ def diagnose_queues(address: BrokerAddress, queues: Collection[str], limit: floa
 def count_processed(before: Survey, after: Survey, queue: str) -> int:
     """Return the tasks that the workers of this queue, and of no other, started between two surveys."""
     earlier = {worker.name: worker.processed for worker in before.workers}
-    consumers = (worker for worker in after.workers if worker.queues == {queue})
+    consumers = (worker for worker in after.workers if worker.queues == frozenset([queue]))
     return sum(max(0, worker.processed - earlier.get(worker.name, worker.processed)) for worker in consumers)
 
 
@@ -159,9 +160,14 @@ def _add_redis_facts(survey: Survey, connection: Connection) -> Survey:
     client, channel = make_redis_client(connection), get_redis_channel(connection)
     with suppress(redis.ResponseError):
         database = str(channel.pool.connection_kwargs.get("db", 0))
-        # A worker polls on one connection, which does nothing else.
-        polling = [entry for entry in client.client_list() if (entry["cmd"], entry["db"]) == ("brpop", database)]
-        survey = replace(survey, connections=len(polling), paused=sum("b" not in entry["flags"] for entry in polling))
+        clients = [entry for entry in client.client_list() if entry["db"] == database]
+        polling = [entry for entry in clients if entry["cmd"] == "brpop"]  # a worker has one, which does nothing else
+        survey = replace(
+            survey,
+            connections=len(polling),
+            paused=sum("b" not in entry["flags"] for entry in polling),
+            subscribers=sum("P" in entry["flags"] for entry in clients),
+        )
     with suppress(redis.ResponseError):
         index = f"{channel.global_keyprefix}{channel.unacked_index_key}"
         survey = replace(survey, held=client.zcard(index))

@@ -49,5 +49,5 @@ def _list_queues(system: System) -> list[str]:
     recorded = []
     with suppress(SuiteError):
         recorded = [worker.queues for worker in select_current_workers(read_workers(system.journals))]
-    lists = recorded or [worker.queues or () for worker in take_survey(system.broker).workers]
+    lists = recorded or [tuple(worker.queues or ()) for worker in take_survey(system.broker).workers]
     return sorted({queue for queues in lists for queue in queues if not queue.endswith(".dq2")})  # not `worker_direct`

@@ -17,10 +17,10 @@ RESERVED_DESCRIPTORS = 80  # non-client descriptors of an API process: 64 thread
 MIN_KEEP_ALIVE_DESCRIPTORS = 1024  # with fewer descriptors than this, HTTP keep-alive is disabled
 BACKLOG = 4096  # listen backlog; Linux caps it at its own limit
 # Libraries for the fork server to preload. Never a project module: a restart has to load the edited code.
-_STORE = ("redis", "hiredis", "orjson", "kombu.transport.redis", "sqlite3")
+_STORE = ("redis", "hiredis", "orjson", "kombu.transport.redis", "sqlite3", "cronsim")
 _POOLS = ("celery.concurrency.solo", "celery.concurrency.prefork")
 _WORKER = ("celery.apps.worker", *_POOLS, "celery.worker.consumer", "celery.worker.loops", *_STORE)
-_TARGETS = ("pydantic.main", "pydantic.fields", "pydantic.functional_validators", "cronsim", "tomllib")  # of its reader
+_TARGETS = ("pydantic.main", "pydantic.fields", "pydantic.functional_validators", "tomllib")  # of its reader
 _API = ("granian.cli", "flask", "babel", "prometheus_client", "prometheus_client.core", *_WORKER)
 
 

@@ -294,6 +294,7 @@ class QueueProbe(BlockingProbe):
             waiting_id=self._task.id,
             missing=self._roster.missing,
             is_missing_connected=self._roster.is_missing_connected,
+            was_named=self._roster.was_named,
             served_ago=now - state.served if state.served else None,
         )
         return classify_queue(evidence, self._queue.max_wait)
@@ -331,7 +332,10 @@ class QueueProbe(BlockingProbe):
                 if time.monotonic() > deadline:
                     raise StoreUnavailable("another receptor is checking this queue")
                 time.sleep(0.05)
-            text, (seconds, microseconds) = client.pipeline(transaction=False).get(self._key).time().execute()
+            pipe = client.pipeline(transaction=False)
+            pipe.get(self._key)
+            pipe.time()
+            text, (seconds, microseconds) = pipe.execute()
         self._clock_offset, self._state = seconds + microseconds / 1e6 - time.monotonic(), _State()
         with suppress(TypeError, ValueError):
             self._state = _State(**json.loads(text))

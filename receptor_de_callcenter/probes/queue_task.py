@@ -10,8 +10,8 @@ import json
 import zlib
 from typing import Any, NamedTuple
 
-from kombu import Producer
 from kombu.connection import Connection
+from kombu.messaging import Producer
 
 from comun.brokers.bindings import find_other_locations, pick_nearest_location, read_own_location
 from comun.brokers.connection import get_redis_channel, make_redis_client

@@ -63,6 +63,7 @@ class WorkerRoster:
 
     def __init__(self, queue: str) -> None:
         self.is_missing_connected = False
+        self.was_named = False  # whether a consumer has ever answered remote control
         self._queue = queue
         self._survey: Survey | None = None
         self._present: list[WorkerStatus] = []
@@ -89,6 +90,7 @@ class WorkerRoster:
         own = survey.list_consumers(self._queue)
         self._update_missing(survey, own, consumers)
         answering = [worker for worker in own if worker.has_answered]
+        self.was_named |= bool(answering)
         if self._offer and survey.started > self._offer[1]:
             resting = list_resting(self._offer[0], answering)
             self._strikes = {worker.name: self._strikes.get(worker.name, 0) + 1 for worker in resting}

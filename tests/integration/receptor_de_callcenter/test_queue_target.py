@@ -141,6 +141,16 @@ def test_a_worker_that_answers_and_does_not_poll_is_stalled_without_waiting_for_
     assert target.await_cause() == Cause(Code.STALLED, "one@test")
 
 
+def test_a_worker_that_gave_up_the_queue_is_no_consumer_beside_another_client(redis_app, watch):
+    redis_app.start_worker()
+    target, client = watch(redis_app), redis.Redis.from_url(redis_app.url)
+    target.await_health(workers=1)
+    with redis_app.connect() as celery, closing(client):
+        client.connection_pool.get_connection().send_command("BRPOP", "another-list", 0)
+        celery.control.cancel_consumer(redis_app.queue, reply=True, limit=1, timeout=60)
+        assert target.await_cause() == Cause(Code.NO_CONSUMER)
+
+
 @pytest.mark.parametrize("fault", ["stop_polling", "freeze"])
 def test_one_stalled_worker_among_healthy_ones_is_named_and_one_that_leaves_is_not(app, watch, fault):
     workers = [app.start_worker(name=name) for name in ("one", "two", "three")]
