@@ -1,4 +1,4 @@
-"""A deploy cuts a task short: its grace period ends, its SIGTERM never arrives, or the pool gets it too."""
+"""A deploy cuts a task short: its grace period ends, its SIGTERM misses the worker, or it hits the task."""
 
 import re
 from typing import NamedTuple
@@ -40,6 +40,11 @@ SIGNAL_MAIN_ONLY = Advice(
     ),
     N_("El despliegue espera a las tareas en curso. Con la confirmación tardía, en cambio, se ejecutan dos veces."),
 )
+UPGRADE_CELERY = Advice(
+    "upgrade_celery",
+    N_("Actualice Celery y kombu: la versión 5.7 termina la tarea en curso y no pierde ese mensaje al parar."),
+    N_("Hay que probar la aplicación con las versiones nuevas."),
+)
 
 GRACE_EXCEEDED = Cause(
     "grace_exceeded",
@@ -72,6 +77,17 @@ POOL_SIGNALLED = Cause(
     Trial.DEPLOY,
     evidence={"pool_signalled": N_("El proceso que ejecutaba la tarea recibió SIGTERM, y terminó sin esperarla.")},
 )
+FAULTY_SHUTDOWN = Cause(
+    "faulty_shutdown",
+    N_("la parada de este Celery pierde trabajo"),
+    _PAGE,
+    [UPGRADE_CELERY],
+    Trial.DEPLOY,
+    evidence={
+        "solo_interrupted": N_("SIGTERM interrumpió la tarea que ejecutaba el pool `solo`."),
+        "popped_while_stopping": N_("El trabajador sacó de Redis un mensaje mientras paraba, y no lo devolvió."),
+    },
+)
 
 
 class Deploy(NamedTuple):
@@ -103,6 +119,12 @@ def _detect_signalled_pool(_context: Context, ending: Ending, task: Task) -> Cas
     if not (ending.is_failure_of(task) and _SIGTERM.match(task.why)):
         return None
     return POOL_SIGNALLED.blame(Fact("pool_signalled"), Fact.of("error", error=task.why))
+
+
+@FAULTY_SHUTDOWN.detects(Outcome.FAILED, rank=Rank.SPECIFIC)
+def _detect_interrupted_solo(_context: Context, ending: Ending, task: Task) -> Case | None:
+    is_interrupted = ending.is_failure_of(task) and task.error_type == "WorkerShutdown"
+    return FAULTY_SHUTDOWN.blame(Fact("solo_interrupted")) if is_interrupted else None
 
 
 @GRACE_EXCEEDED.detects(Outcome.LOST, rank=Rank.SPECIFIC)

@@ -60,13 +60,19 @@ def describe_worker(
         environment = next((dict(candidate) for candidate in environments if "CELERY_LOADER" in candidate), None)
         if environment and (words := rebuild_command(worker.pid, title)):
             worker = replace(worker, words=words, environment=environment)
-    plan = describe_process(worker, folder, vault, ours, locator=locator)
+    plan = describe_process(worker, folder, vault, ours, locator=locator, is_worker=True)
     has_own_command = "exec env" in plan.keys.get("start", "") and "wrapper" not in plan.keys
     return plan._replace(is_guess=title is not None and has_own_command)
 
 
 def describe_process(
-    process: LocalProcess, folder: Path, vault: Vault, ours: Mapping[str, str], *, locator: Mapping[str, str] | None
+    process: LocalProcess,
+    folder: Path,
+    vault: Vault,
+    ours: Mapping[str, str],
+    *,
+    locator: Mapping[str, str] | None,
+    is_worker: bool = False,
 ) -> RestartPlan:
     """Describe any process. It is started again through its wrapper, as a deploy would."""
     keys = {**(locator or _build_locator(process, folder)), "part": "group"}
@@ -74,7 +80,7 @@ def describe_process(
     if top is not process:
         keys["wrapper"] = f"^{_build_pattern(top.words, '.+')}$"
     supervisor, start = _find_supervisor(top.pid)
-    if supervisor == _("un bucle de shell") and "celery" not in " ".join(process.words):
+    if supervisor == _("un bucle de shell") and not is_worker:
         supervisor = ""  # a loop over Celery restarts nothing else
     if supervisor.startswith("systemd"):
         keys["sigterm"] = "all"  # its default KillMode

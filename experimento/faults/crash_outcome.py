@@ -150,8 +150,16 @@ def _find_causes(crash: Crash, aftermath: Aftermath, outcome: CrashOutcome) -> I
         yield _blame(crash, Diagnosis.BROKER_RESTART, fate, Fact("gone_with_broker"))
     elif crash.task and not is_late and not is_restarted and point.step is not CrashStep.RESERVED and _was_cut(crash):
         yield _blame(crash, Diagnosis.EARLY_ACK, fate, early)
+    elif not _was_cut(crash) and aftermath.ending.cause is Stage.HANDED_OVER and _has_old_kombu(crash.worker):
+        yield _blame(crash, Diagnosis.FAULTY_SHUTDOWN, fate, Fact("popped_while_stopping"))
     else:
         yield from aftermath.findings or [_blame(crash, Diagnosis.UNDECIDED, fate)]
+
+
+def _has_old_kombu(worker: Worker | None) -> bool:
+    """Return whether a worker reads Redis with a kombu from before 5.7, which returns a message popped as it stops."""
+    version = worker.versions.get("kombu", "") if worker and worker.transport == "redis" else ""
+    return version.startswith(tuple(f"5.{minor}." for minor in range(7)))
 
 
 def _was_cut(crash: Crash) -> bool:

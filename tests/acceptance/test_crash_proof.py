@@ -176,6 +176,7 @@ MATRIX = [  # every combination, each with one of the canvases in turn
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(1_800)
 @pytest.mark.parametrize("case", MATRIX, ids=lambda case: "-".join((*case[:3], *case[3], case[4])))
 def test_every_row_is_right_and_the_same_in_a_second_run(tmp_path, request, case):
     version, broker, pool, (acknowledgement, idempotent), canvas = case
@@ -189,5 +190,6 @@ def test_every_row_is_right_and_the_same_in_a_second_run(tmp_path, request, case
             done, report = app.prove()
             assert app.list_wrong_rows(report) == [], done.stdout + done.stderr
             tables.append(list_outcomes(report))
+        assert Diagnosis.UNDECIDED not in {one.diagnosis for row in report.crashes for one in row.findings}
         assert len(tables[0]) > 10
         assert tables[0] == tables[1]

@@ -108,7 +108,7 @@ class CrashedApp:
         effects = [rows["effect", name] for name in self.effects]
         reported = {CrashOutcome.FAILED} if failures else set()
         if min(effects) == 0:
-            return {CrashOutcome.LOST, *reported}
+            return {CrashOutcome.LOST, CrashOutcome.FAILED}
         if max(effects) > 1:
             return {CrashOutcome.EFFECT_TWICE}
         if any(times > 1 for (kind, _name), times in rows.items() if kind == "body"):

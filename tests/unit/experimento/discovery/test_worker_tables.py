@@ -12,12 +12,15 @@ import psutil
 import pytest
 
 from celery_accounting.event import Event
+from comun.shell import running_command
 from experimento.discovery import machine, restart
 from experimento.discovery.draft import Draft
 from experimento.discovery.vault import Vault
 from experimento.journal.tail import JournalEntry
 from experimento.journal.trace import Trace
-from tests.support.waiting import free_port
+from experimento.system import processes
+from experimento.system.schema import Process
+from tests.support.waiting import free_port, wait_until
 
 
 def drafted(folder, host, pid, names=("a.work",), **settings):
@@ -121,3 +124,26 @@ def test_a_worker_with_a_process_title_is_restarted_from_its_virtual_environment
 )
 def test_no_start_command_is_guessed_from_an_incomplete_title_or_environment(titled, title, server):
     assert not titled(title, server).is_complete
+
+
+@pytest.mark.parametrize(
+    ("script", "is_wrapped"),
+    [
+        ("sleep 61; true", True),
+        ("exec sleep 61", False),
+        ("sleep 61 & sleep 62; true", False),  # it runs something else too
+        ("(sleep 61; true) & sleep 62; true", False),  # a subshell shows the command line of the whole script
+    ],
+)
+def test_a_shell_is_a_wrapper_only_if_it_runs_nothing_else(tmp_path, script, is_wrapped):
+    with running_command(["sh", "-c", script], tmp_path, detached=True) as shell:
+        top = psutil.Process(shell.pid)
+
+        def find_sleepers():
+            sleepers = [one for one in (top, *top.children(recursive=True)) if one.cmdline()[:1] == ["sleep"]]
+            return len(sleepers) == script.count("sleep") and sleepers
+
+        (pid,) = (one.pid for one in wait_until(find_sleepers, 30) if one.cmdline()[1] == "61")
+        keys = restart.describe_worker(machine.LocalProcess.of(pid), tmp_path, Vault({}.get), {}).keys
+        assert ("wrapper" in keys, "sh -c" in keys["start"]) == (is_wrapped, is_wrapped)
+        assert processes.find_top_pid(Process(name="w", **keys), pid) == (shell.pid if is_wrapped else pid)

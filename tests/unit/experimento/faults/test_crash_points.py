@@ -1,0 +1,95 @@
+"""Which crashes a request gets, and how their rows decide the exit code and read in a report."""
+
+import io
+from dataclasses import replace
+from itertools import count
+
+import pytest
+
+from celery_accounting.event import Event
+from experimento.causes.catalogue import Diagnosis
+from experimento.causes.findings import Finding, to_document
+from experimento.causes.model import Trial
+from experimento.diagnosis import history, render
+from experimento.diagnosis.model import DiagnosisReport, choose_exit_code
+from experimento.exits import Exit
+from experimento.faults.crash_points import CrashOutcome, CrashPoint, CrashRow, CrashStep, plan_crashes
+from experimento.journal.workers import Worker
+from experimento.output.terminal import make_literal_console
+
+
+def plan(*lines, pool="solo", has_broker=False):
+    """Each line is `KIND TASK [DETAIL]`. A task's name is its first letter, and `a>b` is published by `a`."""
+    times, events = count(), []
+    for line in lines:
+        kind, task, *detail = line.split()
+        parent, _arrow, task = task.rpartition(">")
+        events.append(Event("1", "1.x", "1", str(next(times)), kind, task, "r", parent, "", task[0], " ".join(detail)))
+    points = plan_crashes(events, {"1.x": ("worker", Worker("h", "1.x", pool=pool))}, has_broker=has_broker)
+    return " ".join(f"{point.task}{point.attempt}:{point.step}" for point in points)
+
+
+def run(task, *middle, attempt=1, end="finished"):
+    return f"received {task}", f"started {task} attempt {attempt}", *middle, f"{end} {task}"
+
+
+def test_a_prefork_task_is_crashed_twice_at_each_step_of_its_run():
+    assert plan(*run("a"), pool="prefork", has_broker=True) == (
+        "a1:queued a1:reserved a1:started a1:started a1:finished a1:finished a1:stored a1:stored a1:running"
+    )
+
+
+@pytest.mark.parametrize(
+    ("lines", "steps"),
+    [
+        (run("a", "published a>b"), "a1:started a1:published a1:finished a1:stored"),  # from its body
+        (run("a", "expects a chain b|", "published a>b"), "a1:started a1:finished a1:published a1:stored"),
+        (run("a", "expects a chord b|"), "a1:started a1:finished a1:published a1:stored"),  # it will end last
+        ((*run("a1"), *run("a2"), *run("a3")), "a1:started a1:finished a1:stored"),  # one of a group
+        (
+            (*run("a", "published a>a", end="retried"), *run("a", attempt=2, end="retried"), *run("a", attempt=3)),
+            "a1:started a1:published a1:stored a1:running a3:reserved a3:started a3:finished a3:stored",
+        ),
+    ],
+)
+def test_the_steps_follow_what_the_task_did(lines, steps):
+    assert " ".join(plan(*lines).split()[1:-1]) == steps
+
+
+def make_report(outcome, cause=None, finding_outcome="", **fields):
+    findings = (to_document(Finding(cause, finding_outcome, 1, cause.remedy, "<b>")),) if cause else ()
+    point = CrashPoint("<b>", CrashStep.FINISHED, Trial.WORKER_KILL, process="worker")
+    row = CrashRow(point, outcome, diagnoses=findings, **fields)
+    return DiagnosisReport("app", "/app.toml", 1.0, {}, {}, (), is_proved=True, crashes=(row,))
+
+
+TWICE = make_report(CrashOutcome.EFFECT_TWICE, Diagnosis.NOT_IDEMPOTENT, "effect_twice")
+
+
+@pytest.mark.parametrize(
+    ("report", "code", "element"),
+    [
+        (make_report(CrashOutcome.ONCE), Exit.MET, None),
+        (make_report(CrashOutcome.RAN_TWICE, is_counted=True), Exit.MET, None),
+        (make_report(CrashOutcome.RAN_TWICE, Diagnosis.UNCOUNTED_REPEAT, "incomplete"), Exit.INCONCLUSIVE, "<skipped"),
+        (make_report(CrashOutcome.UNKNOWN, why="missed"), Exit.INCONCLUSIVE, "<skipped"),
+        (TWICE, Exit.NOT_MET, "<failure"),
+    ],
+)
+def test_the_exit_code_and_junit_follow_the_rows(tmp_path, report, code, element):
+    history.write_report(tmp_path, report)
+    assert history.read_report(tmp_path) == report
+    assert choose_exit_code(report) is code
+    assert [tag for tag in ("<failure", "<skipped") if tag in render.render_junit(report)] == [element] * bool(element)
+    assert '<th scope="row">&lt;b&gt;</th>' in render.render_page(report, None)
+
+
+def test_a_body_that_ran_twice_is_never_called_harmless():
+    assert "repiten una tarea" in render.format_headline(make_report(CrashOutcome.RAN_TWICE, is_counted=True))
+
+
+def test_before_and_after_show_the_rows_that_changed():
+    screen = make_literal_console(file=io.StringIO(), width=200)
+    render.print_text(screen, replace(make_report(CrashOutcome.ONCE), time=2.0), TWICE)
+    rows = [[cell.strip() for cell in line.split("│")[1:-1]] for line in screen.file.getvalue().splitlines()]
+    assert ["<b>", "cuerpo terminado", "trabajador", "efecto doble", "una sola vez"] in rows
