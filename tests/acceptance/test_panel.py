@@ -209,10 +209,16 @@ def test_it_fits_the_screen_and_is_accessible(
     assert serious_faults(page) == []
 
 
-def test_the_last_run_the_targets_and_the_path_fit_the_first_screen(stub: PanelStub, visit: Visit) -> None:
-    stub.watch(*(make_target(name, time.time()) for name in ("pagos", "pedidos")))
+@pytest.mark.parametrize(
+    ("names", "parts"),
+    [((), ("#last-run", "#targets", "#flow")), (("pagos", "pedidos"), ("#targets", "#incidents-card"))],
+)
+def test_what_matters_most_fits_the_first_screen(
+    stub: PanelStub, visit: Visit, names: tuple[str, ...], parts: tuple[str, ...]
+) -> None:
+    stub.watch(*(make_target(name, time.time()) for name in names))
     page = visit.open(stub.url)
-    for part in ("#last-run", "#targets", "#flow"):
+    for part in parts:
         expect(page.locator(part)).to_be_in_viewport(ratio=1)
     for explanation in ("#windows", "#budget", "#verdict-rule", "#pending", "#station-logs .does"):
         expect(page.locator(explanation)).to_be_hidden()
