@@ -61,3 +61,13 @@ def _shorten_program(program: str) -> str:
         if on_path and Path(on_path).parent == path.parent and Path(on_path).stem == path.stem:
             return name
     return shell_join(program)
+
+
+def read_version() -> str:
+    """Return the suite's version: the installed one, or that of the checkout."""
+    from importlib import metadata  # noqa: PLC0415 slow to import
+
+    if IS_INSTALLED:
+        return metadata.version(DISTRIBUTION)
+    lines = (ROOT / "pyproject.toml").read_text("utf-8").splitlines()
+    return next(line.split('"')[1] for line in lines if line.startswith("version = "))

@@ -10,7 +10,7 @@ import signal
 import sys
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
@@ -22,7 +22,9 @@ import click
 
 from comun.config.settings import isolate_environment
 from comun.errors import AccessDenied, ConfigurationError, SuiteError
+from comun.i18n import language
 from comun.i18n.language import LANGUAGES, N_, OPTION, _
+from comun.installation import read_version
 from comun.log_lines import install_record_factory
 from comun.reasons import reason
 from comun.text import clean_lines
@@ -30,48 +32,61 @@ from experimento.cli import localized
 from experimento.exits import Exit
 
 log = logging.getLogger(__name__)
+
+
+class Purpose(NamedTuple):
+    """A group of commands in `--help`."""
+
+    title: str
+    example: str  # the words after the program's name
+    commands: dict[str, str]  # name → summary
+
+
+PURPOSES = (
+    Purpose(
+        N_("Medir la disponibilidad y la detección de fallos"),
+        "faults run receptor-down --require 'detection_p95<5s'",
+        {
+            "up": N_("Arranca toda la suite: broker, trabajadores y API."),
+            "load": N_("Ejecuta una prueba de carga y emite un veredicto."),
+            "faults": N_("Inyecta fallos bajo carga; mide su detección y su enmascaramiento."),
+            "plan": N_("Calcula cuántas peticiones hacen falta para demostrar un requisito."),
+            "capacity": N_("Busca la mayor carga con la que aún se cumplen los requisitos."),
+            "report": N_("Vuelve a juzgar una carga ya hecha, o la exporta."),
+            "compare": N_("Compara dos ejecuciones."),
+            "receptor": N_("Muestra el receptor activo o lo cambia por uno simulado."),
+            "verify": N_("Comprueba que logs.txt tiene cada consulta de la suite, una sola vez."),
+            "broker": N_("Arranca solo el broker embebido, para el arranque en seis terminales."),
+        },
+    ),
+    Purpose(
+        N_("Vigilar sus servicios, trabajos y colas (destinos)"),
+        "up --targets targets.toml",
+        {
+            "status": N_("Muestra los destinos no disponibles y los procesos de la suite."),
+            "maintenance": N_("Muestra, empieza o termina el mantenimiento de los destinos."),
+            "test-alert": N_("Envía una alerta de prueba a los canales configurados."),
+            "trail": N_("Muestra el recorrido de una consulta y sus líneas de logs.txt."),
+            "restart": N_("Reinicia un proceso de la suite que está en marcha."),
+            "stop": N_("Detiene la suite que está en marcha."),
+            "dead-letters": N_("Muestra, reenvía o descarta los mensajes inválidos."),
+        },
+    ),
+    Purpose(
+        N_("Averiguar por qué su Celery pierde tareas"),
+        'init --curl "curl http://127.0.0.1:8000/orders -d item=lamp"',
+        {
+            "init": N_("Describe su aplicación en experiment.toml, a partir de una petición."),
+            "check": N_("Prueba ese archivo con una sola petición."),
+            "diagnose": N_("Dice qué puede fallar con sus ajustes; --prove lo demuestra."),
+            "account": N_("Dice qué pasó con cada petición real: hecha, fallida o perdida."),
+        },
+    ),
+)
 COMMANDS = {  # name: (module, help); the module has a click command called `command`
-    "up": ("experimento.cli.up", N_("Arranca toda la suite: broker, trabajadores y API.")),
-    "status": ("experimento.cli.status", N_("Muestra los procesos de la suite que está en marcha.")),
-    "restart": ("experimento.cli.restart", N_("Reinicia un proceso de la suite que está en marcha.")),
-    "receptor": (
-        "experimento.cli.receptor",
-        N_("Muestra el receptor activo o lo cambia por uno simulado."),
-    ),
-    "maintenance": ("experimento.cli.maintenance", N_("Muestra, inicia o termina el mantenimiento de los destinos.")),
-    "test-alert": ("experimento.cli.send_alert", N_("Envía una alerta de prueba a los canales configurados.")),
-    "broker": (
-        "experimento.cli.broker",
-        N_("Arranca solo el broker embebido, para el arranque en seis terminales."),
-    ),
-    "plan": ("experimento.cli.plan", N_("Calcula cuántas peticiones hacen falta para demostrar un requisito.")),
-    "init": (
-        "experimento.cli.init",
-        N_("Genera el archivo de experimento de una aplicación en marcha."),
-    ),
-    "check": ("experimento.cli.check", N_("Valida un archivo de experimento con una sola petición.")),
-    "diagnose": (
-        "experimento.cli.diagnose",
-        N_("Lista los riesgos de los ajustes de Celery, y los demuestra con fallos."),
-    ),
-    "load": ("experimento.cli.load", N_("Ejecuta una prueba de carga y emite un veredicto.")),
-    "report": ("experimento.cli.report", N_("Vuelve a juzgar una ejecución ya hecha.")),
-    "compare": ("experimento.cli.compare", N_("Compara dos ejecuciones.")),
-    "capacity": (
-        "experimento.cli.capacity",
-        N_("Busca la mayor carga con la que aún se cumplen los requisitos."),
-    ),
-    "faults": ("experimento.cli.faults", N_("Inyecta fallos bajo carga e informa de sus efectos.")),
-    "account": (
-        "experimento.cli.account",
-        N_("Informa del resultado de cada petición de una aplicación de Celery."),
-    ),
-    "verify": ("experimento.cli.verify", N_("Concilia outbox, libro de registro y archivos.")),
-    "trail": ("experimento.cli.trail", N_("Muestra el recorrido de una consulta y sus líneas de logs.txt.")),
-    "dead-letters": (
-        "experimento.cli.dead_letters",
-        N_("Muestra, reenvía o descarta los mensajes inválidos."),
-    ),
+    name: ("experimento.cli." + ("send_alert" if name == "test-alert" else name.replace("-", "_")), summary)
+    for purpose in PURPOSES
+    for name, summary in purpose.commands.items()
 }
 OPTIONS = _(localized.OPTIONS)  # for scripts with a plain click command; the language was chosen above
 # Declared for `--help` only: `language.start` removes a valid `--lang` from the arguments before click parses them.
@@ -101,24 +116,34 @@ class Commands(localized.Group):
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """List the commands from the table without importing them."""
-        with formatter.section(_("Órdenes")):
-            formatter.write_dl([(name, _(text)) for name, (__, text) in COMMANDS.items()])
+        width = max(map(len, COMMANDS))
+        for purpose in PURPOSES:
+            with formatter.section(_(purpose.title)):
+                formatter.write_dl([(name.ljust(width), _(summary)) for name, summary in purpose.commands.items()])
+                formatter.write(f"\n  $ {language.command()} {purpose.example}\n")
+
+
+def _print_version(ctx: click.Context, _param: click.Parameter, is_given: bool) -> None:
+    if is_given:
+        click.echo(f"experimento {read_version()}")
+        ctx.exit()
 
 
 @localized.group(
     cls=Commands,
     context_settings={"help_option_names": ["-h", "--help"]},
     subcommand_metavar=N_("ORDEN [ARGUMENTOS]..."),
-    help=N_("""Experimento de disponibilidad: arrancar, cargar, romper, conciliar y juzgar.
-
-    \b
-    Ejemplos:
-      python -m experimento up
-      python -m experimento load --threads 100 --requests 10
-      python -m experimento verify
-    """),
+    help=N_("Experimento de disponibilidad: mide, vigila y diagnostica sistemas de mensajes. Cada orden tiene --help."),
 )
 @lang
+@localized.option(
+    "--version",
+    is_flag=True,
+    is_eager=True,
+    expose_value=False,
+    callback=_print_version,
+    help=N_("Muestra la versión."),
+)
 def main() -> None:
     """Dispatch to a subcommand."""
 

@@ -89,6 +89,8 @@ class QueueEvidence:
 
 
 class Verdict(NamedTuple):
+    """Why a queue is not served."""
+
     cause: Cause
     is_certain: bool = False  # otherwise long tasks or a burst explain it too, until the wait exceeds its limit
 
@@ -121,6 +123,7 @@ def list_resting(before: Survey, workers: Iterable[WorkerStatus]) -> list[Worker
 
 
 def name_workers(workers: Iterable[WorkerStatus]) -> str:
+    """Return the first few names, for a cause's detail."""
     return _join_some(sorted(worker.name for worker in workers))
 
 

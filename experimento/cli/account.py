@@ -29,6 +29,7 @@ from experimento.account.witnesses.text import make_command_witness
 from experimento.cli import localized
 from experimento.cli.options import system as system_options
 from experimento.cli.options.ids import IdLines, IdsFile
+from experimento.cli.options.output import EXTENSIONS, format_option
 from experimento.cli.options.quantities import Seconds
 from experimento.exits import Exit
 from experimento.journal.gaps import Damage
@@ -122,6 +123,7 @@ RENDERERS: dict[str, Callable[[Account, TaskGraph], str]] = {  # renderers by fi
     metavar=N_("TIEMPO"),
     help=N_("Espera máxima a las peticiones en curso; por omisión, no espera."),
 )
+@format_option(["text", *(EXTENSIONS[suffix] for suffix in RENDERERS)])
 @localized.option(
     "--out",
     "outs",
@@ -146,6 +148,7 @@ def command(
     transport_options: dict[str, Any] | None = None,
     result_backend: str = "",
     runs: Path = records.RUNS,
+    form: str = "text",
 ) -> Exit:
     """Account for the application's requests and print the report."""
     extra_witnesses = [("--witness", 1, make_command_witness(witness))] if witness else []
@@ -191,16 +194,25 @@ def command(
         raise SuiteError(describe_error(exc)) from exc
     declared = longest if _was_given("longest") else get_declared_longest(described)
     account = examine_queues(account, query.broker, longest=declared)
+    _write_reports(account, journals, form, outs)
+    return render.choose_exit_code(account)
+
+
+def _write_reports(account: Account, journals: Journals, form: str, outs: tuple[Path, ...]) -> None:
+    """Print the account in the format `form`, and save it to each file in the format of its extension."""
     task_graph = build_task_graph(account)
-    screen = make_screen()
-    screen.print(render.build_hop_table(task_graph))
-    screen.print(
-        to_rich_text(["\n", join("\n", render.list_terminal_lines(account, journals.unreadable))]), soft_wrap=True
-    )
+    if form == "text":
+        screen = make_screen()
+        screen.print(render.build_hop_table(task_graph))
+        screen.print(
+            to_rich_text(["\n", join("\n", render.list_terminal_lines(account, journals.unreadable))]), soft_wrap=True
+        )
+    else:
+        suffix = next(suffix for suffix in RENDERERS if EXTENSIONS[suffix] == form)
+        click.echo(RENDERERS[suffix](account, task_graph))
     for path in outs:
         renderer = render.stream_json if path.suffix == ".json" else RENDERERS[path.suffix]  # JSON may be huge
         write_report(path, renderer(account, task_graph))
-    return render.choose_exit_code(account)
 
 
 def _find_recorded_requests(account: Account, runs: Path) -> list[str]:

@@ -52,7 +52,7 @@ _ANSWER = 0.01  # assumed minimum response time in seconds; avoids dividing by a
 @localized.command(
     help=N_("""Busca la mayor carga con la que los requisitos aún quedan demostrados.
 
-    Tras un calentamiento, una bisección probabilística acota el límite en un 10\u202f% y repite la prueba para
+    Tras un calentamiento, sube y baja la carga hasta acotar el límite en un 10\u202f%, y repite la prueba para
     confirmarlo. Si se acaban las pruebas, da un intervalo. Si una carga que cumplía deja de cumplir, avisa de que el
     límite varía. Cada prueba es una ejecución completa y conciliada, con peticiones suficientes para demostrar los
     requisitos. El gráfico de las pruebas se guarda en capacity.html.

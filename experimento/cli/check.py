@@ -22,6 +22,7 @@ from experimento.account.structure import collect_end_times
 from experimento.account.waiting import examine_queues
 from experimento.causes.catalogue import DIAGNOSES
 from experimento.cli import localized
+from experimento.cli.options import system as system_options
 from experimento.cli.options.quantities import Seconds
 from experimento.exits import Exit
 from experimento.journal.tasks import SECOND, Stage, find_request
@@ -53,7 +54,15 @@ CheckResult = tuple[bool, str]  # (passed, message)
     Termina con 0 si todo coincide, 1 si algo no, 64 si el archivo es inválido y 69 si el sistema no responde.
     """)  # noqa: E501 the line is part of a translated text
 )
-@localized.argument("file", metavar=N_("ARCHIVO"), type=click.Path(path_type=Path))
+@localized.argument("file", metavar=N_("[ARCHIVO]"), type=click.Path(path_type=Path), required=False)
+@localized.option(
+    "--experiment",
+    type=click.Path(path_type=Path, dir_okay=False),
+    envvar="EXPERIMENT",
+    default=system_options.DEFAULT_FILE,
+    metavar=N_("ARCHIVO"),
+    help=system_options.APPLICATION_HELP,
+)
 @localized.option(
     "--wait",
     type=Seconds(0, 3_600),
@@ -61,10 +70,10 @@ CheckResult = tuple[bool, str]  # (passed, message)
     show_default=True,
     help=N_("Espera máxima a que el sistema atienda, y otra vez a que la petición termine."),
 )
-def command(file: Path, wait: float) -> Exit:
+def command(file: Path | None, wait: float, experiment: Path = system_options.DEFAULT_FILE) -> Exit:
     """Print one line per check, marked as passed or failed."""
     settings, paint, all_passed = Settings.load(), make_painter(), True
-    system = read_system(file, suite.make_variable_lookup(settings))
+    system = read_system(file := file or experiment, suite.make_variable_lookup(settings))
     for passed, message in _run_checks(system, settings, wait):
         all_passed &= passed
         click.echo(f"{paint('✓', 'green') if passed else paint('✕', 'red')} {clean(message, 1_000)}")

@@ -9,8 +9,8 @@ from comun.errors import AccessDenied
 from comun.i18n.language import LANGUAGES, N_, _, use_language
 from comun.text import clean
 from experimento.cli import localized
+from experimento.cli.options.output import file_option, format_option
 from experimento.cli.options.quantities import Choice
-from experimento.cli.options.requirements import form, written
 from experimento.comparison import comparability, history_report
 from experimento.comparison import report as comparison_report
 from experimento.comparison.comparability import Aspect
@@ -84,7 +84,7 @@ class _TwoSidedCommand(localized.Command):
     """),
 )
 @localized.argument("runs", metavar="A... [--] B...", type=click.Path(path_type=Path), nargs=-1, required=True)
-@form(type=Choice(list(comparison_report.FORMATS)))
+@format_option(comparison_report.FORMATS)
 @localized.option(
     "--changed",
     multiple=True,
@@ -94,7 +94,7 @@ class _TwoSidedCommand(localized.Command):
 @localized.option(
     "--anyway", is_flag=True, help=N_("Compara aunque difiera cualquier aspecto; las diferencias se informan.")
 )
-@written
+@file_option(comparison_report.FORMATS)
 @click.pass_context
 def command(
     ctx: click.Context, *, runs: tuple[Path, ...], form: str, changed: tuple[str, ...], anyway: bool, out: Path | None

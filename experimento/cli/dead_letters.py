@@ -20,6 +20,7 @@ from comun.store import entries
 from comun.store.requirements import check_format
 from comun.text import clean
 from experimento.cli import localized
+from experimento.cli.options.output import json_or_text
 from experimento.exits import Exit
 from experimento.output.document import Styled, Table, Text
 from experimento.output.terminal import make_screen, to_rich_table
@@ -37,18 +38,24 @@ Letter = dict[str, Any]
     \b
     Ejemplos:
       python -m experimento dead-letters
-      python -m experimento dead-letters --json
-      python -m experimento dead-letters --replay
+      python -m experimento dead-letters --format json
+      python -m experimento dead-letters --resend
       python -m experimento dead-letters --drop --yes
     """)
 )
-@localized.option("--replay", "replaying", is_flag=True, help=N_("Devuelve cada mensaje a su cola, sin cambios."))
+@localized.option(
+    "--resend",
+    "replaying",
+    aliases=["--replay"],
+    is_flag=True,
+    help=N_("Devuelve cada mensaje a su cola, sin cambios."),
+)
 @localized.option("--drop", "dropping", is_flag=True, help=N_("Elimina los mensajes."))
 @localized.option("--yes", is_flag=True, help=N_("No pide confirmación. Sin terminal nunca se pide."))
-@localized.option("--json", "as_json", is_flag=True, help=N_("Escribe la lista como JSON, con los cuerpos en base64."))
+@json_or_text
 def command(replaying: bool, dropping: bool, yes: bool, as_json: bool) -> Exit:
     if replaying + dropping + as_json > 1:
-        raise click.UsageError(_("Elija una sola opción: --replay, --drop o --json."))
+        raise click.UsageError(_("Elija una sola opción: --resend, --drop o --format json."))
     settings = Settings.load()
     suite = find(settings)
     client = store.connect(suite.store, timeout=10)

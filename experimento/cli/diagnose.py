@@ -58,7 +58,7 @@ from experimento.system.reading import System
       python -m experimento diagnose --experiment experiment.toml --prove
     """)
 )
-@system_options.experiment
+@system_options.application
 @localized.option("--prove", is_flag=True, help=N_("Provoca una caída en cada paso de una petición."))
 @localized.option(
     "--rate",
@@ -68,7 +68,9 @@ from experimento.system.reading import System
     help=N_("Con --prove: mata también bajo carga, con estas peticiones por segundo."),
 )
 @localized.option(
-    "--seconds",
+    "--duration",
+    "seconds",
+    aliases=["--seconds"],
     type=Seconds(1, 3_600),
     help=N_("Con --prove: mata también bajo una carga de esta duración; por omisión, de 15 a 120\u202fs."),
 )
@@ -93,7 +95,7 @@ def command(
     if described is None or described.is_suite:
         raise click.UsageError(_("Hace falta --experiment con el archivo de su aplicación; «init --curl» lo escribe."))
     for name in () if prove else select_typed_options(ctx, ("rate", "seconds")):
-        raise click.UsageError(_("--{option} requiere --prove.", option=name))
+        raise click.UsageError(_("--{option} requiere --prove.", option="duration" if name == "seconds" else name))
     workers = read_current_workers(described)
     report = replace(inspect_settings(described, workers), is_proved=prove)
     earlier = history.read_report(before) if before else history.find_earlier_report(out, report)

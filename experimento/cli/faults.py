@@ -27,7 +27,7 @@ from experimento.cli import localized
 from experimento.cli.options import common as common_options
 from experimento.cli.options import detection as detection_options
 from experimento.cli.options import system as system_options
-from experimento.cli.options.fault_load import OTHER_PAUSE, plan_load
+from experimento.cli.options.fault_load import LONGEST, OTHER_PAUSE, SHORTEST, plan_load
 from experimento.cli.options.load import load_options
 from experimento.cli.options.quantities import Seconds
 from experimento.cli.options.requirements import METRICS
@@ -78,12 +78,8 @@ def command() -> None:
 
 
 def _add_load_options(function: Callable[..., Any]) -> Callable[..., Any]:
-    help_text = N_(
-        "Duración de la carga de cada fallo. Si tampoco la fijan --requests, --duration ni el archivo, se usa la "
-        "necesaria para evaluar los requisitos, con un mínimo de {least}\u202fs."
-    )
-    least = decimal(FaultLoad().seconds, 0)
-    seconds = localized.option("--seconds", type=Seconds(10, 3_600), help=help_text, values={"least": least})
+    seconds = localized.option("--seconds", type=Seconds(SHORTEST, LONGEST), hidden=True)  # a spelling of --duration
+    duration_help = N_("Duración de la carga de cada fallo; por omisión, la necesaria para evaluar los requisitos.")
     defaults = {
         "pause": decimal(FaultLoad().pause, 2),
         "stock": decimal(STOCK_PAUSE, 0),
@@ -99,7 +95,7 @@ def _add_load_options(function: Callable[..., Any]) -> Callable[..., Any]:
         common_options.out,
         seconds,
         detection_options.repeat(),
-        load_options(requests=None, duration=None, pause=pause),
+        load_options(requests=None, duration=None, duration_help=duration_help, pause=pause),
     ):
         function = decorator(function)
     return function
@@ -226,6 +222,13 @@ def _choose_program(*, stock: bool, late: bool) -> tuple[str, ...]:
 
 def _find_fault(name: str, described: System | None) -> Fault:
     faults_by_name = list_faults(described)
+    if name not in faults_by_name and described is None and system_options.DEFAULT_FILE.is_file():
+        message = _(
+            "La suite no tiene ningún fallo «{name}». Si es de su aplicación, añada: --experiment {file}",
+            name=name,
+            file=system_options.DEFAULT_FILE,
+        )
+        raise click.UsageError(message)
     if name not in faults_by_name:
         raise click.UsageError(_("No hay ningún fallo «{name}»: véase «faults list».", name=name))
     return faults_by_name[name]

@@ -49,7 +49,7 @@ class ShareParam(click.ParamType[float]):
     \b
     Ejemplos:
       python -m experimento plan
-      python -m experimento plan --requests 1000
+      python -m experimento plan --total 1000
       python -m experimento plan --target 99.9% --expected 99.99% --outage 20
       python -m experimento plan --outage 5s --rate 100/s
       python -m experimento plan --outage 5s --rate 100/s --arrivals poisson
@@ -74,7 +74,9 @@ class ShareParam(click.ParamType[float]):
 )
 @outage
 @localized.option(
-    "--requests",
+    "--total",
+    "requests",
+    aliases=["--requests"],
     type=Count(1, 10**9),
     metavar="N",
     help=N_("Muestra los requisitos que se pueden demostrar con N peticiones."),

@@ -6,8 +6,8 @@ import click
 
 from comun.i18n.language import N_, _
 from experimento.cli import localized
-from experimento.cli.options.quantities import Choice
-from experimento.cli.options.requirements import METRICS, form, outage, parse_requirements, require, written
+from experimento.cli.options.output import file_option, format_option
+from experimento.cli.options.requirements import METRICS, outage, parse_requirements, require
 from experimento.exits import Exit
 from experimento.output.terminal import make_painter
 from experimento.reports import formats
@@ -30,7 +30,7 @@ from experimento.stats.outage import DeclaredOutage
       python -m experimento report
       python -m experimento report runs/latest --require 'service>=99.9%' --require 'end_to_end_p99<1s'
       python -m experimento report runs/latest --outage 5s
-      python -m experimento report runs/latest --format junit --out junit.xml
+      python -m experimento report runs/latest --out junit.xml
       python -m experimento report runs/latest --format markdown >> "$GITHUB_STEP_SUMMARY"
 
     Termina con 0 si cumple, 1 si no cumple, 2 si no es concluyente, 3 si hay peticiones perdidas o duplicadas o la
@@ -42,8 +42,8 @@ from experimento.stats.outage import DeclaredOutage
 @localized.option("--runs", type=click.Path(path_type=Path), default=RUNS, envvar="RUNS_DIR", hidden=True)
 @require
 @outage
-@form(type=Choice(list(formats.FORMATS)))
-@written
+@format_option(formats.FORMATS)
+@file_option(formats.FORMATS)
 def command(
     *, run: Path | None, runs: Path, texts: tuple[str, ...], outage: DeclaredOutage | None, form: str, out: Path | None
 ) -> Exit:

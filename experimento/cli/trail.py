@@ -19,6 +19,7 @@ from comun.store.outbox import Outbox
 from comun.text import clean
 from experimento.cli import localized
 from experimento.cli.options.common import logs_dir_option
+from experimento.cli.options.output import json_or_text
 from experimento.exits import Exit
 from experimento.output.document import Table
 from experimento.output.terminal import make_screen, to_rich_table
@@ -36,12 +37,12 @@ from experimento.supervision.running import Running, find
     \b
     Ejemplos:
       python -m experimento trail 019b5a3c-7e21-7145-9c0d-52f1a8e4b6d7
-      python -m experimento trail 019b5a3c-7e21-7145-9c0d-52f1a8e4b6d7 --json
+      python -m experimento trail 019b5a3c-7e21-7145-9c0d-52f1a8e4b6d7 --format json
     """)
 )
 @localized.argument("text", metavar="ID")
 @logs_dir_option
-@localized.option("--json", "as_json", is_flag=True, help=N_("Escribe el resultado como JSON."))
+@json_or_text
 def command(text: str, logs_dir: Path | None, as_json: bool) -> Exit:
     try:
         check_id = parse_id(text.strip().rpartition("/")[2].lower())  # also a pasted /status/<id> address

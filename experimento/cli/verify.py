@@ -17,6 +17,7 @@ from comun.text import clean
 from experimento.cli import localized
 from experimento.cli.options.common import logs_dir_option
 from experimento.cli.options.ids import IdsFile
+from experimento.cli.options.output import json_or_text
 from experimento.exits import Exit
 from experimento.output.terminal import make_screen
 from experimento.reconciliation.findings import END_TITLES, FINDING_TITLES, Kind, ReconciliationReport
@@ -28,14 +29,14 @@ COLOURS = {Kind.LOST: "red", Kind.DUPLICATED: "magenta", Kind.UNEXPECTED: "yello
 
 
 @localized.command(
-    help=N_("""Concilia outbox, libro de registro y archivos: qué se perdió, se duplicó o sobra, y en qué salto.
+    help=N_("""Comprueba que los dos archivos tienen cada consulta de la suite una sola vez, y dice qué falta o sobra.
 
     Termina con 0 si todo cuadra y con 3 si no.
 
     \b
     Ejemplos:
       python -m experimento verify
-      python -m experimento verify --json
+      python -m experimento verify --format json
       python -m experimento verify --ids aceptadas.txt
       jq -r 'select(.outcome == "accepted").id' runs/latest/records.jsonl | python -m experimento verify --ids -
     """)
@@ -44,7 +45,7 @@ COLOURS = {Kind.LOST: "red", Kind.DUPLICATED: "magenta", Kind.UNEXPECTED: "yello
     "--ids", type=IdsFile(), metavar=N_("ARCHIVO"), help=N_("Solo estas consultas: un id por línea; «-» es stdin.")
 )
 @logs_dir_option
-@localized.option("--json", "as_json", is_flag=True, help=N_("Escribe el resultado como JSON."))
+@json_or_text
 def command(ids: list[str] | None, logs_dir: Path | None, as_json: bool) -> Exit:
     settings = Settings.load()
     suite = find(settings)

@@ -20,7 +20,7 @@ from comun import store
 from experimento.exits import Exit
 from tests.acceptance.conftest import ROOT, Suite
 from tests.support import forks
-from tests.support.waiting import free_port, wait_until
+from tests.support.waiting import free_port, is_gone, wait_until
 
 ANSWERS = ("Disponible :)", "No disponible :(")
 
@@ -393,3 +393,13 @@ def test_the_broker_alone_says_what_to_type_in_the_other_terminals(tmp_path: Pat
 
 def run_alone(*words: str, **variables: str) -> subprocess.CompletedProcess[str]:
     return forks.run([sys.executable, "-m", "experimento", *words], env=os.environ | variables, cwd=ROOT)
+
+
+def test_stop_shuts_the_suite_down_gracefully_and_can_be_repeated(start_suite):
+    suite = start_suite()
+    pids = suite.processes()
+    for said in ("La suite se ha detenido", "No hay ninguna suite en marcha"):
+        done = suite.run("stop")
+        assert (done.returncode, said in done.stdout) == (0, True), done.stderr
+    assert all(map(is_gone, pids))
+    assert "La suite se ha detenido" in suite.output()

@@ -62,7 +62,9 @@ settle = localized.option(
     help=N_("Espera máxima a las peticiones en curso tras la carga; por omisión, 60s o CHECK_DEADLINE si es mayor."),
 )
 out = localized.option(
-    "--out",
+    "--runs",
+    "out",
+    aliases=["--out"],
     type=click.Path(path_type=Path),
     metavar=N_("CARPETA"),
     default=RUNS,

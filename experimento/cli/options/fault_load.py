@@ -28,7 +28,7 @@ from experimento.system.reading import System
 from experimento.workload.load import ClosedModel, OpenModel
 from experimento.workload.run import count_requests_to_prove
 
-LONGEST = 3_600  # maximum computed duration in seconds
+SHORTEST, LONGEST = 10, 3_600  # seconds of a closed load that is given by its duration, or computed
 OTHER_PAUSE = 1.0  # seconds, for another system: the default of `load`
 _SPARE = 2  # failures that a computed duration allows for
 _ANSWER = 0.01  # minimum seconds between a user's requests, for estimates
@@ -49,7 +49,7 @@ def plan_load(
     Warns if the load is too short to decide. Raises UsageError or ConfigurationError.
     """
     values = dict(ctx.params)
-    arrival_option = load_options.choose_arrival_option(ctx)
+    arrival_option = load_options.choose_arrival_option(ctx, times_threads=True)
     required = parse_requirements(values["texts"], system.hops if system else HOPS, with_fault=True)
     if repeat := plan_repeat(ctx, required, system):
         faults = _select_repeatable(faults, arrival_option, stock=stock)
@@ -62,10 +62,7 @@ def plan_load(
         values["pause"] = STOCK_PAUSE if stock else OTHER_PAUSE if system else FaultLoad().pause
     interval = max(values["pause"], _ANSWER)
     length = "duration" if arrival_option else "requests"
-    seconds = values["seconds"]
-    if seconds is not None:
-        for name in (*load_options.select_typed_options(ctx, [length]), *({arrival_option} - {"", "rate"})):
-            raise click.UsageError(_("--{option} no va con --{other}.", option="seconds", other=name))
+    seconds = _choose_seconds(ctx, arrival_option, length)
 
     def build_model(time: float) -> ClosedModel | OpenModel:
         requests = max(1, round(time / interval))
@@ -111,6 +108,21 @@ def plan_load(
         active = min(fault.lasts or DEFAULT_DURATION for fault in faults) * (repeat.times if repeat else 1)
         _warn_if_too_few(round(active * get_rate(model)), count_requests_to_prove(masked, model, values["outage"]))
     return list(faults), load
+
+
+def _choose_seconds(ctx: click.Context, arrival_option: str, length: str) -> float | None:
+    """Return the seconds of `--duration` for a closed load, or of its alias `--seconds`. Raises UsageError.
+
+    `length` is the other option that could set the load's length.
+    """
+    given = load_options.select_typed_options(ctx, ["seconds"] if arrival_option else ["seconds", "duration"])
+    if not given:
+        return None
+    for name in (*given[1:], *load_options.select_typed_options(ctx, [length]), *({arrival_option} - {"", "rate"})):
+        raise click.UsageError(_("--{option} no va con --{other}.", option=given[0], other=name))
+    if (seconds := float(ctx.params[given[0]])) < SHORTEST:
+        raise click.UsageError(_("--duration debe ser de al menos {least}\u202fs.", least=SHORTEST))
+    return seconds
 
 
 def _warn_if_too_few(requests: int, needed: int) -> None:

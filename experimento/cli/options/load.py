@@ -27,7 +27,7 @@ arrivals = localized.option(
     type=Choice([kind.value for kind in Arrivals]),
     default=Arrivals.CONSTANT.value,
     show_default=True,
-    help=N_("Con --rate: a ritmo constante, o como usuarios independientes (Poisson)."),
+    help=N_("En una carga por ritmo: a intervalos iguales, o como usuarios independientes (Poisson)."),
 )
 # The upper limit is the largest integer that a run can store.
 seed = common_options.number(
@@ -36,7 +36,11 @@ seed = common_options.number(
 
 
 def load_options(
-    *, requests: int | None = 10, duration: str | None = "30s", pause: Callable[[Any], Any] = common_options.pause
+    *,
+    requests: int | None = 10,
+    duration: str | None = "30s",
+    duration_help: str = N_("Duración de la carga con --rate."),
+    pause: Callable[[Any], Any] = common_options.pause,
 ) -> Callable[[F], F]:
     """Add the options to a command. A command that computes the length of its load passes None for both defaults."""
     declared = (
@@ -63,7 +67,7 @@ def load_options(
             type=Seconds(0.1, 86_400),
             default=duration,
             show_default=True,
-            help=N_("Duración de la carga con --rate."),
+            help=duration_help,
         ),
         arrivals,
         seed,
@@ -88,10 +92,11 @@ def load_options(
     return decorate
 
 
-def choose_arrival_option(ctx: click.Context) -> str:
+def choose_arrival_option(ctx: click.Context, *, times_threads: bool = False) -> str:
     """Return the option that schedules the arrivals, or "" for the closed model. Raises UsageError.
 
-    The command line overrides the experiment file. Options that would be ignored are refused.
+    The command line overrides the experiment file. Options that would be ignored are refused. With `times_threads`,
+    `--duration` also sets the length of a closed load.
     """
     candidates = (
         select_typed_options(ctx, WAYS)
@@ -105,7 +110,8 @@ def choose_arrival_option(ctx: click.Context) -> str:
         raise click.UsageError(
             _("--{option} no va con --rate: en el modelo abierto no hay hilos que pausen.", option=name)
         )
-    for name in select_typed_options(ctx, _IGNORED.get(arrival_option, ())):
+    ignored = ("arrivals",) if times_threads and not arrival_option else _IGNORED.get(arrival_option, ())
+    for name in select_typed_options(ctx, ignored):
         raise click.UsageError(_("--{option} requiere --rate.", option=name))
     return arrival_option
 

@@ -67,7 +67,11 @@ class Count(click.IntRange):
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
         number = _read(quantities.count, value)
-        return super().convert(value if number is None else number, param, ctx)
+        try:
+            return super().convert(value if number is None else number, param, ctx)
+        except click.BadParameter:
+            low, high = count(self.min or 0), count(self.max or 0)
+            self.fail(_("«{value}» debe ser un número entero entre {low} y {high}.", value=value, low=low, high=high))
 
 
 class Choice(click.Choice[str]):

@@ -1,8 +1,6 @@
 """Requirement and output options shared by the commands that give a verdict."""
 
 from collections.abc import Collection, Sequence
-from functools import partial
-from pathlib import Path
 
 import click
 from click.core import ParameterSource
@@ -44,15 +42,6 @@ outage = localized.option(
     callback=lambda ctx, param, value: None if value is None else parse_outage(value),
     metavar=N_("CORTE"),
     help=N_("Corte más largo que el veredicto debe tener en cuenta, en peticiones (20) o en tiempo (5s)."),
-)
-
-form = partial(
-    localized.option, "--format", "form", default="text", show_default=True, help=N_("Formato de salida.")
-)  # each command supplies its own choices
-written = localized.option(
-    "--out",
-    type=click.Path(dir_okay=False, path_type=Path),
-    help=N_("Archivo de salida; por omisión, la salida estándar."),
 )
 
 

@@ -2,6 +2,7 @@
 
 import json
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -13,6 +14,8 @@ from experimento.cli import localized
 from experimento.system.reading import System, read_system
 from experimento.system.suite import load_suite_system, make_variable_lookup
 
+DEFAULT_FILE = Path("experiment.toml")  # what `init` writes, and what `check` and `diagnose` read without a name
+
 
 def _read_experiment(ctx: click.Context, _param: click.Parameter, path: Path | None) -> System | None:
     """Read the experiment file before the other options, so that its values replace their defaults."""
@@ -23,7 +26,8 @@ def _read_experiment(ctx: click.Context, _param: click.Parameter, path: Path | N
     return system
 
 
-experiment = localized.option(
+_experiment = partial(
+    localized.option,
     "--experiment",
     "described",
     type=click.Path(path_type=Path, dir_okay=False),
@@ -31,8 +35,12 @@ experiment = localized.option(
     metavar=N_("ARCHIVO"),
     is_eager=True,
     callback=_read_experiment,
-    help=N_("Archivo que describe otro sistema (docs/es/your-own-system.md); por omisión, la propia suite."),
 )
+experiment = _experiment(
+    help=N_("Archivo que describe otro sistema (docs/es/your-own-system.md); por omisión, la propia suite.")
+)
+APPLICATION_HELP = N_("Archivo de experimento de su aplicación; por omisión, experiment.toml.")
+application = _experiment(default=lambda: DEFAULT_FILE if DEFAULT_FILE.is_file() else None, help=APPLICATION_HELP)
 
 
 def _parse_json_object(_ctx: click.Context, _param: click.Parameter, text: str | None) -> dict[str, Any]:

@@ -1,0 +1,45 @@
+"""`python -m experimento stop`: shut down the running suite, as Ctrl-C in its terminal does."""
+
+import signal
+import sys
+import time
+
+import click
+
+from comun.config.settings import Settings
+from comun.errors import SuiteError
+from comun.i18n.language import N_, _
+from experimento.cli import localized
+from experimento.cli.options.quantities import Seconds
+from experimento.exits import Exit
+from experimento.supervision.restart import send_signal
+from experimento.supervision.running import is_alive, read_supervised
+
+
+@localized.command(
+    help=N_("""Detiene de forma ordenada la suite que está en marcha, como Ctrl-C en su terminal.
+
+    Termina con 0 si ya no está en marcha, y con 69 si no se detiene a tiempo.
+    """)
+)
+@localized.option(
+    "--wait", type=Seconds(0, 3_600), default="2min", show_default=True, help=N_("Espera máxima a que se detenga.")
+)
+def command(wait: float) -> Exit:
+    settings = Settings.load()
+    suite = read_supervised(settings.var_dir)
+    if suite is None or suite.pid is None:
+        click.echo(_("No hay ninguna suite en marcha con VAR_DIR={var_dir}.", var_dir=settings.var_dir))
+        return Exit.MET
+    if sys.platform == "win32":  # where a signal would kill the supervisor and leave its processes
+        raise SuiteError(_("En Windows, pulse Ctrl-C en la terminal de la suite."))
+    send_signal(suite.pid, signal.SIGTERM)
+    deadline = time.monotonic() + wait
+    while is_alive(suite.pid):
+        if time.monotonic() > deadline:
+            raise SuiteError(
+                _("La suite (PID {pid}) sigue deteniéndose. Otro «stop» la corta en el acto.", pid=suite.pid)
+            )
+        time.sleep(0.1)
+    click.echo(_("La suite se ha detenido. Se arranca de nuevo con: python -m experimento up"))
+    return Exit.MET
