@@ -1,7 +1,7 @@
 """The monitor's availability test: a number of threads each make a number of requests. See `--help`.
 
 This script is the simplest entry point to `experimento/`. It ends with seven summary lines in a fixed format, followed
-by a line with the exit code and its meaning, since the percentage alone does not decide the verdict.
+by the verdict and the next command, since the percentage alone proves nothing.
 """
 
 import itertools
@@ -25,10 +25,13 @@ from experimento.cli.options import system as system_options
 from experimento.cli.options.requirements import outage, parse_requirements
 from experimento.exits import Exit
 from experimento.output.progress import ProgressBar
+from experimento.output.terminal import make_painter
+from experimento.reports.text import list_brief_lines
 from experimento.runs.records import Record, RequestOutcome
 from experimento.stats.outage import DeclaredOutage
 from experimento.system.reading import System
 from experimento.workload.load import ClosedModel
+from experimento.workload.next_step import describe_next_step
 from experimento.workload.run import RunSpec, run_and_report
 
 threads_count = 100
@@ -44,7 +47,7 @@ WITHOUT_CODE = {
 MEANINGS = {
     Exit.MET: _("el requisito se cumple"),
     Exit.NOT_MET: _("el requisito no se cumple"),
-    Exit.INCONCLUSIVE: _("las pruebas no bastan para afirmar ni lo uno ni lo otro"),
+    Exit.INCONCLUSIVE: _("las pruebas no bastan, porque el intervalo aún incluye el límite o falta evidencia"),
     Exit.BROKEN: _("alguna consulta se perdió, cuenta dos veces o no coincide con su registro"),
     Exit.INTERRUPTED: _("la prueba se interrumpió"),
 }
@@ -55,8 +58,8 @@ MEANINGS = {
     options_metavar=OPTIONS,
     help=_("""Prueba de disponibilidad del monitor.
 
-    Imprime una línea por petición y, al final, la contabilidad de cada consulta, el veredicto con su intervalo y el
-    resumen. Los valores por omisión se cambian arriba en este archivo: threads_count y thread_requests.
+    Imprime una línea por petición, el resumen, el veredicto con su intervalo y la siguiente orden. Todos los detalles
+    están en el informe. Los valores por omisión se cambian arriba en este archivo: threads_count y thread_requests.
 
     \b
     Ejemplos:
@@ -105,12 +108,16 @@ def command(
         told = described.defaults()
         wanted = parse_requirements(told.get("texts") or (), described.hops)
         order = replace(order, settle=told["settle"], requirements=wanted)
-    done = run_and_report(order, settings, out=out, name="monitor", show=Lines())
+    done = run_and_report(order, settings, out=out, name="monitor", show=Lines(), is_quiet=True)
+    print()
     if made := done.attack.records:
-        print()
-        print("\n".join(closing_lines(threads, requests, made)))
-        code, meaning = int(done.exit), MEANINGS[done.exit]
-        print(_("El porcentaje por sí solo no decide. Código de salida {code}: {meaning}.", code=code, meaning=meaning))
+        print("\n".join(closing_lines(threads, requests, made)), end="\n\n")
+    print("\n".join(list_brief_lines(done.summary, make_painter())))
+    print(_("Informe: {path}", path=done.folder / "report.html"))
+    code, meaning = int(done.exit), MEANINGS[done.exit]
+    print(_("El porcentaje por sí solo no decide. Código de salida {code}: {meaning}.", code=code, meaning=meaning))
+    if step := describe_next_step(done.summary, order, "python test_monitor.py", sys.argv[1:]):
+        print(step)
     return done.exit
 
 

@@ -92,13 +92,10 @@ def load(running: Suite, threads: str, *more: str) -> str:
 
 
 def abridged(output: str) -> str:
-    """Shorten the output to the command, the first requests, the accounting and the verdict."""
+    """Shorten the output to the command, the first requests and the summary."""
     lines = output.splitlines()
-    account, end = (
-        next(number for number, line in enumerate(lines) if line.startswith(start))
-        for start in ("Consultas aceptadas: ", "Veredicto: ")
-    )
-    return "\n".join([*lines[:7], "…", *lines[account : account + 2], "…", *lines[end:]])
+    end = next(number for number, line in enumerate(lines) if line.startswith("El número de hilos"))
+    return "\n".join([*lines[:7], "…", *lines[end:]])
 
 
 if __name__ == "__main__":

@@ -14,7 +14,7 @@ from comun.config.settings import Settings
 from comun.errors import ConfigurationError, StoreUnavailable, SuiteError
 from comun.i18n.figures import count
 from comun.i18n.language import N_, _
-from comun.installation import accounting_install_command
+from comun.installation import accounting_install_command, shell_join
 from comun.text import clean
 from experimento.account.evidence import Source
 from experimento.account.outcomes import Account, Outcome
@@ -77,6 +77,23 @@ def command(file: Path | None, wait: float, experiment: Path = system_options.DE
     for passed, message in _run_checks(system, settings, wait):
         all_passed &= passed
         click.echo(f"{paint('✓', 'green') if passed else paint('✕', 'red')} {clean(message, 1_000)}")
+    name = shell_join(str(file))
+    if not all_passed:
+        click.echo(
+            _(
+                "El archivo no coincide con el sistema. Corríjalo y repita: python -m experimento check {file}",
+                file=name,
+            )
+        )
+    elif system.journals:
+        click.echo(
+            _(
+                "El archivo funciona. Para ver sus riesgos: python -m experimento diagnose --experiment {file}",
+                file=name,
+            )
+        )
+    else:
+        click.echo(_("El archivo funciona. Para medirlo: python -m experimento load --experiment {file}", file=name))
     return Exit.MET if all_passed else Exit.NOT_MET
 
 

@@ -1,11 +1,13 @@
 """`python -m experimento load`: run one load test and judge it."""
 
+import sys
 from pathlib import Path
 from typing import Any
 
 import click
 
 from comun.config.settings import Settings
+from comun.i18n import language
 from comun.i18n.language import N_
 from experimento.cli import localized
 from experimento.cli.options import common as common_options
@@ -18,6 +20,7 @@ from experimento.reports.judge_folder import get_default_requirements
 from experimento.runs.latency import HOPS
 from experimento.stats.outage import DeclaredOutage
 from experimento.system.reading import System
+from experimento.workload.next_step import describe_next_step
 from experimento.workload.run import RunSpec, run_and_report
 
 
@@ -94,4 +97,7 @@ def command(
         clock_step=clock_step,
         until_stopped=until_stopped,
     )
-    return run_and_report(spec, settings, out=out, name=name, told=told).exit
+    done = run_and_report(spec, settings, out=out, name=name, told=told)
+    if not told and (step := describe_next_step(done.summary, spec, language.command(), sys.argv[1:])):
+        click.echo(step)
+    return done.exit

@@ -11,6 +11,8 @@ from comun.config.durations import spoken
 from comun.errors import ConfigurationError
 from comun.i18n.figures import count, figure, percent
 from comun.i18n.language import N_, _, ngettext
+from comun.inputs.quantities import spelled
+from comun.installation import shell_join
 from experimento.cli import localized
 from experimento.cli.options import common as common_options
 from experimento.cli.options import system as option
@@ -129,6 +131,14 @@ def command(
         _print_provable_targets(goal, load, requests, pace)
     if goal.allowed(requests) is not None:
         _plot_power(goal, requests)
+        if rate:
+            words = ["--rate", f"{spelled(rate)}/s", "--duration", f"{ceil(requests / rate)}s", "--arrivals", arrivals]
+        else:
+            words = ["--threads", str(threads), "--requests", str(ceil(requests / threads)), "--pause", spelled(pause)]
+        words += ["--require", f"service>={spelled(round(100 * target, 9))}%"]
+        words += ["--outage", outage.text] if outage else []
+        words += ["--experiment", str(described.file)] if described else []
+        click.echo("\n" + _("Para ejecutarlo: python -m experimento load {options}", options=shell_join(*words)))
     return Exit.MET
 
 
@@ -140,7 +150,8 @@ def _refuse_mixture(ctx: click.Context, option: str, *others: str) -> None:
     """Raise UsageError if `option` is combined with any of `others`."""
     typed_names = [name for name in (option, *others) if _is_given(ctx, name)]
     if typed_names[:1] == [option] and typed_names[1:]:
-        raise click.UsageError(_("--{option} no va con --{other}.", option=typed_names[1], other=option))
+        flag = "total" if option == "requests" else option
+        raise click.UsageError(_("--{option} no va con --{other}.", option=typed_names[1], other=flag))
 
 
 def _print_sample_sizes(goal: PlanningGoal, expected: float, power: float, pace: float | None) -> int:

@@ -81,6 +81,8 @@ def _print_report(report: ReconciliationReport, console: Console) -> None:
         console.print(message, highlight=False)
     else:
         console.print(Text.from_markup(_("[bold red]No cuadra:[/] {counts}.", counts=report.told())))
+        if ids := next((finding.ids for finding in report.findings if finding.ids), ()):
+            click.echo(_("Para seguir una consulta: python -m experimento trail {id}", id=ids[0]))
 
 
 def _tabulate_counts(report: ReconciliationReport) -> Table:
@@ -96,7 +98,7 @@ def _tabulate_counts(report: ReconciliationReport) -> Table:
         table.add_row(_("Líneas en {name}", name=name), count(lines))
     table.add_row(_("Líneas archivadas"), count(report.archived))
     if report.leaving:
-        table.add_row(_("Terminadas, pendientes de retirar del outbox"), count(report.leaving))
+        table.add_row(_("Recién terminadas"), count(report.leaving))
     return table
 
 

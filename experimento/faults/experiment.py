@@ -14,7 +14,7 @@ from comun.i18n.language import _
 from experimento.faults.catalogue import Fault
 
 ACTIONS = "experimento.faults.actions"
-_CLASS = re.compile(r"^[\w.]+: ")  # the exception class that precedes the message in a traceback
+_CLASS = re.compile(r"^[\w.]+: (?:\w+\.[\w.]*[A-Z]\w*: )?")  # the classes that precede the message in a traceback
 INJECT, END, REPEAT = "inject", "undo", "repeat"  # the activities that return timestamps
 LEAST_REPETITIONS = 20  # of a repeated fault, by default
 _WARM_UP = 1.0  # seconds of load before the repetitions begin

@@ -74,6 +74,17 @@ def render_text(summary: Summary, paint: Paint = plain) -> str:
     return terminal.render(document, paint)
 
 
+def list_brief_lines(summary: Summary, paint: Paint = plain) -> list[str]:
+    """Return what the bare share of accepted requests hides: losses, the interval, and each unmet requirement."""
+    lines = [*_describe_accounting(summary)[2:], _describe_availability(summary)[0], *_list_refusal_reasons(summary)]
+    unmet = [
+        item for item in summary["requirements"] if item["verdict"] != Verdict.MET and item["subject"] != "service"
+    ]
+    lines += [f"{format_requirement(item, paint)} ({item['reason']})" for item in unmet]
+    lines += [mark_with_verdict(Verdict.INCONCLUSIVE, gap, paint) for gap in get_gaps(summary)]
+    return lines + [_("Aviso: {warning}", warning=warning) for warning in summary["run"]["warnings"]]
+
+
 def build_document(summary: Summary) -> Document:
     """Return the summary for markup formats, for example for a pull request: the verdict comes first."""
     quote = partial(Untrusted, limit=MAX_MESSAGE_LENGTH)

@@ -177,8 +177,9 @@ def run_and_report(
     name: str,
     show: BatchCallback | None = None,
     told: Path | None = None,
+    is_quiet: bool = False,
 ) -> FinishedRun:
-    """Execute a run in a new folder under `out` and print its report.
+    """Execute a run in a new folder under `out` and, unless `is_quiet`, print its report.
 
     If `told` is given, the folder's path is written to that file before the first request.
     """
@@ -196,8 +197,9 @@ def run_and_report(
             err=True,
         )
         raise
-    click.echo(render_text(result.summary, make_painter()))
-    click.echo(_("Informe: {path}", path=folder / "report.html"))
+    if not is_quiet:
+        click.echo(render_text(result.summary, make_painter()))
+        click.echo(_("Informe: {path}", path=folder / "report.html"))
     return result
 
 

@@ -3,6 +3,7 @@
 import json
 import os
 import re
+import shlex
 import signal
 import subprocess
 import sys
@@ -26,7 +27,7 @@ Número de peticiones con éxito: {good}
 Número de peticiones fallidas: {bad}
 Porcentaje de disponibilidad: {share}%
 El sistema {verdict} con la disponibilidad esperada
-El porcentaje por sí solo no decide. Código de salida {code}: {meaning}.
+
 """
 
 
@@ -71,20 +72,24 @@ def test_the_lines_of_the_student_come_first_and_last_exactly_as_they_always_wer
     numbers = re.findall(r"^Petición (\d+): (?:200|503), \d+\.\d{3}$", done.stdout, re.MULTILINE)
     assert numbers == [str(number) for number in range(1, 101)]
     assert done.stdout.startswith("Petición 1: ")
-    assert done.stdout.endswith(
-        LAST_LINES.format(
-            threads=5,
-            requests=20,
-            total=100,
-            good=90,
-            bad=10,
-            share="90.0",
-            verdict="no cumple",
-            code=1,
-            meaning="el requisito no se cumple",
-        )
-    )
+    seven = LAST_LINES.format(threads=5, requests=20, total=100, good=90, bad=10, share="90.0", verdict="no cumple")
+    before, _seven, after = done.stdout.partition(seven)
+    assert before.splitlines()[-2].startswith("Petición 100: ")
+    assert len(after.splitlines()) <= 8
+    assert "Código de salida 1: el requisito no se cumple.\n" in after
+    assert after.endswith("python -m experimento capacity\n")
     assert "\x1b" not in done.stdout + done.stderr  # colours are for terminals
+
+
+def test_an_inconclusive_run_ends_with_the_command_that_decides_and_agrees_with_plan(tmp_path: Path) -> None:
+    with serving() as stub:
+        last = run(tmp_path, "--threads", "10", "--requests=10", "--pause", "0", "--url", stub.url).stdout.splitlines()[
+            -1
+        ]
+        advice, _script, words = last.partition(": python test_monitor.py ")
+        assert run(tmp_path, *shlex.split(words)).returncode == Exit.MET
+    plan = forks.run([sys.executable, "-m", "experimento", "plan"], cwd=ROOT, env=environment(tmp_path)).stdout
+    assert re.findall(r"\b\d{3}\b", advice) == re.findall(r"^ +[01] +(\d+) ", plan, re.MULTILINE) == ["369", "558"]
 
 
 def test_the_file_of_a_system_says_what_is_required(tmp_path: Path) -> None:
@@ -148,7 +153,7 @@ def test_ctrl_c_stops_in_order_and_what_was_done_is_judged(tmp_path: Path) -> No
         process.send_signal(signal.SIGINT)
         out, err = process.communicate(timeout=30)
     assert process.returncode == Exit.INTERRUPTED, err
-    assert "Veredicto: Cumple" in out
+    assert "Disponibilidad del servicio: 100" in out
     assert "Código de salida 130: la prueba se interrumpió." in out
     assert f"Número de peticiones totales: {stub.served}\n" in out
 
@@ -192,14 +197,9 @@ def test_a_thousand_threads_need_no_more_than_256_descriptors(tmp_path: Path) ->
 def test_on_the_running_suite_every_check_is_accounted_for(suite: Suite, tmp_path: Path) -> None:
     done = forks.run(script("--threads", "50", "--requests", "10", "--pause", "50ms"), cwd=tmp_path, env=suite.env)
     assert done.returncode == Exit.MET, done.stdout[-3_000:] + done.stderr
-    for part in ("Conciliación: ", "Disponibilidad del servicio: ", "Disponibilidad que informa", "Veredicto: Cumple"):
-        assert part in done.stdout
-    assert done.stdout.endswith(
-        LAST_LINES.format(
-            **{"threads": 50, "requests": 10, "total": 500, "good": 500, "bad": 0, "share": "100.0"},
-            **{"verdict": "cumple", "code": 0, "meaning": "el requisito se cumple"},
-        )
-    )
+    seven = LAST_LINES.format(threads=50, requests=10, total=500, good=500, bad=0, share="100.0", verdict="cumple")
+    for part in ("Conciliación: ", "Disponibilidad del servicio: ", "Código de salida 0: el requisito se cumple."):
+        assert part in done.stdout.partition(seven)[2]
     run_folder = records.find_folder(Path(suite.env["RUNS_DIR"]) / "latest")
     summary = json.loads((run_folder / "summary.json").read_text())
     assert summary["accounting"]["clean"]

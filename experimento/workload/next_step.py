@@ -1,0 +1,74 @@
+"""Say what to run after a load: the same command with enough requests to decide, or the one that looks further."""
+
+from collections.abc import Sequence
+from math import ceil
+
+from comun.i18n.figures import count, percent
+from comun.i18n.language import _
+from comun.installation import shell_join
+from comun.secrets import mask
+from experimento.exits import Exit
+from experimento.judgement.models import RequirementResult, Summary
+from experimento.judgement.requirements import parse_requirement
+from experimento.stats.verdict import Verdict
+from experimento.workload.load import ClosedModel
+from experimento.workload.run import RunSpec, count_requests_to_prove
+
+
+def describe_next_step(summary: Summary, order: RunSpec, program: str, words: Sequence[str]) -> str:
+    """Return a line that ends with a command, or "". The run was started as `program` with the arguments `words`."""
+    if summary["run"]["interrupted"]:
+        return ""
+    if summary["exit"] == Exit.INCONCLUSIVE:
+        return _advise_longer_run(summary, order, program, words)
+    file = "" if order.system.is_suite else f" --experiment {shell_join(str(order.system.file))}"
+    if summary["exit"] == Exit.NOT_MET:
+        return _("Para hallar la carga con la que cumple: python -m experimento capacity{options}", options=file)
+    if summary["exit"] == Exit.MET:
+        return _("Para probarlo con fallos: python -m experimento faults list{options}", options=file)
+    if order.system.is_suite:
+        return _("Para ver cuáles: python -m experimento verify")
+    return _("Para ver cuáles: python -m experimento account{options}", options=file) if order.system.journals else ""
+
+
+def _advise_longer_run(summary: Summary, order: RunSpec, program: str, words: Sequence[str]) -> str:
+    undecided = [item for item in summary["requirements"] if item["verdict"] == Verdict.INCONCLUSIVE and item["more"]]
+    if not undecided:
+        return ""
+    least, size = max(_count_deciding_requests(item, summary, order) for item in undecided)
+    if not (option := _set_length(order, size)):
+        return ""
+    command = mask(f"{program} {shell_join(*_drop_option(words, option[0]), *option)}")
+    if least == size:
+        return _("Unas {n} peticiones probablemente lo decidirían: {command}", n=count(size), command=command)
+    return _(
+        "Demostrar el {share} pide {least} peticiones sin fallos, o {n} con uno: {command}",
+        share=percent(max(item["target"] or 0 for item in undecided)),
+        least=count(least),
+        n=count(size),
+        command=command,
+    )
+
+
+def _count_deciding_requests(item: RequirementResult, summary: Summary, order: RunSpec) -> tuple[int, int]:
+    """Return the fewest requests for a new run, and the number to advise. After a flawless run they are `plan`'s."""
+    total = summary["requests"]["intended"]
+    if item["subject"] == "service" and item["observed"] == 1:
+        wanted = [parse_requirement(item["text"])]
+        least, size = (count_requests_to_prove(wanted, order.model, order.outage, failures) for failures in (0, 1))
+        if total < least:
+            return least, size
+    return (total + (item["more"] or 0),) * 2
+
+
+def _set_length(order: RunSpec, requests: int) -> tuple[str, str] | None:
+    """Return the option that makes the load this long; None for a shape or a replay."""
+    model = order.model
+    if isinstance(model, ClosedModel):
+        return "--requests", str(ceil(requests / model.threads))
+    return None if model.is_uneven else ("--duration", f"{ceil(1.1 * requests / model.rate)}s")
+
+
+def _drop_option(words: Sequence[str], option: str) -> list[str]:
+    pairs = zip(["", *words], words, strict=False)
+    return [word for before, word in pairs if option not in (before, word.partition("=")[0])]
