@@ -1,6 +1,6 @@
 """`python -m experimento diagnose`: list the risks of a Celery application's settings, and demonstrate them."""
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 from math import ceil
@@ -39,7 +39,6 @@ from experimento.faults.target import FaultScope
 from experimento.output.terminal import make_screen, shorten_path
 from experimento.runs import records
 from experimento.supervision import fault_history, rollback
-from experimento.system.processes import find_main_pids
 from experimento.system.reading import System
 
 
@@ -111,7 +110,9 @@ def command(
     )
     is_explicit = bool(select_typed_options(ctx, ("rate", "seconds")))
     request = _ProofRequest(rate, seconds, is_explicit, causes, max(map(float, holds), default=0.0))
-    initial_pids, results = _list_main_pids(described), _Results()
+    kills = proving.plan_proof(described, workers, {Diagnosis.BROKER_RESTART})  # of every process that may die
+    initial_processes = set(proving.list_restarted_processes(described, kills))
+    initially_running, results = proving.list_running_processes(described), _Results()
     try:
         _run_proof(described, request, folder, results)
     except KeyboardInterrupt:  # the fault is already undone; the finished ones are worth keeping
@@ -121,7 +122,10 @@ def command(
     )
     click.echo()
     _save_and_print(report, earlier, folder)
-    _report_processes(described, initial_pids)
+    _report_processes(
+        set(proving.list_restarted_processes(described, kills)) - initial_processes,
+        initially_running - proving.list_running_processes(described),
+    )
     return Exit.INTERRUPTED if report.is_interrupted else choose_exit_code(report)
 
 
@@ -233,26 +237,18 @@ def _kill_under_load(system: System, request: _ProofRequest, sandbox: Sandbox, f
         click.echo(f"  {render.format_proof(results.proofs[-1])}")
 
 
-def _list_main_pids(system: System) -> dict[str, set[int]]:
-    return {process.name: set(find_main_pids(process, system.folder)) for process in system.tables.process}
-
-
-def _report_processes(system: System, initial_pids: Mapping[str, set[int]]) -> None:
-    """Name the processes that now run in the background, and those that no longer run."""
-    current_pids = _list_main_pids(system)
-    for process in system.tables.process:
-        name = process.name
-        for pid in sorted(current_pids[name] - initial_pids[name]) if process.start else ():
-            click.echo(
-                _(
-                    "«{name}» se ejecuta ahora en segundo plano, con el PID {pid}. Deténgalo con «kill {pid}» antes de "
-                    "arrancar el suyo.",
-                    name=name,
-                    pid=pid,
-                )
+def _report_processes(restarted: Iterable[tuple[str, int]], dead: Iterable[str]) -> None:
+    for name, pid in sorted(restarted):
+        click.echo(
+            _(
+                "«{name}» se ejecuta ahora en segundo plano, con el PID {pid}. Deténgalo con «kill {pid}» antes de "
+                "arrancar el suyo.",
+                name=name,
+                pid=pid,
             )
-        if initial_pids[name] and not current_pids[name]:
-            click.echo(_("«{name}» ya no está en marcha: revise su registro y arránquelo de nuevo.", name=name))
+        )
+    for name in sorted(dead):
+        click.echo(_("«{name}» ya no está en marcha: revise su registro y arránquelo de nuevo.", name=name))
 
 
 def _announce_plan(steps: Sequence[proving.ProofStep], rate: float, seconds: float, settle: float) -> None:

@@ -18,7 +18,7 @@ from experimento.faults.catalogue import Fault
 from experimento.faults.crash_points import ENDS
 from experimento.faults.sandbox import wait_until
 from experimento.journal.tail import JournalTail
-from experimento.journal.worker_records import read_workers
+from experimento.journal.worker_records import is_running, read_workers
 from experimento.supervision import rollback
 from experimento.system import processes
 from experimento.system.reading import System
@@ -128,6 +128,12 @@ class RunningTasks:
         events = sorted(self._read_unfinished(Kind.STARTED), key=lambda event: -int(event.time))
         return {event.process: max(0.0, time.time() - int(event.time) / 1e6) for event in events}
 
+    @property
+    def has_backlog(self) -> bool:
+        """Whether a task from before the load is running."""
+        running = (event for event in self._last_events.values() if event.kind == Kind.STARTED)
+        return any((event.request or event.task) in self._backlog and is_running(event.process) for event in running)
+
     def holders(self) -> set[str]:
         """Read the new lines, and return the names of the processes with a message that has not started."""
         return {event.process for event in self._read_unfinished(Kind.RECEIVED)}
@@ -196,6 +202,8 @@ def suspend_busy_process(
                 return pid
             handles[pid].resume()
         time.sleep(_POLL)
+    if tasks.has_backlog:
+        raise SuiteError(_("«{name}» sigue ocupado con tareas anteriores a esta carga: baje --rate.", name=name))
     raise SuiteError(
         _(
             "«{name}» no estuvo ejecutando ninguna tarea en {seconds:g} s: o la petición no llega a ese trabajador, "

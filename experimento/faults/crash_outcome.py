@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 
-from celery_accounting.event import BROADCAST, CHORD_UNLOCK, Event, Kind
+from celery_accounting.event import BROADCAST, CHORD_UNLOCK, Event, Kind, Role
 from experimento.account.evidence import TaskState
 from experimento.account.outcomes import Ending, Outcome
 from experimento.causes.catalogue import DIAGNOSES, Diagnosis, Remedy, choose_remedy
@@ -64,24 +64,33 @@ class Aftermath:
 
 def judge_crash(crash: Crash, aftermath: Aftermath) -> CrashOutcome:
     """Return what became of the request."""
-    fate = aftermath.ending.fate
+    ending, ran_twice = aftermath.ending, _ran_twice(crash, aftermath.events)
     own_events = [event for event in aftermath.events if event.task == crash.task]
     has_finished = any(event.kind == Kind.FINISHED for event in own_events)
     is_abandoned = bool(crash.task) and not has_finished and not _was_restarted(crash, own_events)
-    if fate is Outcome.FAILED or aftermath.state is TaskState.FAILED or (crash.is_dropped and is_abandoned):
+    is_dropped = is_abandoned and crash.is_dropped and not _counts_as_success(crash, own_events)
+    if ending.fate is Outcome.FAILED or aftermath.state is TaskState.FAILED or is_dropped:
         return CrashOutcome.FAILED
-    # The account still waits for a dead process that it cannot see.
-    is_about_run = aftermath.ending.task == crash.task and aftermath.ending.cause in (Stage.BROKEN_OFF, Stage.RUNNING)
-    if fate in (Outcome.UNDER_WAY, Outcome.INCOMPLETE) and not (is_abandoned and is_about_run):
+    # If the account only misses the end of the crashed run, or still waits for it, the step decides.
+    is_about_run = is_abandoned and ending.task == crash.task and ending.cause in (Stage.BROKEN_OFF, Stage.RUNNING)
+    if ending.fate in (Outcome.UNDER_WAY, Outcome.INCOMPLETE) and not is_about_run:
         return CrashOutcome.UNKNOWN
-    is_cut_short = is_abandoned and not _did_its_work(crash, aftermath, own_events, is_blamed=not fate.is_done)
-    if is_cut_short or (fate is Outcome.LOST and not (is_abandoned and is_about_run)):
+    is_cut_short = is_abandoned and not _did_its_work(crash, aftermath, own_events, is_blamed=not ending.fate.is_done)
+    is_made_up_for = ran_twice and bool(aftermath.effects)  # the second run published the lost task again
+    if is_cut_short or (ending.fate is Outcome.LOST and not is_about_run and not is_made_up_for):
         return CrashOutcome.LOST
     if (aftermath.effects or 0) > 1:
         return CrashOutcome.EFFECT_TWICE
-    if _ran_twice(crash, aftermath.events) or (fate is Outcome.EFFECT_TWICE and not crash.task):
+    if ran_twice or (ending.fate is Outcome.EFFECT_TWICE and not crash.task):
         return CrashOutcome.RAN_TWICE
     return CrashOutcome.HELD if crash.held else CrashOutcome.ONCE
+
+
+def _counts_as_success(crash: Crash, own_events: Sequence[Event]) -> bool:
+    """Return whether Celery found a killed run's result. A chord's member stores it before it publishes the body."""
+    is_member = any(event.kind == Kind.EXPECTS and event.detail.startswith(Role.CHORD) for event in own_events)
+    is_stored = is_member and crash.point.step is CrashStep.PUBLISHED and crash.has_returned
+    return is_stored and not any(event.kind == Kind.FAILED for event in own_events)
 
 
 def _was_restarted(crash: Crash, own_events: Sequence[Event]) -> bool:

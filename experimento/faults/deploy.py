@@ -13,6 +13,8 @@ from experimento.faults.instances import Instance, is_alive, send_signals
 from experimento.faults.sandbox import wait_until
 from experimento.journal.worker_records import read_workers
 
+_LISTING = 0.5  # seconds before the deadline at which the processes are listed, so that SIGKILL comes on time
+_HEAD_START = 0.1  # seconds; a task as long as the grace period then outlasts it in every run
 _FORWARDING = 2.0  # seconds in which a worker records a SIGTERM that its wrapper sent before exiting
 
 
@@ -41,8 +43,13 @@ def run_deploy(
     wait_until(lambda: is_aware() or not is_alive(top), grace)
     is_swallowed = bool(wrapper) and not wait_until(is_aware, 0.0 if is_alive(top) else _FORWARDING)
     if not is_swallowed:
+        time.sleep(_HEAD_START)
         on_stopping()
-        wait_until(lambda: instance.has_ended, deadline - time.monotonic())
+        wait_until(lambda: instance.has_ended, deadline - _LISTING - time.monotonic())
+    survivors = instance.list_survivors()
+    if survivors and not is_swallowed:
+        time.sleep(max(0.0, deadline - time.monotonic()))
     was_killed = not instance.has_ended
+    send_signals(instance.process.name, survivors, psutil.Process.kill)
     instance.kill()
     return Deploy(keys, grace, to_all, was_killed, wrapper if is_swallowed else "")

@@ -49,9 +49,10 @@ class Instance:
     def list_survivors(self) -> list[psutil.Process]:
         """Return its living processes, also those that were forked after it was found."""
         survivors = dict.fromkeys(filter(is_alive, self.tree))
+        pids = {member.pid for member in survivors}
         for member in list(survivors):
             with suppress(psutil.Error):
-                survivors |= dict.fromkeys(member.children(recursive=True))
+                survivors |= dict.fromkeys(() if member.ppid() in pids else member.children(recursive=True))
         return list(survivors)
 
     def kill(self) -> None:

@@ -36,6 +36,11 @@ def do(name, seconds=0.0):
     record("effect", name)
 
 
+@signals.task_received.connect
+def record_task(request, **_others):
+    record("task", request.id, request.message.headers["accounting_request"])
+
+
 @signals.task_failure.connect
 def record_failure(sender, task_id, **_others):
     record("failure", sender.name, task_id)

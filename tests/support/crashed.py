@@ -104,9 +104,9 @@ class CrashedApp:
         """Return the outcomes that the application's own rows allow for a request."""
         with closing(sqlite3.connect(self.folder / "app.db")) as database:
             rows = Counter(database.execute("SELECT kind, name FROM log WHERE request = ?", (request,)))
-            (failures,) = database.execute("SELECT count(*) FROM log WHERE kind = 'failure'").fetchone()
+            failed_tasks = [task for (task,) in database.execute("SELECT request FROM log WHERE kind = 'failure'")]
         effects = [rows["effect", name] for name in self.effects]
-        reported = {CrashOutcome.FAILED} if failures else set()
+        reported = {CrashOutcome.FAILED} if any(rows["task", task] for task in failed_tasks) else set()
         if min(effects) == 0:
             return {CrashOutcome.LOST, CrashOutcome.FAILED}
         if max(effects) > 1:
