@@ -89,8 +89,8 @@ def rabbitmq(directory: Path, arguments: str = "") -> Iterator[RabbitMQ]:
     names = free_port()
     with subprocess.Popen(["epmd", "-port", str(names), "-address", "127.0.0.1"]) as epmd:
         server = RabbitMQ(directory, names, arguments)
-        server.start()
         try:
+            server.start()  # if it fails, leaving the block would wait for epmd without end
             yield server
         finally:
             server.end()
