@@ -5,7 +5,7 @@ import sys
 from functools import lru_cache
 from importlib import metadata
 
-from comun.i18n.language import _
+from comun.i18n.language import _, use_session_language
 from comun.installation import DISTRIBUTION, IS_INSTALLED, ROOT, install_command
 
 UNAVAILABLE = 69  # exit code, as in `experimento.exits`
@@ -17,11 +17,12 @@ def require() -> None:
     if not stale:
         return
     pip_arguments = stale.values() if IS_INSTALLED else ("-r", str(ROOT / "requirements.txt"))
-    text = _(
-        "Faltan paquetes, o son demasiado antiguos: {packages}. Reinstálelos con: {remedy}",
-        packages=", ".join(stale),
-        remedy=install_command(*pip_arguments),
-    )
+    with use_session_language():
+        text = _(
+            "Faltan paquetes, o son demasiado antiguos: {packages}. Reinstálelos con: {remedy}",
+            packages=", ".join(stale),
+            remedy=install_command(*pip_arguments),
+        )
     sys.stderr.write(text + "\n")
     sys.exit(UNAVAILABLE)
 

@@ -1,5 +1,10 @@
 """The suite's exception hierarchy."""
 
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from comun.i18n.language import _, use_session_language
+
 
 class SuiteError(Exception):
     """Base class of the suite's errors."""
@@ -49,3 +54,13 @@ class FilesUnavailable(SuiteError):
     """Raised when the log manager cannot write its files or its ledger (disk full, no permission)."""
 
     retry_after = 1
+
+
+@contextmanager
+def exit_if_misconfigured() -> Iterator[None]:
+    """For a launcher: turn a ConfigurationError into an exit with a message in the session's language."""
+    with use_session_language():
+        try:
+            yield
+        except ConfigurationError as exc:
+            raise SystemExit(_("Configuración: {why}", why=exc)) from None

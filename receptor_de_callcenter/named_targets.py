@@ -13,7 +13,7 @@ from comun.causes import Cause, Code
 from comun.config.receptor_model import Component, Model
 from comun.config.settings import Settings
 from comun.config.targets import NO_TARGETS, Target, Targets
-from comun.errors import ConfigurationError
+from comun.errors import ConfigurationError, exit_if_misconfigured
 from comun.i18n.language import _
 from comun.ids import get_key
 from comun.messages import Check
@@ -51,10 +51,8 @@ class NamedTargets:
     @classmethod
     def make_or_exit(cls, targets: Iterable[Target], client: redis.Redis, settings: Settings) -> "NamedTargets":
         """Set up the probes, or exit with a one-line message."""
-        try:
+        with exit_if_misconfigured():
             return cls(targets, client, settings)
-        except ConfigurationError as exc:
-            raise SystemExit(_("Configuración: {why}", why=exc)) from None
 
     def __len__(self) -> int:
         return len(self._source)

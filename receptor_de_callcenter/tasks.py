@@ -11,8 +11,7 @@ from celery import signals
 from comun.causes import SIMULATED, Cause
 from comun.config.receptor_model import Component, Model
 from comun.config.settings import Settings
-from comun.errors import ConfigurationError
-from comun.i18n.language import _
+from comun.errors import exit_if_misconfigured
 from comun.ids import get_key
 from comun.messages import Check, Route, Status
 from comun.messaging.bus import Bus
@@ -45,10 +44,8 @@ class Receptor:
     @classmethod
     def make_or_exit(cls, settings: Settings, chosen: ActiveReceptor, answered: Callable[[], object]) -> "Receptor":
         """Create a receptor, or exit with a one-line message if its component cannot be set up."""
-        try:
+        with exit_if_misconfigured():
             return cls(settings, chosen, answered)
-        except ConfigurationError as exc:
-            raise SystemExit(_("Configuración: {why}", why=exc)) from None
 
     def answer(self, ids: Sequence[str]) -> list[Answer]:
         """Return each check's status, with the reason if the probe gave no valid answer."""

@@ -11,7 +11,7 @@ from urllib.parse import urlsplit
 from comun import secrets
 from comun.config import addresses, discovery, parsers
 from comun.config.receptor_model import TIMEOUTS, Component, Model, parse
-from comun.errors import ConfigurationError
+from comun.errors import ConfigurationError, exit_if_misconfigured
 from comun.i18n.language import _
 from comun.inputs import quantities, text_reader
 from comun.installation import ROOT as ROOT  # noqa: PLC0414 a public name of this module
@@ -178,12 +178,10 @@ class Settings:
     @classmethod
     def load_or_exit(cls) -> "Settings":
         """Load the settings and join a running suite, if any. Exit with a message if a setting is invalid."""
-        try:
+        with exit_if_misconfigured():
             settings = cls.load().with_running_broker()
             settings.store  # noqa: B018 raises if there is none
             return settings
-        except ConfigurationError as exc:
-            raise SystemExit(_("Configuración: {why}", why=exc)) from None
 
     def with_running_broker(self) -> "Settings":
         """Return these settings with the running suite's broker, store and receptor, unless they are configured."""

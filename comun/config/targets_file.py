@@ -17,7 +17,7 @@ from typing import Generic, TypeVar
 from comun.config import discovery
 from comun.config.settings import Settings, variable
 from comun.config.targets import NO_TARGETS, Targets, compose_name
-from comun.errors import ConfigurationError
+from comun.errors import ConfigurationError, exit_if_misconfigured
 from comun.i18n.language import _
 from comun.ids import target_key
 from comun.inputs import toml_reader, variables
@@ -83,11 +83,9 @@ def load(settings: Settings, text: str | None = None) -> Targets:
 def load_or_exit(settings: Settings) -> Targets:
     """Return the targets of this process, for a launcher. Exit with a message if the file is invalid."""
     settings = _join_running_suite(settings)
-    try:
+    with exit_if_misconfigured():
         accepted = _find_accepted(settings)
         _loaded.append(FollowedTargets(accepted, settings) if accepted else load(settings))
-    except ConfigurationError as exc:
-        raise SystemExit(_("Configuración: {why}", why=exc)) from None
     return _loaded[-1]
 
 

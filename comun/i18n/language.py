@@ -8,7 +8,7 @@ import gettext
 import os
 import sys
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from contextvars import ContextVar
 from functools import lru_cache
 from numbers import Integral
@@ -64,6 +64,11 @@ def use_language(language: str) -> "Iterator[None]":
         yield
     finally:
         _context_language.reset(token)
+
+
+def use_session_language() -> "AbstractContextManager[None]":
+    """Use the environment's language within a `with` block. A worker's own language is Spanish, for its log."""
+    return use_language(choose([], os.environ))
 
 
 def choose(words: "list[str]", environment: "Mapping[str, str]") -> str:

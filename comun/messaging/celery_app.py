@@ -2,6 +2,7 @@
 
 import logging
 import os
+import re
 import sys
 import threading
 from functools import partial
@@ -11,6 +12,7 @@ import celery
 import kombu
 from billiard import pool as prefork
 from celery import Celery, Task, signals
+from celery.app.amqp import AMQP
 from celery.exceptions import TimeLimitExceeded, WorkerShutdown
 from celery.utils.imports import import_from_cwd
 from celery.utils.nodenames import NODENAME_DEFAULT, default_nodename, nodename, nodesplit
@@ -23,7 +25,7 @@ from kombu.asynchronous import get_event_loop
 from comun import store
 from comun.config.settings import Settings, isolate_environment
 from comun.errors import ConfigurationError, MalformedMessage
-from comun.i18n.language import _
+from comun.i18n.language import _, use_session_language
 from comun.log_lines import JsonLines, install_record_factory
 from comun.messages import Route
 from comun.messaging import queues, remote_control
@@ -74,9 +76,11 @@ class SuiteConsumer(Consumer):
         connected = super().ensure_connected(conn)
         if not self.restart_count:
             try:
-                retry_with_backoff(lambda: store_requirements.check(self.app.settings))
+                with use_session_language():
+                    retry_with_backoff(lambda: store_requirements.check(self.app.settings))
             except ConfigurationError as exc:
-                log.critical(_("Configuración: {why}", why=exc))
+                with use_session_language():
+                    log.critical(_("Configuración: {why}", why=exc))
                 raise WorkerShutdown(BAD_CONFIGURATION) from None
         # Heartbeats also repair keys, but a key of the wrong type could block the worker before its first one.
         retry_with_backoff(lambda: entries.repair_keys(self.app.store))
@@ -131,6 +135,17 @@ class SuiteTask(Task):
             self.app.bury(exc, **_build_letter(self.request, self.name, task_id))
 
 
+class SuiteConnection(kombu.Connection):
+    """A connection that shows its URL with the standard scheme, by which tools such as Flower choose their client."""
+
+    def as_uri(self, *args: Any, **options: Any) -> str:
+        return re.sub("^suite(-amqp)?", lambda alias: "amqp" if alias[1] else "redis", super().as_uri(*args, **options))
+
+
+class SuiteAmqp(AMQP):
+    Connection = SuiteConnection
+
+
 class SuiteCelery(Celery):
     """A Celery application with the suite's configuration and dead letters."""
 
@@ -142,7 +157,7 @@ class SuiteCelery(Celery):
                 raise SystemExit(text.format(name=library.__name__, series=SERIES, found=library.__version__))
         isolate_environment()
         install_record_factory()
-        super().__init__(name, task_cls=SuiteTask, set_as_current=False)
+        super().__init__(name, task_cls=SuiteTask, amqp=SuiteAmqp, set_as_current=False)
         self.conf.update(CELERY_OPTIONS | queues.build_celery_options(settings.broker_url), task_default_queue=name)
         signals.worker_shutting_down.connect(_wake)
         if settings.log_format == "json":

@@ -8,7 +8,7 @@ from functools import partial
 from typing import Any
 
 from comun.errors import MalformedMessage
-from comun.i18n.language import _
+from comun.i18n.language import _, use_session_language
 from comun.messaging.envelope import ENVELOPE, NONE, TEXT, WHOLE, Fields, check_fields, is_name
 from comun.secrets import mask
 
@@ -46,7 +46,8 @@ def restrict(panel: Any, *, control: bool) -> None:
 
 
 def _refuse(_state: object, /, **_arguments: object) -> dict[str, str]:
-    return {"error": _("las órdenes que cambian un trabajador necesitan WORKER_CONTROL=sí")}
+    with use_session_language():
+        return {"error": _("las órdenes que cambian un trabajador necesitan WORKER_CONTROL=sí")}
 
 
 def _run_masked(command: Callable[..., Any], state: object, /, **arguments: object) -> Any:

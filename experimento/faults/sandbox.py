@@ -44,6 +44,8 @@ _NOT_INHERITED = (
     "STORE_REPLICAS",
     "RUNS_DIR",
     "TARGETS",
+    "ALERT_PING_URL",
+    "ALERT_PING_URL_FILE",
 )  # variables that a sandbox must not inherit from another suite
 
 

@@ -5,8 +5,7 @@ from collections.abc import Callable
 from comun.alerts.channels import ATTEMPTS, FIRST_PAUSE, TIMEOUT, channels, deliver_with_retries, post, run
 from comun.config import discovery
 from comun.config.settings import Settings
-from comun.errors import ConfigurationError
-from comun.i18n.language import _
+from comun.errors import exit_if_misconfigured
 from comun.messages import Role
 from comun.store.retry import Loop, start_periodic
 from monitor.lease import Lease
@@ -22,10 +21,8 @@ Deliver = Callable[[Alert], None]
 
 def build_channels_or_exit(settings: Settings) -> dict[str, Deliver]:
     """Return the configured channels, or exit with a one-line message if one is invalid."""
-    try:
+    with exit_if_misconfigured():
         return dict(channels(settings))
-    except ConfigurationError as exc:
-        raise SystemExit(_("Configuración: {why}", why=exc)) from None
 
 
 def is_supervised(settings: Settings) -> bool:

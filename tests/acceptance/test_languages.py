@@ -14,6 +14,7 @@ from pathlib import Path
 
 import pytest
 
+from experimento.__main__ import COMMANDS
 from tests.acceptance.conftest import OURS, ROOT, Suite
 from tests.support import forks
 from tests.support.stub import serving
@@ -32,21 +33,16 @@ DATA = re.compile(
     r"\S*/\S*|python -m experimento [\w-]+|-{1,2}[a-z][\w-]*|\w+(?:_\w+)+(?:=\S*)?|\w[\w.-]*\.(?:py|txt|jsonl?|sqlite3)"
     r"|\[es\|en\]|'es', 'en'|GET|(?:service|reported|p\d+|lost|duplicated|max|end-to-end)[.\w:]*(?:>=|<=|==|<|>)\S*"
 )
-COMMANDS = [
-    "up",
-    "status",
-    "restart",
-    "receptor",
-    "broker",
-    "plan",
-    "load",
-    "report",
-    "compare",
-    "capacity",
-    "verify",
-    "dead-letters",
-]
-HELPS = (["--help"], *([name, "--help"] for name in COMMANDS))
+SUBCOMMANDS = (
+    "receptor set",
+    "maintenance start",
+    "maintenance stop",
+    "faults list",
+    "faults run",
+    "faults show",
+    "faults suite",
+)
+HELPS = (["--help"], ["load", "--help"], *([*name.split(), "--help"] for name in (*COMMANDS, *SUBCOMMANDS)))
 WRONG = (
     ["load", "--threads", "x"],
     ["load", "--nothing"],
@@ -60,6 +56,11 @@ WRONG = (
     ["verify"],
     ["dead-letters"],
     ["capacity", "--start", "9", "--highest", "3"],
+    *([name] for name in ("stop", "test-alert", "init", "check", "diagnose", "account", "maintenance")),
+    ["trail", "x"],
+    ["plan", "--total", "0"],
+    ["faults", "run", "nothing-like-it"],
+    ["up", "--targets", "none.toml"],
 )
 
 SAID = (  # about a running suite
@@ -140,7 +141,7 @@ def check(language: str, lines: list[str]) -> None:
 
 # The texts stand in the program in Spanish: one that English lacks shows anywhere, one in Spanish only where the
 # words are Click's.
-@pytest.mark.parametrize(("language", "commands"), [("en", HELPS), ("es", (HELPS[0], HELPS[6]))], ids=("en", "es"))
+@pytest.mark.parametrize(("language", "commands"), [("en", HELPS), ("es", HELPS[:2])], ids=("en", "es"))
 def test_no_help_has_a_word_of_the_other_language(
     language: str, environment: dict[str, str], tmp_path: Path, commands: Sequence[list[str]]
 ) -> None:
@@ -161,6 +162,14 @@ def test_no_refusal_of_a_setting_has_a_word_of_the_other_language(
 ) -> None:
     name, value = setting.split("=")
     check(language, on_a_terminal(experimento("status"), environment | {name: value}, tmp_path))
+
+
+@pytest.mark.parametrize("role", ["log_manager", "monitor", "receptor_de_callcenter"])
+def test_a_worker_refuses_a_setting_in_the_sessions_language(
+    language: str, environment: dict[str, str], tmp_path: Path, role: str
+) -> None:
+    wrong = {"ALERT_REMINDER": "8d"} if role == "log_manager" else {"TARGETS": "none.toml"}
+    check(language, on_a_terminal([sys.executable, "-c", f"import {role}.app"], environment | wrong, tmp_path))
 
 
 def test_the_option_goes_before_the_locale(language: str, environment: dict[str, str], tmp_path: Path) -> None:
@@ -204,6 +213,6 @@ def test_the_lines_of_the_student_stay_and_what_follows_them_is_said_in_the_lang
         done = forks.run(command, cwd=tmp_path, env=environment, check=True)
     assert done.stdout.startswith("Petición 1: 200, ")
     assert "El sistema cumple con la disponibilidad esperada\n" in done.stdout
-    assert done.stdout.endswith("\nThe percentage alone does not decide. Exit code 0: the requirement is met.\n")
+    assert "\nThe percentage alone does not decide. Exit code 0: the requirement is met.\nTo try it " in done.stdout
     assert "Load: 400/400 · 100% accepted · " in done.stderr
     assert "not reconciled, judged only by what the client saw: " in done.stdout

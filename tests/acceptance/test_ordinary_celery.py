@@ -187,5 +187,8 @@ def test_flower_shows_workers_and_tasks(project: Project) -> None:
             assert {name.partition("@")[0] for name in workers} == {"platform", "callcenter", "monitor", "logs"}
             wait_until(shows_a_check, timeout=60, step=0.5)
             assert project.suite.store().get_connection_kwargs()["password"] not in json.dumps(get("workers"))
+            tab = requests.get(f"http://127.0.0.1:{port}/broker", timeout=30)
+            assert (tab.status_code, "callcenter" in tab.text) == (200, True)
+            assert project.suite.store().get_connection_kwargs()["password"] not in tab.text
         finally:
             flower.terminate()

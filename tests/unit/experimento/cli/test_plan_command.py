@@ -60,7 +60,7 @@ def test_it_speaks_english() -> None:
         (["--expected", "98%"], "no hay cantidad razonable"),
         (["--outage", "5s", "--pause", "0"], "necesita un ritmo"),
         (["--rate", "100", "--threads", "3"], "--threads no va con --rate"),
-        (["--requests", "10", "--power", "90%"], "--power no va con --requests"),
+        (["--requests", "10", "--power", "90%"], "--power no va con --total"),
     ],
 )
 def test_what_cannot_be_planned_is_said(words: list[str], says: str) -> None:

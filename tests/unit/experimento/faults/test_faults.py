@@ -208,6 +208,8 @@ def test_an_action_that_failed_is_told_with_its_reason() -> None:
     runs = journal()["run"]
     runs[1] |= {"status": "failed", "output": None, "exception": ["Traceback", "SuiteError: no está en marcha", ""]}
     assert list_errors(journal(run=runs)) == ["inject: no está en marcha"]
+    runs[1]["exception"] = ["chaoslib.exceptions.ActivityFailed: comun.errors.SuiteError: a.toml: no existe"]
+    assert list_errors(journal(run=runs)) == ["inject: a.toml: no existe"]
     played = FaultRun(FAULTS[NOTHING], failed=tuple(list_errors(journal(run=runs))))
     assert table.pick_worst_exit([played]) is Exit.UNAVAILABLE
 
