@@ -8,6 +8,7 @@ import importlib
 import json
 import subprocess
 import sys
+from collections.abc import Iterator
 from contextlib import redirect_stdout, suppress
 from dataclasses import replace
 from pathlib import Path
@@ -15,7 +16,7 @@ from pathlib import Path
 from comun.config import targets_file
 from comun.config.receptor_model import Component
 from comun.config.settings import Settings
-from comun.config.targets import Targets
+from comun.config.targets import CeleryQueue, Targets
 from comun.errors import ConfigurationError
 from comun.i18n.language import _
 from comun.installation import WORK_DIR, python_command
@@ -49,9 +50,22 @@ def load_checked(settings: Settings, *, functions: bool = True, text: str | None
         )
         for function, reason in _find_import_errors(list(names), settings).items()
     ]
+    errors += _find_broker_errors(targets, settings)
     if errors:
         raise ConfigurationError("\n".join(errors))
     return targets
+
+
+def _find_broker_errors(targets: Targets, settings: Settings) -> Iterator[str]:
+    """Yield a line for each queue whose address kombu does not understand. Nothing connects."""
+    for target in targets:
+        if isinstance(queue := target.probe, CeleryQueue):
+            from comun.brokers.address import BrokerAddress  # noqa: PLC0415 kombu is slow to import
+
+            try:
+                BrokerAddress(queue.target, queue.options, queue.tls).connections(target.timeout)
+            except ConfigurationError as exc:
+                yield f"{settings.targets}: {_('destino «{name}»: ', name=target.name)}broker: {exc}"
 
 
 def _find_import_errors(functions: list[str], settings: Settings) -> dict[str, str]:

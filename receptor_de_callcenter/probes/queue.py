@@ -100,6 +100,8 @@ class QueueProbe(BlockingProbe):
         return Reading(int(seconds * 1e6), *(self._reading or ()))
 
     def close(self) -> None:
+        if self._connection is None:  # never used here, or the broker is away and would delay the shutdown
+            return
         with suppress(StoreUnavailable, ConfigurationError), self._hold_state(), self._connect() as connection:
             state = self._state
             if (self._address.is_redis or not state.sent) and self._task.withdraw(connection):

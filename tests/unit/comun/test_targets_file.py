@@ -11,6 +11,7 @@ from comun.config.targets import Heartbeat
 from comun.errors import ConfigurationError
 from comun.i18n.language import use_language
 from comun.ids import target_key
+from experimento.supervision.target_checks import load_checked
 
 ROOT = Path(__file__).parents[3]
 SECRET = "s3cr3t/and+more#0123"  # noqa: S105 the test's own
@@ -245,3 +246,22 @@ def test_the_version_depends_on_the_content_and_not_on_the_layout(tmp_path):
         return targets_file.read(path, {}.get).version
 
     assert read_version(WEB) == read_version(f"# a note\n{WEB}".replace("\n", "\r\n")) != read_version(BEAT)
+
+
+@pytest.mark.parametrize(
+    ("keys", "said"),
+    [
+        ('broker = "sqs://"', "broker: debe ser la dirección de un broker Redis o RabbitMQ"),
+        ('broker = "redis://:s3/cr3t@127.0.0.1/0"', "%2F"),
+        ('queue = "emails"', "queue: solo puede ir junto con broker"),
+        ('broker = "redis://127.0.0.1"\nstatus = 200', "status: un destino de tipo queue no admite"),
+        ('broker = "redis://127.0.0.1"\nmax_wait = 0', "max_wait: debe ser un tiempo"),
+        ('url = "http://127.0.0.1:1"\nbody = "ok"', "body_contains"),
+        ('url = "http://127.0.0.1:1"\nmethod = "HEAD"\nbody_contains = "ok"', "method: la respuesta a HEAD"),
+    ],
+)
+def test_a_bad_queue_or_request_is_refused_before_anything_starts(tmp_path, keys, said):
+    (tmp_path / "targets.toml").write_text(f'[[target]]\nname = "a"\n{keys}\n')
+    with use_language("es"), pytest.raises(ConfigurationError, match=said) as refusal:
+        load_checked(Settings.load({"TARGETS": str(tmp_path / "targets.toml")}))
+    assert "cr3t" not in str(refusal.value)
