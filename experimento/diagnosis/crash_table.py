@@ -76,6 +76,8 @@ def list_remarks(rows: Sequence[CrashRow], pools: str) -> list[str]:
     ]
     if any(row.outcome is CrashOutcome.RAN_TWICE and row.is_counted for row in rows):
         remarks.append(_("«Un solo efecto» vale para lo que ven los testigos: compruebe que cubren cada tarea."))
+    if any(row.outcome is CrashOutcome.LOST and row.point.step is CrashStep.FINISHED for row in rows):
+        remarks.append(_("Con el cuerpo terminado se pierde el resultado o el paso siguiente, no lo que ya hizo."))
     if "solo" in pools and any(row.outcome in (CrashOutcome.RAN_TWICE, CrashOutcome.EFFECT_TWICE) for row in rows):
         remarks.append(
             _(

@@ -324,6 +324,8 @@ class CrashProof:
         try:
             if not (brokers := find_instances(self._system, BROKER)):
                 raise Missed(_("«{name}» no está en marcha.", name=BROKER))
+            if len(brokers) > 1:  # the others may belong to someone else
+                raise Missed(_("varios procesos coinciden con el [[process]] del broker"))
             if not wait_until(is_waiting, CONFIRMATION):
                 raise Missed(_("otro trabajador tomó el mensaje antes de la caída del broker"))
             time.sleep(_FLUSH if self._system.broker.is_rabbitmq else 0.0)

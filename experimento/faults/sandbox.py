@@ -63,6 +63,8 @@ class Sandbox:
     def environment(self) -> dict[str, str]:
         """The environment for commands that address this suite."""
         inherited = self.settings.environment()
+        if self.settings.alert_stopped_after == Settings().alert_stopped_after:  # a fault stops it on purpose
+            inherited["ALERT_STOPPED_AFTER"] = "3600"
         return {name: value for name, value in inherited.items() if name not in _NOT_INHERITED} | self.variables
 
     def suite(self) -> Running:
