@@ -10,6 +10,7 @@ from typing import Any
 
 import celery
 import kombu
+from celery.app.defaults import DEFAULTS
 from celery.utils.time import rate
 
 from celery_accounting.configuration import describe_configuration, list_overrides
@@ -98,7 +99,7 @@ def _describe_recovery(consumer: Any) -> dict[str, Any]:
         "cancels_on_disconnection": bool(conf.worker_cancel_long_running_tasks_on_connection_loss),
         "has_prefetch_option": consumer.prefetch_multiplier != conf.worker_prefetch_multiplier,
         "deduplicates": bool(conf.worker_deduplicate_successful_tasks),
-        "prefetch_disabled": is_redis and bool(conf.get("worker_disable_prefetch")),
+        "prefetch_disabled": is_redis and "worker_disable_prefetch" in DEFAULTS and bool(conf.worker_disable_prefetch),
     }
 
 
