@@ -23,12 +23,27 @@ def describe_next_step(summary: Summary, order: RunSpec, program: str, words: Se
         return _advise_longer_run(summary, order, program, words)
     file = "" if order.system.is_suite else f" --experiment {shell_join(str(order.system.file))}"
     if summary["exit"] == Exit.NOT_MET:
-        return _("Para hallar la carga con la que cumple: python -m experimento capacity{options}", options=file)
+        return _advise_after_failure(summary, order, file)
     if summary["exit"] == Exit.MET:
         return _("Para probarlo con fallos: python -m experimento faults list{options}", options=file)
     if order.system.is_suite:
         return _("Para ver cuáles: python -m experimento verify")
     return _("Para ver cuáles: python -m experimento account{options}", options=file) if order.system.journals else ""
+
+
+def _advise_after_failure(summary: Summary, order: RunSpec, options: str) -> str:
+    """A smaller load cannot help if no request at all was accepted."""
+    if summary["requests"]["accepted"]:
+        return _("Para hallar la carga con la que cumple: python -m experimento capacity{options}", options=options)
+    if not order.system.is_suite:
+        return _(
+            "No se aceptó ninguna petición. Pruebe una sola: python -m experimento check{options}", options=options
+        )
+    return _(
+        "{url} no aceptó ninguna petición. A una --url sin ruta se le añade /status. Si no es un monitor, describa "
+        'su petición con: python -m experimento init --curl "curl URL"',
+        url=order.system.shown_url,
+    )
 
 
 def _advise_longer_run(summary: Summary, order: RunSpec, program: str, words: Sequence[str]) -> str:

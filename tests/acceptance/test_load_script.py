@@ -62,6 +62,7 @@ def test_each_way_a_service_behaves_leads_to_its_exit_code(
         done = run(tmp_path, "--pause", "0", "--url", stub.url, *words.split())
     assert done.returncode == code, done.stderr
     assert f"Código de salida {code:d}: {meaning}" in done.stdout
+    assert ("no aceptó ninguna petición" in done.stdout) == (code is Exit.NOT_MET)
     assert "no se concilia" in done.stdout  # this stub has no ledger: one sentence says so
     assert (tmp_path / "runs" / "latest" / "report.html").exists()
 
