@@ -17,7 +17,7 @@ SPOKEN := $(firstword $(filter es en,$(foreach each,$(ASKED),$(firstword $(subst
 say = $(if $(filter en,$(SPOKEN)),$(2),$(1))
 
 .DEFAULT_GOAL := help
-.PHONY: help run test test-unit coverage mutants lint bench assets tour catalogues faults lock sbom clean
+.PHONY: help docs run test test-unit coverage mutants lint bench assets tour catalogues faults lock sbom clean
 
 help: ## Muestra esta lista | Shows this list
 	@grep -E '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## /\1|/' | while IFS='|' read -r name es en; do \
@@ -61,6 +61,9 @@ tour: ## Muestra la ruta de la página de arquitectura| Prints the path of the a
 
 catalogues: venv/.requirements-dev ## Extrae los textos traducibles a comun/i18n/locale y compila los catálogos| Extracts translatable messages to comun/i18n/locale and compiles the catalogues
 	@exec $(BIN)/python -m tools.catalogues
+
+docs: venv/.requirements-dev ## Regenera las tablas del manual a partir del código| Regenerates the manual's tables from the code
+	@exec $(BIN)/python -m tools.reference
 
 faults: venv/.requirements-dev ## Ejecuta las pruebas largas de inyección de fallos y genera la tabla de fallos| Runs the long fault-injection tests and produces the fault table
 	@exec $(BIN)/python -m pytest -m slow -rP

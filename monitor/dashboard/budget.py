@@ -16,7 +16,7 @@ from monitor.dashboard.intervals import compute_exact_interval
 DAY = 86_400
 WINDOWS = {"7d": 7 * DAY, "30d": 30 * DAY}
 RECENT = {"1h": 3_600, "6h": 21_600}  # burn rate windows; the forecast uses the last one
-BLOCKS = 12  # blocks per burn rate window; their variance reveals outages (see docs/monitoring.md)
+BLOCKS = 12  # blocks per burn rate window; their variance reveals outages (see decision 0008)
 
 
 class BudgetPlan(NamedTuple):

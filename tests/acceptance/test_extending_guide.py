@@ -82,4 +82,8 @@ def test_the_guide_works_as_written(tmp_path: Path) -> None:
         wait_until(flower_shows_a_check, 30, step=0.5)
         assert "Flower" in project.get("/", reader.flower_port).text
         assert "En total hay" not in project.output()  # no dead letter
+
+        assert reader.follow("Add authentication").strip() == '{"hello":"Ana"}'
+        statuses = [project.get(path).status_code for path in ("/status", "/hello/Ana", "/health/live")]
+        assert statuses == [401, 401, 200]
         assert reader.sections == {}

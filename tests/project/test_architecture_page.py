@@ -1,4 +1,4 @@
-"""docs/architecture.md lists every key of the store, and its glossary has only terms that the code uses."""
+"""comun/store/README.md lists every key of the store, and the glossary has only terms that the code uses."""
 
 import re
 
@@ -8,12 +8,13 @@ from comun import store
 from comun.config.settings import ROOT
 
 PAGE = (ROOT / "docs" / "architecture.md").read_text()
+KEYS_PAGE = (ROOT / "comun" / "store" / "README.md").read_text()
 CODE = ("comun", "monitor", "plataforma_de_mensajes", "receptor_de_callcenter", "log_manager", "experimento")
 KEY = re.compile(r"suite:|_kombu\.")
 
 
-def rows(heading: str) -> list[list[str]]:
-    section = PAGE.partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
+def rows(page: str, heading: str) -> list[list[str]]:
+    section = page.partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
     return [line.strip("| ").split(" | ") for line in section.splitlines() if line.startswith("| ")][2:]
 
 
@@ -26,7 +27,7 @@ def keys(value: object) -> list[str]:
 
 def test_every_key_of_the_store_is_listed_with_its_writers_readers_and_lifetime() -> None:
     named = {name: found for name, value in vars(store).items() if name.isupper() and (found := keys(value))}
-    table = rows("Every key in the store")
+    table = rows(KEYS_PAGE, "Every key in the store")
     assert {row[0].strip("`"): re.findall(r"`(.+?)`", row[1]) for row in table} == named
     assert [row for row in table if len(row) != 5 or not all(row)] == []
 
@@ -37,7 +38,7 @@ def code() -> str:
 
 
 def test_every_word_of_the_glossary_is_used_in_the_code_and_explained_once(code: str) -> None:
-    words = [row[0] for row in rows("Glossary")]
+    words = [row[0] for row in rows(PAGE, "Glossary")]
     assert words
     assert len(words) == len(set(words))
     assert [word for word in words if not re.search(rf"(?<![a-z]){word.replace(' ', '[ _]')}", code)] == []

@@ -15,7 +15,7 @@ PAGES = [
     *ROOT.glob("README*.md"),
     *ROOT.glob("SECURITY*.md"),
 ]
-PAGES += [ROOT / "CONTRIBUTING.md", *(ROOT / "examples").glob("README*.md")]
+PAGES += [ROOT / "CONTRIBUTING.md", ROOT / "comun" / "store" / "README.md", *(ROOT / "examples").glob("README*.md")]
 CODE = (
     *("celery_accounting", "comun", "monitor", "plataforma_de_mensajes", "receptor_de_callcenter", "log_manager"),
     *("experimento", "assets", "benchmarks", "deploy", "tests", "tools"),
@@ -67,3 +67,25 @@ def test_every_method_that_a_page_names_exists(modules: dict[str, str]) -> None:
         for class_, name in sorted(named)
         if not any(name in members(source, class_) for source in of_class[class_])
     ] == []
+
+
+def list_anchors(page: Path) -> set[str]:
+    """Return the anchors that GitHub gives to a page's headings."""
+    text = re.sub(r"^```.*?^```", "", page.read_text(), flags=re.MULTILINE | re.DOTALL)
+    return {re.sub(r"[^\w -]", "", title.lower()).replace(" ", "-") for title in re.findall(r"(?m)^#+ (.*)", text)}
+
+
+def test_every_link_leads_to_a_file_and_a_heading() -> None:
+    broken = []
+    for page in [*PAGES, *(ROOT / "docs" / "decisions").glob("*.md")]:
+        for path, anchor in re.findall(r"\]\((?!http)([^)#\s]*)#?([^)\s]*)\)", page.read_text()):
+            linked = page.parent / path if path else page
+            if not linked.exists() or (anchor and anchor not in list_anchors(linked)):
+                broken.append(f"{page.relative_to(ROOT)}: {path}#{anchor}")
+    assert broken == []
+
+
+@pytest.mark.parametrize("folder", ["docs", "docs/es", "docs/decisions"])
+def test_the_index_lists_every_page(folder: str) -> None:
+    index = (ROOT / folder / "README.md").read_text()
+    assert [page.name for page in (ROOT / folder).glob("*.md") if f"({page.name})" not in index] == ["README.md"]

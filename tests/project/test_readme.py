@@ -10,7 +10,7 @@ from comun.config.settings import ROOT
 
 PAIRS = {"README": (ROOT / "README.md", ROOT / "README.en.md")}  # the Spanish page and the English one
 PAIRS["examples"] = (ROOT / "examples" / "README.md", ROOT / "examples" / "README.en.md")
-PAIRS |= {page.stem: (page, ROOT / "docs" / page.name) for page in sorted((ROOT / "docs" / "es").glob("*.md"))}
+PAIRS |= {f"es/{page.stem}": (page, ROOT / "docs" / page.name) for page in sorted((ROOT / "docs" / "es").glob("*.md"))}
 BLOCK = re.compile(r"^```(\w*)\n(.*?)\n```$", re.MULTILINE | re.DOTALL)
 COMMENTED = ("bash", "bat", "nginx")
 COMMAND = re.compile(r"(?:…|make|python|redis-cli|celery|flask|kill|ulimit|[A-Z_]+=\S+) .+")

@@ -1,10 +1,11 @@
-"""The threat model of docs/security.md rests on tests that exist."""
+"""The threat model (decision 0038) rests on tests that exist."""
 
 import re
 from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
-SECTION = (ROOT / "docs" / "security.md").read_text().partition("\n## Threat model\n")[2].partition("\n## ")[0]
+RECORD = ROOT / "docs" / "decisions" / "0038-the-threat-model.md"
+SECTION = RECORD.read_text().partition("\n## Threat model\n")[2].partition("\n## ")[0]
 ROWS = [line.strip("| ").split(" | ") for line in SECTION.splitlines() if line.startswith("| ")][2:]
 
 

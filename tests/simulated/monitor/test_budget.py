@@ -7,7 +7,7 @@ from monitor.dashboard.availability import Share
 from monitor.dashboard.budget import BLOCKS, estimate_failure_rate
 
 MINUTES, REQUESTS = 360, 300  # of a stretch; of a minute
-STRETCHES = 400  # docs/monitoring.md: 2,000
+STRETCHES = 400  # decision 0008: 2,000
 
 
 @pytest.mark.parametrize(("share", "mean"), [(0.03, 1), (0.03, 5), (0.1, 5), (0.1, 15)])

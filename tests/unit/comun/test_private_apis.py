@@ -1,4 +1,4 @@
-"""Contract tests for the private and undocumented names listed in docs/architecture.md."""
+"""Contract tests for the private and undocumented names listed in decision 0001."""
 
 import ast
 import inspect
@@ -24,7 +24,8 @@ from redis.connection import URL_QUERY_ARGUMENT_PARSERS
 from comun.config.settings import ROOT
 from comun.messaging.envelope import AS_IT_IS
 
-INVENTORY = (ROOT / "docs" / "architecture.md").read_text().partition("\n## Private APIs\n")[2].partition("\n## ")[0]
+RECORD = ROOT / "docs" / "decisions" / "0001-libraries.md"
+INVENTORY = RECORD.read_text().partition("\n## Private APIs\n")[2].partition("\n## ")[0]
 
 
 @pytest.mark.parametrize(

@@ -103,7 +103,7 @@ def test_every_route_is_described_and_nothing_else():
 
 
 def test_only_the_routes_of_runs_and_heartbeats_accept_post():
-    """Those keep to rules of their own: see "Starting runs from the panel" in docs/security.md."""
+    """Those keep to rules of their own: see "Runs started from the panel" in decision 0038."""
     acting = {rule.rule for rule in make_app().url_map.iter_rules() if rule.methods - {"GET", "HEAD", "OPTIONS"}}
     assert acting == {"/api/runs", "/api/runs/<run_id>/stop", "/heartbeat/<name>", "/heartbeat/<name>/<path:report>"}
 

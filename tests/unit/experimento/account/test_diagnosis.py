@@ -333,7 +333,7 @@ def test_every_diagnosis_and_remedy_has_its_texts():
     assert all(remedy.text and remedy.price for remedy in Remedy)
 
 
-@pytest.mark.parametrize("page", ["docs/accounting.md", "docs/es/accounting.md"])
+@pytest.mark.parametrize("page", ["docs/causes.md", "docs/es/causes.md"])
 def test_the_manual_lists_every_diagnosis(page):
     text = (ROOT / page).read_text(encoding="utf-8")
     assert [diagnosis for diagnosis in Diagnosis if f"`{diagnosis.value}`" not in text] == []
