@@ -88,7 +88,7 @@ def judge_risks(report: DiagnosisReport) -> list[RiskVerdict]:
     unmatched.sort(key=lambda pair: OUTCOMES.index(pair[1].outcome))
     verdicts = []
     for risk in report.risks:
-        matches = [pair for pair in unmatched if _demonstrates(pair[1], risk)]
+        matches = [pair for pair in unmatched if _choose_risk(pair[1], report.risks) is risk]
         unmatched = [pair for pair in unmatched if pair not in matches]
         state = judge_untriggered_cause(report, risk.diagnosis) if report.is_proved else RiskState.PREDICTED
         verdicts.append(RiskVerdict(risk.diagnosis, RiskState.DEMONSTRATED if matches else state, risk, matches))
@@ -103,6 +103,12 @@ def choose_exit_code(report: DiagnosisReport) -> Exit:
         return Exit.NOT_MET
     is_undecided = any(proof.error or _is_undecided(proof) for proof in report.all_proofs)
     return Exit.INCONCLUSIVE if is_undecided or report.notes else Exit.MET
+
+
+def _choose_risk(finding: Finding, risks: Sequence[Risk]) -> Risk | None:
+    """Return the risk that a finding demonstrates. Of several with its cause, the first that has its remedy."""
+    candidates = (risk for risk in risks if _demonstrates(finding, risk))
+    return min(candidates, key=lambda risk: (risk.is_tradeoff, risk.remedy is not finding.remedy), default=None)
 
 
 def _demonstrates(finding: Finding, risk: Risk) -> bool:

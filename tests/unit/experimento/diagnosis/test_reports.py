@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from comun.errors import ConfigurationError
-from experimento.causes.catalogue import SETTINGS, Diagnosis
+from experimento.causes.catalogue import SETTINGS, Diagnosis, Remedy
 from experimento.causes.findings import Finding, to_document
 from experimento.causes.model import Fact, Trial
 from experimento.diagnosis import history, render
@@ -180,3 +180,10 @@ def test_an_interrupted_proof_does_not_hide_a_finished_one(tmp_path, late):
         (tmp_path / name).mkdir()
         history.write_report(tmp_path / name, stored)
     assert history.find_earlier_report(tmp_path, report((), kill(), late=late, time=3.0)).time == 1.0
+
+
+def test_of_two_risks_with_one_cause_a_finding_demonstrates_the_one_with_its_remedy():
+    risks = [Risk(Diagnosis.HELD, remedy, Fact("held")) for remedy in (Remedy.SHORTER_VISIBILITY, Remedy.ADD_RESTORER)]
+    stranded = to_document(Finding(Diagnosis.HELD, "under_way", 1, Remedy.ADD_RESTORER))
+    verdicts = judge_risks(report(tuple(risks), kill(stranded)))
+    assert [verdict.risk for verdict in verdicts if verdict.state is RiskState.DEMONSTRATED] == risks[1:]
