@@ -21,6 +21,7 @@ from celery.worker.consumer import Consumer
 from celery.worker.control import Panel
 from celery.worker.request import Request
 from kombu.asynchronous import get_event_loop
+from kombu.connection import Connection
 
 from comun import store
 from comun.config.settings import Settings, isolate_environment
@@ -135,7 +136,7 @@ class SuiteTask(Task):
             self.app.bury(exc, **_build_letter(self.request, self.name, task_id))
 
 
-class SuiteConnection(kombu.Connection):
+class SuiteConnection(Connection):
     """A connection that shows its URL with the standard scheme, by which tools such as Flower choose their client."""
 
     def as_uri(self, *args: Any, **options: Any) -> str:
