@@ -108,7 +108,7 @@ class Outcome(NamedTuple):
     accepted: list[str]
     starts: Counter
     done: Counter
-    interrupted: set[str]  # those that had started when the fault was over
+    interrupted: set[str]  # those that had started when the fault was over, or were in a broker that died
     is_stuck: bool  # the broker still has messages
 
 
@@ -159,6 +159,8 @@ class Deployment:
         elif fault != "none":
             accepted += self._inject(fault)
         interrupted = {row[0] for row in self._read_rows() if float(row[2]) <= self._fault_time}
+        if fault == "kill_broker":  # a worker still starts what it had reserved, and cannot acknowledge it
+            interrupted |= set(requests)
         self._wait_for_end(accepted, patience)
         starts, done = (self._count_rows(step) for step in ("start", "done"))
         return Outcome(accepted, starts, done, interrupted, self.broker.count_messages() > 0)
