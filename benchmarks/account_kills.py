@@ -1,6 +1,6 @@
 """Kill a Celery application's worker repeatedly and check `account` against the application's own records.
 
-    python -m benchmarks.account_kills                       the table of docs/accounting.md
+    python -m benchmarks.account_kills                       the whole table
     python -m benchmarks.account_kills --runs 1 "redis early prefork"
 
 The application records each accepted order and writes a row for each shipment. The accounted outcome of every order

@@ -48,7 +48,7 @@ class Example:
 
     def run(self, *lines: str) -> subprocess.CompletedProcess[str]:
         """Type lines into a terminal; the first one that fails does not keep the others from running."""
-        text = "\n".join(lines).replace("--seconds 20s", "--seconds 12s")
+        text = "\n".join(lines).replace("--duration 20s", "--duration 12s")
         with (self._clone / "typed.txt").open("w+") as output:  # no pipe: what is started would hold it open
             done = subprocess.run(["bash", "-c", text], cwd=self._clone, env=self._env, stdout=output,
                                   stderr=subprocess.STDOUT, text=True, check=False)  # fmt: skip
