@@ -25,7 +25,10 @@ import os, time
 from celery import Celery, signals
 
 app = Celery("shop", broker=os.environ["CELERY_BROKER_URL"])
-app.task(name="empty")(lambda: None)
+
+@app.task(name="empty")
+def empty():
+    pass
 
 @signals.task_postrun.connect
 def note(task, **_):
