@@ -1,7 +1,6 @@
 import asyncio
-import resource
-import sys
 import time
+import tracemalloc
 from collections import Counter
 from pathlib import Path
 
@@ -82,10 +81,13 @@ def test_a_connection_that_the_service_closed_while_the_loop_was_busy_is_not_use
 def test_no_answer_fills_the_memory(behaviour: str) -> None:
     with attacking(behaviour) as server:
         put_on(server.url, timeout=2)  # what the first load needs by itself
-        before = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
-        put_on(server.url, timeout=2, threads=8)
-    grown = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss - before
-    assert grown * (1 if sys.platform == "darwin" else 1024) < 50_000_000
+        tracemalloc.start()  # the resident size would also depend on the heap that earlier tests left
+        try:
+            put_on(server.url, timeout=2, threads=8)
+            _current, peak = tracemalloc.get_traced_memory()
+        finally:
+            tracemalloc.stop()
+    assert peak < 50_000_000
 
 
 def test_the_time_allowed_is_that_of_the_whole_request() -> None:
