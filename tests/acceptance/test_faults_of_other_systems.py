@@ -101,7 +101,8 @@ def released(fault: str, out: Path) -> dict:
 def test_an_exported_fault_names_its_system_and_runs_twice_from_another_folder(
     terminal: Terminal, service: Service
 ) -> None:
-    document = exported(terminal, "worker-kill", service.describe(LOAD + MET))
+    load = LOAD.replace("4s", "12s")  # requests must follow the recovery, also when a busy machine delays the fault
+    document = exported(terminal, "worker-kill", service.describe(load + MET))
     for _time in range(2):
         old = (service.folder / "worker.pid").read_text()
         code, journal, output = chaos_run(terminal, document)

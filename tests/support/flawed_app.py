@@ -27,7 +27,9 @@ SOUND = {
     "worker_lost_wait": 0.1,
     "broker_connection_retry_on_startup": True,
 }
-PROMPT_RESTORE = {"unacked_restore_interval": 0.2, "unacked_restore_throttle": 1}  # by default, every 100 s
+# By default kombu looks for overdue messages every 100 s. A worker that is killed while it looks leaves its lock, which
+# would stop the others for 300 s.
+PROMPT_RESTORE = {"unacked_restore_interval": 0.2, "unacked_restore_throttle": 1, "unacked_mutex_expire": 2}
 
 
 def die(*_arguments):
