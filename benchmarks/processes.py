@@ -81,6 +81,13 @@ def outages_of(length: int, failing: int) -> Model:
     return outages
 
 
+def one_block(rng: np.random.Generator, runs: int, requests: int, share: float) -> Rows:
+    """Every run has exactly the share of failures, in one block at a random place."""
+    length = round(share * requests)
+    since_start = np.arange(requests) - rng.integers(requests - length + 1, size=(runs, 1))
+    return (since_start >= 0) & (since_start < length)
+
+
 def scattering(scatter: float) -> Model:
     """Independent failures whose rate varies between runs by a log-normal factor with mean 1."""
 

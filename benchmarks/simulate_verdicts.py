@@ -27,24 +27,27 @@ from experimento.judgement.measures import Measures
 from experimento.judgement.requirements import parse_requirement
 from experimento.runs.models import RunPlan
 from experimento.runs.run_folder import Run
-from experimento.stats.intervals import ALPHA, Flags, exact
+from experimento.stats.intervals import ALPHA, MIN_EFFECTIVE_SIZE, Flags, exact
 from experimento.stats.sequential import OrderedTest, SequentialTest, make_ordered_test
 from experimento.stats.verdict import (
+    PLAIN_FAILURE,
     Verdict,
     compare_with_target,
     count_requests_needed,
     decide_verdict,
-    estimate_extra_requests,
     estimate_rate,
     failures_p_value,
+    judge_rate,
     judge_together,
     mark_refuting,
+    measure_progress,
 )
 from experimento.workload.load import ClosedModel
 from monitor.dashboard.availability import Sample, Share, judge_sample
 
 TARGET = 0.99
 SEED = 20_240
+_FEWER_RUNS = 2_000
 LOAD = ClosedModel(threads=100, requests=10, pause=1.0)  # the defaults of `load`
 
 Cell = str | float | tuple[float, int]  # text, a share, or a share and its number of replications
@@ -57,6 +60,10 @@ class Rates:
     met: float
     not_met: float
     used: float = 1.0
+
+    @property
+    def inconclusive(self) -> float:
+        return max(0.0, 1 - self.met - self.not_met)
 
     @classmethod
     def of(cls, verdicts: Iterable[Verdict], used: float = 1.0) -> "Rates":
@@ -133,6 +140,17 @@ def until_decided(failed: Rows, load: ClosedModel = LOAD, target: float = TARGET
     return Rates.of(verdicts, used / failed.size)
 
 
+def stop_on_plain_failure(failed: Rows, rate: float, target: float = TARGET) -> Rates:
+    """Test for a plain failure after every request, as `--until-decided` does, without its betting test."""
+    planned = failed.shape[1]
+    sizes = np.arange(1, planned + 1)
+    progress = np.array([measure_progress(size, planned, size * 1e6 / rate) for size in sizes.tolist()])
+    spent = np.cumsum(failed, axis=1) / sizes * progress / (1 - target)
+    is_plain = (spent.round(6) >= PLAIN_FAILURE) & (sizes >= MIN_EFFECTIVE_SIZE)
+    used = np.where(is_plain.any(axis=1), is_plain.argmax(axis=1) + 1, planned)
+    return Rates(0.0, float(is_plain.any(axis=1).mean()), float(used.mean()) / planned)
+
+
 def as_they_end(failed: Rows, load: ClosedModel = LOAD, target: float = TARGET) -> Rates:
     """Like `until_decided`, but feed the test in completion order: a biased method, shown for comparison."""
     verdicts, used = [], 0.0
@@ -180,10 +198,10 @@ def settled(failed: Rows, first: int, target: float = TARGET) -> tuple[float, fl
     """
     found, advised = [], []
     for row in failed:
-        verdict, seen, _outage = decide_verdict(~row[:first], target)
-        if verdict is not Verdict.INCONCLUSIVE:
+        judgement = judge_rate(~row[:first], target)
+        if judgement.verdict is not Verdict.INCONCLUSIVE or judgement.lone_outage:
             continue
-        more = estimate_extra_requests(seen.good, seen.total, target, seen.effect)
+        more = judgement.needed - first if judgement.needed else judgement.more
         if more is None or first + more > len(row):
             found.append(False)
             continue
@@ -281,6 +299,8 @@ PROCESSES: dict[str, Model] = {
     "bursts of 10": bursts_of(10),
     "outages: 5 of 10 in a row": processes.scattered_outages,
     "Gilbert-Elliott: 50 % of 50": processes.gilbert_elliott,
+    "bursts of 200": bursts_of(200),
+    "one block": processes.one_block,
 }
 
 
@@ -291,10 +311,23 @@ def _whole(rng: np.random.Generator) -> Iterator[tuple[Cell, ...]]:
                 continue
             bad, good = model(rng, runs, requests, 0.011), model(rng, runs, requests, 0.001)
             unseen = float((~bad.any(axis=1)).mean())
+            healthy, (other_rng,) = fixed(good), rng.spawn(1)
+            at_limit, best, poor, worst = (
+                fixed(model(other_rng, _FEWER_RUNS, requests, share)) for share in (0.01, 0.0001, 0.1, 0.27)
+            )
             yield (
                 *(name, f"{requests:,}", f"{runs:,}", student(bad).met, (fixed_unaware(bad).met, runs)),
-                *((fixed(bad).met, runs), unseen, (fixed(good).met, runs)),
+                *((fixed(bad).met, runs), unseen, (healthy.met, runs), (at_limit.not_met, _FEWER_RUNS)),
+                *((best.inconclusive, _FEWER_RUNS), (healthy.inconclusive, runs)),
+                *((poor.inconclusive, _FEWER_RUNS), (worst.inconclusive, _FEWER_RUNS)),
             )
+
+
+def _plain(rng: np.random.Generator) -> Iterator[tuple[Cell, ...]]:
+    for seconds in (1, 10, 60, 300):
+        model, runs = bursts_of(20 * seconds), 2_000
+        limit, bad = (stop_on_plain_failure(model(rng, runs, 12_000, share), rate=20) for share in (0.01, 0.73))
+        yield f"{seconds} s", (limit.not_met, runs), (bad.not_met, runs), f"{bad.used * 600:.0f} s"
 
 
 OUTAGES: dict[str, tuple[Model, int]] = {  # how requests fail, and the outage that is declared
@@ -405,6 +438,9 @@ def _advice(rng: np.random.Generator) -> Iterator[tuple[Cell, ...]]:
     for share in (0.001, 0.003, 0.006, 0.02):
         share_settled, advised, cases = settled(independent(rng, 300, 50_000, share), 300)
         yield f"{1 - share:.2%}", (share_settled, cases), f"{advised:,.0f}"
+    for share in (0.05, 0.1):
+        share_settled, advised, cases = settled(bursts_of(20)(rng, 300, 200_000, share), 1_000)
+        yield f"{1 - share:.2%} in bursts of 20, after 1,000 requests", (share_settled, cases), f"{advised:,.0f}"
 
 
 Table = tuple[str, str, Callable[[np.random.Generator], Iterator[tuple[Cell, ...]]]]
@@ -413,8 +449,14 @@ TABLES: dict[str, Table] = {
     "whole": (
         "Whole runs, requirement 99 %",
         "| failures | requests | runs | plain percentage says MET at 98.9 % | exact interval alone says MET at 98.9 % "
-        "| **MET at 98.9 %** | no failure at all at 98.9 % | **MET at 99.9 %** |",
+        "| **MET at 98.9 %** | no failure at all at 98.9 % | **MET at 99.9 %** | **NOT MET at 99 %** "
+        "| **inconclusive at 99.99 %** | **at 99.9 %** | **at 90 %** | **at 73 %** |",
         _whole,
+    ),
+    "plain": (
+        "Stopping on a plain failure, ten minutes planned at 20 requests a second",
+        "| mean outage | **NOT MET at 99 %** | NOT MET at 27 % | mean length at 27 % |",
+        _plain,
     ),
     "outages": (
         "Runs planned for the outages that come, requirement 99 %",

@@ -9,8 +9,11 @@ from math import exp, log
 
 from comun.stats.intervals import ALPHA
 
+Bets = tuple[tuple[float, float], ...]
+
 FEWER = ((0.3, 0.2), (0.6, 0.2), (0.85, 0.3), (0.97, 0.3))  # (bet, weight) for a rate below the limit
 MORE = ((-0.1, 0.1), (-0.5, 0.3), (-1.0, 0.3), (-2.0, 0.3))  # above it; best at (1 - bet) × the limit
+FAR_MORE = (*((bet, 0.8 * weight) for bet, weight in MORE), (-19.0, 0.2))  # also quick at twenty times the limit
 _MAX_REQUESTS = 2**40  # search limit of `met_from`, in requests
 _MAX_LOG_GAIN = 700.0  # cap on a log gain, to keep `exp` from overflowing
 
@@ -18,10 +21,13 @@ _MAX_LOG_GAIN = 700.0  # cap on a log gain, to keep `exp` from overflowing
 class Evidence:
     """Evidence for and against an `allowed` failure rate, from outages of at most `longest` requests each."""
 
-    def __init__(self, allowed: float, longest: int = 1, alpha: float = ALPHA) -> None:
-        """Start with no data. The probability of ever reaching a wrong MET, or NOT MET, is at most `alpha`."""
+    def __init__(self, allowed: float, longest: int = 1, alpha: float = ALPHA, more: Bets = MORE) -> None:
+        """Start with no data. The probability of ever reaching a wrong MET, or NOT MET, is at most `alpha`.
+
+        `more` are the bets for NOT MET.
+        """
         self._fewer = _Stake(FEWER, allowed, longest)
-        self._more = _Stake(MORE, allowed, longest)
+        self._more = _Stake(more, allowed, longest)
         self._enough = 1 / alpha
 
     def add(self, failures: int, times: float = 1.0, *, goes_on: bool = False) -> None:
@@ -52,7 +58,7 @@ class Evidence:
 class _Stake:
     """A mixture of bets b with gain Σ share · exp(b · n · allowed / m) · Π (1 - b · failures / m); m is `longest`."""
 
-    def __init__(self, bets: tuple[tuple[float, float], ...], allowed: float, longest: int) -> None:
+    def __init__(self, bets: Bets, allowed: float, longest: int) -> None:
         self._bets = [(share, bet / longest, bet * allowed / longest) for bet, share in bets]
         self._outages = [0.0] * len(bets)
 

@@ -26,6 +26,7 @@ from experimento.cli.options import system as system_options
 from experimento.cli.options.quantities import Seconds
 from experimento.exits import Exit
 from experimento.journal.tasks import SECOND, Stage, find_request
+from experimento.judgement.wording import explain_status_only
 from experimento.output.terminal import make_painter
 from experimento.reports import account as render
 from experimento.runs import trails
@@ -35,6 +36,7 @@ from experimento.supervision import running
 from experimento.system import processes, suite
 from experimento.system.application import ApplicationEvidence, get_declared_longest
 from experimento.system.reading import System, read_system
+from experimento.system.scaffold import suggest_where
 from experimento.workload.client import send_one_request
 from experimento.workload.reachability import Unreachable, check_reachable
 
@@ -114,6 +116,8 @@ def _run_checks(system: System, settings: Settings, wait: float) -> Iterator[Che
     else:
         yield True, _("[put] {asked}: aceptada, con el id {id}", asked=system.asked, id=record.id)
         yield from (_follow_in_ledger if system.is_suite else _follow_in_application)(system, settings, record, wait)
+    if system.checks_status_only:
+        yield True, f"[request] {explain_status_only(suggest_where(body))}"
     for process in system.tables.process:
         try:
             pids = processes.find_pids(process, system.folder)

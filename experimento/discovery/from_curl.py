@@ -21,7 +21,9 @@ from experimento.discovery.call import Call, RequestPart, mark_reference
 from experimento.discovery.draft import Draft
 from experimento.discovery.observation import JournalObserver, RequestMatch
 from experimento.discovery.vault import Vault
+from experimento.judgement.wording import capitalise_first, explain_status_only
 from experimento.system import env_file
+from experimento.system.scaffold import suggest_where
 from experimento.system.schema import MARK
 
 _LOADER = "celery_accounting.loader:Loader"
@@ -95,6 +97,10 @@ def discover(order: DiscoveryRequest, report: Reporter) -> tuple[str, str]:
             report.missing(_("El servidor no lleva diario, así que no se verá si un mensaje se pierde antes de llegar "
                              "a un trabajador. {how}",
                              how=_explain_enabling_journals(observer.server[:1])))  # fmt: skip
+    example, comments = suggest_where(response.body), {}
+    if "redirect" not in request and (match is None or (example and (not match.place or "task" in match.place))):
+        comments["status"] = capitalise_first(explain_status_only(example))
+        report.missing(comments["status"])
     lines = [_("# Lo escribió «experimento init»; lo comprueba, con una petición, «experimento check».")]
     lines.append(f"name = {toml_text.format_value(order.name)}")
     if vault.values or any("${" in line for line in draft.lines):
@@ -102,7 +108,9 @@ def discover(order: DiscoveryRequest, report: Reporter) -> tuple[str, str]:
     for step in browser.steps:
         lines += toml_text.format_table("[[setup]]", step.table())
     lines += toml_text.format_table("[put]", put.table())
-    lines += toml_text.format_table("[request]", request | ({"id": match.place} if match and match.place else {}))
+    lines += toml_text.format_table(
+        "[request]", request | ({"id": match.place} if match and match.place else {}), comments
+    )
     return "\n".join([*lines, *draft.lines, ""]), env_file.format_variables(vault.values)
 
 

@@ -29,11 +29,13 @@ from experimento.judgement.detection_verdicts import is_refuted
 from experimento.judgement.incidents import CALL_CENTER
 from experimento.judgement.judging import judge_requirements
 from experimento.judgement.measures import measure_run
+from experimento.judgement.models import RequirementResult
 from experimento.reports.judge_folder import read_requirements
 from experimento.runs import detection, records
 from experimento.runs.detection import Observations, ObstacleCode
 from experimento.runs.records import Record, RequestOutcome
 from experimento.runs.run_folder import Run
+from experimento.stats.verdict import PLAIN_FAILURE
 from experimento.system.fault_tables import COMPONENT, Monitor
 from experimento.system.suite import MonitorApi
 from experimento.workload.load import MonotonicClock
@@ -76,9 +78,9 @@ class LiveRequests:
         ):
             return False
         self._judged = len(self._records)
-        run = Run("", self._records, plan=self._plan, observations=observations)
+        run = Run("", self._records, plan={**self._plan, "planned": len(self._records)}, observations=observations)
         return any(
-            item["refutes"] and item["high"] is not None and (1 - item["high"]) * progress > 1 - requirement.share
+            item["refutes"] and _exceeds_whole_run(item, requirement.share, progress)
             for requirement, item in zip(
                 self.requirements, judge_requirements(run, measure_run(run), None, self.requirements), strict=True
             )
@@ -91,6 +93,12 @@ class LiveRequests:
             lines = [line for line in file if line.endswith(b"\n")]  # the last one may be half written
         self._position += sum(map(len, lines))
         self._records += [Record.from_line(line.decode()) for line in lines]
+
+
+def _exceeds_whole_run(item: RequirementResult, target: float, progress: float) -> bool:
+    """Return whether the failures so far are too many for the whole run, by their interval or as a plain failure."""
+    is_plain = item.get("spent", 0) * progress >= PLAIN_FAILURE
+    return is_plain or (item["high"] is not None and (1 - item["high"]) * progress > 1 - target)
 
 
 def _get_end_time(record: Record) -> int:

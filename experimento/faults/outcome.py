@@ -255,8 +255,8 @@ def _slice_by_time(measures: Measures, start: int, end: int) -> Measures:
 
 
 def _measure_phase(measures: Measures, selection: Flags) -> Phase:
-    served = measures.served[selection]
-    return Phase(estimate_rate(served), compute_share_by_time(measures.intended[selection], served))
+    by_time = compute_share_by_time(measures.intended, measures.served, selection)
+    return Phase(estimate_rate(measures.served[selection]), by_time)
 
 
 def _count_finding(accounting: Mapping[str, Any] | None, kind: str) -> int | None:

@@ -18,6 +18,7 @@ from experimento.judgement.masking import list_fault_spans
 from experimento.judgement.measures import measure_run
 from experimento.judgement.models import Summary
 from experimento.judgement.requirements import MASKED
+from experimento.judgement.summary import list_caveats
 from experimento.judgement.wording import HEADLINES, format_setting
 from experimento.output import markdown
 from experimento.output.document import Block, Bullets, Heading, Table, Text, Untrusted
@@ -164,6 +165,9 @@ def list_requirement_lines(played: FaultRun, paint: Paint = plain) -> list[str]:
 def _list_marked_lines(fault_run: FaultRun, paint: Paint = plain) -> list[tuple[str, str]]:
     items = _get_summary(fault_run).get("requirements", [])
     lines = [(item["verdict"], format_requirement(item, paint)) for item in items]
+    if "run" in (summary := _get_summary(fault_run)):
+        caveats = list_caveats(summary["run"]["plan"], summary["accounting"])
+        lines += [(Verdict.INCONCLUSIVE.value, _("Aviso: {warning}", warning=caveat)) for caveat in caveats]
     overall = {Exit.MET: Verdict.MET, Exit.INCONCLUSIVE: Verdict.INCONCLUSIVE}.get(fault_run.exit, Verdict.NOT_MET)
     if fault_run.exit is not Exit.BROKEN and any(item["verdict"] == overall for item in items):
         return lines

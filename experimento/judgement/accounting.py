@@ -2,18 +2,31 @@
 
 import re
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
+from math import inf
+from typing import Any
 
-from comun.i18n.language import _, get_text
+from comun.i18n.figures import count
+from comun.i18n.language import N_, _, get_text, ngettext
 from comun.messages import Hop, Status
 from comun.text import clean
 from experimento.causes.findings import describe_finding, from_documents
-from experimento.judgement.models import Accounting, FindingSample, FindingSummary, Reasons, Requests, TrailSample
+from experimento.judgement.models import (
+    Accounting,
+    FindingSample,
+    FindingSummary,
+    Reasons,
+    Requests,
+    RequirementResult,
+    TrailSample,
+)
+from experimento.judgement.requirements import Requirement, decide_count, make_result
 from experimento.runs.latency import PERCENTILES
 from experimento.runs.legacy_messages import translate_stored
 from experimento.runs.models import Sample, StoredFinding
 from experimento.runs.records import Record, RequestOutcome
 from experimento.runs.run_folder import ENDS, FINDINGS, Run
+from experimento.stats.verdict import Verdict
 
 SHOWN = 10  # reasons
 _NUMBER = re.compile(r"\d+(?:[.,]\d+)*")
@@ -29,16 +42,16 @@ def group_reasons(records: Iterable[Record], shown: int = SHOWN) -> Reasons:
         (record.code, record.reason or no_reason) for record in records if record.outcome is not RequestOutcome.ACCEPTED
     )
     groups: dict[tuple[int | None, str], Counter[str]] = {}
-    for (code, reason), count in counts.items():
-        groups.setdefault((code, _elide_numbers(code, reason)), Counter())[reason] += count
+    for (code, reason), times in counts.items():
+        groups.setdefault((code, _elide_numbers(code, reason)), Counter())[reason] += times
     ranked = [
         (next(iter(texts)) if len(texts) == 1 else pattern, texts.total()) for (_code, pattern), texts in groups.items()
     ]
     ranked.sort(key=lambda group: -group[1])
     rest = ranked[shown:]
     return {
-        "reasons": [{"reason": clean(translate_stored(reason)), "count": count} for reason, count in ranked[:shown]],
-        "more_reasons": {"reasons": len(rest), "count": sum(count for _reason, count in rest)},
+        "reasons": [{"reason": clean(translate_stored(reason)), "count": times} for reason, times in ranked[:shown]],
+        "more_reasons": {"reasons": len(rest), "count": sum(times for _reason, times in rest)},
     }
 
 
@@ -47,6 +60,17 @@ def _elide_numbers(code: int | None, reason: str) -> str:
     return head + _NUMBER.sub("…", reason.removeprefix(head))
 
 
+_LOOKS_LOST = N_("sin diarios, una petición que falló o que aún espera parece perdida")
+_BLIND_SPOTS = {
+    "duplicated": N_("los testigos no cuentan los efectos; añada diarios, o un testigo sql, file o command"),
+    "unexpected": N_(
+        "no se sabe si las rechazadas tuvieron efecto; hacen falta diarios y ningún otro cliente, o que la petición "
+        "lleve su id"
+    ),
+    "altered": N_("una sola fuente no puede contradecirse; hacen falta diarios y un testigo"),
+    "unanswered": _LOOKS_LOST,
+    "in_flight": _LOOKS_LOST,
+}
 _SAMPLES = 20  # maximum samples per kind of finding
 _WRITTEN = (Status.AVAILABLE.text, Status.UNAVAILABLE.text)  # quoted from log files, so never translated
 _RANKS = {name: PERCENTILES[name] for name in ("p50", "p90", "p99")}
@@ -75,7 +99,11 @@ def account_for_checks(run: Run) -> Accounting | None:
     findings = {name: _summarize_findings(run, reconciliation.get(name) or {}) for name in FINDINGS}
     balanced = accepted == sum(counts.values())
     findings["lost"]["count"] = max(findings["lost"]["count"], counts["lost_checks"])
-    clean = balanced and not any(finding["count"] for finding in findings.values())
+    # An application's work on refused requests leaves the account of the accepted ones intact.
+    is_application = "experiment" in run.plan
+    clean = balanced and not any(
+        findings[name]["count"] for name in FINDINGS if not (is_application and name == "unexpected")
+    )
     unknown = counts["cut"] + sum(record.outcome is RequestOutcome.ACCEPTED and not record.id for record in run.records)
     partial = bool(reconciliation.get("partial"))
     accounting: Accounting = {
@@ -96,9 +124,60 @@ def account_for_checks(run: Run) -> Accounting | None:
         "partial": partial,
         "complete": not (unknown or partial or counts["in_flight"]),
     }
+    # Earlier releases did not look for refused requests.
+    refused = sum(record.outcome is RequestOutcome.REFUSED for record in run.records) if is_application else 0
+    unchecked = reconciliation.get("unchecked", {"unexpected": refused})
+    if any(unchecked.values()):
+        accounting["unchecked"] = {
+            name: number for name, number in unchecked.items() if number and name in _BLIND_SPOTS
+        }
     if "diagnoses" in reconciliation:
         accounting["diagnoses"] = [describe_finding(finding) for finding in from_documents(reconciliation["diagnoses"])]
     return accounting
+
+
+def explain_unreconciled(run: Run) -> str:
+    """Explain why the final states of a run's accepted requests are unknown."""
+    if "experiment" in run.plan and not run.expects_reconciliation:
+        return _("no se puede comprobar sin diarios ([app]) ni testigos ([[witness]])")
+    return _("la ejecución no se pudo conciliar: no se sabe cómo terminó cada consulta")
+
+
+def judge_count(requirement: Requirement, run: Run, accounting: Accounting | None) -> RequirementResult:
+    """Judge a count such as `lost==0`."""
+    if accounting is None:
+        return make_result(requirement, Verdict.INCONCLUSIVE, explain_unreconciled(run))
+    name = requirement.subject
+    counts: Mapping[str, Any] = accounting
+    observed = counts[name]["count"] if name in FINDINGS else counts[name]
+    # A request with an unknown end may add to any count; one in flight may still be lost or go unanswered.
+    undetermined = accounting["unknown"] + (accounting["in_flight"] if name in ("lost", "unanswered") else 0)
+    unchecked = accounting.get("unchecked", {}).get(name, 0)
+    is_vacuous = name != "unexpected" and all(record.outcome is not RequestOutcome.ACCEPTED for record in run.records)
+    upper_bound = inf if accounting["partial"] or is_vacuous else observed + undetermined + unchecked
+    verdict = decide_count(requirement, observed, upper_bound)
+    if verdict is not Verdict.INCONCLUSIVE:
+        reason = _("{n}, comprobado id por id", n=count(observed)) if observed else _("ninguna, comprobado id por id")
+    elif unchecked:
+        reason = explain_unchecked(name, unchecked)
+    elif undetermined:
+        reason = _("{n} comprobadas; de {open} no se sabe cómo terminan", n=count(observed), open=count(undetermined))
+    elif is_vacuous:
+        reason = _("no se aceptó ninguna petición")
+    else:
+        reason = _("{n} comprobadas, pero las pruebas están incompletas", n=count(observed))
+    return make_result(requirement, verdict, reason, observed=observed)
+
+
+def explain_unchecked(name: str, number: int) -> str:
+    """Explain why the sources could not show whether this many requests belong to a count."""
+    return ngettext(
+        "no se puede comprobar en {n} petición: {why}",
+        "no se puede comprobar en {n} peticiones: {why}",
+        number,
+        n=count(number),
+        why=_(_BLIND_SPOTS[name]),
+    )
 
 
 def _summarize_findings(run: Run, finding: StoredFinding) -> FindingSummary:

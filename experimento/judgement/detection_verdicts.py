@@ -12,7 +12,14 @@ from comun.i18n.language import _, ngettext
 from experimento.judgement import detection
 from experimento.judgement.downtime import bound_poisson_mean
 from experimento.judgement.models import RequirementResult as Item
-from experimento.judgement.requirements import COMPLIES, FALSE_ALARMS, MetricKind, Requirement, make_result
+from experimento.judgement.requirements import (
+    COMPLIES,
+    FALSE_ALARMS,
+    MetricKind,
+    Requirement,
+    decide_count,
+    make_result,
+)
 from experimento.judgement.wording import describe_interval
 from experimento.runs.detection import Observations, Sighting
 from experimento.stats import intervals
@@ -38,7 +45,7 @@ def judge_detection(requirement: Requirement, observations: Observations | None)
     elif requirement.kind is MetricKind.COUNT:
         item = _judge_miss_count(requirement, sightings)
     else:
-        item = _judge_share(requirement, sightings)
+        item = _judge_share(requirement, sightings, is_complete=not stopped)
     if stopped and item["verdict"] != Verdict.NOT_MET:
         return {**item, "verdict": Verdict.INCONCLUSIVE.value, "reason": f"{item['reason']}; {stopped}"}
     return item
@@ -77,7 +84,7 @@ def _count_successes(requirement: Requirement, sightings: Sequence[Sighting]) ->
     return certain, possible
 
 
-def _judge_share(requirement: Requirement, sightings: Sequence[Sighting]) -> Item:
+def _judge_share(requirement: Requirement, sightings: Sequence[Sighting], *, is_complete: bool) -> Item:
     """Judge a percentile or a share of misses, as the share of independent repetitions that comply."""
     total, (certain, possible) = len(sightings), _count_successes(requirement, sightings)
     interval = Interval(exact(certain, total).low, exact(possible, total).high)
@@ -101,7 +108,9 @@ def _judge_share(requirement: Requirement, sightings: Sequence[Sighting]) -> Ite
         uncertain = possible - certain - detection.count_sightings(sightings, "unobserved")
         parts += [_describe_imprecision(uncertain, sightings)] if uncertain > 0 else []
         needed = intervals.count_repetitions_needed(certain, total, requirement.share)
-        if needed is not None and certain < possible and certain < requirement.share * total:
+        if not is_complete:
+            needed = None  # the reason for the early end is what stands in the way
+        elif needed is not None and certain < possible and certain < requirement.share * total:
             needed = None  # the uncertain repetitions would never refute it
         else:
             parts.append(_advise_repetitions(needed))
@@ -120,7 +129,7 @@ def _judge_share(requirement: Requirement, sightings: Sequence[Sighting]) -> Ite
 
 def _judge_miss_count(requirement: Requirement, sightings: Sequence[Sighting]) -> Item:
     missed, share = detection.count_sightings(sightings, "missed"), detection.estimate_miss_share(sightings)
-    verdict = _decide_count(requirement, missed, missed + detection.count_sightings(sightings, "unobserved"))
+    verdict = decide_count(requirement, missed, missed + detection.count_sightings(sightings, "unobserved"))
     reason = "; ".join(
         [_describe_misses(sightings), describe_interval(share["low"], share["high"]), *_describe_unobserved(sightings)]
     )
@@ -142,7 +151,7 @@ def _judge_false_alarms(requirement: Requirement, observations: Observations, fa
             doubts.append(
                 _("el monitor no se pudo leer durante {time} sin fallo", time=format_duration(alarms["blind"]))
             )
-        verdict = _decide_count(requirement, number, inf if doubts else number)
+        verdict = decide_count(requirement, number, inf if doubts else number)
         return make_result(requirement, verdict, "; ".join(parts + doubts), observed=number)
     low, high = alarms["low"] / 3_600, alarms["high"] / 3_600
     is_met = high <= requirement.value and not doubts
@@ -159,16 +168,6 @@ def describe_hourly_interval(low: float, high: float) -> str:
     """Describe the confidence interval of an hourly rate."""
     bounds = {name: decimal(rate, 1 if 0 < rate < 10 else 0) for name, rate in (("low", low), ("high", high))}
     return _("con un {sure} de confianza, entre {low} y {high} por hora", sure=percent(0.95), **bounds)
-
-
-def _decide_count(requirement: Requirement, least: int, most: float) -> Verdict:
-    complies = COMPLIES[requirement.operator]
-    if complies(least, requirement.value) and complies(most, requirement.value):
-        return Verdict.MET
-    may_comply = complies(least, requirement.value) or (
-        requirement.operator == "==" and least < requirement.value <= most
-    )
-    return Verdict.INCONCLUSIVE if may_comply else Verdict.NOT_MET
 
 
 def _describe_misses(sightings: Sequence[Sighting]) -> str:

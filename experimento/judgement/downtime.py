@@ -16,7 +16,7 @@ from experimento.judgement.models import OutageEntry, TimeAvailability
 from experimento.runs.records import Record, RequestOutcome
 from experimento.stats.intervals import ALPHA, Flags, Floats, Interval
 from experimento.stats.time_claim import compute_gaps
-from experimento.stats.verdict import Verdict, compare_with_target
+from experimento.stats.verdict import Verdict, compare_with_target, is_plain_failure
 
 REPAIRS = 5  # minimum number of recoveries for a mean outage
 _LISTED = 100
@@ -91,23 +91,24 @@ def list_outages(outages: Outages, records: Sequence[Record], stood: NDArray[np.
     return entries
 
 
-def judge_time(outages: Outages, worth: float, target: float | None) -> TimeAvailability:
+def judge_time(outages: Outages, worth: float, target: float | None, progress: float = 1.0) -> TimeAvailability:
     """Estimate time-based availability and the mean uptime and outage (microseconds) from open arrivals, and judge.
 
     Outages may begin at any time, so their count is Poisson. If none is longer than D, the downtime amounts to at least
     down / D outages. D is the longest outage seen or, if longer, the time per independent request; `worth` is the
-    effective sample size.
+    effective sample size. A plain failure is NOT_MET whatever the bounds; `progress` is that of `is_plain_failure`.
     """
     size = max(outages.observed / worth, outages.longest)
     up, count = outages.observed - outages.down, len(outages.lasted)
     interval = bound_availability(outages, size)
     verdict = None if target is None else compare_with_target(interval, target)
+    is_plain = target is not None and is_plain_failure(outages.down / outages.observed, target, progress)
     low_count, high_count = bound_poisson_mean(count)
     return {
         "low": interval.low,
         "high": interval.high,
         "target": target,
-        "verdict": verdict,
+        "verdict": Verdict.NOT_MET if is_plain else verdict,
         "holds": find_tolerated_duration(outages, size, target)
         if target is not None and verdict is Verdict.MET
         else None,

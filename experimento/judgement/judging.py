@@ -1,33 +1,37 @@
 """Judge each requirement against a run's evidence, and explain the verdict."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
-from math import ceil, inf
-from typing import Any, NamedTuple, cast
+from typing import cast
 
 import numpy as np
 from numpy.typing import NDArray
 
-from comun.config.durations import spoken
 from comun.i18n.figures import count, percent
-from comun.i18n.language import N_, _, ngettext
+from comun.i18n.language import N_, _
+from experimento.judgement.accounting import explain_unreconciled, judge_count
 from experimento.judgement.detection_verdicts import judge_detection
+from experimento.judgement.explanation import OutageAssumption, explain_judgement
 from experimento.judgement.masking import estimate_masked_share, explain_masking_doubt, select_requests
 from experimento.judgement.measures import (
     Measures,
     compute_share_by_time,
-    compute_time_weights,
     count_as_served,
     count_unknown_outcomes,
     discount_client_limits,
     flag_untimed,
+    measure_run_progress,
 )
 from experimento.judgement.models import Accounting, RequirementResult
-from experimento.judgement.requirements import COMPLIES, MetricKind, Requirement, make_result
-from experimento.judgement.wording import describe_interval, describe_served_counts, explain_small_sample
+from experimento.judgement.requirements import MetricKind, Requirement, make_result
+from experimento.judgement.wording import (
+    describe_interval,
+    describe_served_counts,
+    explain_plain_failure,
+)
 from experimento.runs.latency import GET
 from experimento.runs.models import RunPlan
-from experimento.runs.run_folder import FINDINGS, Run
+from experimento.runs.run_folder import Run
 from experimento.stats.formatting import format_duration
 from experimento.stats.intervals import ALPHA, Flags, Floats, binomial_p_value, longest_failure_run
 from experimento.stats.outage import count_affected_requests, read_declared_outage
@@ -37,23 +41,17 @@ from experimento.stats.verdict import (
     Judgement,
     Verdict,
     compare_with_target,
+    count_spent_budgets,
     find_unproven_outage,
+    is_plain_failure,
     judge_rate,
     mark_refuting,
 )
 
 Item = RequirementResult
 
-_UNRECONCILED = N_("la ejecución no se pudo conciliar: no se sabe cómo terminó cada consulta")
 _UNTIMED = N_("se sabe que las peticiones terminaron, pero no cuándo")
 _END = 2**63  # microseconds; later than any intended time
-
-
-class OutageAssumption(NamedTuple):
-    """The outage size that a run's verdicts must hold against, and the pace that converts it to time."""
-
-    outage: int  # requests that the longest declared outage can hit; 1 if none is declared
-    pace: float  # mean microseconds between requests
 
 
 def judge_requirements(
@@ -68,6 +66,10 @@ def judge_requirements(
     ]
     for item in items:
         item["groups_time"] = item["groups"] and item.get("groups_time")
+        if item["verdict"] != Verdict.NOT_MET:
+            item.pop("plain", None)
+        if "advice" in item:
+            item["reason"] += f"; {item['advice']}"
     return cast("list[Item]", mark_refuting([dict(item) for item in items]))
 
 
@@ -76,9 +78,10 @@ def _judge_requests(
 ) -> list[Item]:
     times = measures.clock
     pace = int(times[-1] - times[0]) / (len(times) - 1) if len(times) > 1 else 0.0
-    assumption = OutageAssumption(count_affected_requests(read_declared_outage(run.plan), times), pace)
+    outage = count_affected_requests(read_declared_outage(run.plan), times)
+    assumption = OutageAssumption(outage, pace, measure_run_progress(run, measures))
     items = [
-        _judge_count(requirement, accounting)
+        judge_count(requirement, run, accounting)
         if requirement.kind is MetricKind.COUNT
         else _judge_requirement(run, measures, requirement, assumption)
         for requirement in requirements
@@ -104,23 +107,46 @@ def _judge_requests(
     if run.missing_records:
         items = [_downgrade_unproven(item, _("faltan registros de peticiones")) for item in items]
     elif run.expects_reconciliation and not run.reconciled:
-        items = [item if item["subject"] == GET else _downgrade_unproven(item, _(_UNRECONCILED)) for item in items]
+        items = [
+            item if item["subject"] == GET else _downgrade_unproven(item, explain_unreconciled(run)) for item in items
+        ]
     return items
 
 
 def _downgrade_if_outcomes_unknown(item: Item, best_case: Item, unknown: int) -> Item:
     """Downgrade a NOT_MET that depends on requests with unknown outcomes. `best_case` counts those as served."""
-    if item["verdict"] != Verdict.NOT_MET or best_case["verdict"] == Verdict.NOT_MET:
+    is_doubted = item["verdict"] == Verdict.NOT_MET and best_case["verdict"] != Verdict.NOT_MET
+    if not (is_doubted or _is_undecidable(item, best_case)):
         return item
-    reason = _("{reason}; de {n} no se sabe cómo terminaron", reason=item["reason"], n=count(unknown))
-    return {**item, "verdict": Verdict.INCONCLUSIVE.value, "reason": reason, "groups": None}
+    return _withhold_verdict(
+        item, _("{reason}; de {n} no se sabe cómo terminaron", reason=item["reason"], n=count(unknown))
+    )
+
+
+def _is_undecidable(item: Item, best_case: Item) -> bool:
+    """Return whether the target lies between a result and its best case, where it stays in a run of any length."""
+    return item["verdict"] == Verdict.INCONCLUSIVE and best_case.get("spent", 0) <= 1 < item.get("spent", 0)
+
+
+def _withhold_verdict(item: Item, reason: str) -> Item:
+    """Make a result inconclusive for a reason that more requests would not remove."""
+    return {**_drop_advice(item), "verdict": Verdict.INCONCLUSIVE.value, "reason": reason, "groups": None}
+
+
+def _drop_advice(item: Item) -> Item:
+    result = item.copy()
+    result.pop("advice", None)
+    return {**result, "more": None}
 
 
 def _downgrade_if_client_limited(item: Item, best_case: Item, cause: str) -> Item:
     """Downgrade a NOT_MET that depends on the load generator's limits, and name them if they affect the verdict."""
+    reason = f"{item['reason']}; {cause}"
+    if _is_undecidable(item, best_case):
+        return _withhold_verdict(item, reason)
     if best_case["verdict"] in (item["verdict"], Verdict.NOT_MET):
         return item
-    return {**item, "verdict": Verdict.INCONCLUSIVE.value, "reason": f"{item['reason']}; {cause}"}
+    return {**item, "verdict": Verdict.INCONCLUSIVE.value, "reason": reason}
 
 
 def _downgrade_if_aborted(item: Item) -> Item:
@@ -138,18 +164,27 @@ def _downgrade_unproven(item: Item, why: str) -> Item:
     return {**item, "verdict": Verdict.INCONCLUSIVE.value, "reason": f"{item['reason']}; {why}", "groups": None}
 
 
+def _explain_missing_evidence(run: Run, requirement: Requirement) -> str:
+    """Return why a run has no data on a share or a latency; "" if it has."""
+    if requirement.kind is MetricKind.SHARE and requirement.subject == "reported" and "experiment" in run.plan:
+        return _("no se puede comprobar: solo el receptor de la suite informa de su estado; use service y «where»")
+    if not run.reconciled and requirement.subject not in ("service", GET):
+        return explain_unreconciled(run)
+    is_untimed = requirement.kind is MetricKind.TIME and requirement.subject != GET and not run.timed_hops
+    return _(_UNTIMED) if is_untimed else ""
+
+
 def _judge_requirement(run: Run, measures: Measures, requirement: Requirement, assumption: OutageAssumption) -> Item:
     if requirement.needs_fault:
         return _judge_masked(run, measures, requirement, assumption)
-    if not run.reconciled and requirement.subject not in ("service", GET):
-        return make_result(requirement, Verdict.INCONCLUSIVE, _(_UNRECONCILED))
-    if requirement.kind is MetricKind.TIME and requirement.subject != GET and not run.timed_hops:
-        return make_result(requirement, Verdict.INCONCLUSIVE, _(_UNTIMED))
+    if why := _explain_missing_evidence(run, requirement):
+        return make_result(requirement, Verdict.INCONCLUSIVE, why)
     if requirement.kind is MetricKind.TIME:
-        item = _downgrade_if_closed_load(_judge_latency(requirement, measures, assumption), run.plan)
-        return _attach_time_claim(
-            item, measures.clock, _flag_within_limit(requirement, measures), run.plan, assumption.pace
-        )
+        within = _flag_within_limit(requirement, measures)
+        possible = within | flag_untimed(measures, requirement.subject)
+        item = _judge_latency(requirement, measures, assumption)
+        item = _weigh_closed_load(item, run.plan, _measure_outage_share(measures, possible), assumption)
+        return _attach_time_claim(item, measures.clock, within, run.plan, assumption.pace)
     if requirement.subject == "reported":
         available = measures.available[measures.answered]
         item = _judge_share(requirement, available, assumption)
@@ -158,9 +193,8 @@ def _judge_requirement(run: Run, measures: Measures, requirement: Requirement, a
     if run.plan.get("sequential"):
         is_complete = len(run.records) >= (run.plan.get("planned") or 0)
         item = _judge_sequential(requirement, measures, run.plan, item, is_complete=is_complete)
-    item = _downgrade_if_closed_load(
-        {**item, "by_time": compute_share_by_time(measures.clock, measures.served)}, run.plan
-    )
+    item["by_time"] = compute_share_by_time(measures.clock, measures.served)
+    item = _weigh_closed_load(item, run.plan, _measure_outage_share(measures, measures.served), assumption)
     return _attach_time_claim(item, measures.clock, measures.served, run.plan, assumption.pace)
 
 
@@ -169,8 +203,8 @@ def _judge_masked(run: Run, measures: Measures, requirement: Requirement, assump
     requests = select_requests(run, measures)
     if not requests.during.any():
         return make_result(requirement, Verdict.INCONCLUSIVE, _("ninguna petición coincidió con un fallo inyectado"))
-    served, spans = measures.served[requests.counted], compute_time_weights(measures.clock)[requests.counted]
-    by_time = min(1.0, float(np.average(served, weights=spans))) if spans.any() else None
+    served = measures.served[requests.counted]
+    by_time = compute_share_by_time(measures.clock, measures.served, requests.counted)
     share = estimate_masked_share(served, assumption.outage)
     reason = describe_served_counts(share.good, share.total, int(requests.stray.sum()))
     figures = {"observed": share.ratio, "effect": share.effect, "by_time": by_time, **share.interval._asdict()}
@@ -178,6 +212,9 @@ def _judge_masked(run: Run, measures: Measures, requirement: Requirement, assump
     def chance(selection: Flags) -> float:
         return binomial_p_value(int(measures.served[selection].sum()), int(selection.sum()), requirement.value)
 
+    failed = float(np.mean(~measures.served[requests.during]))
+    is_plain = is_plain_failure(failed, requirement.value, assumption.progress)
+    figures |= {"spent": count_spent_budgets(failed, requirement.value), "plain": is_plain}
     if compare_with_target(share.interval, requirement.value, strict=requirement.strict) is Verdict.NOT_MET:
         # Stray failures may be the service's usual ones. They refute only if they are too many for the whole period.
         p_value = min(chance(requests.during), chance(requests.exposed))
@@ -189,11 +226,18 @@ def _judge_masked(run: Run, measures: Measures, requirement: Requirement, assump
                 **figures,
                 chance=p_value,
             )
-        why = _("no se sabe si las fallidas fuera del fallo se deben a él")
-        return make_result(requirement, Verdict.INCONCLUSIVE, f"{reason}; {why}", **figures, chance=p_value)
-    judgement = judge_rate(served, requirement.value, strict=requirement.strict, outage=assumption.outage)
-    item = _downgrade_if_closed_load(
-        {**_explain_judgement(requirement, judgement, reason, assumption), "by_time": by_time}, run.plan
+        if not is_plain:
+            why = _("no se sabe si las fallidas fuera del fallo se deben a él")
+            return make_result(requirement, Verdict.INCONCLUSIVE, f"{reason}; {why}", **figures, chance=p_value)
+    if is_plain:
+        why = explain_plain_failure(count_spent_budgets(failed, requirement.value))
+        return make_result(requirement, Verdict.NOT_MET, f"{reason}; {why}", **figures, chance=chance(requests.during))
+    # Only the failures during the faults can make a plain failure, and `served` includes the stray ones.
+    judgement = judge_rate(served, requirement.value, strict=requirement.strict, outage=assumption.outage, progress=0)
+    item = explain_judgement(requirement, judgement, reason, assumption)
+    item["by_time"] = by_time
+    item = _weigh_closed_load(
+        item, run.plan, _measure_outage_share(measures, measures.served, requests.during), assumption
     )
     doubt = explain_masking_doubt(run, measures, requirement.value)
     return _downgrade_unproven(item, doubt) if doubt else item
@@ -208,45 +252,41 @@ def is_closed_model(plan: RunPlan) -> bool:
     return plan.get("model") in ("closed", "locust")
 
 
-def _downgrade_if_closed_load(item: Item, plan: RunPlan) -> Item:
-    """Downgrade the MET of a closed load if the share weighted by time misses the target.
+def _measure_outage_share(measures: Measures, good: Flags, selection: Flags | None = None) -> float:
+    """Return the share of the time in which at least two consecutive requests failed.
+
+    One request that hangs also holds up its user, but it does not show that the service was down meanwhile.
+    """
+    is_up = good | np.append(True, good[:-1])[: len(good)]
+    share = compute_share_by_time(measures.clock, is_up, selection)
+    return 0.0 if share is None else 1 - share
+
+
+def _weigh_closed_load(item: Item, plan: RunPlan, outage_share: float, assumption: OutageAssumption) -> Item:
+    """Correct the result of a closed load whose share weighted by time misses the target.
 
     Waiting users send fewer requests, so the share of requests understates outages, while the ASR asks for "99 % of the
-    time". The share by time has no confidence interval, so it cannot give NOT_MET either.
+    time". The share by time has no confidence interval, so it gives NOT_MET only as a plain failure.
     """
-    by_time = item["by_time"]
-    if not is_closed_model(plan) or by_time is None:
+    by_time, target = item["by_time"], item["target"]
+    if not is_closed_model(plan) or by_time is None or by_time >= target or item["verdict"] == Verdict.NOT_MET:
         return item
-    if item["verdict"] != Verdict.MET or by_time >= item["target"]:
+    if is_plain_failure(outage_share, target, assumption.progress):
+        reason = _(
+            "{reason}; por tiempo es solo el {share}: {why}",
+            reason=item["reason"],
+            share=percent(by_time),
+            why=explain_plain_failure(count_spent_budgets(outage_share, target)),
+        )
+        return {**_withhold_verdict(item, reason), "verdict": Verdict.NOT_MET.value, "plain": True}
+    if item.get("spent", 0) > 1:  # more requests may refute it
         return item
     reason = _(
         "{reason}; por tiempo es solo el {share}: las llegadas abiertas (--rate) lo aclaran",
         reason=item["reason"],
         share=percent(by_time),
     )
-    return {**item, "verdict": Verdict.INCONCLUSIVE.value, "reason": reason, "groups": None}
-
-
-def _judge_count(requirement: Requirement, accounting: Accounting | None) -> Item:
-    if accounting is None:
-        return make_result(requirement, Verdict.INCONCLUSIVE, _(_UNRECONCILED))
-    name = requirement.subject
-    counts: Mapping[str, Any] = accounting
-    observed = counts[name]["count"] if name in FINDINGS else counts[name]
-    # A request with an unknown end may add to any count; one in flight may still be lost or go unanswered.
-    undetermined = accounting["unknown"] + (accounting["in_flight"] if name in ("lost", "unanswered") else 0)
-    upper_bound = inf if accounting["partial"] else observed + undetermined
-    complies = COMPLIES[requirement.operator]
-    may_comply = complies(observed, requirement.value) or observed < requirement.value <= upper_bound
-    if may_comply and not (complies(observed, requirement.value) and complies(upper_bound, requirement.value)):
-        reason = (
-            _("{n} comprobadas; de {open} no se sabe cómo terminan", n=count(observed), open=count(undetermined))
-            if undetermined
-            else _("{n} comprobadas, pero las pruebas están incompletas", n=count(observed))
-        )
-        return make_result(requirement, Verdict.INCONCLUSIVE, reason, observed=observed)
-    reason = _("{n}, comprobado id por id", n=count(observed)) if observed else _("ninguna, comprobado id por id")
-    return make_result(requirement, Verdict.MET if may_comply else Verdict.NOT_MET, reason, observed=observed)
+    return _withhold_verdict(item, reason)
 
 
 def _judge_latency(requirement: Requirement, measures: Measures, assumption: OutageAssumption) -> Item:
@@ -261,7 +301,7 @@ def _judge_latency(requirement: Requirement, measures: Measures, assumption: Out
     if item["verdict"] != Verdict.MET:
         best_case = replace(measures, stages={requirement.subject: np.where(unknown, 0.0, times)})
         if _judge_time(requirement, best_case, assumption)["verdict"] != Verdict.NOT_MET:
-            item |= {"verdict": Verdict.INCONCLUSIVE.value, "groups": None, "more": None, "chance": 1.0}
+            item = {**_withhold_verdict(item, item["reason"]), "chance": 1.0}
     reason = _("{reason}; de {n} no se sabe cuándo terminaron", reason=item["reason"], n=count(int(unknown.sum())))
     return {**item, "reason": reason, "observed": _compute_percentile(times[~unknown], requirement.share)}
 
@@ -284,11 +324,11 @@ def _judge_time(requirement: Requirement, measures: Measures, assumption: Outage
     """
     times = np.nan_to_num(measures.stages[requirement.subject], nan=np.inf)
     within = _flag_within_limit(requirement, measures)
-    judgement = judge_rate(within, requirement.share, outage=assumption.outage)
+    judgement = judge_rate(within, requirement.share, outage=assumption.outage, progress=assumption.progress)
     reason = _(
         "{good} de {total} dentro de {time}", **_format_counts(judgement), time=format_duration(requirement.value)
     )
-    item = _explain_judgement(requirement, judgement, reason, assumption)
+    item = explain_judgement(requirement, judgement, reason, assumption)
     item["by_time"] = compute_share_by_time(measures.clock, within)
     if len(times):
         item["observed"] = _compute_percentile(times, requirement.share)
@@ -296,11 +336,13 @@ def _judge_time(requirement: Requirement, measures: Measures, assumption: Outage
 
 
 def _judge_share(requirement: Requirement, succeeded: Flags, assumption: OutageAssumption) -> Item:
-    judgement = judge_rate(succeeded, requirement.value, strict=requirement.strict, outage=assumption.outage)
+    judgement = judge_rate(
+        succeeded, requirement.value, strict=requirement.strict, outage=assumption.outage, progress=assumption.progress
+    )
     counted = _format_counts(judgement)
     if requirement.subject == "reported":
-        return _explain_judgement(requirement, judgement, _("{good} de {total} respuestas", **counted), assumption)
-    return _explain_judgement(requirement, judgement, _("{good} de {total} servidas", **counted), assumption)
+        return explain_judgement(requirement, judgement, _("{good} de {total} respuestas", **counted), assumption)
+    return explain_judgement(requirement, judgement, _("{good} de {total} servidas", **counted), assumption)
 
 
 def _judge_sequential(
@@ -314,26 +356,29 @@ def _judge_sequential(
     """
     test = make_ordered_test(requirement.value, plan)
     ended = zip(measures.intended.tolist(), measures.served.tolist(), strict=True)
-    if verdict := test.update(ended, before=_END):
+    verdict = test.update(ended, before=_END)
+    if item.get("plain") and verdict is not Verdict.NOT_MET:
+        return item
+    if verdict:
         unproven_size = find_unproven_outage(measures.served, requirement.value, bound_outage_requests(plan))
         unbounded = verdict is Verdict.MET and (item["low"] is None or unproven_size is not None)
         if unbounded or (verdict is Verdict.MET) != ((item["observed"] or 0.0) >= requirement.value):
             reason = _explain_downgrade(unbounded, verdict=verdict.text, n=count(test.judged), reason=item["reason"])
             return {**item, "verdict": Verdict.INCONCLUSIVE.value, "reason": reason, "groups": None}
         reason = _("decidido por la prueba secuencial tras {n} peticiones", n=count(test.judged))
+        if item.get("plain"):
+            reason += f"; {explain_plain_failure(item['spent'])}"
         longest = max(item["groups"] or 0, bound_outage_requests(plan), longest_failure_run(~measures.served))
         return {
-            **item,
+            **_drop_advice(item),
             "verdict": verdict.value,
             "reason": reason,
             "decided_after": test.judged,
-            "more": None,
             "groups": longest if verdict is Verdict.MET else item["groups"],
         }
     if is_complete:
         return item  # not stopped early: the other half of the 5 % error rate is for this final test
-    reason = _("la ejecución terminó antes de que la prueba secuencial decidiera")
-    return {**item, "verdict": Verdict.INCONCLUSIVE.value, "reason": reason, "groups": None}
+    return _withhold_verdict(item, _("la ejecución terminó antes de que la prueba secuencial decidiera"))
 
 
 def _explain_downgrade(unbounded: bool, **values: str) -> str:
@@ -352,61 +397,3 @@ def _explain_downgrade(unbounded: bool, **values: str) -> str:
 
 def _format_counts(judgement: Judgement) -> dict[str, str]:
     return {"good": count(judgement.estimate.good), "total": count(judgement.estimate.total)}
-
-
-def _explain_judgement(
-    requirement: Requirement, judgement: Judgement, reason: str, assumption: OutageAssumption
-) -> Item:
-    estimate = judgement.estimate
-    if judgement.needed is None:  # otherwise the advice on the outage replaces the interval
-        low, high = estimate.interval
-        reason += f"; {describe_interval(low, high) if estimate.bounded else explain_small_sample(estimate.worth)}"
-    if estimate.effect > 1 and estimate.effect != judgement.outage:
-        effective_size = count(estimate.total / estimate.effect)
-        if requirement.kind is MetricKind.SHARE:
-            clustering = _(
-                "los fallos llegan en grupos: la muestra equivale a unas {n} independientes", n=effective_size
-            )
-        else:
-            clustering = _(
-                "las que tardan más llegan en grupos: la muestra equivale a unas {n} independientes", n=effective_size
-            )
-        reason += f"; {clustering}"
-    if judgement.verdict is Verdict.INCONCLUSIVE:
-        reason += f"; {_advise_sample_size(judgement, assumption)}"
-    return make_result(
-        requirement,
-        judgement.verdict,
-        reason,
-        observed=estimate.ratio,
-        low=estimate.interval.low if estimate.bounded else None,
-        high=estimate.interval.high if estimate.bounded else None,
-        effect=estimate.effect,
-        chance=judgement.chance,
-        more=judgement.needed - estimate.total if judgement.needed else judgement.more,
-        groups=judgement.groups,
-    )
-
-
-def _advise_sample_size(judgement: Judgement, assumption: OutageAssumption) -> str:
-    if judgement.needed is not None:
-        values = {
-            "outage": count(judgement.outage),
-            "n": count(judgement.needed),
-            "time": spoken(ceil(judgement.needed * assumption.pace / 1e6)),
-        }
-        if judgement.outage > assumption.outage:
-            return _(
-                "hubo un corte de {outage} peticiones: frente a cortes así hacen falta al menos {n}, {time} a este "
-                "ritmo",
-                **values,
-            )
-        return _("frente a cortes de hasta {outage} peticiones hacen falta al menos {n}, {time} a este ritmo", **values)
-    if judgement.more is None:
-        return _("está tan cerca del límite que más peticiones no lo decidirían")
-    return ngettext(
-        "una petición más probablemente lo decidiría",
-        "unas {n} peticiones más probablemente lo decidirían",
-        judgement.more,
-        n=count(judgement.more),
-    )

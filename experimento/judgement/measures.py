@@ -13,6 +13,7 @@ from experimento.runs.records import RequestOutcome
 from experimento.runs.run_folder import Run
 from experimento.runs.trails import Trail
 from experimento.stats.intervals import Flags, Floats
+from experimento.stats.verdict import measure_progress
 
 _MOMENT = 10_000  # microseconds; requests in one such slot, as in a burst, share their weight
 
@@ -45,14 +46,23 @@ def compute_time_weights(intended: NDArray[np.int64]) -> Floats:
     return np.asarray((np.diff(intended[slot_starts], append=intended[slot_starts[-1:]]) / slot_sizes)[slots])
 
 
-def compute_share_by_time(intended: NDArray[np.int64], good: Flags) -> float | None:
+def compute_share_by_time(intended: NDArray[np.int64], good: Flags, selection: Flags | None = None) -> float | None:
     """Return the time-weighted share of good requests, or None if the requests span no time.
 
     Users who wait for a hung service send nothing. Counted by request, an outage therefore weighs only as much as the
-    number of users; counted by time, it weighs its duration.
+    number of users; counted by time, it weighs its duration. With a `selection`, only those requests count, each until
+    the next request of the whole run.
     """
     spans = compute_time_weights(intended)
+    if selection is not None:
+        good, spans = good[selection], spans[selection]
     return min(1.0, float(np.average(good, weights=spans))) if spans.any() else None
+
+
+def measure_run_progress(run: Run, measures: Measures) -> float:
+    """Return the progress of `is_plain_failure`: 1 for a run that made all its planned requests."""
+    elapsed = int(np.ptp(measures.intended)) if len(measures.intended) else 0
+    return measure_progress(len(run.records), run.plan.get("planned"), elapsed)
 
 
 def compute_hop_medians(measures: Measures) -> dict[str, int]:

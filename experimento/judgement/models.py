@@ -30,6 +30,9 @@ class RequirementResult(TypedDict):
     groups: int | None  # a "met" holds against outages of up to this many requests
     decided_after: int | None  # requests after which the sequential test decided
     by_time: float | None  # the share weighted by time
+    spent: NotRequired[float]  # the failed share as a multiple of the allowed one
+    plain: NotRequired[bool]  # "not met" by the error budget, however the failures cluster
+    advice: NotRequired[str]  # what would decide an inconclusive result; `reason` ends with it
     # `judge_requirements` adds these two last.
     groups_time: NotRequired[int | None]  # a "met" holds against outages of up to this duration
     refutes: NotRequired[bool]  # it fails the whole run, after the correction for multiple testing
@@ -173,10 +176,11 @@ class Accounting(TypedDict):
     unexpected: FindingSummary
     altered: FindingSummary
     balanced: bool  # the final states add up to `accepted`
-    clean: bool  # balanced, and without findings
+    clean: bool  # balanced, and without findings other than an application's work on refused requests
     unknown: int  # `cut` plus the accepted requests without an id
     partial: bool  # a source is incomplete in a way that cannot be tied to single requests
     complete: bool  # nothing is unknown, partial or in flight
+    unchecked: NotRequired[dict[str, int]]  # as in `Reconciliation`, without zeros
     diagnoses: NotRequired[list[dict[str, Any]]]  # as `experimento.causes.findings.describe_finding` returns them
 
 

@@ -155,6 +155,17 @@ COMPLIES: Mapping[str, Callable[[float, float], bool]] = {
 _FIGURES = ("observed", "low", "high", "effect", "chance", "more", "groups", "decided_after", "by_time")
 
 
+def decide_count(requirement: Requirement, least: int, most: float) -> Verdict:
+    """Judge a count that is known to lie between `least` and `most`."""
+    complies = COMPLIES[requirement.operator]
+    if complies(least, requirement.value) and complies(most, requirement.value):
+        return Verdict.MET
+    may_comply = complies(least, requirement.value) or (
+        requirement.operator == "==" and least < requirement.value <= most
+    )
+    return Verdict.INCONCLUSIVE if may_comply else Verdict.NOT_MET
+
+
 def make_result(requirement: Requirement, verdict: Verdict, reason: str, **figures: float | None) -> RequirementResult:
     """Return a result with these figures; the others are None."""
     item = {

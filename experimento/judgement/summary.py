@@ -28,6 +28,7 @@ from experimento.judgement.measures import (
     flag_untimed,
     has_client_limited,
     measure_run,
+    measure_run_progress,
 )
 from experimento.judgement.models import (
     Accounting,
@@ -41,6 +42,7 @@ from experimento.judgement.models import (
     Timeline,
 )
 from experimento.judgement.requirements import MASKED, Requirement
+from experimento.judgement.wording import explain_status_only
 from experimento.runs.events import Event
 from experimento.runs.latency import END_TO_END, GET, PERCENTILES, compute_percentiles, pick_percentile
 from experimento.runs.legacy_messages import MAX_MESSAGE_LENGTH, translate_stored
@@ -104,7 +106,7 @@ _RANKS_OVER_TIME = ("p50", "p99")
 _NEVER = 2**62  # microseconds: longer than any request can take
 _PLAN_KEYS = (  # plan keys copied to the summary
     *("model", "threads", "requests", "pause", "lockstep", "rate", "duration", "arrivals", "seed", "url", "timeout"),
-    *("planned", "outage", "shape", "maintenance", "experiment", "request"),
+    *("planned", "outage", "shape", "maintenance", "experiment", "request", "status_only"),
 )
 
 
@@ -133,7 +135,7 @@ def summarize(run: Run, requirements: Sequence[Requirement]) -> Summary:
         "exit": int(Exit.BROKEN if broken else _EXITS[verdict]),
         "requirements": results,
         "gaps": gaps,
-        "run": _summarize_run(run, measures),
+        "run": _summarize_run(run, measures, accounting),
         "requests": account_for_requests(run),
         "service": {
             "basis": "answered" if run.reconciled else "accepted",
@@ -141,7 +143,9 @@ def summarize(run: Run, requirements: Sequence[Requirement]) -> Summary:
             **_serialise_share(service),
             "by_time": compute_share_by_time(measures.clock, measures.served),
         },
-        "downtime": _summarize_downtime(run, outages, service.worth, [] if has_gaps else requirements),
+        "downtime": _summarize_downtime(
+            run, outages, service.worth, [] if has_gaps else requirements, measure_run_progress(run, measures)
+        ),
         "reported": _summarize_reported(run, measures),
         "accounting": accounting,
         "latency": {  # stages other than the GET need usable hop timestamps
@@ -179,7 +183,7 @@ def summarize(run: Run, requirements: Sequence[Requirement]) -> Summary:
 _EXITS = {Verdict.MET: Exit.MET, Verdict.NOT_MET: Exit.NOT_MET, Verdict.INCONCLUSIVE: Exit.INCONCLUSIVE}
 
 
-def _summarize_run(run: Run, measures: Measures) -> RunInfo:
+def _summarize_run(run: Run, measures: Measures, accounting: Accounting | None) -> RunInfo:
     started = int(measures.intended.min(initial=2**62)) if len(measures.intended) else 0
     ended = int(max(measures.intended.max(initial=0), measures.done.max(initial=0)))
     seconds = max(0, ended - started) / 1e6
@@ -198,8 +202,30 @@ def _summarize_run(run: Run, measures: Measures) -> RunInfo:
         "sequential": bool(plan.get("sequential")),
         "interrupted": bool(plan.get("interrupted")),
         "made_with": _sanitise_json(plan.get("made_with") or {}),
-        "warnings": [clean(translate_stored(warning), MAX_MESSAGE_LENGTH) for warning in warnings],
+        "warnings": [
+            *(clean(translate_stored(warning), MAX_MESSAGE_LENGTH) for warning in warnings),
+            *list_caveats(run.plan, accounting),
+        ],
     }
+
+
+def list_caveats(plan: RunPlan, accounting: Accounting | None) -> list[str]:
+    """Return what a "met" would hide: answers that were judged by their status alone, and work on refused requests."""
+    caveats = [explain_status_only()] if plan.get("status_only") else []
+    if accounting and "experiment" in plan and (number := accounting["unexpected"]["count"]):
+        samples = accounting["unexpected"]["samples"]
+        caveats.append(
+            ngettext(
+                "la aplicación trabajó en {n} petición que había rechazado ({example}): publique la tarea después del "
+                "commit",
+                "la aplicación trabajó en {n} peticiones que había rechazado ({example}): publique la tarea después "
+                "del commit",
+                number,
+                n=count(number),
+                example=clean(f"{samples[0]['id']} {samples[0]['detail']}", MAX_MESSAGE_LENGTH) if samples else "…",
+            )
+        )
+    return caveats
 
 
 def _sanitise_json(value: Any) -> Any:
@@ -236,7 +262,7 @@ def _serialise_share(share: Estimate) -> Share:
 
 
 def _summarize_downtime(
-    run: Run, outages: Outages, effective_size: float, requirements: Sequence[Requirement]
+    run: Run, outages: Outages, effective_size: float, requirements: Sequence[Requirement], progress: float
 ) -> Downtime:
     """Summarise the outages. Only an open load, which does not wait for responses, gets an interval and verdict."""
     target = next((requirement.value for requirement in requirements if requirement.subject == "service"), None)
@@ -246,7 +272,7 @@ def _summarize_downtime(
         "down": round(outages.down),
         "outages": len(outages.lasted),
         "longest": round(outages.longest),
-        "proven": judge_time(outages, effective_size, target) if can_prove else None,
+        "proven": judge_time(outages, effective_size, target, progress) if can_prove else None,
     }
 
 

@@ -11,7 +11,7 @@ from experimento.runs.records import RequestOutcome
 from experimento.runs.run_folder import ENDS
 from experimento.stats.formatting import format_duration as duration
 from experimento.stats.intervals import MIN_EFFECTIVE_SIZE
-from experimento.stats.verdict import Verdict
+from experimento.stats.verdict import PLAIN_FAILURE, Verdict
 
 STAGE_TITLES = {
     GET: "GET /status",
@@ -66,6 +66,15 @@ NEW_LOOK = N_(
 def explain_closed_model() -> str:
     """Explain that a closed load counts by request, which understates outages."""
     return _(CLOSED, share=percent(0.99))
+
+
+def explain_status_only(example: str = "") -> str:
+    """Explain that a wrong answer with the right status counts as served. `example` is a value for `where`."""
+    return _(
+        "solo se comprueba el código de estado, así que una respuesta errónea con ese código cuenta como servida; para "
+        "comprobar su contenido, añada a [request] «text» o, por ejemplo, where = {example}",
+        example=example or '{ "/ok" = true }',
+    )
 
 
 def warn_against_reruns() -> str:
@@ -156,6 +165,15 @@ def explain_small_sample(worth: float) -> str:
     )
 
 
+def explain_plain_failure(spent: float) -> str:
+    """Explain a "not met" that rests on the `spent` error budgets and not on an interval."""
+    return _(
+        "gastó {n} veces su presupuesto de errores, y con {least} o más no cumple aunque los fallos lleguen juntos",
+        n=count(int(spent)),
+        least=PLAIN_FAILURE,
+    )
+
+
 def describe_outages(found: Downtime) -> str:
     """Describe the number and duration of the outages."""
     if not found["outages"]:
@@ -173,6 +191,12 @@ def describe_outages(found: Downtime) -> str:
 def describe_time_verdict(proven: TimeAvailability) -> str:
     """Describe the verdict on time-based availability, and the outage length that it holds against."""
     values = {"share": percent(proven["target"]), "verdict": Verdict(proven["verdict"] or "").text}
+    if proven["verdict"] == Verdict.NOT_MET and proven["high"] >= (proven["target"] or 0):  # not by its interval
+        return _(
+            "el {share} del tiempo: {verdict}, porque gastó al menos {least} veces su presupuesto de errores",
+            least=PLAIN_FAILURE,
+            **values,
+        )
     if proven["holds"] is None:
         return _("el {share} del tiempo: {verdict}", **values)
     longest = duration(proven["holds"])

@@ -37,6 +37,7 @@ from experimento.reports.text import (
     get_service_target,
     is_answers_only,
     is_contradictory,
+    list_unchecked_findings,
 )
 from experimento.runs.events import EventKind
 from experimento.runs.latency import END_TO_END, GET, PERCENTILES
@@ -129,6 +130,7 @@ def render_html(summary: Summary) -> str:
         time_floor=_choose_axis_floor(summary["downtime"]["proven"], target),
         reported_floor=_choose_axis_floor(reported, reported["setting"] if reported else None),
         faults=summarize_events(summary),
+        unchecked=list_unchecked_findings(summary),
         answers_only=is_answers_only(summary),
         contradictory=is_contradictory(summary),
         fault_figures=detection.list_detection_rows(summary),

@@ -12,6 +12,7 @@ from comun.text import csv_cell
 from experimento.causes import findings as finding_texts
 from experimento.exits import Exit
 from experimento.judgement import wording
+from experimento.judgement.accounting import explain_unchecked
 from experimento.judgement.judging import is_closed_model
 from experimento.judgement.models import Downtime, RequirementResult, Share, Summary
 from experimento.judgement.requirements import OF_MONITOR
@@ -77,12 +78,16 @@ def render_text(summary: Summary, paint: Paint = plain) -> str:
 def list_brief_lines(summary: Summary, paint: Paint = plain) -> list[str]:
     """Return what the bare share of accepted requests hides: losses, the interval, and each unmet requirement."""
     lines = [*_describe_accounting(summary)[2:], _describe_availability(summary)[0], *_list_refusal_reasons(summary)]
-    unmet = [
-        item for item in summary["requirements"] if item["verdict"] != Verdict.MET and item["subject"] != "service"
-    ]
+    unmet = [item for item in summary["requirements"] if item["verdict"] != Verdict.MET and not _is_evident(item)]
     lines += [f"{format_requirement(item, paint)} ({item['reason']})" for item in unmet]
     lines += [mark_with_verdict(Verdict.INCONCLUSIVE, gap, paint) for gap in get_gaps(summary)]
     return lines + [_("Aviso: {warning}", warning=warning) for warning in summary["run"]["warnings"]]
+
+
+def _is_evident(item: RequirementResult) -> bool:
+    """Return whether the service's interval, or the advice of a longer run, already explains this result."""
+    is_refuted = item["verdict"] == Verdict.NOT_MET and item["high"] is not None and item["high"] < item["target"]
+    return item["subject"] == "service" and (is_refuted or bool(item["more"]))
 
 
 def build_document(summary: Summary) -> Document:
@@ -208,17 +213,14 @@ def is_contradictory(summary: Summary) -> bool:
     """Return whether broken accounting puts the figures in doubt, as opposed to being a measured loss or duplicate."""
     if (accounting := summary["accounting"]) is None or accounting["clean"]:
         return False
-    if (
-        not accounting["balanced"]
-        or accounting["partial"]
-        or accounting["unexpected"]["count"]
-        or accounting["altered"]["count"]
-    ):
+    if not accounting["balanced"] or accounting["partial"] or accounting["altered"]["count"]:
         return True
     # In the suite itself, any other finding means that the log files differ from the ledger.
     is_suite = "experiment" not in summary["run"]["plan"]
     return is_suite and bool(
-        accounting["duplicated"]["count"] or accounting["lost"]["count"] > accounting["lost_checks"]
+        accounting["unexpected"]["count"]
+        or accounting["duplicated"]["count"]
+        or accounting["lost"]["count"] > accounting["lost_checks"]
     )
 
 
@@ -267,8 +269,20 @@ def _describe_accounting(summary: Summary) -> list[str]:
         lines.append(_("Consultas aceptadas: {total} = {parts}", **values))
     findings = [f"{_(FINDING_TITLES[name]).lower()} {count(accounting[name]['count'])}" for name in FINDINGS]
     if accounting["clean"] and not accounting.get("complete", True):
-        return [*lines, _("Conciliación incompleta: {parts}", parts=", ".join(findings))]
-    return [*lines, _("Conciliación: {parts}", parts=", ".join(findings))]
+        lines.append(_("Conciliación incompleta: {parts}", parts=", ".join(findings)))
+    else:
+        lines.append(_("Conciliación: {parts}", parts=", ".join(findings)))
+    return lines + [f"  {line}" for line in list_unchecked_findings(summary)]
+
+
+def list_unchecked_findings(summary: Summary) -> list[str]:
+    """Return a line for each kind of finding that the run's sources could not show."""
+    unchecked = summary["accounting"].get("unchecked", {}) if summary["accounting"] else {}
+    return [
+        f"{_(FINDING_TITLES[name])}: {explain_unchecked(name, unchecked[name])}"
+        for name in FINDINGS
+        if name in unchecked
+    ]
 
 
 def _list_refusal_reasons(summary: Summary) -> list[str]:

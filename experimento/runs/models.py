@@ -79,6 +79,7 @@ class RunPlan(TypedDict, total=False):
     # The system under test.
     experiment: Text | None  # the experiment's name; absent when the suite itself is tested
     request: Text | None
+    status_only: bool  # nothing but the status of a response showed that its request was served
     hops: list[Text]
     declared_hops: list[Text]  # hops of the experiment file for which the evidence has no timestamps
     receptor_availability: Number | None
@@ -150,6 +151,9 @@ class Reconciliation(TypedDict, total=False):
     unexpected: StoredFinding
     altered: StoredFinding
     partial: bool  # a source is incomplete in a way that cannot be tied to single requests
+    unchecked: dict[
+        Text, Integer
+    ]  # by the name of a count: requests that may belong to it without any source showing so
     notes: list[Text]  # reasons to doubt the result
     diagnoses: list[StoredDiagnosis]  # only for a Celery application with journals
 

@@ -12,7 +12,7 @@ from comun.stats.sequential import Evidence
 from experimento.stats.intervals import ALPHA, MIN_EFFECTIVE_SIZE, infer_outage_size
 from experimento.stats.outage import read_declared_outage
 from experimento.stats.time_claim import is_proven_sequentially
-from experimento.stats.verdict import Verdict
+from experimento.stats.verdict import Verdict, is_plain_failure, measure_progress
 
 _REQUESTS_PER_USER = 2  # minimum mean number of requests per user before a decision
 _PAUSES = 1.5  # a user's longest pause, as a multiple of the mean
@@ -122,6 +122,10 @@ class SequentialTest:
             self._met_from = max(first, self._size_for_observed_outage(max(first, self._total)))
         return Verdict.MET if self._met_from is not None and self._total >= self._met_from else None
 
+    def has_failed_plainly(self, progress: float) -> bool:
+        """Return whether the requests so far are a plain failure; see `is_plain_failure`."""
+        return is_plain_failure(self._failed / self._total, 1 - self._allowed, progress)
+
     def _size_for_observed_outage(self, total: int) -> int:
         """Return the sample size for MET against the longest observed outage, assuming no more failures."""
         observed_outage = infer_outage_size(total, self._failed, self._longest_streak)
@@ -161,10 +165,15 @@ class OrderedTest:
     """
 
     def __init__(
-        self, test: SequentialTest, reach: MinimumSample | None = None, by_time: TimeTest | None = None
+        self,
+        test: SequentialTest,
+        reach: MinimumSample | None = None,
+        by_time: TimeTest | None = None,
+        planned: int | None = None,
     ) -> None:
-        """With `by_time`, MET also requires that test to pass."""
+        """With `by_time`, MET also requires that test to pass. With `planned` requests, a plain failure is NOT_MET."""
         self._by_time = by_time
+        self._planned = planned
         self.judged = 0
         self._test = test
         self._reach = reach or MinimumSample()
@@ -186,14 +195,21 @@ class OrderedTest:
             if self._by_time is not None:
                 self._by_time.add(intended, good)
             has_enough = self.judged >= self._reach.requests and intended - self._first >= self._reach.span
-            verdict = self._test.verdict() if has_enough else None
+            verdict = self._decide(intended - self._first) if has_enough else None
             if verdict and (verdict is not Verdict.MET or self._by_time is None or self._by_time.is_met()):
                 return verdict
         return None
+
+    def _decide(self, elapsed: int) -> Verdict | None:
+        """The betting test counts an endless outage as one event, so the error budget has to end an overload."""
+        if self._planned and self._test.has_failed_plainly(measure_progress(self.judged, self._planned, elapsed)):
+            return Verdict.NOT_MET
+        return self._test.verdict()
 
 
 def make_ordered_test(target: float, plan: Mapping[str, Any]) -> OrderedTest:
     """Build the test for a run's `run.json`. The live load and the later judgement both use it."""
     outage = read_declared_outage(plan)
     by_time = TimeTest(target, outage.seconds * 1e6) if outage and outage.seconds else None
-    return OrderedTest(SequentialTest(target, bound_outage_requests(plan)), compute_minimum_sample(plan), by_time)
+    test = SequentialTest(target, bound_outage_requests(plan))
+    return OrderedTest(test, compute_minimum_sample(plan), by_time, plan.get("planned"))

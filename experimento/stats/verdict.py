@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from enum import StrEnum
 from functools import lru_cache, partial
-from math import ceil
+from math import ceil, inf
 from typing import Any
 
 import numpy as np
@@ -32,6 +32,14 @@ _LIKELY = 0.8  # probability that the advised extra requests give a conclusive v
 _EXPLAINED = 2.0
 _SHARES = 100  # quantiles at which the posterior is evaluated
 _MAX_REQUESTS = 1e7  # requests beyond which no advice is given
+_DOMINANT = 2 / 3  # share of the failures from which one outage accounts for the run's result
+
+PLAIN_FAILURE = 20
+"""Error budgets that a run must spend to be NOT_MET however its failures cluster. By Markov's inequality, a service
+that meets its target spends that many in at most one run of twenty."""
+HORIZON = (
+    300e6  # microseconds; a run that ends early is judged against the budget of at least this time, or of its plan
+)
 
 
 class Verdict(StrEnum):
@@ -68,6 +76,11 @@ class Estimate:
         return self.good / self.total if self.total else None
 
     @property
+    def failed(self) -> float:
+        """The failure rate; 0 for an empty sample."""
+        return (self.total - self.good) / self.total if self.total else 0.0
+
+    @property
     def worth(self) -> float:
         """The effective sample size."""
         return self.total / self.effect
@@ -89,6 +102,33 @@ class Judgement:
     more: int | None = None  # extra requests likely to resolve an inconclusive verdict; None if unknown
     needed: int | None = None  # total requests required, if the outage size makes the verdict inconclusive
     groups: int | None = None  # largest outage that MET holds against, in requests
+    is_plain: bool = False  # NOT_MET by the error budget, whatever the interval says
+    is_ongoing: bool = False  # the run ended in its main outage, and `more` assumes that the outage continues
+    lone_outage: int | None = None  # length of the one outage that makes the run miss the target, in requests
+
+
+def count_spent_budgets(failed: float, target: float) -> float:
+    """Return a failed share as a multiple of the share that the target allows to fail."""
+    if target >= 1:
+        return inf if failed else 0.0
+    return round(failed / (1 - target), 6)  # 1 - 0.99 exceeds 0.01 in binary
+
+
+def is_plain_failure(failed: float, target: float, progress: float = 1.0) -> bool:
+    """Return whether a failed share refutes the target without any assumption about clustering.
+
+    `progress` comes from `measure_progress`; it is 1 for a completed run.
+    """
+    return count_spent_budgets(failed * progress, target) >= PLAIN_FAILURE
+
+
+def measure_progress(requests: int, planned: int | None, elapsed: float) -> float:
+    """Return the share of its plan, or of HORIZON if that is greater, that a run has covered in `elapsed` microseconds.
+
+    A run that is stopped during an outage overstates the failed share, so its failures are set against the budget of
+    the longer run. Decision 0024 gives the error bound.
+    """
+    return min(1.0, max(requests / planned, elapsed / HORIZON)) if planned else 1.0
 
 
 def estimate_rate(succeeded: Flags, outage: int = 1) -> Estimate:
@@ -112,38 +152,80 @@ def estimate_rate(succeeded: Flags, outage: int = 1) -> Estimate:
     return Estimate(good, total, bounds, effect)
 
 
-def judge_rate(succeeded: Flags, target: float, *, strict: bool = False, outage: int = 1) -> Judgement:
+def judge_rate(
+    succeeded: Flags, target: float, *, strict: bool = False, outage: int = 1, progress: float = 1.0
+) -> Judgement:
     """Judge a success rate and, if inconclusive, estimate how many more requests are needed.
 
     With `strict`, the rate must exceed the target instead of just reaching it. MET and NOT_MET both allow for outages
-    of up to `outage` requests.
+    of up to `outage` requests. `progress` is that of `is_plain_failure`.
     """
-    verdict, rate, outage = decide_verdict(succeeded, target, strict=strict, outage=outage)
+    verdict, rate, outage = decide_verdict(succeeded, target, strict=strict, outage=outage, progress=progress)
     failures = rate.total - rate.good
-    chance = failures_p_value(rate, target, outage)
+    judgement = Judgement(verdict, rate, failures_p_value(rate, target, outage), outage)
     if verdict is Verdict.MET:
         groups = max(find_tolerated_outage(failures, rate.total, target), longest_failure_run(~succeeded))
-        return Judgement(verdict, rate, chance, outage, groups=groups)
-    if verdict is Verdict.NOT_MET:
-        return Judgement(verdict, rate, chance, outage)
-    if outage > 1 and (needed := count_requests_needed(failures, target, outage)) > rate.total:
-        return Judgement(verdict, rate, chance, outage, needed=needed)
-    more = estimate_extra_requests(rate.good, rate.total, target, rate.effect)
-    return Judgement(verdict, rate, chance, outage, more=more)
+        return replace(judgement, groups=groups)
+    if verdict is Verdict.INCONCLUSIVE:
+        return _size_longer_run(judgement, succeeded, target)
+    if not is_plain_failure(rate.failed, target, progress):
+        return judgement
+    return replace(judgement, is_plain=True, chance=min(judgement.chance, (1 - target) / rate.failed))
+
+
+def _size_longer_run(judgement: Judgement, succeeded: Flags, target: float) -> Judgement:
+    """Add to an inconclusive judgement the length of a run that would decide, if this run shows one."""
+    rate, outage = judgement.estimate, judgement.outage
+    failures, effect = rate.total - rate.good, rate.effect
+    if effect not in (1, outage) and count_spent_budgets(rate.failed, target) > 1:
+        # The design effect is estimated from blocks of a tenth of the run, so it understates longer outages.
+        first, last = _find_main_outage(~succeeded, effect)
+        length = last - first + 1
+        if np.count_nonzero(~succeeded[first : last + 1]) >= _DOMINANT * failures:
+            # An overload does not end, while one finished outage says nothing about how often they occur.
+            if more := _count_requests_to_refute(succeeded, first, last, target):
+                return replace(judgement, more=more, is_ongoing=True)
+            return replace(judgement, lone_outage=length)
+        effect = max(effect, longest_failure_run(~succeeded))
+    elif outage > 1 and (needed := count_requests_needed(failures, target, outage)) > rate.total:
+        return replace(judgement, needed=needed)
+    return replace(judgement, more=estimate_extra_requests(rate.good, rate.total, target, effect))
+
+
+def _find_main_outage(failed: Flags, pause: float) -> tuple[int, int]:
+    """Return the first and last index of the largest group of failures that are at most `pause` requests apart."""
+    indices = np.flatnonzero(failed)
+    largest = max(np.split(indices, np.flatnonzero(np.diff(indices) > pause) + 1), key=len)
+    return int(largest[0]), int(largest[-1])
+
+
+def _count_requests_to_refute(succeeded: Flags, first: int, last: int, target: float) -> int | None:
+    """Return the extra requests that give NOT_MET if the outage from `first` to `last` goes on; None if it ended."""
+    outage, total = succeeded[first : last + 1], len(succeeded)
+    if total - 1 - last > longest_failure_run(outage):  # it was followed by more successes in a row than it contains
+        return None
+    size = 2 * total
+    while size <= _MAX_REQUESTS:
+        if decide_verdict(np.append(succeeded, np.resize(outage, size - total)), target)[0] is Verdict.NOT_MET:
+            return size - total
+        size *= 2
+    return None
 
 
 def decide_verdict(
-    succeeded: Flags, target: float, *, strict: bool = False, outage: int = 1
+    succeeded: Flags, target: float, *, strict: bool = False, outage: int = 1, progress: float = 1.0
 ) -> tuple[Verdict, Estimate, int]:
     """Return the verdict, the estimate and the outage size used.
 
-    The verdict is MET if the lower bound reaches the target, and NOT_MET if the upper bound is below it. A sample too
-    small for an interval is inconclusive even if every request failed, because a few failures may be one event.
+    The verdict is MET if the lower bound reaches the target. It is NOT_MET if the upper bound is below the target, or
+    the run is a plain failure. Any other sample that is too small for an interval is inconclusive.
 
     MET must also hold against the longest observed outage: five consecutive failures disprove a declared maximum of
     three. Otherwise the verdict is inconclusive, and the observed outage replaces the declared one.
     """
     rate = estimate_rate(succeeded, outage)
+    if is_plain_failure(rate.failed, target, progress):
+        return Verdict.NOT_MET, rate, outage
     verdict = compare_with_target(rate.interval, target, strict=strict)
     if verdict is not Verdict.MET or not (observed := find_unproven_outage(succeeded, target, outage)):
         return verdict, rate, outage
@@ -247,6 +329,7 @@ def mark_refuting(items: Sequence[Item]) -> list[Item]:
     An overall MET needs no correction (intersection-union test). A false NOT_MET becomes more likely with each
     requirement, so Holm's method (1979) applies: the smallest of k p-values must be at most ALPHA / k, the next at most
     ALPHA / (k - 1), and so on. Requirements that are counted exactly, id by id, have no p-value and need no correction.
+    A plain failure is not corrected either: it refutes the run whatever else is required.
     """
     p_values = sorted(_get_p_value(item) for item in items if item["chance"] is not None)
     highest = 0.0
@@ -255,9 +338,12 @@ def mark_refuting(items: Sequence[Item]) -> list[Item]:
             break
         highest = chance
     return [
-        _set_refutes(item, len(p_values), certain=item["chance"] is None or _get_p_value(item) <= highest)
-        for item in items
+        _set_refutes(item, len(p_values), certain=_is_exempt(item) or _get_p_value(item) <= highest) for item in items
     ]
+
+
+def _is_exempt(item: Item) -> bool:
+    return item["chance"] is None or bool(item.get("plain"))
 
 
 def judge_together(items: Sequence[Item]) -> Verdict:

@@ -37,12 +37,13 @@ from experimento.reports import account as render
 from experimento.reports.account import describe_ending
 from experimento.runs import records, run_folder, trails
 from experimento.runs.events import Event
-from experimento.runs.records import UnreadableRun
+from experimento.runs.records import Record, UnreadableRun
 from experimento.runs.trails import Trail
 from experimento.supervision import event_log, fault_history, provenance
 from experimento.system import sources
 from experimento.system.deploys import blame_deploy
 from experimento.system.reading import System
+from experimento.system.refusals import JOURNALS, RefusalAudit, audit_refusals, is_refusal
 from experimento.system.schema import Witness, derive_hop_names
 
 _SAMPLES = 20  # examples kept per kind of finding
@@ -60,6 +61,7 @@ class ApplicationEvidence:
     lacking: Callable[[], Mapping[str, str]] = field(default=dict)  # request id → the witness that lacks it
     extra: Sequence[tuple[str, int, WitnessReader]] = ()  # extra witnesses: (name, effects per request, reader)
     started: float = 0.0  # when the first request was made, epoch seconds; 0: unknown
+    counts_effects: Callable[[], bool] = field(default=bool)  # whether a witness would show a second effect
 
     def told(self) -> dict[str, Any]:
         """Return the `run.json` fields that describe the system."""
@@ -70,6 +72,7 @@ class ApplicationEvidence:
             "hops": self.system.hops,
             "deadline": tables.require.deadline,
             "made_with": provenance.describe_load_generator(),
+            **({"status_only": True} if self.system.checks_status_only else {}),
         }
 
     def gather(self, folder: Path, ids: Sequence[str], *, longest: float, console: Console) -> dict[str, Any]:
@@ -115,9 +118,11 @@ class ApplicationEvidence:
             for request_id, name in names.items()
         }
         trails.write_trails(folder, request_trails)
-        records.write_document(
-            folder / run_folder.RECONCILIATION, self._reconcile_account(account, names, ids, list(tasks))
-        )
+        requests = []
+        with suppress(UnreadableRun):
+            requests = records.read_records(folder)
+        document = self._reconcile_account(account, names, ids, list(tasks), requests)
+        records.write_document(folder / run_folder.RECONCILIATION, document)
         fields = {"interrupted": interrupt.asked and bool(account.of(Outcome.UNDER_WAY)), "hops": hops}
         if self.system.tables.app:
             fields["made_with"] = {
@@ -230,10 +235,16 @@ class ApplicationEvidence:
                 )
         combined = CombinedWitness([*effects, *self.extra], started=self.started)
         self.lacking = lambda: combined.lacking
+        self.counts_effects = lambda: bool(combined.witnesses) and combined.counts
         return combined if combined.witnesses else None, ResultBackends(backends) if backends else None
 
     def _reconcile_account(
-        self, account: Account, names: Mapping[str, str], ids: Sequence[str], tasks: Sequence[str]
+        self,
+        account: Account,
+        names: Mapping[str, str],
+        ids: Sequence[str],
+        tasks: Sequence[str],
+        requests: Sequence[Record],
     ) -> dict[str, Any]:
         """Convert an account to the reconciliation document that every run stores."""
         counts = Counter[Outcome]()
@@ -250,11 +261,42 @@ class ApplicationEvidence:
                 continue
             task = account.tasks.get(ending.task)
             hop = tasks.index(task.name) + 1 if task and task.name in tasks else 0
-            witness = lacking.get(request, "celery-accounting")
+            witness = lacking.get(request, JOURNALS)
             detail = describe_ending(ending, task)
             findings[kind].append({"id": request_id, "hop": hop, "detail": detail, "witness": witness, "count": 1})
-        document = _build_reconciliation(ids, counts, findings, self._list_notes(account))
-        return {**document, "partial": account.is_partial, "diagnoses": self._store_findings(account, names)}
+        unchecked = self._count_unchecked(account, counts)
+        audit = self._audit_refusals(requests, names)
+        findings["unexpected"] = [{**finding._asdict(), "hop": 0, "count": 1} for finding in audit.findings]
+        return {
+            **_build_reconciliation(ids, counts, findings, self._list_notes(account)),
+            "partial": account.is_partial,
+            "unchecked": unchecked | {"unexpected": audit.unchecked},
+            "diagnoses": self._store_findings(account, names),
+        }
+
+    def _count_unchecked(self, account: Account, counts: Counter[Outcome]) -> dict[str, int]:
+        """Return, for each count of a requirement, the accepted requests that these sources could not add to it."""
+        tables = self.system.tables
+        has_results = any(map(sources.reads_states, tables.witness))
+        has_effects = not all(map(sources.reads_states, tables.witness))
+        unchecked = {}
+        if tables.witness and not self.counts_effects():  # only a worker's journal would show a second run
+            tasks = (account.tasks.get(ending.task) for ending in account.of(Outcome.DONE).values())
+            unchecked["duplicated"] = sum(task is None or task.is_unseen for task in tasks)
+        if (tables.app is not None) + has_results + has_effects < 2:  # one source cannot contradict another
+            unchecked["altered"] = counts.total()
+        if tables.app is None and not has_results:  # a request that failed or still waits looks lost
+            unchecked |= dict.fromkeys(("unanswered", "in_flight"), counts[Outcome.LOST])
+        return unchecked
+
+    def _audit_refusals(self, requests: Sequence[Record], names: Mapping[str, str]) -> RefusalAudit:
+        """Look for work on the refused requests. `names` has the application's ids of the accepted ones."""
+        table = self.system.tables.request
+        try:
+            others = self.known_as([record.id for record in requests if record.id and record.id not in names])
+            return audit_refusals(requests, table, {**others, **names}, *self.question((), 0))
+        except (ConfigurationError, StoreUnavailable, OSError):  # the accepted requests are still accounted for
+            return RefusalAudit([], sum(is_refusal(record, table) for record in requests))
 
     def _store_findings(self, account: Account, names: Mapping[str, str]) -> list[dict[str, Any]]:
         """Return the stored form of the findings, with the ids that the client saw. They need the journals."""

@@ -79,6 +79,13 @@ class System:
         return any(witness.ledger for witness in self.tables.witness)
 
     @property
+    def checks_status_only(self) -> bool:
+        """Whether an HTTP answer that reports an error under the right status would count as served."""
+        tables, request = self.tables, self.tables.request
+        follows_its_id = tables.app is not None and request.id is not None and not request.id.task
+        return bool(tables.put.url) and not (request.checks_content or tables.witness or follows_its_id)
+
+    @property
     def shown_url(self) -> str | None:
         """The request URL without the parts that may hold secrets: user, password, query and fragment."""
         url = self.tables.put.url

@@ -4,10 +4,13 @@ import json
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
+from comun.http.conditions import parse_json
 from comun.i18n.language import _
 from comun.installation import accounting_install_command
 
 _METHODS = ("post", "put", "get")  # in order of preference
+_OUTCOME_FIELDS = ("ok", "success", "status", "state", "result", "healthy", "error", "estado", "resultado")
+_MAX_WORD = 12  # letters; a longer value may be a token
 _MAX_DEPTH = 5  # maximum schema nesting
 
 
@@ -146,6 +149,19 @@ def _iter_worker_lines(app: list[str], workers: Sequence[RunningWorker]) -> Iter
         yield from ("", "[[process]]", f'name = "worker{number if number > 1 else ""}"')
         yield f"{worker.key} = {_format_string(worker.value)}"
         yield _('# Pendiente: el comando que lo reinicia tras un fallo, si no se reinicia solo: start = "…"')
+
+
+def suggest_where(body: bytes) -> str:
+    """Return a value for `where` from a field of a JSON response that seems to state success; "" if none does."""
+    document = parse_json(body)
+    for name, value in document.items() if isinstance(document, dict) else ():
+        if name.lower() in _OUTCOME_FIELDS and (isinstance(value, bool) or _is_word(value)):
+            return format_toml_value({f"/{name}": value})
+    return ""
+
+
+def _is_word(value: object) -> bool:
+    return isinstance(value, str) and value.isalpha() and len(value) <= _MAX_WORD
 
 
 def _format_string(text: str) -> str:

@@ -152,6 +152,11 @@ class Request(Table):
     """If omitted, the load generator creates the id and `[put]` must send it."""
     known_as: Names | None = None
 
+    @property
+    def checks_content(self) -> bool:
+        """Whether a response with the right status can still be wrong."""
+        return bool(self.where or self.text or self.redirect)
+
 
 class Hop(Table):
     """A task that each request must run. List the hops in execution order."""

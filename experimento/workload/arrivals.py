@@ -14,6 +14,7 @@ from comun.inputs import quantities
 from experimento.limits import FASTEST
 
 LONGEST = 86_400  # maximum seconds of a single-rate load
+MOST_PER_USER = 10**6  # maximum requests of each user of a closed load
 LONGEST_PART = 365 * LONGEST
 
 Window = tuple[float, float]  # start and end, in seconds from the first request of a load

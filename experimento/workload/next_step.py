@@ -11,6 +11,7 @@ from experimento.exits import Exit
 from experimento.judgement.models import RequirementResult, Summary
 from experimento.judgement.requirements import parse_requirement
 from experimento.stats.verdict import Verdict
+from experimento.workload.arrivals import LONGEST, MOST_PER_USER
 from experimento.workload.load import ClosedModel
 from experimento.workload.run import RunSpec, count_requests_to_prove
 
@@ -47,7 +48,10 @@ def _advise_after_failure(summary: Summary, order: RunSpec, options: str) -> str
 
 
 def _advise_longer_run(summary: Summary, order: RunSpec, program: str, words: Sequence[str]) -> str:
-    undecided = [item for item in summary["requirements"] if item["verdict"] == Verdict.INCONCLUSIVE and item["more"]]
+    inconclusive = [item for item in summary["requirements"] if item["verdict"] == Verdict.INCONCLUSIVE]
+    undecided = [item for item in inconclusive if item["more"]]
+    if summary["gaps"] or len(undecided) < len(inconclusive):  # no length gives "met", but one may give "not met"
+        undecided = [item for item in undecided if item.get("spent", 0) > 1]
     if not undecided:
         return ""
     least, size = max(_count_deciding_requests(item, summary, order) for item in undecided)
@@ -77,11 +81,13 @@ def _count_deciding_requests(item: RequirementResult, summary: Summary, order: R
 
 
 def _set_length(order: RunSpec, requests: int) -> tuple[str, str] | None:
-    """Return the option that makes the load this long; None for a shape or a replay."""
+    """Return the option that makes the load this long; None for a shape, a replay or an impossible length."""
     model = order.model
     if isinstance(model, ClosedModel):
-        return "--requests", str(ceil(requests / model.threads))
-    return None if model.is_uneven else ("--duration", f"{ceil(1.1 * requests / model.rate)}s")
+        each = ceil(requests / model.threads)
+        return ("--requests", str(each)) if each <= MOST_PER_USER else None
+    seconds = ceil(1.1 * requests / model.rate)
+    return None if model.is_uneven or seconds > LONGEST else ("--duration", f"{seconds}s")
 
 
 def _drop_option(words: Sequence[str], option: str) -> list[str]:

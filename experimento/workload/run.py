@@ -97,7 +97,7 @@ class PreparedRun:
         # marks its last requests as missing.
         provisional = {**_build_initial_plan(order), **evidence.told(), "interrupted": True, "abandoned": True}
         records.write_document(folder / records.PLAN, provisional)
-        test = None if order.until_decided is None else make_ordered_test(order.until_decided, _describe_load(order))
+        test = None if order.until_decided is None else make_ordered_test(order.until_decided, provisional)
         stop_file = folder / detection.STOP if order.until_stopped else None
         result = execute_load(
             self._generator, order.model, folder, self._console, test=test, maintenance=order.maintenance, show=show,

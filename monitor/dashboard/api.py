@@ -18,7 +18,7 @@ from comun.messages import DEADLINE, Check, Status
 from comun.store.outbox import Outbox
 from monitor.counters.call_center import RECENT, CounterStore
 from monitor.dashboard import badges, history, pages, query, targets_api
-from monitor.dashboard.availability import Share, judge_sample
+from monitor.dashboard.availability import Share
 from monitor.dashboard.metrics import TargetCollector
 from monitor.dashboard.openapi import get_document
 from monitor.dashboard.panel import Panel
@@ -169,12 +169,12 @@ def _read_badge(sources: Sources, board: TargetBoard) -> tuple[str, Share, str, 
         query.read_choice("metric", METRICS),
     )
     target, now = requested or board.default(), int(sources.now())
-    figures, sample = board.measured(target, now + 1 - length, now + 1, now)
+    figures, _sample = board.measured(target, now + 1 - length, now + 1, now)
     if metric == "reported" or (metric is None and (requested or not target.is_simulated)):
         is_met = (figures.reported.ratio or 0) >= target.objective
         return name, figures.reported, "met" if is_met else "not_met", _name_subject(target)
     subject = _("monitor") if metric or board.named else ""
-    return name, figures.service, judge_sample(sample, sources.target), subject
+    return name, figures.service, board.judge_service(target, now + 1 - length, now + 1, now, sources.target), subject
 
 
 def _name_subject(target: WatchedTarget) -> str:

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from comun.messages import DEADLINE
 from comun.stats.intervals import ALPHA
-from comun.stats.sequential import Evidence
+from comun.stats.sequential import FAR_MORE, Evidence
 from monitor.counters.time_buckets import LEVELS, Chunk, Count, Level, Span, cover_range, list_series, sum_counters
 from monitor.dashboard import responses
 from monitor.dashboard.intervals import compute_exact_interval
@@ -126,15 +126,33 @@ def sample_window(window: Window, chunks: Mapping[Chunk, Sequence[int]]) -> Samp
     zeros = [0] * len(Count)
     return Sample(
         compute_service_share(sum_counters(window.settled, chunks), zeros),
-        max((ceil(_count_peak_requests(span, chunks) / span.level.seconds) for span in window.settled), default=0),
+        max((ceil(total / seconds) for seconds, _good, total in _iter_settled_buckets(window, chunks)), default=0),
     )
 
 
-def _count_peak_requests(span: Span, chunks: Mapping[Chunk, Sequence[int]]) -> int:
-    counters = (Count.UNAVAILABLE, Count.AVAILABLE, Count.UNANSWERED, Count.ACCEPTED, Count.REFUSED)
-    columns = (list_series(span, chunks, counter) for counter in counters)
-    buckets: Iterator[tuple[int, ...]] = zip(*columns, strict=True)
-    return max(max(sum(ended), accepted) + refused for *ended, accepted, refused in buckets)
+def judge_window(window: Window, chunks: Mapping[Chunk, Sequence[int]], target: float) -> str:
+    """Return the verdict of `judge_sample`, or "not_met" if the window's seconds show it.
+
+    One busy second would otherwise hide a long outage under a light load. A window that misses the target is therefore
+    also tested with each second as one observation. The requests of a minute or hour count as spread evenly.
+    """
+    sample = sample_window(window, chunks)
+    verdict = judge_sample(sample, target)
+    if verdict != "inconclusive" or sample.share.good >= target * sample.share.total:
+        return verdict
+    seconds = [(min(length, total), 1 - good / total) for length, good, total in _iter_settled_buckets(window, chunks)]
+    evidence = _weigh_outages(target, 1, sum(active * failed for active, failed in seconds))
+    return "not_met" if evidence.is_not_met(sum(active for active, _failed in seconds)) else verdict
+
+
+def _iter_settled_buckets(window: Window, chunks: Mapping[Chunk, Sequence[int]]) -> Iterator[tuple[int, int, int]]:
+    """Yield the length in seconds, the served requests and all requests of each settled bucket that has any."""
+    counters = (Count.UNAVAILABLE, Count.AVAILABLE, Count.UNANSWERED, Count.LATE, Count.ACCEPTED, Count.REFUSED)
+    for span in window.settled:
+        columns = (list_series(span, chunks, counter) for counter in counters)
+        for unavailable, available, unanswered, late, accepted, refused in zip(*columns, strict=True):
+            if total := max(unavailable + available + unanswered, accepted) + refused:
+                yield span.level.seconds, unavailable + available - late, total
 
 
 def judge_sample(sample: Sample, target: float) -> str:
@@ -147,11 +165,16 @@ def judge_sample(sample: Sample, target: float) -> str:
     (good, requests), busiest = sample
     if not requests:
         return "inconclusive"
-    evidence = Evidence(1 - target, busiest, ALPHA / _VIEWS_PER_DAY)
-    evidence.add(busiest, (requests - good) / busiest)
+    evidence = _weigh_outages(target, busiest, (requests - good) / busiest)
     if evidence.is_met(requests):
         return "met"
     return "not_met" if evidence.is_not_met(requests) else "inconclusive"
+
+
+def _weigh_outages(target: float, size: int, outages: float) -> Evidence:
+    evidence = Evidence(1 - target, size, ALPHA / _VIEWS_PER_DAY, FAR_MORE)
+    evidence.add(size, outages)
+    return evidence
 
 
 def count_seconds_to_prove(target: float) -> int:

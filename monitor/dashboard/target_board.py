@@ -18,8 +18,10 @@ from monitor.dashboard import budget, responses
 from monitor.dashboard.availability import (
     Sample,
     Share,
+    Window,
     WindowFigures,
     compute_reported_share,
+    judge_window,
     measure_window,
     plan_window,
     sample_window,
@@ -143,9 +145,18 @@ class TargetBoard:
 
     def measured(self, target: WatchedTarget, start: int, end: int, now: int) -> tuple[WindowFigures, Sample]:
         """Read a target's figures over [start, end), in epoch seconds. `unknown_seconds` is left at 0."""
-        buckets = plan_window(start, end, now, self._deadline, self.levels(target))
-        chunks = self.chunks(target, list_chunks(buckets.spans))
+        buckets, chunks = self._read_window(target, start, end, now)
         return measure_window(buckets, chunks, None), sample_window(buckets, chunks)
+
+    def judge_service(self, target: WatchedTarget, start: int, end: int, now: int, required: float) -> str:
+        """Return the verdict on the share of a target's checks that were answered in time over [start, end)."""
+        return judge_window(*self._read_window(target, start, end, now), required)
+
+    def _read_window(
+        self, target: WatchedTarget, start: int, end: int, now: int
+    ) -> tuple[Window, Mapping[Chunk, Sequence[int]]]:
+        buckets = plan_window(start, end, now, self._deadline, self.levels(target))
+        return buckets, self.chunks(target, list_chunks(buckets.spans))
 
     def unknown_seconds(self, start: int, end: int, now: int) -> int:
         """Read the seconds of [start, end) in which no monitor was running. They are the same for all targets."""

@@ -13,7 +13,7 @@ from comun.inputs import quantities
 from experimento.cli import localized
 from experimento.cli.options.quantities import Count, Seconds
 from experimento.runs.records import NAME_RULE, RUNS
-from experimento.workload.arrivals import LONGEST, LONGEST_PART, Window
+from experimento.workload.arrivals import LONGEST, LONGEST_PART, MOST_PER_USER, Window
 
 
 class Name(click.ParamType[str]):
@@ -33,7 +33,7 @@ number = partial(localized.option, metavar="N", show_default=True)
 
 # Each command sets its own default for these two.
 threads = partial(number, "--threads", type=Count(1, 10_000), help=N_("Número de hilos simultáneos."))
-each = partial(number, "--requests", type=Count(1, 10**6), help=N_("Peticiones de cada hilo."))
+each = partial(number, "--requests", type=Count(1, MOST_PER_USER), help=N_("Peticiones de cada hilo."))
 pause = localized.option(
     "--pause",
     type=Seconds(0, 3_600),

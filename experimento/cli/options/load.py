@@ -13,7 +13,7 @@ from experimento.cli.options import common as common_options
 from experimento.cli.options import system as system_options
 from experimento.cli.options.quantities import Choice, Count, Rate, Seconds
 from experimento.cli.options.requirements import outage, require
-from experimento.workload.arrivals import Arrivals
+from experimento.workload.arrivals import LONGEST, Arrivals
 from experimento.workload.load import ClosedModel, OpenModel, make_open_model
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -64,7 +64,7 @@ def load_options(
         ),
         localized.option(
             "--duration",
-            type=Seconds(0.1, 86_400),
+            type=Seconds(0.1, LONGEST),
             default=duration,
             show_default=True,
             help=duration_help,

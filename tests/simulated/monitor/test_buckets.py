@@ -263,6 +263,8 @@ def test_the_interval_agrees_with_published_ones(good, total, low, high):
         (10_000, 10_000, 1_000, "inconclusive"),  # ten busy seconds
         (3_564, 3_600, 1, "inconclusive"),
         (3_400, 3_600, 1, "not_met"),
+        (730, 1_000, 20, "not_met"),  # 50 seconds at 73 %
+        (18, 400, 20, "not_met"),
         (0, 10_000, 10_000, "inconclusive"),  # one second, in which everything failed
     ],
 )
@@ -277,6 +279,15 @@ def test_the_busiest_second_is_read_from_the_buckets_and_a_coarser_one_tells_its
     minutes, hour = (availability.plan_window(NOW - length, NOW, NOW) for length in (300, 3_600))
     assert sample_window(minutes, memory.chunks(minutes.spans)) == Sample(Share(0, 9), 9)
     assert sample_window(hour, memory.chunks(hour.spans)) == Sample(Share(6_000, 6_009), 100)
+
+
+def test_a_busy_second_does_not_hide_a_long_outage():
+    memory, window = Memory(), availability.plan_window(NOW - 3_600, NOW, NOW)
+    memory.add({NOW - 3_000: {Count.ACCEPTED: 20_000, Count.AVAILABLE: 20_000}})
+    assert availability.judge_window(window, memory.chunks(window.spans), 0.99) == "inconclusive"
+    memory.add({NOW - age: {Count.ACCEPTED: 1} for age in range(40, 340)})  # five minutes without an answer
+    assert judge_sample(sample_window(window, memory.chunks(window.spans)), 0.99) == "inconclusive"
+    assert availability.judge_window(window, memory.chunks(window.spans), 0.99) == "not_met"
 
 
 def test_what_is_on_its_way_is_not_judged():

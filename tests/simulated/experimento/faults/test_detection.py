@@ -219,9 +219,18 @@ def test_one_outage_that_lasts_as_long_as_a_single_fault_refutes_masking():
         Event(EventKind.UNDONE, "crash", START + 7 * SECOND),
     ]
     run = replace(make_run(1_000, gap=10_000, fails=lambda number: 210 <= number < 690), events=fault)
-    summary = judged(run, "masked>=99%", "service>=99%")
-    assert list(verdicts(summary).values()) == ["not_met", "inconclusive"]
+    summary = judged(run, "masked>=99%", "service>=99%", "service>=90%")
+    assert list(verdicts(summary).values()) == ["not_met", "not_met", "inconclusive"]
     assert summary["masked"]["high"] == summary["requirements"][0]["high"] < 0.1
+
+
+def test_a_run_that_stops_early_does_not_ask_for_the_repetitions_that_it_skipped():
+    observations = SimulatedMonitor().observe(5, poll=50_000)
+    observations |= {"planned": 72, "stopped": {"code": "refuted", "detail": ""}}
+    refuted, unfinished = summary_of(observations, "detection_p95<1s", "recovery_detection_p95<5s")["requirements"]
+    assert (refuted["verdict"], unfinished["verdict"], unfinished["more"]) == ("not_met", "inconclusive", None)
+    assert "hacen falta" not in unfinished["reason"]
+    assert "se hicieron 5 de 72 repeticiones: un requisito ya no se puede cumplir" in unfinished["reason"]
 
 
 def test_every_format_shows_the_stored_observations_and_escapes_the_monitors_output(tmp_path):

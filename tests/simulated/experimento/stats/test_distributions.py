@@ -30,7 +30,8 @@ def test_not_met_tells_the_chance_of_so_many_failures_where_the_target_is_just_m
     assert judge_rate(spread(1000, 100), 0.99, outage=20).chance == pytest.approx(
         scipy.stats.poisson.sf(4, 0.5)
     )  # five outages
-    assert judge_rate(spread(1000, 0), 0.99).chance == judge_rate(~outcomes(20), 0.99).chance == 1
+    assert judge_rate(spread(1000, 0), 0.99).chance == judge_rate(~outcomes(20), 0.9).chance == 1
+    assert judge_rate(~outcomes(20), 0.99).chance == pytest.approx(0.01)  # Markov's bound
 
 
 def test_the_mean_time_between_outages_has_the_bounds_of_the_chi_square_distribution() -> None:

@@ -56,10 +56,10 @@ def test_a_spotless_time_holds_against_outages_as_long_as_it_can_know_of(
     assert proven["holds"] == (pytest.approx(holds * SECOND, rel=0.02) if holds else None)
 
 
-def test_one_outage_refutes_nothing_unless_it_takes_two_fifths_of_the_time() -> None:
-    """A system that is up for 99 % of the time has one so long in one run of forty at most (Markov)."""
-    assert judge_time(outages(1001, slice(0, 380)), 1000, 0.99)["verdict"] is Verdict.INCONCLUSIVE
-    assert judge_time(outages(1001, slice(0, 420)), 1000, 0.99)["verdict"] is Verdict.NOT_MET
+def test_one_outage_refutes_nothing_unless_it_takes_a_fifth_of_the_time() -> None:
+    """A system that is up for 99 % of the time has one so long in one run of twenty at most (Markov)."""
+    assert judge_time(outages(1001, slice(0, 199)), 1000, 0.99)["verdict"] is Verdict.INCONCLUSIVE
+    assert judge_time(outages(1001, slice(0, 200)), 1000, 0.99)["verdict"] is Verdict.NOT_MET
     scattered = [slice(at, at + 5) for at in range(0, 1000, 50)]
     assert judge_time(outages(1000, *scattered), 1000, 0.99)["verdict"] is Verdict.NOT_MET
 

@@ -1,0 +1,107 @@
+"""Turn the judgement of a share into a requirement's result: its figures, its reason and what would decide it."""
+
+from math import ceil
+from typing import NamedTuple
+
+from comun.config.durations import spoken
+from comun.i18n.figures import count
+from comun.i18n.language import _, ngettext
+from experimento.judgement.models import RequirementResult as Item
+from experimento.judgement.requirements import MetricKind, Requirement, make_result
+from experimento.judgement.wording import describe_interval, explain_plain_failure, explain_small_sample
+from experimento.stats.verdict import Judgement, Verdict, count_requests_needed, count_spent_budgets, is_plain_failure
+
+
+class OutageAssumption(NamedTuple):
+    """The outage size that a run's verdicts must hold against, the pace that converts it to time, and its progress."""
+
+    outage: int  # requests that the longest declared outage can hit; 1 if none is declared
+    pace: float  # mean microseconds between requests
+    progress: float = 1.0  # as `is_plain_failure` takes it
+
+
+def explain_judgement(
+    requirement: Requirement, judgement: Judgement, reason: str, assumption: OutageAssumption
+) -> Item:
+    estimate = judgement.estimate
+    spent = count_spent_budgets(estimate.failed, requirement.share)
+    if judgement.is_plain and estimate.interval.high >= requirement.share:  # the interval does not show it
+        reason += f"; {explain_plain_failure(spent)}"
+    else:
+        reason += _describe_uncertainty(requirement, judgement)
+    item = make_result(
+        requirement,
+        judgement.verdict,
+        reason,
+        observed=estimate.ratio,
+        low=estimate.interval.low if estimate.bounded else None,
+        high=estimate.interval.high if estimate.bounded else None,
+        effect=estimate.effect,
+        chance=judgement.chance,
+        more=judgement.needed - estimate.total if judgement.needed else judgement.more,
+        groups=judgement.groups,
+        spent=spent,
+        plain=judgement.is_plain,
+    )
+    if judgement.verdict is Verdict.INCONCLUSIVE:
+        item["advice"] = _advise_sample_size(judgement, requirement.share, assumption)
+    return item
+
+
+def _describe_uncertainty(requirement: Requirement, judgement: Judgement) -> str:
+    """Return the interval and the clustering, as clauses that continue a reason."""
+    estimate, reason = judgement.estimate, ""
+    if judgement.needed is None:  # otherwise the advice on the outage replaces the interval
+        low, high = estimate.interval
+        reason += f"; {describe_interval(low, high) if estimate.bounded else explain_small_sample(estimate.worth)}"
+    if estimate.effect > 1 and estimate.effect != judgement.outage:
+        effective_size = count(estimate.total / estimate.effect)
+        if requirement.kind is MetricKind.SHARE:
+            clustering = _(
+                "los fallos llegan en grupos: la muestra equivale a unas {n} independientes", n=effective_size
+            )
+        else:
+            clustering = _(
+                "las que tardan más llegan en grupos: la muestra equivale a unas {n} independientes", n=effective_size
+            )
+        reason += f"; {clustering}"
+    return reason
+
+
+def _advise_sample_size(judgement: Judgement, target: float, assumption: OutageAssumption) -> str:
+    estimate = judgement.estimate
+    if assumption.progress < 1 and is_plain_failure(estimate.failed, target):
+        return _("la ejecución no llegó a su final; completa y con esta proporción de fallos, no cumpliría")
+    if judgement.needed is not None:
+        return _advise_against_outages(judgement.needed, judgement.outage, assumption)
+    if judgement.lone_outage is not None:
+        needed = count_requests_needed(estimate.total - estimate.good, target, judgement.lone_outage)
+        return _(
+            "un solo corte, de {outage} peticiones, no dice cada cuánto ocurren: busque su causa. Si no se repite, "
+            "demostrar el requisito pide {n} peticiones, {time} a este ritmo",
+            outage=count(judgement.lone_outage),
+            n=count(needed),
+            time=spoken(ceil(needed * assumption.pace / 1e6)),
+        )
+    if judgement.more is None:
+        return _("está tan cerca del límite que más peticiones no lo decidirían")
+    if judgement.is_ongoing:
+        return _(
+            "la ejecución terminó en pleno corte: si sigue, {n} peticiones más lo decidirían", n=count(judgement.more)
+        )
+    return ngettext(
+        "una petición más probablemente lo decidiría",
+        "unas {n} peticiones más probablemente lo decidirían",
+        judgement.more,
+        n=count(judgement.more),
+    )
+
+
+def _advise_against_outages(needed: int, outage: int, assumption: OutageAssumption) -> str:
+    values = {"outage": count(outage), "n": count(needed), "time": spoken(ceil(needed * assumption.pace / 1e6))}
+    if outage > assumption.outage:
+        return _(
+            "hubo un corte de {outage} peticiones: frente a cortes así hacen falta al menos {n}, {time} a este ritmo",
+            **values,
+        )
+    return _("frente a cortes de hasta {outage} peticiones hacen falta al menos {n}, {time} a este ritmo", **values)
