@@ -14,7 +14,7 @@ from log_manager.ledger import Ledger
 from tests.support.broker_process import BrokerProcess
 from tests.support.monitor import Monitor
 from tests.support.rabbitmq import rabbitmq
-from tests.support.waiting import missing, wait_until
+from tests.support.waiting import free_port, missing, wait_until
 from tests.support.workers import APPS, workers
 
 _started: list[Loop] = []
@@ -62,6 +62,15 @@ def broker_url(broker: embedded.Broker) -> Iterator[str]:
         stop_loops()
         process.kill()
         process.wait()
+
+
+@pytest.fixture
+def tcp_url(tmp_path: Path) -> Iterator[str]:
+    """The TCP address of a real broker, for an application that connects with stock Celery."""
+    process = BrokerProcess(embedded.prepare(tmp_path, free_port()))
+    process.start()
+    yield process.broker.tcp_url
+    process.kill()
 
 
 @pytest.fixture

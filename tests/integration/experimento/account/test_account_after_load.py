@@ -13,23 +13,12 @@ from experimento.exits import Exit
 from experimento.journal.reader import Journals
 from experimento.journal.segments import LOAD_FOLDER
 from experimento.runs import records
-from experimento.supervision import broker as embedded
 from experimento.system.reading import read_system
 from experimento.workload.client import send_one_request
 from tests.support import forks
-from tests.support.broker_process import BrokerProcess
 from tests.support.evidence import application, declare, run_account, write_experiment, write_journal
-from tests.support.waiting import free_port
 
 RUN = ("received", "started", "finished")
-
-
-@pytest.fixture
-def tcp_url(tmp_path):
-    process = BrokerProcess(embedded.prepare(tmp_path, free_port()))
-    process.start()
-    yield process.broker.tcp_url
-    process.kill()
 
 
 def publish(folder, broker_url, count):
